@@ -82,8 +82,10 @@ impl ClusterVersion {
     pub const LIMITS: ClusterVersion = ClusterVersion(4);
     /// From this one on, machines can ask for the user of a request, and can have a limit on their state.
     pub const IDENTITY: ClusterVersion = ClusterVersion(5);
+    /// From this one on, machines can be backed up, restored and recovered.
+    pub const BACKUPS: ClusterVersion = ClusterVersion(6);
     /// The newest one that this build supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::IDENTITY;
+    pub const NEWEST: ClusterVersion = ClusterVersion::BACKUPS;
 
     /// The version that another node reports as the newest that it supports. The first release reports none.
     pub fn reported(number: u64) -> ClusterVersion {

@@ -28,6 +28,12 @@ use crate::machine::call::{CallState, LogLine};
 use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::plan::{BatchPlan, Overrun};
 
+/// A fork skips at least this many revisions and lease ids, whatever the clocks say.
+const FORK_GAP_MIN: u64 = 1_000_000_000;
+/// It skips this many more for each millisecond since the last batch, which is more than a machine can use.
+/// So a second restore of a backup also skips the revisions of the first.
+const FORK_GAP_PER_MS: u64 = 1_000;
+
 /// The effects of a batch. None of them are on disk yet.
 #[derive(Debug)]
 pub struct Applied {
@@ -344,6 +350,7 @@ impl<'a> BatchRun<'a> {
             Act::Configure(change) => Ok(self.configure(change)),
             Act::Trim(first) => Ok(self.trim(Revision(*first))),
             Act::Upgrade(upgrade) => self.upgrade(module, upgrade),
+            Act::Fork(()) => self.fork(),
             Act::Create(_) | Act::Verdict(_) | Act::Beacon(_) => {
                 unreachable!("these are handled before, because they need no machine")
             }
@@ -423,6 +430,15 @@ impl<'a> BatchRun<'a> {
     fn trim(&mut self, first: Revision) -> Outcome {
         self.history_first = self.history_first.max(first.min(self.revision.next()));
         done()
+    }
+
+    /// Applies [`Act::Fork`].
+    fn fork(&mut self) -> Result<Outcome, Abort<'a>> {
+        self.end_sessions()?;
+        let gap = FORK_GAP_MIN + (self.time_ms - self.before.time.0) * FORK_GAP_PER_MS;
+        self.host_rows().1.last += gap;
+        self.revision = Revision(self.revision.0 + gap);
+        Ok(self.trim(self.revision.next()))
     }
 
     /// The writes so far and the lease counters, for the host's own operations.

@@ -32,7 +32,7 @@ pub struct Batch {
 #[derive(Clone, PartialEq, Message)]
 pub struct Operation {
     /// The kind. `None` means that a newer version wrote it; the outcome is `HostCode::Invalid`.
-    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17")]
     pub act: Option<Act>,
     /// For a command in a session: its sequence number, which makes it safe to retry.
     #[prost(message, optional, tag = "14")]
@@ -88,6 +88,11 @@ pub enum Act {
     /// the host assigned before, which [`Grant`](Act::Grant) refuses. The outcome is that of a grant.
     #[prost(message, tag = "13")]
     GrantAs(Grant),
+    /// Marks the point after which a restored or recovered machine may differ from the history that its
+    /// clients saw. Ends all sessions, discards all events, and skips the revisions and lease ids that the
+    /// lost history may have used. From [`ClusterVersion::BACKUPS`] on.
+    #[prost(message, tag = "17")]
+    Fork(()),
 }
 
 /// The session and the sequence number of a command.
@@ -222,6 +227,12 @@ impl Batch {
     pub fn of_commands(time_ms: u64, commands: impl IntoIterator<Item = Bytes>) -> Batch {
         let operations = commands.into_iter().map(Operation::command).collect();
         Batch { time_ms, operations, ..Batch::default() }
+    }
+
+    /// The batch that follows the last entry of a restored or recovered machine: see [`Act::Fork`].
+    pub fn fork(time_ms: u64) -> Batch {
+        let operations = vec![Act::Fork(()).into()];
+        Batch { time_ms, operations, begins_term: true, version: ClusterVersion::BACKUPS.0 }
     }
 
     /// Whether replicas agree in the log on inputs that run out of fuel or stack. In clusters with nodes of

@@ -8,6 +8,7 @@ use super::batch::{Expire, Grant, Renew, RenewOutcome};
 use super::guest::Input;
 use super::lease::{self, Lease};
 use super::outcome::{HostCode, Outcome};
+use super::session;
 use crate::error::Fault;
 
 impl<'a> BatchRun<'a> {
@@ -111,6 +112,16 @@ impl<'a> BatchRun<'a> {
             }
         }
         Ok(done())
+    }
+
+    /// Ends all sessions, each as a separate input.
+    pub(super) fn end_sessions(&mut self) -> Result<(), Abort<'a>> {
+        for id in session::ids(self.host_rows().0)? {
+            if let Some(lease) = lease::find(self.host_rows().0, id)? {
+                self.end(id, &lease)?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether the lease `id` is live.

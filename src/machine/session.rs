@@ -92,6 +92,16 @@ pub fn keep(overlay: &mut Overlay, numbered: &SequenceInfo, first: &OutcomeAt) {
     overlay.put(Table::Leases, key, Some(OutcomeRow::of(first).encode_to_vec().into()));
 }
 
+/// The ids of all sessions, in ascending order.
+pub fn ids(overlay: &Overlay) -> Result<Vec<u64>, Fault> {
+    let mut ids = Vec::new();
+    overlay.scan(Table::Leases, Span { start: b"s", end: Some(b"t") }, Direction::Forward, &mut |key, _| {
+        ids.push(key[1..].try_into().map(u64::from_be_bytes).map_err(|_| damaged()));
+        ControlFlow::Continue(())
+    })?;
+    ids.into_iter().collect()
+}
+
 /// Deletes a session with its outcomes.
 pub fn remove(overlay: &mut Overlay, id: u64) -> Result<(), Fault> {
     overlay.put(Table::Leases, session_key(id), None);

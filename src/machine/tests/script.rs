@@ -384,6 +384,7 @@ fn operation(text: &str) -> Operation {
         "!renew" => Act::Renew(Renew { leases: numbers().collect() }),
         "!revoke" => Act::Revoke(numbers().next().expect("a lease")),
         "!trim" => Act::Trim(numbers().next().expect("a revision")),
+        "!fork" => Act::Fork(()),
         "!limit" => Act::Configure(limits(rest)),
         "!numbered" => {
             let (numbers, command) = rest.split_once(": ").expect("numbers: command");

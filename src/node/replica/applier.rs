@@ -329,6 +329,7 @@ impl Applier {
         let rows = applied.writes.iter().map(|w| (w.table, &w.key, w.value.as_ref()));
         context.state.write(self.group, rows, &applied.head)?;
         let trimmed = applied.head.history_first > self.head.history_first;
+        let forked = applied.head.history_first > self.head.revision.next();
         self.head = applied.head;
         if trimmed {
             self.forget_events(context)?;
@@ -338,6 +339,10 @@ impl Applier {
         }
         self.tell(entry.index, &applied.notes);
         self.publish(replica, entry, context);
+        if forked {
+            // Open watches read from disk, and find that their next revision is gone.
+            replica.hub().reset(self.head.revision);
+        }
         drop(spans);
         self.send_beacon(replica, context);
         context.note_written(entry.data.len() as u64);
