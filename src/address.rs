@@ -54,7 +54,7 @@ pub fn server(text: &str) -> Result<String, String> {
 
 /// The host of an address that was parsed: without the port.
 pub fn host(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _port)| host)
+    split(address).0
 }
 
 /// Makes an error about a part of an address name the whole text.
@@ -62,24 +62,30 @@ fn named(text: &str, part: &str, why: &str) -> String {
     why.replacen(&format!("{part:?}"), &format!("{text:?}"), 1)
 }
 
-/// Parses the host name or IP address that other computers use for this one, without a port.
+/// Parses the host name or IP address that other computers use for this one, with or without a port.
 ///
 /// # Errors
 /// A message with the text, the problem and the expected form.
-pub fn advertised_host(text: &str) -> Result<String, String> {
+pub fn advertised(text: &str) -> Result<String, String> {
     let refused = |why: &str| format!("{text:?} cannot be advertised: {why}");
     let bare = without_url(text).map_err(|why| refused(&why))?;
-    let Some(host) = host_alone(bare) else {
-        return Err(refused(match host_and_port(text) {
-            Ok(_) => "give the host without a port; the ports are those that the node listens on",
-            Err(_) => "a name or an IP address is expected, such as node-1.example.com",
-        }));
-    };
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    if address.is_ok_and(|address| address.is_unspecified()) {
+    let address = host_alone(bare).or_else(|| host_and_port(text).ok());
+    let address =
+        address.ok_or_else(|| refused("a name or an IP address is expected, such as node-1.example.com"))?;
+    let (host, port) = split(&address);
+    if host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_unspecified()) {
         return Err(refused("it is a wildcard for all addresses, and other computers need one of them"));
     }
-    Ok(host)
+    if port == Some(0) {
+        return Err(refused("a port from 1 to 65535 is expected"));
+    }
+    Ok(address)
+}
+
+/// Splits an address that was parsed into its host and its port, if it has one.
+pub fn split(address: &str) -> (&str, Option<u16>) {
+    let with_port = address.rsplit_once(':').and_then(|(host, port)| Some((host, Some(port.parse().ok()?))));
+    with_port.unwrap_or((address, None))
 }
 
 /// Strips `http://`, a trailing slash and surrounding spaces.
@@ -186,26 +192,27 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_advertised_without_a_port() {
+    fn a_host_is_advertised_with_or_without_a_port() {
         for (text, host) in [
             ("node-1.example.com", "node-1.example.com"),
             ("http://10.0.0.1/", "10.0.0.1"),
             ("::1", "[::1]"),
+            ("http://a.example.com:7071/", "a.example.com:7071"),
+            ("[::1]:7071", "[::1]:7071"),
             ("[2001:db8::7]", "[2001:db8::7]"),
         ] {
-            assert_eq!(advertised_host(text).as_deref(), Ok(host), "{text:?}");
+            assert_eq!(advertised(text).as_deref(), Ok(host), "{text:?}");
         }
         for (text, words) in [
-            ("a.example.com:7071", "without a port"),
-            ("http://a.example.com:7071/", "without a port"),
-            ("[::1]:7071", "without a port"),
+            ("a.example.com:0", "from 1 to 65535"),
+            ("0.0.0.0:7071", "all addresses"),
             ("0.0.0.0", "all addresses"),
             ("::", "all addresses"),
             ("", "a name or an IP address"),
             ("a b", "a name or an IP address"),
             ("https://a", "https:// does not belong here"),
         ] {
-            let told = advertised_host(text).unwrap_err();
+            let told = advertised(text).unwrap_err();
             assert!(told.contains(&format!("{text:?}")) && told.contains(words), "{text:?}: {told}");
         }
     }

@@ -395,7 +395,7 @@ impl ConfigReader<'_> {
                 "etcd_machine" => file.etcd_machine = self.text("listen.etcd_machine", value),
                 "etcd_advertise" => file.etcd_advertise = self.client_urls("listen.etcd_advertise", value),
                 "advertise" => {
-                    file.advertise = self.read("listen.advertise", value, address::advertised_host);
+                    file.advertise = self.read("listen.advertise", value, address::advertised);
                 }
                 other => {
                     let message = format!("unknown key `listen.{other}`; valid keys: {LISTEN_KEYS}");
@@ -759,13 +759,13 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_read_into_one_spelling_and_the_advertised_host_has_no_port() {
+    fn addresses_are_read_into_one_spelling_and_no_wildcard_is_advertised() {
         let text = "join = ['http://a:1/', ' ::1:2 ']\n[listen]\npeer = 'http://b:3'\nadvertise = '::1'\n";
         let file = ConfigFile::parse(text).unwrap();
         assert_eq!(file.join, ["http://a:1", "[::1]:2"]);
         assert_eq!((file.peer.as_deref(), file.advertise.as_deref()), (Some("b:3"), Some("[::1]")));
-        let found = errors("[listen]\nadvertise = 'a.example.com:7071'\n");
-        assert!(found[0].0 == 2 && found[0].1.contains("without a port"), "{found:?}");
+        let found = errors("[listen]\nadvertise = '0.0.0.0:7071'\n");
+        assert!(found[0].0 == 2 && found[0].1.contains("wildcard"), "{found:?}");
     }
 
     #[test]

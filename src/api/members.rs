@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use super::{ServiceContext, audit, refused};
+use crate::address;
 use crate::config::{check_address, check_node_name};
 use crate::error::Error;
 use crate::node::types::JoinRequest;
@@ -58,6 +59,18 @@ impl Members for MembersService {
         audit::note_details(format_args!("the node {name:?}"));
         self.context.node.remove_member(&name).await.map_err(refused)?;
         Ok(Response::new(v1::RemoveMemberResponse {}))
+    }
+
+    async fn update(
+        &self,
+        request: Request<v1::UpdateMemberRequest>,
+    ) -> Result<Response<v1::UpdateMemberResponse>, Status> {
+        let v1::UpdateMemberRequest { name, peer_address } = request.into_inner();
+        audit::note_details(format_args!("the node {name:?} at {peer_address:?}"));
+        let address = address::host_and_port(&peer_address).and_then(|address| address::advertised(&address));
+        let address = address.map_err(|why| refused(Error::Invalid(why)))?;
+        self.context.node.update_member(&name, address).await.map_err(refused)?;
+        Ok(Response::new(v1::UpdateMemberResponse {}))
     }
 
     async fn promote(

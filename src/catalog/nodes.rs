@@ -11,7 +11,7 @@ use super::machines;
 use super::placement::Load;
 use super::record::{NodeRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
-use crate::id::NodeId;
+use crate::id::{ClusterVersion, NodeId};
 use crate::machine::outcome::Context;
 
 /// Maximum number of voters of the catalog's group. Further nodes are learners.
@@ -23,7 +23,9 @@ pub(super) fn add(store: &mut Store, context: Context, asked: NodeRecord) -> Res
         return refuse(RefusalCode::NodeRemoved, removed(NodeId(asked.node)));
     }
     let nodes = store.nodes()?;
-    check_distinct(&nodes, &asked)?;
+    // A known node may have moved to the former address of another one, which has yet to report its own move.
+    let may_share_address = store.version()? >= ClusterVersion::BACKUPS && store.node(asked.node)?.is_some();
+    check_distinct(&nodes, &asked, may_share_address)?;
     let record = match nodes.iter().find(|known| known.node == asked.node) {
         Some(known) => {
             let older = asked.age > known.age;
@@ -50,6 +52,15 @@ pub(super) fn add(store: &mut Store, context: Context, asked: NodeRecord) -> Res
     Ok(record.encode_to_vec().into())
 }
 
+/// Sets the peer address of a node.
+pub(super) fn set_address(store: &mut Store, moved: NodeRecord) -> Result<Bytes, ChangeError> {
+    let Some(record) = store.node(moved.node)? else {
+        return refuse(RefusalCode::UnknownNode, format!("no node has the id {}", moved.node));
+    };
+    store.put_node(&NodeRecord { peer_address: moved.peer_address, ..record })?;
+    Ok(Bytes::new())
+}
+
 /// The message with which a removed node is refused, and with which it stops.
 pub fn removed(node: NodeId) -> String {
     format!(
@@ -58,7 +69,11 @@ pub fn removed(node: NodeId) -> String {
     )
 }
 
-fn check_distinct(nodes: &[NodeRecord], asked: &NodeRecord) -> Result<(), ChangeError> {
+fn check_distinct(
+    nodes: &[NodeRecord],
+    asked: &NodeRecord,
+    may_share_address: bool,
+) -> Result<(), ChangeError> {
     for other in nodes.iter().filter(|other| other.node != asked.node) {
         if other.name == asked.name {
             let what = format!(
@@ -68,7 +83,7 @@ fn check_distinct(nodes: &[NodeRecord], asked: &NodeRecord) -> Result<(), Change
             );
             return refuse(RefusalCode::NameTaken, what);
         }
-        if !asked.peer_address.is_empty() && other.peer_address == asked.peer_address {
+        if !may_share_address && !asked.peer_address.is_empty() && other.peer_address == asked.peer_address {
             let what = format!(
                 "the node {:?} has the peer address {} already: give this one another --peer address, or \
                  remove the other one: statehouse member remove {}",

@@ -199,7 +199,7 @@ pub(super) fn digest_of(bytes: &[u8]) -> Result<Digest, Fault> {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Command {
     /// The change that it makes.
-    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub change: Option<Change>,
 }
 
@@ -241,6 +241,10 @@ pub enum Change {
     /// Changes users and roles. From [`ClusterVersion::USERS`](crate::id::ClusterVersion::USERS) on.
     #[prost(message, tag = "11")]
     Access(access::Change),
+    /// Sets the peer address of the node with this id. From
+    /// [`ClusterVersion::BACKUPS`](crate::id::ClusterVersion::BACKUPS) on.
+    #[prost(message, tag = "12")]
+    MoveNode(NodeRecord),
 }
 
 /// The module that a machine runs after an upgrade.

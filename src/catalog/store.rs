@@ -136,12 +136,15 @@ impl Store<'_> {
         Ok(self.frame.get(&keys::key(keys::REMOVED_NODES, &node.0.to_be_bytes()))?.is_some())
     }
 
+    /// The cluster's version.
+    pub(super) fn version(&self) -> Result<ClusterVersion, ChangeError> {
+        let Some(row) = self.frame.get(keys::VERSION)? else { return Ok(ClusterVersion::FIRST) };
+        Ok(ClusterVersion(u64::from_be_bytes(row[..].try_into().map_err(|_| damaged())?)))
+    }
+
     /// Raises the cluster's version, if `version` is higher.
     pub(super) fn raise_version(&mut self, version: ClusterVersion) -> Result<(), ChangeError> {
-        let present = self.frame.get(keys::VERSION)?.map_or(Ok(ClusterVersion::FIRST), |row| {
-            row[..].try_into().map(|row| ClusterVersion(u64::from_be_bytes(row))).map_err(|_| damaged())
-        })?;
-        if version > present {
+        if version > self.version()? {
             self.frame.set(keys::VERSION.to_vec(), version.0.to_be_bytes().to_vec())?;
         }
         Ok(())

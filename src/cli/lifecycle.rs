@@ -7,10 +7,11 @@ use std::time::Duration;
 use anyhow::Context;
 use bytes::Bytes;
 use rustix::fs::Mode;
+use sd_notify::NotifyState;
 
 use super::signals::{self, Signals};
 use super::{Usage, client_urls};
-use crate::address::advertised_host;
+use crate::address;
 use crate::api::{Addresses, Running, Server};
 use crate::cli::ExitCode;
 use crate::client::Client;
@@ -26,6 +27,18 @@ pub const NODE_NAME: &str = "node-1";
 
 /// The exit code after a second signal.
 const IMPATIENT: u8 = 130;
+
+/// A signal ended the start of a node.
+#[derive(Debug, thiserror::Error)]
+#[error("received {0} before the node was ready")]
+pub struct StoppedEarly(&'static str);
+
+/// Reports a state to systemd, if it supervises this process.
+pub fn notify_supervisor(state: NotifyState) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!(%error, "cannot notify the supervisor at NOTIFY_SOCKET");
+    }
+}
 
 /// A node that serves requests.
 pub struct Service {
@@ -63,24 +76,26 @@ pub fn node_config(
     Ok(NodeConfig {
         bootstrap: file.bootstrap.unwrap_or_default(),
         join,
-        peer: peer_config(listen)?,
+        peer: peer_config(file, listen)?,
         compile_in: CompileIn::Process(program),
         ..NodeConfig::with_settings(data_dir, name, &file.limits, &file.guests, &file.storage)
     })
 }
 
-fn peer_config(listen: &Listen) -> anyhow::Result<Option<PeerConfig>> {
+fn peer_config(file: &ConfigFile, listen: &Listen) -> anyhow::Result<Option<PeerConfig>> {
     let Some(address) = listen.peer.clone() else { return Ok(None) };
-    let advertise = match &listen.advertise {
-        None => None,
-        Some(host) => Some(advertised(host, &address)?),
+    // The node's address for clients is advertised as it is: its port is not meant for other nodes.
+    let port = file.advertise.as_deref().and_then(|address| address::split(address).1);
+    let advertise = match (&listen.advertise, port.filter(|_| port != address::split(&listen.client).1)) {
+        (None, _) => None,
+        (Some(host), Some(port)) => Some(format!("{host}:{port}")),
+        (Some(host), None) => Some(advertised(host, &address)?),
     };
     Ok(Some(PeerConfig { listen: address, advertise }))
 }
 
 /// Combines the host that other computers use with the port of a listen address.
 pub fn advertised(host: &str, address: &str) -> anyhow::Result<String> {
-    let host = advertised_host(host).map_err(Usage)?;
     let port = address.rsplit_once(':').map_or("0", |(_, port)| port);
     if port == "0" {
         let text =
@@ -128,7 +143,7 @@ pub async fn start(
     fd_limit::ask_for_all();
     // RocksDB creates files that all users can read. Only the node's own user may.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let signals = Signals::catch()?;
+    let mut signals = Signals::catch()?;
     let Addresses { client, http, etcd } = server.addresses();
     let named = |wanted: &str, bound: SocketAddr| match &listen.advertise {
         Some(host) => advertised(host, wanted),
@@ -141,11 +156,15 @@ pub async fn start(
         config.etcd_address = client_urls::of_node(listen, &wanted.address, bound)?;
     }
     let begins = config.bootstrap;
-    let node = Node::begin(config).await?;
+    let mut received = None;
+    let begun = Node::begin_unless(config, async { received = Some(signals.next().await) }).await;
+    if let Some(signal) = received {
+        return Err(StoppedEarly(signals::name(signal)).into());
+    }
+    let node = begun?;
     let addresses = Reached { client, http, etcd, peer: node.peer_address() };
     // From here on the node reports its status, even while it waits for the other nodes of its cluster.
     let running = server.start(node.clone(), limits)?;
-    let mut signals = signals;
     let serves = async {
         node.opened().await?;
         if let Some(etcd) = listen.etcd.as_ref().filter(|_| begins) {
@@ -155,19 +174,16 @@ pub async fn start(
             create_first_machine(&node, name).await?;
         }
         running.ready().await;
-        Ok(())
+        anyhow::Ok(())
     };
     let served = tokio::select! {
         served = serves => served,
-        signal = signals.next() => {
-            let name = signals::name(signal);
-            Err(Error::Unavailable(format!("received {name} before the node was ready")))
-        }
+        signal = signals.next() => Err(StoppedEarly(signals::name(signal)).into()),
     };
     if let Err(why) = served {
         running.stop().await;
         node.shutdown().await;
-        return Err(why.into());
+        return Err(why);
     }
     let stop_wait = Duration::from_millis(limits.stop_wait_ms);
     Ok(Service { node, addresses, running, signals, stop_wait })
@@ -228,6 +244,7 @@ impl Service {
             }
             fault = node.failed() => Some(fault),
         };
+        notify_supervisor(NotifyState::Stopping);
         let stop = async {
             match &fault {
                 None => stop_well(&node, running, stop_wait).await,

@@ -4,9 +4,10 @@ use clap::Subcommand;
 use serde_json::json;
 
 use super::{Global, output};
+use crate::address::host_and_port;
 use crate::node::types::MemberInfo;
 
-/// List, add, promote and remove nodes of the cluster, and transfer leaderships
+/// List, add, update, promote and remove nodes of the cluster, and transfer leaderships
 #[derive(Debug, Subcommand)]
 #[command(after_help = "A node is added by starting it: statehouse serve --join ADDRESS\n\nExamples:\n  \
         statehouse member list\n  \
@@ -22,6 +23,19 @@ pub enum Member {
     Add {
         /// Name of the new node
         name: String,
+    },
+    /// Record the new peer address of a node that cannot be reached
+    #[command(
+        after_help = "A node that restarts at another address announces it by itself. This command is for \
+            one that cannot, because the others have moved too.\n\nExamples:\n  \
+            statehouse member update node-3 --peer 10.0.1.3:7071"
+    )]
+    Update {
+        /// Name or id of the node
+        name: String,
+        /// Address at which other nodes reach it now
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
+        peer: String,
     },
     /// Make a node a voter of the catalog; the first seven nodes are voters anyway
     #[command(after_help = "Examples:\n  statehouse member promote node-8")]
@@ -60,6 +74,7 @@ impl Member {
                 return list(global, cluster, &members);
             }
             Member::Add { name } => return tell_how_to_add(global, &name, &client.members().await?.1),
+            Member::Update { name, peer } => client.update_member(&name, &peer).await?,
             Member::Promote { name } => client.promote_member(&name).await?,
             Member::Remove { name } => client.remove_member(&name).await?,
             Member::TransferLeader { machine, to } => {

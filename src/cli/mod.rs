@@ -11,7 +11,7 @@
 //! - `module`, `machine`, `member`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`: send
 //!   requests to a node
 //! - `import_etcd`: imports keys from etcd
-//! - `completions`, `compile_module`: for shells, and for a node's own use
+//! - `completions`, `man`, `compile_module`: for shells, for packages, and for a node's own use
 //! - `input`: parses arguments and files; `output`: formats results; `telemetry`: sets up the log and traces
 //! - `explain`: prints why a replica halted; `settings`: parses and prints the settings of machines;
 //!   `tls`: the options for certificates
@@ -32,6 +32,7 @@ mod lease;
 mod lease_id;
 mod lifecycle;
 mod machine;
+mod man;
 mod member;
 mod module;
 mod output;
@@ -210,6 +211,7 @@ enum Command {
     ImportEtcd(import_etcd::ImportEtcd),
     Soak(soak::Soak),
     Completions(completions::Completions),
+    Man(man::Man),
     #[command(hide = true)]
     CompileModule(compile_module::CompileModule),
 }
@@ -329,6 +331,7 @@ impl Command {
             Command::Role(command) => command.run(global).await?,
             Command::Token(command) => command.run(global).await?,
             Command::ImportEtcd(command) => command.run(global).await?,
+            Command::Man(command) => command.run()?,
             Command::Soak(command) => return command.run(global).await,
             Command::Serve(_) | Command::Completions(_) | Command::CompileModule(_) => {
                 unreachable!("these commands were handled before")

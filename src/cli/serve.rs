@@ -7,11 +7,11 @@ use serde_json::json;
 
 use super::audit::{self, NodeAudit};
 use super::input::text;
-use super::lifecycle::{self, Service};
+use super::lifecycle::{self, Service, StoppedEarly};
 use super::telemetry::Collector;
 use super::tls::{self, NodeTls};
-use super::{Global, Usage, client_urls, output, telemetry};
-use crate::address::{self, advertised_host, host_and_port};
+use super::{Global, Usage, client_urls, output, signals, telemetry};
+use crate::address::{self, host_and_port};
 use crate::api::Server;
 use crate::cli::ExitCode;
 use crate::client::Client;
@@ -62,15 +62,15 @@ pub struct Serve {
     /// Send the spans of traced requests to this collector (OTLP over gRPC) instead of the log
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     otlp: Option<String>,
-    /// Host name or IP address at which others reach this computer, without a port; needed if the node
-    /// listens on all addresses, such as 0.0.0.0:7070
-    #[arg(long, value_name = "HOST", value_parser = advertised_host)]
+    /// Host name or IP address at which others reach this computer; needed if the node listens on all
+    /// addresses, such as 0.0.0.0:7070. With a port, other nodes connect to that port
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = address::advertised)]
     advertise: Option<String>,
     /// Begin a new cluster if the data directory is empty
     #[arg(long, conflicts_with = "join")]
     bootstrap: bool,
     /// Join the cluster of the node at this client address if the data directory is empty; several addresses,
-    /// separated by commas, are tried in turn
+    /// separated by commas, are tried in turn. A member finds the other nodes through them if they have moved
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address::server)]
     join: Vec<String>,
     /// Configuration file; flags take precedence over it
@@ -95,6 +95,7 @@ impl Serve {
             output::line(config::example().trim_end())?;
             return Ok(ExitCode::SUCCESS);
         }
+        signals::ignore_hangups()?;
         let file = self.merged()?;
         let name = file.name.as_deref().unwrap_or(lifecycle::NODE_NAME);
         let collector = file.otlp.as_deref().map(|address| Collector { address, node: name });
@@ -119,7 +120,14 @@ impl Serve {
         }
         let name = file.etcd_machine.as_deref().unwrap_or(config::ETCD_MACHINE);
         let first_machine = file.first_machine.unwrap_or(true).then_some(name);
-        let service = lifecycle::start(node, server, &listen, file.limits, first_machine).await?;
+        let service = match lifecycle::start(node, server, &listen, file.limits, first_machine).await {
+            Err(why) if why.is::<StoppedEarly>() => {
+                tracing::info!("stopped: {why}");
+                return Ok(ExitCode::SUCCESS);
+            }
+            started => started?,
+        };
+        lifecycle::notify_supervisor(sd_notify::NotifyState::Ready);
         announce(&service, global.json)?;
         service.until_end().await
     }
@@ -168,7 +176,7 @@ fn listen(file: &ConfigFile) -> Listen {
     Listen {
         client: file.client.clone().unwrap_or(default.client),
         peer: file.peer.clone().or(default.peer),
-        advertise: file.advertise.clone(),
+        advertise: file.advertise.as_deref().map(|address| address::host(address).to_owned()),
         http: file.http.clone(),
         etcd: file.etcd.clone().map(|address| EtcdListen {
             address,

@@ -1,4 +1,4 @@
-//! The signals that ask a command to end: SIGTERM and SIGINT.
+//! The signals that ask a command to end, SIGTERM and SIGINT, and SIGHUP, which a node ignores.
 
 use anyhow::Context;
 use rustix::process::Signal;
@@ -24,6 +24,19 @@ impl Signals {
             _ = self.interrupt.recv() => Signal::INT,
         }
     }
+}
+
+/// Keeps SIGHUP from ending the process. Supervisors send it to ask for a reload.
+pub fn ignore_hangups() -> anyhow::Result<()> {
+    let mut hangups = signal(SignalKind::hangup()).context("cannot catch signals")?;
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            tracing::info!(
+                "SIGHUP: certificates are reloaded when they change; other settings need a restart"
+            );
+        }
+    });
+    Ok(())
 }
 
 /// The signal's name, for messages.

@@ -1,6 +1,8 @@
 //! Calls about the nodes of a cluster: list, join, promote and remove them.
 
-use futures_util::future::BoxFuture;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
 
 use super::{Client, RetryPolicy};
 use crate::error::Error;
@@ -9,6 +11,9 @@ use crate::proto::v1;
 use crate::proto::v1::machines_client::MachinesClient;
 use crate::proto::v1::members_client::MembersClient;
 use crate::proto::v1::nodes_client::NodesClient;
+
+/// How long a search for nodes that have moved waits for each address.
+const DISCOVERY_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Client {
     /// The cluster's id, and its nodes by name.
@@ -50,6 +55,16 @@ impl Client {
         self.call(RetryPolicy::Always, message, call).await.map(drop)
     }
 
+    /// Records a new peer address of the node with this name or id.
+    ///
+    /// # Errors
+    /// `NotFound`; `FailedPrecondition` if the node is running at another address.
+    pub async fn update_member(&self, name: &str, peer_address: &str) -> Result<(), Error> {
+        let call = |channel, message| async move { MembersClient::new(channel).update(message).await };
+        let message = v1::UpdateMemberRequest { name: name.into(), peer_address: peer_address.into() };
+        self.call(RetryPolicy::Always, message, call).await.map(drop)
+    }
+
     /// Makes the node with this name or id a voter of the catalog.
     ///
     /// # Errors
@@ -77,6 +92,30 @@ impl Client {
 impl JoinTarget for Client {
     fn cluster(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async { Ok(self.members().await?.0) })
+    }
+
+    /// Asks every address, because the first that answers may be that of the searching node itself.
+    fn reachable_members(&self, cluster: u64) -> BoxFuture<'_, Vec<MemberInfo>> {
+        let asked = self.nodes.nodes.iter().map(move |peer| {
+            tokio::time::timeout(DISCOVERY_PATIENCE, async move {
+                self.log_in().await?;
+                let mut members = MembersClient::new(self.connection(peer));
+                members.list(self.request(v1::ListMembersRequest {})).await.map_err(|why| peer.error(&why))
+            })
+        });
+        Box::pin(async move {
+            let mut found = Vec::new();
+            for listed in join_all(asked).await.into_iter().flatten() {
+                match listed.map(tonic::Response::into_inner) {
+                    Ok(listed) if listed.cluster == cluster => found.extend(listed.members),
+                    Ok(_) | Err(Error::Unavailable(_)) => {}
+                    Err(why) => {
+                        tracing::warn!(%why, "cannot ask a node of --join for the addresses of the others")
+                    }
+                }
+            }
+            found.into_iter().filter(|member| member.reachable).map(Into::into).collect()
+        })
     }
 
     fn introduce(&self, node: JoinRequest) -> BoxFuture<'_, Result<JoinResponse, Error>> {

@@ -95,10 +95,15 @@ pub fn keep(overlay: &mut Overlay, numbered: &SequenceInfo, first: &OutcomeAt) {
 /// The ids of all sessions, in ascending order.
 pub fn ids(overlay: &Overlay) -> Result<Vec<u64>, Fault> {
     let mut ids = Vec::new();
-    overlay.scan(Table::Leases, Span { start: b"s", end: Some(b"t") }, Direction::Forward, &mut |key, _| {
-        ids.push(key[1..].try_into().map(u64::from_be_bytes).map_err(|_| damaged()));
-        ControlFlow::Continue(())
-    })?;
+    overlay.scan(
+        Table::Leases,
+        Span { start: b"s", end: Some(b"t") },
+        Direction::Forward,
+        &mut |key, _| {
+            ids.push(key[1..].try_into().map(u64::from_be_bytes).map_err(|_| damaged()));
+            ControlFlow::Continue(())
+        },
+    )?;
     ids.into_iter().collect()
 }
 

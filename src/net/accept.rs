@@ -136,6 +136,17 @@ impl PeerListener {
     fn examine(&self, hello: &Hello) -> Result<Admission, RejectReason> {
         let purpose = self.context.me.check(hello)?;
         let node = NodeId(hello.from);
+        if let Some(link) = self.peers.get(node)
+            && !hello.address.is_empty()
+            && hello.address != link.address
+            && link.connected_to().is_some_and(|process| process != hello.incarnation)
+        {
+            // A copy of a data directory must not displace the node that it was copied from.
+            return Err(RejectReason::Busy(format!(
+                "node {node} is still running at {}: stop it before its data is used at {}",
+                link.address, hello.address
+            )));
+        }
         self.context.host.admit(node, hello.data_age()).map_err(RejectReason::from)?;
         let newest = ClusterVersion::reported(hello.newest_version);
         self.context.host.check_version(node, newest).map_err(RejectReason::from)?;
@@ -158,6 +169,7 @@ impl PeerListener {
         if let Err(trouble) = handshake::welcome(&socket, &self.context.me, patience).await {
             return Some(trouble);
         }
+        self.peers.relocate(node, hello.address.clone());
         if let Some(link) = self.peers.get(node) {
             link.reconnect_now();
         }

@@ -1,7 +1,7 @@
 //! The handshake, with which each connection between two nodes begins.
 //!
 //! The connecting node sends eight bytes that name the protocol, then a greeting: protocol version, cluster,
-//! its own id, the id of the node that it expects, its incarnation, the purpose of the connection, and the
+//! its own id, the id of the node that it expects, its incarnation, its address, the purpose of the connection, and the
 //! newest cluster version that it supports. The other node accepts with a welcome, which has its own newest
 //! cluster version, or sends a refusal with the reason and closes the connection.
 //!
@@ -44,7 +44,7 @@ pub(super) enum Purpose {
 }
 
 /// The request of the handshake.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct Hello {
     #[prost(uint32, tag = "1")]
     pub(super) version: u32,
@@ -71,6 +71,9 @@ pub(super) struct Hello {
     /// The newest cluster version that the node supports; 0 from the first release.
     #[prost(uint64, tag = "10")]
     pub(super) newest_version: u64,
+    /// The address at which others reach the connecting node; empty from the first release.
+    #[prost(string, tag = "11")]
+    pub(super) address: String,
 }
 
 /// An increased rollback counter.
@@ -114,6 +117,9 @@ pub(super) struct HelloResponse {
     /// The newest cluster version that the node supports; 0 from the first release.
     #[prost(uint64, tag = "2")]
     pub(super) newest_version: u64,
+    /// Identifies the responding process; 0 from the first release.
+    #[prost(fixed64, tag = "3")]
+    pub(super) incarnation: u64,
 }
 
 /// Why a peer rejected this node.
@@ -234,6 +240,7 @@ impl Identity {
             age: self.age,
             life: self.life,
             newest_version: ClusterVersion::NEWEST.0,
+            address: String::new(),
         }
     }
 
@@ -292,12 +299,13 @@ pub(super) enum ConnectError {
 pub(super) async fn greet(
     socket: &mut Socket,
     me: &Identity,
+    advertised: &str,
     to: NodeId,
     purpose: Purpose,
     patience: Duration,
 ) -> Result<HelloResponse, ConnectError> {
     let mut out = BytesMut::from(&MAGIC[..]);
-    frame::put(&mut out, FrameKind::Greeting, &me.hello(to, purpose));
+    frame::put(&mut out, FrameKind::Greeting, &Hello { address: advertised.into(), ..me.hello(to, purpose) });
     write_all(socket.stream(), &out, patience).await?;
     let frame = socket.frame().await.map_err(|error| match error {
         ConnectionError::Frame(FrameError::TooLong { bytes, .. }) if bytes & 0xffff == TLS_ALERT => {
@@ -342,7 +350,11 @@ pub(super) async fn welcome(
     let mut out = BytesMut::new();
     let frame_bytes_max = me.frame_bytes_max as u64;
     let newest_version = ClusterVersion::NEWEST.0;
-    frame::put(&mut out, FrameKind::Welcome, &HelloResponse { frame_bytes_max, newest_version });
+    frame::put(
+        &mut out,
+        FrameKind::Welcome,
+        &HelloResponse { frame_bytes_max, newest_version, incarnation: me.incarnation },
+    );
     write_all(socket.stream(), &out, patience).await
 }
 
@@ -377,13 +389,16 @@ mod tests {
         assert_eq!(ME.check(&hello), Ok(Purpose::Link));
         let removed = "node 2 was removed";
         let cases = [
-            (ME.check(&Hello { cluster: 8, ..hello }), HandshakeRefusal::OtherCluster { ours: 8, theirs: 7 }),
             (
-                ME.check(&Hello { version: 9, cluster: 8, ..hello }),
+                ME.check(&Hello { cluster: 8, ..hello.clone() }),
+                HandshakeRefusal::OtherCluster { ours: 8, theirs: 7 },
+            ),
+            (
+                ME.check(&Hello { version: 9, cluster: 8, ..hello.clone() }),
                 HandshakeRefusal::OtherVersion { ours: VERSION, theirs: VERSION },
             ),
             (
-                ME.check(&Hello { to: 3, ..hello }),
+                ME.check(&Hello { to: 3, ..hello.clone() }),
                 HandshakeRefusal::OtherNode { expected: NodeId(3), found: NodeId(1) },
             ),
             (Err(RejectReason::Removed(removed.into())), HandshakeRefusal::Removed(removed.into())),

@@ -62,6 +62,8 @@ pub(super) struct Link {
 #[derive(Default)]
 struct LinkState {
     connected: bool,
+    /// The process at the other end of the last connection.
+    incarnation: u64,
     newest_version: ClusterVersion,
     trouble: Option<String>,
     task: Option<JoinHandle<()>>,
@@ -142,6 +144,17 @@ impl Link {
     pub(super) fn falls_silent(&self, now_ms: u64, silent_after_ms: u64) -> bool {
         let quiet_ms = now_ms.saturating_sub(self.heard_ms.load(Ordering::Relaxed));
         quiet_ms > silent_after_ms && !self.silent.swap(true, Ordering::Relaxed)
+    }
+
+    /// Whether the node was reported as silent, and has sent nothing since.
+    pub(super) fn is_silent(&self) -> bool {
+        self.silent.load(Ordering::Relaxed)
+    }
+
+    /// The incarnation of the process at the other end, while the link is connected.
+    pub(super) fn connected_to(&self) -> Option<u64> {
+        let state = self.state.lock();
+        state.connected.then_some(state.incarnation)
     }
 
     /// Connects without further pause, because the node has just connected to this one.
@@ -234,6 +247,7 @@ impl Link {
         let bytes_max = usize::try_from(welcome.frame_bytes_max).unwrap_or(usize::MAX);
         self.traffic.connects.fetch_add(1, Ordering::Relaxed);
         self.state.lock().newest_version = ClusterVersion::reported(welcome.newest_version);
+        self.state.lock().incarnation = welcome.incarnation;
         self.set_standing(true, None);
         current.open(socket.stream().clone(), bytes_max.min(config.frame_bytes_max));
         tracing::info!(node = %self.node, address = self.address, "connected to peer");
@@ -329,7 +343,8 @@ pub(super) async fn connect(
         let stream = TcpStream::connect(address).await.map_err(ConnectionError::NotConnected)?;
         let stream = PeerStream::connect(stream, context.tls.as_ref(), address::host(address)).await?;
         let mut socket = Socket::new(stream, PAYLOAD_BYTES_MAX);
-        let welcome = handshake::greet(&mut socket, &context.me(), to, purpose, patience).await?;
+        let welcome =
+            handshake::greet(&mut socket, &context.me(), &context.advertised, to, purpose, patience).await?;
         Ok((socket, welcome))
     };
     let waited_ms = context.config.connect_timeout_ms;

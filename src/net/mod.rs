@@ -153,6 +153,7 @@ struct Context {
     config: NetConfig,
     tls: Option<TlsEnds>,
     me: Identity,
+    advertised: String,
     age: AtomicU64,
     host: Arc<dyn PeerHandler>,
     clock: Clock,
@@ -177,7 +178,6 @@ pub struct Net {
     guests: Arc<PeerConnections>,
     file_server: Arc<FileServer>,
     address: SocketAddr,
-    advertised: String,
     unlocated_dropped: AtomicU64,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -208,6 +208,7 @@ impl Net {
             config,
             tls,
             me,
+            advertised,
             host,
             clock: Clock::start(),
             runtime: Handle::current(),
@@ -233,7 +234,6 @@ impl Net {
             guests,
             file_server,
             address,
-            advertised,
             unlocated_dropped: AtomicU64::new(0),
             tasks: Mutex::new(tasks),
         })
@@ -266,7 +266,7 @@ impl Net {
 
     /// The address that this node advertises to the others, as `host:port`.
     pub fn advertised(&self) -> &str {
-        &self.advertised
+        &self.context.advertised
     }
 
     /// Sets the address of a node, as `host:port`, and connects to it. `None` forgets the node, and closes
@@ -277,6 +277,12 @@ impl Net {
         if forgotten {
             self.guests.disconnect(node);
         }
+    }
+
+    /// Tries a newer address of a known node, unless the node is connected. The address takes precedence over
+    /// that of [`locate`](Net::locate) until the node is silent and is located elsewhere.
+    pub fn relocate(&self, node: NodeId, address: String) {
+        self.peers.relocate(node, address);
     }
 
     /// Checks that a node answers at an address, whether that address is known already or not. A node that is

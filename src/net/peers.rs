@@ -19,14 +19,22 @@ use crate::id::NodeId;
 pub(super) struct Peers {
     context: Arc<Context>,
     links: ArcSwap<HashMap<NodeId, Arc<Link>>>,
-    /// Locked while the links change. True once no more links may be created.
-    changing: Mutex<bool>,
+    /// Locked while the links change.
+    changing: Mutex<AddressBook>,
+}
+
+#[derive(Default)]
+struct AddressBook {
+    /// The addresses that [`Peers::locate`] was given last. A link has another one if its node has moved.
+    recorded: HashMap<NodeId, String>,
+    /// Whether no more links may be created.
+    ended: bool,
 }
 
 impl Peers {
     /// Starts without links.
     pub(super) fn new(context: Arc<Context>) -> Peers {
-        Peers { context, links: ArcSwap::default(), changing: Mutex::new(false) }
+        Peers { context, links: ArcSwap::default(), changing: Mutex::default() }
     }
 
     /// The link to a node, if its address is known.
@@ -41,10 +49,33 @@ impl Peers {
 
     /// Creates the link to a node, replaces it if the address has changed, or closes it.
     pub(super) fn locate(&self, node: NodeId, address: Option<String>) {
-        let ended = self.changing.lock();
+        let mut book = self.changing.lock();
+        let before = match &address {
+            Some(address) => book.recorded.insert(node, address.clone()),
+            None => book.recorded.remove(&node),
+        };
+        // A catalog that is catching up passes through addresses that are older than the announced one.
+        let has_moved =
+            self.get(node).is_some_and(|link| Some(&link.address) != before.as_ref() && !link.is_silent());
+        if address.is_none() || (address != before && !has_moved) {
+            self.replace(&book, node, address);
+        }
+    }
+
+    /// Replaces the link to a node that has moved, unless it is connected.
+    pub(super) fn relocate(&self, node: NodeId, address: String) {
+        let book = self.changing.lock();
+        let is_outdated = |link: Arc<Link>| link.connected_to().is_none() && link.address != address;
+        if !address.is_empty() && self.get(node).is_some_and(is_outdated) {
+            tracing::info!(%node, address, "peer has a new address");
+            self.replace(&book, node, Some(address));
+        }
+    }
+
+    fn replace(&self, book: &AddressBook, node: NodeId, address: Option<String>) {
         let known = self.get(node);
         let same = known.as_ref().map(|link| &link.address) == address.as_ref();
-        if *ended || same || node == self.context.me.node {
+        if book.ended || same || node == self.context.me.node {
             return;
         }
         let mut links = HashMap::clone(&self.links.load());
@@ -67,7 +98,7 @@ impl Peers {
 
     /// Closes all links. No more are created.
     pub(super) fn end(&self, why: &Arc<str>) {
-        *self.changing.lock() = true;
+        self.changing.lock().ended = true;
         for link in self.links.swap(Arc::default()).values() {
             link.close(why);
         }

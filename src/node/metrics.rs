@@ -205,6 +205,9 @@ impl Links {
         self.connected.clear();
         self.queued_bytes.clear();
         self.behind.clear();
+        self.sent_bytes.clear();
+        self.received_bytes.clear();
+        self.messages_dropped.clear();
         for behind in &report.behind {
             self.behind.get_or_create(&Peer { peer: behind.node }).set(behind.entries as i64);
         }

@@ -55,7 +55,7 @@ use bytes::Bytes;
 
 use self::cluster::addresses;
 use self::cluster::peer_handler::NodePeerHandler;
-use self::config::NodeConfig;
+use self::config::{Join, NodeConfig};
 use self::startup::StartedNode;
 use self::types::NodeStatus;
 use crate::catalog::{CATALOG_MODULE, Catalog, Change, MachineRecord, NodeRecord};
@@ -95,10 +95,22 @@ impl Node {
     ///
     /// # Errors
     /// See [`open`](Node::open).
-    pub async fn begin(mut config: NodeConfig) -> Result<Node, Error> {
-        let joined = cluster::join::enter(&config).await?;
-        // No longer needed, and it may keep another node of this process alive.
-        config.join = None;
+    pub async fn begin(config: NodeConfig) -> Result<Node, Error> {
+        Node::begin_unless(config, std::future::pending()).await
+    }
+
+    /// Like [`begin`](Node::begin), but stops waiting for the cluster to admit the node when `cancelled`
+    /// completes.
+    pub(crate) async fn begin_unless(
+        mut config: NodeConfig,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Node, Error> {
+        let joined = tokio::select! {
+            joined = cluster::join::enter(&config) => joined?,
+            () = cancelled => return Err(Error::Unavailable("the start was cancelled".into())),
+        };
+        // Kept only during the start, because it may keep another node of this process alive.
+        let join = config.join.take();
         let net = joined.net.clone();
         let opened = background::blocking("opening the node", move || startup::open(config, joined)).await;
         let opened = opened.map_err(Error::from);
@@ -117,7 +129,8 @@ impl Node {
         let running = tokio::spawn(upkeep::background_tasks::run(node.inner.clone(), errands));
         node.inner.tasks.lock().push(running);
         let taking_up = node.clone();
-        *node.inner.startup_task.lock() = Some(tokio::spawn(async move { taking_up.start_serving().await }));
+        *node.inner.startup_task.lock() =
+            Some(tokio::spawn(async move { taking_up.start_serving(join).await }));
         Ok(node)
     }
 
@@ -149,8 +162,11 @@ impl Node {
     }
 
     /// Updates the catalog, opens its machines, and finishes interrupted creations.
-    async fn start_serving(&self) -> Result<(), Error> {
-        self.catch_up().await?;
+    async fn start_serving(&self, join: Option<Join>) -> Result<(), Error> {
+        tokio::select! {
+            caught_up = self.catch_up() => caught_up?,
+            never = addresses::discover(self, join) => match never {},
+        }
         if self.inner.catalog_replica.read_state().head.module.is_none() {
             self.propose(GroupId::CATALOG, Operation::create(CATALOG_MODULE, Bytes::new())).await?;
         }

@@ -244,6 +244,11 @@ pub trait JoinTarget: Send + Sync {
 
     /// Asks the cluster to admit a node. A known node gets the same response again.
     fn introduce(&self, node: JoinRequest) -> BoxFuture<'_, Result<JoinResponse, Error>>;
+
+    /// The nodes of `cluster` that the target can reach, itself included. Empty if it does not answer.
+    fn reachable_members(&self, _cluster: u64) -> BoxFuture<'_, Vec<MemberInfo>> {
+        Box::pin(async { Vec::new() })
+    }
 }
 
 /// A node of the cluster.

@@ -171,12 +171,12 @@ fn begin(data: &Path, arguments: &[&str]) -> Result<Node, (Option<i32>, String)>
 }
 
 #[test]
-fn an_advertised_port_is_refused_before_anything_is_begun() {
+fn an_advertised_address_that_leads_nowhere_is_refused_before_anything_is_begun() {
     let directory = directory();
     let data = directory.path().join("data");
     for arguments in [
-        &["--advertise", "127.0.0.1:7071"][..],
-        &["--advertise", "http://a.example.com:7071/"],
+        &["--advertise", "127.0.0.1:0"][..],
+        &["--advertise", "http://0.0.0.0:7071/"],
         &["--advertise", "0.0.0.0"],
     ] {
         let Err((code, told)) = begin(&data, arguments) else { panic!("the node starts with {arguments:?}") };

@@ -106,8 +106,8 @@ const ARROWS: [(&str, &[&str]); 31] = [
     (
         "api",
         &[
-            "id", "access", "json", "limit", "error", "time", "tls", "trace", "fd_limit", "bbolt", "kv",
-            "config", "machine", "watch", "catalog", "node", "proto",
+            "id", "access", "address", "json", "limit", "error", "time", "tls", "trace", "fd_limit", "bbolt",
+            "kv", "config", "machine", "watch", "catalog", "node", "proto",
         ],
     ),
     (

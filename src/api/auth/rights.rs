@@ -69,7 +69,10 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
     ),
     (
         "statehouse.v1.Members",
-        &[(Need::User, &[], &["List"]), (ADMINISTER, &["Join", "Remove", "Promote", "TransferLeader"], &[])],
+        &[
+            (Need::User, &[], &["List"]),
+            (ADMINISTER, &["Join", "Remove", "Update", "Promote", "TransferLeader"], &[]),
+        ],
     ),
     ("statehouse.v1.Nodes", &[(Need::User, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),
     (

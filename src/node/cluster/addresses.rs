@@ -1,17 +1,39 @@
-//! Passes the addresses of the nodes from the catalog to the peer connections and the Raft groups.
+//! Passes the addresses of the nodes from the catalog to the peer connections and the Raft groups, and
+//! finds nodes that have moved.
+
+use std::convert::Infallible;
+use std::time::Duration;
 
 use crate::catalog::{Catalog, MachineRecord};
 use crate::id::{GroupId, NodeId, ReplicaId};
-use crate::node::inner::Inner;
+use crate::node::config::Join;
+use crate::node::inner::{Inner, Node};
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::raft::Input;
 use crate::storage::directory::Contact;
+
+/// Pause between two searches for nodes that have moved.
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Asks the nodes of `--join` for the present addresses of the members that this node cannot reach. If all
+/// nodes have moved, no catalog has these addresses. Runs until it is dropped.
+pub async fn discover(node: &Node, join: Option<Join>) -> Infallible {
+    let (Some(net), Some(join)) = (&node.inner.context.net, join) else {
+        return std::future::pending().await;
+    };
+    loop {
+        tokio::time::sleep(DISCOVERY_INTERVAL).await;
+        for member in join.0.reachable_members(node.cluster()).await {
+            net.relocate(member.node, member.peer_address);
+        }
+    }
+}
 
 /// Updates the peer connections with the addresses of the catalog's nodes, and the groups that are open here
 /// with the node of each replica.
 pub fn locate_all(inner: &Inner, before: &Catalog, now: &Catalog) {
     let Some(net) = &inner.context.net else { return };
-    for gone in before.nodes.keys().filter(|node| !now.nodes.contains_key(node)) {
+    for gone in now.removed.difference(&before.removed) {
         net.locate(*gone, None);
     }
     for node in now.nodes.values().filter(|node| !node.peer_address.is_empty()) {

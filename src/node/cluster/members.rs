@@ -69,13 +69,20 @@ impl Node {
         });
         let heard = self.inner.context.net.as_ref().map(|net| net.counters().peers).unwrap_or_default();
         let catalog = self.inner.catalog.load();
+        // The catalog learns of a new address only once the cluster has a majority.
+        let present_address = |node: NodeId| match node == self.id() {
+            true => self.peer_address(),
+            false => {
+                heard.iter().find(|peer| peer.node == node && peer.connected).map(|peer| peer.address.clone())
+            }
+        };
         let mut members: Vec<MemberInfo> = catalog
             .nodes
             .values()
             .map(|record| MemberInfo {
                 node: record.node(),
                 name: record.name.clone(),
-                peer_address: record.peer_address.clone(),
+                peer_address: present_address(record.node()).unwrap_or_else(|| record.peer_address.clone()),
                 client_address: record.client_address.clone(),
                 etcd_address: record.etcd_address.clone(),
                 version: record.version.clone(),
@@ -108,6 +115,31 @@ impl Node {
     pub async fn remove_member(&self, name: &str) -> Result<(), Error> {
         let node = self.member(name)?.node;
         self.change_catalog(Change::RemoveNode(node)).await.map(drop)
+    }
+
+    /// Records a new peer address of a node that this one cannot reach. This node tries the address at once,
+    /// so the call can bring back a majority.
+    ///
+    /// # Errors
+    /// `NotFound`; `FailedPrecondition` if the node answers at another address.
+    pub async fn update_member(&self, name: &str, peer_address: String) -> Result<(), Error> {
+        let record = self.member(name)?;
+        let running =
+            self.members().into_iter().find(|member| member.node == record.node() && member.reachable);
+        if let Some(running) = running.filter(|running| running.peer_address != peer_address) {
+            return Err(Error::FailedPrecondition(format!(
+                "the node {name:?} is running at {}: restart it with its new --peer or --advertise, and it \
+                 announces the address itself",
+                running.peer_address
+            )));
+        }
+        if let Some(net) = &self.inner.context.net {
+            net.relocate(record.node(), peer_address.clone());
+        }
+        let moved = NodeRecord { node: record.node, peer_address, ..NodeRecord::default() };
+        self.check_version(ClusterVersion::BACKUPS, "updates of addresses").await?;
+        self.change_catalog(Change::MoveNode(moved)).await?;
+        self.confirm_catalog().await
     }
 
     /// Makes a node a voter in the catalog's group.
@@ -173,5 +205,11 @@ impl JoinTarget for Node {
 
     fn introduce(&self, node: JoinRequest) -> BoxFuture<'_, Result<JoinResponse, Error>> {
         Box::pin(Node::introduce(self, node))
+    }
+
+    fn reachable_members(&self, cluster: u64) -> BoxFuture<'_, Vec<MemberInfo>> {
+        let mut members = self.members();
+        members.retain(|member| member.reachable && Node::cluster(self) == cluster);
+        Box::pin(async { members })
     }
 }
