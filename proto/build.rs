@@ -11,7 +11,8 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet};
 const ROOT: &str = "proto";
 
 /// Messages that nodes also send each other. The crate defines their types itself, with the same tags.
-const SHARED: [&str; 6] = ["NodeReport", "Behind", "DiskUse", "ReplicaLog", "LeaseInfo", "LeasePage"];
+const SHARED: [&str; 7] =
+    ["NodeReport", "HealthCheck", "Behind", "DiskUse", "ReplicaLog", "LeaseInfo", "LeasePage"];
 
 /// Messages that the module `access` stores as they are sent, with its names for them.
 const OF_ACCESS: [(&str, &str); 3] =

@@ -190,6 +190,12 @@ section! {
         log_keep_entries: u64 = 10_000, 0, 100_000_000;
         /// Approximate maximum size of the log entries kept for lagging replicas, for each machine.
         log_keep_bytes: u64 = 64 << 20, 0, 1 << 40;
+        /// With less free space the disk counts as full, and commands that grow the state are refused. At
+        /// most a quarter of the disk applies.
+        disk_free_bytes_min: u64 = 1 << 30, 0, 1 << 50;
+        /// Space that is set aside, so that the node can start and delete when other programs have filled the
+        /// disk. At most an eighth of the disk applies.
+        disk_reserve_bytes: u64 = 128 << 20, 0, 1 << 40;
     }
 }
 

@@ -8,7 +8,7 @@
 //! - `serve`, `dev`: run a node; `soak`: runs a cluster under churn; `lifecycle`: starts and stops nodes for
 //!   all three
 //! - `auth`, `user`, `role`: users, their roles and their tokens
-//! - `module`, `machine`, `member`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`: send
+//! - `module`, `machine`, `member`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`, `doctor`: send
 //!   requests to a node
 //! - `import_etcd`: imports keys from etcd
 //! - `completions`, `man`, `compile_module`: for shells, for packages, and for a node's own use
@@ -23,6 +23,7 @@ mod client_urls;
 mod compile_module;
 mod completions;
 mod dev;
+mod doctor;
 mod exit;
 mod explain;
 mod import_etcd;
@@ -199,6 +200,7 @@ enum Command {
     Watch(watch::Watch),
     Lease(lease::LeaseCommand),
     Status(status::Status),
+    Doctor(doctor::Doctor),
     #[command(subcommand)]
     Auth(auth::Auth),
     Login(auth::Login),
@@ -325,6 +327,7 @@ impl Command {
             Command::Session(command) => command.run(global).await?,
             Command::Watch(command) => command.run(global).await?,
             Command::Status(command) => command.run(global).await?,
+            Command::Doctor(command) => command.run(global).await?,
             Command::Auth(command) => command.run(global).await?,
             Command::Login(command) => command.run(global).await?,
             Command::User(command) => command.run(global).await?,

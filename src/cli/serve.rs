@@ -111,6 +111,7 @@ impl Serve {
         let joining = |addresses: &[String]| global.authenticated(Client::secure(addresses, files.clone())?);
         let node = NodeConfig {
             peer_tls: tls::for_peers(&file.tls)?,
+            client_tls: listen.tls.clone(),
             ..lifecycle::node_config(&file, data_dir, &listen, joining)?
         };
         let audit = audit::of_node(&file.audit)?;

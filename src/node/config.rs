@@ -75,6 +75,8 @@ pub struct NodeConfig {
     /// The node's certificate for other nodes, and the authorities of theirs. `None`: the connections between
     /// nodes are not encrypted.
     pub peer_tls: Option<TlsFiles>,
+    /// The files with which clients are served, so that the health checks know when they expire.
+    pub client_tls: Option<TlsFiles>,
     /// The address for clients, which other nodes pass on; empty if there is none.
     pub client_address: String,
     /// The address for clients of etcd; empty if there is none.
@@ -102,6 +104,10 @@ pub struct NodeConfig {
     pub log_keep_entries: u64,
     /// Approximate limit on the bytes of these entries, for each machine.
     pub log_keep_bytes: u64,
+    /// With less free space, commands that grow the state are refused. At most a quarter of the disk applies.
+    pub disk_free_bytes_min: u64,
+    /// Space that is set aside for a full disk. At most an eighth of the disk applies.
+    pub disk_reserve_bytes: u64,
     /// How long a read waits for an index to be applied.
     pub read_wait_ms: u64,
     /// Limit on concurrent watches through this node.
@@ -161,6 +167,7 @@ impl NodeConfig {
             join: None,
             peer: None,
             peer_tls: None,
+            client_tls: None,
             client_address: String::new(),
             etcd_address: String::new(),
             compile_in: CompileIn::ThisProcess,
@@ -177,6 +184,8 @@ impl NodeConfig {
             tick_ms: 100,
             log_keep_entries: storage.log_keep_entries,
             log_keep_bytes: storage.log_keep_bytes,
+            disk_free_bytes_min: storage.disk_free_bytes_min,
+            disk_reserve_bytes: storage.disk_reserve_bytes,
             read_wait_ms: limits.read_wait_ms,
             watches_max: limits.watches_max as usize,
             remote_watches_max: limits.remote_watches_max as usize,

@@ -1,6 +1,9 @@
 //! A node's metrics, in the Prometheus text format.
 
-use std::sync::atomic::Ordering;
+mod machines;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeLabelSet, text};
@@ -10,8 +13,13 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
+use self::machines::MachineMetrics;
+pub use self::machines::MachineUsage;
 use crate::net::NetCounters;
 use crate::node::types::NodeReport;
+
+/// The name and the value of one label.
+type Label = [(&'static str, String); 1];
 
 /// A node's metrics. Each is cheap to update from any thread.
 pub struct Metrics {
@@ -36,6 +44,11 @@ pub struct Metrics {
     pub(super) routed: LeaderWaitCounts,
     /// How long the stages of a request take.
     pub(super) stages: Stages,
+    /// Calls of clients that failed, by their gRPC code.
+    pub client_errors: Family<Label, Counter>,
+    /// The figures behind the health checks.
+    pub health: HealthMetrics,
+    of_machines: MachineMetrics,
     operations_applied: Counter,
     batch_operations: Histogram,
     batch_seconds: Histogram,
@@ -58,6 +71,8 @@ pub struct Stages {
     pub read_point: Histogram,
     log_write: Histogram,
     log_bytes: Counter,
+    /// A moving average of `log_write`, over about 64 writes.
+    log_write_ns: Arc<AtomicU64>,
 }
 
 impl Default for Stages {
@@ -70,6 +85,7 @@ impl Default for Stages {
             read_point: times(),
             log_write: times(),
             log_bytes: Counter::default(),
+            log_write_ns: Arc::default(),
         }
     }
 }
@@ -79,10 +95,17 @@ impl Stages {
     pub fn log_written(&self, bytes: usize, took_ns: u64) {
         self.log_bytes.inc_by(bytes as u64);
         self.log_write.observe(seconds(took_ns));
+        self.log_write_ns.store((self.recent_log_write_ns() * 63 + took_ns) / 64, Ordering::Relaxed);
+    }
+
+    /// How long recent writes to the log took on average.
+    pub fn recent_log_write_ns(&self) -> u64 {
+        self.log_write_ns.load(Ordering::Relaxed)
     }
 
     fn register(&self, registry: &mut Registry) {
-        let Stages { command, forward, commit, apply_wait, read_point, log_write, log_bytes } = self.clone();
+        let Stages { command, forward, commit, apply_wait, read_point, log_write, log_bytes, .. } =
+            self.clone();
         let mut stage = |name: &str, help: &str, times: Histogram| {
             registry.register_with_unit(name, help, Unit::Seconds, times);
         };
@@ -97,6 +120,47 @@ impl Stages {
         stage("apply_wait", "Time from the commit of a batch until a thread begins to apply it", apply_wait);
         stage("read_point", "Time to find the read index of a linearizable read", read_point);
         registry.register("log_bytes", "Bytes written to the log", log_bytes);
+    }
+}
+
+/// The figures behind the health checks.
+#[derive(Default)]
+pub struct HealthMetrics {
+    pub leader_known: Gauge,
+    pub groups_without_majority: Gauge,
+    pub disk_used_percent: Gauge,
+    pub disk_full: Gauge,
+    pub certificate_expiry: Gauge,
+    pub backup_interval: Gauge,
+    pub backup_last_success: Gauge,
+    pub backup_failures: Counter,
+    /// Why the last scheduled backup failed, until one succeeds.
+    pub backup_error: Mutex<Option<String>>,
+}
+
+impl HealthMetrics {
+    fn register(&self, registry: &mut Registry) {
+        let mut gauge = |name: &str, help: &str, gauge: &Gauge| registry.register(name, help, gauge.clone());
+        gauge("leader_known", "Whether this node can reach a leader of the catalog", &self.leader_known);
+        gauge(
+            "groups_without_majority",
+            "Raft groups of which no majority can be reached",
+            &self.groups_without_majority,
+        );
+        gauge("disk_used_percent", "The used part of the disk", &self.disk_used_percent);
+        gauge("disk_full", "Whether the disk is so full that only deletions are accepted", &self.disk_full);
+        gauge(
+            "certificate_expiry_timestamp_seconds",
+            "When the first certificate expires; 0 without TLS",
+            &self.certificate_expiry,
+        );
+        gauge("backup_interval_seconds", "Time between scheduled backups; 0 without", &self.backup_interval);
+        gauge(
+            "backup_last_success_timestamp_seconds",
+            "When the newest backup that this node has seen was finished",
+            &self.backup_last_success,
+        );
+        registry.register("backup_failures", "Scheduled backups that failed", self.backup_failures.clone());
     }
 }
 
@@ -243,6 +307,9 @@ impl Default for Metrics {
             checkpoints: Counter::default(),
             routed: LeaderWaitCounts::default(),
             stages: Stages::default(),
+            client_errors: Family::default(),
+            health: HealthMetrics::default(),
+            of_machines: MachineMetrics::default(),
             operations_applied: Counter::default(),
             batch_operations: Histogram::new(exponential_buckets(1.0, 2.0, 14)),
             batch_seconds: times(),
@@ -284,6 +351,9 @@ impl Metrics {
         registry.register("batch_operations", "Operations in a batch", self.batch_operations.clone());
         let help = "Time to apply a batch, including the state write and the new view";
         registry.register_with_unit("batch_apply", help, Unit::Seconds, self.batch_seconds.clone());
+        registry.register("client_errors", "Calls of clients that failed", self.client_errors.clone());
+        self.health.register(&mut registry);
+        self.of_machines.register(&mut registry);
         self.stages.register(&mut registry);
         self.standing.register(&mut registry);
         self.links.register(&mut registry);
@@ -296,12 +366,18 @@ impl Metrics {
         self.batch_seconds.observe(seconds(took_ns));
     }
 
-    /// Returns the text for a scrape, with the node's state from `report` and `links`.
-    pub fn text(&self, report: &NodeReport, links: &NetCounters) -> String {
+    /// Returns the text for a scrape, with the node's state from `report`, `links` and `machines`.
+    pub fn text(
+        &self,
+        report: &NodeReport,
+        links: &NetCounters,
+        machines: Vec<(String, MachineUsage)>,
+    ) -> String {
         // One scrape at a time: each sets the values that it then reads.
         let registry = self.registry.lock();
         self.standing.set(report);
         self.links.set(report, links);
+        self.of_machines.set(machines);
         let mut text = String::new();
         text::encode(&mut text, &registry).expect("writing to a String cannot fail");
         text

@@ -3,7 +3,7 @@
 //! # Layout
 //! - [`types`]: requests, responses and status types; [`config`]: the settings
 //! - `inner`: the state of a running node
-//! - `startup`: builds a node from its parts; `report`: the status of nodes and replicas
+//! - `startup`: builds a node from its parts; `report`: the status of nodes and replicas; `health`: its checks
 //!
 //! Of the folders, each may use those below it (`tests/tidy` checks this):
 //! - `requests`: clients' commands and queries
@@ -14,13 +14,15 @@
 //!
 //! All may use the shared parts:
 //! - `rpc`: the requests between nodes; `divergence`: reports on replicas that differ
-//! - `background`: low-priority threads; `request_tracker`: requests in flight; `metrics`
+//! - `background`: low-priority threads; `request_tracker`: requests in flight; `metrics`; `disk`: full disks
 
 mod background;
 mod cluster;
 pub mod config;
 mod consistency;
+mod disk;
 mod divergence;
+mod health;
 mod inner;
 pub mod leases;
 mod metrics;
@@ -174,9 +176,11 @@ impl Node {
         let mut tasks = vec![tokio::spawn(cluster::reconcile::run(self.inner.clone()))];
         tasks.push(self.spawn(self.clone().end_leases()));
         tasks.push(self.spawn(self.clone().raise_version()));
+        tasks.push(self.spawn(self.clone().finish_compactions()));
         if self.inner.context.net.is_some() {
             tasks.push(tokio::spawn(cluster::replication_controller::run(self.inner.clone())));
             tasks.push(tokio::spawn(self.clone().advance_counter()));
+            tasks.push(self.spawn(self.clone().send_disk_alarms()));
         }
         self.inner.tasks.lock().append(&mut tasks);
         let mut ready = self.inner.ready.subscribe();
@@ -346,6 +350,12 @@ impl Node {
         let queued = self.inner.context.watch_budget.bytes();
         self.inner.context.metrics.watch_queue_bytes.set(queued as i64);
         let peers = self.inner.context.net.as_ref().map(|net| net.counters()).unwrap_or_default();
-        self.inner.context.metrics.text(&report, &peers)
+        self.update_health_metrics();
+        self.inner.context.metrics.text(&report, &peers, self.machine_usage())
+    }
+
+    /// Counts a call of a client that failed with this gRPC code.
+    pub(crate) fn count_client_error(&self, code: String) {
+        self.inner.context.metrics.client_errors.get_or_create(&[("code", code)]).inc();
     }
 }

@@ -15,6 +15,8 @@ use super::Node;
 use crate::catalog::Catalog;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, NodeId, ReplicaId};
+use crate::node::metrics::MachineUsage;
+use crate::node::replica::machine::QueryExecutor;
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::rpc::{RpcMethod, RpcResult};
 use crate::node::types::{Behind, DiskUse, NodeOverview, NodeReport, ReplicaLog, ReplicaReport};
@@ -54,8 +56,16 @@ impl Node {
         if node == self.id() {
             return Ok(self.report().await);
         }
+        let wall_ms = || self.inner.context.clock.now().wall_ms;
+        let sent_ms = wall_ms();
         match self.ask_for_report(node, RpcMethod::Report(())).await? {
-            RpcResult::Report(report) => Ok(report),
+            // Earlier releases do not report their clock.
+            RpcResult::Report(report) if report.clock_ms == 0 => Ok(report),
+            RpcResult::Report(report) => {
+                // The other node read its clock at some time between the request and the response.
+                let nearest_ms = report.clock_ms.max(sent_ms).min(wall_ms());
+                Ok(NodeReport { clock_offset_ms: report.clock_ms as i64 - nearest_ms as i64, ..report })
+            }
             _ => Err(unexpected_response()),
         }
     }
@@ -102,6 +112,9 @@ impl Node {
             unapplied: unapplied.max().unwrap_or(0),
             behind: behind(&self.inner.catalog.load(), &groups),
             disk: Some(self.disk_use().await),
+            checks: self.checks(),
+            clock_ms: self.inner.context.clock.now().wall_ms,
+            clock_offset_ms: 0,
         }
     }
 
@@ -126,6 +139,25 @@ impl Node {
             asleep: !status.awake,
             halted,
         })
+    }
+
+    /// The figures of each replica on this node, by the name of its machine, the oldest machine first.
+    pub(super) fn machine_usage(&self) -> Vec<(String, MachineUsage)> {
+        let context = &self.inner.context;
+        let mut usage = BTreeMap::new();
+        for machine in self.inner.registry.all().iter() {
+            let Ok(open) = &machine.open else { continue };
+            let group = open.replica.group;
+            let saved_bytes = match &open.queries {
+                QueryExecutor::Resident(resident) => context.snapshots.file_bytes(group, resident.saved()),
+                QueryExecutor::Stored(_) => 0,
+            };
+            let (state_bytes, watches) =
+                (context.state.file_bytes(group) + saved_bytes, open.watches.used() as u64);
+            let figures = MachineUsage { state_bytes, watches, ..*open.replica.usage.lock() };
+            usage.insert(group, (machine.record.name.clone(), figures));
+        }
+        usage.into_values().collect()
     }
 
     async fn disk_use(&self) -> DiskUse {

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::cluster::addresses::of_catalog;
 use super::cluster::uncommitted_catalog::load_with_uncommitted;
 use super::config::NodeConfig;
+use super::disk::DiskAlarms;
 use super::inner::Inner;
 use super::metrics::{Metrics, Stages};
 use super::replica::Replica;
@@ -41,7 +42,7 @@ use crate::node::replica::workers::Workers;
 use crate::node::request_tracker::RequestTracker;
 use crate::node::upkeep::checkpoint::{self, CheckpointSettings};
 use crate::node::upkeep::machine_gc::Removal;
-use crate::node::upkeep::resident_snapshots;
+use crate::node::upkeep::{disk_space, resident_snapshots};
 use crate::raft::{Input, MultiRaftConfig};
 use crate::storage::directory::{Directory, FormatUpgrade};
 use crate::storage::entry::GroupLog;
@@ -94,6 +95,7 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
         watch_budget: Budget::new(config.watch_queue_bytes_max),
         incoming: Mutex::default(),
         effect_budget: EffectBudget::default(),
+        disks: DiskAlarms::default(),
         clock,
         metrics,
         unflushed_bytes: AtomicU64::new(0),
@@ -105,6 +107,7 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
     let (threads, removal) = start_threads(&config, &directory, &context, &registry, ready_receiver, log)?;
     let OpenCatalog { catalog, catalog_changes, rules_changes, catalog_replica, foreseen } =
         open_catalog(&context, &directory, &mut found)?;
+    registry.set_catalog_replica(&catalog_replica);
     let watch_limits = WatchLimits::new(config.watches_max, config.remote_watches_max);
     let inner = Inner {
         config,
@@ -149,8 +152,18 @@ fn start_threads(
     let snapshotter =
         resident_snapshots::start(config.resident_snapshot_entries, context.clone(), registry.clone())?;
     let (removal, removing) = Removal::start(context.clone())?;
-    let threads =
-        Threads { snapshotter, checkpointer, raft_loop, raft_thread, workers, removal: removing, log };
+    let threads = Threads {
+        disk_monitor: disk_space::start_monitor(config, context.clone())?,
+        reclaimer: disk_space::start_reclaimer(context.clone())?,
+        state: context.state.clone(),
+        snapshotter,
+        checkpointer,
+        raft_loop,
+        raft_thread,
+        workers,
+        removal: removing,
+        log,
+    };
     Ok((threads, removal))
 }
 

@@ -1,20 +1,26 @@
 //! The threads of a node, and the order in which they stop.
 
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use super::replica::raft_loop::RaftHandle;
 use super::replica::workers::Workers;
 use super::upkeep::periodic::PeriodicThread;
 use crate::storage::log::LogThread;
+use crate::storage::state::StateDb;
 
 /// The threads of a node, in the order in which they are stopped.
 pub struct Threads {
+    pub disk_monitor: PeriodicThread,
     pub snapshotter: PeriodicThread,
     pub checkpointer: PeriodicThread,
     pub raft_loop: RaftHandle,
     pub raft_thread: JoinHandle<()>,
     pub workers: Workers,
     pub removal: PeriodicThread,
+    /// The state database, whose compactions the reclaimer may be waiting for.
+    pub state: Arc<StateDb>,
+    pub reclaimer: PeriodicThread,
     pub log: LogThread,
 }
 
@@ -22,12 +28,15 @@ impl Threads {
     /// Stops all threads: makes a last checkpoint, refuses further requests, applies what is queued, and
     /// closes the log. Blocks.
     pub fn stop(self) {
+        self.disk_monitor.stop();
         self.snapshotter.stop();
         self.checkpointer.stop();
         self.raft_loop.end();
         join("order", self.raft_thread);
         self.workers.stop();
         self.removal.stop();
+        self.state.end_compactions();
+        self.reclaimer.stop();
         if let Err(fault) = self.log.stop() {
             tracing::error!(%fault, "could not close the log; the next start reads what was synced");
         }

@@ -330,6 +330,40 @@ pub struct NodeReport {
     /// The disk use of its data directory.
     #[prost(message, optional, tag = "8")]
     pub disk: Option<DiskUse>,
+    /// The results of its health checks.
+    #[prost(message, repeated, tag = "9")]
+    pub checks: Vec<HealthCheck>,
+    /// Its clock, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "10")]
+    pub clock_ms: u64,
+    /// How far its clock is at least ahead of that of the node that collected the reports; negative: behind.
+    #[prost(sint64, tag = "11")]
+    pub clock_offset_ms: i64,
+}
+
+/// The result of one of a node's health checks. Nodes also send it to each other: keep the tags.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct HealthCheck {
+    /// The name of the check.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// What is wrong, with the remedy; empty if the check passes.
+    #[prost(string, tag = "2")]
+    pub problem: String,
+    /// Whether requests fail because of the problem. Otherwise it is a warning.
+    #[prost(bool, tag = "3")]
+    pub fails: bool,
+}
+
+impl HealthCheck {
+    /// `ok`, `warning` or `failed`.
+    pub fn verdict(&self) -> &'static str {
+        match self.fails {
+            true => "failed",
+            false if self.problem.is_empty() => "ok",
+            false => "warning",
+        }
+    }
 }
 
 /// How far a node is behind a leader. Nodes also send it to each other: keep the tags.

@@ -18,11 +18,13 @@ use rocksdb::{
 
 use super::directory::DirectoryLock;
 use super::manifest;
+use super::space::DiskSpace;
 use crate::error::{Error, Fault, REPAIR};
 use crate::machine::view::{Direction, Visitor};
 use crate::priority::threads_give_way;
 pub use crate::storage::db::sst::{IncomingFile, SortedFile};
 
+mod compaction;
 mod sst;
 #[cfg(test)]
 mod tests;
@@ -133,7 +135,8 @@ impl Db {
 
     /// Opens the state database with `families`, and creates those that do not exist.
     pub fn open_state(path: &Path, families: &[FamilyName], sizes: DbOptions) -> Result<Db, Error> {
-        let options = state_options(sizes);
+        let mut options = state_options(sizes);
+        compaction::fit_to_disk(&mut options, path);
         let described = std::iter::once(FamilyName::DEFAULT).chain(families.iter().copied());
         let described =
             described.map(|family| ColumnFamilyDescriptor::new(family.0, options.clone())).collect();
@@ -220,8 +223,7 @@ impl Db {
 
     /// Free space on the disk; `None` if it cannot be determined.
     pub fn free_bytes(&self) -> Option<u64> {
-        let disk = rustix::fs::statvfs(&self.path).ok()?;
-        disk.f_bavail.checked_mul(disk.f_frsize)
+        DiskSpace::of(&self.path).map(|space| space.free_bytes)
     }
 
     /// Pads the write-ahead log with this many zeros, which are not synced.

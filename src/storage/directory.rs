@@ -12,6 +12,7 @@
 //! D/log/         the log database            D/state/   the state database
 //! D/modules/     components, by digest       D/modules/compiled/   their compiled artefacts
 //! D/snapshots/   snapshots of machines
+//! D/reserve      space that is freed when the disk is full (see `space`)
 //! ```
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{self, FILE_MODE};
 use super::atomic_file::{make_directory, remove_leftovers, sync_directory};
 use super::checksummed_file;
+use super::space::Reserve;
 use crate::error::{Error, Fault, REPAIR};
 use crate::id::NodeId;
 
@@ -371,6 +373,10 @@ fn take_lock(root: &Path) -> Result<File, DirectoryError> {
             return Err(DirectoryError::InUse { path: root.display().to_string(), holder });
         }
         Err(TryLockError::Error(e)) => return Err(failed("locking LOCK")(e)),
+    }
+    if root.join(IDENTITY_FILE).exists() {
+        // Before the first write, so that the node starts on a full disk. It sets the space aside again.
+        Reserve::of(root).release().map_err(failed("freeing its reserve"))?;
     }
     lock.set_len(0).map_err(failed("writing LOCK"))?;
     writeln!(lock, "{}", std::process::id()).map_err(failed("writing LOCK"))?;

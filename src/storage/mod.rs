@@ -7,7 +7,7 @@
 //! - [`log`]: the log database and its single writer thread
 //! - [`state`]: the state database: the machines' tables, read through views
 //! - [`modules`]: module files and their compiled artefacts
-//! - [`snapshot`]: snapshots of machines as files
+//! - [`snapshot`]: snapshots of machines as files; `space`: free space, and the reserve for a full disk
 //! - `db`: the only user of RocksDB; `manifest`: a check that must precede RocksDB's own reading of its
 //!   files; `atomic_file`: files that exist completely or not at all; `gradual_delete`: gradual removal of
 //!   files of gigabytes; `writeback`: gradual writing of such files; `checksummed_file`: small checksummed
@@ -27,6 +27,7 @@ mod manifest;
 pub mod modules;
 pub mod rollback_counter;
 pub mod snapshot;
+pub(crate) mod space;
 pub mod state;
 mod writeback;
 

@@ -237,6 +237,11 @@ impl Snapshots {
         Ok(found)
     }
 
+    /// The size of the snapshot of `group` at `index`; 0 if there is none.
+    pub(crate) fn file_bytes(&self, group: GroupId, index: Index) -> u64 {
+        self.path(group, index).metadata().map_or(0, |file| file.len())
+    }
+
     /// The latest snapshot of `group`.
     pub fn latest(&self, group: GroupId) -> Result<Option<Index>, Fault> {
         Ok(self.list(group)?.pop())

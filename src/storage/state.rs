@@ -252,6 +252,25 @@ impl StateDb {
         Ok(true)
     }
 
+    /// Frees the space of rows whose deletion was flushed, unless a snapshot view still has them. Blocks.
+    pub(crate) fn compact_deleted(&self) -> Result<(), Fault> {
+        // Events first: they are deleted in whole ranges, which frees space without needing any.
+        let tables = [Table::Events, Table::Store, Table::Leases];
+        tables.into_iter().try_for_each(|table| self.db.compact_deleted(family(table)))
+    }
+
+    /// Ends running compactions, after the last write.
+    pub(crate) fn end_compactions(&self) {
+        self.db.end_compactions();
+    }
+
+    /// Estimates the bytes that a machine's flushed rows take on the disk.
+    pub(crate) fn file_bytes(&self, group: GroupId) -> u64 {
+        let generation = self.place(group).now();
+        let of = |table| self.db.file_bytes(family(table), generation.start(), &generation.end());
+        Table::ALL.into_iter().map(of).sum()
+    }
+
     /// Free space on the disk, if it can be determined.
     pub fn free_bytes(&self) -> Option<u64> {
         self.db.free_bytes()

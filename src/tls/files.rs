@@ -92,6 +92,18 @@ pub fn authorities(files: &TlsFiles) -> Result<Option<RootCertStore>, Error> {
     Ok((!roots.is_empty()).then_some(roots))
 }
 
+/// The file that stops being valid first, and when, in seconds since the Unix epoch. A chain ends with its
+/// earliest certificate, a set of authorities with its latest. Files that cannot be read are left out: the
+/// attempt to reload them reports that.
+pub fn first_expiry(files: &TlsFiles) -> Option<(i64, &Path)> {
+    let ends = |path: &Path| {
+        let all = certificates(path).unwrap_or_default().into_iter();
+        all.filter_map(|der| Some(parse_x509_certificate(&der).ok()?.1.validity().not_after.timestamp()))
+    };
+    let own = files.certificate.iter().filter_map(|path| Some((ends(path).min()?, &**path)));
+    own.chain(files.authorities.iter().filter_map(|path| Some((ends(path).max()?, &**path)))).min()
+}
+
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let bytes = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();

@@ -25,7 +25,7 @@ use std::path::PathBuf;
 
 pub use self::auto::AutoTls;
 pub use self::client::{ClientStream, Rejection, TlsClient, server_name};
-pub use self::files::certificate_user;
+pub use self::files::{certificate_user, first_expiry};
 pub use self::reason::{TlsError, of as reason_of};
 pub use self::server::{ClientCertificate, TlsServer, close_after};
 

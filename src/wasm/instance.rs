@@ -198,11 +198,23 @@ impl WasmInstance {
     }
 }
 
+thread_local! {
+    static INPUT_FUEL_USED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
+/// The fuel that inputs have used on this thread since the last call. For metrics only: it differs between
+/// replicas, so it must not be a part of a batch's result.
+pub(crate) fn take_fuel_used() -> u64 {
+    INPUT_FUEL_USED.take()
+}
+
 impl Instance for WasmInstance {
     fn apply(&mut self, frame: CallState, context: Context, input: &Input) -> (CallState, Ending) {
         let fuel = self.settings.input_fuel.saturating_mul(self.factor.into());
         let budget = Budget { fuel, epoch_ticks: NO_DEADLINE };
-        self.live.apply(frame, context, input, budget)
+        let ended = self.live.apply(frame, context, input, budget);
+        INPUT_FUEL_USED.set(INPUT_FUEL_USED.get().wrapping_add(self.live.fuel_used));
+        ended
     }
 
     fn scale_budget(&mut self, factor: u32) {

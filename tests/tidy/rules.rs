@@ -158,8 +158,8 @@ const NODE_ARROWS: [(&str, &[&str]); 8] = [
     ("modules", &[]),
 ];
 /// Parts of `src/node` that every other part may use. They use only each other.
-const NODE_SHARED: [&str; 7] =
-    ["config", "types", "rpc", "divergence", "background", "request_tracker", "metrics"];
+const NODE_SHARED: [&str; 8] =
+    ["config", "disk", "types", "rpc", "divergence", "background", "request_tracker", "metrics"];
 
 /// An item of an external library, and the only files that may name it.
 struct Foreign {

@@ -14,7 +14,7 @@
 //! | 3 | `DeleteRangeRequest`, `DeleteRangeResponse` | yes | |
 //! | 4 | `TxnRequest`, `TxnResponse` | yes | if no branch writes |
 //! | 5 | `CompactionRequest`, `CompactionResponse` | yes | |
-//! | 6 | [`StatusRequest`](messages::StatusRequest), [`StatusResponse`](messages::StatusResponse) | | yes |
+//! | 6 | `StatusRequest`, `StatusResponse` | yes: continues a compaction | yes |
 //!
 //! ```
 //! use statehouse_kv::memory::Memory;

@@ -292,6 +292,21 @@ fn a_large_compaction_counts_at_once_and_frees_its_rows_by_and_by() {
 }
 
 #[test]
+fn status_commands_finish_a_compaction_without_a_write() {
+    let mut run = Run::default();
+    for _ in 0..3 {
+        fill(&mut run, 0, 1_750, 0, 8);
+    }
+    let revision = run.revision as i64;
+    command(&mut run, &CompactionRequest { revision, physical: false }).unwrap();
+    for left in [1_500, 500, 0, 0] {
+        run.accepted(Input::Command(&StatusRequest {}.to_envelope()));
+        assert_eq!((run.history_rows(), run.status().compacting), (left, left > 0));
+    }
+    assert_eq!((run.revision as i64, count(&run, everything())), (revision, 1_750));
+}
+
+#[test]
 fn a_physical_compaction_frees_10_000_rows_at_once() {
     let mut run = Run::default();
     for _ in 0..4 {

@@ -113,7 +113,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
     (
         "etcdserverpb.Maintenance",
         &[
-            // There are no alarms.
+            // Alarms can only be listed.
             (Need::User, &[], &["Alarm"]),
             (MONITOR, &[], &["Status", "Hash", "HashKV"]),
             (ADMINISTER, &["Defragment", "MoveLeader", "Downgrade"], &[]),

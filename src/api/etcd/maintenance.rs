@@ -37,7 +37,13 @@ impl Maintenance for MaintenanceService {
         if request.get_ref().action() == AlarmAction::Activate {
             return Err(Status::unimplemented(status::ours("there are no alarms that a client could raise")));
         }
-        Ok(Response::new(pb::AlarmResponse { header: self.0.header().await?, alarms: Vec::new() }))
+        // An alarm ends by itself, so a request to deactivate one changes nothing.
+        let full =
+            self.0.node().full_disks().into_iter().filter(|_| request.get_ref().action() == AlarmAction::Get);
+        let alarms = full
+            .map(|node| pb::AlarmMember { member_id: node.0, alarm: pb::AlarmType::Nospace.into() })
+            .collect();
+        Ok(Response::new(pb::AlarmResponse { header: self.0.header().await?, alarms }))
     }
 
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {

@@ -12,6 +12,7 @@ use crate::machine::outcome::Outcome;
 use crate::net::{AdmissionError, BulkSource, DataAge, FileId, HandshakeRefusal, PeerHandler};
 use crate::node::cluster::rollback_guard::KnownCounters;
 use crate::node::cluster::version::check_supported;
+use crate::node::disk::DiskLevel;
 use crate::node::inner::{Inner, Node};
 use crate::node::replica::machine::Machine;
 use crate::node::replica::raft_loop::RaftRequest;
@@ -106,6 +107,13 @@ impl PeerHandler for NodePeerHandler {
 }
 
 impl Node {
+    fn take_disk_alarm(&self, from: NodeId, level: i32) -> RpcResult {
+        let (context, level) =
+            (&self.inner.context, DiskLevel::try_from(level).unwrap_or(DiskLevel::Critical));
+        context.disks.raise(from, level, context.clock.now().monotonic_ms);
+        RpcResult::Done(())
+    }
+
     /// Handles the request of another node.
     async fn answer(&self, from: NodeId, question: RpcMethod) -> Result<RpcResult, Error> {
         self.check_alive()?;
@@ -169,6 +177,7 @@ impl Node {
                 Ok(RpcResult::Settings(self.settings_here(GroupId(group), Index(index)).await?))
             }
             RpcMethod::CompileModule(digest) => self.compile_module(from, digest_of(digest)?).await,
+            RpcMethod::DiskAlarm(level) => Ok(self.take_disk_alarm(from, level)),
             RpcMethod::Transfer(Transfer { group, to }) => {
                 self.transfer_here(GroupId(group), ReplicaId(to)).await?;
                 Ok(RpcResult::Done(()))

@@ -79,11 +79,8 @@ pub async fn run(inner: Arc<Inner>) {
 impl Node {
     /// The groups that this node leads, with their terms.
     pub(in crate::node) fn led_replicas(&self) -> Vec<(Arc<Replica>, u64)> {
-        let machines = self.inner.registry.all();
-        let replicas = machines.iter().filter_map(|machine| machine.replica().cloned());
-        let all = std::iter::once(self.inner.catalog_replica.clone()).chain(replicas);
         let led = |replica: Arc<Replica>| replica.leading_term().map(|term| (replica, term.0));
-        all.filter_map(led).collect()
+        self.inner.registry.replicas().into_iter().filter_map(led).collect()
     }
 
     /// Takes the next step towards what the catalog wants. Returns true if there is none.

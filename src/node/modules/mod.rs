@@ -49,6 +49,7 @@ impl Node {
     /// module was sent.
     pub async fn push_module(&self, push: Push) -> Result<ModuleInfo, Error> {
         self.check_alive()?;
+        self.check_disks()?;
         let (inner, label) = (self.inner.clone(), push.label);
         let take = move || inner.module_cache.take(push.digest, push.bytes);
         let taken = background::blocking("storing a module", take).await??;

@@ -35,6 +35,7 @@ use crate::node::replica::raft_loop::{RaftRequest, Waiter};
 use crate::node::rpc::OutcomeWithReason;
 use crate::storage::entry::{Entry, EntryKind};
 use crate::trace::TraceContext;
+use crate::wasm::instance::take_fuel_used;
 
 /// A change of a machine's rows.
 pub enum Changed<'a> {
@@ -345,6 +346,7 @@ impl Applier {
         }
         drop(spans);
         self.send_beacon(replica, context);
+        replica.usage.lock().count(&batch, &applied.outcomes);
         context.note_written(entry.data.len() as u64);
         context.metrics.batch_applied(batch.operations.len(), context.clock.elapsed_ns() - begun_ns);
         Ok(Some(applied))
@@ -367,6 +369,7 @@ impl Applier {
     ) -> Result<Applied, ApplyError> {
         let (view, replay) = (self.view.clone(), ReplaySource::of(context, self.group));
         let applied = self.behavior.apply(&self.head, index, batch, view, &replay);
+        replica.usage.lock().fuel += take_fuel_used();
         let mut applied = applied.map_err(|halt| match halt {
             Halt::Fault(fault) => fault.into(),
             Halt::NeedsVerdict { offset } => ApplyError::NeedsVerdict(offset),

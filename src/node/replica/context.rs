@@ -11,6 +11,7 @@ use crate::channel::Sender;
 use crate::error::Fault;
 use crate::id::{GroupId, Index};
 use crate::net::Net;
+use crate::node::disk::DiskAlarms;
 use crate::node::metrics::Metrics;
 use crate::node::replica::background_tasks::BackgroundTasks;
 use crate::node::replica::consistency_check::EffectBudget;
@@ -52,6 +53,8 @@ pub struct NodeContext {
     pub incoming: Mutex<HashSet<GroupId>>,
     /// Bounds the memory for the remembered effects of recent batches.
     pub effect_budget: EffectBudget,
+    /// How full the disks of the nodes are.
+    pub disks: DiskAlarms,
     /// The node's clock.
     pub clock: Clock,
     /// The node's metrics.

@@ -42,6 +42,7 @@ use crate::error::Error;
 use crate::id::{Digest, GroupId, Index, LogTime, Revision, Term};
 use crate::machine::batch::AppliedState;
 use crate::machine::view::View;
+use crate::node::metrics::MachineUsage;
 use crate::node::replica::applier::Applier;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::raft_loop::Waiter;
@@ -121,6 +122,8 @@ pub struct Replica {
     installs: watch::Sender<u64>,
     /// The machine's watchers on this node.
     hub: Arc<Hub>,
+    /// What the replica has applied since the node started, for the metrics.
+    pub usage: Mutex<MachineUsage>,
 }
 
 /// Why a machine is not served here.
@@ -160,6 +163,7 @@ impl Replica {
             missing_module: ArcSwapOption::empty(),
             installs: watch::Sender::new(0),
             hub,
+            usage: Mutex::default(),
         }
     }
 
@@ -212,6 +216,14 @@ impl Replica {
         self.read_state.store(Arc::new(read_state));
         self.applied_term.fetch_max(term.0, Ordering::Release);
         self.applied.send_replace(index);
+    }
+
+    /// Gives an idle replica a new view of the same rows. A view is a snapshot of the whole database, so an
+    /// old one keeps the rows on disk that other machines have deleted since.
+    pub(super) fn renew_view(&self, context: &NodeContext) {
+        let Some(_applier) = self.try_applier().filter(|_| !self.ended()) else { return };
+        let view = context.state.snapshot_view(self.group);
+        self.read_state.store(Arc::new(ReadState { view, ..*self.read_state() }));
     }
 
     /// The state that queries read.

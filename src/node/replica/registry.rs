@@ -1,17 +1,19 @@
 //! The machines that are open on this node, by name and by group.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+use super::Replica;
 use super::machine::Machine;
 use crate::id::GroupId;
 
 /// The machines that this node knows. Looked up on every request; changes are rare and quick, so readers
 /// hardly wait.
 pub struct Registry {
+    catalog_replica: OnceLock<Arc<Replica>>,
     open: RwLock<Machines>,
     /// Counts changes, to wake those that wait for one.
     changes: watch::Sender<u64>,
@@ -28,11 +30,23 @@ struct Machines {
 
 impl Default for Registry {
     fn default() -> Registry {
-        Registry { open: RwLock::default(), changes: watch::Sender::new(0) }
+        Registry { catalog_replica: OnceLock::new(), open: RwLock::default(), changes: watch::Sender::new(0) }
     }
 }
 
 impl Registry {
+    /// Adds the replica of the catalog, which belongs to no machine.
+    pub fn set_catalog_replica(&self, replica: &Arc<Replica>) {
+        self.catalog_replica.get_or_init(|| replica.clone());
+    }
+
+    /// All replicas on this node, that of the catalog first.
+    pub fn replicas(&self) -> Vec<Arc<Replica>> {
+        let machines = self.all();
+        let replicas = machines.iter().filter_map(|machine| machine.replica());
+        self.catalog_replica.get().into_iter().chain(replicas).cloned().collect()
+    }
+
     /// The machine of this name.
     pub fn get(&self, name: &str) -> Option<Arc<Machine>> {
         self.open.read().by_name.get(name).cloned()

@@ -55,6 +55,7 @@ impl Node {
         settings.unwrap_or_default().check().map_err(Error::Invalid)?;
         crate::catalog::check_name(name).map_err(Error::Invalid)?;
         crate::catalog::check_replicas(replicas).map_err(Error::Invalid)?;
+        self.check_disks()?;
         if let Some(settings) = &settings {
             self.check_version(settings.needed_version(), "these settings").await?;
             check_world(settings, self.find_module(module).await?.world)?;

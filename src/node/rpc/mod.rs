@@ -34,7 +34,7 @@ impl From<Applied> for OutcomeWithReason {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcMethod", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(oneof = "RpcMethod", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18")]
     pub question: Option<RpcMethod>,
 }
 
@@ -92,6 +92,9 @@ pub enum RpcMethod {
     /// Store and compile a module of the sender, and answer once that is done: its digest.
     #[prost(bytes = "vec", tag = "17")]
     CompileModule(Vec<u8>),
+    /// Note that the sender's disk is full: its [`DiskLevel`](crate::node::disk::DiskLevel).
+    #[prost(int32, tag = "18")]
+    DiskAlarm(i32),
 }
 
 /// The parameters of [`RpcMethod::Leases`].

@@ -11,6 +11,7 @@ use super::periodic::PeriodicThread;
 use super::retention::Retention;
 use crate::error::Fault;
 use crate::id::Index;
+use crate::node::disk::DiskLevel;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, QueryExecutor};
 use crate::node::replica::raft_loop::RaftRequest;
@@ -22,6 +23,9 @@ const LAY_OUT_AFTER_MS: u64 = 1_000;
 
 /// Event history is checked once in this many rounds.
 const RETENTION_ROUNDS: u32 = 5;
+
+/// Time between two checkpoints while the disk is full.
+const FULL_INTERVAL_MS: u64 = 1_000;
 
 /// When to make a checkpoint.
 #[derive(Clone, Copy, Debug)]
@@ -75,8 +79,12 @@ impl Checkpointer {
         }
         let bytes = self.context.unflushed_bytes.load(Ordering::Relaxed);
         let old = now_ms >= self.flushed_ms + self.settings.flush_interval_ms;
-        if bytes >= self.settings.flush_bytes || (bytes > 0 && (old || stopping)) {
+        // Deletions free space only once they are flushed.
+        let is_full =
+            self.context.disks.own() >= DiskLevel::Full && now_ms >= self.flushed_ms + FULL_INTERVAL_MS;
+        if is_full || bytes >= self.settings.flush_bytes || (bytes > 0 && (old || stopping)) {
             self.flushed_ms = now_ms;
+            self.registry.replicas().iter().for_each(|replica| replica.renew_view(&self.context));
             checkpoint(&self.context, &self.registry)?;
         }
         Ok(())

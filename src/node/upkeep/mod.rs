@@ -5,9 +5,11 @@
 //! - `checkpoint`: flushes state and truncates the log; `resident_snapshots`: snapshots resident machines
 //! - `snapshot_transfer`: sends snapshots to replicas that are behind the log
 //! - `retention`: trims event history; `machine_gc`: deletes the state of removed machines
+//! - `disk_space`: watches the disk, and frees space when it is full
 
 pub(in crate::node) mod background_tasks;
 pub(in crate::node) mod checkpoint;
+pub(in crate::node) mod disk_space;
 pub(in crate::node) mod machine_gc;
 pub(in crate::node) mod periodic;
 pub(in crate::node) mod resident_snapshots;

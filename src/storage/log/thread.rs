@@ -120,6 +120,12 @@ impl Drop for LogThread {
 }
 
 impl LogQueue {
+    /// Frees the space of truncated entries. Blocks.
+    pub(crate) fn compact_deleted(&self) -> Result<(), Fault> {
+        self.db.flush(&[FamilyName::DEFAULT])?;
+        self.db.compact_deleted(FamilyName::DEFAULT)
+    }
+
     /// Queues `writes`. The queue is bounded by its users: a Raft group has a bounded number of entries in
     /// flight.
     pub fn write(&self, writes: Vec<LogWrite>) -> Result<(), Fault> {

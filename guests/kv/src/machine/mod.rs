@@ -91,7 +91,10 @@ fn command<H: Host>(writer: &mut Writer<'_, H>, bytes: &[u8]) -> Result<Vec<u8>,
         }
         Kind::Compaction => upkeep::compact(writer, &decode::<CompactionRequest>(request)?),
         Kind::Range => range(&writer.reader(), request),
-        Kind::Status => Err(Refusal::malformed("a status is asked for by a query")),
+        Kind::Status => {
+            upkeep::continue_compaction(writer)?;
+            status(&writer.reader())
+        }
     }
 }
 

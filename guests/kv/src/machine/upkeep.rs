@@ -64,6 +64,13 @@ pub(crate) fn compact<H: Host>(
     Ok(answer)
 }
 
+/// Removes more of the history that was compacted. For a machine without writes, as on a full disk.
+pub(crate) fn continue_compaction<H: Host>(writer: &mut Writer<'_, H>) -> Result<(), Refusal> {
+    let mut meta = Meta::read(writer.host)?;
+    remove_step(writer, &mut meta, COMPACTION)?;
+    writer.set_meta(&meta)
+}
+
 /// Does a step if one is due and there is something to do.
 pub(crate) fn step<H: Host>(writer: &mut Writer<'_, H>) -> Result<(), Refusal> {
     if !writer.changed() || writer.revision % STEP_INTERVAL_REVISIONS != 0 || enough(writer) {

@@ -22,7 +22,7 @@ pub enum Kind {
     Txn = 4,
     /// `CompactionRequest`, answered by `CompactionResponse`: in a command.
     Compaction = 5,
-    /// `StatusRequest`, answered by `StatusResponse`: in a query.
+    /// `StatusRequest`, answered by `StatusResponse`. As a command, it first continues a compaction.
     Status = 6,
 }
 

@@ -1,0 +1,194 @@
+//! The health checks of a node, for `/readyz`, `status`, `doctor` and the metrics.
+//!
+//! Must never send a request or wake a Raft group: checks run often, and must answer without a majority.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use indicatif::HumanBytes;
+use rustix::process::{Resource, getrlimit};
+
+use super::Node;
+use super::disk::DiskLevel;
+use super::replica::Replica;
+use super::replica::machine::{Machine, NotOpen};
+use super::types::HealthCheck;
+use crate::error::Error;
+use crate::id::NodeId;
+use crate::storage::space::DiskSpace;
+use crate::tls;
+
+const DAY_SECONDS: i64 = 86_400;
+/// A certificate that expires within this many days causes a warning.
+const CERTIFICATE_DAYS_MIN: i64 = 14;
+/// A disk that takes longer for a synced write on average causes a warning.
+const LOG_WRITE_MS_MAX: u64 = 50;
+/// A lower limit on open files causes a warning.
+const OPEN_FILES_MIN: u64 = 4_096;
+/// A problem names at most this many machines.
+const NAMES_MAX: usize = 5;
+
+/// What a check has found, with the remedy.
+enum Problem {
+    Warning(String),
+    Failure(String),
+}
+
+impl Node {
+    /// Runs all health checks.
+    pub fn checks(&self) -> Vec<HealthCheck> {
+        let backup_error = self.inner.context.metrics.health.backup_error.lock().clone();
+        let found = [
+            ("majority", self.check_majority().err().map(|why| Problem::Failure(why.to_string()))),
+            ("peers", self.unreachable_peers()),
+            ("machines", self.unavailable_machines()),
+            ("halted", self.halted_machines()),
+            ("disk", self.low_disk()),
+            ("disk_speed", self.slow_disk()),
+            ("certificates", self.expiring_certificate()),
+            ("open_files", few_open_files()),
+            ("backup", backup_error.map(|why| Problem::Warning(format!("the last backup failed: {why}")))),
+        ];
+        let check = |(name, problem): (&str, Option<Problem>)| {
+            let fails = matches!(problem, Some(Problem::Failure(_)));
+            let problem = problem.map(|(Problem::Warning(text) | Problem::Failure(text))| text);
+            HealthCheck { name: name.into(), problem: problem.unwrap_or_default(), fails }
+        };
+        found.into_iter().map(check).collect()
+    }
+
+    /// Fails if this node reaches neither a majority of the cluster nor a leader. An election alone is no
+    /// failure.
+    pub fn check_majority(&self) -> Result<(), Error> {
+        let (catalog, reachable) = (self.inner.catalog.load(), self.reachable_nodes());
+        let voters = || catalog.nodes.values().filter(|node| node.voter);
+        let (reached, all) =
+            (voters().filter(|node| reachable.contains(&node.node())).count(), voters().count());
+        if 2 * reached > all || has_leader(&self.inner.catalog_replica, &reachable) {
+            return Ok(());
+        }
+        Err(Error::Unavailable(format!(
+            "no majority: this node reaches {reached} of {all} voting nodes. Start the others; if they are lost \
+             for good, see `statehouse recover --help`"
+        )))
+    }
+
+    /// Sets the metrics that the checks are based on.
+    pub(super) fn update_health_metrics(&self) {
+        let (context, catalog) = (&self.inner.context, &self.inner.catalog_replica);
+        let metrics = &context.metrics.health;
+        metrics.leader_known.set(has_leader(catalog, &self.reachable_nodes()).into());
+        let groups = self.machines_without_majority().len() + usize::from(self.check_majority().is_err());
+        metrics.groups_without_majority.set(groups as i64);
+        metrics.disk_full.set((context.disks.own() >= DiskLevel::Full).into());
+        if let Some(space) = DiskSpace::of(self.inner.directory.root()) {
+            metrics.disk_used_percent.set(100 - (space.free_bytes / (space.total_bytes / 100).max(1)) as i64);
+        }
+        metrics.certificate_expiry.set(self.first_expiry().map_or(0, |(at, _)| at));
+    }
+
+    fn reachable_nodes(&self) -> BTreeSet<NodeId> {
+        self.members().into_iter().filter(|member| member.reachable).map(|member| member.node).collect()
+    }
+
+    fn unreachable_peers(&self) -> Option<Problem> {
+        let silent = self.members().into_iter().filter(|member| !member.reachable);
+        let names = listed(silent.map(|member| member.name).collect())?;
+        Some(Problem::Warning(format!(
+            "cannot reach the nodes {names}: start them, check the network, or `statehouse member remove` them"
+        )))
+    }
+
+    fn machines_without_majority(&self) -> Vec<String> {
+        let reachable = self.reachable_nodes();
+        self.machines_where(|machine| {
+            let replicas = &machine.record.replicas;
+            let reached = replicas.iter().filter(|replica| reachable.contains(&replica.node())).count();
+            2 * reached <= replicas.len() && !machine.replica().is_some_and(|own| has_leader(own, &reachable))
+        })
+    }
+
+    fn unavailable_machines(&self) -> Option<Problem> {
+        let names = listed(self.machines_without_majority())?;
+        Some(Problem::Failure(format!(
+            "no majority of the replicas of {names} can be reached: start the nodes that `statehouse machine \
+             show` lists"
+        )))
+    }
+
+    fn halted_machines(&self) -> Option<Problem> {
+        let names = listed(self.machines_where(|machine| match &machine.open {
+            Ok(open) => open.replica.halted().is_some(),
+            Err(why) => matches!(why, NotOpen::Broken(_)),
+        }))?;
+        Some(Problem::Failure(format!(
+            "the replicas of {names} are halted: see `statehouse machine explain`, then `statehouse machine reseed`"
+        )))
+    }
+
+    fn machines_where(&self, holds: impl Fn(&Machine) -> bool) -> Vec<String> {
+        let machines = self.inner.registry.all();
+        machines.iter().filter(|machine| holds(machine)).map(|machine| machine.record.name.clone()).collect()
+    }
+
+    fn low_disk(&self) -> Option<Problem> {
+        let space = DiskSpace::of(self.inner.directory.root())?;
+        let rest = format!(
+            "{} of {} are free. Enlarge it, delete a machine, or delete keys and run `statehouse kv compact`",
+            HumanBytes(space.free_bytes),
+            HumanBytes(space.total_bytes)
+        );
+        match self.inner.context.disks.own() {
+            DiskLevel::Normal => None,
+            DiskLevel::Low => Some(Problem::Warning(format!("the disk is nearly full: {rest}"))),
+            _ => Some(Problem::Failure(format!("the disk is full, and writes are refused: {rest}"))),
+        }
+    }
+
+    fn slow_disk(&self) -> Option<Problem> {
+        let took_ms = self.inner.context.metrics.stages.recent_log_write_ns() / 1_000_000;
+        (took_ms > LOG_WRITE_MS_MAX).then(|| {
+            Problem::Warning(format!(
+                "a synced write takes {took_ms} ms, more than {LOG_WRITE_MS_MAX}: give the node an SSD of its own"
+            ))
+        })
+    }
+
+    fn first_expiry(&self) -> Option<(i64, &Path)> {
+        let config = &self.inner.config;
+        config.client_tls.iter().chain(&config.peer_tls).filter_map(tls::first_expiry).min()
+    }
+
+    fn expiring_certificate(&self) -> Option<Problem> {
+        let (at, file) = self.first_expiry()?;
+        let (left, file) = (at - (self.inner.context.clock.now().wall_ms / 1_000) as i64, file.display());
+        let remedy = "write a new one over it; no restart is needed";
+        if left <= 0 {
+            return Some(Problem::Failure(format!("the certificate {file} has expired: {remedy}")));
+        }
+        (left < CERTIFICATE_DAYS_MIN * DAY_SECONDS).then(|| {
+            Problem::Warning(format!("the certificate {file} expires in {} hours: {remedy}", left / 3_600))
+        })
+    }
+}
+
+fn has_leader(replica: &Replica, reachable: &BTreeSet<NodeId>) -> bool {
+    replica.is_leader()
+        || replica.role().and_then(|role| role.leader).is_some_and(|node| reachable.contains(&node))
+}
+
+fn few_open_files() -> Option<Problem> {
+    let limit = getrlimit(Resource::Nofile).current.filter(|limit| *limit < OPEN_FILES_MIN)?;
+    Some(Problem::Warning(format!(
+        "the process may open only {limit} files: raise `ulimit -Hn` or `LimitNOFILE=` to {OPEN_FILES_MIN} or more"
+    )))
+}
+
+/// Lists the first names; `None` if there are none.
+fn listed(names: Vec<String>) -> Option<String> {
+    match names.len() {
+        0 => None,
+        1..=NAMES_MAX => Some(names.join(", ")),
+        count => Some(format!("{} and {} more", names[..NAMES_MAX].join(", "), count - NAMES_MAX)),
+    }
+}

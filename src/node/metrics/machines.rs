@@ -1,0 +1,109 @@
+//! Metrics for each machine, with a bounded number of labels.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use super::Label;
+use crate::machine::batch::{Act, Batch};
+use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
+
+/// This many machines have a label of their own.
+const LABELS_MAX: usize = 100;
+/// The label for the sum of the others. No machine can have this name.
+const OTHERS: &str = "_other";
+
+/// The figures of one replica.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MachineUsage {
+    pub commands: u64,
+    pub refusals: u64,
+    pub traps: u64,
+    pub exhausted: u64,
+    pub fuel: u64,
+    pub state_bytes: u64,
+    pub watches: u64,
+}
+
+impl MachineUsage {
+    /// Counts the commands of an applied batch.
+    pub fn count(&mut self, batch: &Batch, outcomes: &[OutcomeAt]) {
+        let operations = batch.operations.iter().zip(outcomes);
+        for (_, at) in operations.filter(|(operation, _)| matches!(operation.act, Some(Act::Command(_)))) {
+            self.commands += 1;
+            match at.outcome {
+                Outcome::Ok(_) => {}
+                Outcome::Host(HostCode::Trapped) => self.traps += 1,
+                Outcome::Host(HostCode::Exhausted) => self.exhausted += 1,
+                Outcome::Refused(_) | Outcome::Host(_) => self.refusals += 1,
+            }
+        }
+    }
+}
+
+/// The name of a metric, its help, and its value.
+type Definition = (&'static str, &'static str, fn(&MachineUsage) -> u64);
+
+const COUNTERS: [Definition; 5] = [
+    ("machine_commands", "Commands that the replica has applied", |usage| usage.commands),
+    ("machine_refusals", "Commands that the machine or the host refused", |usage| usage.refusals),
+    ("machine_traps", "Commands that trapped", |usage| usage.traps),
+    ("machine_exhausted", "Commands that ran out of fuel", |usage| usage.exhausted),
+    ("machine_fuel", "Fuel that inputs used; small commands of builtin:kv use none", |usage| usage.fuel),
+];
+const GAUGES: [Definition; 2] = [
+    ("machine_state_bytes", "Estimated size on disk, as of the last flush", |usage| usage.state_bytes),
+    ("machine_watches", "Open watches of the replica", |usage| usage.watches),
+];
+
+/// The metrics of all machines, as of the last scrape.
+#[derive(Default)]
+pub struct MachineMetrics {
+    counters: [Family<Label, Counter>; COUNTERS.len()],
+    gauges: [Family<Label, Gauge>; GAUGES.len()],
+}
+
+impl MachineMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        for (family, (name, help, _)) in self.counters.iter().zip(COUNTERS) {
+            registry.register(name, help, family.clone());
+        }
+        for (family, (name, help, _)) in self.gauges.iter().zip(GAUGES) {
+            registry.register(name, help, family.clone());
+        }
+    }
+
+    /// Replaces all values. The first machines get the labels.
+    pub fn set(&self, machines: Vec<(String, MachineUsage)>) {
+        self.counters.iter().for_each(Family::clear);
+        self.gauges.iter().for_each(Family::clear);
+        for (number, (name, usage)) in machines.into_iter().enumerate() {
+            let label = [("machine", if number < LABELS_MAX { name } else { OTHERS.to_owned() })];
+            for (family, (_, _, value)) in self.counters.iter().zip(COUNTERS) {
+                family.get_or_create(&label).inc_by(value(&usage));
+            }
+            for (family, (_, _, value)) in self.gauges.iter().zip(GAUGES) {
+                family.get_or_create(&label).inc_by(value(&usage) as i64);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_over_the_limit_share_one_label() {
+        let (metrics, mut registry, mut text) =
+            (MachineMetrics::default(), Registry::default(), String::new());
+        metrics.register(&mut registry);
+        let usage = MachineUsage { traps: 2, ..MachineUsage::default() };
+        metrics.set(vec![("deleted".into(), usage)]);
+        metrics.set((0..1_000).map(|number| (format!("m{number}"), usage)).collect());
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        assert_eq!(text.matches("machine_traps_total{").count(), LABELS_MAX + 1);
+        assert!(text.contains("machine_traps_total{machine=\"_other\"} 1800"), "{text}");
+    }
+}
