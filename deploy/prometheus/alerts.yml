@@ -1,0 +1,133 @@
+# Scrape each cluster as a job of its own, with "statehouse" in its name.
+groups:
+  - name: statehouse
+    rules:
+      - alert: StatehouseNodeDown
+        expr: up{job=~".*statehouse.*"} == 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          description: Check the node's process and log.
+
+      - alert: StatehouseNoLeader
+        expr: statehouse_leader_known == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader."
+          description: Check the other nodes and the network with `statehouse doctor`.
+
+      - alert: StatehouseNoMajority
+        expr: statehouse_groups_without_majority > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Raft groups on {{ $labels.instance }} have no majority."
+          description: Start the missing nodes. If they are lost for good, see `statehouse recover --help`.
+
+      - alert: StatehousePeerDisconnected
+        expr: statehouse_peer_connected == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}."
+          description: Check that node, its peer port and its certificate.
+
+      - alert: StatehouseMachineHalted
+        expr: statehouse_machines_halted > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} is halted."
+          description: Find it with `statehouse status`, then see `statehouse machine explain --help`.
+
+      - alert: StatehouseReplicaBehind
+        expr: statehouse_peer_entries_behind > 10000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.peer }} lags behind {{ $labels.instance }}."
+          description: Check the disk and the network of that node.
+
+      - alert: StatehouseApplyBehind
+        expr: statehouse_entries_unapplied > 1000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is slow to apply committed entries."
+          description: Check the node's processors, and the fuel that its machines use.
+
+      - alert: StatehouseDiskLow
+        expr: statehouse_disk_used_percent > 80
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is more than 80% full."
+          description: Enlarge the disk or delete data.
+
+      - alert: StatehouseDiskFull
+        expr: statehouse_disk_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full, and commands that add data are refused."
+          description: Enlarge the disk or delete data. The node resumes by itself.
+
+      - alert: StatehouseDiskSlow
+        expr: histogram_quantile(0.99, rate(statehouse_log_write_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 1% of log writes on {{ $labels.instance }} take over 250 ms."
+          description: Give the node a faster disk, or one of its own.
+
+      - alert: StatehouseCertificateExpiring
+        expr: (statehouse_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} is valid for less than 14 days."
+          description: Replace its files. The node reloads them.
+
+      - alert: StatehouseBackupFailed
+        expr: increase(statehouse_backup_failures_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A backup on {{ $labels.instance }} failed in the last hour."
+          description: The node's log has the reason.
+
+      # Only the node that made a backup reports it, and only until that node restarts.
+      - alert: StatehouseBackupOverdue
+        expr: |
+          time() - max by (job) (max_over_time(statehouse_backup_last_success_timestamp_seconds[15d]))
+          > 2 * max by (job) (statehouse_backup_interval_seconds > 0)
+        for: 60m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has had no backup for two intervals."
+          description: Check the destination, and the log of the catalog's leader.
+
+      - alert: StatehouseClientErrors
+        expr: |
+          sum by (job) (rate(statehouse_client_errors_total{code=~"Unavailable|DeadlineExceeded|Internal|Unknown|DataLoss"}[5m]))
+          > 0.05 * sum by (job) (rate(statehouse_commands_total[5m]) + rate(statehouse_queries_total[5m]))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} fails to serve more than 5% of requests."
+          description: Run `statehouse doctor`.
+
+      - alert: StatehouseMachineTrapping
+        expr: max by (job, machine) (rate(statehouse_machine_traps_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Commands keep trapping in the machine {{ $labels.machine }}."
+          description: Fix its component, and run `statehouse machine upgrade`.
+
+      - alert: StatehouseMachineExhausted
+        expr: max by (job, machine) (rate(statehouse_machine_exhausted_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Commands keep exceeding the limits of the machine {{ $labels.machine }}."
+          description: Send smaller commands. `statehouse machine show` prints the limits.

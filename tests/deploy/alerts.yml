@@ -1,0 +1,236 @@
+# Shows each alert silent, then firing. Where the series of node b differs, b is healthy and must not fire.
+rule_files: [../../deploy/prometheus/alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="statehouse", instance="a"}', values: "0x60"}
+      - {series: 'up{job="statehouse", instance="b"}', values: "1 0 0 1x60"}
+    alert_rule_test:
+      - {alertname: StatehouseNodeDown, eval_time: 2m, exp_alerts: []}
+      - alertname: StatehouseNodeDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse, instance: a}
+            exp_annotations:
+              summary: Prometheus cannot scrape a.
+              description: Check the node's process and log.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_leader_known{job="statehouse", instance="a"}', values: "0x60"}
+      - {series: 'statehouse_leader_known{job="statehouse", instance="b"}', values: "1 1 0 1x60"}
+    alert_rule_test:
+      - {alertname: StatehouseNoLeader, eval_time: 0m, exp_alerts: []}
+      - alertname: StatehouseNoLeader
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse, instance: a}
+            exp_annotations:
+              summary: a knows no leader.
+              description: Check the other nodes and the network with `statehouse doctor`.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_groups_without_majority{job="statehouse", instance="a"}', values: "2x60"}
+      - {series: 'statehouse_groups_without_majority{job="statehouse", instance="b"}', values: "0x60"}
+    alert_rule_test:
+      - {alertname: StatehouseNoMajority, eval_time: 0m, exp_alerts: []}
+      - alertname: StatehouseNoMajority
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse, instance: a}
+            exp_annotations:
+              summary: Raft groups on a have no majority.
+              description: Start the missing nodes. If they are lost for good, see `statehouse recover --help`.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_peer_connected{job="statehouse", instance="a", peer="7"}', values: "0x60"}
+      - {series: 'statehouse_peer_connected{job="statehouse", instance="b", peer="7"}', values: "1x60"}
+    alert_rule_test:
+      - {alertname: StatehousePeerDisconnected, eval_time: 4m, exp_alerts: []}
+      - alertname: StatehousePeerDisconnected
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a, peer: 7}
+            exp_annotations:
+              summary: a cannot reach node 7.
+              description: Check that node, its peer port and its certificate.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machines_halted{job="statehouse", instance="a"}', values: "1x60"}
+      - {series: 'statehouse_machines_halted{job="statehouse", instance="b"}', values: "0x60"}
+    alert_rule_test:
+      - {alertname: StatehouseMachineHalted, eval_time: 1m, exp_alerts: []}
+      - alertname: StatehouseMachineHalted
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse, instance: a}
+            exp_annotations:
+              summary: A replica on a is halted.
+              description: Find it with `statehouse status`, then see `statehouse machine explain --help`.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_peer_entries_behind{job="statehouse", instance="a", peer="7"}', values: "20000x60"}
+      - {series: 'statehouse_peer_entries_behind{job="statehouse", instance="b", peer="7"}', values: "500x60"}
+    alert_rule_test:
+      - {alertname: StatehouseReplicaBehind, eval_time: 9m, exp_alerts: []}
+      - alertname: StatehouseReplicaBehind
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a, peer: 7}
+            exp_annotations:
+              summary: Node 7 lags behind a.
+              description: Check the disk and the network of that node.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_entries_unapplied{job="statehouse", instance="a"}', values: "2000x60"}
+      - {series: 'statehouse_entries_unapplied{job="statehouse", instance="b"}', values: "50x60"}
+    alert_rule_test:
+      - {alertname: StatehouseApplyBehind, eval_time: 9m, exp_alerts: []}
+      - alertname: StatehouseApplyBehind
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a}
+            exp_annotations:
+              summary: a is slow to apply committed entries.
+              description: Check the node's processors, and the fuel that its machines use.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_disk_used_percent{job="statehouse", instance="a"}', values: "81x60"}
+      - {series: 'statehouse_disk_used_percent{job="statehouse", instance="b"}', values: "80x60"}
+    alert_rule_test:
+      - {alertname: StatehouseDiskLow, eval_time: 9m, exp_alerts: []}
+      - alertname: StatehouseDiskLow
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a}
+            exp_annotations:
+              summary: The disk of a is more than 80% full.
+              description: Enlarge the disk or delete data.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_disk_full{job="statehouse", instance="a"}', values: "0 1x60"}
+      - {series: 'statehouse_disk_full{job="statehouse", instance="b"}', values: "0x60"}
+    alert_rule_test:
+      - {alertname: StatehouseDiskFull, eval_time: 0m, exp_alerts: []}
+      - alertname: StatehouseDiskFull
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse, instance: a}
+            exp_annotations:
+              summary: The disk of a is full, and commands that add data are refused.
+              description: Enlarge the disk or delete data. The node resumes by itself.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_log_write_seconds_bucket{job="statehouse", instance="a", le="0.01024"}', values: "0+90x60"}
+      - {series: 'statehouse_log_write_seconds_bucket{job="statehouse", instance="a", le="+Inf"}', values: "0+100x60"}
+      - {series: 'statehouse_log_write_seconds_bucket{job="statehouse", instance="b", le="0.01024"}', values: "0+1000x60"}
+      - {series: 'statehouse_log_write_seconds_bucket{job="statehouse", instance="b", le="+Inf"}', values: "0+1001x60"}
+      - {series: 'statehouse_log_write_seconds_bucket{job="statehouse", instance="a", le="0.65536"}', values: "0+95x60"}
+      - {series: 'statehouse_log_write_seconds_bucket{job="statehouse", instance="b", le="0.65536"}', values: "0+1001x60"}
+    alert_rule_test:
+      - {alertname: StatehouseDiskSlow, eval_time: 9m, exp_alerts: []}
+      - alertname: StatehouseDiskSlow
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a}
+            exp_annotations:
+              summary: More than 1% of log writes on a take over 250 ms.
+              description: Give the node a faster disk, or one of its own.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_certificate_expiry_timestamp_seconds{job="statehouse", instance="a"}', values: "1209900x60"}
+      - {series: 'statehouse_certificate_expiry_timestamp_seconds{job="statehouse", instance="b"}', values: "0x60"}
+    alert_rule_test:
+      - {alertname: StatehouseCertificateExpiring, eval_time: 4m, exp_alerts: []}
+      - alertname: StatehouseCertificateExpiring
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a}
+            exp_annotations:
+              summary: The certificate of a is valid for less than 14 days.
+              description: Replace its files. The node reloads them.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_backup_failures_total{job="statehouse", instance="a"}', values: "0x4 1x60"}
+      - {series: 'statehouse_backup_failures_total{job="statehouse", instance="b"}', values: "3x60"}
+    alert_rule_test:
+      - {alertname: StatehouseBackupFailed, eval_time: 4m, exp_alerts: []}
+      - alertname: StatehouseBackupFailed
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a}
+            exp_annotations:
+              summary: A backup on a failed in the last hour.
+              description: The node's log has the reason.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_backup_interval_seconds{job="statehouse", instance="a"}', values: "3600x300"}
+      - {series: 'statehouse_backup_interval_seconds{job="statehouse", instance="b"}', values: "3600x300"}
+      - {series: 'statehouse_backup_last_success_timestamp_seconds{job="statehouse", instance="a"}', values: "0x59 3600x9 0x230"}
+      - {series: 'statehouse_backup_last_success_timestamp_seconds{job="statehouse", instance="b"}', values: "0x300"}
+      - {series: 'statehouse_backup_interval_seconds{job="statehouse-unscheduled"}', values: "0x300"}
+      - {series: 'statehouse_backup_last_success_timestamp_seconds{job="statehouse-unscheduled"}', values: "0x300"}
+    alert_rule_test:
+      - {alertname: StatehouseBackupOverdue, eval_time: 235m, exp_alerts: []}
+      - alertname: StatehouseBackupOverdue
+        eval_time: 245m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse}
+            exp_annotations:
+              summary: statehouse has had no backup for two intervals.
+              description: Check the destination, and the log of the catalog's leader.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_client_errors_total{job="statehouse", instance="a", code="Unavailable"}', values: "0+4x20 100+20x40"}
+      - {series: 'statehouse_client_errors_total{job="statehouse", instance="a", code="NotFound"}', values: "0+50x60"}
+      - {series: 'statehouse_commands_total{job="statehouse", instance="a"}', values: "0+50x60"}
+      - {series: 'statehouse_queries_total{job="statehouse", instance="a"}', values: "0+50x60"}
+    alert_rule_test:
+      - {alertname: StatehouseClientErrors, eval_time: 20m, exp_alerts: []}
+      - alertname: StatehouseClientErrors
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse}
+            exp_annotations:
+              summary: statehouse fails to serve more than 5% of requests.
+              description: Run `statehouse doctor`.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machine_traps_total{job="statehouse", instance="a", machine="kv"}', values: "0 1x19 2+1x40"}
+      - {series: 'statehouse_machine_traps_total{job="statehouse", instance="b", machine="kv"}', values: "0 1x19 2+1x40"}
+    alert_rule_test:
+      - {alertname: StatehouseMachineTrapping, eval_time: 15m, exp_alerts: []}
+      - alertname: StatehouseMachineTrapping
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: kv}
+            exp_annotations:
+              summary: Commands keep trapping in the machine kv.
+              description: Fix its component, and run `statehouse machine upgrade`.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machine_exhausted_total{job="statehouse", instance="a", machine="kv"}', values: "0 1x19 2+1x40"}
+      - {series: 'statehouse_machine_exhausted_total{job="statehouse", instance="b", machine="kv"}', values: "0 1x19 2+1x40"}
+    alert_rule_test:
+      - {alertname: StatehouseMachineExhausted, eval_time: 15m, exp_alerts: []}
+      - alertname: StatehouseMachineExhausted
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: kv}
+            exp_annotations:
+              summary: Commands keep exceeding the limits of the machine kv.
+              description: Send smaller commands. `statehouse machine show` prints the limits.
