@@ -1,0 +1,5 @@
+apiVersion: v2
+name: statehouse
+description: A Raft cluster that runs WebAssembly state machines
+version: 0.2.0
+appVersion: 0.2.0

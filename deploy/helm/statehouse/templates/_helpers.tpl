@@ -1,0 +1,4 @@
+{{- define "statehouse.labels" -}}
+app.kubernetes.io/name: statehouse
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}

@@ -1,0 +1,131 @@
+{{- $scheme := .Values.tlsSecret | empty | ternary "HTTP" "HTTPS" -}}
+{{- $repository := required "set image.repository to where you pushed the image" .Values.image.repository -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "statehouse.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ .Release.Name }}-nodes
+  replicas: {{ .Values.replicas }}
+  # No pod is ready without a majority, so none may wait for another. Updates still go pod by pod.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "statehouse.labels" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "statehouse.labels" . | nindent 8 }}
+      annotations:
+        checksum/config: {{ .Values.config | sha256sum | quote }}
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      {{- if .Values.spread }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "statehouse.labels" . | nindent 18 }}
+      {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: statehouse
+          image: "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          command:
+            - sh
+            - /etc/statehouse/start.sh
+            - statehouse
+            - serve
+            - --config=/etc/statehouse/statehouse.toml
+            - --data-dir=$(DATA_DIR)
+            - --name=$(POD_NAME)
+            - --advertise=$(POD_NAME).$(DOMAIN)
+            - --client=$(LISTEN_HOST):$(CLIENT_PORT)
+            - --peer=$(LISTEN_HOST):{{ .Values.ports.peer }}
+            - --http=$(LISTEN_HOST):{{ .Values.ports.http }}
+            {{- with .Values.ports.etcd }}
+            - --etcd=$(LISTEN_HOST):{{ . }}
+            {{- end }}
+            {{- if .Values.tlsSecret }}
+            - --cert=/etc/statehouse-tls/tls.crt
+            - --key=/etc/statehouse-tls/tls.key
+            - --peer-ca=/etc/statehouse-tls/ca.crt
+            {{- end }}
+          env:
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: DOMAIN, value: "{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}"}
+            - {name: REPLICAS, value: "{{ .Values.replicas }}"}
+            # The node must own its directory, and the volume itself belongs to root.
+            - {name: DATA_DIR, value: /var/lib/statehouse/data}
+            - {name: LISTEN_HOST, value: "{{ .Values.listenHost }}"}
+            - {name: CLIENT_PORT, value: "{{ .Values.ports.client }}"}
+            - {name: WAITING_PORT, value: "{{ .Values.ports.waiting }}"}
+            # For `kubectl exec`.
+            - {name: STATEHOUSE_ENDPOINTS, value: "$(POD_NAME).$(DOMAIN):$(CLIENT_PORT)"}
+            {{- if .Values.tlsSecret }}
+            - {name: STATEHOUSE_CA, value: /etc/statehouse-tls/ca.crt}
+            {{- end }}
+          {{- with .Values.envSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
+          ports:
+            {{- range $name, $port := .Values.ports }}
+            {{- if $port }}
+            - {name: {{ $name }}, containerPort: {{ $port }}}
+            {{- end }}
+            {{- end }}
+          startupProbe:
+            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 360
+          livenessProbe:
+            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/statehouse}
+            - {name: config, mountPath: /etc/statehouse}
+            - {name: tmp, mountPath: /tmp}
+            {{- if .Values.tlsSecret }}
+            - {name: tls, mountPath: /etc/statehouse-tls}
+            {{- end }}
+      volumes:
+        - {name: config, configMap: {name: {{ .Release.Name }}}}
+        - {name: tmp, emptyDir: {}}
+        {{- with .Values.tlsSecret }}
+        - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}

@@ -1,0 +1,45 @@
+image:
+  # Required: where you pushed the image of `make package`.
+  repository: ""
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullSecrets: []
+
+# Before lowering this number, remove the last nodes with `statehouse member remove`.
+replicas: 3
+
+storage:
+  size: 20Gi
+  className: ""
+
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+
+# A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Encrypts the traffic of clients and
+# nodes. The certificate must be valid for servers and clients, and name the service and
+# *.RELEASE-nodes.NAMESPACE.svc.cluster.local.
+tlsSecret: ""
+# A Secret with environment variables, such as STATEHOUSE_TOKEN and AWS_SECRET_ACCESS_KEY.
+envSecret: ""
+# The configuration file (`statehouse serve --print-config`). Leave out `bootstrap` and `join`.
+config: ""
+
+# Use "[::]" with IPv6.
+listenHost: 0.0.0.0
+clusterDomain: cluster.local
+ports:
+  client: 7070
+  peer: 7071
+  http: 7072
+  # Open only while a pod with an empty volume waits for a cluster.
+  waiting: 7073
+  # Set to 2379 to serve etcd's API.
+  etcd: 0
+
+# Gives each pod a Kubernetes node of its own. Turn it off for a trial on one computer.
+spread: true
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
