@@ -49,6 +49,18 @@ test-compatible: ## compare the library's public items with those of the first r
 	ROCKSDB_LIB_DIR="$$CARGO_TARGET_DIR/no-rocksdb" $(TOOLS)/bin/cargo-semver-checks semver-checks \
 		--package statehouse --baseline-rev fc179f2 --release-type minor
 
+.PHONY: test-deploy
+test-deploy: ## check the alerts, the dashboard, the systemd unit and the Helm chart, without a build
+	tests/deploy/check
+
+.PHONY: test-package
+test-package: package ## install the packages in a fresh system, and run the chart's pods in the image (as root)
+	tests/deploy/packages dist
+
+.PHONY: package
+package: $(if $(BINARY),,build) ## build a .deb, a .tar.gz and an OCI image in dist/ (BINARY=path skips the build)
+	deploy/package "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/statehouse)" dist
+
 .PHONY: build
 build: prepare ## build the release binary
 	cargo build --release --locked
