@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
 
+use anyhow::Context;
 use bytes::Bytes;
 use clap::Subcommand;
 use indicatif::HumanBytes;
@@ -140,10 +142,14 @@ pub enum Machine {
         node: String,
     },
     /// Delete a machine with its state and history; its module is kept
-    #[command(after_help = "Examples:\n  statehouse machine delete notes")]
+    #[command(after_help = "Asks first if standard input and standard error are a terminal.\n\n\
+            Examples:\n  statehouse machine delete notes\n  statehouse machine delete notes --yes")]
     Delete {
         /// Name of the machine
         name: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -190,7 +196,13 @@ impl Machine {
                 &client.explain_machine(&name, &node).await?,
                 &Names::of(&client).await?,
             ),
-            Machine::Delete { name } => {
+            Machine::Delete { name, yes } => {
+                if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
+                    // Report a mistyped name before asking.
+                    client.machine(&name).await?;
+                    let question = format!("Delete the machine {name:?} with all its state and history?");
+                    anyhow::ensure!(confirm(&question)?, "the machine {name:?} was not deleted");
+                }
                 client.delete_machine(&name).await?;
                 if global.json {
                     output::json(&json!({ "deleted": name }))?;
@@ -199,6 +211,19 @@ impl Machine {
             }
         }
     }
+}
+
+/// Asks a question on standard error, and reads the answer from standard input. Only `y` and `yes` agree.
+/// The caller decides what to do without a terminal.
+pub fn confirm(question: &str) -> anyhow::Result<bool> {
+    write!(io::stderr(), "{question} [y/N] ").context("cannot write to standard error")?;
+    let mut answer = Vec::new();
+    io::stdin().lock().read_until(b'\n', &mut answer).context("cannot read standard input")?;
+    if !answer.ends_with(b"\n") {
+        // Ctrl-D leaves the cursor on the line of the question.
+        output::tell("");
+    }
+    Ok(matches!(answer.to_ascii_lowercase().trim_ascii(), b"y" | b"yes"))
 }
 
 /// The arguments of `machine create`.

@@ -192,3 +192,27 @@ fn a_push_tells_on_a_terminal_that_the_node_compiles() {
     let digest = last.rsplit(CLEAR_LINE).next().expect("the end of it").trim();
     assert!(digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit()), "{shown:?}");
 }
+
+#[test]
+fn deleting_a_machine_asks_only_on_a_terminal() {
+    let directory = directory();
+    let node = Node::serve(directory.path(), &[]);
+    for name in ["asked", "forced", "scripted"] {
+        node.run(["machine", "create", name, "--module", &component("notes")]).ok();
+    }
+    for (keys, deleted) in [(&b"\n"[..], false), (b"no\n", false), (&[END_OF_INPUT], false), (b"Yes\n", true)]
+    {
+        let mut terminal = Terminal::start(&mut node.command(["machine", "delete", "asked"]));
+        terminal.wait_for("Delete the machine \"asked\" with all its state and history? [y/N] ");
+        terminal.press(keys);
+        let (code, shown) = terminal.end();
+        assert_eq!((code == Some(0), shown.contains("was not deleted")), (deleted, !deleted), "{shown:?}");
+        assert_eq!(node.run(["machine", "show", "asked"]).code != 0, deleted);
+    }
+    let (code, shown) = Terminal::start(&mut node.command(["machine", "delete", "typo"])).end();
+    assert!(code == Some(1) && shown.contains("typo") && !shown.contains("[y/N]"), "{shown:?}");
+    let forced = Terminal::start(&mut node.command(["machine", "delete", "forced", "--yes"]));
+    assert_eq!(forced.end(), (Some(0), String::new()));
+    node.run(["machine", "delete", "scripted"]).ok();
+    assert_eq!(node.run(["machine", "list", "--json"]).ok(), "[]");
+}
