@@ -11,6 +11,7 @@ mod etcd;
 mod etcd_reached;
 mod etcd_stopping;
 mod etcd_three;
+mod exported;
 mod faults;
 mod first_release;
 mod frames;

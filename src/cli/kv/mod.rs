@@ -1,5 +1,7 @@
 //! `statehouse kv`: commands for the key-value machine, named as in etcd.
 
+mod export;
+mod import;
 mod lock;
 mod parts;
 mod txn;
@@ -13,6 +15,7 @@ use crate::kv::messages::{
     CompactionRequest, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader,
 };
 use clap::{Args, Subcommand};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
 use self::parts::Parts;
@@ -61,7 +64,9 @@ enum Action {
             statehouse kv get colour --rev 4 --json", output::RAW_HELP))]
     Get(Get),
     /// Delete a key; prints the number of deleted keys
-    #[command(after_help = "Examples:\n  \
+    #[command(after_help = "A prefix with too many keys for one command is deleted in parts, in key order, \
+            with a notice on standard error. Each part is atomic; the whole is not.\n\n\
+            Examples:\n  \
             statehouse kv del colour\n  \
             statehouse kv del user/ --prefix\n  \
             statehouse kv del '' --prefix            # everything")]
@@ -78,6 +83,12 @@ enum Action {
     /// Wait for a lock, and run a command while holding it
     #[command(after_help = lock::HELP)]
     Lock(lock::Lock),
+    /// Print keys and values as JSON lines, all from one revision
+    #[command(after_help = export::HELP)]
+    Export(export::KvExport),
+    /// Write keys and values from JSON lines; prints the number of written keys
+    #[command(after_help = import::HELP)]
+    Import(import::KvImport),
     /// Delete the history before a revision
     #[command(after_help = "Examples:\n  statehouse kv compact 1000")]
     Compact {
@@ -151,6 +162,8 @@ impl Store<'_> {
             Action::Put(put) => self.put(put).await,
             Action::Get(get) => self.get(get).await,
             Action::Del { key, prefix } => self.delete(key.into_vec(), prefix).await,
+            Action::Export(export) => export.run(self.global, &self.machine).await,
+            Action::Import(import) => import.run(self.global, &self.machine).await,
             Action::Lock(_) => unreachable!("`run` handles this command"),
             Action::Txn(txn) => {
                 let answer = self.apply(&txn.request()?).await?;
@@ -211,13 +224,22 @@ impl Store<'_> {
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         let client = self.global.client()?;
         let applied = client.apply(&self.machine, request.to_envelope()).await?;
-        let answer = match prefix && parts::asks_for_parts(&applied.outcome) {
-            true => Parts::of(&client, &self.machine).delete(request).await?,
-            false => self.answer::<DeleteRangeRequest>(&applied)?,
+        let (answer, parts) = match prefix && parts::asks_for_parts(&applied.outcome) {
+            true => {
+                if !self.global.json {
+                    output::tell("too many keys for one command: deleting in parts, each of them atomic");
+                }
+                Parts::of(&client, &self.machine).delete(request).await?
+            }
+            false => (self.answer::<DeleteRangeRequest>(&applied)?, 1),
         };
         let revision = revision_of(answer.header.as_ref());
         if self.global.json {
-            output::json(&json!({ "revision": revision, "deleted": answer.deleted }))?;
+            let mut result = json!({ "revision": revision, "deleted": answer.deleted });
+            if parts > 1 {
+                result["parts"] = json!(parts);
+            }
+            output::json(&result)?;
         } else {
             output::line(answer.deleted)?;
         }
@@ -287,6 +309,12 @@ fn show_lines(found: &RangeResponse, keys_only: bool) -> anyhow::Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Counts keys on standard error if that is a terminal, until the result is dropped.
+fn progress(verb: &'static str) -> anyhow::Result<ProgressBar> {
+    let style = ProgressStyle::with_template("{spinner} {elapsed} {human_pos} keys {msg}")?;
+    Ok(ProgressBar::new_spinner().with_style(style).with_message(verb).with_finish(ProgressFinish::AndClear))
 }
 
 fn revision_of(header: Option<&ResponseHeader>) -> i64 {

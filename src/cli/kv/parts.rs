@@ -1,8 +1,11 @@
 //! Splits requests that are too large for the machine: ranges are read in pages at one revision, and deleted
 //! with several commands, from the first key on.
 
+use anyhow::Context;
+
 use crate::cli::output;
 use crate::client::Client;
+use crate::id::Index;
 use crate::kv::messages::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse};
 use crate::kv::{Call, Refusal};
 use crate::machine::outcome::Outcome;
@@ -63,15 +66,7 @@ impl<'c> Parts<'c> {
         let wanted = if request.limit > 0 { request.limit } else { i64::MAX };
         loop {
             let left = wanted - whole.kvs.len() as i64;
-            let page = RangeRequest { limit: left.min(self.keys), uncounted: true, ..request.clone() };
-            let at_least = Consistency::Local { min_index: index };
-            let answered = self.client.query(self.machine, page.to_envelope(), at_least).await?;
-            let outcome = answered.outcome.into();
-            if self.shrink(&outcome) {
-                continue;
-            }
-            let page = RangeRequest::answer(output::answer(&outcome)?)?;
-            self.grow();
+            let page = self.page(&request, left, Consistency::Local { min_index: index }).await?.0;
             whole.more = page.more;
             whole.kvs.extend(page.kvs);
             match whole.kvs.last() {
@@ -83,24 +78,61 @@ impl<'c> Parts<'c> {
         }
     }
 
-    /// Deletes all keys of a range. Keys that were deleted before an error stay deleted.
-    pub async fn delete(mut self, mut rest: DeleteRangeRequest) -> anyhow::Result<DeleteRangeResponse> {
-        let mut whole = DeleteRangeResponse::default();
+    /// Reads the first keys of a range: at most `limit`, and no more than fit into one answer. Also returns
+    /// the log index of the state that was read.
+    pub async fn page(
+        &mut self,
+        range: &RangeRequest,
+        limit: i64,
+        consistency: Consistency,
+    ) -> anyhow::Result<(RangeResponse, Index)> {
         loop {
-            let next = self.next_part(&rest).await?;
-            let range_end = next.clone().unwrap_or_else(|| rest.range_end.clone());
-            let part = DeleteRangeRequest { range_end, ..rest.clone() };
-            let applied = self.client.apply(self.machine, part.to_envelope()).await?;
-            if self.shrink(&applied.outcome) {
-                continue;
+            let page = RangeRequest { limit: limit.min(self.keys), uncounted: true, ..range.clone() };
+            let answered = self.client.query(self.machine, page.to_envelope(), consistency).await?;
+            let outcome = answered.outcome.into();
+            if !self.shrink(&outcome) {
+                self.grow();
+                return Ok((RangeRequest::answer(output::answer(&outcome)?)?, answered.index));
             }
-            let done = DeleteRangeRequest::answer(output::answer(&applied.outcome)?)?;
-            self.grow();
+        }
+    }
+
+    /// Deletes all keys of a range. Also returns the number of parts. Keys that were deleted before an error
+    /// stay deleted.
+    pub async fn delete(
+        mut self,
+        mut rest: DeleteRangeRequest,
+    ) -> anyhow::Result<(DeleteRangeResponse, u64)> {
+        let (mut whole, mut parts) = (DeleteRangeResponse::default(), 0);
+        let progress = super::progress("deleted")?;
+        loop {
+            let (done, next) = self.delete_part(&rest).await.with_context(|| {
+                format!("stopped after deleting {} keys (repeat the command for the rest)", whole.deleted)
+            })?;
+            parts += 1;
+            progress.inc(done.deleted.unsigned_abs());
             whole.header = done.header;
             whole.deleted += done.deleted;
             match next {
                 Some(next) => rest.key = next,
-                None => return Ok(whole),
+                None => return Ok((whole, parts)),
+            }
+        }
+    }
+
+    /// Deletes the first keys of a range with one command. Also returns where the remaining keys begin.
+    async fn delete_part(
+        &mut self,
+        rest: &DeleteRangeRequest,
+    ) -> anyhow::Result<(DeleteRangeResponse, Option<Vec<u8>>)> {
+        loop {
+            let next = self.next_part(rest).await?;
+            let range_end = next.clone().unwrap_or_else(|| rest.range_end.clone());
+            let part = DeleteRangeRequest { range_end, ..rest.clone() };
+            let applied = self.client.apply(self.machine, part.to_envelope()).await?;
+            if !self.shrink(&applied.outcome) {
+                self.grow();
+                return Ok((DeleteRangeRequest::answer(output::answer(&applied.outcome)?)?, next));
             }
         }
     }

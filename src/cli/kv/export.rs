@@ -1,0 +1,81 @@
+//! `statehouse kv export`: prints keys as JSON lines, all from one revision, with one page in memory.
+
+use std::ffi::OsString;
+use std::io::IsTerminal;
+use std::os::unix::ffi::OsStringExt;
+
+use anyhow::Context;
+use clap::Args;
+use indicatif::ProgressBar;
+use serde_json::json;
+
+use super::parts::Parts;
+use super::{progress, revision_of, span};
+use crate::cli::{Global, lease_id, output};
+use crate::json::bytes_json;
+use crate::kv::messages::{KeyValue, RangeRequest};
+use crate::node::types::Consistency;
+
+pub const HELP: &str = r#"Prints a line such as {"key":"colour","value":"green"} for each key, in key order.
+Bytes that are not UTF-8 are written as {"hex":"00ff"}. `kv import` reads these lines.
+
+Examples:
+  statehouse kv export > all.jsonl
+  statehouse kv export user/ --rev 1200 > users.jsonl"#;
+
+#[derive(Debug, Args)]
+pub struct KvExport {
+    /// Export only the keys that begin with this
+    prefix: Option<OsString>,
+    /// Export the store as it was at this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    rev: Option<i64>,
+}
+
+impl KvExport {
+    pub async fn run(self, global: &Global, machine: &str) -> anyhow::Result<()> {
+        let (key, range_end) = span(self.prefix.unwrap_or_default().into_vec(), true);
+        let revision = self.rev.unwrap_or_default();
+        let mut rest = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
+        let client = global.client()?;
+        let mut parts = Parts::of(&client, machine);
+        let (mut page, min_index) = parts.page(&rest, i64::MAX, Consistency::Linearizable).await?;
+        if self.rev.is_none() {
+            rest.revision = revision_of(page.header.as_ref());
+            rest.live_only = true;
+        }
+        // On a terminal, progress would be drawn between the keys.
+        let progress =
+            if std::io::stdout().is_terminal() { ProgressBar::hidden() } else { progress("exported")? };
+        let mut keys = 0;
+        while let Some(last) = page.kvs.last() {
+            output::line(page.kvs.iter().map(line).collect::<Vec<_>>().join("\n"))?;
+            keys += page.kvs.len() as u64;
+            progress.set_position(keys);
+            if !page.more {
+                break;
+            }
+            rest.key = [&last.key[..], &[0]].concat();
+            let next = parts.page(&rest, i64::MAX, Consistency::Local { min_index }).await;
+            (page, _) =
+                next.with_context(|| format!("the export is incomplete after {keys} keys (run it again)"))?;
+        }
+        drop(progress);
+        match global.json {
+            true => output::tell(json!({ "exported": keys, "revision": rest.revision })),
+            false => output::tell(format_args!("keys exported at revision {}: {keys}", rest.revision)),
+        }
+        Ok(())
+    }
+}
+
+fn line(pair: &KeyValue) -> String {
+    let mut line = json!({ "key": bytes_json(&pair.key), "value": bytes_json(&pair.value) });
+    if pair.expires_at_ms != 0 {
+        line["expires_at_ms"] = json!(pair.expires_at_ms);
+    } else if pair.lease != 0 {
+        // As text, because many JSON tools round numbers of 64 bits.
+        line["lease"] = json!(lease_id::shown(pair.lease.cast_unsigned()));
+    }
+    line.to_string()
+}
