@@ -57,6 +57,12 @@ pub struct UserRecord {
     /// The most open watches on one node.
     #[prost(uint64, optional, tag = "7")]
     pub watches_max: Option<u64>,
+    /// The most leases and sessions in each machine.
+    #[prost(uint64, optional, tag = "8")]
+    pub leases_max: Option<u64>,
+    /// The most bytes of state in each stored machine.
+    #[prost(uint64, optional, tag = "9")]
+    pub state_bytes_max: Option<u64>,
 }
 
 /// A role.
@@ -242,10 +248,18 @@ impl fmt::Display for RulesChange {
             RulesChange::RevokeRole(Membership { user, role }) => {
                 write!(f, "revoke the role {role:?} from {user:?}")
             }
-            RulesChange::LimitUser(UserLimits { user, command_rate, watches_max }) => {
+            RulesChange::LimitUser(UserLimits {
+                user,
+                command_rate,
+                watches_max,
+                leases_max,
+                state_bytes_max,
+            }) => {
                 write!(f, "limit the user {user:?}:")?;
                 command_rate.map_or(Ok(()), |rate| write!(f, " command_rate={rate}"))?;
-                watches_max.map_or(Ok(()), |watches| write!(f, " watches_max={watches}"))
+                watches_max.map_or(Ok(()), |watches| write!(f, " watches_max={watches}"))?;
+                leases_max.map_or(Ok(()), |leases| write!(f, " leases_max={leases}"))?;
+                state_bytes_max.map_or(Ok(()), |bytes| write!(f, " state_bytes_max={bytes}"))
             }
             RulesChange::AddRole(name) => write!(f, "add the role {name:?}"),
             RulesChange::RemoveRole(name) => write!(f, "remove the role {name:?}"),
@@ -358,6 +372,12 @@ pub struct UserLimits {
     /// The most open watches on one node.
     #[prost(uint64, optional, tag = "3")]
     pub watches_max: Option<u64>,
+    /// The most leases and sessions in each machine.
+    #[prost(uint64, optional, tag = "4")]
+    pub leases_max: Option<u64>,
+    /// The most bytes of state in each stored machine.
+    #[prost(uint64, optional, tag = "5")]
+    pub state_bytes_max: Option<u64>,
 }
 
 /// A user and one of the user's roles.

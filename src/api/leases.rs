@@ -48,7 +48,8 @@ impl Leases for LeasesService {
         let caller = Caller::of(request.extensions());
         let v1::GrantLeaseRequest { machine, ttl_ms, id } = request.into_inner();
         caller.check_grant(&self.context.node, &machine)?;
-        let id = self.context.node.grant_lease(&machine, ttl_ms, id).await.map_err(refused)?;
+        let node = caller.through(&self.context.node);
+        let id = node.grant_lease(&machine, ttl_ms, id).await.map_err(refused)?;
         Ok(Response::new(v1::GrantLeaseResponse { id }))
     }
 

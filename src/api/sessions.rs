@@ -32,7 +32,8 @@ impl Sessions for SessionsService {
         let caller = Caller::of(request.extensions());
         let v1::OpenSessionRequest { machine, ttl_ms } = request.into_inner();
         caller.check_session(&self.context.node, &machine)?;
-        let opened = self.context.node.open_session(&machine, Duration::from_millis(ttl_ms)).await;
+        let node = caller.through(&self.context.node);
+        let opened = node.open_session(&machine, Duration::from_millis(ttl_ms)).await;
         Ok(Response::new(opened.map_err(refused)?.into()))
     }
 

@@ -162,6 +162,8 @@ impl Rules<'_, '_> {
         };
         settle(&mut user.command_rate, limits.command_rate);
         settle(&mut user.watches_max, limits.watches_max);
+        settle(&mut user.leases_max, limits.leases_max);
+        settle(&mut user.state_bytes_max, limits.state_bytes_max);
         self.put_user(&user)
     }
 

@@ -205,6 +205,8 @@ fn host_code(code: HostCode) -> (&'static str, &'static str) {
         }
         HostCode::NumberAhead => ("number-ahead", "the number is beyond the session's window"),
         HostCode::StateFull => ("state-full", "the machine's state has reached its limit `state_bytes_max`"),
+        HostCode::TooManyUserLeases => ("too-many-user-leases", "the user has reached the limit on leases"),
+        HostCode::UserStateFull => ("user-state-full", "the user has reached the limit on bytes of state"),
     }
 }
 

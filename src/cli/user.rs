@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::auth::changed;
 use super::input::password;
-use super::{Global, output};
+use super::{Global, output, settings};
 use crate::access::UserLimits;
 use crate::proto::v1::change_users_request::Change;
 use crate::proto::v1::{NewPassword, NewUser, User, UserRole};
@@ -48,22 +48,32 @@ pub enum UserCommand {
         /// Name of the user
         name: String,
     },
-    /// Limit what a user can have in use on each node
+    /// Limit the commands, watches, leases and state of a user
     #[command(
-        group = ArgGroup::new("limits").args(["command_rate", "watches"]).required(true).multiple(true),
+        group = ArgGroup::new("limits")
+            .args(["command_rate", "watches", "leases", "state_bytes"])
+            .required(true)
+            .multiple(true),
         after_help = "Examples:\n  \
         statehouse user limit ann --command-rate 100 --watches 50\n  \
+        statehouse user limit ann --leases 1000 --state-bytes 100MiB\n  \
         statehouse user limit ann --command-rate 0   # no limit"
     )]
     Limit {
         /// Name of the user
         name: String,
-        /// Commands a second; after a pause, as many are accepted at once
+        /// Commands a second to each node; after a pause, as many are accepted at once
         #[arg(long, value_name = "N")]
         command_rate: Option<u64>,
-        /// Open watches
+        /// Open watches on each node
         #[arg(long, value_name = "N")]
         watches: Option<u64>,
+        /// Leases and sessions in each machine
+        #[arg(long, value_name = "N")]
+        leases: Option<u64>,
+        /// Bytes of keys and values in each stored machine, such as 100MiB
+        #[arg(long, value_name = "SIZE", value_parser = size)]
+        state_bytes: Option<u64>,
     },
     /// Give a role to a user
     #[command(after_help = "Examples:\n  statehouse user grant ann team-a")]
@@ -97,8 +107,14 @@ impl UserCommand {
                 let password = password::new(&name)?;
                 Change::SetPassword(NewPassword { user: name, password })
             }
-            UserCommand::Limit { name, command_rate, watches } => {
-                Change::LimitUser(UserLimits { user: name, command_rate, watches_max: watches })
+            UserCommand::Limit { name, command_rate, watches, leases, state_bytes } => {
+                Change::LimitUser(UserLimits {
+                    user: name,
+                    command_rate,
+                    watches_max: watches,
+                    leases_max: leases,
+                    state_bytes_max: state_bytes,
+                })
             }
             UserCommand::Grant { name, role } => Change::GrantRole(UserRole { user: name, role }),
             UserCommand::Revoke { name, role } => Change::RevokeRole(UserRole { user: name, role }),
@@ -107,16 +123,36 @@ impl UserCommand {
     }
 }
 
+/// Parses a size like the setting of machines; 0 removes the limit.
+fn size(text: &str) -> Result<u64, String> {
+    if text == "0" {
+        return Ok(0);
+    }
+    let assignment = settings::assignment(&format!("state_bytes_max={text}"))?;
+    Ok(settings::settings(&[assignment]).state_bytes_max.unwrap_or_default())
+}
+
 fn list(global: &Global, users: &[User]) -> anyhow::Result<()> {
     if global.json {
         let json = |user: &User| {
-            let User { name, roles, has_password, command_rate, watches_max, .. } = user;
+            let User {
+                name,
+                roles,
+                has_password,
+                command_rate,
+                watches_max,
+                leases_max,
+                state_bytes_max,
+                ..
+            } = user;
             json!({
                 "name": name,
                 "roles": roles,
                 "password": has_password,
                 "command_rate": command_rate,
                 "watches_max": watches_max,
+                "leases_max": leases_max,
+                "state_bytes_max": state_bytes_max,
             })
         };
         output::json(&users.iter().map(json).collect::<Vec<Value>>().into())?;
@@ -129,10 +165,12 @@ fn list(global: &Global, users: &[User]) -> anyhow::Result<()> {
             if user.has_password { "yes" } else { "no" }.into(),
             user.command_rate.map_or(String::new(), |rate| rate.to_string()),
             user.watches_max.map_or(String::new(), |watches| watches.to_string()),
+            user.leases_max.map_or(String::new(), |leases| leases.to_string()),
+            user.state_bytes_max.map_or(String::new(), |bytes| bytes.to_string()),
         ]
     };
     output::table(
-        &["NAME", "ROLES", "PASSWORD", "COMMANDS/S", "WATCHES"],
+        &["NAME", "ROLES", "PASSWORD", "COMMANDS/S", "WATCHES", "LEASES", "STATE BYTES"],
         &users.iter().map(row).collect::<Vec<_>>(),
     )?;
     Ok(())

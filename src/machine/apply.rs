@@ -262,9 +262,9 @@ impl<'a> BatchRun<'a> {
     fn all(mut self, batch: &Batch) -> Result<Applied, Abort<'a>> {
         let mut outcomes = Vec::with_capacity(batch.operations.len());
         self.read_size()?;
+        self.frame().read_owners()?;
         for operation in &batch.operations {
-            let frame = self.frame.as_mut().expect("the frame is here between calls");
-            frame.set_user(operation.input_user());
+            self.begin_operation(operation);
             outcomes.push(match &operation.numbered {
                 Some(numbered) => self.numbered(operation, numbered)?,
                 None => {
@@ -295,6 +295,14 @@ impl<'a> BatchRun<'a> {
             guest.retire(instance);
         }
         Ok(Applied { outcomes, writes, head, notes: self.notes, one_by_one })
+    }
+
+    /// Sets the user and the quota for the inputs of an operation.
+    fn begin_operation(&mut self, operation: &Operation) {
+        let quota = operation.quota.as_deref().filter(|_| operation.is_charged());
+        let frame = self.frame();
+        frame.set_user(operation.input_user());
+        frame.set_quota(quota.copied().unwrap_or_default());
     }
 
     /// The outcome of an operation, at the current index and revision.
@@ -390,7 +398,7 @@ impl<'a> BatchRun<'a> {
     fn configure(&mut self, change: &Settings) -> Outcome {
         self.settings = self.settings.with(change);
         let leases_max = self.settings.in_force().leases_max;
-        self.frame.as_mut().expect("the frame is here between calls").set_leases_max(leases_max);
+        self.frame().set_leases_max(leases_max);
         if self.settings.state_bytes_max.is_none() {
             self.size = None;
         } else if !self.is_resident() {
@@ -443,7 +451,12 @@ impl<'a> BatchRun<'a> {
 
     /// The writes so far and the lease counters, for the host's own operations.
     pub(super) fn host_rows(&mut self) -> (&mut Overlay, &mut LeaseCounts) {
-        self.frame.as_mut().expect("the frame is here between calls").host_rows()
+        self.frame().host_rows()
+    }
+
+    /// The call state, between two calls.
+    pub(super) fn frame(&mut self) -> &mut CallState {
+        self.frame.as_mut().expect("the frame is here between calls")
     }
 
     /// Runs one input with a savepoint.
@@ -464,6 +477,10 @@ impl<'a> BatchRun<'a> {
         self.notes.extend(frame.take_log_lines().into_iter().map(|line| Note::Line(offset, line)));
         match ending {
             Ending::Answer(answer) => {
+                if !self.is_resident() && !self.frame().charge_rows()? {
+                    self.frame().rollback();
+                    return Ok(Outcome::Host(HostCode::UserStateFull));
+                }
                 if !self.fits(&input)? {
                     return Ok(Outcome::Host(HostCode::StateFull));
                 }
@@ -472,6 +489,11 @@ impl<'a> BatchRun<'a> {
                     self.revision = self.revision.next();
                 }
                 Ok(Outcome::Ok(answer))
+            }
+            // The guest cannot tell the user's limit from the machine's, so its message would mislead.
+            Ending::Refused(_) if frame.is_over_lease_quota() => {
+                frame.rollback();
+                Ok(Outcome::Host(HostCode::TooManyUserLeases))
             }
             Ending::Refused(refusal) => {
                 frame.rollback();

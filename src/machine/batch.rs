@@ -6,6 +6,7 @@ use prost::Message;
 
 use super::lease::LeaseCounts;
 use super::outcome::HostCode;
+use super::quota::Quota;
 use super::settings::Settings;
 use crate::error::{Fault, REPAIR};
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision, StateHash};
@@ -43,6 +44,9 @@ pub struct Operation {
     /// The user that sent it; empty if there is none.
     #[prost(string, tag = "16")]
     pub user: String,
+    /// The user's limits in the machine, if there are any. From [`ClusterVersion::BACKUPS`] on.
+    #[prost(message, optional, boxed, tag = "18")]
+    pub quota: Option<Box<Quota>>,
 }
 
 /// The kinds of operation.
@@ -283,7 +287,8 @@ impl Operation {
         match &self.act {
             Some(Act::Command(payload)) => {
                 let numbered = if self.numbered.is_some() { 48 } else { 16 };
-                payload.len() + self.trace.len() + self.user.len() + numbered
+                let quota = if self.quota.is_some() { 25 } else { 0 };
+                payload.len() + self.trace.len() + self.user.len() + numbered + quota
             }
             _ => self.encoded_len(),
         }
@@ -295,6 +300,11 @@ impl Operation {
             Some(Act::Revoke(_) | Act::Expire(_)) => "",
             _ => &self.user,
         }
+    }
+
+    /// Whether a user's quota applies to it.
+    pub fn is_charged(&self) -> bool {
+        matches!(self.act, Some(Act::Command(_) | Act::Grant(_) | Act::GrantAs(_) | Act::OpenSession(_)))
     }
 
     /// Whether it must be alone in its batch: other operations would run in the wrong component.

@@ -17,6 +17,8 @@ use crate::machine::guest::QueryView;
 use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
+use crate::machine::quota::{Owners, Quota};
+use crate::machine::state_size;
 use crate::machine::view::{Direction, Span, Table, View};
 
 /// The limits of the contract (`wit/machine.wit`), per call.
@@ -75,7 +77,7 @@ impl From<Fault> for CallError {
 pub enum LeaseFailure {
     /// There is no such lease, or it has ended.
     UnknownLease,
-    /// The machine has reached its limit on leases.
+    /// The machine or the user has reached the limit on leases.
     TooMany,
 }
 
@@ -121,6 +123,8 @@ struct Usage {
     /// How many of the events are a `put`.
     puts: u32,
     lease_changes: u32,
+    /// Whether a grant failed because of the user's quota.
+    over_lease_quota: bool,
 }
 
 /// The state of one call into a guest: everything that the call may read and change.
@@ -141,6 +145,7 @@ pub struct CallState {
     term_began_ms: u64,
     /// The user of the request; empty if there is none.
     user: String,
+    owners: Owners,
     save_to: Option<Box<dyn std::io::Write + Send>>,
     restore_from: Option<Box<dyn Read + Send>>,
 }
@@ -197,6 +202,7 @@ impl CallState {
             leases_max: head.settings.in_force().leases_max,
             term_began_ms: head.term_began.0,
             user: String::new(),
+            owners: Owners::default(),
             save_to: None,
             restore_from: None,
         }
@@ -265,6 +271,51 @@ impl CallState {
             Some(sink) => sink.flush().map_err(|e| Fault::new(format!("cannot write a snapshot: {e}"))),
             None => Ok(()),
         }
+    }
+}
+
+/// Quotas of users.
+impl CallState {
+    /// Finds out whether any leases or rows have an owner. Precedes the operations of a batch.
+    pub(super) fn read_owners(&mut self) -> Result<(), Fault> {
+        self.owners = Owners::read(&self.overlay)?;
+        Ok(())
+    }
+
+    /// Sets the quota of the next operation.
+    pub(super) fn set_quota(&mut self, quota: Quota) {
+        self.owners.set_quota(quota);
+    }
+
+    /// Whether the user may have another lease.
+    pub(super) fn may_grant(&self) -> Result<bool, Fault> {
+        self.owners.may_grant(&self.overlay, &self.user)
+    }
+
+    /// Whether a grant of the current call failed because of the user's quota.
+    pub(super) fn is_over_lease_quota(&self) -> bool {
+        self.usage.over_lease_quota
+    }
+
+    /// Counts a new lease for the user.
+    pub(super) fn charge_lease(&mut self, id: u64) -> Result<(), Fault> {
+        self.owners.charge_lease(&mut self.overlay, &self.user, id)
+    }
+
+    /// Removes a lease, also from its owner's count. Returns the keys that were attached.
+    pub(super) fn remove_lease(&mut self, id: u64, lease: &Lease) -> Result<Vec<Vec<u8>>, Fault> {
+        self.owners.release_lease(&mut self.overlay, id)?;
+        lease::remove(&mut self.overlay, &mut self.leases, id, lease)
+    }
+
+    /// Counts the writes of the current call for their owners, and returns whether the user's quota allows
+    /// them. A call that emits only deletions is always allowed, so a user far above a lowered limit can get
+    /// below it.
+    pub(super) fn charge_rows(&mut self) -> Result<bool, Fault> {
+        let has_put = self.has_put();
+        let is_deletion = self.events() > 0 && !has_put;
+        let allowed = |limit| if is_deletion { u64::MAX } else { state_size::allowed(limit, has_put) };
+        self.owners.charge_rows(&mut self.overlay, &self.user, allowed)
     }
 }
 
@@ -380,15 +431,21 @@ impl CallState {
         if self.leases.live >= self.leases_max {
             return Ok(Err(LeaseFailure::TooMany));
         }
+        if !self.may_grant()? {
+            self.usage.over_lease_quota = true;
+            return Ok(Err(LeaseFailure::TooMany));
+        }
         let lease = Lease { of_machine: true, ..Lease::granted(self.context.time, ttl_ms) };
-        Ok(Ok(lease::insert(&mut self.overlay, &mut self.leases, lease)?))
+        let id = lease::insert(&mut self.overlay, &mut self.leases, lease)?;
+        self.charge_lease(id)?;
+        Ok(Ok(id))
     }
 
     /// Ends a lease and drops its attachments, without an input.
     pub fn revoke(&mut self, id: u64) -> Result<Result<(), LeaseFailure>, CallError> {
         self.charge_lease_change("leases.revoke")?;
         let Some(lease) = self.living(id)? else { return Ok(Err(LeaseFailure::UnknownLease)) };
-        let keys = lease::remove(&mut self.overlay, &mut self.leases, id, &lease)?;
+        let keys = self.remove_lease(id, &lease)?;
         self.charge_write(keys.iter().map(Vec::len).sum())?;
         Ok(Ok(()))
     }

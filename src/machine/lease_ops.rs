@@ -18,7 +18,7 @@ impl<'a> BatchRun<'a> {
         if grant.id > lease::CHOSEN_ID_MAX {
             return Ok(Outcome::Host(HostCode::Invalid));
         }
-        if let Some(code) = self.refuse_grant(grant, is_session) {
+        if let Some(code) = self.refuse_grant(grant, is_session)? {
             return Ok(Outcome::Host(code));
         }
         let lease = Lease { is_session, ..Lease::granted(self.time_ms, grant.ttl_ms) };
@@ -33,6 +33,7 @@ impl<'a> BatchRun<'a> {
                 chosen
             }
         };
+        self.frame().charge_lease(id)?;
         Ok(granted(id))
     }
 
@@ -41,7 +42,7 @@ impl<'a> BatchRun<'a> {
         if grant.id == 0 {
             return Ok(Outcome::Host(HostCode::Invalid));
         }
-        if let Some(code) = self.refuse_grant(grant, false) {
+        if let Some(code) = self.refuse_grant(grant, false)? {
             return Ok(Outcome::Host(code));
         }
         let lease = Lease::granted(self.time_ms, grant.ttl_ms);
@@ -50,22 +51,25 @@ impl<'a> BatchRun<'a> {
             return Ok(Outcome::Host(HostCode::LeaseInUse));
         }
         lease::insert_as(overlay, tally, grant.id, lease);
+        self.frame().charge_lease(grant.id)?;
         Ok(granted(grant.id))
     }
 
     /// The reason to refuse this grant under any id.
-    fn refuse_grant(&mut self, grant: &Grant, is_session: bool) -> Option<HostCode> {
+    fn refuse_grant(&mut self, grant: &Grant, is_session: bool) -> Result<Option<HostCode>, Fault> {
         let settings = self.settings.in_force();
         let (_, tally) = self.host_rows();
-        if grant.ttl_ms == 0 || grant.ttl_ms > lease::TTL_MS_MAX {
+        Ok(if grant.ttl_ms == 0 || grant.ttl_ms > lease::TTL_MS_MAX {
             Some(HostCode::Invalid)
         } else if tally.live >= settings.leases_max {
             Some(HostCode::TooManyLeases)
         } else if is_session && tally.sessions >= settings.sessions_max {
             Some(HostCode::TooManySessions)
+        } else if !self.frame().may_grant()? {
+            Some(HostCode::TooManyUserLeases)
         } else {
             None
-        }
+        })
     }
 
     /// Renews each of the leases that is live and belongs to a client.
@@ -139,8 +143,7 @@ impl<'a> BatchRun<'a> {
     }
 
     fn end(&mut self, id: u64, lease: &Lease) -> Result<(), Abort<'a>> {
-        let (overlay, tally) = self.host_rows();
-        let keys = lease::remove(overlay, tally, id, lease)?;
+        let keys = self.frame().remove_lease(id, lease)?;
         self.input(Input::LeaseEnded { lease: id, keys })?;
         Ok(())
     }

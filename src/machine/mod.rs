@@ -12,7 +12,7 @@
 //! - [`verdicts`]: how replicas agree on inputs that run out of fuel or stack; [`plan`]: what they decided
 //! - [`failed_inputs`]: the failed inputs that a resident machine skips in a replay
 //! - [`overlay`]: the writes of a batch so far; [`chain`]: the rolling hash over them; [`state_size`]: the
-//!   size of a machine's state, for its limit
+//!   size of a machine's state, for its limit; [`quota`]: the leases and bytes of each user
 //! - [`event`], [`lease`], [`session`]: their storage as rows; [`settings`]: the settings of each machine;
 //!   [`retention`]: how much history is kept
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
@@ -32,6 +32,7 @@ mod lease_ops;
 pub mod outcome;
 pub mod overlay;
 pub mod plan;
+pub mod quota;
 pub mod resident;
 pub mod retention;
 pub mod session;

@@ -59,6 +59,10 @@ pub enum HostCode {
     NumberAhead = 11,
     /// The command would grow the machine's state over its limit.
     StateFull = 12,
+    /// The user has reached the limit on leases in this machine.
+    TooManyUserLeases = 13,
+    /// The command would grow the user's part of the machine's state over the user's limit.
+    UserStateFull = 14,
 }
 
 impl HostCode {
@@ -68,7 +72,7 @@ impl HostCode {
     }
 
     /// All codes, in the order of their numbers.
-    pub const ALL: [HostCode; 12] = [
+    pub const ALL: [HostCode; 14] = [
         HostCode::Trapped,
         HostCode::Exhausted,
         HostCode::NotCreated,
@@ -81,6 +85,8 @@ impl HostCode {
         HostCode::NumberPassed,
         HostCode::NumberAhead,
         HostCode::StateFull,
+        HostCode::TooManyUserLeases,
+        HostCode::UserStateFull,
     ];
 }
 

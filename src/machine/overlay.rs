@@ -25,6 +25,13 @@ pub struct Write {
     pub value: Option<Bytes>,
 }
 
+/// A row at the savepoint and now.
+pub(super) struct RowChange {
+    pub key: Vec<u8>,
+    pub before: Option<Bytes>,
+    pub after: Option<Bytes>,
+}
+
 /// The writes of a batch in memory, over an immutable base.
 pub struct Overlay {
     base: Arc<dyn View>,
@@ -101,6 +108,26 @@ impl Overlay {
             added += row.map_or(0, |value| size(value.len()));
         }
         Ok((removed, added))
+    }
+
+    /// The rows of a table that differ from those at the savepoint, in key order.
+    pub(super) fn changes(&self, table: Table) -> Result<Vec<RowChange>, Fault> {
+        let mut saved = BTreeMap::new();
+        for (_, key, former) in self.undo.iter().filter(|(written, ..)| *written == table) {
+            saved.entry(key).or_insert(former);
+        }
+        let mut changes = Vec::with_capacity(saved.len());
+        for (key, former) in saved {
+            let before = match former {
+                Some(row) => row.clone(),
+                None => self.base.get(table, key)?.map(Bytes::from),
+            };
+            let after = self.get(table, key)?;
+            if before != after {
+                changes.push(RowChange { key: key.clone(), before, after });
+            }
+        }
+        Ok(changes)
     }
 
     /// Visits the pairs of `span` until the visitor breaks.

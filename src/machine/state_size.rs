@@ -97,7 +97,7 @@ impl StateSize {
 /// The size up to which a machine with this limit accepts a command. `puts`: whether the command emits a
 /// `put`.
 pub(super) fn allowed(limit: u64, puts: bool) -> u64 {
-    if puts { limit } else { limit + limit / MARGIN_SHARE }
+    if puts { limit } else { limit.saturating_add(limit / MARGIN_SHARE) }
 }
 
 #[cfg(test)]

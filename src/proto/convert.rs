@@ -40,6 +40,8 @@ impl From<HostCode> for v1::HostCode {
             HostCode::NumberPassed => v1::HostCode::NumberPassed,
             HostCode::NumberAhead => v1::HostCode::NumberAhead,
             HostCode::StateFull => v1::HostCode::StateFull,
+            HostCode::TooManyUserLeases => v1::HostCode::TooManyUserLeases,
+            HostCode::UserStateFull => v1::HostCode::UserStateFull,
         }
     }
 }
@@ -58,6 +60,8 @@ fn host_code(code: i32) -> Result<HostCode, Error> {
         Ok(v1::HostCode::NumberPassed) => Ok(HostCode::NumberPassed),
         Ok(v1::HostCode::NumberAhead) => Ok(HostCode::NumberAhead),
         Ok(v1::HostCode::StateFull) => Ok(HostCode::StateFull),
+        Ok(v1::HostCode::TooManyUserLeases) => Ok(HostCode::TooManyUserLeases),
+        Ok(v1::HostCode::UserStateFull) => Ok(HostCode::UserStateFull),
         Ok(v1::HostCode::Unspecified) | Err(_) => Err(unexpected_response(format_args!("host code {code}"))),
     }
 }

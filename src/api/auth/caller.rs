@@ -84,7 +84,8 @@ impl Caller {
         }
     }
 
-    /// The node as the user's requests reach it: machines can then ask for the name.
+    /// The node as the user's requests reach it: machines can then ask for the name, and the user's quota
+    /// applies.
     pub fn through(&self, node: &Node) -> Node {
         match self {
             Caller::User(identity) => node.for_user(identity.user.clone()),

@@ -192,6 +192,8 @@ impl Users for UsersService {
             created_at_ms: user.created_ms,
             command_rate: user.command_rate,
             watches_max: user.watches_max,
+            leases_max: user.leases_max,
+            state_bytes_max: user.state_bytes_max,
         });
         Ok(Response::new(v1::ListUsersResponse { users: users.collect(), more }))
     }

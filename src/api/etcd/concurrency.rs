@@ -83,7 +83,7 @@ impl LockQueue {
         }
         let EtcdContext { caller, machine, .. } = &*self.0;
         caller.check_grant(self.0.node(), machine).map_err(|refusal| status::of_refusal(&refusal))?;
-        let granted = self.0.node().grant_lease(machine, lifetime_ms(SESSION_S), 0).await;
+        let granted = caller.through(self.0.node()).grant_lease(machine, lifetime_ms(SESSION_S), 0).await;
         granted.map(|id| id as i64).map_err(|why| to_status(&why))
     }
 

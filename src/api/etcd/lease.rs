@@ -61,8 +61,9 @@ impl Lease for LeaseService {
             return Err(status::TTL_TOO_LARGE.into());
         }
         let ttl = ttl.clamp(TTL_S_MIN, (TTL_MS_MAX / 1_000) as i64);
+        let node = caller.through(self.0.node());
         // An id is the same 64 bits on both sides.
-        let granted = self.0.node().grant_lease_at(&self.0.machine, lifetime_ms(ttl as u64), id as u64).await;
+        let granted = node.grant_lease_at(&self.0.machine, lifetime_ms(ttl as u64), id as u64).await;
         let (id, revision) = granted.map_err(|why| match why {
             Error::AlreadyExists(_) => status::LEASE_EXISTS.into(),
             why => self.0.unchanged(&why),

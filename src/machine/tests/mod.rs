@@ -48,6 +48,9 @@ scripts! {
     resident_upgrades
     users
     state_size
+    quota_leases
+    quota_state
+    fork
 }
 
 #[test]

@@ -5,20 +5,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use prost::Message;
 
 use super::guest::ScriptedGuest;
+use super::script::sent_by;
 use crate::error::Fault;
 use crate::id::{Digest, Index};
 use crate::machine::apply::{self, Applied};
-use crate::machine::batch::{Act, AppliedState, Batch, Expire, Operation};
+use crate::machine::batch::{Act, AppliedState, Batch, Expire, Grant, Operation};
 use crate::machine::call::{CallState, LeaseFailure};
 use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::lease::LeaseCounts;
 use crate::machine::outcome::{Context, HostCode, Outcome};
+use crate::machine::quota::Owned;
 use crate::machine::resident::{Halt, History, Resident, Saved};
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
-use crate::machine::view::{MemoryView, Table};
+use crate::machine::view::{MemoryView, Table, View};
 
 /// An action on one of a few keys, so that inputs affect each other.
 fn action() -> impl Strategy<Value = String> {
@@ -199,6 +202,81 @@ proptest! {
             prop_assert_eq!(a.head, b.head);
             prop_assert_eq!((a.outcomes, a.writes), (b.outcomes, b.writes));
             prop_assert_eq!(live.memory(), rebuilt.memory());
+        }
+    }
+}
+
+/// Two users with quotas, and one without.
+const USERS: [&str; 3] = ["ann 2 8", "bob 3 16", "root"];
+
+/// Any operation of a client, with the index of its user.
+fn user_operation() -> impl Strategy<Value = (usize, Operation)> {
+    let grant = |id| Grant { ttl_ms: 150, id };
+    let operation = prop_oneof![
+        4 => good_input().prop_map(|text| command(&text)),
+        1 => bad_input().prop_map(|text| command(&text)),
+        4 => ("[abc]", "[a-e]", 1..9).prop_map(|(from, to, size)| {
+            command(&format!("delete {from}; set {to} @{size}; emit {to} x"))
+        }),
+        1 => Just(Act::Grant(grant(0)).into()),
+        1 => Just(Act::OpenSession(grant(0)).into()),
+        1 => (1..9u64).prop_map(move |id| Act::GrantAs(grant(id)).into()),
+        1 => (1..9u64).prop_map(|id| Act::Revoke(id).into()),
+        1 => Just(Act::Expire(Expire { leases: (1..9).collect() }).into()),
+    ];
+    (0..USERS.len(), operation)
+}
+
+impl Stored {
+    /// Adds up the leases and rows that have an owner, by the keys of their counters.
+    fn recount(&self) -> BTreeMap<Vec<u8>, Owned> {
+        let row = |table, key: &[u8]| self.view.get(table, key).unwrap().expect("an owned row exists");
+        let mut counters: BTreeMap<Vec<u8>, Owned> = BTreeMap::new();
+        for (_, key, owner) in self.view.rows().filter(|row| row.0 == Table::Leases) {
+            let (leases, bytes) = match key {
+                [b'g', id @ ..] => {
+                    row(Table::Leases, &[b"l", id].concat());
+                    (1, 0)
+                }
+                [b'r', key @ ..] => (0, key.len() + row(Table::Store, key).len()),
+                _ => continue,
+            };
+            for counter in [[b"u", owner].concat(), b"t".to_vec()] {
+                let owned = counters.entry(counter).or_default();
+                owned.leases += leases;
+                owned.bytes += bytes as u64;
+            }
+        }
+        counters
+    }
+
+    /// The stored counters of users, and their total.
+    fn counters(&self) -> BTreeMap<Vec<u8>, Owned> {
+        let rows = self.view.rows().filter(|row| matches!(row, (Table::Leases, [b't' | b'u', ..], _)));
+        rows.map(|(_, key, row)| (key.to_vec(), Owned::decode(row).unwrap())).collect()
+    }
+}
+
+proptest! {
+    #[test]
+    fn users_stay_within_their_quotas_and_their_counters_match_the_rows(
+        batches in proptest::collection::vec(proptest::collection::vec(user_operation(), 1..8), 1..8),
+        users in 2..=USERS.len(),
+    ) {
+        let mut machine = Stored::created();
+        for batch in batches {
+            let operations = batch.into_iter().map(|(user, sent)| sent_by(USERS[user % users], sent));
+            let time_ms = machine.head.time.0 + 100;
+            machine.apply(&Batch { time_ms, operations: operations.collect(), ..Batch::default() });
+            let counters = machine.counters();
+            prop_assert_eq!(&counters, &machine.recount());
+            let owned = |key: &str| counters.get(key.as_bytes()).copied().unwrap_or_default();
+            prop_assert!(owned("uann").leases <= 2 && owned("uann").bytes <= 8 + 1);
+            prop_assert!(owned("ubob").leases <= 3 && owned("ubob").bytes <= 16 + 2);
+            prop_assert_eq!(owned("uroot"), Owned::default());
+            // If all users have a quota, everything has an owner.
+            let everything = Owned { leases: machine.head.leases.live, bytes: machine.size() };
+            prop_assert!(users == USERS.len() || owned("t") == everything);
         }
     }
 }

@@ -36,6 +36,7 @@ use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::guest::{Ending, Guest, QueryView};
 use crate::machine::lease::{Lease, LeaseCounts};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
+use crate::machine::quota::{Owned, Quota};
 use crate::machine::resident::{Halt, History, Reader, Resident, Saved, Sink};
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
@@ -395,12 +396,21 @@ fn operation(text: &str) -> Operation {
         }
         "!as" => {
             let (user, command) = rest.split_once(": ").expect("a user and a command");
-            return Operation { user: user.to_owned(), ..operation(command) };
+            return sent_by(user, operation(command));
         }
         "!unknown" => return Operation::default(),
         _ => Act::Command(Bytes::from(text.to_owned())),
     };
     act.into()
+}
+
+/// Adds a user to an operation: a name, perhaps followed by the limits on leases and state; `-` is no limit.
+pub(super) fn sent_by(user: &str, operation: Operation) -> Operation {
+    let (name, limits) = user.split_once(' ').unwrap_or((user, ""));
+    let quota = limits.split_once(' ').map(|(leases, bytes)| {
+        Box::new(Quota { leases_max: leases.parse().ok(), state_bytes_max: bytes.parse().ok() })
+    });
+    Operation { user: name.to_owned(), quota, ..operation }
 }
 
 /// The limits on leases, sessions, a session's window and the state; `-` keeps one.
@@ -529,6 +539,7 @@ fn row_text(table: Table, key: &[u8], value: Option<&[u8]>) -> String {
 fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
     let number = |at: usize| u64::from_be_bytes(key[at..at + 8].try_into().expect("8 bytes"));
     let gone = if value.is_some() { "" } else { " gone" };
+    let owner = || value.map_or(gone.to_owned(), |name| format!(": {}", text_of(name)));
     match (key[0], value) {
         (b'l', Some(value)) => {
             let lease: Lease = prost::Message::decode(value).expect("a lease's row");
@@ -551,6 +562,14 @@ fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
             format!("holder of {}: {lease}", text_of(&key[1..]))
         }
         (b'k', None) => format!("holder of {} gone", text_of(&key[1..])),
+        (b'g', _) => format!("owner of lease {}{}", number(1), owner()),
+        (b'r', _) => format!("owner of row {}{}", text_of(&key[1..]), owner()),
+        (b't' | b'u', _) => {
+            let Owned { leases, bytes } =
+                prost::Message::decode(value.unwrap_or_default()).expect("counters");
+            let user = if key == b"t" { "all users".to_owned() } else { text_of(&key[1..]) };
+            format!("owned by {user}: leases {leases} bytes {bytes}{gone}")
+        }
         _ => panic!("a row of leases that no script knows: {key:?}"),
     }
 }

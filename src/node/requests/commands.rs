@@ -94,7 +94,7 @@ impl Node {
         let _inside = self.enter()?;
         let found = self.find_ready(machine).await?;
         found.serving()?;
-        let operation = self.with_user(Operation::command(command));
+        let operation = self.with_user(found.record.group(), Operation::command(command));
         Ok(self.propose_here(found.record.group(), operation).await?.applied)
     }
 
@@ -254,10 +254,14 @@ impl Node {
         }
         let (waiter, told) = oneshot::channel();
         let numbered = operation.numbered;
+        let charged = operation.quota.as_deref().map(|quota| (operation.user.clone(), *quota));
         self.inner.context.raft_loop.send(RaftRequest::Propose { group, operation, waiter: Some(waiter) });
         match told.await {
             Ok(answer) => answer.and_then(|OutcomeWithReason { applied, reason }| {
-                Ok(OutcomeWithReason { applied: self.as_answered(group, numbered, applied)?, reason })
+                Ok(OutcomeWithReason {
+                    applied: self.as_answered(group, numbered, charged, applied)?,
+                    reason,
+                })
             }),
             Err(_) => Err(Error::Unknown(self.stopped("it is unknown whether the command was applied"))),
         }

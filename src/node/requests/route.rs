@@ -58,7 +58,7 @@ impl Node {
         operation: Operation,
     ) -> Result<OutcomeWithReason, Error> {
         let _inside = self.enter()?;
-        let operation = self.with_user(operation);
+        let operation = self.with_user(group, operation);
         if self.inner.context.net.is_none() {
             return self.propose_here(group, operation).await;
         }
@@ -70,9 +70,12 @@ impl Node {
         }
     }
 
-    /// Adds the user of this handle to an operation.
-    pub(in crate::node) fn with_user(&self, operation: Operation) -> Operation {
-        Operation { user: self.user_name().to_owned(), ..operation }
+    /// Adds the user of this handle to an operation, with the user's quota. The catalog has no quotas.
+    pub(in crate::node) fn with_user(&self, group: GroupId, operation: Operation) -> Operation {
+        let user = self.user_name();
+        let is_charged = !user.is_empty() && group != GroupId::CATALOG && operation.is_charged();
+        let quota = if is_charged { self.quota_of(user).map(Box::new) } else { None };
+        Operation { user: user.to_owned(), quota, ..operation }
     }
 
     /// Tries until the outcome is known or the time is up. `doubt` is set if the outcome of an attempt is

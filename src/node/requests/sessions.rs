@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::usage;
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::machine::batch::{Act, Grant, Operation, SequenceInfo};
 use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::quota::Quota;
 use crate::machine::settings::InForce;
 use crate::node::Node;
 use crate::node::leases;
@@ -71,19 +73,22 @@ impl Node {
         self.apply_traced(machine, command, Some(numbered), None).await
     }
 
-    /// Turns the host's codes about sessions and limits into errors that name the machine's present limits.
-    /// Returns all other outcomes unchanged.
+    /// Turns the host's codes about sessions and limits into errors that name the machine's present limits,
+    /// or the user and the quota that were `charged`. Returns all other outcomes unchanged.
     pub(in crate::node) fn as_answered(
         &self,
         group: GroupId,
         numbered: Option<SequenceInfo>,
+        charged: Option<(String, Quota)>,
         applied: Applied,
     ) -> Result<Applied, Error> {
         let Outcome::Host(code) = &applied.outcome else { return Ok(applied) };
         let Some(machine) = self.inner.registry.by_group(group) else { return Ok(applied) };
         let settings =
             machine.replica().map(|replica| replica.read_state().head.settings).unwrap_or_default();
-        match told(*code, &machine.record.name, numbered.as_ref(), &settings.in_force()) {
+        let name = &machine.record.name;
+        let error = told(*code, name, numbered.as_ref(), &settings.in_force());
+        match error.or_else(|| usage::over_quota(*code, name, charged)) {
             Some(error) => Err(error),
             None => Ok(applied),
         }

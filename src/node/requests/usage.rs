@@ -1,4 +1,4 @@
-//! What users have in use on this node, for their limits.
+//! Limits of users: counts their commands and watches on this node, and looks up their quotas for machines.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 use crate::access::UserRecord;
 use crate::error::Error;
 use crate::limit::{Limit, Permit, Rate};
+use crate::machine::outcome::HostCode;
+use crate::machine::quota::Quota;
 use crate::node::Node;
 
 /// The usage of all users with limits, by name.
@@ -39,6 +41,12 @@ impl Node {
     fn checked_user(&self, name: &str) -> Option<Arc<UserRecord>> {
         let catalog = self.inner.catalog.load();
         catalog.rules.users.get(name).filter(|_| catalog.rules.settings.enabled).cloned()
+    }
+
+    /// The limits of a user in each machine, if there are any.
+    pub(super) fn quota_of(&self, user: &str) -> Option<Quota> {
+        let UserRecord { leases_max, state_bytes_max, .. } = *self.checked_user(user)?;
+        leases_max.or(state_bytes_max).map(|_| Quota { leases_max, state_bytes_max })
     }
 
     /// Counts a command of a user.
@@ -73,4 +81,27 @@ impl Node {
             ))
         })
     }
+}
+
+/// Returns the error for a code about a user's quota, `None` for other codes.
+pub(super) fn over_quota(code: HostCode, machine: &str, charged: Option<(String, Quota)>) -> Option<Error> {
+    let (user, quota) = charged.unwrap_or_default();
+    let why = match (code, quota) {
+        (HostCode::TooManyUserLeases, Quota { leases_max: Some(limit), .. }) => format!(
+            "the user {user:?} may have {limit} leases and sessions in {machine:?}: end some, or raise the \
+             limit with `statehouse user limit --leases`"
+        ),
+        (HostCode::UserStateFull, Quota { state_bytes_max: Some(limit), .. }) => format!(
+            "the user {user:?} may have {limit} bytes of state in {machine:?}, so the command was not \
+             applied: delete keys, compact the history of a key-value machine, or raise the limit with \
+             `statehouse user limit --state-bytes`"
+        ),
+        // A session repeats the first outcome of a command.
+        (HostCode::TooManyUserLeases | HostCode::UserStateFull, _) => format!(
+            "the command exceeded a former limit of its user in {machine:?}, and was not applied: send it \
+             with a new number"
+        ),
+        _ => return None,
+    };
+    Some(Error::LimitReached(why))
 }

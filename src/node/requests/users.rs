@@ -43,7 +43,10 @@ impl Node {
     /// `NotFound`, `AlreadyExists`; `FailedPrecondition` if nobody could change the rules afterwards, or a
     /// node runs an earlier release.
     pub async fn change_rules(&self, action: RulesChange) -> Result<Vec<String>, Error> {
-        let (version, what) = match action {
+        let (version, what) = match &action {
+            RulesChange::LimitUser(limits) if limits.leases_max.or(limits.state_bytes_max).is_some() => {
+                (ClusterVersion::BACKUPS, "limits on the leases and the state of users")
+            }
             RulesChange::LimitUser(_) => (ClusterVersion::LIMITS, "limits of users"),
             _ => (ClusterVersion::USERS, "users"),
         };
