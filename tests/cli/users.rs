@@ -15,6 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
+use crate::authorities::Authority;
 use crate::process::{Done, Node, directory, run_with};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -398,4 +399,33 @@ fn the_gateway_of_etcds_api_checks_tokens() {
     assert!(post("/v3/kv/range", range, &format!("Authorization: {token}"))["header"].is_object());
     let wrong = post("/v3/kv/range", range, "Authorization: abc");
     assert_eq!(wrong["message"], "etcdserver: invalid auth token");
+}
+
+/// Cilium's clustermesh adds a user for each remote cluster, whose clients may connect before that. etcd's Go
+/// client takes `invalid auth token` for an expired token, and repeats the request a hundred times.
+#[test]
+fn etcds_api_denies_a_certificate_without_a_user() {
+    let directory = directory();
+    let data = directory.path().join("data");
+    let plain = Node::serve(&data, &["--etcd", "127.0.0.1:0"]);
+    add(&plain, &enable(&plain), "remote-one", &[&["read", "--prefix", "a"]]);
+    plain.kill();
+
+    let authority = Authority::new(directory.path(), "ca");
+    let (cert, key) = authority.issue("node", &["127.0.0.1"]);
+    let [ca, cert, key] = [&authority.file, &cert, &key].map(|path| path.to_str().unwrap());
+    let node =
+        Node::serve(&data, &["--etcd", "127.0.0.1:0", "--cert", cert, "--key", key, "--client-ca", ca]);
+    let range = |user: &str| {
+        let (cert, key) = authority.issue_with(user, &[], |params| {
+            params.distinguished_name.push(rcgen::DnType::CommonName, user);
+        });
+        let url = format!("https://{}/v3/kv/range", node.etcd[0]);
+        let mut curl = Command::new("curl");
+        curl.args(["-s", "--max-time", "20", "--cacert", ca, &url, "-d", r#"{"key":"YQ=="}"#]);
+        run_with(curl.arg("--cert").arg(cert).arg("--key").arg(key), b"").json()
+    };
+    let known = range("remote-one");
+    assert!(known["header"].is_object(), "{known}");
+    assert_eq!(range("remote-two")["message"], "etcdserver: permission denied");
 }

@@ -29,8 +29,10 @@ pub enum Caller {
 pub enum Refusal {
     /// The client has not proved who it is.
     Anonymous,
-    /// The token or the certificate is not valid, or not any more.
+    /// The token is not valid, or not any more.
     Invalid(String),
+    /// The certificate names no user.
+    UnknownUser(String),
     /// No role of the user grants the request.
     Denied(String),
     /// The node does not know the present rules yet.
@@ -47,7 +49,7 @@ impl From<Refusal> for Error {
                  what it prints"
                     .into(),
             ),
-            Refusal::Invalid(why) => Error::Unauthenticated(why),
+            Refusal::Invalid(why) | Refusal::UnknownUser(why) => Error::Unauthenticated(why),
             Refusal::Denied(why) => Error::Denied(why),
             Refusal::Starting(why) => Error::Unavailable(why),
             Refusal::OverLimit(why) => Error::LimitReached(why),
@@ -115,7 +117,11 @@ impl Caller {
         match self {
             Caller::Node => Ok(true),
             Caller::Anonymous => Err(Refusal::Anonymous),
-            Caller::User(identity) => node.rules().user(identity).map(is_allowed).map_err(Refusal::Invalid),
+            Caller::User(identity) => {
+                let has_token = identity.token_revision.is_some();
+                let refusal = if has_token { Refusal::Invalid } else { Refusal::UnknownUser };
+                node.rules().user(identity).map(is_allowed).map_err(refusal)
+            }
         }
     }
 

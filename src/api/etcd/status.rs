@@ -125,7 +125,7 @@ pub fn of_refusal(refusal: &Refused) -> EtcdError {
     match refusal {
         Refused::Anonymous => USER_EMPTY,
         Refused::Invalid(_) => INVALID_AUTH_TOKEN,
-        Refused::Denied(_) => PERMISSION_DENIED,
+        Refused::Denied(_) | Refused::UnknownUser(_) => PERMISSION_DENIED,
         Refused::Starting(_) => NO_LEADER,
         Refused::OverLimit(_) => TOO_MANY_REQUESTS,
     }
