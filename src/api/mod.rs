@@ -1,4 +1,4 @@
-//! Network API of a node: gRPC for clients, HTTP for metrics and health checks.
+//! Network API of a node: gRPC for clients, HTTP for metrics, health checks and the console.
 //!
 //! Each method is a few lines around a call of [`Node`]: it checks what only the wire can get wrong, and
 //! converts values and errors to messages.
@@ -17,12 +17,14 @@
 //!   HTTP/2 library would reject
 //! - `http`: pages for metrics and health; `health`: gRPC's health service; `readiness`: waits for the
 //!   machine behind the etcd API
+//! - `console`: the page for browsers, and its way to the services
 //! - `etcd`: etcd's API, on a port of its own
 
 mod audit;
 mod auth;
 mod authority;
 mod commands;
+mod console;
 mod ending;
 mod etcd;
 mod health;
@@ -53,9 +55,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::transport::server::{Router, TcpIncoming};
+use tonic::service::Routes;
+use tonic::transport::server::TcpIncoming;
 use tonic_reflection::server::{v1, v1alpha};
-use tower::layer::util::{Identity, Stack};
 
 use self::audit::AuditLog;
 use self::auth::AuthLayer;
@@ -188,7 +190,7 @@ fn page<T, K: Ord>(
 pub struct Addresses {
     /// For clients.
     pub client: SocketAddr,
-    /// For metrics and health.
+    /// For metrics, health and the console.
     pub http: Option<SocketAddr>,
     /// For clients of etcd.
     pub etcd: Option<SocketAddr>,
@@ -295,7 +297,8 @@ impl Server {
             stop: stopping,
             machines_answer,
         });
-        let router = router(&context)?;
+        let services = services(&context)?;
+        let router = server().layer(AuthLayer(context.clone())).add_routes(services.clone());
         let places = ConnectionLimit::of_clients();
         let incoming = connections(self.client, places.clone());
         let stopping = context.stopping();
@@ -305,7 +308,11 @@ impl Server {
             }
         })];
         if let Some(port) = self.http {
-            let pages = http::routes(context.clone()).into_make_service_with_connect_info::<ClientInfo>();
+            let requires_certificates = port.tls.as_ref().is_some_and(|tls| tls.has_authorities());
+            let console = console::routes(context.clone(), services, requires_certificates);
+            let pages = http::routes(context.clone())
+                .merge(console)
+                .into_make_service_with_connect_info::<ClientInfo>();
             let stopping = context.stopping();
             tasks.push(tokio::spawn(async move {
                 let listener = http::Listener::new(port.listener, port.tls);
@@ -398,8 +405,8 @@ fn server() -> tonic::transport::Server {
         .http2_max_pending_accept_reset_streams(Some(EARLY_CANCELS_MAX))
 }
 
-/// Registers all services, with the limits on their messages.
-fn router(context: &Arc<ServiceContext>) -> Result<Router<Stack<AuthLayer, Identity>>, Error> {
+/// Registers all services, with the limits on their messages. Serve them only behind [`AuthLayer`].
+fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
     let Limits { command_bytes_max, query_bytes_max, .. } = context.limits;
     let message_bytes_max = usize::try_from(command_bytes_max.max(query_bytes_max) + OVERHEAD_BYTES)
         .map_err(|_| Error::Invalid("limits.command_bytes_max is over this computer's memory".into()))?;
@@ -416,8 +423,7 @@ fn router(context: &Arc<ServiceContext>) -> Result<Router<Stack<AuthLayer, Ident
         Error::FailedPrecondition(format!("cannot decode the descriptors of the services: {e}"))
     })?;
     let health = NodeHealth::server(context, &HEALTH_SERVICES);
-    let server = server()
-        .layer(AuthLayer(context.clone()))
+    let services = Routes::default()
         .add_service(commands.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(leases.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(machines.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
@@ -434,7 +440,7 @@ fn router(context: &Arc<ServiceContext>) -> Result<Router<Stack<AuthLayer, Ident
         .add_service(UntilStop::new(reflection, context, stopped))
         .add_service(UntilStop::new(old_reflection, context, stopped))
         .add_service(UntilStop::new(health.accept_compressed(Gzip), context, stopped));
-    Ok(server)
+    Ok(services.prepare())
 }
 
 /// gRPC's reflection, by which tools discover the services: v1, and v1alpha, which most tools still use.

@@ -33,7 +33,7 @@ pub struct Dev {
     /// Address for clients
     #[arg(long, value_name = "HOST:PORT", default_value = CLIENT_ADDRESS, value_parser = host_and_port)]
     client: String,
-    /// Address for /metrics, /healthz and /readyz
+    /// Address for the console, /metrics, /healthz and /readyz
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7072", value_parser = host_and_port)]
     http: String,
     /// Address for clients of etcd's v3 API; the machine `kv` answers them
@@ -142,12 +142,17 @@ fn welcome(services: &[Service], as_json: bool) -> anyhow::Result<()> {
         none if none.is_empty() => none,
         addresses => format!(", etcd {addresses}"),
     };
+    let console = match service.addresses.http {
+        Some(http) if http.ip().is_unspecified() => format!("http://localhost:{}/", http.port()),
+        _ => format!("http://{http}/"),
+    };
     let what = match services.len() {
         1 => "node is ready".to_owned(),
         nodes => format!("{nodes} nodes are ready"),
     };
     output::tell(format_args!(
         "{what}: client {client}, http {http}{served}, data {}\n\
+         The console is at {console}\n\
          There is a machine called `{MACHINE}`. In another terminal, try\n{endpoints}  \
          statehouse kv put colour green\n  \
          statehouse kv get colour\n  \

@@ -7,6 +7,7 @@ mod authorities;
 #[expect(dead_code, reason = "the comparison with etcd uses the rest of it")]
 mod calls;
 mod checked;
+mod console;
 mod etcd;
 mod etcd_reached;
 mod etcd_stopping;

@@ -38,10 +38,11 @@ use tokio::sync::oneshot;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
-use self::convert::{DynamicCodec, Messages, to_json};
+use self::convert::{Messages, to_json};
 use self::health::Check;
+use crate::api::console::transcode::{DynamicCodec, http_status};
 use crate::api::socket::ClientInfo;
 
 /// Maximum size of a request's JSON: etcd's limit of 2 MiB in base64, and as much again.
@@ -289,25 +290,6 @@ fn with_cors(mut answer: Response) -> Response {
         answer.headers_mut().insert(name, header::HeaderValue::from_static(value));
     }
     answer
-}
-
-/// Maps a gRPC code to an HTTP status, as etcd's gateway does.
-fn http_status(code: Code) -> StatusCode {
-    match code {
-        Code::Ok => StatusCode::OK,
-        // "Client Closed Request", which is in no standard.
-        Code::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
-        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
-    }
 }
 
 async fn not_allowed() -> Response {

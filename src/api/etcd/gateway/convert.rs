@@ -6,12 +6,10 @@
 
 use axum::body::{Body, BodyDataStream};
 use futures_util::{Stream, StreamExt, stream};
-use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use super::json_errors;
 use crate::json::Document;
@@ -144,59 +142,5 @@ impl Messages {
                 Some(Err(_)) | None => self.ended = true,
             }
         }
-    }
-}
-
-/// Codec for messages whose types are known by their descriptors.
-pub struct DynamicCodec {
-    answers: MessageDescriptor,
-}
-
-impl DynamicCodec {
-    /// Creates the codec for a method with answers of this type.
-    pub fn new(answers: MessageDescriptor) -> DynamicCodec {
-        DynamicCodec { answers }
-    }
-}
-
-impl Codec for DynamicCodec {
-    type Encode = DynamicMessage;
-    type Decode = DynamicMessage;
-    type Encoder = DynamicEncoder;
-    type Decoder = DynamicDecoder;
-
-    fn encoder(&mut self) -> DynamicEncoder {
-        DynamicEncoder
-    }
-
-    fn decoder(&mut self) -> DynamicDecoder {
-        DynamicDecoder { answers: self.answers.clone() }
-    }
-}
-
-/// Encodes requests.
-pub struct DynamicEncoder;
-
-impl Encoder for DynamicEncoder {
-    type Item = DynamicMessage;
-    type Error = Status;
-
-    fn encode(&mut self, message: DynamicMessage, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        message.encode(out).map_err(|why| Status::internal(format!("statehouse: {why}")))
-    }
-}
-
-/// Decodes answers.
-pub struct DynamicDecoder {
-    answers: MessageDescriptor,
-}
-
-impl Decoder for DynamicDecoder {
-    type Item = DynamicMessage;
-    type Error = Status;
-
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
-        let message = DynamicMessage::decode(self.answers.clone(), bytes);
-        message.map(Some).map_err(|why| Status::internal(format!("statehouse: an odd answer: {why}")))
     }
 }

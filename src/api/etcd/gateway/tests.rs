@@ -10,6 +10,7 @@ use axum::http::Request as HttpRequest;
 use futures_util::Stream;
 use prost::Message;
 use prost_reflect::DescriptorPool;
+use tonic::Code;
 use tonic::service::Routes;
 use tower::Service;
 
