@@ -1,0 +1,310 @@
+// Uses the console as an operator does. The tests share one cluster and one page, and run in order.
+
+const assert = require("node:assert/strict");
+const { execFileSync, spawn } = require("node:child_process");
+const fs = require("node:fs");
+const os = require("node:os");
+const path = require("node:path");
+const readline = require("node:readline");
+const { after, before, describe, it } = require("node:test");
+const axe = require("axe-core");
+const { chromium } = require("playwright-core");
+
+const { BINARY, CHROMIUM, SCREENSHOTS } = process.env;
+const PASSWORD = "correct horse";
+const MARKUP = "<img src=x onerror=alert(1)><b>bold</b>";
+const PATIENCE_MS = 30_000;
+
+const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^STATEHOUSE_/.test(name)));
+const directory = fs.mkdtempSync(path.join(os.tmpdir(), "statehouse-console-"));
+const [nodes, faults] = [[], []];
+let browser, page, origin;
+
+function cleanUp() {
+  for (const node of nodes) node.kill("SIGKILL");
+  fs.rmSync(directory, { recursive: true, force: true, maxRetries: 5 });
+}
+process.on("exit", cleanUp);
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
+
+async function serve(name, ...options) {
+  const ports = ["--client", "--peer", "--http"].flatMap((option) => [option, "127.0.0.1:0"]);
+  const all = ["serve", "--json", "--name", name, "--data-dir", path.join(directory, name), ...ports];
+  const node = spawn(BINARY, [...all, ...options], { env });
+  nodes.push(node);
+  let log = "";
+  node.stderr.on("data", (text) => (log += text));
+  for await (const line of readline.createInterface(node.stdout)) return JSON.parse(line).ready;
+  throw new Error(`${name} did not start: ${log}`);
+}
+
+function cli(line, input = "") {
+  const options = { env, input, encoding: "utf8", stdio: "pipe", timeout: PATIENCE_MS };
+  return execFileSync(BINARY, line.split(" "), options).trim();
+}
+
+const putAll = (rows) => cli("kv import -", rows.map((row) => JSON.stringify(row)).join("\n"));
+const see = (text, within = page) => within.getByText(text).first().waitFor();
+const row = (hasText) => page.locator("tbody tr", { hasText });
+const region = (name) => page.getByRole("region", { name, exact: true });
+const click = (name) => page.getByRole("button", { name, exact: true }).click();
+const fill = (label, text) => page.getByLabel(label, { exact: true }).fill(text);
+
+// Goes to a view, and waits until it has replaced the former one.
+async function open(view) {
+  const former = await page.waitForSelector("h1");
+  await page.goto(`${origin}/#/${view}`);
+  await former.waitForElementState("hidden");
+}
+
+// Checks the accessibility of the view, contrast included, in both themes.
+async function inspect(name) {
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
+  for (const colorScheme of ["dark", "light"]) {
+    await page.emulateMedia({ colorScheme });
+    if (SCREENSHOTS) await page.screenshot({ path: path.join(SCREENSHOTS, `${name}-${colorScheme}.png`) });
+    const runOnly = colorScheme === "dark" ? ["color-contrast"] : ["wcag2a", "wcag2aa"];
+    const check = async (options) => (await window.axe.run(options)).violations;
+    const found = await page.evaluate(check, { runOnly, preload: false, resultTypes: ["violations"] });
+    assert.deepEqual(found.map((violation) => `${violation.id}: ${violation.nodes[0].html}`), []);
+  }
+}
+
+// Presses Tab until the element has the focus.
+async function tabTo(target) {
+  for (let presses = 0; presses < 30; presses++) {
+    if (await target.evaluate((element) => element === document.activeElement)) return;
+    await page.keyboard.press("Tab");
+  }
+  assert.fail(`the keyboard does not reach ${target}`);
+}
+
+describe("the console", () => {
+  before(async () => {
+    const { client, http } = await serve("alpha", "--bootstrap");
+    await Promise.all(["beta", "gamma"].map((name) => serve(name, "--join", client)));
+    env.STATEHOUSE_ENDPOINTS = client;
+    origin = `http://${http}`;
+    // No name resolves, except for one that leads to the node.
+    const names = "--host-resolver-rules=MAP console.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
+    browser = await chromium.launch({ executablePath: CHROMIUM, args: [names, "--disable-gpu"] });
+    page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
+    page.setDefaultTimeout(PATIENCE_MS);
+    page.on("pageerror", (error) => faults.push(error.message));
+    page.on("request", (request) => request.url().startsWith(`${origin}/`) || faults.push(request.url()));
+    page.on("console", (line) => line.text().includes("Security Policy") && faults.push(line.text()));
+    await page.goto(origin);
+  });
+
+  after(async () => {
+    await browser?.close();
+    cleanUp();
+  });
+
+  it("shows nodes and plots their load, without losing the focus", async () => {
+    await see("serving", row("gamma"));
+    await see("commands", region("Load"));
+    await tabTo(page.getByRole("link", { name: "kv" }));
+    const load = setInterval(() => cli("kv put colour green"), 300);
+    try {
+      await see(/commands (?!0$)[\d.]+$/, region("Load"));
+      await region("Load").locator("path[d*=L]").first().waitFor({ state: "attached" });
+    } finally {
+      clearInterval(load);
+    }
+    await see(/gamma [\d.,]+ [KM]iB/, region("Disk"));
+    await see(/beta \d/, region("Lag"));
+    await inspect("cluster");
+    await page.keyboard.press("Enter");
+    await see("leader", region("Replicas"));
+    await inspect("machine");
+  });
+
+  it("pages through keys, and shows any bytes as text", async () => {
+    putAll([
+      { key: MARKUP, value: MARKUP }, { key: { hex: "62ff" }, value: "käse\u202e" },
+      ...Array.from({ length: 60 }, (_, n) => ({ key: `user/${100 + n}`, value: `{"visits": ${n}}` })),
+    ]);
+    await tabTo(page.getByRole("link", { name: "Keys" }));
+    await page.keyboard.press("Enter");
+    await see("käse\\u{202e}", row("b\\xff"));
+    await tabTo(page.getByRole("button", { name: MARKUP }));
+    await page.keyboard.press("Enter");
+    await see(MARKUP, page.locator("dialog pre"));
+    assert.equal(await page.locator("main img, main b").count(), 0);
+    await inspect("key");
+    await page.keyboard.press("Escape");
+    await click("Next");
+    await see("user/159");
+    assert.equal(await row("user/").count(), 13);
+    await inspect("keys");
+    await fill("Prefix", "user/11");
+    await click("Show keys");
+    await see("user/110");
+    assert.equal(await row("user/").count(), 10);
+  });
+
+  it("writes keys and follows events", async () => {
+    await open("machines/kv/try");
+    await fill("Key", "shape");
+    await fill("Value", "round");
+    await click("Put");
+    await see("Written at revision");
+    assert.equal(cli("kv get shape"), "round");
+    await click("Delete");
+    await see("Deleted at revision");
+    await open("machines/kv/events");
+    await see("user/159");
+    await fill("Prefix", "sha");
+    await click("Watch");
+    await see("round", row("shape"));
+    cli("kv put shape square");
+    await see("square", row("shape").first());
+    assert.deepEqual(await page.locator("tbody .badge").allTextContents(), ["put", "delete", "put"]);
+    await inspect("events");
+    await open("machines");
+    const metrics = async () => (await fetch(`${origin}/metrics`)).text();
+    for (const end = Date.now() + PATIENCE_MS; !/^statehouse_watches 0$/m.test(await metrics()); ) {
+      assert.ok(Date.now() < end, "the watch stays open");
+    }
+  });
+
+  it("lists leases with their keys, and sessions", async () => {
+    const lease = cli("lease grant --ttl 1h --id 9007199254740993123");
+    cli(`kv put lock held --lease ${lease}`);
+    cli("session open --ttl 5m");
+    await open("machines/kv/leases");
+    await row(lease).waitFor();
+    await see("5 min 0 s", row("session"));
+    await inspect("leases");
+    await click(lease);
+    await see("lock", page.locator("dialog"));
+  });
+
+  it("shows fewer keys on a page if their values are large", async () => {
+    putAll([1, 2, 3, 4, 5].map((n) => ({ key: `wide/${n}`, value: "x".repeat(900_000) })));
+    await open("machines/kv/keys");
+    await fill("Prefix", "wide/");
+    await click("Show keys");
+    await see("878.9 KiB", row("wide/1"));
+    assert.equal(await row("wide/").count(), 3);
+  });
+
+  it("uploads a module, creates a machine and sends it commands", async () => {
+    await open("modules");
+    const huge = path.join(directory, "huge.wasm");
+    fs.writeFileSync(huge, "");
+    fs.truncateSync(huge, 65 << 20);
+    await page.getByLabel("Component").setInputFiles(huge);
+    await click("Upload");
+    await see("limits.module_bytes_max");
+    const notes = path.join(directory, "nötes.wasm");
+    fs.copyFileSync(path.join(__dirname, "../../guests/notes/notes.component.wasm"), notes);
+    await page.getByLabel("Component").setInputFiles(notes);
+    await click("Upload");
+    await see("Uploaded nötes.wasm");
+    await see("stored", row("nötes.wasm"));
+    await inspect("modules");
+    await page.keyboard.type("notes\n");
+    await fill("Input", "nonsense");
+    await click("Apply");
+    await see("NAME=TEXT is expected");
+    await fill("Input", "milk=two pints");
+    await click("Apply");
+    await see("two pints", page.locator("pre"));
+    assert.equal(cli("query notes milk"), "two pints");
+    await inspect("command");
+    await page.getByLabel("Format").selectOption("Hexadecimal");
+    await click("Query");
+    await see('"mi" is not a byte');
+    await fill("Input", "6d696c6b");
+    await click("Query");
+    await see("74 77 6f");
+  });
+
+  it("remembers the theme and fits a phone", async () => {
+    const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+    const light = await background();
+    await open("");
+    await page.getByLabel("Theme").selectOption("dark");
+    await page.reload();
+    assert.notEqual(await background(), light);
+    await page.getByLabel("Theme").selectOption("system");
+    const desktop = page.viewportSize();
+    await page.setViewportSize({ width: 390, height: 900 });
+    await see("commands", region("Load"));
+    const width = await page.evaluate(() => document.documentElement.scrollWidth);
+    await inspect("phone").finally(() => page.setViewportSize(desktop));
+    assert.equal(width, 390);
+  });
+
+  it("shows the problems that nodes report", async () => {
+    // A test cannot fill the disk, so checks are added to the real answer.
+    await page.route("**/Nodes/Survey", async (route) => {
+      const json = await (await route.fetch()).json();
+      json.nodes[0].report.checks = [{ name: "disk", problem: "", fails: true }];
+      json.nodes[1].report.checks = [{ name: "disk", problem: "the disk is full", fails: true }];
+      json.nodes[2].report.checks = [{ name: "disk", problem: "the disk is nearly full", fails: false }];
+      await route.fulfill({ json });
+    });
+    await see("beta: the disk is full");
+    const states = await region("Nodes").locator(".badge").allTextContents();
+    await inspect("problems").finally(() => page.unrouteAll({ behavior: "wait" }));
+    assert.deepEqual(states, ["serving", "failing", "warning"]);
+  });
+
+  it("needs users under another name than localhost", async () => {
+    const remote = await browser.newPage();
+    await remote.goto(origin.replace("127.0.0.1", "console.test"));
+    await see("only on the node's own computer", remote);
+    cli("auth enable", PASSWORD);
+    await remote.reload();
+    await see("Without TLS", remote);
+    await remote.keyboard.type("root");
+    await remote.keyboard.press("Tab");
+    await remote.keyboard.type(`${PASSWORD}\n`);
+    await see("As seen by alpha", remote);
+    await remote.close();
+  });
+
+  it("logs users in, and shows each only what their roles allow", async () => {
+    env.STATEHOUSE_TOKEN = cli("login root", PASSWORD);
+    cli("role add readers");
+    cli("role grant readers read --prefix user/");
+    cli("user add ann --role readers --no-password");
+    await fill("User", "root");
+    await fill("Password", "a wrong one");
+    await click("Log in");
+    await see("password", page.getByRole("status"));
+    await inspect("login");
+    await fill("Or paste a token", cli("token create ann"));
+    await click("Use token");
+    await see("monitor the cluster");
+    await row("kv").waitFor();
+    assert.equal(await row("notes").count(), 0);
+    await open("machines/kv/keys");
+    await see("no role that grants");
+    await fill("Prefix", "user/");
+    await click("Show keys");
+    await see("user/100");
+    await click("Log out");
+    await fill("User", "root");
+    await fill("Password", PASSWORD);
+    await click("Log in");
+    await see("green", row("colour"));
+  });
+
+  it("says when nodes are gone", async () => {
+    nodes[2].kill("SIGKILL");
+    await open("");
+    await see("unreachable", row("gamma"));
+    nodes[0].kill("SIGKILL");
+    await see("The node does not answer");
+    await inspect("gone");
+  });
+
+  it("has no script errors, asks no other host, and cannot parse text as markup", async () => {
+    assert.deepEqual(faults, []);
+    await assert.rejects(page.evaluate(() => (document.body.innerHTML = "<b>")), /TrustedHTML/);
+  });
+});
