@@ -406,7 +406,12 @@ fn somebody_can_always_change_the_rules_while_they_are_enabled() {
 fn a_limit_stays_until_another_one_or_zero_is_given() {
     let mut bench = Bench::new();
     let limits = |user: &str, command_rate, watches_max| {
-        RulesChange::LimitUser(UserLimits { user: user.into(), command_rate, watches_max })
+        RulesChange::LimitUser(UserLimits {
+            user: user.into(),
+            command_rate,
+            watches_max,
+            ..Default::default()
+        })
     };
     assert_eq!(refusal(bench.access(limits("ann", Some(1), None))), RefusalCode::UnknownUser);
     bench.add_user("ann", &[]);

@@ -215,7 +215,7 @@ const OPEN: [&str; 6] = [
     "/etcdserverpb.Auth/AuthStatus",
 ];
 /// Methods for every user. `Machines/List` leaves out the machines of others.
-const FOR_USERS: [&str; 7] = [
+const FOR_USERS: [&str; 8] = [
     "/statehouse.v1.Machines/List",
     "/statehouse.v1.Members/List",
     "/statehouse.v1.Modules/Get",
@@ -223,6 +223,7 @@ const FOR_USERS: [&str; 7] = [
     "/statehouse.v1.Nodes/Status",
     "/etcdserverpb.Cluster/MemberList",
     "/etcdserverpb.Maintenance/Alarm",
+    "/etcdserverpb.Maintenance/Status",
 ];
 /// Streams whose messages are answered one by one, with an error in the answer.
 const STREAMS: [&str; 5] = [
@@ -282,6 +283,15 @@ async fn no_method_answers_a_user_without_rights() {
     assert!(listed.clone().all(|path| called.contains(*path)), "a method of the lists does not exist");
     assert_eq!(node.page("/metrics").0, 401);
     assert_eq!((node.page("/healthz").0, node.page("/readyz").0), (200, 200));
+}
+
+/// Cilium's client takes a server that refuses this call for unreachable.
+#[tokio::test]
+async fn every_user_can_ask_for_etcds_status() {
+    let directory = directory();
+    let node = serve(&directory);
+    let token = add(&node, &enable(&node), "remote", &[]);
+    call(&channel(&node.etcd[0]).await, "/etcdserverpb.Maintenance/Status", Some(&token)).await.unwrap();
 }
 
 #[tokio::test]

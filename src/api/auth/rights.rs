@@ -115,7 +115,9 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
         &[
             // Alarms can only be listed.
             (Need::User, &[], &["Alarm"]),
-            (MONITOR, &[], &["Status", "Hash", "HashKV"]),
+            // As in etcd. Clients check their connection with it.
+            (Need::User, &[], &["Status"]),
+            (MONITOR, &[], &["Hash", "HashKV"]),
             (ADMINISTER, &["Defragment", "MoveLeader", "Downgrade"], &[]),
             (Need::OfMachine, &[], &["Snapshot"]),
         ],
