@@ -55,7 +55,7 @@ fn main() -> Done {
 fn statehouse(out: &Path) -> Done {
     let files = compile("statehouse", &out.join("descriptors.bin"))?;
     // Payloads are slices of the network buffer that they arrived in: they reach the log without a copy.
-    let mut generator = tonic_prost_build::configure().bytes(".");
+    let mut generator = tonic_prost_build::configure().bytes(".").btree_map(".statehouse.backup");
     for message in SHARED {
         let (wire, own) = (format!(".statehouse.v1.{message}"), format!("crate::node::request::{message}"));
         generator = generator.extern_path(wire, own);

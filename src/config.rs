@@ -209,6 +209,27 @@ section! {
     }
 }
 
+section! {
+    /// The schedule of backups: numbers in the table `[backup]` of the configuration file.
+    BackupTimes = "backup" {
+        /// Time from the end of one backup to the beginning of the next.
+        every_ms: u64 = 3_600_000, 1_000, 31_536_000_000;
+        /// Number of backups that are kept. Older ones are deleted.
+        keep: u32 = 48, 1, 10_000;
+    }
+}
+
+/// The table `[backup]` of the configuration file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupSettings {
+    /// `backup.to`
+    pub to: Option<String>,
+    /// `backup.archive_log`
+    pub archive_log: Option<bool>,
+    /// The numbers, with defaults for missing keys.
+    pub times: BackupTimes,
+}
+
 /// An audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Audit {
@@ -268,6 +289,8 @@ pub struct ConfigFile {
     pub tls: TlsSettings,
     /// `[audit]`
     pub audit: AuditSettings,
+    /// `[backup]`
+    pub backup: BackupSettings,
     /// `[limits]`, with defaults for missing keys.
     pub limits: Limits,
     /// `[guests]`, with defaults for missing keys.
@@ -344,7 +367,7 @@ impl ConfigFile {
 
 /// Top-level keys and tables, for error messages.
 const ROOT_KEYS: &str = "data_dir, name, bootstrap, first_machine, join, otlp, [listen], [tls], [audit], \
-    [limits], [guests], [storage]";
+    [backup], [limits], [guests], [storage]";
 
 /// Keys of `[tls]`, for error messages.
 const TLS_KEYS: &str = "auto, cert, key, client_ca, peer_cert, peer_key, peer_ca";
@@ -377,6 +400,7 @@ impl ConfigReader<'_> {
                 "listen" => self.listen(value, &mut file),
                 "tls" => file.tls = self.tls(value),
                 "audit" => file.audit = self.audit(value),
+                "backup" => file.backup = self.backup(value),
                 "limits" => file.limits = self.section(value),
                 "guests" => file.guests = self.section(value),
                 "storage" => file.storage = self.section(value),
@@ -456,6 +480,22 @@ impl ConfigReader<'_> {
             }
         }
         audit
+    }
+
+    fn backup(&mut self, value: &Spanned<DeValue>) -> BackupSettings {
+        let mut backup = BackupSettings::default();
+        let Some(table) = value.get_ref().as_table() else {
+            self.wrong_type("backup", value, "a table");
+            return backup;
+        };
+        for (key, value) in table {
+            match key.get_ref().as_ref() {
+                "to" => backup.to = self.text("backup.to", value),
+                "archive_log" => backup.archive_log = self.truth("backup.archive_log", value),
+                _ => self.setting(&mut backup.times, key, value, "to, archive_log, "),
+            }
+        }
+        backup
     }
 
     fn section<T: Section>(&mut self, value: &Spanned<DeValue>) -> T {
@@ -645,10 +685,21 @@ pub fn check_node_name(name: &str) -> Result<(), String> {
     Err(format!("{name:?} is not a valid node name: 1 to 64 letters, digits, `-`, `_` and `.` are allowed"))
 }
 
+/// The keys of `[backup]` that are no numbers.
+const BACKUP_EXAMPLE: &str = r#"
+[backup]
+# A directory or s3://BUCKET/PREFIX. Without it the node takes no backups.
+#to = "/var/backups/statehouse"
+# Also archive the log, so that any moment can be restored.
+#archive_log = false
+"#;
+
 /// Returns an example configuration file: every setting with its meaning, default and range, commented out.
 pub fn example() -> String {
     let mut text = include_str!("config/example.toml").to_owned();
     settings_example::<AuditFiles>(&mut text);
+    text.push_str(BACKUP_EXAMPLE);
+    settings_example::<BackupTimes>(&mut text);
     section_example::<Limits>(&mut text);
     section_example::<Guests>(&mut text);
     section_example::<Storage>(&mut text);

@@ -82,7 +82,8 @@ impl ClusterVersion {
     pub const LIMITS: ClusterVersion = ClusterVersion(4);
     /// From this one on, machines can ask for the user of a request, and can have a limit on their state.
     pub const IDENTITY: ClusterVersion = ClusterVersion(5);
-    /// From this one on, machines can be backed up, restored and recovered.
+    /// From this one on, machines can be backed up, restored and recovered, and users can have limits on
+    /// leases and state.
     pub const BACKUPS: ClusterVersion = ClusterVersion(6);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::BACKUPS;

@@ -42,7 +42,7 @@
 //! # Layout
 //! Dependencies point one way; `tests/tidy/rules.rs` lists the allowed ones.
 //! - `id`, `error`, `time`, `channel`, `priority`, `fd_limit`: identifiers, errors, clocks, channels between
-//!   threads, thread priorities, the limit on open files
+//!   threads, thread priorities, the limit on open files; `thread_safe`: shortens compilation
 //! - `address`, `json`: parsers for network addresses and JSON from outside; `limit`: limits on what is in
 //!   use
 //! - `tls`: certificates, keys and authorities; `access`: users, roles and tokens
@@ -53,6 +53,7 @@
 //! - `net`: communication between nodes
 //! - `watch`: watchers of a machine, and the delivery of events to them
 //! - `catalog`: the cluster's modules, machines and nodes, kept by group 0
+//! - `backup`: writes backups to directories and object stores, and restores them
 //! - `node`: combines these parts into a node
 //! - `kv`: requests and responses of the built-in key-value machine, shared with its own crate; `native_kv`:
 //!   runs it without its component
@@ -63,6 +64,7 @@
 pub mod access;
 mod address;
 pub mod api;
+pub mod backup;
 pub mod bbolt;
 pub mod catalog;
 pub mod channel;
@@ -84,6 +86,7 @@ mod priority;
 pub mod proto;
 pub mod raft;
 pub mod storage;
+mod thread_safe;
 pub mod time;
 pub mod tls;
 pub mod trace;

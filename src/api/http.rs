@@ -1,7 +1,7 @@
 //! Plain HTTP for monitoring a node: `/metrics`, `/healthz`, `/readyz`.
 //!
 //! `/healthz` says whether the process should be left running, `/readyz` whether it should be sent requests.
-//! Neither reveals more than a sentence to strangers, so both also answer those without a certificate.
+//! Neither reveals a name or a value to strangers, so both also answer those without a certificate.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::serve::IncomingStream;
@@ -109,9 +109,21 @@ async fn health(State(context): State<Arc<ServiceContext>>) -> (StatusCode, Stri
     }
 }
 
-async fn readiness(State(context): State<Arc<ServiceContext>>) -> (StatusCode, String) {
-    match context.check_ready() {
-        Ok(()) => (StatusCode::OK, "ready\n".into()),
+/// Lists the checks that found a problem, and with `?verbose` all of them. Their details name machines and
+/// files, so they are left to `statehouse doctor`.
+async fn readiness(State(context): State<Arc<ServiceContext>>, uri: Uri) -> (StatusCode, String) {
+    let (code, mut page) = match context.check_ready() {
+        Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+    };
+    let is_verbose = uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == "verbose"));
+    for check in context.node.checks() {
+        let (mark, advice) = match check.problem.is_empty() {
+            true if !is_verbose => continue,
+            true => ('+', ""),
+            false => (if check.fails { '-' } else { '!' }, ": see `statehouse doctor`"),
+        };
+        page += &format!("[{mark}]{} {}{advice}\n", check.name, check.verdict());
     }
+    (code, page)
 }

@@ -7,8 +7,8 @@
 //! answers the requests that it has begun.
 //!
 //! # Layout
-//! - `commands`, `leases`, `sessions`, `modules`, `machines`, `members`, `nodes`, `watches`: the services of
-//!   `proto/statehouse/v1`, one file each
+//! - `backups`, `commands`, `leases`, `sessions`, `modules`, `machines`, `members`, `nodes`, `watches`: the
+//!   services of `proto/statehouse/v1`, one file each
 //! - `auth`: checks every request by users and roles; `audit`: writes requests to the audit log
 //! - `in_flight`: runs many requests of one stream at once; `watch_set`: the watches of one stream; `ending`:
 //!   ends streams with an error when the server stops
@@ -23,6 +23,7 @@
 mod audit;
 mod auth;
 mod authority;
+mod backups;
 mod commands;
 mod console;
 mod ending;
@@ -58,6 +59,7 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
 use tonic_reflection::server::{v1, v1alpha};
+use tower::util::MapResponseLayer;
 
 use self::audit::AuditLog;
 use self::auth::AuthLayer;
@@ -67,11 +69,13 @@ use self::ending::UntilStop;
 use self::health::NodeHealth;
 use self::socket::{ClientInfo, ClientSocket};
 use self::write_coalescing::CoalescingStream;
+use crate::backup::STEP_BYTES_MAX;
 use crate::config::{Audit, Limits, Listen};
 use crate::error::Error;
 use crate::fd_limit::ConnectionLimit;
 use crate::id::{Digest, NotADigest};
 use crate::node::Node;
+use crate::proto::v1::backups_server::BackupsServer;
 use crate::proto::v1::commands_server::CommandsServer;
 use crate::proto::v1::leases_server::LeasesServer;
 use crate::proto::v1::machines_server::MachinesServer;
@@ -150,7 +154,7 @@ impl ServiceContext {
                 not answer yet";
             return Err(Error::Unavailable(why.into()));
         }
-        Ok(())
+        self.node.check_majority()
     }
 
     /// Resolves `name`, a digest or `builtin:NAME`, to the digest of a module.
@@ -298,7 +302,10 @@ impl Server {
             machines_answer,
         });
         let services = services(&context)?;
-        let router = server().layer(AuthLayer(context.clone())).add_routes(services.clone());
+        let router = server()
+            .layer(error_counter(&context))
+            .layer(AuthLayer(context.clone()))
+            .add_routes(services.clone());
         let places = ConnectionLimit::of_clients();
         let incoming = connections(self.client, places.clone());
         let stopping = context.stopping();
@@ -328,8 +335,8 @@ impl Server {
             let services = etcd::services(&context, &machine);
             let incoming = connections(port, places);
             let stopping = context.stopping();
+            let server = server().accept_http1(true).layer(error_counter(&context));
             tasks.push(tokio::spawn(async move {
-                let server = server().accept_http1(true);
                 let served = server.serve_with_incoming_shutdown(services, incoming, stopping).await;
                 if let Err(error) = served {
                     tracing::error!(%error, "the server of the etcd API failed");
@@ -405,11 +412,28 @@ fn server() -> tonic::transport::Server {
         .http2_max_pending_accept_reset_streams(Some(EARLY_CANCELS_MAX))
 }
 
+type CallResponse = tonic::codegen::http::Response<tonic::body::Body>;
+
+/// Counts the calls that fail before their first message. Errors within a stream are not counted.
+fn error_counter(
+    context: &ServiceContext,
+) -> MapResponseLayer<impl Fn(CallResponse) -> CallResponse + Clone + use<>> {
+    let node = context.node.clone();
+    MapResponseLayer::new(move |response| {
+        match audit::code_of(&response) {
+            tonic::Code::Ok => {}
+            code => node.count_client_error(format!("{code:?}")),
+        }
+        response
+    })
+}
+
 /// Registers all services, with the limits on their messages. Serve them only behind [`AuthLayer`].
 fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
     let Limits { command_bytes_max, query_bytes_max, .. } = context.limits;
     let message_bytes_max = usize::try_from(command_bytes_max.max(query_bytes_max) + OVERHEAD_BYTES)
         .map_err(|_| Error::Invalid("limits.command_bytes_max is over this computer's memory".into()))?;
+    let backups = BackupsServer::new(backups::BackupsService(context.clone()));
     let commands = CommandsServer::new(commands::CommandsService::new(context.clone()));
     let leases = LeasesServer::new(leases::LeasesService::new(context.clone()));
     let machines = MachinesServer::new(machines::MachinesService::new(context.clone()));
@@ -424,6 +448,7 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
     })?;
     let health = NodeHealth::server(context, &HEALTH_SERVICES);
     let services = Routes::default()
+        .add_service(backups.max_decoding_message_size(STEP_BYTES_MAX))
         .add_service(commands.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(leases.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(machines.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))

@@ -75,6 +75,7 @@ fn change(frame: &mut CallState, context: Context, bytes: &Bytes) -> Result<Byte
         Some(Change::RemoveMachine(group)) => machines::remove(store, group),
         Some(Change::AddNode(record)) => nodes::add(store, context, record),
         Some(Change::MoveNode(moved)) => nodes::set_address(store, moved),
+        Some(Change::Recover(survivor)) => nodes::recover(store, &survivor),
         Some(Change::RemoveNode(node)) => nodes::remove(store, node),
         Some(Change::PromoteNode(node)) => nodes::promote(store, node),
         Some(Change::ReplicaGone(gone)) if gone.group == GroupId::CATALOG.0 => {

@@ -29,7 +29,13 @@ pub(super) fn create(
     record.group = store.next_id(keys::LAST_GROUP)?;
     record.created_ms = context.time;
     record.ready = false;
-    record.replicas.clear();
+    record.replicas.truncate(usize::from(record.restoring));
+    if let Some(replica) = record.replicas.first_mut() {
+        if store.node(replica.node)?.is_none_or(|node| node.leaving) {
+            return refuse(RefusalCode::NodeRemoved, "this node is leaving: restore through another one");
+        }
+        replica.replica = store.next_id(keys::LAST_REPLICA)?;
+    }
     let mut load = Load::of(store)?;
     fill(store, &mut load, &mut record)?;
     if record.replicas.is_empty() {
@@ -47,7 +53,7 @@ pub(super) fn fill(
     record: &mut MachineRecord,
 ) -> Result<bool, ChangeError> {
     let before = record.replicas.len();
-    while record.staying() < record.replicas_wanted as usize {
+    while !record.restoring && record.staying() < record.replicas_wanted as usize {
         let Some(node) = load.place(record) else { break };
         let replica = store.next_id(keys::LAST_REPLICA)?;
         record.replicas.push(ReplicaRecord { replica, node, leaving: false });
@@ -60,6 +66,10 @@ pub(super) fn ready(store: &mut Store, group: u64) -> Result<Bytes, ChangeError>
         record.ready = true;
         (record.configuration, record.settings) = (Bytes::new(), None);
         record.creator.clear();
+        if std::mem::take(&mut record.restoring) {
+            let mut load = Load::of(store)?;
+            fill(store, &mut load, &mut record)?;
+        }
         store.put_machine(&record)?;
     }
     Ok(Bytes::new())

@@ -27,7 +27,8 @@ pub use self::cache::Catalog;
 pub use self::guest::CatalogGuest;
 pub use self::nodes::{VOTERS_MAX, removed};
 pub use self::record::{
-    Change, MachineRecord, MachineUpgraded, ModuleRecord, NodeRecord, RefusalCode, ReplicaGone, ReplicaRecord,
+    Change, MachineRecord, MachineUpgraded, ModuleRecord, NodeRecord, RefusalCode, ReplicaGone,
+    ReplicaRecord, Survivor,
 };
 use crate::id::{Digest, ReplicaId};
 

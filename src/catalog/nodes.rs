@@ -9,7 +9,7 @@ use prost::Message;
 use super::keys;
 use super::machines;
 use super::placement::Load;
-use super::record::{NodeRecord, RefusalCode};
+use super::record::{NodeRecord, RefusalCode, Survivor};
 use super::store::{ChangeError, Store, refuse};
 use crate::id::{ClusterVersion, NodeId};
 use crate::machine::outcome::Context;
@@ -154,6 +154,37 @@ pub(super) fn replica_gone(store: &mut Store, replica: u64) -> Result<Bytes, Cha
     if let Some(record) = leaving {
         store.tombstone_node(&record)?;
     }
+    Ok(Bytes::new())
+}
+
+/// Removes all nodes but one, and the machines and modules that it does not have. Its replicas become the
+/// founders of their groups.
+pub(super) fn recover(store: &mut Store, survivor: &Survivor) -> Result<Bytes, ChangeError> {
+    for node in store.nodes()? {
+        match node.node == survivor.node {
+            true => store.put_node(&NodeRecord {
+                replica: super::FOUNDER.0,
+                voter: true,
+                leaving: false,
+                ..node
+            })?,
+            false => store.tombstone_node(&node)?,
+        }
+    }
+    for mut machine in store.machines()? {
+        if survivor.groups.binary_search(&machine.group).is_err() {
+            store.delete_machine(&machine)?;
+            continue;
+        }
+        machine.replicas.retain(|replica| replica.node == survivor.node);
+        machine.replicas.iter_mut().for_each(|replica| replica.leaving = false);
+        machine.founders = machine.replicas.iter().map(|replica| replica.replica).collect();
+        store.put_machine(&machine)?;
+    }
+    for digest in &survivor.lost_modules {
+        store.frame.delete(keys::key(keys::MODULES, digest))?;
+    }
+    store.raise_version(ClusterVersion::BACKUPS)?;
     Ok(Bytes::new())
 }
 

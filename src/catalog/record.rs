@@ -79,6 +79,12 @@ pub struct MachineRecord {
     /// [`ClusterVersion::IDENTITY`](crate::id::ClusterVersion::IDENTITY).
     #[prost(string, tag = "14")]
     pub creator: String,
+    /// Whether the node of its only replica is restoring it from a backup. No node opens it meanwhile.
+    #[prost(bool, tag = "15")]
+    pub restoring: bool,
+    /// For a restored machine, the group in which it was created; otherwise 0.
+    #[prost(uint64, tag = "16")]
+    pub original_group: u64,
 }
 
 /// A replica of a machine.
@@ -149,6 +155,12 @@ impl MachineRecord {
         GroupId(self.group)
     }
 
+    /// The group from which the machine's random numbers derive. A restore keeps it, so that the archived log
+    /// has the same effects again.
+    pub fn seed_group(&self) -> GroupId {
+        GroupId(if self.original_group == 0 { self.group } else { self.original_group })
+    }
+
     /// The module that the machine runs, as far as the catalog knows. An error means corruption.
     pub fn module(&self) -> Result<Digest, Fault> {
         digest_of(&self.module)
@@ -199,7 +211,7 @@ pub(super) fn digest_of(bytes: &[u8]) -> Result<Digest, Fault> {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Command {
     /// The change that it makes.
-    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub change: Option<Change>,
 }
 
@@ -245,6 +257,23 @@ pub enum Change {
     /// [`ClusterVersion::BACKUPS`](crate::id::ClusterVersion::BACKUPS) on.
     #[prost(message, tag = "12")]
     MoveNode(NodeRecord),
+    /// Makes one node the whole cluster. Applied to a stopped node's state, and never in a log.
+    #[prost(message, tag = "13")]
+    Recover(Survivor),
+}
+
+/// The node from which a cluster is recovered.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Survivor {
+    /// Its id.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The groups of the machines whose state it has, in ascending order.
+    #[prost(uint64, repeated, tag = "2")]
+    pub groups: Vec<u64>,
+    /// The digests of the modules that it lacks.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub lost_modules: Vec<Vec<u8>>,
 }
 
 /// The module that a machine runs after an upgrade.

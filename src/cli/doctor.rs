@@ -18,9 +18,10 @@ const CLUSTER: &str = "cluster";
 /// Examine all nodes of a cluster, and say what to do about their problems
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Checks majorities, halted machines, disk space and speed, certificates, backups, limits of the \
-        system, clocks, lag and versions. Exits with 1 if requests fail because of a problem, and with 0 if \
-        there are only warnings.\n\nExamples:\n  statehouse doctor\n  statehouse doctor --json | jq .problems"
+    after_help = "Checks majorities, halted machines, disk space and speed, certificates, backups, limits of \
+        the system, clocks, lag and versions. Exits with 1 if requests fail because of a problem, and with 0 \
+        if there are only warnings.\n\nExamples:\n  statehouse doctor\n  statehouse doctor --json | jq \
+        .problems"
 )]
 pub struct Doctor {}
 
@@ -62,7 +63,10 @@ pub fn print(problems: &[(&str, HealthCheck)]) -> std::io::Result<()> {
 
 /// Converts problems to JSON.
 pub fn problems_json(problems: &[(&str, HealthCheck)]) -> Value {
-    let problem = |(node, check): &(&str, HealthCheck)| json!({ "node": node, "check": check.name, "verdict": check.verdict(), "problem": check.problem });
+    let problem = |(node, check): &(&str, HealthCheck)| {
+        let verdict = check.verdict();
+        json!({ "node": node, "check": check.name, "verdict": verdict, "problem": check.problem })
+    };
     problems.iter().map(problem).collect()
 }
 

@@ -1,16 +1,17 @@
 //! Runs a node for `serve`, `dev` and `soak`: opens it, serves requests, handles signals and shuts it down.
 
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use bytes::Bytes;
 use rustix::fs::Mode;
 use sd_notify::NotifyState;
 
 use super::signals::{self, Signals};
-use super::{Usage, client_urls};
+use super::{Usage, client_urls, output};
 use crate::address;
 use crate::api::{Addresses, Running, Server};
 use crate::cli::ExitCode;
@@ -24,6 +25,9 @@ use crate::time::Clock;
 
 /// The default name of a node.
 pub const NODE_NAME: &str = "node-1";
+
+/// The running program, even after a package has replaced its file with that of another release.
+pub const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// The exit code after a second signal.
 const IMPATIENT: u8 = 130;
@@ -68,7 +72,6 @@ pub fn node_config(
     joining: impl Fn(&[String]) -> anyhow::Result<Client>,
 ) -> anyhow::Result<NodeConfig> {
     let name = file.name.clone().unwrap_or_else(|| NODE_NAME.into());
-    let program = std::env::current_exe().context("cannot find the path of this program")?;
     let join = match file.join.as_slice() {
         [] => None,
         addresses => Some(Join(Arc::new(joining(addresses)?))),
@@ -77,7 +80,7 @@ pub fn node_config(
         bootstrap: file.bootstrap.unwrap_or_default(),
         join,
         peer: peer_config(file, listen)?,
-        compile_in: CompileIn::Process(program),
+        compile_in: CompileIn::Process(THIS_PROGRAM.into()),
         ..NodeConfig::with_settings(data_dir, name, &file.limits, &file.guests, &file.storage)
     })
 }
@@ -128,6 +131,34 @@ async fn stop_well(node: &Node, running: Running, stop_wait: Duration) {
     node.shutdown_within(left(stop_wait)).await;
 }
 
+/// Lets only this user read the files that the process creates. RocksDB and backups would let all users.
+pub fn keep_files_private() {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+}
+
+/// Prepares this process to write to the data directory of a stopped node.
+pub fn prepare_for(data_dir: &Path) -> Result<(), Usage> {
+    fd_limit::ask_for_all();
+    keep_files_private();
+    match data_dir.metadata().map(|directory| directory.uid()) {
+        Ok(owner) if owner != 0 && rustix::process::geteuid().is_root() => Err(Usage(format!(
+            "{} belongs to the user {owner}, which could not read files that root writes: run the command \
+             with `sudo -u '#{owner}'`",
+            data_dir.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Prints how to go on with a data directory that was restored or recovered.
+pub fn tell_how_to_start(data_dir: &Path, name: &str) {
+    output::tell(format_args!(
+        "Done. Start the node with its usual options, but without --join:\n  statehouse serve --data-dir {} \
+         --name {name}\nThen let the other nodes join it, each with an empty data directory.",
+        data_dir.display()
+    ));
+}
+
 /// How long clients have to read the node's error before their connections are closed.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
@@ -141,8 +172,7 @@ pub async fn start(
     first_machine: Option<&str>,
 ) -> anyhow::Result<Service> {
     fd_limit::ask_for_all();
-    // RocksDB creates files that all users can read. Only the node's own user may.
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    keep_files_private();
     let mut signals = Signals::catch()?;
     let Addresses { client, http, etcd } = server.addresses();
     let named = |wanted: &str, bound: SocketAddr| match &listen.advertise {

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{self, BufRead, IsTerminal, Write};
-use std::path::Path;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
 
-use anyhow::Context;
 use bytes::Bytes;
 use clap::Subcommand;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
+use super::input::confirmation::confirm;
 use super::settings::{self, Assignment};
-use super::{AlreadyPrinted, Global, Usage, explain, module, output, payload};
+use super::{AlreadyPrinted, Global, Usage, explain, machine_rows, module, output, payload};
 use crate::catalog::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use crate::client::Client;
 use crate::config::ETCD_MACHINE;
@@ -141,6 +141,25 @@ pub enum Machine {
         #[arg(long, value_name = "NODE")]
         node: String,
     },
+    /// Print the rows of a stored machine as JSON lines
+    #[command(
+        after_help = "The first line describes the machine. Leases, timers, sessions, events and settings \
+            are left out: `statehouse backup` has them.\n\nExamples:\n  statehouse machine export notes > \
+            notes.jsonl"
+    )]
+    Export {
+        /// Name of the machine
+        name: String,
+    },
+    /// Create a machine from the output of `machine export`; the cluster must have its module
+    #[command(after_help = "Examples:\n  statehouse machine import copy notes.jsonl")]
+    Import {
+        /// Name of the new machine
+        name: String,
+        /// The file, or - for standard input
+        #[arg(value_name = "FILE|-")]
+        file: PathBuf,
+    },
     /// Delete a machine with its state and history; its module is kept
     #[command(after_help = "Asks first if standard input and standard error are a terminal.\n\n\
             Examples:\n  statehouse machine delete notes\n  statehouse machine delete notes --yes")]
@@ -196,6 +215,11 @@ impl Machine {
                 &client.explain_machine(&name, &node).await?,
                 &Names::of(&client).await?,
             ),
+            Machine::Export { name } => machine_rows::export(&client, &name).await,
+            Machine::Import { name, file } => {
+                machine_rows::import(&client, &name, &file).await?;
+                Box::pin(Machine::Show { name }.run(global)).await
+            }
             Machine::Delete { name, yes } => {
                 if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
                     // Report a mistyped name before asking.
@@ -211,19 +235,6 @@ impl Machine {
             }
         }
     }
-}
-
-/// Asks a question on standard error, and reads the answer from standard input. Only `y` and `yes` agree.
-/// The caller decides what to do without a terminal.
-pub fn confirm(question: &str) -> anyhow::Result<bool> {
-    write!(io::stderr(), "{question} [y/N] ").context("cannot write to standard error")?;
-    let mut answer = Vec::new();
-    io::stdin().lock().read_until(b'\n', &mut answer).context("cannot read standard input")?;
-    if !answer.ends_with(b"\n") {
-        // Ctrl-D leaves the cursor on the line of the question.
-        output::tell("");
-    }
-    Ok(matches!(answer.to_ascii_lowercase().trim_ascii(), b"y" | b"yes"))
 }
 
 /// The arguments of `machine create`.
@@ -312,7 +323,7 @@ fn verify(global: &Global, verified: &Verified, names: &Names) -> anyhow::Result
 }
 
 /// The names of the nodes.
-pub struct Names(BTreeMap<NodeId, String>);
+pub struct Names(BTreeMap<NodeId, MemberInfo>);
 
 impl Names {
     pub async fn of(client: &Client) -> Result<Names, Error> {
@@ -321,13 +332,18 @@ impl Names {
 
     /// Returns a node's name, or its id if it was removed.
     pub fn name(&self, node: NodeId) -> String {
-        self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
+        self.0.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone())
+    }
+
+    /// Whether the answering node can reach this one.
+    fn is_reachable(&self, node: &NodeId) -> bool {
+        self.0.get(node).is_some_and(|member| member.reachable)
     }
 }
 
 impl From<&Vec<MemberInfo>> for Names {
     fn from(members: &Vec<MemberInfo>) -> Names {
-        Names(members.iter().map(|member| (member.node, member.name.clone())).collect())
+        Names(members.iter().map(|member| (member.node, member.clone())).collect())
     }
 }
 
@@ -347,13 +363,15 @@ async fn resolve(client: &Client, module: &str) -> anyhow::Result<String> {
 }
 
 /// Describes the state of the node's own replica.
-fn state(machine: &MachineInfo) -> String {
-    match &machine.replica {
+fn state(machine: &MachineInfo, names: &Names) -> String {
+    let own = machine.replica.as_ref();
+    let reached = machine.replicas.iter().filter(|node| names.is_reachable(node)).count();
+    let has_leader = own.and_then(|own| own.leader).is_some_and(|leader| names.is_reachable(&leader));
+    match own.map(|own| &own.halted) {
+        Some(Some(why)) => format!("halted: {}", output::printable(why.as_bytes())),
+        _ if 2 * reached <= machine.replicas.len() && !has_leader => "no majority".into(),
+        Some(None) => "serving".into(),
         None => "elsewhere".into(),
-        Some(replica) => match &replica.halted {
-            None => "serving".into(),
-            Some(why) => format!("halted: {}", output::printable(why.as_bytes())),
-        },
     }
 }
 
@@ -404,7 +422,7 @@ pub fn table(machines: &[MachineInfo], names: &Names) -> anyhow::Result<()> {
             replica.and_then(|replica| replica.leader).map(|node| names.name(node)).unwrap_or_default(),
             replica.map(|replica| replica.applied.to_string()).unwrap_or_default(),
             replica.map(|replica| replica.revision.to_string()).unwrap_or_default(),
-            state(machine),
+            state(machine, names),
         ]
     };
     let rows: Vec<_> = machines.iter().map(row).collect();
@@ -491,7 +509,7 @@ fn show(global: &Global, machine: &MachineInfo, names: &Names) -> anyhow::Result
     let (there, wanted) = (nodes.len(), machine.replicas_wanted);
     let more = if (there as u32) < wanted { format!(" ({wanted} wanted)") } else { String::new() };
     output::line(format_args!("replicas  {}{more}", nodes.join(", ")))?;
-    output::line(format_args!("state     {}", state(machine)))?;
+    output::line(format_args!("state     {}", state(machine, names)))?;
     if let Some(replica) = &machine.replica {
         let leader = replica.leader.map_or("none".into(), |node| names.name(node));
         output::line(format_args!("leader    {leader}"))?;

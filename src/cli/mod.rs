@@ -8,9 +8,9 @@
 //! - `serve`, `dev`: run a node; `soak`: runs a cluster under churn; `lifecycle`: starts and stops nodes for
 //!   all three
 //! - `auth`, `user`, `role`: users, their roles and their tokens
-//! - `module`, `machine`, `member`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`, `doctor`: send
-//!   requests to a node
-//! - `import_etcd`: imports keys from etcd
+//! - `module`, `machine`, `member`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`, `doctor`:
+//!   send requests to a node
+//! - `backup`, `restore`, `recover`: save a cluster and bring it back; `import_etcd`: imports keys from etcd
 //! - `completions`, `man`, `compile_module`: for shells, for packages, and for a node's own use
 //! - `input`: parses arguments and files; `output`: formats results; `telemetry`: sets up the log and traces
 //! - `explain`: prints why a replica halted; `settings`: parses and prints the settings of machines;
@@ -19,6 +19,7 @@
 mod apply;
 mod audit;
 mod auth;
+mod backup;
 mod client_urls;
 mod compile_module;
 mod completions;
@@ -33,11 +34,14 @@ mod lease;
 mod lease_id;
 mod lifecycle;
 mod machine;
+mod machine_rows;
 mod man;
 mod member;
 mod module;
 mod output;
 mod query;
+mod recover;
+mod restore;
 mod role;
 mod serve;
 mod session;
@@ -210,6 +214,9 @@ enum Command {
     Role(role::RoleCommand),
     #[command(subcommand)]
     Token(auth::TokenCommand),
+    Backup(backup::Backup),
+    Restore(restore::Restore),
+    Recover(recover::Recover),
     ImportEtcd(import_etcd::ImportEtcd),
     Soak(soak::Soak),
     Completions(completions::Completions),
@@ -286,7 +293,8 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 
 impl Command {
     fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
-        let serves = matches!(self, Command::Serve(_) | Command::Dev(_) | Command::Soak(_));
+        let serves =
+            matches!(self, Command::Serve(_) | Command::Dev(_) | Command::Soak(_) | Command::Restore(_));
         match self {
             Command::CompileModule(command) => return Ok(command.run()),
             Command::Completions(command) => return command.run(),
@@ -333,6 +341,9 @@ impl Command {
             Command::User(command) => command.run(global).await?,
             Command::Role(command) => command.run(global).await?,
             Command::Token(command) => command.run(global).await?,
+            Command::Backup(command) => command.run(global).await?,
+            Command::Restore(command) => command.run(global).await?,
+            Command::Recover(command) => command.run(global)?,
             Command::ImportEtcd(command) => command.run(global).await?,
             Command::Man(command) => command.run()?,
             Command::Soak(command) => return command.run(global).await,

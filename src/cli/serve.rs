@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::audit::{self, NodeAudit};
+use super::backup::NodeBackups;
 use super::input::text;
 use super::lifecycle::{self, Service, StoppedEarly};
 use super::telemetry::Collector;
@@ -42,7 +43,7 @@ pub struct Serve {
     /// Address for other nodes [default: 127.0.0.1:7071]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     peer: Option<String>,
-    /// Address for /metrics, /healthz and /readyz [default: none]
+    /// Address for the console, /metrics, /healthz and /readyz [default: none]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     http: Option<String>,
     /// Address for clients of etcd's v3 API [default: none]
@@ -80,12 +81,14 @@ pub struct Serve {
     tls: NodeTls,
     #[command(flatten)]
     audit: NodeAudit,
+    #[command(flatten)]
+    backups: NodeBackups,
     /// Print a configuration file with every setting, its default and range, and exit
     #[arg(long)]
     print_config: bool,
 }
 
-fn node_name(text: &str) -> Result<String, String> {
+pub fn node_name(text: &str) -> Result<String, String> {
     config::check_node_name(text).map(|()| text.to_string())
 }
 
@@ -115,6 +118,7 @@ impl Serve {
             ..lifecycle::node_config(&file, data_dir, &listen, joining)?
         };
         let audit = audit::of_node(&file.audit)?;
+        let backups = self.backups.schedule(&file.backup)?;
         let mut server = Server::bind(&listen).await?;
         if let Some(audit) = audit {
             server = server.with_audit_log(&audit)?;
@@ -128,6 +132,9 @@ impl Serve {
             }
             started => started?,
         };
+        if let Some((repository, schedule)) = backups {
+            service.node.schedule_backups(repository, schedule);
+        }
         lifecycle::notify_supervisor(sd_notify::NotifyState::Ready);
         announce(&service, global.json)?;
         service.until_end().await
@@ -237,6 +244,7 @@ mod tests {
             config: None,
             tls: NodeTls::default(),
             audit: NodeAudit::default(),
+            backups: NodeBackups::default(),
             print_config: false,
         }
     }

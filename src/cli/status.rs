@@ -107,7 +107,8 @@ fn text(status: &RemoteStatus, machines: &[MachineInfo], nodes: &[NodeOverview])
 /// The advice for a key-value machine with the component of another release.
 pub fn upgrade_advice(machine: &str) -> String {
     format!(
-        "{machine} runs the builtin:kv of another release: statehouse machine upgrade {machine} --module builtin:kv"
+        "{machine} runs the builtin:kv of another release: statehouse machine upgrade {machine} --module \
+         builtin:kv"
     )
 }
 

@@ -47,6 +47,7 @@
 //! # }
 //! ```
 
+mod backups;
 mod credentials;
 mod leader_cache;
 mod lease_keep_alive;
@@ -90,6 +91,7 @@ use crate::proto::v1::machines_client::MachinesClient;
 use crate::proto::v1::modules_client::ModulesClient;
 use crate::proto::v1::nodes_client::NodesClient;
 use crate::proto::{LEADER, convert, v1};
+use crate::thread_safe::thread_safe;
 use crate::tls::TlsFiles;
 use crate::trace::{self, TraceContext};
 
@@ -121,6 +123,8 @@ pub struct Client {
     /// None: commands go to the nodes that the client was given, whichever leads.
     leaders: Option<Arc<Leaders>>,
 }
+
+thread_safe!(Client: nodes, credentials, timeout, trace, leaders);
 
 /// The nodes that a client knows.
 struct Nodes {

@@ -1,9 +1,9 @@
 //! The handshake, with which each connection between two nodes begins.
 //!
 //! The connecting node sends eight bytes that name the protocol, then a greeting: protocol version, cluster,
-//! its own id, the id of the node that it expects, its incarnation, its address, the purpose of the connection, and the
-//! newest cluster version that it supports. The other node accepts with a welcome, which has its own newest
-//! cluster version, or sends a refusal with the reason and closes the connection.
+//! its own id, the id of the node that it expects, its incarnation, its address, the purpose of the
+//! connection, and the newest cluster version that it supports. The other node accepts with a welcome, which
+//! has its own newest cluster version, or sends a refusal with the reason and closes the connection.
 //!
 //! Newer releases may add fields to all messages between nodes. They send new kinds of messages only once the
 //! cluster's version has risen, so that no node receives a kind that it does not know.
@@ -128,7 +128,7 @@ pub enum HandshakeRefusal {
     /// The peer belongs to another cluster.
     #[error(
         "the peer belongs to cluster {theirs:016x}, and this node to {ours:016x}: an address or a data \
-         directory is wrong"
+         directory is wrong. After `statehouse recover`, the other nodes join with an empty data directory"
     )]
     OtherCluster {
         /// This node's value.

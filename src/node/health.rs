@@ -68,8 +68,8 @@ impl Node {
             return Ok(());
         }
         Err(Error::Unavailable(format!(
-            "no majority: this node reaches {reached} of {all} voting nodes. Start the others; if they are lost \
-             for good, see `statehouse recover --help`"
+            "no majority: this node reaches {reached} of {all} voting nodes. Start the others; if they are \
+             lost for good, see `statehouse recover --help`"
         )))
     }
 
@@ -95,7 +95,8 @@ impl Node {
         let silent = self.members().into_iter().filter(|member| !member.reachable);
         let names = listed(silent.map(|member| member.name).collect())?;
         Some(Problem::Warning(format!(
-            "cannot reach the nodes {names}: start them, check the network, or `statehouse member remove` them"
+            "cannot reach the nodes {names}: start them, check the network, or `statehouse member remove` \
+             them"
         )))
     }
 
@@ -122,7 +123,8 @@ impl Node {
             Err(why) => matches!(why, NotOpen::Broken(_)),
         }))?;
         Some(Problem::Failure(format!(
-            "the replicas of {names} are halted: see `statehouse machine explain`, then `statehouse machine reseed`"
+            "the replicas of {names} are halted: see `statehouse machine explain`, then `statehouse machine \
+             reseed`"
         )))
     }
 
@@ -149,7 +151,8 @@ impl Node {
         let took_ms = self.inner.context.metrics.stages.recent_log_write_ns() / 1_000_000;
         (took_ms > LOG_WRITE_MS_MAX).then(|| {
             Problem::Warning(format!(
-                "a synced write takes {took_ms} ms, more than {LOG_WRITE_MS_MAX}: give the node an SSD of its own"
+                "a synced write takes {took_ms} ms, more than {LOG_WRITE_MS_MAX}: give the node an SSD of \
+                 its own"
             ))
         })
     }
@@ -180,7 +183,8 @@ fn has_leader(replica: &Replica, reachable: &BTreeSet<NodeId>) -> bool {
 fn few_open_files() -> Option<Problem> {
     let limit = getrlimit(Resource::Nofile).current.filter(|limit| *limit < OPEN_FILES_MIN)?;
     Some(Problem::Warning(format!(
-        "the process may open only {limit} files: raise `ulimit -Hn` or `LimitNOFILE=` to {OPEN_FILES_MIN} or more"
+        "the process may open only {limit} files: raise `ulimit -Hn` or `LimitNOFILE=` to {OPEN_FILES_MIN} \
+         or more"
     )))
 }
 

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
+use super::backups::transfers::Transfers;
 use super::config::NodeConfig;
 use super::leases::recent_renewals::RecentRenewals;
 use super::leases::renewal_batch::RenewalBatcher;
@@ -26,6 +27,7 @@ use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::id::NodeId;
 use crate::storage::directory::Directory;
+use crate::thread_safe::thread_safe;
 
 /// A running node. Clones share the same node.
 #[derive(Clone)]
@@ -34,6 +36,8 @@ pub struct Node {
     /// The user whose requests come through this handle. Machines can ask for the name.
     pub(super) user: Option<Arc<str>>,
 }
+
+thread_safe!(Node: inner, user);
 
 impl From<Arc<Inner>> for Node {
     fn from(inner: Arc<Inner>) -> Node {
@@ -83,7 +87,12 @@ pub(super) struct Inner {
     pub(super) user_usage: UserUsage,
     pub(super) renewals: RenewalBatcher,
     pub(super) renewed: RecentRenewals,
+    pub(super) transfers: Transfers,
 }
+
+thread_safe!(Inner: config, directory, context, module_cache, registry, removal, catalog, catalog_changes,
+    rules_changes, catalog_replica, startup_state, threads, startup_task, ready, tasks, stopping,
+    request_tracker, long_queries, watch_limits, user_usage, renewals, renewed, transfers);
 
 impl Inner {
     /// This node's id.

@@ -3,10 +3,11 @@
 //! # Layout
 //! - [`types`]: requests, responses and status types; [`config`]: the settings
 //! - `inner`: the state of a running node
-//! - `startup`: builds a node from its parts; `report`: the status of nodes and replicas; `health`: its checks
+//! - `startup`: builds a node from its parts; `report`: the status of nodes and replicas; `health`: its
+//!   checks
 //!
 //! Of the folders, each may use those below it (`tests/tidy` checks this):
-//! - `requests`: clients' commands and queries
+//! - `requests`: clients' commands and queries; `backups`: backups, restores and recoveries
 //! - [`leases`]; [`watches`]; `consistency`: compares and repairs replicas
 //! - `cluster`: other nodes, and which replicas are where; `upkeep`: work in the background
 //! - `replica`: the raft loop, and how committed entries are applied
@@ -17,6 +18,7 @@
 //! - `background`: low-priority threads; `request_tracker`: requests in flight; `metrics`; `disk`: full disks
 
 mod background;
+mod backups;
 mod cluster;
 pub mod config;
 mod consistency;
@@ -47,6 +49,7 @@ pub use self::types as request;
 #[doc(hidden)]
 pub use self::leases::recent_renewals as renewed;
 
+pub use self::backups::recover::{Recovery, SurvivingMachine};
 pub use self::inner::Node;
 
 use std::sync::Arc;
@@ -173,7 +176,9 @@ impl Node {
             self.propose(GroupId::CATALOG, Operation::create(CATALOG_MODULE, Bytes::new())).await?;
         }
         self.register().await?;
-        let mut tasks = vec![tokio::spawn(cluster::reconcile::run(self.inner.clone()))];
+        let mut tasks = vec![self.spawn(self.clone().discard_interrupted_restores())];
+        tasks.push(tokio::spawn(cluster::reconcile::run(self.inner.clone())));
+        tasks.push(self.spawn(self.inner.transfers.clone().expire()));
         tasks.push(self.spawn(self.clone().end_leases()));
         tasks.push(self.spawn(self.clone().raise_version()));
         tasks.push(self.spawn(self.clone().finish_compactions()));
@@ -193,7 +198,7 @@ impl Node {
         if self.inner.context.net.is_none() {
             // A single node finishes what it began. In a cluster, the leader of the machine's group does.
             let catalog = self.inner.catalog.load_full();
-            for record in catalog.machines.values().filter(|record| !record.ready) {
+            for record in catalog.machines.values().filter(|record| !record.ready && !record.restoring) {
                 self.end_creation(MachineRecord::clone(record)).await;
             }
         }
@@ -316,6 +321,7 @@ impl Node {
                 tracing::error!(%panic, "a task of the node panicked");
             }
         }
+        self.inner.transfers.end_all();
         if let Some(net) = &self.inner.context.net {
             net.shutdown().await;
         }

@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
+use super::backups::transfers::Transfers;
 use super::cluster::addresses::of_catalog;
-use super::cluster::uncommitted_catalog::load_with_uncommitted;
+use super::cluster::uncommitted_catalog::foreseen;
 use super::config::NodeConfig;
 use super::disk::DiskAlarms;
 use super::inner::Inner;
@@ -35,6 +36,7 @@ use crate::node::replica::background_tasks::{BackgroundTask, BackgroundTasks};
 use crate::node::replica::consistency_check::EffectBudget;
 use crate::node::replica::context::{NodeContext, record_failure};
 use crate::node::replica::leader_wait::LeaderWaitQueue;
+use crate::node::replica::log_holds::LogHolds;
 use crate::node::replica::open::{ReplicaStart, StartupState, open_replica};
 use crate::node::replica::raft_loop::{RaftHandle, RaftRequest};
 use crate::node::replica::registry::Registry;
@@ -85,6 +87,7 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
         name: config.name.clone(),
         log: log.queue(),
         log_reader,
+        log_holds: LogHolds::new(clock),
         state: Arc::new(state),
         snapshots,
         raft_loop,
@@ -132,6 +135,7 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
         user_usage: UserUsage::default(),
         renewals: RenewalBatcher::default(),
         renewed: RecentRenewals::default(),
+        transfers: Transfers::default(),
     };
     Ok(StartedNode { inner, peer_handler, foreseen, background_tasks: queued_tasks })
 }
@@ -221,13 +225,6 @@ fn start_log(
 
 fn checkpoint_settings(config: &NodeConfig) -> CheckpointSettings {
     CheckpointSettings { flush_bytes: config.flush_bytes, flush_interval_ms: config.flush_interval_ms }
-}
-
-/// Computes the catalog as if the whole log were committed.
-fn foreseen(found: &StartupState, view: &dyn View) -> Result<Catalog, Fault> {
-    let head = found.heads.get(&GroupId::CATALOG).copied().unwrap_or_default();
-    let entries = found.logs.get(&GroupId::CATALOG).map_or(&[][..], |log| &log.entries);
-    load_with_uncommitted(&head, view, entries)
 }
 
 /// The catalog on this node.

@@ -13,6 +13,7 @@
 //! D/modules/     components, by digest       D/modules/compiled/   their compiled artefacts
 //! D/snapshots/   snapshots of machines
 //! D/reserve      space that is freed when the disk is full (see `space`)
+//! D/unfinished   exists during a recovery or a restore; says what to do if that is interrupted
 //! ```
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -44,6 +45,7 @@ const FORMAT_MIN: u32 = 2;
 
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "LOCK";
+const UNFINISHED_FILE: &str = "unfinished";
 
 /// The node that owns a data directory. Written when the node first starts, and completed when the cluster
 /// admits it.
@@ -247,6 +249,47 @@ impl Directory {
             directory.make_places()?;
         }
         Ok(directory)
+    }
+
+    /// Locks the directory of any node. Creates nothing if `root` is not one.
+    pub(crate) fn open_existing(root: &Path) -> Result<Directory, Error> {
+        let (_, identity) = read_identity(root)?.ok_or_else(|| {
+            Error::NotFound(format!(
+                "{} is not the data directory of a node: it has no file `identity`",
+                root.display()
+            ))
+        })?;
+        Ok(Directory::open(root, &identity.name)?)
+    }
+
+    /// Makes the node the first one of a new cluster, durably, in the newest format.
+    pub(crate) fn begin_new_cluster(&mut self, cluster: u64, replica: u64) -> Result<(), DirectoryError> {
+        self.format = FORMAT_MAX;
+        self.identity =
+            self.identity.take().map(|own| Identity { cluster, replica, contacts: Vec::new(), ..own });
+        self.identity.clone().map_or(Ok(()), |identity| self.complete(identity))
+    }
+
+    /// Keeps a node from starting until [`mark_finished`](Self::mark_finished), with `why` as its error.
+    pub(crate) fn mark_unfinished(&self, why: &str) -> Result<(), DirectoryError> {
+        checksummed_file::write(&self.root, UNFINISHED_FILE, why).map_err(io_error(&self.root, "marking it"))
+    }
+
+    /// Reverts [`mark_unfinished`](Self::mark_unfinished).
+    pub(crate) fn mark_finished(&self) -> Result<(), DirectoryError> {
+        let removed = std::fs::remove_file(self.root.join(UNFINISHED_FILE));
+        removed.and_then(|()| sync_directory(&self.root)).map_err(io_error(&self.root, "marking it"))
+    }
+
+    /// Fails if a recovery or a restore was interrupted.
+    pub(crate) fn check_finished(&self) -> Result<(), Error> {
+        let Some(why) = checksummed_file::read(&self.root, UNFINISHED_FILE, "reading it")? else {
+            return Ok(());
+        };
+        Err(Error::FailedPrecondition(format!(
+            "the data directory {} cannot be used: {why}",
+            self.root.display()
+        )))
     }
 
     /// The lock of the directory. Everything that keeps files open in it holds a clone.

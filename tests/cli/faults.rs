@@ -22,7 +22,7 @@ use super::text::attacker;
 const VALUE_BYTES: usize = 60_000;
 
 /// A value that does not compress, different for each number.
-fn value(number: usize) -> Vec<u8> {
+pub fn value(number: usize) -> Vec<u8> {
     let mut value = vec![0; VALUE_BYTES];
     blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut value);
     value
@@ -126,15 +126,19 @@ fn clients_that_take_every_connection_do_not_end_the_node() {
 }
 
 /// A small file system in memory, unmounted when the test ends.
-struct SmallDisk(PathBuf);
+pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// Returns `None` if the user who runs the tests may not mount.
-    fn mount(at: &Path, size: &str) -> Option<SmallDisk> {
+    pub fn mount(at: &Path, size: &str) -> Option<SmallDisk> {
         fs::create_dir_all(at).expect("a directory");
         let mut mount = Command::new("mount");
         let mounted = mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(at).output();
-        mounted.is_ok_and(|mounted| mounted.status.success()).then(|| SmallDisk(at.to_owned()))
+        if !mounted.is_ok_and(|mounted| mounted.status.success()) {
+            eprintln!("SKIPPED: mounting a small disk needs more rights than this user has (try it as root)");
+            return None;
+        }
+        Some(SmallDisk(at.to_owned()))
     }
 
     fn resize(&self, size: &str) {
@@ -152,15 +156,17 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_on_a_full_disk_stops_and_has_everything_when_there_is_space_again() {
+async fn a_node_without_a_reserve_stops_on_a_full_disk_and_loses_nothing() {
     let directory = directory();
     let data = directory.path().join("disk");
     let Some(disk) = SmallDisk::mount(&data, "12m") else {
-        eprintln!("SKIPPED: mounting a small disk needs more rights than this user has (try it as root)");
         return;
     };
     prepare(&data);
-    let acknowledged = fill(Node::serve(&data, &[]), &["No space left on device"]).await;
+    let config = directory.path().join("config.toml");
+    fs::write(&config, "[storage]\ndisk_free_bytes_min = 0\ndisk_reserve_bytes = 0\n").expect("writable");
+    let node = Node::serve(&data, &["--config", config.to_str().expect("text")]);
+    let acknowledged = fill(node, &["No space left on device"]).await;
     // While the disk is full, the node does not start, and prints the reason.
     let mut again = program();
     serve_arguments(&mut again, &data);
@@ -178,7 +184,6 @@ fn a_node_on_a_nearly_full_disk_spends_nothing_that_it_does_not_need() {
     let directory = directory();
     let data = directory.path().join("disk");
     let Some(_disk) = SmallDisk::mount(&data, "48m") else {
-        eprintln!("SKIPPED: mounting a small disk needs more rights than this user has (try it as root)");
         return;
     };
     prepare(&data);

@@ -30,6 +30,7 @@ mod leases;
 mod limited;
 mod locks;
 mod memory;
+mod operated;
 mod process;
 mod refusals;
 mod released;

@@ -82,6 +82,8 @@ async fn a_replica_that_differs_is_found_and_answers_nothing_until_it_is_reseede
         let failure = failure(&verified, cluster.node(number));
         assert_eq!(failure.is_some(), number == victim, "{verified:?}");
         assert!(failure.is_none_or(|why| why.contains("lockstep")), "{verified:?}");
+        let check = cluster.node(number).checks().into_iter().find(|check| check.name == "halted").unwrap();
+        assert_eq!(check.fails && check.problem.contains("kv"), number == victim, "{check:?}");
     }
     assert_answers_nothing(cluster.node(victim)).await;
     // The other replicas serve, and the node of the halted one still accepts commands.

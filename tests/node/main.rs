@@ -8,6 +8,7 @@ mod guests;
 mod hostile;
 mod interrupted;
 mod leases;
+mod restored;
 mod slow_save;
 mod wasi;
 mod watches;

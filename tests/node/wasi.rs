@@ -14,7 +14,7 @@ const WORLD: &str = include_str!("../../src/wasm/testing/wasi.wit");
 /// Creates a guest that answers each command with the wall clock (seconds, nanoseconds), the monotonic clock
 /// and a random number, stores these, and prints a line. Before it prints, it looks for an environment, a
 /// terminal and directories, as runtimes do, and traps if there are any.
-fn guest() -> Vec<u8> {
+pub fn guest() -> Vec<u8> {
     let items = r#"
         (import "statehouse:machine/store@0.1.0" "set" (func $set (param i32 i32 i32 i32)))
         (import "wasi:clocks/wall-clock@0.2.6" "now" (func $wall (param i32)))

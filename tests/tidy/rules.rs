@@ -17,7 +17,8 @@ const REASON_CHARS_MIN: usize = 8;
 
 /// The modules that each top-level module of the crate may use, besides itself. A name with `::` is one file
 /// of a module.
-const ARROWS: [(&str, &[&str]); 31] = [
+const ARROWS: [(&str, &[&str]); 33] = [
+    ("thread_safe", &[]),
     ("id", &[]),
     ("address", &[]),
     ("json", &[]),
@@ -58,9 +59,12 @@ const ARROWS: [(&str, &[&str]); 31] = [
     ),
     ("watch", &["id", "limit", "error", "time", "config", "machine", "storage", "raft", "net"]),
     ("catalog", &["id", "access", "error", "time", "config", "machine", "storage", "raft", "net"]),
+    ("backup", &["id", "error", "time", "machine"]),
     (
         "node",
         &[
+            "thread_safe",
+            "backup",
             "id",
             "access",
             "limit",
@@ -84,12 +88,14 @@ const ARROWS: [(&str, &[&str]); 31] = [
         ],
     ),
     // Of the node, messages need only the types of its requests and responses.
-    ("proto", &["id", "access", "error", "tls", "kv", "machine", "node::types"]),
+    ("proto", &["backup", "id", "access", "error", "tls", "kv", "machine", "node::types"]),
     // Uses nothing else of the crate.
     ("bbolt", &["kv"]),
     (
         "client",
         &[
+            "thread_safe",
+            "backup",
             "id",
             "access",
             "address",
@@ -106,13 +112,14 @@ const ARROWS: [(&str, &[&str]); 31] = [
     (
         "api",
         &[
-            "id", "access", "address", "json", "limit", "error", "time", "tls", "trace", "fd_limit", "bbolt",
-            "kv", "config", "machine", "watch", "catalog", "node", "proto",
+            "backup", "id", "access", "address", "json", "limit", "error", "time", "tls", "trace",
+            "fd_limit", "bbolt", "kv", "config", "machine", "watch", "catalog", "node", "proto",
         ],
     ),
     (
         "cli",
         &[
+            "backup",
             "id",
             "access",
             "address",
@@ -147,7 +154,8 @@ const ARROWS: [(&str, &[&str]); 31] = [
 
 /// The parts of `src/node`, each with the parts that it may use besides itself, [`NODE_SHARED`], and the node
 /// itself (`Node` and `Inner`). Files that are not listed connect the parts, and may use all of them.
-const NODE_ARROWS: [(&str, &[&str]); 8] = [
+const NODE_ARROWS: [(&str, &[&str]); 9] = [
+    ("backups", &["cluster", "upkeep", "replica", "modules"]),
     ("requests", &["leases", "watches", "consistency", "cluster", "upkeep", "replica", "modules"]),
     ("leases", &["cluster", "upkeep", "replica", "modules"]),
     ("watches", &["cluster", "upkeep", "replica", "modules"]),
@@ -181,7 +189,13 @@ const DRIVES_THE_ENGINE: [&str; 5] = [
     "src/raft/startup_check",
 ];
 
-const FOREIGN: [Foreign; 12] = [
+const FOREIGN: [Foreign; 13] = [
+    Foreign {
+        path: &["object_store"],
+        only_in: &["src/backup/store.rs"],
+        tests_may: false,
+        instead: "go through backup::store",
+    },
     Foreign {
         path: &["rocksdb"],
         only_in: &["src/storage/db.rs", "src/storage/db/"],

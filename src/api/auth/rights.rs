@@ -74,6 +74,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
             (ADMINISTER, &["Join", "Remove", "Update", "Promote", "TransferLeader"], &[]),
         ],
     ),
+    ("statehouse.v1.Backups", &[(ADMINISTER, &["Import"], &["Export"])]),
     ("statehouse.v1.Nodes", &[(Need::User, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),
     (
         "statehouse.v1.Users",

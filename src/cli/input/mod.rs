@@ -3,13 +3,16 @@
 //! # Layout
 //! - `payload`: arguments that stand for bytes: `TEXT`, `@FILE` or `-`
 //! - `text`: text files as editors and shells save them
-//! - `object`: JSON objects, with errors that name the place and the expected value
-//! - `password`: passwords, without showing them
+//! - `object`: JSON objects, with errors that name the place and the expected value; `json_lines`: one on
+//!   each line
+//! - `password`: passwords, without showing them; `confirmation`: yes or no
 //! - `duration`: times, such as `1m30s`
 //!
 //! `crate::address` parses addresses, also for the client and the configuration file.
 
+pub mod confirmation;
 pub mod duration;
+pub mod json_lines;
 pub mod object;
 pub mod password;
 pub mod payload;

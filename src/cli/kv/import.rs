@@ -5,7 +5,7 @@
 //! permanent only on request.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Seek};
+use std::io::Seek;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use anyhow::{Context, anyhow};
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::input::object::{self, Found};
-use crate::cli::input::text;
+use crate::cli::input::json_lines::JsonLines;
+use crate::cli::input::object::Found;
 use crate::cli::{Global, Usage, output};
 use crate::client::Client;
 use crate::error::Error;
@@ -23,8 +23,6 @@ use crate::kv::{Call, OPERATIONS_MAX};
 use crate::machine::outcome::Outcome;
 use crate::time::Clock;
 
-/// Maximum size of a line: enough for the largest value with every byte escaped.
-const LINE_BYTES_MAX: u64 = 32 << 20;
 /// Maximum size of the keys and values of a transaction. A larger row is sent alone.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// How long to wait after a transaction was refused by a rate limit.
@@ -91,7 +89,7 @@ impl KvImport {
         let mut file = File::open(&self.file).with_context(|| format!("cannot read {name}"))?;
         if file.metadata()?.is_file() {
             let mut rows = JsonLines::new(file.try_clone()?, &name);
-            while rows.next_row()?.is_some() {}
+            while rows.next_with(ImportRow::parse)?.is_some() {}
             file.rewind()?;
         }
         Ok(JsonLines::new(file, &name))
@@ -108,19 +106,8 @@ struct ImportRow {
 }
 
 impl ImportRow {
-    fn parse(line: u64, bytes: &[u8]) -> Result<ImportRow, Usage> {
-        let text = std::str::from_utf8(bytes).map_err(|error| {
-            Usage(format!(
-                "the byte 0x{:02x} is not UTF-8; save the file as UTF-8",
-                bytes[error.valid_up_to()]
-            ))
-        })?;
-        // The parser sees one line at a time, so its own line number is always 1.
-        let document = object::parse(text).map_err(|Usage(why)| match why.rsplit_once(" at line 1 ") {
-            Some((why, column)) => Usage(format!("{why} at {column}; write one JSON object on each line")),
-            None => Usage(why),
-        })?;
-        let fields = Found::document(&document).object(&["key", "value", "expires_at_ms", "lease"])?;
+    fn parse(line: u64, document: Found) -> Result<ImportRow, Usage> {
+        let fields = document.object(&["key", "value", "expires_at_ms", "lease"])?;
         let key = fields.need("key")?.bytes()?;
         if key.is_empty() {
             return fields.need("key")?.expected("at least one byte long");
@@ -150,45 +137,6 @@ impl ImportRow {
     }
 }
 
-/// Reads rows from a file or a pipe.
-struct JsonLines {
-    input: BufReader<Box<dyn Read + Send>>,
-    name: String,
-    line: u64,
-}
-
-impl JsonLines {
-    fn new(input: impl Read + Send + 'static, name: &str) -> JsonLines {
-        JsonLines { input: BufReader::new(Box::new(input)), name: name.into(), line: 0 }
-    }
-
-    /// Parses the next line that is not blank.
-    fn next_row(&mut self) -> anyhow::Result<Option<ImportRow>> {
-        loop {
-            self.line += 1;
-            let (name, line) = (&self.name, self.line);
-            let mut bytes = Vec::new();
-            let read = self.input.by_ref().take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut bytes);
-            let length = read.with_context(|| format!("cannot read {name}"))? as u64;
-            if length == 0 {
-                return Ok(None);
-            }
-            if line == 1 {
-                bytes = text::without_mark(bytes, name)?;
-                text::check_line_ends(&bytes, name)?;
-            }
-            let row = match bytes.trim_ascii_end() {
-                _ if length > LINE_BYTES_MAX => Err(Usage(format!(
-                    "it is over the limit of {LINE_BYTES_MAX} bytes; write one JSON object on each line"
-                ))),
-                [] => continue,
-                bytes => ImportRow::parse(line, bytes),
-            };
-            return Ok(Some(row.map_err(|why| Usage(format!("line {line} of {name}: {why}")))?));
-        }
-    }
-}
-
 /// How far an import has got.
 #[derive(Default)]
 struct ImportCounts {
@@ -211,7 +159,7 @@ impl Importer<'_> {
     async fn import(&mut self, mut rows: JsonLines, detach: bool) -> anyhow::Result<()> {
         let progress = super::progress("imported")?;
         let (mut batch, mut batch_bytes) = (Vec::<ImportRow>::new(), 0);
-        while let Some(row) = rows.next_row()? {
+        while let Some(row) = rows.next_with(ImportRow::parse)? {
             if row.expires_at_ms.is_some_and(|end| end <= Clock::start().now().wall_ms) {
                 self.counts.expired += 1;
                 continue;

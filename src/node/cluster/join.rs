@@ -41,6 +41,7 @@ pub async fn enter(config: &NodeConfig) -> Result<Joined, Error> {
     let (root, name) = (config.data_dir.clone(), config.name.clone());
     let open = move || Directory::open(&root, &name);
     let mut directory = background::blocking("opening the data directory", open).await??;
+    directory.check_finished()?;
     if directory.identity().is_none() {
         directory.establish(new_identity(config).await?)?;
     }

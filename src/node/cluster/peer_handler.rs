@@ -5,9 +5,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use crate::backup::step;
 use crate::catalog::removed;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, ReplicaId, Revision};
+use crate::machine::batch::Operation;
 use crate::machine::outcome::Outcome;
 use crate::net::{AdmissionError, BulkSource, DataAge, FileId, HandshakeRefusal, PeerHandler};
 use crate::node::cluster::rollback_guard::KnownCounters;
@@ -107,6 +109,21 @@ impl PeerHandler for NodePeerHandler {
 }
 
 impl Node {
+    /// Proposes an operation that another node has forwarded.
+    async fn propose_for_other(&self, group: GroupId, operation: Operation) -> Result<RpcResult, Error> {
+        let halted =
+            |machine: Arc<Machine>| machine.replica().is_some_and(|replica| replica.halted().is_some());
+        if self.inner.registry.by_group(group).is_some_and(halted) {
+            return Err(Error::NotLeader { leader: None });
+        }
+        match self.propose_here(group, operation).await {
+            Ok(told) => Ok(told.into()),
+            // The machine may be open here in a moment.
+            Err(Error::NotFound(_)) => Err(Error::NotLeader { leader: None }),
+            Err(why) => Err(why),
+        }
+    }
+
     fn take_disk_alarm(&self, from: NodeId, level: i32) -> RpcResult {
         let (context, level) =
             (&self.inner.context, DiskLevel::try_from(level).unwrap_or(DiskLevel::Critical));
@@ -125,18 +142,7 @@ impl Node {
         };
         match question {
             RpcMethod::Propose(Propose { group, operation }) => {
-                let halted = |machine: Arc<Machine>| {
-                    machine.replica().is_some_and(|replica| replica.halted().is_some())
-                };
-                if self.inner.registry.by_group(GroupId(group)).is_some_and(halted) {
-                    return Err(Error::NotLeader { leader: None });
-                }
-                match self.propose_here(GroupId(group), operation).await {
-                    Ok(told) => Ok(told.into()),
-                    // The machine may be open here in a moment.
-                    Err(Error::NotFound(_)) => Err(Error::NotLeader { leader: None }),
-                    Err(why) => Err(why),
-                }
+                self.propose_for_other(GroupId(group), operation).await
             }
             RpcMethod::Query(query) => {
                 let consistency = query.consistency();
@@ -177,6 +183,12 @@ impl Node {
                 Ok(RpcResult::Settings(self.settings_here(GroupId(group), Index(index)).await?))
             }
             RpcMethod::CompileModule(digest) => self.compile_module(from, digest_of(digest)?).await,
+            RpcMethod::Export(request) => {
+                Ok(RpcResult::Step(Box::pin(self.export_here(step(request.step)?)).await?.into()))
+            }
+            RpcMethod::Import(request) => {
+                Ok(RpcResult::Step(Box::pin(self.import_here(step(request.step)?)).await?.into()))
+            }
             RpcMethod::DiskAlarm(level) => Ok(self.take_disk_alarm(from, level)),
             RpcMethod::Transfer(Transfer { group, to }) => {
                 self.transfer_here(GroupId(group), ReplicaId(to)).await?;

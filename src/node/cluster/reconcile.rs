@@ -122,6 +122,7 @@ fn open(inner: &Arc<Inner>, record: &MachineRecord) -> Result<Machine, Fault> {
     let world = world_of(inner, module);
     let open = match record.replica_on(inner.id()) {
         None => Err(NotOpen::Elsewhere),
+        Some(_) if record.restoring => Err(NotOpen::Waiting),
         // Opened after the compilation, so that other machines need not wait for it. Other nodes lead the
         // group meanwhile.
         Some(_) if !inner.module_cache.is_settled(module) && inner.context.net.is_some() => {
@@ -171,7 +172,7 @@ fn open_parts(
     // Checks that this node can run the module. The machine's state may still belong to an older one.
     inner.module_cache.load(module, world)?;
     let settings = inner.config.guest_settings(record.input_fuel, memory_bytes_max);
-    let components = MachineComponents::new(inner.module_cache.clone(), record.group(), world, settings);
+    let components = MachineComponents::new(inner.module_cache.clone(), record.seed_group(), world, settings);
     let (behavior, queries) = match world {
         World::Stored => (
             Executor::Stored(Stored::new(Box::new(components.clone()))),
@@ -226,7 +227,8 @@ fn close(inner: &Inner, machine: &Machine) {
 }
 
 /// Deletes the state of a group that is not open here.
-fn drop_group(inner: &Inner, group: GroupId) {
+pub fn drop_group(inner: &Inner, group: GroupId) {
+    inner.startup_state.lock().take(group);
     let_go(inner, group);
     if let Err(fault) = inner.removal.remove_group(group) {
         inner.context.fail(fault);

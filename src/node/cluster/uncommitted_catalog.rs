@@ -4,8 +4,8 @@
 //! it which of them are committed. To reach a leader, it needs the addresses of the other nodes, and these
 //! may be in the same entries. So it computes the catalog as if the whole log were committed.
 //!
-//! Promises: the result is only used to look for other nodes. It is never served, stored or returned. At an
-//! address that is never committed, no node answers.
+//! Promises: the result is only used to look for other nodes, and by a recovery, which commits the whole log.
+//! At an address that is never committed, no node answers.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -13,10 +13,19 @@ use std::sync::Arc;
 
 use crate::catalog::{Catalog, CatalogGuest};
 use crate::error::Fault;
+use crate::id::GroupId;
 use crate::machine::apply;
 use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::view::{Direction, MemoryView, Span, Table, View};
+use crate::node::replica::open::StartupState;
 use crate::storage::entry::{Entry, EntryKind};
+
+/// Computes the catalog as if the whole log were committed.
+pub fn foreseen(found: &StartupState, view: &dyn View) -> Result<Catalog, Fault> {
+    let head = found.heads.get(&GroupId::CATALOG).copied().unwrap_or_default();
+    let entries = found.logs.get(&GroupId::CATALOG).map_or(&[][..], |log| &log.entries);
+    load_with_uncommitted(&head, view, entries)
+}
 
 /// Computes the catalog after `entries`. `view` is its state at `head`.
 pub fn load_with_uncommitted(
@@ -24,6 +33,15 @@ pub fn load_with_uncommitted(
     view: &dyn View,
     entries: &[Entry],
 ) -> Result<Catalog, Fault> {
+    Catalog::load(&replay(head, view, entries)?.1)
+}
+
+/// Computes the applied state and the rows of the catalog after `entries`.
+pub fn replay(
+    head: &AppliedState,
+    view: &dyn View,
+    entries: &[Entry],
+) -> Result<(AppliedState, MemoryView), Fault> {
     let (mut head, mut rows) = (*head, copy(view)?);
     let known = head.index;
     for entry in entries.iter().filter(|entry| entry.index > known) {
@@ -37,7 +55,7 @@ pub fn load_with_uncommitted(
             head = applied.head;
         }
     }
-    Catalog::load(&rows)
+    Ok((head, rows))
 }
 
 /// Copies all rows of a catalog: its tables are small.

@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::id::{ClusterVersion, Digest};
 use crate::node::types::World;
 use crate::storage::modules::{Artefact, Modules};
+use crate::thread_safe::thread_safe;
 use crate::wasm::{self, Compiler, Engine, LoadError, LoadedComponent};
 
 /// The modules of a node, ready to run.
@@ -25,6 +26,8 @@ pub struct ModuleCache {
     /// Modules that failed to compile since the start, and why. Pushing a module again clears its error.
     failed: Mutex<HashMap<Digest, Error>>,
 }
+
+thread_safe!(ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed);
 
 /// A module that was stored.
 pub struct StoredModule {

@@ -25,7 +25,7 @@ pub struct MachineComponents {
 }
 
 impl MachineComponents {
-    /// The components of the machine that belongs to `group`.
+    /// The components of a machine whose random numbers derive from `group`.
     pub fn new(
         module_cache: Arc<ModuleCache>,
         group: GroupId,

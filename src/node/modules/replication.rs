@@ -83,7 +83,7 @@ impl Node {
     }
 
     /// The other nodes, except those that are being removed.
-    fn other_nodes(&self) -> Vec<NodeId> {
+    pub(in crate::node) fn other_nodes(&self) -> Vec<NodeId> {
         let catalog = self.inner.catalog.load();
         let nodes = catalog.nodes.values().filter(|node| !node.leaving).map(|node| node.node());
         nodes.filter(|node| *node != self.id()).collect()

@@ -11,17 +11,19 @@ use crate::channel::Sender;
 use crate::error::Fault;
 use crate::id::{GroupId, Index};
 use crate::net::Net;
-use crate::node::disk::DiskAlarms;
+use crate::node::disk::{DiskAlarms, DiskLevel};
 use crate::node::metrics::Metrics;
 use crate::node::replica::background_tasks::BackgroundTasks;
 use crate::node::replica::consistency_check::EffectBudget;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
+use crate::node::replica::log_holds::LogHolds;
 use crate::node::replica::raft_loop::{RaftHandle, RaftRequest};
 use crate::node::replica::{Job, Replica};
 use crate::raft::{Input, PeerOut};
 use crate::storage::log::{LogQueue, LogReader};
 use crate::storage::snapshot::Snapshots;
 use crate::storage::state::StateDb;
+use crate::thread_safe::thread_safe;
 use crate::time::Clock;
 use crate::watch::Budget;
 
@@ -33,6 +35,8 @@ pub struct NodeContext {
     pub log: LogQueue,
     /// Reads the log.
     pub log_reader: LogReader,
+    /// The entries that backups have yet to archive.
+    pub log_holds: LogHolds,
     /// All machines' rows.
     pub state: Arc<StateDb>,
     /// Snapshots of machines.
@@ -68,6 +72,10 @@ pub struct NodeContext {
     /// Whether the node is stopping and interrupts guests.
     pub(in crate::node) interrupted: AtomicBool,
 }
+
+thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net,
+    background_tasks, roles, leader_wait, watch_budget, incoming, effect_budget, disks, clock, metrics,
+    unflushed_bytes, ready, failure, interrupted);
 
 impl NodeContext {
     /// Notifies those that wait for a leader that a replica's role has changed.
@@ -126,6 +134,13 @@ impl NodeContext {
     /// Counts the bytes of a batch that was applied and written.
     pub fn note_written(&self, bytes: u64) {
         self.unflushed_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Truncates a group's log up to `to`. Entries that a backup holds remain, unless the disk is full.
+    pub fn truncate_log(&self, group: GroupId, to: Index) {
+        let held = self.log_holds.limit(group).filter(|_| self.disks.own() < DiskLevel::Full);
+        self.raft_loop
+            .send(RaftRequest::Shard(Input::Truncate { group, to: held.map_or(to, |held| held.min(to)) }));
     }
 
     /// Reports to the raft loop up to which index a group is applied.

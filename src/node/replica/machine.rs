@@ -22,6 +22,7 @@ use crate::node::replica::stored_queries::StoredQueries;
 use crate::node::types::{MachineInfo, QueryResponse, ReplicaInfo, World};
 use crate::storage::entry::Membership;
 use crate::storage::snapshot::{Header, Kind, SnapshotWriter};
+use crate::thread_safe::thread_safe;
 use crate::wasm::{EngineSettings, engine, rules};
 
 /// How queries of a machine run.
@@ -44,12 +45,14 @@ pub struct Machine {
     pub open: Result<Arc<OpenMachine>, NotOpen>,
 }
 
+thread_safe!(Machine: record, module, world, open);
+
 /// Why a machine of the catalog is not open on this node.
 #[derive(Clone, Debug)]
 pub enum NotOpen {
     /// Its replicas are on other nodes.
     Elsewhere,
-    /// Its module is being fetched or compiled.
+    /// Its module is being fetched or compiled, or its state is being restored.
     Waiting,
     /// It cannot be opened.
     Broken(Error),
@@ -102,6 +105,9 @@ impl Machine {
         let name = &self.record.name;
         match closed {
             NotOpen::Elsewhere => Error::NotLeader { leader: None },
+            NotOpen::Waiting if self.record.restoring => {
+                Error::Unavailable(format!("the machine {name:?} is being restored"))
+            }
             NotOpen::Waiting => Error::Unavailable(format!(
                 "the module of {name:?} is being fetched or compiled on this node: try again, or use another \
                  node"

@@ -18,6 +18,7 @@ pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
 pub(in crate::node) mod halt_record;
 pub(in crate::node) mod leader_wait;
+pub(in crate::node) mod log_holds;
 pub(in crate::node) mod machine;
 pub(in crate::node) mod open;
 pub(in crate::node) mod raft_loop;
@@ -49,6 +50,7 @@ use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
 use crate::raft::{Role, RoleChange, SnapshotHead};
 use crate::storage::entry::Entry;
+use crate::thread_safe::thread_safe;
 use crate::time::{Clock, Now};
 use crate::watch::{HistoryView, Hub};
 
@@ -125,6 +127,9 @@ pub struct Replica {
     /// What the replica has applied since the node started, for the metrics.
     pub usage: Mutex<MachineUsage>,
 }
+
+thread_safe!(Replica: group, queue, taken, applier, read_state, applied, role, time, applied_term, halted,
+    left_leadership_ms, missing_module, installs, hub, usage);
 
 /// Why a machine is not served here.
 #[derive(Clone)]

@@ -54,6 +54,12 @@ impl StartupState {
         self.broken.get(&group).map(String::as_str)
     }
 
+    /// Adds a group that was restored from a backup.
+    pub fn insert(&mut self, group: GroupId, log: GroupLog, head: AppliedState) {
+        self.logs.insert(group, log);
+        self.heads.insert(group, head);
+    }
+
     /// Removes and returns the log and the applied state of a group.
     pub fn take(&mut self, group: GroupId) -> (GroupLog, AppliedState) {
         (self.logs.remove(&group).unwrap_or_default(), self.heads.remove(&group).unwrap_or_default())

@@ -247,6 +247,7 @@ impl Node {
         group: GroupId,
         operation: Operation,
     ) -> Result<OutcomeWithReason, Error> {
+        self.check_disks_of(group, &operation)?;
         match &operation.act {
             Some(Act::Upgrade(upgrade)) => self.rehearse_upgrade(group, upgrade).await?,
             Some(Act::Command(_)) if group != GroupId::CATALOG => self.check_rate(group)?,

@@ -50,7 +50,8 @@ impl Node {
             _ => "enlarge the disk, delete a machine, or delete keys and run `statehouse kv compact`",
         };
         Error::LimitReached(format!(
-            "the disk of the node {name:?} is full (less than `storage.disk_free_bytes_min` is free): {remedy}"
+            "the disk of the node {name:?} is full (less than `storage.disk_free_bytes_min` is free): \
+             {remedy}"
         ))
     }
 }

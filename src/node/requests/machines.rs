@@ -231,7 +231,7 @@ impl Node {
     }
 
     /// Removes a machine from the catalog and waits until it is closed here.
-    async fn remove(&self, group: GroupId) -> Result<(), Error> {
+    pub(in crate::node) async fn remove(&self, group: GroupId) -> Result<(), Error> {
         self.change_catalog(Change::RemoveMachine(group.0)).await?;
         let gone = |registry: &Registry| registry.by_group(group).is_none().then_some(());
         self.inner.registry.wait(gone).await;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use self::watch::{WatchPoll, WatchPollResponse};
+use crate::backup::messages::{ExportRequest, ImportRequest, StepResponse};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, LogTime, NodeId, ReplicaId, Revision, StateHash, Term};
 use crate::machine::batch::Operation;
@@ -34,7 +35,10 @@ impl From<Applied> for OutcomeWithReason {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcMethod", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18")]
+    #[prost(
+        oneof = "RpcMethod",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+    )]
     pub question: Option<RpcMethod>,
 }
 
@@ -95,6 +99,12 @@ pub enum RpcMethod {
     /// Note that the sender's disk is full: its [`DiskLevel`](crate::node::disk::DiskLevel).
     #[prost(int32, tag = "18")]
     DiskAlarm(i32),
+    /// Take a step of a backup.
+    #[prost(message, tag = "19")]
+    Export(ExportRequest),
+    /// Take a step of a restore.
+    #[prost(message, tag = "20")]
+    Import(ImportRequest),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -350,7 +360,7 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub answer: Option<RpcResult>,
 }
 
@@ -390,6 +400,9 @@ pub enum RpcResult {
     /// Leases of a machine.
     #[prost(message, tag = "10")]
     Leases(LeasePage),
+    /// The response to a step of a backup or a restore.
+    #[prost(message, tag = "12")]
+    Step(Box<StepResponse>),
 }
 
 /// An error that is sent to another node.

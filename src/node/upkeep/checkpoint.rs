@@ -14,9 +14,7 @@ use crate::id::Index;
 use crate::node::disk::DiskLevel;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, QueryExecutor};
-use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::replica::registry::Registry;
-use crate::raft::Input;
 
 /// The log's files are preallocated this long after the start, when the initial load is over.
 const LAY_OUT_AFTER_MS: u64 = 1_000;
@@ -103,7 +101,7 @@ pub(in crate::node) fn checkpoint(context: &NodeContext, registry: &Registry) ->
             None => index,
         };
         if to > Index(0) {
-            context.raft_loop.send(RaftRequest::Shard(Input::Truncate { group, to }));
+            context.truncate_log(group, to);
         }
     }
     Ok(())

@@ -78,7 +78,8 @@ impl DiskMonitor {
         if let Err(error) = changed
             && std::mem::take(&mut self.reserve_bytes) > 0
         {
-            tracing::warn!(%error, "cannot keep a reserve on this disk: the node may not start when it is full");
+            tracing::warn!(%error, "cannot keep a reserve on this disk: the node may not start when it is \
+                full");
         }
         level
     }
@@ -129,7 +130,8 @@ impl Node {
             }
             for machine in self.inner.registry.all().iter().filter(|machine| is_builtin_kv(machine.module)) {
                 if let Err(why) = self.finish_compaction(machine).await {
-                    tracing::debug!(machine = machine.record.name, %why, "cannot finish a compaction; retrying");
+                    tracing::debug!(machine = machine.record.name, %why, "cannot finish a compaction; \
+                        retrying");
                 }
             }
         }

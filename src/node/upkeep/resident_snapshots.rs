@@ -14,9 +14,7 @@ use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, OpenMachine, QueryExecutor, ResidentQueries};
-use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::replica::registry::Registry;
-use crate::raft::Input;
 
 /// Starts the thread. A resident machine is saved every `entries` log entries.
 pub fn start(
@@ -124,6 +122,6 @@ pub(in crate::node) fn save(
         applier.forget_settled(index, context)?;
     }
     drop(applier);
-    context.raft_loop.send(RaftRequest::Shard(Input::Truncate { group, to: index }));
+    context.truncate_log(group, index);
     Ok(index)
 }

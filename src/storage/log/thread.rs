@@ -35,6 +35,8 @@ const LONG: Duration = Duration::from_secs(3_600);
 const LAID_OUT_FILES: usize = 2;
 /// Free disk space that preallocation requires, as a multiple of what it writes: it only saves time later.
 const FREE_TIMES_MIN: u64 = 16;
+/// Smaller table files are not worth a flush on a full disk: it may allocate a file of the write-ahead log.
+const COMPACTION_BYTES_MIN: u64 = 64 << 20;
 /// Preallocation writes portions of this size, so that a write never waits long for one.
 const PORTION_BYTES: usize = 1 << 20;
 
@@ -122,6 +124,9 @@ impl Drop for LogThread {
 impl LogQueue {
     /// Frees the space of truncated entries. Blocks.
     pub(crate) fn compact_deleted(&self) -> Result<(), Fault> {
+        if self.db.file_bytes(FamilyName::DEFAULT, &[], &[0xff; 18]) < COMPACTION_BYTES_MIN {
+            return Ok(());
+        }
         self.db.flush(&[FamilyName::DEFAULT])?;
         self.db.compact_deleted(FamilyName::DEFAULT)
     }

@@ -1,0 +1,33 @@
+//! The gRPC service `Backups`: the steps of backups and restores.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status};
+
+use super::{ServiceContext, audit, refused};
+use crate::backup::messages::{ExportRequest, ImportRequest, RestoreMachine, StepResponse};
+use crate::backup::{self, BackupEndpoint, ImportStep};
+use crate::proto::v1::backups_server::Backups;
+
+/// Implements the gRPC service `Backups`.
+pub struct BackupsService(pub Arc<ServiceContext>);
+
+#[tonic::async_trait]
+impl Backups for BackupsService {
+    async fn export(&self, request: Request<ExportRequest>) -> Result<Response<StepResponse>, Status> {
+        let step = backup::step(request.into_inner().step).map_err(refused)?;
+        self.0.node.export(step).await.map(Response::new).map_err(refused)
+    }
+
+    async fn import(&self, request: Request<ImportRequest>) -> Result<Response<StepResponse>, Status> {
+        let step = backup::step(request.into_inner().step).map_err(refused)?;
+        match &step {
+            ImportStep::Machine(RestoreMachine { machine: Some(machine), .. }) => {
+                audit::note_machine(&machine.name)
+            }
+            ImportStep::Rules(rules) => audit::note_details(format_args!("{} users", rules.users.len())),
+            _ => {}
+        }
+        self.0.node.import(step).await.map(Response::new).map_err(refused)
+    }
+}

@@ -1,0 +1,89 @@
+//! Tests of the repository without a cluster. `tests/cli/operated` has whole backups and restores.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::lock::locked;
+use super::repository::{SegmentName, manifest_object};
+use super::*;
+use crate::id::Index;
+
+fn repository() -> (tempfile::TempDir, Repository) {
+    let directory = tempfile::tempdir().unwrap();
+    let repository = Repository::open(directory.path().to_str().unwrap()).unwrap();
+    (directory, repository)
+}
+
+/// A backup at `time_ms` whose only machine has that number as its index.
+fn backup(cluster: u64, time_ms: u64) -> Manifest {
+    let head = AppliedState { index: Index(time_ms), ..AppliedState::default() }.encode().into();
+    let machine = SavedMachine { name: "kv".into(), group: 1, head, ..SavedMachine::default() };
+    Manifest { cluster, time_ms, machines: vec![machine], ..Manifest::default() }
+}
+
+#[tokio::test]
+async fn pruning_keeps_other_clusters_and_the_log_after_the_oldest_backup() {
+    let (_directory, repository) = repository();
+    let interim = |time_ms| Manifest { interim: true, ..backup(1, time_ms) };
+    for backup in [backup(2, 5), backup(1, 10), interim(15), backup(1, 20), interim(25), backup(1, 30)] {
+        repository.objects.put(&manifest_object(&backup), backup.encode_to_vec().into()).await.unwrap();
+    }
+    let segments = [(1, 11, 20), (1, 19, 21), (2, 6, 7)].map(|(cluster, first, last)| SegmentName {
+        cluster,
+        group: 1,
+        first,
+        last,
+    });
+    for name in segments {
+        repository.objects.put(&name.object(), Bytes::new()).await.unwrap();
+    }
+    repository.prune(&backup(1, 30), 2).await.unwrap();
+    let kept: Vec<u64> = repository.backups().await.unwrap().iter().map(|backup| backup.time_ms).collect();
+    assert_eq!(kept, [5, 20, 25, 30]);
+    assert_eq!(repository.segments().await.unwrap(), segments[1..]);
+}
+
+#[test]
+fn a_restore_starts_from_the_newest_backup_that_fits() {
+    let (_directory, repository) = repository();
+    let backups = [backup(1, 10), backup(1, 20), Manifest { only: "kv".into(), ..backup(1, 30) }];
+    let chosen = |point, machine: Option<&str>| {
+        let options = RestoreOptions {
+            point,
+            machine: machine.map(|name| (name.into(), "new".into())),
+            keep_history: false,
+        };
+        options.choose(&repository, &backups).ok().map(|backup| backup.time_ms)
+    };
+    assert_eq!(chosen(RestorePoint::Latest, None), Some(20));
+    assert_eq!(chosen(RestorePoint::Latest, Some("kv")), Some(30));
+    assert_eq!(chosen(RestorePoint::Latest, Some("other")), None);
+    assert_eq!(chosen(RestorePoint::Time(19), None), Some(10));
+    assert_eq!(chosen(RestorePoint::Index(20), Some("kv")), Some(20));
+    assert_eq!(chosen(RestorePoint::Backup("19700101T000000.010Z".into()), None), Some(10));
+    let newer = [Manifest { cluster_version: u64::MAX, ..backup(1, 10) }];
+    assert!(matches!(
+        RestoreOptions::default().choose(&repository, &newer),
+        Err(Error::FailedPrecondition(_))
+    ));
+}
+
+#[tokio::test]
+async fn one_writer_works_at_a_time_and_a_stale_lock_is_ignored() {
+    let (directory, repository) = repository();
+    repository.objects.put("locks/write/killed", Bytes::new()).await.unwrap();
+    let killed = std::fs::File::open(directory.path().join("locks/write/killed")).unwrap();
+    killed.set_modified(std::time::SystemTime::now() - Duration::from_secs(70)).unwrap();
+    let working = AtomicU32::new(0);
+    let work = || async {
+        assert_eq!(working.fetch_add(1, Ordering::SeqCst), 0);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        Ok(working.fetch_sub(1, Ordering::SeqCst))
+    };
+    let writers = (0..4).map(|holder| locked(&repository.objects, ("write", holder), Box::pin(work())));
+    futures_util::future::try_join_all(writers).await.unwrap();
+    assert_eq!(repository.objects.list("locks").await.unwrap(), []);
+}

@@ -1,0 +1,215 @@
+//! The steps of a backup: describes the cluster, and reads states, components and logs.
+//!
+//! Must never delay commands: states are read from snapshots, on threads with a low priority.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::mpsc;
+
+use super::batch_of;
+use super::transfers::{PIECES_MAX, Pipe, interrupted};
+use crate::backup::messages::{
+    ArchivedEntry, Cursor, LogSegment, Manifest, ReadLog, ReadMachine, SavedMachine, SavedModule, SavedRules,
+    StepResponse,
+};
+use crate::backup::rows::{self, END_OF_ROWS};
+use crate::backup::{ExportStep, PIECE_BYTES};
+use crate::error::{Error, Fault};
+use crate::id::{Digest, GroupId, Index};
+use crate::machine::batch::AppliedState;
+use crate::machine::view::Table;
+use crate::node::replica::machine::{Machine, QueryExecutor};
+use crate::node::types::Consistency;
+use crate::node::upkeep::resident_snapshots;
+use crate::node::{Node, background};
+
+/// The most bytes of entries in a segment of the log, unless it has only one.
+const SEGMENT_BYTES_MAX: usize = 8 << 20;
+
+/// Writes the data of a transfer. Blocks.
+type Producer = Box<dyn FnOnce(&mut dyn Write) -> Result<(), Error> + Send>;
+
+impl Node {
+    /// Takes a step of a backup on this node.
+    pub(in crate::node) async fn export_here(&self, step: ExportStep) -> Result<StepResponse, Error> {
+        match step {
+            ExportStep::Describe(_) => {
+                self.confirm_catalog().await?;
+                Ok(StepResponse { manifest: Some(self.manifest()), ..StepResponse::default() })
+            }
+            ExportStep::Machine(request) => self.export_machine(request).await,
+            ExportStep::Module(digest) => self.export_module(&digest).await,
+            ExportStep::Read(cursor) => self.next_piece(cursor).await,
+            ExportStep::Log(request) => self.export_log(request).await,
+        }
+    }
+
+    fn manifest(&self) -> Manifest {
+        let catalog = self.inner.catalog.load();
+        let machines = catalog.machines.values().filter(|record| record.ready).map(|record| SavedMachine {
+            name: record.name.clone(),
+            group: record.group,
+            record: record.encode_to_vec().into(),
+            ..SavedMachine::default()
+        });
+        let modules = catalog.modules.values().map(|record| SavedModule {
+            digest: record.digest.clone().into(),
+            label: record.label.clone(),
+            component: None,
+        });
+        let rules = SavedRules {
+            enabled: catalog.rules.settings.enabled,
+            users: catalog.rules.users.values().map(|user| user.encode_to_vec().into()).collect(),
+            roles: catalog.rules.roles.values().map(|role| role.encode_to_vec().into()).collect(),
+        };
+        Manifest {
+            cluster: self.cluster(),
+            cluster_version: catalog.version().0,
+            machines: machines.collect(),
+            modules: modules.collect(),
+            rules: Some(rules),
+            ..Manifest::default()
+        }
+    }
+
+    /// The machine of a group. Its errors make the asking node try another replica.
+    fn exported_machine(&self, group: GroupId) -> Result<Arc<Machine>, Error> {
+        let machine = self.inner.registry.by_group(group);
+        let machine =
+            machine.ok_or_else(|| Error::Unavailable("the machine is not open on this node".into()))?;
+        machine.serving().map_err(|why| Error::Unavailable(why.to_string()))?;
+        Ok(machine)
+    }
+
+    async fn export_machine(&self, request: ReadMachine) -> Result<StepResponse, Error> {
+        let (context, machine) = (&self.inner.context, self.exported_machine(GroupId(request.group))?);
+        let replica = machine.serving()?.replica.clone();
+        self.wait_consistent(&replica, Consistency::Linearizable).await?;
+        let head = replica.read_state().head;
+        if request.hold_log {
+            context.log_holds.begin(replica.group, head.index);
+        }
+        if head.encode() == request.unless_head {
+            return Ok(StepResponse { head: request.unless_head, ..StepResponse::default() });
+        }
+        let node = self.clone();
+        let (head, producer) = background::run("backup", move || node.pin_state(&machine)).await??;
+        Ok(StepResponse { head: head.encode().into(), ..self.begin_export(producer)? })
+    }
+
+    /// Takes a snapshot of a machine. Blocks while a resident guest saves its state.
+    fn pin_state(&self, machine: &Machine) -> Result<(AppliedState, Producer), Error> {
+        let (context, open) = (&self.inner.context, machine.serving()?);
+        let QueryExecutor::Resident(resident) = &open.queries else {
+            let state = context.state.snapshot(open.replica.group);
+            let head = state.view().get(Table::Head, AppliedState::KEY)?;
+            let head =
+                head.ok_or_else(|| Error::Unavailable("the replica is installing a snapshot".into()))?;
+            let producer = move |out: &mut dyn Write| {
+                state
+                    .rows(&mut |table, key, value| rows::write(out, table, key, value).map_err(not_copied))?;
+                Ok(out.write_all(&[END_OF_ROWS]).map_err(not_copied)?)
+            };
+            return Ok((AppliedState::decode(&head)?, Box::new(producer)));
+        };
+        resident_snapshots::save(context, &self.inner.registry, open, resident)?;
+        let _no_save_meanwhile = resident.saving();
+        let mut snapshot = context.snapshots.read(open.replica.group, resident.saved())?;
+        let head = snapshot.header().head;
+        let producer = move |out: &mut dyn Write| {
+            snapshot
+                .rows(&mut |table, key, value| rows::write(out, table, key, value).map_err(not_copied))?;
+            out.write_all(&[END_OF_ROWS])
+                .and_then(|()| io::copy(&mut snapshot.guest(), out))
+                .map_err(not_copied)?;
+            Ok(())
+        };
+        Ok((head, Box::new(producer)))
+    }
+
+    async fn export_module(&self, digest: &[u8]) -> Result<StepResponse, Error> {
+        let digest =
+            digest.try_into().map(Digest).map_err(|_| Error::Invalid("a digest has 32 bytes".into()))?;
+        let cache = self.inner.module_cache.clone();
+        if !cache.has(digest) {
+            self.fetch_module(digest, &self.other_nodes()).await?;
+        }
+        self.begin_export(Box::new(move |out| {
+            Ok(out.write_all(&cache.bytes(digest)?).map_err(not_copied)?)
+        }))
+    }
+
+    fn begin_export(&self, producer: Producer) -> Result<StepResponse, Error> {
+        let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+        let begun = self.begin_transfer(Pipe::Export(receiver))?;
+        tokio::spawn(background::run("backup", move || {
+            let mut out =
+                BufWriter::with_capacity(PIECE_BYTES, PieceWriter { pieces, sum: blake3::Hasher::new() });
+            let written = producer(&mut out).and_then(|()| Ok(out.flush().map_err(not_copied)?));
+            let PieceWriter { pieces, sum } = out.into_parts().0;
+            let checksum = Bytes::copy_from_slice(sum.finalize().as_bytes());
+            // The client may have gone away.
+            let _ =
+                pieces.blocking_send(written.map(|()| StepResponse { checksum, ..StepResponse::default() }));
+        }));
+        Ok(begun)
+    }
+
+    async fn next_piece(&self, cursor: Cursor) -> Result<StepResponse, Error> {
+        self.inner.context.log_holds.renew_all();
+        let Pipe::Export(mut pieces) = self.inner.transfers.take(cursor)? else { return Err(interrupted()) };
+        let piece = pieces.recv().await.ok_or_else(interrupted)??;
+        if !piece.data.is_empty() {
+            self.inner.transfers.put(cursor, piece.data.len(), Pipe::Export(pieces));
+        }
+        Ok(piece)
+    }
+
+    async fn export_log(&self, request: ReadLog) -> Result<StepResponse, Error> {
+        let (context, group, after) =
+            (self.inner.context.clone(), GroupId(request.group), Index(request.after));
+        let applied = self.exported_machine(group)?.serving()?.replica.read_state().head.index;
+        context.log_holds.advance(group, after);
+        if applied <= after {
+            return Ok(StepResponse::default());
+        }
+        let read = move || context.log_reader.entries(group, after.next(), applied.next(), SEGMENT_BYTES_MAX);
+        let entries = background::blocking("reading the log", read).await??;
+        if entries.first().is_none_or(|first| first.index != after.next()) {
+            return Err(Error::NotFound(format!("the log no longer has the entry after {after}")));
+        }
+        let entries = entries.iter().map(|entry| ArchivedEntry {
+            index: entry.index.0,
+            term: entry.term.0,
+            batch: batch_of(entry),
+        });
+        Ok(StepResponse { log: Some(LogSegment { entries: entries.collect() }), ..StepResponse::default() })
+    }
+}
+
+fn not_copied(why: io::Error) -> Fault {
+    Fault::new(format!("cannot copy to a backup: {why}"))
+}
+
+/// Queues written bytes for the client, and waits while it is behind.
+struct PieceWriter {
+    pieces: mpsc::Sender<Result<StepResponse, Error>>,
+    sum: blake3::Hasher,
+}
+
+impl Write for PieceWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let bytes = &bytes[..bytes.len().min(PIECE_BYTES)];
+        self.sum.update(bytes);
+        let piece = StepResponse { data: Bytes::copy_from_slice(bytes), ..StepResponse::default() };
+        self.pieces.blocking_send(Ok(piece)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,386 @@
+//! The steps of a restore.
+//!
+//! The catalog gives a restored machine a new group with one replica, on this node, and no node opens it.
+//! This node installs the state, writes the archived entries to the log, and marks the machine as ready. The
+//! other replicas are then added as for a node that joins, and receive a snapshot.
+//!
+//! Promises: a machine becomes ready only when its checksum matched and all of it is durable; one whose
+//! restore fails is deleted, at the latest when the node starts again.
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use prost::Message;
+use tokio::sync::{mpsc, oneshot};
+
+use super::take_over;
+use super::transfers::{PIECES_MAX, Pipe, interrupted};
+use crate::access::{self, Enable, GrantChange, RoleRecord, RulesChange, SECRET_BYTES};
+use crate::backup::ImportStep;
+use crate::backup::messages::{
+    Content, Cursor, LogSegment, Piece, RestoreMachine, SavedModule, SavedRules, StepResponse,
+};
+use crate::backup::rows::END_OF_ROWS;
+use crate::catalog::{Change, MachineRecord, ReplicaRecord};
+use crate::error::Error;
+use crate::id::{Digest, GroupId, Index, Term};
+use crate::machine::batch::AppliedState;
+use crate::machine::view::Table;
+use crate::node::replica::machine::{NotOpen, memory_bytes_max};
+use crate::node::replica::registry::Registry;
+use crate::node::types::{Push, World};
+use crate::node::{Node, background};
+use crate::storage::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
+use crate::storage::snapshot::{self, Header, Kind};
+use crate::time;
+
+/// The term of a restored state. No entry has a lower one.
+const FIRST_TERM: Term = Term(1);
+/// The most archived log that one restore replays. It is held in memory.
+const LOG_BYTES_MAX: usize = 4 << 30;
+/// The longest key, value or segment of the log.
+const PART_BYTES_MAX: usize = 64 << 20;
+/// The archived log is written in parts of this many entries, so that other groups can write in between.
+const WRITE_ENTRIES: usize = 256;
+
+impl Node {
+    /// Takes a step of a restore on this node.
+    pub(in crate::node) async fn import_here(&self, step: ImportStep) -> Result<StepResponse, Error> {
+        match step {
+            ImportStep::Machine(request) => {
+                return self.begin_import(|node, data| node.import_machine(request, data));
+            }
+            ImportStep::Module(module) => {
+                return self.begin_import(|node, data| node.import_module(module, data));
+            }
+            ImportStep::Write(piece) => self.take_piece(piece).await?,
+            ImportStep::Finish(cursor) => self.end_import(cursor, true).await?,
+            ImportStep::Cancel(cursor) => drop(self.end_import(cursor, false).await),
+            ImportStep::Rules(rules) => self.import_rules(rules).await?,
+        }
+        Ok(StepResponse::default())
+    }
+
+    fn begin_import<F>(&self, work: impl FnOnce(Node, PieceReader) -> F) -> Result<StepResponse, Error>
+    where
+        F: Future<Output = Result<(), Error>> + Send + 'static,
+    {
+        self.check_disks()?;
+        let ((sender, pieces), (done, result)) = (mpsc::channel(PIECES_MAX), oneshot::channel());
+        let begun = self.begin_transfer(Pipe::Import(sender, result))?;
+        let work = Box::pin(work(self.clone(), PieceReader { pieces, rest: Bytes::new(), has_ended: false }));
+        // The client may have gone away.
+        self.spawn(async move { drop(done.send(work.await)) });
+        Ok(begun)
+    }
+
+    async fn take_piece(&self, piece: Piece) -> Result<(), Error> {
+        self.check_disks()?;
+        let (cursor, bytes) = (piece.cursor.unwrap_or_default(), piece.data.len());
+        let Pipe::Import(pieces, result) = self.inner.transfers.take(cursor)? else {
+            return Err(interrupted());
+        };
+        if bytes > 0 && pieces.send(piece.data).await.is_err() {
+            return Err(result.await.ok().and_then(Result::err).unwrap_or_else(interrupted));
+        }
+        self.inner.transfers.put(cursor, bytes, Pipe::Import(pieces, result));
+        Ok(())
+    }
+
+    /// Ends the data of a transfer, and waits for the result.
+    async fn end_import(&self, cursor: Cursor, is_complete: bool) -> Result<(), Error> {
+        let Pipe::Import(pieces, result) = self.inner.transfers.take(cursor)? else {
+            return Err(interrupted());
+        };
+        if is_complete {
+            // If the work has ended, its result says why.
+            let _ = pieces.send(Bytes::new()).await;
+        }
+        drop(pieces);
+        result.await.map_err(|_| interrupted())?
+    }
+
+    async fn import_module(self, module: SavedModule, data: PieceReader) -> Result<(), Error> {
+        let digest = module.digest[..].try_into().map(Digest).map_err(malformed)?;
+        let (bytes, bytes_max) =
+            (module.component.unwrap_or_default().bytes, self.inner.config.limits.module_bytes_max);
+        if bytes > bytes_max {
+            return Err(Error::TooLarge(format!(
+                "the module {digest} has {bytes} bytes, the limit is {bytes_max}: raise \
+                 `limits.module_bytes_max`"
+            )));
+        }
+        let read = move || {
+            let mut component = Vec::new();
+            data.take(bytes + 1).read_to_end(&mut component).map(|_| component)
+        };
+        let component = background::run("restore", read).await?.map_err(malformed)?;
+        self.push_module(Push { digest, label: module.label, bytes: component.into() }).await.map(drop)
+    }
+
+    async fn import_machine(self, request: RestoreMachine, data: PieceReader) -> Result<(), Error> {
+        let saved = request.machine.unwrap_or_default();
+        let (head, former) = (saved.head()?, MachineRecord::decode(saved.record).map_err(malformed)?);
+        let module =
+            head.module.filter(|_| head.index > Index(0)).ok_or_else(|| malformed("it has no module"))?;
+        let kind = if self.find_module(module).await?.world == World::Resident {
+            Kind::Resident
+        } else {
+            Kind::Stored
+        };
+        let record = MachineRecord {
+            name: saved.name,
+            module: module.0.to_vec(),
+            memory_bytes_max: memory_bytes_max(&former)? as u64,
+            engine: String::new(),
+            original_group: former.seed_group().0,
+            replicas: vec![ReplicaRecord { node: self.id().0, ..ReplicaRecord::default() }],
+            restoring: true,
+            ..former
+        };
+        let record = MachineRecord::decode(self.change_catalog(Change::CreateMachine(record)).await?)
+            .map_err(malformed)?;
+        let (node, group, replica) =
+            (self.clone(), record.group(), record.replica_on(self.id()).unwrap_or_default());
+        let header = Header {
+            group,
+            kind,
+            head,
+            term: FIRST_TERM,
+            membership: Membership::default(),
+            engine: String::new(),
+        };
+        let install = move || {
+            let mut data = data;
+            node.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
+            let mut log = receive_log(head.index, &mut data)?;
+            node.install_state(&header)?;
+            node.write_log(take_over(group, &mut log, replica, !request.keep_history))?;
+            Ok::<_, Error>(log)
+        };
+        let restored =
+            async { self.open_restored(group, head, background::run("restore", install).await??).await };
+        let restored = restored.await;
+        if restored.is_err() {
+            self.discard_restore(group).await;
+        }
+        restored
+    }
+
+    /// Writes a received state to a snapshot file. Blocks.
+    fn receive_state(&self, header: &Header, content: &Content, data: &mut PieceReader) -> Result<(), Error> {
+        let mut data =
+            io::BufReader::with_capacity(256 << 10, Hashing(data.take(content.bytes), blake3::Hasher::new()));
+        let mut snapshot = self.inner.context.snapshots.create(header)?;
+        while let [number] = read_array(&mut data)?
+            && number != END_OF_ROWS
+        {
+            let table =
+                *Table::ALL.get(usize::from(number)).ok_or_else(|| malformed("a row has no table"))?;
+            let (key_bytes, value_bytes) = (read_array(&mut data)?, read_array(&mut data)?);
+            snapshot.put(table, &read_part(&mut data, key_bytes)?, &read_part(&mut data, value_bytes)?)?;
+        }
+        io::copy(&mut data, &mut snapshot.guest()).map_err(malformed)?;
+        if data.get_ref().1.finalize() != *content.checksum {
+            return Err(malformed("the checksum of the state does not match"));
+        }
+        Ok(snapshot.finish()?)
+    }
+
+    /// Moves the rows of a received state into the database. Blocks.
+    fn install_state(&self, header: &Header) -> Result<(), Error> {
+        let (context, group, index) = (&self.inner.context, header.group, header.head.index);
+        // The database compresses less well than the snapshot, and stops if a write fails.
+        let needed = 2 * context.snapshots.file_bytes(group, index);
+        if let Some(free) = context.state.free_bytes().filter(|free| *free < needed) {
+            let text = format!(
+                "the machine needs {needed} more bytes on the node's disk, and {free} are free: enlarge it"
+            );
+            return Err(Error::LimitReached(text));
+        }
+        snapshot::install(&context.state, context.snapshots.read(group, index)?)?;
+        if header.kind == Kind::Stored {
+            context.snapshots.remove_all(group)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the log of a group that is not open, and waits until it is durable. Blocks.
+    fn write_log(&self, mut write: LogWrite) -> Result<(), Error> {
+        let context = &self.inner.context;
+        for part in std::mem::take(&mut write.entries).chunks(WRITE_ENTRIES) {
+            self.check_disks()?;
+            context.log.write(vec![LogWrite { entries: part.to_vec(), ..write.clone() }])?;
+            // RocksDB shows a synced write to readers only after the sync.
+            while context.log_reader.entries(write.group, part[0].index, part[0].index.next(), 0)?.is_empty()
+            {
+                if *self.inner.stopping.borrow() {
+                    return Err(interrupted());
+                }
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+        Ok(())
+    }
+
+    /// Has an installed machine opened, and waits until it has applied its log.
+    async fn open_restored(&self, group: GroupId, head: AppliedState, log: GroupLog) -> Result<(), Error> {
+        let last = log.hard_state.commit;
+        self.inner.startup_state.lock().insert(group, log, head);
+        self.change_catalog(Change::MachineReady(group.0)).await?;
+        self.confirm_catalog().await?;
+        let opened = |registry: &Registry| match registry.by_group(group) {
+            _ if self.inner.catalog.load().machine_of(group).is_none() => Some(None),
+            Some(machine) if !matches!(machine.open, Err(NotOpen::Waiting)) => Some(Some(machine)),
+            _ => None,
+        };
+        let machine = self.inner.registry.wait(opened).await;
+        let machine =
+            machine.ok_or_else(|| Error::NotFound("the machine was deleted during its restore".into()))?;
+        machine.serving()?.replica.wait_applied(last).await
+    }
+
+    /// Runs a restore into this new node. If it does not succeed, the data directory cannot be served.
+    pub(crate) async fn all_or_nothing<T>(
+        &self,
+        restore: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.inner.directory.mark_unfinished("its restore did not finish: empty it, and restore again")?;
+        let restored = restore.await?;
+        self.inner.directory.mark_finished()?;
+        Ok(restored)
+    }
+
+    /// Deletes a machine whose restore has failed.
+    async fn discard_restore(&self, group: GroupId) {
+        match self.remove(group).await {
+            // It may have left the catalog before its state was installed.
+            Ok(()) => crate::node::cluster::reconcile::drop_group(&self.inner, group),
+            Err(why) => tracing::warn!(%group, %why, "cannot delete a machine whose restore failed"),
+        }
+    }
+
+    /// Returns a task that deletes the machines that this node was restoring when it stopped.
+    pub(in crate::node) fn discard_interrupted_restores(self) -> impl Future<Output = ()> {
+        let catalog = self.inner.catalog.load_full();
+        async move {
+            for record in catalog.machines.values() {
+                if record.restoring && record.replica_on(self.id()).is_some() {
+                    tracing::warn!(machine = record.name, "deleting a machine whose restore was interrupted");
+                    self.discard_restore(record.group()).await;
+                }
+            }
+        }
+    }
+
+    /// Adds users and roles. Their tokens are not valid here: backups do not contain the secret.
+    async fn import_rules(&self, rules: SavedRules) -> Result<(), Error> {
+        let mut changes = Vec::new();
+        for role in rules.roles {
+            let RoleRecord { name, grants } = RoleRecord::decode(role).map_err(malformed)?;
+            changes.push(RulesChange::AddRole(name.clone()));
+            if !grants.is_empty() {
+                changes.push(RulesChange::ChangeGrants(GrantChange {
+                    role: name,
+                    remove: Vec::new(),
+                    add: grants,
+                }));
+            }
+        }
+        for user in rules.users {
+            changes.push(RulesChange::AddUser(Message::decode(user).map_err(malformed)?));
+        }
+        for change in changes {
+            self.change_catalog(Change::Access(access::Change { action: Some(change) })).await?;
+        }
+        if rules.enabled {
+            let secret =
+                std::iter::repeat_with(|| time::seed().to_be_bytes()).flatten().take(SECRET_BYTES).collect();
+            self.change_rules(RulesChange::Enable(Enable { secret, first: None })).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads the archived entries that follow a state at `index`. Blocks.
+fn receive_log(index: Index, data: &mut PieceReader) -> Result<GroupLog, Error> {
+    let mut log = GroupLog { start: (index, FIRST_TERM), ..GroupLog::default() };
+    let (mut last, mut bytes) = (log.start, 0);
+    while data.has_more().map_err(malformed)? {
+        let length = read_array(data)?;
+        let segment = Bytes::from(read_part(data, length)?);
+        bytes += segment.len();
+        if bytes > LOG_BYTES_MAX {
+            return Err(Error::TooLarge(format!(
+                "the archived log after the backup has more than {LOG_BYTES_MAX} bytes: restore to index {} \
+                 at most",
+                last.0
+            )));
+        }
+        for entry in LogSegment::decode(segment).map_err(malformed)?.entries {
+            let (index, term) = (Index(entry.index), Term(entry.term));
+            if index != last.0.next() || term < last.1 {
+                return Err(malformed(format_args!("entry {index} of its log is out of order")));
+            }
+            last = (index, term);
+            log.entries.push(Entry { index, term, kind: EntryKind::Batch, data: entry.batch });
+        }
+    }
+    Ok(log)
+}
+
+fn read_array<const N: usize>(data: &mut impl Read) -> Result<[u8; N], Error> {
+    let mut array = [0; N];
+    data.read_exact(&mut array).map_err(malformed)?;
+    Ok(array)
+}
+
+fn read_part(data: &mut impl Read, length: [u8; 4]) -> Result<Vec<u8>, Error> {
+    let length = u32::from_le_bytes(length) as usize;
+    if length > PART_BYTES_MAX {
+        return Err(malformed(format_args!("a part has {length} bytes, the limit is {PART_BYTES_MAX}")));
+    }
+    let mut part = vec![0; length];
+    data.read_exact(&mut part).map_err(malformed)?;
+    Ok(part)
+}
+
+fn malformed(why: impl std::fmt::Display) -> Error {
+    Error::Invalid(format!("the backup cannot be restored: {why}"))
+}
+
+/// Reads the pieces that a client sends. Fails if they stop without the mark of their end.
+struct PieceReader {
+    pieces: mpsc::Receiver<Bytes>,
+    rest: Bytes,
+    has_ended: bool,
+}
+
+impl PieceReader {
+    fn has_more(&mut self) -> io::Result<bool> {
+        if self.rest.is_empty() && !self.has_ended {
+            self.rest = self.pieces.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)?;
+            self.has_ended = self.rest.is_empty();
+        }
+        Ok(!self.has_ended)
+    }
+}
+
+impl Read for PieceReader {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.has_more()?;
+        (&mut self.rest).reader().read(into)
+    }
+}
+
+/// Hashes the bytes that are read through it.
+struct Hashing<R>(R, blake3::Hasher);
+
+impl<R: Read> Read for Hashing<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let read = self.0.read(into)?;
+        self.1.update(&into[..read]);
+        Ok(read)
+    }
+}

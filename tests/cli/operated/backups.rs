@@ -1,0 +1,318 @@
+//! Backups and restores.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+
+use serde_json::Value;
+
+use super::*;
+use crate::faults::value;
+use crate::process::{component, directory};
+use crate::users;
+
+/// All files below a directory, the largest last.
+fn files(root: &str) -> Vec<String> {
+    let found = run_with(Command::new("find").args([root, "-type", "f"]), b"");
+    let mut files: Vec<String> = found.text().lines().map(str::to_owned).collect();
+    files.sort_by_cached_key(|file| fs::metadata(file).map_or(0, |file| file.len()));
+    files
+}
+
+/// Puts a value of 1.2 MB that does not compress.
+fn put_large(node: &Node, number: usize) -> Vec<u8> {
+    let large: Vec<u8> = (0..20).flat_map(|part| value(20 * number + part)).collect();
+    run_with(&mut node.command(["kv", "put", &format!("large-{number}"), "-"]), &large).ok();
+    large
+}
+
+/// Takes a backup while a client puts keys. Returns it, and how many puts were acknowledged before it began.
+fn back_up_under_load(writer: &Node, node: &Node, location: &str) -> (Value, usize) {
+    let (acknowledged, done) = (AtomicUsize::new(0), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for number in (0..10_000).take_while(|_| !done.load(SeqCst)) {
+                writer.run(["kv", "put", &format!("load-{number:04}"), "v"]).ok();
+                acknowledged.fetch_add(1, SeqCst);
+            }
+        });
+        wait_until("the load runs", || acknowledged.load(SeqCst) > 20);
+        let before = acknowledged.load(SeqCst);
+        let backup = node.run(["backup", location, "--json"]);
+        done.store(true, SeqCst);
+        (backup.json(), before)
+    })
+}
+
+#[test]
+fn restore_drill() {
+    let (old, new) = (directory(), directory());
+    let (location, [a, b, c]) = (path(new.path(), "backups"), three_nodes(old.path()));
+    a.run([
+        "machine",
+        "create",
+        "sum",
+        "--module",
+        &component("counter"),
+        "--init",
+        "40",
+        "--set",
+        "leases_max=77",
+    ])
+    .ok();
+    // At least one of them has no replica on the node that takes the backup.
+    for name in ["notes-1", "notes-2"] {
+        a.run([
+            "machine",
+            "create",
+            name,
+            "--module",
+            &component("notes"),
+            "--replicas",
+            "1",
+            "--init",
+            "milk=2",
+        ])
+        .ok();
+    }
+    let session = a.run(["session", "open", "--machine", "sum", "--ttl", "1h"]).ok().to_owned();
+    let add_two = ["apply", "sum", "2", "--session", &session, "--number", "1"];
+    a.run(add_two).ok();
+    let lease = a.run(["lease", "grant", "--ttl", "1h"]).ok().to_owned();
+    a.run(["kv", "put", "leased", "v", "--lease", &lease]).ok();
+    let large = put_large(&a, 0);
+    let (backup, acknowledged) = back_up_under_load(&a, &b, &location);
+    [a, b, c].into_iter().for_each(Node::kill);
+    drop(old);
+
+    offline(&["restore", &location, "--data-dir", &path(new.path(), "x"), "--name", "x", "--keep-history"])
+        .ok();
+    let x = start(new.path(), "x", &[]);
+    assert_eq!(backup["machines"].as_array().unwrap().len(), 4);
+    for machine in backup["machines"].as_array().unwrap() {
+        let shown = x.run(["machine", "show", machine["name"].as_str().unwrap(), "--json"]);
+        assert!(shown.ok().contains(machine["hash"].as_str().unwrap()), "{machine} became {}", shown.text());
+    }
+    let [y, _z] = ["y", "z"].map(|name| start(new.path(), name, &["--join", &x.client]));
+    wait_replicated(&x, "kv", 3);
+    wait_replicated(&x, "sum", 3);
+    let keys = y.run(["kv", "get", "load-", "--prefix"]);
+    assert!((0..acknowledged).all(|number| keys.text().contains(&format!("load-{number:04}"))), "{keys:?}");
+    assert!(y.run(["kv", "get", "large-0"]).stdout == large);
+    assert_eq!(y.run(add_two).ok(), "42", "the session's command was applied again");
+    assert!(y.run(["machine", "set", "sum", "history_age=1h"]).ok().contains(" 77"));
+    assert!(y.run(["lease", "show", &lease]).ok().contains("leased"));
+    assert!(["notes-1", "notes-2"].iter().all(|name| y.run(["query", name, "milk"]).ok() == "2"));
+
+    y.run(["restore", &location]).failed(1, &["has a machine \"kv\" already", "--as"]);
+    y.run(["restore", &location, "--machine", "sum", "--as", "copy"]).ok();
+    wait_replicated(&x, "copy", 3);
+    stop(y);
+    x.run(["apply", "copy", "1", "--session", &session, "--number", "2", "--json"])
+        .failed(1, &["SESSION_EXPIRED"]);
+    assert_eq!(x.run(["apply", "copy", "1"]).ok(), "43");
+}
+
+#[test]
+fn later_backups_store_only_changes_and_damage_is_never_restored() {
+    let root = directory();
+    let (location, node) = (path(root.path(), "my backups"), start(root.path(), "a", &["--bootstrap"]));
+    let added = |keep| {
+        node.run(["backup", &location, "--keep", keep, "--json"]).json()["added_bytes"].as_u64().unwrap()
+    };
+    (0..24).for_each(|number| drop(put_large(&node, number)));
+    let first = added("2");
+    assert_eq!(added("2"), 0);
+    node.run(["kv", "put", "large-1a", "small"]).ok();
+    assert!((1..first / 4).contains(&added("2")));
+    assert_eq!(offline(&["backup", &location, "--list"]).ok().lines().count(), 3);
+    let before = files(&location).len();
+    fs::write(format!("{location}/chunks/notes.txt"), "not ours").unwrap();
+    added("1");
+    assert!(files(&location).len() < before && Path::new(&location).join("chunks/notes.txt").exists());
+    offline(&["backup", &location, "--verify"]).ok();
+
+    let chunk = files(&location).pop().unwrap();
+    let mut bytes = fs::read(&chunk).unwrap();
+    bytes[1_000] ^= 1;
+    fs::write(&chunk, bytes).unwrap();
+    offline(&["backup", &location, "--verify"]).failed(1, &[&chunk, "is damaged"]);
+    node.run(["restore", &location, "--machine", "kv", "--as", "copy"]).failed(1, &[&chunk]);
+    assert!(!node.run(["machine", "list"]).ok().contains("copy"));
+    offline(&["restore", &location, "--data-dir", &path(root.path(), "b"), "--name", "b"])
+        .failed(1, &[&chunk]);
+    run_with(&mut serve(root.path(), "b", &[]), b"").failed(1, &["its restore did not finish"]);
+
+    fs::remove_file(&chunk).unwrap();
+    added("1");
+    node.run(["restore", &location, "--machine", "kv", "--as", "copy"]).ok();
+    assert_eq!(node.run(["kv", "--machine", "copy", "get", "large-1a"]).ok(), "small");
+}
+
+#[test]
+fn the_rows_of_a_stored_machine_move_as_json_lines() {
+    let root = directory();
+    let node = start(root.path(), "a", &["--bootstrap", "--no-machine"]);
+    node.run(["machine", "create", "notes", "--module", &component("notes"), "--init", "milk=2"]).ok();
+    let mut lines = node.run(["machine", "export", "notes"]).ok().to_owned();
+    assert_eq!(lines.lines().nth(1), Some(r#"{"key":"milk","value":"2"}"#));
+    // More than one piece of a transfer.
+    for number in 10..40 {
+        lines +=
+            &format!("\n{{\"key\":\"n{number}\",\"value\":{{\"hex\":\"{}\"}}}}", hex::encode(value(number)));
+    }
+    let import =
+        |lines: &str| run_with(&mut node.command(["machine", "import", "copy", "-"]), lines.as_bytes());
+    import(&lines.replace("milk", "tea")).failed(2, &["line 3", "sort the rows"]);
+    import(&format!("\u{feff}{}\r\n", lines.replace('\n', "\r\n"))).ok();
+    import(&lines).failed(1, &["there is a machine \"copy\" already"]);
+    assert!(node.run(["machine", "export", "copy"]).ok().lines().skip(1).eq(lines.lines().skip(1)));
+    node.run(["apply", "copy", "tea=1"]).ok();
+    assert_eq!(node.run(["query", "copy", "milk"]).ok(), "2");
+}
+
+#[test]
+fn users_come_back_with_their_passwords_and_roles() {
+    let root = directory();
+    let (location, node) = (path(root.path(), "backups"), start(root.path(), "a", &["--bootstrap"]));
+    let token = users::enable(&node);
+    let ann = users::add(&node, &token, "ann", &[&["read", "write", "--prefix", "/ann/"]]);
+    users::run_as(&node, &ann, &["backup", &location]).failed(1, &["administer"]);
+    users::run_as(&node, &token, &["backup", &location]).ok();
+    let other = start(root.path(), "b", &["--bootstrap", "--no-machine"]);
+    other.run(["restore", &location]).ok();
+    assert_eq!(other.run(["kv", "put", "/ann/a", "1"]).code, 1);
+    let token = run_with(&mut other.command(["login", "root"]), b"correct horse").ok().to_owned();
+    let ann = users::run_as(&other, &token, &["token", "create", "ann"]).ok().to_owned();
+    let put = |key| users::run_as(&other, &ann, &["kv", "put", key, "1"]).code;
+    assert_eq!((put("/ann/a"), put("/bob/a")), (0, 1));
+}
+
+#[test]
+fn a_node_archives_its_log_and_any_moment_can_be_restored() {
+    let root = directory();
+    let (location, config) = (path(root.path(), "backups"), path(root.path(), "config.toml"));
+    // Without a hold, the log would be truncated before it is archived.
+    fs::write(
+        &config,
+        format!(
+            "[storage]\nflush_interval_ms = 100\n[backup]\nto = '{location}'\narchive_log \
+        = true\n"
+        ),
+    )
+    .unwrap();
+    let node = start(root.path(), "a", &["--bootstrap", "--no-machine", "--config", &config]);
+    wait_until("the first backup", || metric(&node, "backup_last_success_timestamp_seconds") > 0);
+    node.run(["machine", "create", "sum", "--module", &component("counter")]).ok();
+    node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
+    wait_until(
+        "the new machines are \
+        saved",
+        || node.run(["restore", &location, "--machine", "notes", "--as", "probe"]).code == 0,
+    );
+    let index = node.run(["apply", "sum", "1", "--json"]).json()["index"].as_u64().unwrap();
+    node.run(["apply", "notes", "milk=good"]).ok();
+    node.run(["apply", "sum", "10"]).ok();
+    let moment =
+        statehouse::backup::timestamp(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 20);
+    std::thread::sleep(Duration::from_millis(100));
+    node.run(["apply", "notes", "milk=sour"]).ok();
+    node.run(["apply", "sum", "100"]).ok();
+
+    let to_index = |name, index: u64| {
+        node.run(["restore", &location, "--machine", "sum", "--as", name, "--to-index", &index.to_string()])
+    };
+    wait_until("the log is archived", || to_index("all", index + 2).code == 0);
+    to_index("first", index).ok();
+    assert_eq!(["all", "first"].map(|name| node.run(["apply", name, "0"]).ok().to_owned()), ["111", "1"]);
+    to_index("future", index + 3).failed(1, &[&format!("ends at index {}", index + 2)]);
+    node.run(["restore", &location, "--to", "2020-01-01T00:00:00Z"]).failed(
+        1,
+        &["no backup from before \
+        2020"],
+    );
+    node.run(["restore", &location, "--to", "yesterday"]).failed(2, &["with its zone"]);
+    stop(node);
+
+    offline(&["restore", &location, "--to", &moment, "--data-dir", &path(root.path(), "b"), "--name", "b"])
+        .ok();
+    let node = start(root.path(), "b", &[]);
+    assert_eq!(
+        (node.run(["query", "notes", "milk"]).ok(), node.run(["apply", "sum", "0"]).ok()),
+        ("good", "11")
+    );
+}
+
+#[test]
+fn a_node_keeps_its_last_backups_and_reports_failures() {
+    let root = directory();
+    let location = path(root.path(), "backups");
+    let schedule =
+        ["--bootstrap", "--no-machine", "--backup", &location, "--backup-every", "1s", "--backup-keep", "2"];
+    let node = start(root.path(), "a", &schedule);
+    let mut seen = std::collections::BTreeSet::new();
+    wait_until("two of four backups are left", || {
+        let mut manifests = files(&location);
+        manifests.retain(|file| file.ends_with(".manifest"));
+        seen.extend(manifests.clone());
+        seen.len() >= 4 && manifests.len() == 2
+    });
+    let damaged = format!("{location}/backups/damaged.manifest");
+    fs::write(&damaged, "").unwrap();
+    wait_until("the failure shows", || node.run(["doctor"]).text().contains(&damaged));
+    assert!(metric(&node, "backup_failures_total") > 0);
+    fs::remove_file(&damaged).unwrap();
+    wait_until("backups continue", || node.page("/readyz?verbose").1.contains("[+]backup ok"));
+}
+
+#[test]
+#[ignore = "needs minio in PATH: make test-s3"]
+fn backups_go_to_s3_and_come_back() {
+    /// Ends the server with the test.
+    struct Server(std::process::Child);
+    impl Drop for Server {
+        fn drop(&mut self) {
+            self.0.kill().and_then(|()| self.0.wait()).unwrap();
+        }
+    }
+    let (root, address) = (directory(), free_address());
+    fs::create_dir_all(root.path().join("s3/bucket")).unwrap();
+    let mut minio = Command::new("minio");
+    minio.envs([
+        ("MINIO_ROOT_USER", "tester"),
+        (
+            "MINIO_ROOT_PASSWORD",
+            "a \
+        secret",
+        ),
+        ("MINIO_BROWSER", "off"),
+        ("MINIO_UPDATE", "off"),
+    ]);
+    minio.env("HOME", root.path()).args([
+        "server",
+        "--quiet",
+        "--address",
+        &address,
+        &path(root.path(), "s3"),
+    ]);
+    let _server = Server(minio.spawn().unwrap());
+    let node = start(root.path(), "a", &["--bootstrap"]);
+    let run = |secret: &str, arguments: &[&str]| {
+        let (mut command, url) = (node.command(arguments), format!("http://{address}"));
+        command.envs([
+            ("AWS_ACCESS_KEY_ID", "tester"),
+            ("AWS_SECRET_ACCESS_KEY", secret),
+            ("AWS_ENDPOINT_URL", &url),
+        ]);
+        run_with(command.env_remove("AWS_ENDPOINT_URL_S3").env_remove("AWS_SESSION_TOKEN"), b"")
+    };
+    let location = "s3://bucket/of/cluster/";
+    wait_until("the server answers", || run("a secret", &["backup", location]).code == 0);
+    let large = put_large(&node, 0);
+    run("a secret", &["backup", location, "--keep", "1"]).ok();
+    assert_eq!(run("a secret", &["backup", location, "--list"]).ok().lines().count(), 2);
+    run("a secret", &["backup", location, "--verify"]).ok();
+    run("a secret", &["restore", location, "--machine", "kv", "--as", "copy"]).ok();
+    assert!(node.run(["kv", "--machine", "copy", "get", "large-0"]).stdout == large);
+    run("wrong", &["backup", location]).failed(1, &["s3://bucket/of/cluster", "SignatureDoesNotMatch"]);
+    run("a secret", &["backup", "s3://missing"]).failed(1, &["NoSuchBucket"]);
+}

@@ -1,0 +1,101 @@
+//! Disks that fill up.
+
+use std::io::Write;
+
+use statehouse::Client;
+use statehouse::error::Error;
+use statehouse::kv::Call;
+use statehouse::kv::messages::PutRequest;
+
+use super::*;
+use crate::faults::{SmallDisk, value};
+use crate::process::directory;
+
+/// Puts keys at about 30 MB a second until they are refused, and returns the reason.
+fn fill(node: &Node, machine: &str) -> String {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = Client::new([&node.client]).unwrap();
+        for number in 0..100_000 {
+            let put = PutRequest {
+                key: format!("k{number}").into(),
+                value: value(number),
+                ..PutRequest::default()
+            };
+            match client.apply(machine, put.to_envelope()).await {
+                Ok(_) => tokio::time::sleep(Duration::from_millis(1)).await,
+                // A compaction may fill the disk for a moment.
+                Err(Error::LimitReached(_)) if number < 3_000 => {
+                    tokio::time::sleep(Duration::from_millis(20)).await
+                }
+                Err(Error::LimitReached(why)) => return why,
+                Err(why) => panic!("put {number}: {why}"),
+            }
+        }
+        panic!("the disk did not fill up");
+    })
+}
+
+/// Fills the disk as another program would, until at most `free_bytes` are left.
+fn occupy(file: &Path, free_bytes: u64) {
+    let mut file = std::fs::File::create(file).unwrap();
+    let has_room = |disk: rustix::fs::StatVfs| disk.f_bavail * disk.f_frsize > free_bytes;
+    while has_room(rustix::fs::fstatvfs(&file).unwrap()) && file.write_all(&[1; 1 << 16]).is_ok() {}
+}
+
+#[test]
+fn deleting_and_compacting_free_a_full_disk() {
+    let root = directory();
+    let Some(_disk) = SmallDisk::mount(root.path(), "1g") else { return };
+    let node = start(root.path(), "a", &["--bootstrap"]);
+    assert!(fill(&node, "kv").contains("the disk of the node \"a\" is full"));
+    // An idle machine must not keep the deleted rows on the disk.
+    stop(node);
+    let node = start(root.path(), "a", &[]);
+    wait_until("all keys are deleted", || {
+        let deleted = node.run(["kv", "del", "k", "--prefix"]);
+        assert!(deleted.code == 0 || deleted.stderr.contains("compact, then delete more"), "{deleted:?}");
+        let revision = node.run(["kv", "get", "none", "--prefix", "--json"]).json()["revision"].to_string();
+        node.run(["kv", "compact", &revision]);
+        deleted.code == 0
+    });
+    wait_until("puts are accepted", || node.run(["kv", "put", "after", "1"]).code == 0);
+    // The freed space holds about as much again.
+    fill(&node, "kv");
+    assert!(node.run(["kv", "get", "k", "--prefix", "--count"]).ok().parse::<u32>().unwrap() > 1_500);
+    stop(node);
+}
+
+#[test]
+fn a_node_starts_on_a_disk_without_a_free_byte_and_deletes_a_machine() {
+    let root = directory();
+    let Some(_disk) = SmallDisk::mount(root.path(), "2g") else { return };
+    let node = start(root.path(), "a", &["--bootstrap"]);
+    node.run(["machine", "create", "large", "--module", "builtin:kv"]).ok();
+    fill(&node, "large");
+    node.kill();
+    occupy(&root.path().join("other"), 0);
+    let node = start(root.path(), "a", &[]);
+    node.run(["kv", "put", "k", "v"]).failed(1, &["is full", "storage.disk_free_bytes_min"]);
+    node.run(["machine", "create", "more", "--module", "builtin:kv"]).failed(1, &["is full"]);
+    assert_eq!(node.run(["kv", "--machine", "large", "get", "k7"]).stdout, value(7));
+    node.run(["machine", "delete", "large"]).ok();
+    wait_until("puts are accepted", || node.run(["kv", "put", "k", "v"]).code == 0);
+    wait_until("the reserve is back", || root.path().join("a/reserve").exists());
+}
+
+#[test]
+fn the_full_disk_of_a_follower_stops_puts_until_it_has_room() {
+    let (root, small) = (directory(), directory());
+    let Some(_disk) = SmallDisk::mount(small.path(), "256m") else { return };
+    let a = start(root.path(), "a", &["--bootstrap"]);
+    let b = start(small.path(), "b", &["--join", &a.client]);
+    a.run(["kv", "put", "k", "v"]).ok();
+    occupy(&small.path().join("other"), 50 << 20);
+    wait_until("puts are refused", || a.run(["kv", "put", "k", "v"]).stderr.contains("node \"b\" is full"));
+    assert_eq!(a.run(["kv", "del", "k"]).ok(), "1");
+    assert!(a.run(["status"]).ok().contains("b: the disk is full"));
+    assert!(b.page("/readyz").1.contains("[-]disk failed"));
+    assert!(metric(&b, "disk_full") == 1 && metric(&b, "disk_used_percent") > 75);
+    std::fs::remove_file(small.path().join("other")).unwrap();
+    wait_until("puts are accepted", || a.run(["kv", "put", "k", "v"]).code == 0);
+}
