@@ -177,6 +177,8 @@ impl Parent<'_> {
             .arg(self.limits.memory_bytes_max.to_string())
             .arg(self.limits.seconds_max.to_string())
             .env_clear()
+            // For a program that was built with a shared RocksDB.
+            .envs(std::env::var_os("LD_LIBRARY_PATH").map(|path| ("LD_LIBRARY_PATH", path)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
