@@ -49,6 +49,15 @@ test-compatible: ## compare the library's public items with those of the first r
 	ROCKSDB_LIB_DIR="$$CARGO_TARGET_DIR/no-rocksdb" $(TOOLS)/bin/cargo-semver-checks semver-checks \
 		--package statehouse --baseline-rev fc179f2 --release-type minor
 
+.PHONY: test-s3
+test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
+	bash -ec '. deploy/tools.sh; need_conda minio minio-server; cargo test --release --locked --test cli -- --ignored to_s3'
+
+.PHONY: test-console
+test-console: prepare ## drive the console in headless Chromium
+	cargo test --release --locked --test cli --no-run
+	tests/console/run "$$CARGO_TARGET_DIR/release/statehouse"
+
 .PHONY: test-deploy
 test-deploy: ## check the alerts, the dashboard, the systemd unit and the Helm chart, without a build
 	tests/deploy/check
