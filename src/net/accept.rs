@@ -169,7 +169,7 @@ impl PeerListener {
         if let Err(trouble) = handshake::welcome(&socket, &self.context.me, patience).await {
             return Some(trouble);
         }
-        self.peers.relocate(node, hello.address.clone());
+        self.context.host.announced(node, &hello.address);
         if let Some(link) = self.peers.get(node) {
             link.reconnect_now();
         }

@@ -124,6 +124,10 @@ pub trait PeerHandler: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Called with the address that an admitted node advertises; it is empty from the first release. The host
+    /// can pass it to [`Net::relocate`].
+    fn announced(&self, _node: NodeId, _address: &str) {}
+
     /// Called when a node rejects the connection of this one: once, and again only for another reason or
     /// after a successful connection.
     fn turned_away(&self, by: NodeId, refusal: HandshakeRefusal);

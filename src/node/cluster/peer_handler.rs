@@ -84,6 +84,12 @@ impl PeerHandler for NodePeerHandler {
             .map_err(AdmissionError::ForGood)
     }
 
+    fn announced(&self, node: NodeId, address: &str) {
+        if let Some(net) = self.node().and_then(|own| own.inner.context.net.clone()) {
+            net.relocate(node, address.to_owned());
+        }
+    }
+
     fn turned_away(&self, by: NodeId, refusal: HandshakeRefusal) {
         match (refusal, self.node()) {
             (HandshakeRefusal::Removed(why), Some(own)) => own.inner.context.fail(Fault::new(why)),
