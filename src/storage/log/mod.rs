@@ -30,6 +30,7 @@ use self::watermark::{Reading, Watermark};
 use super::db::{Db, DbOptions, FamilyName, ReadOnlyDb, Scan};
 use super::directory::DirectoryLock;
 use super::entry::{Entry, GroupLog};
+use super::space::DiskSpace;
 use crate::error::{Error, Fault, REPAIR};
 use crate::id::{GroupId, Index, Term};
 use crate::machine::view::Direction;
@@ -102,7 +103,11 @@ impl LogDb {
     /// # Errors
     /// `Damaged`, with the group and index of the row that is not as it was written.
     pub fn open(directory: &Path) -> Result<(LogDb, BTreeMap<GroupId, GroupLog>), Error> {
-        LogDb::open_sized(directory, LogDbOptions::default())
+        // RocksDB allocates each file of the write-ahead log whole, which would fill a small disk.
+        let bytes_max =
+            DiskSpace::of(directory).map_or(u64::MAX, |space| (space.total_bytes / 32).max(2 << 20));
+        let write_buffer_bytes = bytes_max.min(LogDbOptions::default().write_buffer_bytes as u64) as usize;
+        LogDb::open_sized(directory, LogDbOptions { write_buffer_bytes })
     }
 
     /// Like [`open`](Self::open), with the given `sizes`.
