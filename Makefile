@@ -53,6 +53,10 @@ test-compatible: ## compare the library's public items with those of the first r
 test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
 	bash -ec '. deploy/tools.sh; need_conda minio minio-server; cargo test --release --locked --test cli -- --ignored to_s3'
 
+.PHONY: test-disks
+test-disks: prepare ## fill disks of gigabytes, and free them by deleting (as root)
+	cargo test --release --locked --test cli -- --include-ignored operated::full_disk
+
 .PHONY: test-console
 test-console: prepare ## drive the console in headless Chromium
 	cargo test --release --locked --test cli --no-run

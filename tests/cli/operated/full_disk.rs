@@ -43,6 +43,7 @@ fn occupy(file: &Path, free_bytes: u64) {
 }
 
 #[test]
+#[ignore = "writes gigabytes, and needs an optimized RocksDB: make test-disks"]
 fn deleting_and_compacting_free_a_full_disk() {
     let root = directory();
     let Some(_disk) = SmallDisk::mount(root.path(), "1g") else { return };
@@ -66,6 +67,7 @@ fn deleting_and_compacting_free_a_full_disk() {
 }
 
 #[test]
+#[ignore = "writes gigabytes, and needs an optimized RocksDB: make test-disks"]
 fn a_node_starts_on_a_disk_without_a_free_byte_and_deletes_a_machine() {
     let root = directory();
     let Some(_disk) = SmallDisk::mount(root.path(), "2g") else { return };
