@@ -96,6 +96,9 @@ fn reconcile(inner: &Arc<Inner>) -> Result<(), Fault> {
             None => inner.registry.insert(Arc::new(open(inner, record)?)),
         }
     }
+    // A group with one voter may elect it before its machine is in the registry, where the replication
+    // controller looks for it.
+    inner.context.roles_changed();
     inner.context.metrics.machines.set(catalog.machines.len() as i64);
     Ok(())
 }
