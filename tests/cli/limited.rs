@@ -235,7 +235,7 @@ async fn a_users_state_is_limited_on_all_nodes_until_a_compaction() {
     assert!(refusal.code() == Code::ResourceExhausted && refusal.message().contains(LIMIT), "{refusal:?}");
     as_root(&["kv", "put", "large", &value.repeat(10)]).ok();
 
-    // Deleted keys count for their writer, whoever deletes them.
+    // Deleted keys count for their writer, even if another user deletes them.
     let deleted = as_root(&["kv", "del", "key", "--prefix", "--json"]).json();
     put_at(&second, "key3").failed(1, &[LIMIT]);
     as_root(&["kv", "compact", &deleted["revision"].to_string()]).ok();
