@@ -79,7 +79,7 @@ impl Node {
         if status.standing.role != Role::Leader {
             return Handed::Nothing;
         }
-        let Some(to) = plan::successor(&self.transfer_targets(group), &status) else {
+        let Some(to) = plan::successor(&self.reachable_replicas(group), &status) else {
             tracing::debug!(%group, "no other replica can lead the group now");
             return Handed::Nothing;
         };
@@ -91,7 +91,7 @@ impl Node {
     }
 
     /// The replicas of a group on other nodes that can be reached.
-    fn transfer_targets(&self, group: GroupId) -> Vec<Wanted> {
+    pub(super) fn reachable_replicas(&self, group: GroupId) -> Vec<Wanted> {
         let Some(net) = &self.inner.context.net else { return Vec::new() };
         let heard = net.counters().peers.into_iter().filter(|peer| peer.connected && !peer.silent);
         let heard: Vec<NodeId> = heard.map(|peer| peer.node).collect();

@@ -31,7 +31,8 @@ pub enum MembershipPlan {
     HandOver(ReplicaId),
 }
 
-/// Returns the next step for the leader of a group with this `status`.
+/// Returns the next step for the leader of a group with this `status`, whose `matched` must leave out the
+/// replicas that cannot be reached.
 pub fn next(wanted: &[Wanted], status: &GroupStatus) -> MembershipPlan {
     let members = &status.membership;
     if !members.voters_outgoing.is_empty() || !members.learners_next.is_empty() {
@@ -52,7 +53,7 @@ pub fn next(wanted: &[Wanted], status: &GroupStatus) -> MembershipPlan {
         .filter(|wanted| wanted.voter && !votes(wanted.replica))
         .map(|wanted| wanted.replica)
         .collect();
-    if let Some(ready) = waiting.iter().find(|replica| lacks(status, **replica) <= CAUGHT_UP_ENTRIES) {
+    if let Some(ready) = waiting.iter().find(|replica| has_caught_up(status, **replica)) {
         return MembershipPlan::Change(vec![MembershipStep::AddVoter(*ready)]);
     }
     if !waiting.is_empty() {
@@ -88,8 +89,18 @@ fn other_voters(wanted: &[Wanted], status: &GroupStatus) -> impl Iterator<Item =
 
 /// How many entries of the leader's log a replica lacks, as far as the leader knows.
 fn lacks(status: &GroupStatus, replica: ReplicaId) -> u64 {
-    let matched = status.matched.iter().find(|(id, _)| *id == replica).map_or(Index(0), |(_, index)| *index);
-    status.last.0.saturating_sub(matched.0)
+    status.last.0.saturating_sub(matched(status, replica).unwrap_or_default().0)
+}
+
+/// Whether a learner can vote without stopping the group. In a short log, even a replica that is down or
+/// needs a snapshot lacks few entries.
+fn has_caught_up(status: &GroupStatus, replica: ReplicaId) -> bool {
+    matched(status, replica).is_some_and(|matched| matched >= status.start)
+        && lacks(status, replica) <= CAUGHT_UP_ENTRIES
+}
+
+fn matched(status: &GroupStatus, replica: ReplicaId) -> Option<Index> {
+    status.matched.iter().find(|(id, _)| *id == replica).map(|(_, index)| *index)
 }
 
 #[cfg(test)]
@@ -140,6 +151,20 @@ mod tests {
         let step = next(&wanted, &status(&[1], &[2], &[(2, 950)]));
         assert_eq!(step, MembershipPlan::Change(vec![MembershipStep::AddVoter(ReplicaId(2))]));
         assert_eq!(next(&wanted, &status(&[1, 2], &[], &[(2, 1_000)])), MembershipPlan::Done);
+    }
+
+    /// A machine that was restored while a node was down gave that node a vote, and lost its majority.
+    #[test]
+    fn a_learner_that_is_down_or_needs_a_snapshot_gets_no_vote_in_a_short_log() {
+        let step = |start, matched: &[(u64, u64)]| {
+            let short = GroupStatus { start: Index(start), last: Index(9), ..status(&[1], &[2, 3], matched) };
+            next(&wanted(&[1, 2, 3], &[]), &short)
+        };
+        let third_votes = MembershipPlan::Change(vec![MembershipStep::AddVoter(ReplicaId(3))]);
+        assert_eq!(step(0, &[]), MembershipPlan::Wait);
+        assert_eq!(step(0, &[(3, 9)]), third_votes);
+        assert_eq!(step(5, &[(2, 0), (3, 0)]), MembershipPlan::Wait);
+        assert_eq!(step(5, &[(2, 0), (3, 9)]), third_votes);
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Node {
     /// Takes the next step towards what the catalog wants. Returns true if there is none.
     async fn reconcile_group(&self, replica: &Replica) -> bool {
         let group = replica.group;
-        let Some(status) = self.group_status(group).await else { return false };
+        let Some(mut status) = self.group_status(group).await else { return false };
         let catalog = self.inner.catalog.load_full();
         let Some(wanted) = wanted(&catalog, group) else { return true };
         if let Some(record) = catalog.machine_of(group).filter(|record| !record.ready) {
@@ -124,6 +124,8 @@ impl Node {
             self.leave_leadership(replica, &wanted, &status).await;
             return false;
         }
+        let reachable = self.reachable_replicas(group);
+        status.matched.retain(|(id, _)| reachable.iter().any(|other| other.replica == *id));
         match plan::next(&wanted, &status) {
             MembershipPlan::Done => true,
             MembershipPlan::Wait => false,
