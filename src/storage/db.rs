@@ -355,6 +355,11 @@ impl DbSnapshot {
         DbSnapshot { read, snapshot, db }
     }
 
+    /// The database of the snapshot.
+    pub(super) fn db(&self) -> &Db {
+        &self.db
+    }
+
     /// The value of `key` in the snapshot.
     pub fn get(&self, family: FamilyName, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         self.db.get_with(family, key, &self.read)

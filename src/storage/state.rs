@@ -21,14 +21,18 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use self::generation::{Generation, KeyPrefix, KeyPrefixes};
+use self::row_cache::{RowAt, RowCache, Version};
+use self::view::MachineView;
 use super::db::{Changes, Db, DbOptions, DbSnapshot, Durability, FamilyName, IncomingFile, Scan, SortedFile};
 use super::directory::DirectoryLock;
 use crate::error::{Error, Fault, REPAIR};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
-use crate::machine::view::{Direction, Span, Table, View, Visitor};
+use crate::machine::view::{Direction, Table, View};
 
 mod generation;
+mod row_cache;
+mod view;
 
 /// The column families: one for each table, in the order of `Table::ALL`, and one for the machines' key
 /// prefixes. Part of the stored format.
@@ -53,7 +57,7 @@ const FILES_DROPPED: usize = 2;
 pub struct StateSizes {
     /// Memory for rows that are not in files yet, for all machines together. Allocated on demand.
     pub write_buffer_bytes: usize,
-    /// Cache for blocks of files. Allocated on demand.
+    /// Cache for blocks of files. Half as much again caches single rows. Allocated on demand.
     pub block_cache_bytes: usize,
     /// Files kept open, with their filters and indexes in memory. If there are more, reads open files.
     pub open_files_max: i32,
@@ -68,6 +72,7 @@ impl Default for StateSizes {
 /// The state of all machines on this node.
 pub struct StateDb {
     db: Arc<Db>,
+    cache: Arc<RowCache>,
     progress: Mutex<Progress>,
     places: Mutex<KeyPrefixes>,
     /// Held during a flush, so that `progress` is updated in the order of the flushes.
@@ -90,6 +95,9 @@ struct Progress {
 pub struct StateSnapshot {
     pinned: Arc<DbSnapshot>,
     generation: Arc<Generation>,
+    version: Version,
+    place: Arc<KeyPrefix>,
+    cache: Arc<RowCache>,
 }
 
 /// Called with each row of a machine; an error ends the scan.
@@ -120,6 +128,7 @@ impl StateDb {
         let durable: BTreeMap<_, _> = opened.heads.iter().map(|(&group, head)| (group, head.index)).collect();
         let state = StateDb {
             db,
+            cache: Arc::new(RowCache::new(block_cache_bytes / 2, crate::time::seed())),
             progress: Mutex::new(Progress { written: durable.clone(), durable }),
             places: Mutex::new(places),
             flushing: Mutex::new(()),
@@ -139,20 +148,31 @@ impl StateDb {
 
     /// A view of a machine's latest rows, which shows later writes, too: for the thread that writes them.
     pub fn view(&self, group: GroupId) -> Arc<dyn View> {
-        Arc::new(MachineView(Rows::Latest { db: self.db.clone(), place: self.place(group) }))
+        Arc::new(MachineView::Latest {
+            db: self.db.clone(),
+            place: self.place(group),
+            cache: self.cache.clone(),
+        })
     }
 
     /// A view of a machine's rows as they are now. Later writes do not change it.
     pub fn snapshot_view(&self, group: GroupId) -> Arc<dyn View> {
-        self.snapshot(group).view()
+        Arc::new(MachineView::Pinned(self.snapshot(group)))
     }
 
     /// Takes a snapshot of a machine.
     pub fn snapshot(&self, group: GroupId) -> StateSnapshot {
         let place = self.place(group);
-        // Locked until the snapshot exists, so that the snapshot contains this generation.
+        // Locked until the snapshot exists, so that the snapshot has exactly this version and generation.
+        let version = place.version.read();
         let generation = place.generation.read();
-        StateSnapshot { pinned: Arc::new(DbSnapshot::new(self.db.clone())), generation: generation.clone() }
+        StateSnapshot {
+            pinned: Arc::new(DbSnapshot::new(self.db.clone())),
+            generation: generation.clone(),
+            version: *version,
+            place: place.clone(),
+            cache: self.cache.clone(),
+        }
     }
 
     /// Writes the effects of one batch and the applied state after it, all or nothing. Durable after the next
@@ -163,11 +183,18 @@ impl StateDb {
         writes: impl IntoIterator<Item = (Table, K, Option<V>)>,
         head: &AppliedState,
     ) -> Result<(), Fault> {
-        let generation = self.place(group).now();
+        let place = self.place(group);
+        let mut version = place.version.write();
+        version.writes += 1;
+        let generation = place.now();
         let mut changes = self.db.changes(&FAMILIES)?;
         let mut key = Vec::with_capacity(64);
         for (table, row, value) in writes {
             generation.set_key(&mut key, row.as_ref());
+            if RowCache::covers(table) {
+                self.cache
+                    .update(RowAt { table, key: &key, version: *version }, value.as_ref().map(V::as_ref));
+            }
             match value {
                 Some(value) => changes.put(family(table), &key, value.as_ref()),
                 None => changes.delete(family(table), &key),
@@ -182,7 +209,8 @@ impl StateDb {
         let generation = self.place(group).now();
         let mut changes = self.db.changes(&FAMILIES)?;
         changes.delete_range(family(table), generation.start(), &generation.key(end));
-        self.db.write(changes, Durability::Memory)
+        let write = || self.db.write(changes, Durability::Memory);
+        if RowCache::covers(table) { self.place(group).change_uncached(write) } else { write() }
     }
 
     /// Flushes everything written before the call, and returns the index up to which each machine is now
@@ -209,12 +237,14 @@ impl StateDb {
     pub fn drop_group(&self, group: GroupId) -> Result<(), Fault> {
         let _dropping = self.dropping.lock();
         let mut changes = self.db.changes(&FAMILIES)?;
-        let generations = self.places.lock().drop_group(group, &mut changes);
-        for generation in generations {
-            delete_rows(&mut changes, &generation);
-        }
-        self.forget_progress(group);
-        self.db.write(changes, Durability::Memory)
+        self.place(group).change_uncached(|| {
+            let generations = self.places.lock().drop_group(group, &mut changes);
+            for generation in generations {
+                delete_rows(&mut changes, &generation);
+            }
+            self.forget_progress(group);
+            self.db.write(changes, Durability::Memory)
+        })
     }
 
     /// Prepares to replace all rows of a machine with those of the snapshot at `index`. Until
@@ -307,6 +337,8 @@ impl StateDb {
         let place = self.place(group);
         let former = {
             // Locked, so that nobody begins to read the machine meanwhile.
+            let mut version = place.version.write();
+            version.epoch += 1;
             let mut now = place.generation.write();
             let mut changes = self.db.changes(&FAMILIES)?;
             generation::note_next(&mut changes, &now, &next);
@@ -390,7 +422,8 @@ impl Replacement<'_> {
         self.complete_file()?;
         self.state.begin_replacing(self.generation, self.index)?;
         let mut complete = std::mem::take(&mut self.complete).into_iter();
-        complete.try_for_each(|(table, files)| self.state.db.ingest(family(table), &files))
+        let ingest = || complete.try_for_each(|(table, files)| self.state.db.ingest(family(table), &files));
+        self.state.place(self.generation.group()).change_uncached(ingest)
     }
 
     fn complete_file(&mut self) -> Result<(), Fault> {
@@ -404,7 +437,7 @@ impl Replacement<'_> {
 impl StateSnapshot {
     /// A view of the machine's tables in this snapshot.
     pub fn view(&self) -> Arc<dyn View> {
-        Arc::new(MachineView(Rows::Pinned(self.clone())))
+        Arc::new(MachineView::Pinned(self.clone()))
     }
 
     /// Visits all rows of the machine, table by table, without its applied state and without rows that
@@ -430,59 +463,6 @@ impl StateSnapshot {
             std::mem::replace(&mut ended, Ok(()))?;
         }
         Ok(())
-    }
-}
-
-/// The source of a view's rows.
-enum Rows {
-    Latest { db: Arc<Db>, place: Arc<KeyPrefix> },
-    Pinned(StateSnapshot),
-}
-
-struct MachineView(Rows);
-
-impl MachineView {
-    fn generation(&self) -> Generation {
-        match &self.0 {
-            Rows::Latest { place, .. } => place.now(),
-            Rows::Pinned(snapshot) => *snapshot.generation,
-        }
-    }
-}
-
-impl View for MachineView {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        // Short keys need no allocation, and most are short.
-        let generation = self.generation();
-        let mut short = [0; 128];
-        let long;
-        let key = match short.get_mut(..8 + key.len()) {
-            Some(whole) => {
-                whole[..8].copy_from_slice(generation.start());
-                whole[8..].copy_from_slice(key);
-                &*whole
-            }
-            None => {
-                long = generation.key(key);
-                &long
-            }
-        };
-        match &self.0 {
-            Rows::Latest { db, .. } => db.get(family(table), key),
-            Rows::Pinned(snapshot) => snapshot.pinned.get(family(table), key),
-        }
-    }
-
-    fn scan(&self, table: Table, span: Span, direction: Direction, visit: &mut Visitor) -> Result<(), Fault> {
-        let generation = self.generation();
-        let start = generation.key(span.start);
-        let end = span.end.map_or_else(|| generation.end().to_vec(), |end| generation.key(end));
-        let scan = Scan { family: family(table), start: &start, end: &end, direction, cache: true };
-        let mut visit = |key: &[u8], value: &[u8]| visit(&key[8..], value);
-        match &self.0 {
-            Rows::Latest { db, .. } => db.scan(scan, &mut visit),
-            Rows::Pinned(snapshot) => snapshot.pinned.scan(scan, &mut visit),
-        }
     }
 }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+use super::row_cache::Version;
 use crate::error::{Error, Fault, REPAIR};
 use crate::id::GroupId;
 use crate::machine::view::Direction;
@@ -82,9 +83,22 @@ impl Generation {
 pub struct KeyPrefix {
     /// Each snapshot holds a clone of the inner `Arc`, which shows whether a generation has readers.
     pub generation: RwLock<Arc<Generation>>,
+    /// Locked for writing while the machine's rows change. Must be locked before `generation`.
+    pub version: RwLock<Version>,
 }
 
 impl KeyPrefix {
+    fn new(generation: Generation) -> Arc<KeyPrefix> {
+        Arc::new(KeyPrefix { generation: RwLock::new(Arc::new(generation)), version: RwLock::default() })
+    }
+
+    /// Changes the machine's rows in a way that the row cache does not follow.
+    pub fn change_uncached<T>(&self, change: impl FnOnce() -> T) -> T {
+        let mut version = self.version.write();
+        version.epoch += 1;
+        change()
+    }
+
     /// The current generation.
     pub fn now(&self) -> Generation {
         **self.generation.read()
@@ -111,8 +125,7 @@ impl KeyPrefixes {
             match (key.split_first(), Generation::read(value)) {
                 (Some((&PRESENT, group)), Some(now)) if *group == now.group().0.to_be_bytes() => {
                     places.last = places.last.max(now.number());
-                    let place = KeyPrefix { generation: RwLock::new(Arc::new(now)) };
-                    places.places.insert(now.group(), Arc::new(place));
+                    places.places.insert(now.group(), KeyPrefix::new(now));
                 }
                 (Some((&FORMER, prefix)), None) if prefix.len() == 8 => {
                     let former = Generation::read(prefix).map(Arc::new);
@@ -132,8 +145,7 @@ impl KeyPrefixes {
 
     /// The key prefix of a machine.
     pub fn of(&mut self, group: GroupId) -> Arc<KeyPrefix> {
-        let first = || Arc::new(KeyPrefix { generation: RwLock::new(Arc::new(Generation::first(group))) });
-        self.places.entry(group).or_insert_with(first).clone()
+        self.places.entry(group).or_insert_with(|| KeyPrefix::new(Generation::first(group))).clone()
     }
 
     /// The machine that `key` belongs to, if it is of the machine's current generation.

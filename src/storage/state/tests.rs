@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::*;
 use crate::id::Revision;
+use crate::machine::view::Span;
 use crate::priority::{NICENESS, niceness_of};
 
 fn open(path: &Path) -> (StateDb, Opened) {
@@ -506,4 +507,64 @@ fn rows_before_a_key_go_and_views_that_were_made_before_keep_them() {
     assert_eq!(left, [("c".to_owned(), "3".to_owned())]);
     assert_eq!(keys(&*state.view(GroupId(2)), ALL, Direction::Forward), ["a"]);
     assert_eq!([1, 3].map(|group| events(&*state.view(GroupId(group)))), [3, 3]);
+}
+
+/// Checks point reads, which are cached, against a scan, which is not.
+fn assert_reads_match_scan(view: &dyn View, keys: &[&str]) {
+    for table in [Table::Store, Table::Leases] {
+        let scanned = BTreeMap::from_iter(rows(view, table, ALL, Direction::Forward));
+        for &key in keys {
+            let read =
+                view.get(table, key.as_bytes()).unwrap().map(|value| String::from_utf8(value).unwrap());
+            assert_eq!(read.as_ref(), scanned.get(key), "{table:?} {key}");
+        }
+    }
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(24))]
+
+    #[test]
+    fn cached_rows_are_those_of_each_view(steps in proptest::collection::vec([0..40_usize, 0..48], 300)) {
+        const KEYS: [&str; 3] = ["a", "b", "c"];
+        let place = tempfile::tempdir().unwrap();
+        let (state, _) = open(place.path());
+        let mut views = vec![state.view(GroupId(1)), state.view(GroupId(2))];
+        for (number, [step, choice]) in steps.into_iter().enumerate() {
+            let (group, key) = (GroupId(1 + choice as u64 % 2), KEYS[choice % 3]);
+            let table = [Table::Store, Table::Leases][choice / 2 % 2];
+            let value = format!("{number:03}").repeat([0, 1, 1, 2_000][choice / 4 % 4]);
+            match step {
+                0 => state.drop_group(group).unwrap(),
+                1 => state.remove_before(group, table, key.as_bytes()).unwrap(),
+                2 => {
+                    let mut replacement = state.replace(group, Index(1)).unwrap();
+                    replacement.put(table, key.as_bytes(), value.as_bytes()).unwrap();
+                    replacement.finish(&head(1)).unwrap();
+                }
+                3..7 => views.insert(2, state.snapshot_view(group)),
+                7..22 => state.write(group, [(table, key, (step > 9).then_some(value))], &head(1)).unwrap(),
+                _ => assert_reads_match_scan(&*views[choice % views.len().min(6)], &KEYS),
+            }
+        }
+    }
+}
+
+#[test]
+fn readers_cache_no_stale_rows_beside_a_writer() {
+    let place = tempfile::tempdir().unwrap();
+    let (state, _) = open(place.path());
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for number in 0..5_000_usize {
+                // A large value leaves the cache, so that readers add the row again.
+                let value = format!("{number:04}").repeat(if number % 3 == 0 { 1_100 } else { 1 });
+                state.write(GroupId(1), [(Table::Store, "a", Some(&value))], &head(1)).unwrap();
+                assert_eq!(state.view(GroupId(1)).get(Table::Store, b"a").unwrap(), Some(value.into_bytes()));
+            }
+        });
+        while !writer.is_finished() {
+            assert_reads_match_scan(&*state.snapshot_view(GroupId(1)), &["a"]);
+        }
+    });
 }

@@ -1,0 +1,180 @@
+//! Caches rows that were read, and keeps them up to date. A point read of RocksDB searches a skip list or a
+//! block, and its own row cache covers only files.
+//!
+//! Promises: a cached row has its latest value, and knows since which write of its machine. So a view at an
+//! earlier write never gets it. Rows are added and changed only under the lock of the machine's [`Version`].
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+
+use foldhash::quality::FixedState;
+use parking_lot::Mutex;
+
+use crate::machine::view::Table;
+
+/// Parts of the cache, each with its own lock.
+const SHARDS: usize = 16;
+/// Larger rows are not cached: copying them costs more than finding them.
+const ROW_BYTES_MAX: usize = 4 << 10;
+/// Memory for a row besides its key and value.
+const ROW_OVERHEAD_BYTES: usize = 128;
+
+/// A point in the history of one machine's rows since the node started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Version {
+    /// Counts the changes that the cache does not follow, such as deleted ranges. Each makes it start over.
+    pub epoch: u64,
+    /// Counts the other writes.
+    pub writes: u64,
+}
+
+/// A row at a version. `key` includes the machine's prefix.
+#[derive(Clone, Copy)]
+pub struct RowAt<'a> {
+    pub table: Table,
+    pub key: &'a [u8],
+    pub version: Version,
+}
+
+/// Recently read rows of all machines, including rows that do not exist.
+pub struct RowCache {
+    hasher: FixedState,
+    shard_bytes_max: usize,
+    shards: [Mutex<Shard>; SHARDS],
+}
+
+#[derive(Default)]
+struct Shard {
+    /// By the hash of table and key. Of two rows with the same hash, one is cached.
+    rows: HashMap<u64, CachedRow, FixedState>,
+    bytes: usize,
+}
+
+struct CachedRow {
+    table: Table,
+    since: Version,
+    /// The key, then the value.
+    bytes: Vec<u8>,
+    key_bytes: usize,
+    exists: bool,
+    /// Whether it was read since the last eviction.
+    was_read: bool,
+}
+
+impl RowCache {
+    /// With a secret `seed`, clients cannot choose keys whose hashes collide.
+    pub fn new(bytes_max: usize, seed: u64) -> RowCache {
+        let (hasher, shards) = (FixedState::with_seed(seed), Default::default());
+        RowCache { hasher, shard_bytes_max: bytes_max / SHARDS, shards }
+    }
+
+    /// Whether rows of `table` are cached. The others are mostly scanned, or read once.
+    pub fn covers(table: Table) -> bool {
+        matches!(table, Table::Store | Table::Leases)
+    }
+
+    /// The value of a row, or its absence, if the cache knows it.
+    pub fn get(&self, at: RowAt) -> Option<Option<Vec<u8>>> {
+        let (hash, shard) = self.locate(at);
+        let mut shard = shard.lock();
+        let row =
+            shard.rows.get_mut(&hash).filter(|row| row.is(at) && row.since.writes <= at.version.writes)?;
+        row.was_read = true;
+        Some(row.exists.then(|| row.bytes[row.key_bytes..].to_vec()))
+    }
+
+    /// Adds a row that was read at its machine's latest version.
+    pub fn insert(&self, at: RowAt, value: Option<&[u8]>) {
+        let Some(row) = CachedRow::new(at, value) else { return };
+        let (hash, shard) = self.locate(at);
+        shard.lock().insert(hash, row, self.shard_bytes_max);
+    }
+
+    /// Follows a write, if the row is cached.
+    pub fn update(&self, at: RowAt, value: Option<&[u8]>) {
+        let (hash, shard) = self.locate(at);
+        let mut shard = shard.lock();
+        let Some(row) = shard.rows.get_mut(&hash).filter(|row| row.is(at)) else { return };
+        if let Some(value) = value.filter(|value| row.bytes.len() == row.key_bytes + value.len()) {
+            row.bytes[at.key.len()..].copy_from_slice(value);
+            (row.since, row.exists) = (at.version, true);
+        } else if let Some(new) = CachedRow::new(at, value) {
+            let new = CachedRow { was_read: row.was_read, ..new };
+            shard.insert(hash, new, self.shard_bytes_max);
+        } else {
+            shard.bytes -= shard.rows.remove(&hash).map_or(0, |row| row.size());
+        }
+    }
+
+    fn locate(&self, at: RowAt) -> (u64, &Mutex<Shard>) {
+        let hash = self.hasher.hash_one((at.table, at.key));
+        (hash, &self.shards[hash as usize % SHARDS])
+    }
+}
+
+impl Shard {
+    fn insert(&mut self, hash: u64, row: CachedRow, bytes_max: usize) {
+        self.bytes += row.size();
+        self.bytes -= self.rows.insert(hash, row).map_or(0, |former| former.size());
+        if self.bytes > bytes_max {
+            self.evict(bytes_max - bytes_max / 4);
+        }
+    }
+
+    /// Keeps up to `bytes_max` of the rows that were read since the last eviction.
+    fn evict(&mut self, bytes_max: usize) {
+        self.bytes = 0;
+        self.rows.retain(|_, row| {
+            let stays = std::mem::take(&mut row.was_read) && self.bytes + row.size() <= bytes_max;
+            self.bytes += if stays { row.size() } else { 0 };
+            stays
+        });
+    }
+}
+
+impl CachedRow {
+    /// `None` if the row is too large.
+    fn new(at: RowAt, value: Option<&[u8]>) -> Option<CachedRow> {
+        let (exists, value) = (value.is_some(), value.unwrap_or_default());
+        (at.key.len() + value.len() <= ROW_BYTES_MAX).then(|| CachedRow {
+            table: at.table,
+            since: at.version,
+            bytes: [at.key, value].concat(),
+            key_bytes: at.key.len(),
+            exists,
+            was_read: false,
+        })
+    }
+
+    fn is(&self, at: RowAt) -> bool {
+        (self.table, self.since.epoch, &self.bytes[..self.key_bytes]) == (at.table, at.version.epoch, at.key)
+    }
+
+    fn size(&self) -> usize {
+        self.bytes.len() + ROW_OVERHEAD_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(key: &[u8]) -> RowAt<'_> {
+        RowAt { table: Table::Store, key, version: Version::default() }
+    }
+
+    #[test]
+    fn memory_is_bounded_and_rows_that_are_read_stay() {
+        let cache = RowCache::new(1 << 20, 1);
+        cache.insert(at(b"hot"), Some(b"1"));
+        for number in 0..50_000_usize {
+            assert_eq!(cache.get(at(b"hot")), Some(Some(b"1".to_vec())));
+            cache.insert(at(&number.to_be_bytes()), None);
+            cache.update(at(&number.to_be_bytes()), Some(&vec![0; number % 5_000]));
+        }
+        for shard in cache.shards.map(Mutex::into_inner) {
+            assert_eq!(shard.bytes, shard.rows.values().map(CachedRow::size).sum::<usize>());
+            assert!(shard.bytes <= cache.shard_bytes_max);
+        }
+    }
+}
