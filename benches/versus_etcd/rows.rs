@@ -12,6 +12,7 @@ use statehouse::proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest,
 };
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -24,7 +25,7 @@ const VALUE_BYTES: usize = 256;
 const WATCHERS: usize = 1_000;
 const WATCHERS_PER_CONNECTION: usize = 100;
 /// The number of puts that are watched, one after the other.
-const WATCHED_PUTS: usize = 50;
+const WATCHED_PUTS: usize = 150;
 /// The number of keep-alives in flight on a stream.
 const UNDER_WAY: usize = 100;
 
@@ -258,7 +259,8 @@ pub async fn requests(servers: &Servers, kind: Kind, shape: (usize, usize), time
 /// Measures the time from sending a put until each of a thousand watchers receives its event.
 async fn watched(servers: &Servers) -> Figures {
     let (events, mut seen) = mpsc::channel(WATCHERS);
-    let mut kept = Vec::new();
+    // Dropping the readers cancels the watches, which would otherwise get the events of later rounds too.
+    let (mut kept, mut readers) = (Vec::new(), JoinSet::new());
     for _ in 0..WATCHERS / WATCHERS_PER_CONNECTION {
         let channel = connect(servers).await;
         for _ in 0..WATCHERS_PER_CONNECTION {
@@ -268,7 +270,7 @@ async fn watched(servers: &Servers) -> Figures {
             let mut answers = client.watch(requests).await.expect("a stream").into_inner();
             assert!(answers.next().await.expect("an answer").expect("no error").created);
             let events = events.clone();
-            tokio::spawn(async move {
+            readers.spawn(async move {
                 while let Some(Ok(answer)) = answers.next().await {
                     for _ in answer.events {
                         // The receiver is dropped at the end.
