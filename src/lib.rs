@@ -42,7 +42,8 @@
 //! # Layout
 //! Dependencies point one way; `tests/tidy/rules.rs` lists the allowed ones.
 //! - `id`, `error`, `time`, `channel`, `priority`, `fd_limit`: identifiers, errors, clocks, channels between
-//!   threads, thread priorities, the limit on open files; `thread_safe`: shortens compilation
+//!   threads, thread priorities, the limit on open files; `thread_safe`: shortens compilation; `wakeup`:
+//!   saves wake-ups of tasks
 //! - `address`, `json`: parsers for network addresses and JSON from outside; `limit`: limits on what is in
 //!   use
 //! - `tls`: certificates, keys and authorities; `access`: users, roles and tokens
@@ -91,6 +92,7 @@ pub mod time;
 pub mod tls;
 pub mod trace;
 pub mod trial;
+mod wakeup;
 pub mod wasm;
 pub mod watch;
 

@@ -1,10 +1,10 @@
 //! The gRPC service `Commands`: apply and query, one at a time or many on a stream.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::stream::Stream;
 use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
@@ -163,7 +163,7 @@ impl Commands for CommandsService {
             let bytes = command.len() + REQUEST_BYTES;
             let trace = traceparent.parse().ok();
             let applying = apply(client.clone(), addressee.follow(&machine), command, numbered, trace);
-            (bytes, apply_answer(id, entries.follow(applying, code_of_result)))
+            (bytes, entries.follow(applying, code_of_result).map(move |applied| apply_answer(id, applied)))
         };
         let stopping = self.context.stopping();
         let answers = InFlight::new(requests.into_inner(), bounds(&self.context), stopping, begin);
@@ -195,7 +195,10 @@ impl Commands for CommandsService {
             let bytes = asked.request.len() + REQUEST_BYTES;
             let machine = addressee.follow(&asked.machine);
             let asking = query(client.clone(), machine, asked.request, consistency, request_bytes_max, None);
-            (bytes, query_answer(request.id, entries.follow(asking, code_of_result)))
+            (
+                bytes,
+                entries.follow(asking, code_of_result).map(move |answer| query_answer(request.id, answer)),
+            )
         };
         let stopping = self.context.stopping();
         let answers = InFlight::new(requests.into_inner(), bounds(&self.context), stopping, begin);
@@ -203,22 +206,16 @@ impl Commands for CommandsService {
     }
 }
 
-async fn apply_answer(
-    id: u64,
-    applying: impl Future<Output = Result<(Applied, Option<String>), Error>>,
-) -> v1::ApplyStreamResponse {
-    let result = match applying.await {
+fn apply_answer(id: u64, applied: Result<(Applied, Option<String>), Error>) -> v1::ApplyStreamResponse {
+    let result = match applied {
         Ok(applied) => apply_stream_response::Result::Applied(applied.into()),
         Err(error) => apply_stream_response::Result::Failure(status::to_failure(&error)),
     };
     v1::ApplyStreamResponse { id, result: Some(result) }
 }
 
-async fn query_answer(
-    id: u64,
-    asking: impl Future<Output = Result<QueryResponse, Error>>,
-) -> v1::QueryStreamResponse {
-    let result = match asking.await {
+fn query_answer(id: u64, answer: Result<QueryResponse, Error>) -> v1::QueryStreamResponse {
+    let result = match answer {
         Ok(answered) => query_stream_response::Result::Answered(answered.into()),
         Err(error) => query_stream_response::Result::Failure(status::to_failure(&error)),
     };

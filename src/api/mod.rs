@@ -12,6 +12,7 @@
 //! - `auth`: checks every request by users and roles; `audit`: writes requests to the audit log
 //! - `in_flight`: runs many requests of one stream at once; `watch_set`: the watches of one stream; `ending`:
 //!   ends streams with an error when the server stops
+//! - `connection`: serves gRPC on a port; `call_executor`: runs the calls of a connection on its task
 //! - `socket`: the connection of a client, with or without TLS; `write_coalescing`: coalesces small writes to
 //!   it; `authority`: repairs requests that the
 //!   HTTP/2 library would reject
@@ -24,7 +25,9 @@ mod audit;
 mod auth;
 mod authority;
 mod backups;
+mod call_executor;
 mod commands;
+mod connection;
 mod console;
 mod ending;
 mod etcd;
@@ -44,31 +47,28 @@ mod watches;
 mod write_coalescing;
 
 use std::future::Future;
-use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{Stream, StreamExt};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
-use tonic::transport::server::TcpIncoming;
 use tonic_reflection::server::{v1, v1alpha};
-use tower::util::MapResponseLayer;
+use tower::Layer;
 
 use self::audit::AuditLog;
 use self::auth::AuthLayer;
 use self::auth::passwords::Passwords;
 use self::auth::users::UsersService;
+use self::connection::Protocols;
 use self::ending::UntilStop;
 use self::health::NodeHealth;
-use self::socket::{ClientInfo, ClientSocket};
-use self::write_coalescing::CoalescingStream;
+use self::socket::ClientInfo;
 use crate::backup::STEP_BYTES_MAX;
 use crate::config::{Audit, Limits, Listen};
 use crate::error::Error;
@@ -96,18 +96,6 @@ const CHUNK_BYTES_MAX: usize = 1 << 20;
 const PAGE_MAX: usize = 1_000;
 /// Uploads that are received at the same time; the others wait.
 const UPLOADS_MAX: usize = 4;
-/// Flow-control window of a request: bytes that a client may send before the server reads them.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Flow-control window of all requests of a connection together.
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Interval of HTTP/2 pings on a connection.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// A connection whose client does not answer a ping within this time is closed.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Requests of a connection that a client may cancel before the server has accepted them; one more closes the
-/// connection. The library's own limit of 20 is reached by a program that gives up on a few calls at once.
-/// This many are canceled together only by a client that does nothing else, and take less than 10 MB.
-const EARLY_CANCELS_MAX: usize = 10_000;
 /// Services that gRPC's health service knows: the node as a whole, and those that need it to be ready.
 const HEALTH_SERVICES: [&str; 5] = [
     "",
@@ -302,18 +290,11 @@ impl Server {
             machines_answer,
         });
         let services = services(&context)?;
-        let router = server()
-            .layer(error_counter(&context))
-            .layer(AuthLayer(context.clone()))
-            .add_routes(services.clone());
-        let places = ConnectionLimit::of_clients();
-        let incoming = connections(self.client, places.clone());
-        let stopping = context.stopping();
-        let mut tasks = vec![tokio::spawn(async move {
-            if let Err(error) = router.serve_with_incoming_shutdown(incoming, stopping).await {
-                tracing::error!(%error, "the gRPC server failed");
-            }
-        })];
+        let admitting = AuthLayer(context.clone()).layer(services.clone());
+        let limit = ConnectionLimit::of_clients();
+        let served =
+            connection::serve(self.client, Protocols::Http2, limit.clone(), admitting, context.clone());
+        let mut tasks = vec![tokio::spawn(served)];
         if let Some(port) = self.http {
             let requires_certificates = port.tls.as_ref().is_some_and(|tls| tls.has_authorities());
             let console = console::routes(context.clone(), services, requires_certificates);
@@ -333,29 +314,10 @@ impl Server {
         tokio::spawn(readiness::follow(context.node.clone(), etcd_machine, answers, context.stopping()));
         if let Some((port, machine)) = self.etcd {
             let services = etcd::services(&context, &machine);
-            let incoming = connections(port, places);
-            let stopping = context.stopping();
-            let server = server().accept_http1(true).layer(error_counter(&context));
-            tasks.push(tokio::spawn(async move {
-                let served = server.serve_with_incoming_shutdown(services, incoming, stopping).await;
-                if let Err(error) = served {
-                    tracing::error!(%error, "the server of the etcd API failed");
-                }
-            }));
+            tasks.push(tokio::spawn(connection::serve(port, Protocols::Http1And2, limit, services, context)));
         }
         Ok(Running { stop, tasks, ready, stop_wait: Duration::from_millis(limits.stop_wait_ms) })
     }
-}
-
-/// Accepts client connections, up to the limit that `places` sets. Further ones are closed.
-fn connections(port: Port, places: ConnectionLimit) -> impl Stream<Item = io::Result<CoalescingStream>> {
-    let Port { listener, tls } = port;
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-    let placed = move |stream| {
-        let place = places.take()?;
-        Some(CoalescingStream::new(ClientSocket::new(stream, tls.as_ref())).in_place(place))
-    };
-    incoming.filter_map(move |stream| std::future::ready(stream.map(&placed).transpose()))
 }
 
 /// A running server. Dropping this handle leaves it running; [`stop`](Running::stop) ends it.
@@ -400,32 +362,6 @@ impl Running {
             aborts.iter().for_each(tokio::task::AbortHandle::abort);
         }
     }
-}
-
-/// Creates a server with the HTTP/2 settings that all ports share.
-fn server() -> tonic::transport::Server {
-    tonic::transport::Server::builder()
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .http2_max_pending_accept_reset_streams(Some(EARLY_CANCELS_MAX))
-}
-
-type CallResponse = tonic::codegen::http::Response<tonic::body::Body>;
-
-/// Counts the calls that fail before their first message. Errors within a stream are not counted.
-fn error_counter(
-    context: &ServiceContext,
-) -> MapResponseLayer<impl Fn(CallResponse) -> CallResponse + Clone + use<>> {
-    let node = context.node.clone();
-    MapResponseLayer::new(move |response| {
-        match audit::code_of(&response) {
-            tonic::Code::Ok => {}
-            code => node.count_client_error(format!("{code:?}")),
-        }
-        response
-    })
 }
 
 /// Registers all services, with the limits on their messages. Serve them only behind [`AuthLayer`].

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::id::Revision;
 use crate::node::types::Watched;
 use crate::node::watches::{Watch, WatchAsker};
+use crate::wakeup::Wakeup;
 
 /// An update from a watch.
 pub enum WatchUpdate {
@@ -45,12 +46,13 @@ pub struct WatchSet<Id> {
     known: HashMap<Id, WatchEntry>,
     /// For each watch, the future of its start or of its next update.
     turns: FuturesUnordered<Abortable<BoxFuture<'static, (Id, NextWatch)>>>,
+    wakeup: Wakeup,
 }
 
 impl<Id: Copy + Eq + std::hash::Hash + Send + 'static> WatchSet<Id> {
     /// Creates an empty set.
     pub fn new() -> WatchSet<Id> {
-        WatchSet { known: HashMap::new(), turns: FuturesUnordered::new() }
+        WatchSet { known: HashMap::new(), turns: FuturesUnordered::new(), wakeup: Wakeup::nested() }
     }
 
     /// The number of watches.
@@ -138,8 +140,11 @@ impl<Id: Copy + Eq + std::hash::Hash + Send + 'static> WatchSet<Id> {
 
     /// Returns the next update of any watch; `None` while there are no watches.
     pub fn poll_word(&mut self, context: &mut Context<'_>) -> Poll<Option<(Id, WatchUpdate)>> {
+        self.wakeup.suspend();
+        self.wakeup.take();
+        let mut has_yielded = false;
         loop {
-            match Pin::new(&mut self.turns).poll_next(context) {
+            match Pin::new(&mut self.turns).poll_next(&mut self.wakeup.context()) {
                 Poll::Ready(Some(Ok((id, turn)))) => {
                     if let Some(word) = self.came_to(id, turn) {
                         return Poll::Ready(Some((id, word)));
@@ -148,7 +153,12 @@ impl<Id: Copy + Eq + std::hash::Hash + Send + 'static> WatchSet<Id> {
                 // The watch was ended.
                 Poll::Ready(Some(Err(_aborted))) => {}
                 Poll::Ready(None) => return Poll::Ready(None),
-                Poll::Pending => return Poll::Pending,
+                // The set yields whenever it has polled all its watches, although none may be ready.
+                Poll::Pending if !has_yielded && self.wakeup.take() => has_yielded = true,
+                Poll::Pending => {
+                    self.wakeup.resume(context);
+                    return Poll::Pending;
+                }
             }
         }
     }

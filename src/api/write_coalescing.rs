@@ -9,23 +9,16 @@
 //! tells whether it is the last: a data frame is written in two parts (the library's buffer and the frame's
 //! payload), everything else in one. A flush without a write since the one before is the last, too. This is
 //! specific to HTTP/2; other protocols pass through unchanged.
-//!
-//! The tasks of the streams wake the connection one after another, so a hundred streams that get an event at
-//! the same time would still cause up to a hundred polls and writes. A write that directly follows another
-//! therefore first yields to the other tasks that are ready.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::transport::server::Connected;
 
 use super::authority::Requests;
-use super::socket::{ClientInfo, ClientSocket};
+use super::socket::ClientSocket;
 use crate::fd_limit::ConnectionPermit;
-use crate::time::Clock;
 
 /// First bytes from a client that speaks HTTP/2.
 const PREFACE: &[u8] = b"PRI ";
@@ -35,9 +28,6 @@ const SMALL_BYTES: usize = 4 << 10;
 
 /// Maximum size of the buffer.
 const KEPT_BYTES_MAX: usize = 64 << 10;
-
-/// A write within this time after another is part of a burst.
-const BURST: Duration = Duration::from_micros(50);
 
 /// A connection that coalesces small writes.
 pub struct CoalescingStream<S = ClientSocket> {
@@ -49,12 +39,6 @@ pub struct CoalescingStream<S = ClientSocket> {
     written: usize,
     /// Whether the last write was a data frame: the flush after it is not the last.
     is_within: bool,
-    /// Started at the last write to the socket.
-    since: Option<Clock>,
-    /// [`BURST`], except in tests, which cannot control how long they take.
-    burst: Duration,
-    /// Whether it has yielded to other tasks since the last write.
-    has_waited: bool,
     _place: Option<ConnectionPermit>,
 }
 
@@ -76,9 +60,6 @@ impl<S> CoalescingStream<S> {
             kept: Vec::new(),
             written: 0,
             is_within: false,
-            since: None,
-            burst: BURST,
-            has_waited: false,
             _place: None,
         }
     }
@@ -91,12 +72,6 @@ impl<S> CoalescingStream<S> {
     /// The connection below.
     pub fn get_ref(&self) -> &S {
         &self.stream
-    }
-
-    /// Whether the last write to the socket was within `burst`.
-    fn is_in_burst(&self) -> bool {
-        let is_soon = |since: Clock| u128::from(since.elapsed_ns()) < self.burst.as_nanos();
-        self.protocol == Protocol::Http2 && self.since.is_some_and(is_soon)
     }
 
     fn hear(&mut self, bytes: &[u8]) {
@@ -136,13 +111,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     ) -> Poll<io::Result<usize>> {
         let bytes = parts.iter().map(|part| part.len()).sum();
         self.is_within = parts.len() > 1 && self.protocol == Protocol::Http2;
-        let is_taken = self.is_within || !self.kept.is_empty() || self.is_in_burst();
+        let is_taken = self.is_within || !self.kept.is_empty();
         if is_taken && bytes <= SMALL_BYTES && self.kept.len() + bytes <= KEPT_BYTES_MAX {
             parts.iter().for_each(|part| self.kept.extend_from_slice(part));
             return Poll::Ready(Ok(bytes));
         }
         ready!(self.poll_kept(context))?;
-        self.since = Some(Clock::start());
         Pin::new(&mut self.stream).poll_write_vectored(context, parts)
     }
 
@@ -154,16 +128,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
         if std::mem::take(&mut self.is_within) {
             return Poll::Ready(Ok(()));
         }
-        if !self.kept.is_empty() {
-            if !self.has_waited && self.is_in_burst() {
-                self.has_waited = true;
-                // Continue after all other tasks that are ready on this thread.
-                context.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            ready!(self.poll_kept(context))?;
-            (self.since, self.has_waited) = (Some(Clock::start()), false);
-        }
+        ready!(self.poll_kept(context))?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
@@ -184,14 +149,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for CoalescingStream<S> {
         let read = requests.poll_read(Pin::new(stream), context, into);
         self.hear(&into.filled()[before..]);
         read
-    }
-}
-
-impl Connected for CoalescingStream {
-    type ConnectInfo = ClientInfo;
-
-    fn connect_info(&self) -> ClientInfo {
-        self.stream.client()
     }
 }
 
@@ -269,28 +226,6 @@ mod tests {
         let mut bytes = vec![0; 100 * 304];
         far.read_exact(&mut bytes).await.unwrap();
         assert!(bytes.chunks(304).all(|frame| frame[..4] == *b"head" && frame[4..] == [7; 300]));
-    }
-
-    #[tokio::test]
-    async fn what_follows_a_write_at_once_lets_others_go_ahead_and_what_comes_later_does_not() {
-        let (mut gathering, _far) = connection(b"PRI * HTTP/2.0", 1 << 16).await;
-        frame(&mut gathering, b"head", &[7; 300]).await;
-        gathering.flush().await.unwrap();
-        assert_eq!(gathering.stream.1, 1, "nothing was written before it");
-        // However long this computer pauses now.
-        gathering.burst = Duration::MAX;
-        frame(&mut gathering, b"head", &[7; 300]).await;
-        let context = &mut Context::from_waker(std::task::Waker::noop());
-        assert!(Pin::new(&mut gathering).poll_flush(context).is_pending());
-        frame(&mut gathering, b"head", &[7; 300]).await;
-        gathering.write_all(b"trailers").await.unwrap();
-        assert_eq!(gathering.stream.1, 1);
-        assert!(Pin::new(&mut gathering).poll_flush(context).is_ready(), "it waits once");
-        assert_eq!((gathering.stream.1, gathering.kept.len()), (2, 0));
-        gathering.burst = Duration::ZERO;
-        frame(&mut gathering, b"head", &[7; 300]).await;
-        gathering.flush().await.unwrap();
-        assert_eq!(gathering.stream.1, 3);
     }
 
     #[tokio::test]

@@ -27,6 +27,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
     ("time", &[]),
     ("trace", &["id"]),
     ("channel", &[]),
+    ("wakeup", &[]),
     ("priority", &[]),
     ("fd_limit", &[]),
     // Requests and answers of the key-value machine: the machine's own files.
@@ -73,6 +74,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
             "tls",
             "trace",
             "channel",
+            "wakeup",
             "priority",
             "fd_limit",
             "kv",
@@ -113,7 +115,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
         "api",
         &[
             "backup", "id", "access", "address", "json", "limit", "error", "time", "tls", "trace",
-            "fd_limit", "bbolt", "kv", "config", "machine", "watch", "catalog", "node", "proto",
+            "fd_limit", "bbolt", "kv", "config", "machine", "watch", "catalog", "node", "proto", "wakeup",
         ],
     ),
     (

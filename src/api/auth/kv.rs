@@ -126,7 +126,7 @@ impl Caller {
         }
         match self.check(node, right, machine) {
             Err(Refusal::Denied(why)) if node.is_kv(machine) => match Kind::split(request) {
-                Ok((kind, request)) => self.check_parts(node, machine, kind, request).await,
+                Ok((kind, request)) => Box::pin(self.check_parts(node, machine, kind, request)).await,
                 Err(_) => Err(Error::Denied(why)),
             },
             decided => Ok(decided?),
@@ -145,10 +145,10 @@ impl Caller {
         if self.check(node, Right::Command, machine).is_ok() {
             return Ok(());
         }
-        self.check_parts(node, machine, kind, request).await
+        Box::pin(self.check_parts(node, machine, kind, request)).await
     }
 
-    /// Checks every key that a request names.
+    /// Checks every key that a request names. Callers box it, so that the futures of all requests stay small.
     async fn check_parts(&self, node: &Node, machine: &str, kind: Kind, request: &[u8]) -> Result<(), Error> {
         // A request without keys tells the revision.
         self.check_seen(node, machine)?;

@@ -64,7 +64,7 @@ impl EtcdContext {
             cluster_id: self.node().cluster(),
             member_id: self.node().id().0,
             revision,
-            raft_term: self.replica().map_or(0, |replica| replica.term.0),
+            raft_term: self.node().term(&self.machine).map_or(0, |term| term.0),
         }
     }
 

@@ -38,20 +38,22 @@ impl RawService for KvService {
         B::Error: Into<StdError> + Send + 'static,
     {
         let (kind, streams) = match method {
-            "Range" => (Some(Kind::Range), false),
-            "RangeStream" => (Some(Kind::Range), true),
-            "Put" => (Some(Kind::Put), false),
-            "DeleteRange" => (Some(Kind::DeleteRange), false),
-            "Txn" => (Some(Kind::Txn), false),
-            "Compact" => (Some(Kind::Compaction), false),
-            _ => (None, false),
+            "Range" => (Ok(Kind::Range), false),
+            "RangeStream" => (Ok(Kind::Range), true),
+            "Put" => (Ok(Kind::Put), false),
+            "DeleteRange" => (Ok(Kind::DeleteRange), false),
+            "Txn" => (Ok(Kind::Txn), false),
+            "Compact" => (Ok(Kind::Compaction), false),
+            _ => (Err(unknown_method(Self::NAME, method)), false),
         };
-        let (etcd, unknown) = (self.0, unknown_method(Self::NAME, method));
+        let etcd = self.0;
         async move {
             match kind {
-                Some(_) if streams => raw::grpc::<Part>().server_streaming(RangeStream(etcd), request).await,
-                Some(kind) => raw::grpc::<Answer>().unary(Unary { etcd, kind }, request).await,
-                None => unknown.into_http(),
+                Ok(_) if streams => {
+                    Box::pin(raw::grpc::<Part>().server_streaming(RangeStream(etcd), request)).await
+                }
+                Ok(kind) => raw::grpc::<Answer>().unary(Unary { etcd, kind }, request).await,
+                Err(unknown) => unknown.into_http(),
             }
         }
     }

@@ -14,7 +14,7 @@ use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_va
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::{Body as HttpBody, Service, StdError, http};
 use tonic::server::{Grpc, NamedService};
 
@@ -152,6 +152,11 @@ impl Encode for Answer {
     }
 }
 
+/// Buffers that begin at the size of a small message. tonic's own take 16 KiB for each call.
+fn small_buffers() -> BufferSettings {
+    BufferSettings::new(512, 32 << 10)
+}
+
 /// Codec for requests as bytes, and answers that encode themselves.
 pub struct RawCodec<T>(PhantomData<T>);
 
@@ -184,6 +189,10 @@ impl<T: Encode> Encoder for RawCodec<T> {
         item.encode(out);
         Ok(())
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
+    }
 }
 
 /// Returns each message as its bytes.
@@ -195,6 +204,10 @@ impl Decoder for RawDecoder {
 
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small_buffers()
     }
 }
 

@@ -38,6 +38,7 @@ use crate::node::watches::Watch;
 use crate::proto::etcd::etcdserverpb as pb;
 use crate::proto::etcd::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use crate::wakeup::Wakeup;
 
 /// The id in an answer that is about no watch, or about all of them.
 const NO_WATCH: i64 = -1;
@@ -158,6 +159,10 @@ pub struct WatchStream<R> {
     /// None when no more requests will come.
     requests: Option<R>,
     stopping: Stopping,
+    /// Woken by `rights`, `requests` and `stopping`, which are rare beside events.
+    control: Wakeup,
+    /// Whether reading has stopped at a request that created a watch.
+    is_paused: bool,
     watches: WatchSet<i64>,
     wanted: HashMap<i64, WatchOptions>,
     /// The watch that is about to begin. No requests are read meanwhile.
@@ -180,6 +185,8 @@ where
             rights: WatchRights::new(etcd.node().clone(), etcd.caller.clone()),
             etcd,
             requests: Some(requests),
+            control: Wakeup::nested(),
+            is_paused: false,
             watches: WatchSet::new(),
             wanted: HashMap::new(),
             beginning: None,
@@ -355,12 +362,14 @@ where
         }
         let events = told.events.into_iter().map(EventBytes::from).collect();
         let whole = WatchAnswer { watch_id: id, events, ..WatchAnswer::default() };
-        let parts = if wanted.fragment { fragments(whole) } else { vec![whole] };
-        parts.into_iter().for_each(|part| self.tell(revision, part));
+        match wanted.fragment {
+            true => fragments(whole).into_iter().for_each(|part| self.tell(revision, part)),
+            false => self.tell(revision, whole),
+        }
     }
 
     fn ended(&mut self, id: i64, why: &Error) {
-        let began = self.beginning.take().is_none();
+        let began = self.beginning.take_if(|beginning| *beginning == id).is_none();
         self.forget(id);
         match why {
             Error::Compacted { first, .. } => {
@@ -376,6 +385,19 @@ where
                 self.refuse(status::ours(why));
             }
             passing => self.end(Some(status::of(passing))),
+        }
+    }
+
+    /// Handles new requests, lost rights, and the end of the server.
+    fn poll_control(&mut self) {
+        let waker = self.control.waker().clone();
+        let context = &mut Context::from_waker(&waker);
+        self.read(context);
+        self.is_paused = self.beginning.is_some();
+        self.end_lost(context);
+        let goes_on = self.requests.is_some() || !self.watches.is_empty();
+        if goes_on && self.stopping.as_mut().poll(context).is_ready() {
+            self.end(Some(status::STOPPED.into()));
         }
     }
 
@@ -412,11 +434,8 @@ where
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let stream = self.get_mut();
         loop {
-            stream.read(context);
-            stream.end_lost(context);
-            let goes_on = stream.requests.is_some() || !stream.watches.is_empty();
-            if goes_on && stream.stopping.as_mut().poll(context).is_ready() {
-                stream.end(Some(status::STOPPED.into()));
+            if stream.control.take() || stream.is_paused {
+                stream.poll_control();
             }
             if let Some(answer) = stream.answers.pop_front() {
                 return Poll::Ready(Some(Ok(answer)));
@@ -426,7 +445,10 @@ where
                 Poll::Ready(None) if stream.requests.is_none() => {
                     return Poll::Ready(stream.last.take().map(Err));
                 }
-                Poll::Ready(None) | Poll::Pending => return Poll::Pending,
+                Poll::Ready(None) | Poll::Pending => {
+                    stream.control.resume(context);
+                    return Poll::Pending;
+                }
             }
         }
     }

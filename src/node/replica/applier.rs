@@ -35,6 +35,7 @@ use crate::node::replica::raft_loop::{RaftRequest, Waiter};
 use crate::node::rpc::OutcomeWithReason;
 use crate::storage::entry::{Entry, EntryKind};
 use crate::trace::TraceContext;
+use crate::wakeup;
 use crate::wasm::instance::take_fuel_used;
 
 /// A change of a machine's rows.
@@ -215,8 +216,8 @@ impl Applier {
             }
             match self.decide(replica, context).and_then(|()| self.apply(replica, &placed.entry, context)) {
                 Ok(Some(applied)) => {
-                    answer(placed.waiters, &applied);
-                    tell_watchers(replica, &applied);
+                    wakeup::batch(|| answer(placed.waiters, &applied));
+                    wakeup::batch(|| tell_watchers(replica, &applied));
                     self.remember(placed.entry.data, applied, context);
                 }
                 Ok(None) => self.answer_empty(placed),

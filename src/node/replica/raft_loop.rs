@@ -10,6 +10,7 @@
 //! one result: the outcome, a refusal, or that the outcome is unknown because the node stopped. Must never
 //! block: the log and the network depend on this loop.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use crate::raft::{
 use crate::storage::entry::Entry;
 use crate::time::Clock;
 use crate::trace::TraceContext;
+use crate::wakeup;
 
 /// Receives a command's outcome.
 pub type Waiter = oneshot::Sender<Result<OutcomeWithReason, Error>>;
@@ -141,6 +143,27 @@ struct RequestQueue {
     closed: bool,
 }
 
+/// The loop for which a thread defers requests, and whether it has queued any.
+type Deferred = Option<(*const SharedLoop, bool)>;
+
+thread_local! {
+    static DEFERRED: Cell<Deferred> = const { Cell::new(None) };
+}
+
+/// See [`RaftHandle::defer`].
+pub struct DeferGuard<'a> {
+    handle: &'a RaftHandle,
+    outer: Deferred,
+}
+
+impl Drop for DeferGuard<'_> {
+    fn drop(&mut self) {
+        if let Some((_, true)) = DEFERRED.replace(self.outer) {
+            self.handle.work();
+        }
+    }
+}
+
 impl RaftHandle {
     /// Sends a request, and runs the loop unless another thread does. After [`end`](RaftHandle::end) the
     /// request is refused.
@@ -157,7 +180,19 @@ impl RaftHandle {
         }
         queue.orders.extend(orders);
         drop(queue);
-        self.work();
+        match DEFERRED.get() {
+            Some((raft_loop, _)) if raft_loop == Arc::as_ptr(&self.shared) => {
+                DEFERRED.set(Some((raft_loop, true)))
+            }
+            _ => self.work(),
+        }
+    }
+
+    /// Has this thread only queue its requests, and handle them in one step when the guard is dropped. Its
+    /// commands then share a batch, and its reads a round of heartbeats. The thread must not block meanwhile.
+    pub fn defer(&self) -> DeferGuard<'_> {
+        let outer = DEFERRED.replace(Some((Arc::as_ptr(&self.shared), false)));
+        DeferGuard { handle: self, outer }
     }
 
     /// Starts the loop, with a thread for ticks and disk reads.
@@ -405,7 +440,7 @@ impl RaftLoop {
         out.proposed.drain(..).for_each(|proposed| self.place(proposed));
         out.refused.drain(..).for_each(|(id, why)| self.refuse(id, &why));
         out.apply.drain(..).for_each(|job| self.apply(job));
-        out.reads.drain(..).for_each(|ready| self.read(ready));
+        out.reads.drain(..).for_each(|ready| wakeup::batch(|| self.read(ready)));
         out.load.drain(..).for_each(|load| self.task(Task::Load(load)));
         for (group, why) in out.quarantined.drain(..) {
             tracing::error!(%group, why, "the group is quarantined: it refuses all requests until the node \

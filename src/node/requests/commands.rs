@@ -118,6 +118,11 @@ impl Node {
         }
     }
 
+    /// Passes the requests that this thread makes to Raft together, when the guard is dropped.
+    pub(crate) fn batch_requests(&self) -> impl Sized {
+        self.inner.context.raft_loop.defer()
+    }
+
     /// Runs a query for another node, on this node's replica.
     pub(in crate::node) async fn query_here(
         &self,
@@ -206,6 +211,10 @@ impl Node {
         if replica.read_state().head.index >= index {
             return Ok(());
         }
+        Box::pin(self.wait_for_index(replica, index)).await
+    }
+
+    async fn wait_for_index(&self, replica: &Replica, index: Index) -> Result<(), Error> {
         let patience = Duration::from_millis(self.inner.config.read_wait_ms);
         let reached = tokio::select! {
             reached = tokio::time::timeout(patience, replica.wait_applied(index)) => reached,
@@ -249,7 +258,7 @@ impl Node {
     ) -> Result<OutcomeWithReason, Error> {
         self.check_disks_of(group, &operation)?;
         match &operation.act {
-            Some(Act::Upgrade(upgrade)) => self.rehearse_upgrade(group, upgrade).await?,
+            Some(Act::Upgrade(upgrade)) => Box::pin(self.rehearse_upgrade(group, upgrade)).await?,
             Some(Act::Command(_)) if group != GroupId::CATALOG => self.check_rate(group)?,
             _ => {}
         }
@@ -297,6 +306,11 @@ impl Node {
         if let Some(machine) = self.inner.registry.get(name).filter(|machine| machine.record.ready) {
             return Ok(machine);
         }
+        // Boxed, like other rare steps, so that the futures of all requests stay small.
+        Box::pin(self.find_in_catalog(name)).await
+    }
+
+    async fn find_in_catalog(&self, name: &str) -> Result<Arc<Machine>, Error> {
         self.ready()?;
         if self.inner.context.net.is_some() {
             self.confirm_catalog().await?;

@@ -8,7 +8,7 @@ use prost::Message;
 use super::settings::check_world;
 use crate::catalog::{Change, MachineRecord, MachineUpgraded, RefusalCode};
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, Digest, GroupId, Index};
+use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
 use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::{HostCode, Outcome, Refusal};
 use crate::machine::settings::Settings;
@@ -222,6 +222,11 @@ impl Node {
     /// `NotFound`.
     pub fn replica(&self, name: &str) -> Result<Option<ReplicaInfo>, Error> {
         Ok(self.find_local(name)?.replica_info())
+    }
+
+    /// The Raft term of this node's replica of a machine. Cheaper than [`replica`](Node::replica).
+    pub(crate) fn term(&self, name: &str) -> Option<Term> {
+        Some(self.inner.registry.get(name)?.replica()?.role()?.term)
     }
 
     /// Deletes a machine with all its state.

@@ -128,7 +128,7 @@ impl Node {
                 if place.is_none() {
                     place = Some(self.inner.context.leader_wait.enter(operation.size())?);
                 }
-                self.inner.context.leader_wait.wait(patience - used).await;
+                Box::pin(self.inner.context.leader_wait.wait(patience - used)).await;
                 self.check_alive()?;
             }
         }

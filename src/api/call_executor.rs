@@ -1,0 +1,252 @@
+//! Runs the calls of an HTTP/2 connection on the connection's own task.
+//!
+//! A task for each call costs more than a read does: the tasks contend for the connection's lock, wake other
+//! threads, and cause a write each. Here a turn reads all requests that have arrived, polls all calls that
+//! are ready, and writes their responses together.
+//!
+//! Promises: a turn ends soon after [`TURN_NS`], so a busy connection does not hold up others. Calls that
+//! need more than one thread can give move to tasks of their own. A call that panics ends alone.
+
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
+use tokio::task::coop::unconstrained;
+
+use crate::time::Clock;
+use crate::wakeup::Wakeup;
+
+/// No call is polled later than this in a turn.
+const TURN_NS: u64 = 1_000_000;
+/// Calls are worth tasks of their own if fewer than this many polls use up a turn.
+const CHEAP_POLLS_MIN: u64 = 10;
+/// A call with one response ends within this many polls: for its request, a read index, and the apply.
+const UNARY_POLLS_MAX: u32 = 3;
+/// A stream gets its own task after it has used up this many turns in a row. Once may be a preemption.
+const SLOW_POLLS_MAX: u32 = 3;
+
+/// Takes the calls of one connection from the HTTP library.
+#[derive(Clone)]
+pub struct CallExecutor(Arc<Shared>);
+
+struct Shared {
+    arrived: Mutex<Vec<BoxFuture<'static, ()>>>,
+    clock: Clock,
+    turn_end_ns: AtomicU64,
+    turn_polls: AtomicU64,
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for CallExecutor {
+    fn execute(&self, call: F) {
+        self.0.arrived.lock().push(Box::pin(call));
+    }
+}
+
+impl CallExecutor {
+    pub fn new() -> CallExecutor {
+        let (arrived, turn_end_ns, turn_polls) = Default::default();
+        CallExecutor(Arc::new(Shared { arrived, clock: Clock::start(), turn_end_ns, turn_polls }))
+    }
+
+    /// Runs `connection` to its end, with the calls that it begins. Holds a `guard` while it polls calls.
+    pub async fn run<G>(&self, connection: impl Future<Output = ()>, guard: impl Fn() -> G) {
+        let mut connection = pin!(connection);
+        let mut calls = FuturesUnordered::new();
+        let (of_connection, of_calls) = (Wakeup::of_task(), Wakeup::of_task());
+        poll_fn(|context| {
+            of_connection.suspend();
+            of_calls.suspend();
+            let mut poll_connection =
+                || of_connection.take() && connection.as_mut().poll(&mut of_connection.context()).is_ready();
+            if poll_connection() {
+                return Poll::Ready(());
+            }
+            if self.admit(&calls) | of_calls.take() {
+                let _guard = guard();
+                self.turn(&mut calls, &of_calls);
+            }
+            if poll_connection() {
+                return Poll::Ready(());
+            }
+            if self.admit(&calls) {
+                of_calls.waker().wake_by_ref();
+            }
+            of_connection.resume(context);
+            of_calls.resume(context);
+            Poll::Pending
+        })
+        .await;
+        // The remaining calls end when they notice that the connection is gone.
+        self.admit(&calls);
+        calls.into_iter().for_each(Call::spawn);
+    }
+
+    /// Adds the calls that have arrived, and returns whether there were any.
+    fn admit(&self, calls: &FuturesUnordered<Call>) -> bool {
+        let before = calls.len();
+        for future in self.0.arrived.lock().drain(..) {
+            calls.push(Call { future: Some(future), shared: self.0.clone(), polls: 0, slow_polls: 0 });
+        }
+        calls.len() > before
+    }
+
+    /// Polls the calls that are ready, until the turn ends.
+    fn turn(&self, calls: &mut FuturesUnordered<Call>, wakeup: &Wakeup) {
+        self.0.turn_end_ns.store(self.0.clock.elapsed_ns() + TURN_NS, Ordering::Relaxed);
+        self.0.turn_polls.store(0, Ordering::Relaxed);
+        let mut context = wakeup.context();
+        let mut has_yielded = false;
+        loop {
+            // Tokio's budget is meant for one call. Once it was used up, all others would be polled in vain.
+            match pin!(unconstrained(calls.next())).poll(&mut context) {
+                Poll::Ready(Some(None)) => {}
+                Poll::Ready(Some(Some(call))) if call.needs_task() => call.spawn(),
+                Poll::Ready(Some(Some(call))) => {
+                    calls.push(call);
+                    return wakeup.waker().wake_by_ref();
+                }
+                // The set yields whenever it has polled all its calls, although none may be ready.
+                Poll::Pending if !has_yielded && wakeup.take() => has_yielded = true,
+                Poll::Ready(None) | Poll::Pending => return,
+            }
+        }
+    }
+}
+
+/// A call in progress. As a future it returns itself if it cannot continue in this turn.
+struct Call {
+    future: Option<BoxFuture<'static, ()>>,
+    shared: Arc<Shared>,
+    polls: u32,
+    slow_polls: u32,
+}
+
+impl Call {
+    /// Cheap calls, and streams such as watches, stay with their connection and wait for the next turn.
+    fn needs_task(&self) -> bool {
+        let are_costly = self.shared.turn_polls.load(Ordering::Relaxed) < CHEAP_POLLS_MIN;
+        (are_costly && self.polls < UNARY_POLLS_MAX) || self.slow_polls >= SLOW_POLLS_MAX
+    }
+
+    fn spawn(self) {
+        if let Some(future) = self.future {
+            tokio::spawn(future);
+        }
+    }
+}
+
+impl Future for Call {
+    type Output = Option<Call>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Call>> {
+        let call = self.get_mut();
+        let begun_ns = call.shared.clock.elapsed_ns();
+        if begun_ns > call.shared.turn_end_ns.load(Ordering::Relaxed) || call.slow_polls >= SLOW_POLLS_MAX {
+            return Poll::Ready(Some(Call {
+                future: call.future.take(),
+                shared: call.shared.clone(),
+                ..*call
+            }));
+        }
+        let Some(future) = &mut call.future else { return Poll::Ready(None) };
+        call.shared.turn_polls.fetch_add(1, Ordering::Relaxed);
+        // The panic hook reports a panic, and dropping the call resets its stream.
+        let Ok(Poll::Pending) = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) else {
+            return Poll::Ready(None);
+        };
+        call.polls = call.polls.saturating_add(1);
+        let is_slow = call.shared.clock.elapsed_ns() - begun_ns > TURN_NS;
+        call.slow_polls = if is_slow { call.slow_polls + 1 } else { 0 };
+        Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use hyper::rt::Executor;
+    use tokio::sync::{mpsc, oneshot};
+    use tokio::task::{self, yield_now};
+
+    use super::*;
+
+    /// Runs a connection that begins `count` calls. Returns for each call that completes whether it did so on
+    /// the connection's task.
+    async fn stayed<F>(count: usize, call: fn(usize) -> F) -> Vec<bool>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let served = tokio::spawn(async move {
+            let (executor, mut stayed) = (CallExecutor::new(), Vec::new());
+            let connection = async {
+                let (done, mut tasks) = mpsc::unbounded_channel();
+                for (number, done) in std::iter::repeat_n(done, count).enumerate() {
+                    executor.execute(async move {
+                        call(number).await;
+                        done.send(task::id()).unwrap();
+                    });
+                }
+                while let Some(id) = tasks.recv().await {
+                    stayed.push(id == task::id());
+                }
+            };
+            executor.run(connection, || ()).await;
+            stayed
+        });
+        tokio::time::timeout(Duration::from_secs(60), served).await.expect("no wake-up is lost").unwrap()
+    }
+
+    fn use_up_the_turn() {
+        std::thread::sleep(Duration::from_nanos(2 * TURN_NS));
+    }
+
+    #[tokio::test]
+    async fn calls_behind_a_slow_one_get_their_own_tasks() {
+        let stayed = stayed(4, |_| async { use_up_the_turn() }).await;
+        assert_eq!(stayed[1..], [false; 3]);
+    }
+
+    #[tokio::test]
+    async fn only_a_stream_that_is_always_slow_gets_its_own_task() {
+        async fn stream(slow_every: u32) {
+            for poll in 0..4 * SLOW_POLLS_MAX {
+                if poll % slow_every == 0 {
+                    use_up_the_turn();
+                }
+                yield_now().await;
+            }
+        }
+        assert_eq!(stayed(1, |_| stream(1)).await, [false]);
+        // A second try, because this thread may be preempted before the first poll.
+        assert!(stayed(1, |_| stream(4)).await == [true] || stayed(1, |_| stream(4)).await == [true]);
+    }
+
+    #[tokio::test]
+    async fn a_call_that_panics_ends_alone() {
+        assert_eq!(stayed(3, |number| async move { assert_ne!(number, 0, "on purpose") }).await.len(), 2);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn wakeups_from_other_threads_are_not_lost() {
+        let call = |_| async {
+            for _ in 0..100 {
+                task::spawn_blocking(|| ()).await.unwrap();
+            }
+        };
+        assert_eq!(stayed(200, call).await.len(), 200);
+    }
+
+    #[tokio::test]
+    async fn calls_outlive_their_connection() {
+        let (executor, (done, is_done)) = (CallExecutor::new(), oneshot::channel());
+        executor.run(async { executor.execute(async { done.send(()).unwrap() }) }, || ()).await;
+        assert_eq!(is_done.await, Ok(()));
+    }
+}

@@ -1,0 +1,182 @@
+//! Serves gRPC on a port: accepts connections, and passes their calls to a service.
+//!
+//! Promises: a call without a response by its deadline is canceled; a server that stops closes its port at
+//! once, and each connection after its last call.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{Either, FutureExt};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{HeaderName, Request, Response};
+use tonic::{Code, Status, TimeoutExpired};
+
+use super::call_executor::CallExecutor;
+use super::socket::ClientSocket;
+use super::write_coalescing::CoalescingStream;
+use super::{Port, ServiceContext, audit};
+use crate::fd_limit::ConnectionLimit;
+
+/// Flow-control window of a request: bytes that a client may send before the server reads them.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// Flow-control window of all requests of a connection together.
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// Interval of HTTP/2 pings on a connection.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+/// A connection whose client does not answer a ping within this time is closed.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Requests of a connection that a client may cancel before the server has accepted them; one more closes the
+/// connection. The library's own limit of 20 is reached by a program that gives up on a few calls at once.
+/// This many are canceled together only by a client that does nothing else, and take less than 10 MB.
+const EARLY_CANCELS_MAX: usize = 10_000;
+
+static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+
+/// The versions of HTTP that a port accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Protocols {
+    Http2,
+    Http1And2,
+}
+
+/// Serves `service`, which must always be ready, until the server stops and all connections have ended.
+/// Connections above `limit` are closed.
+pub async fn serve<S>(
+    mut port: Port,
+    protocols: Protocols,
+    limit: ConnectionLimit,
+    service: S,
+    context: Arc<ServiceContext>,
+) where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
+    S: Clone + Send + 'static,
+{
+    let (open, mut all_closed) = mpsc::channel::<()>(1);
+    let mut stopping = context.stopping();
+    loop {
+        let (stream, _) = tokio::select! {
+            // Logs errors, and tries again after a pause.
+            accepted = axum::serve::Listener::accept(&mut port.listener) => accepted,
+            () = &mut stopping => break,
+        };
+        let Some(permit) = limit.take() else { continue };
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "cannot set TCP_NODELAY");
+        }
+        let stream = CoalescingStream::new(ClientSocket::new(stream, port.tls.as_ref())).in_place(permit);
+        let open = open.clone();
+        tokio::spawn(
+            serve_connection(stream, protocols, service.clone(), context.clone()).map(|()| drop(open)),
+        );
+    }
+    drop((port, open));
+    all_closed.recv().await;
+}
+
+async fn serve_connection<S>(
+    stream: CoalescingStream,
+    protocols: Protocols,
+    service: S,
+    context: Arc<ServiceContext>,
+) where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send> + Send + 'static,
+{
+    let (client, service, node) = (stream.get_ref().client(), Mutex::new(service), context.node.clone());
+    // Its own reference count, because all threads share that of the node.
+    let node = Arc::new(node);
+    let call = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(client.clone());
+        let timeout = request.headers().get(&TIMEOUT).and_then(|value| parse_timeout(value.as_bytes()));
+        let response = service.lock().call(request.map(Body::new));
+        let expired = |_| Ok(Status::cancelled(TimeoutExpired(()).to_string()).into_http());
+        let response = match timeout {
+            Some(time) => Either::Left(
+                tokio::time::timeout(time, response).map(move |ended| ended.unwrap_or_else(expired)),
+            ),
+            None => Either::Right(response),
+        };
+        let node = node.clone();
+        // Errors within a stream are not counted.
+        response.map(move |response| {
+            match audit::code_of_call(&response) {
+                Code::Ok => {}
+                code => node.count_client_error(format!("{code:?}")),
+            }
+            response
+        })
+    });
+    let executor = CallExecutor::new();
+    let builder = builder(executor.clone(), protocols);
+    let connection = async {
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), call));
+        let ended = tokio::select! {
+            ended = &mut connection => ended,
+            () = context.stopping() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "a client's connection failed");
+        }
+    };
+    executor.run(connection, || context.node.batch_requests()).await;
+}
+
+fn builder(executor: CallExecutor, protocols: Protocols) -> Builder<CallExecutor> {
+    let mut builder = Builder::new(executor);
+    // The timeout for reading headers applies only with a timer.
+    builder.http1().timer(TokioTimer::new());
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .max_concurrent_streams(None)
+        .max_local_error_reset_streams(None)
+        .max_pending_accept_reset_streams(EARLY_CANCELS_MAX);
+    if protocols == Protocols::Http2 { builder.http2_only() } else { builder }
+}
+
+/// Parses the header `grpc-timeout`: up to eight digits and a unit (gRPC over HTTP2, "Requests").
+fn parse_timeout(value: &[u8]) -> Option<Duration> {
+    let (unit, digits) = value.split_last().filter(|(_, digits)| digits.len() <= 8)?;
+    let count: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
+    match unit {
+        b'H' => Some(Duration::from_hours(count)),
+        b'M' => Some(Duration::from_mins(count)),
+        b'S' => Some(Duration::from_secs(count)),
+        b'm' => Some(Duration::from_millis(count)),
+        b'u' => Some(Duration::from_micros(count)),
+        b'n' => Some(Duration::from_nanos(count)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_have_up_to_eight_digits_and_a_unit() {
+        for hour in ["1H", "60M", "3600S", "3600000m"] {
+            assert_eq!(parse_timeout(hour.as_bytes()), Some(Duration::from_secs(3_600)), "{hour}");
+        }
+        assert_eq!([&b"20000u"[..], b"20000000n"].map(parse_timeout), [Some(Duration::from_millis(20)); 2]);
+        for invalid in ["", "S", "5", "5s", "-5S", "123456789S", "5µ"] {
+            assert_eq!(parse_timeout(invalid.as_bytes()), None, "{invalid}");
+        }
+    }
+}
