@@ -7,6 +7,17 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export PATH := $(PATH):$(HOME)/.cargo/bin
 TOOLS := $(HOME)/.cache/statehouse-tools
 
+# The processor to build and package for, by Debian's name. Only the command line sets it.
+ARCH :=
+CROSS := $(if $(ARCH),$(filter-out $(shell dpkg --print-architecture),$(ARCH)))
+ifneq ($(filter-out arm64,$(CROSS)),)
+$(error cannot build for ARCH=$(ARCH): use ARCH=arm64, or leave it out for this processor)
+endif
+ifneq ($(and $(CROSS),$(filter-out build package,$(MAKECMDGOALS))),)
+$(error ARCH=$(ARCH) works only with `make build` and `make package`)
+endif
+BUILT := $(CARGO_TARGET_DIR)$(if $(CROSS),/aarch64-unknown-linux-gnu)/release/statehouse
+
 .PHONY: help
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -71,12 +82,12 @@ test-package: package ## install the packages in a fresh system, and run the cha
 	tests/deploy/packages dist
 
 .PHONY: package
-package: $(if $(BINARY),,build) ## build a .deb, a .tar.gz and an OCI image in dist/ (BINARY=path skips the build)
-	deploy/package "$(or $(BINARY),$(CARGO_TARGET_DIR)/release/statehouse)" dist
+package: $(if $(BINARY),,build) ## build a .deb, a .tar.gz and an OCI image in dist/ (ARCH=arm64 for Arm; BINARY=path skips the build)
+	deploy/package "$(or $(BINARY),$(BUILT))" dist$(addprefix /,$(CROSS))
 
 .PHONY: build
 build: prepare ## build the release binary
-	cargo build --release --locked
+	$(if $(CROSS),deploy/cross-build,cargo build --release --locked)
 
 .PHONY: bench
 bench: prepare ## run the benchmarks (criterion's reports are in target/criterion)

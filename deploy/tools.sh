@@ -34,6 +34,14 @@ download() ( # DIRECTORY PACKAGE...
     apt-get -qq download "$@" 2>/dev/null || { apt_get update && apt-get -qq download "$@"; }
 )
 
+# Downloads the packages of another processor. Uses its own package lists, so that the system's stay as they are.
+download_foreign() ( # ARCHITECTURE DIRECTORY PACKAGE...
+    mkdir -p "$2/lists/partial" && cd "$2" || exit
+    options=(-qq -o Acquire::Retries=3 -o "APT::Architecture=$1" -o "APT::Architectures=$1"
+        -o "Dir::State::Lists=$PWD/lists" -o Dir::State::Status=/dev/null -o "Dir::Cache=$PWD")
+    apt-get "${options[@]}" update && apt-get "${options[@]}" download "${@:3}"
+)
+
 # Puts a program from conda-forge on the PATH. Without micromamba, uses the system's program.
 need_conda() { # PROGRAM PACKAGE
     PATH=$tools/conda-$1/bin:$PATH
