@@ -217,7 +217,7 @@ mod tests {
     async fn only_a_stream_that_is_always_slow_gets_its_own_task() {
         async fn stream(slow_every: u32) {
             for poll in 0..4 * SLOW_POLLS_MAX {
-                if poll % slow_every == 0 {
+                if poll.is_multiple_of(slow_every) {
                     use_up_the_turn();
                 }
                 yield_now().await;

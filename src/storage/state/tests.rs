@@ -558,7 +558,7 @@ fn readers_cache_no_stale_rows_beside_a_writer() {
         let writer = scope.spawn(|| {
             for number in 0..5_000_usize {
                 // A large value leaves the cache, so that readers add the row again.
-                let value = format!("{number:04}").repeat(if number % 3 == 0 { 1_100 } else { 1 });
+                let value = format!("{number:04}").repeat(if number.is_multiple_of(3) { 1_100 } else { 1 });
                 state.write(GroupId(1), [(Table::Store, "a", Some(&value))], &head(1)).unwrap();
                 assert_eq!(state.view(GroupId(1)).get(Table::Store, b"a").unwrap(), Some(value.into_bytes()));
             }
