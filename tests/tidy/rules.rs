@@ -17,7 +17,7 @@ const REASON_CHARS_MIN: usize = 8;
 
 /// The modules that each top-level module of the crate may use, besides itself. A name with `::` is one file
 /// of a module.
-const ARROWS: [(&str, &[&str]); 33] = [
+const ARROWS: &[(&str, &[&str])] = &[
     ("thread_safe", &[]),
     ("id", &[]),
     ("address", &[]),
@@ -156,7 +156,7 @@ const ARROWS: [(&str, &[&str]); 33] = [
 
 /// The parts of `src/node`, each with the parts that it may use besides itself, [`NODE_SHARED`], and the node
 /// itself (`Node` and `Inner`). Files that are not listed connect the parts, and may use all of them.
-const NODE_ARROWS: [(&str, &[&str]); 9] = [
+const NODE_ARROWS: &[(&str, &[&str])] = &[
     ("backups", &["cluster", "upkeep", "replica", "modules"]),
     ("requests", &["leases", "watches", "consistency", "cluster", "upkeep", "replica", "modules"]),
     ("leases", &["cluster", "upkeep", "replica", "modules"]),
