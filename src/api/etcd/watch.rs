@@ -62,16 +62,16 @@ impl RawService for WatchService {
         let (is_known, unknown) = (method == "Watch", unknown_method(Self::NAME, method));
         async move {
             match is_known {
-                true => raw::grpc::<WatchAnswer>().streaming(Call(self.0), request).await,
+                true => raw::grpc::<WatchAnswer>().streaming(WatchCall(self.0), request).await,
                 false => unknown.into_http(),
             }
         }
     }
 }
 
-struct Call(Arc<EtcdContext>);
+struct WatchCall(Arc<EtcdContext>);
 
-impl StreamingService<Bytes> for Call {
+impl StreamingService<Bytes> for WatchCall {
     type Response = WatchAnswer;
     type ResponseStream = WatchStream<Streaming<Bytes>>;
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
