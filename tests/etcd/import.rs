@@ -48,14 +48,7 @@ fn a_running_etcd_is_brought_with_its_keys_and_leases() {
     let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
     for some in 0..40 {
         let puts: String = (0..100)
-            .map(|key| {
-                format!(
-                    "put {:04} \
-                \"{}\"\n",
-                    100 * some + key,
-                    "v".repeat(5 * key)
-                )
-            })
+            .map(|key| format!("put {:04} \"{}\"\n", 100 * some + key, "v".repeat(5 * key)))
             .collect();
         assert_eq!(ctl(&etcd.address, &["txn"], &format!("\n{puts}\n\n")).code, 0);
     }

@@ -52,11 +52,9 @@ fn copies_of_all_nodes_find_each_other_and_leave_the_originals_alone() {
     nodes.iter().for_each(|node| node.signal(Signal::CONT));
     assert!(copied.unwrap().success());
     wait_replicated(&nodes[0], "kv", 3);
-    wait_until(
-        "the originals are \
-        connected",
-        || nodes.iter().all(|node| node.page("/readyz?verbose").1.contains("[+]peers")),
-    );
+    wait_until("the originals are connected", || {
+        nodes.iter().all(|node| node.page("/readyz?verbose").1.contains("[+]peers"))
+    });
 
     let clients = ["a", "b", "c"].map(|name| (name, free_address()));
     let (all, copy) = (&clients.clone().map(|(_, client)| client).join(","), copy.path());

@@ -18,6 +18,11 @@ fn files(root: &str) -> Vec<String> {
     files
 }
 
+/// The manifests of the backups in a directory.
+fn manifests(location: &str) -> Vec<String> {
+    files(location).into_iter().filter(|file| file.ends_with(".manifest")).collect()
+}
+
 /// Puts a value of 1.2 MB that does not compress.
 fn put_large(node: &Node, number: usize) -> Vec<u8> {
     let large: Vec<u8> = (0..20).flat_map(|part| value(20 * number + part)).collect();
@@ -192,23 +197,15 @@ fn a_node_archives_its_log_and_any_moment_can_be_restored() {
     let root = directory();
     let (location, config) = (path(root.path(), "backups"), path(root.path(), "config.toml"));
     // Without a hold, the log would be truncated before it is archived.
-    fs::write(
-        &config,
-        format!(
-            "[storage]\nflush_interval_ms = 100\n[backup]\nto = '{location}'\narchive_log \
-        = true\n"
-        ),
-    )
-    .unwrap();
+    let settings = format!("[storage]\nflush_interval_ms = 100\n[backup]\nto = '{location}'\n");
+    fs::write(&config, settings + "archive_log = true\n").unwrap();
     let node = start(root.path(), "a", &["--bootstrap", "--no-machine", "--config", &config]);
     wait_until("the first backup", || metric(&node, "backup_last_success_timestamp_seconds") > 0);
     node.run(["machine", "create", "sum", "--module", &component("counter")]).ok();
     node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
-    wait_until(
-        "the new machines are \
-        saved",
-        || node.run(["restore", &location, "--machine", "notes", "--as", "probe"]).code == 0,
-    );
+    wait_until("the new machines are saved", || {
+        node.run(["restore", &location, "--machine", "notes", "--as", "probe"]).code == 0
+    });
     let index = node.run(["apply", "sum", "1", "--json"]).json()["index"].as_u64().unwrap();
     node.run(["apply", "notes", "milk=good"]).ok();
     node.run(["apply", "sum", "10"]).ok();
@@ -225,11 +222,8 @@ fn a_node_archives_its_log_and_any_moment_can_be_restored() {
     to_index("first", index).ok();
     assert_eq!(["all", "first"].map(|name| node.run(["apply", name, "0"]).ok().to_owned()), ["111", "1"]);
     to_index("future", index + 3).failed(1, &[&format!("ends at index {}", index + 2)]);
-    node.run(["restore", &location, "--to", "2020-01-01T00:00:00Z"]).failed(
-        1,
-        &["no backup from before \
-        2020"],
-    );
+    node.run(["restore", &location, "--to", "2020-01-01T00:00:00Z"])
+        .failed(1, &["no backup from before 2020"]);
     node.run(["restore", &location, "--to", "yesterday"]).failed(2, &["with its zone"]);
     stop(node);
 
@@ -251,8 +245,7 @@ fn a_node_keeps_its_last_backups_and_reports_failures() {
     let node = start(root.path(), "a", &schedule);
     let mut seen = std::collections::BTreeSet::new();
     wait_until("two of four backups are left", || {
-        let mut manifests = files(&location);
-        manifests.retain(|file| file.ends_with(".manifest"));
+        let manifests = manifests(&location);
         seen.extend(manifests.clone());
         seen.len() >= 4 && manifests.len() == 2
     });
@@ -262,6 +255,34 @@ fn a_node_keeps_its_last_backups_and_reports_failures() {
     assert!(metric(&node, "backup_failures_total") > 0);
     fs::remove_file(&damaged).unwrap();
     wait_until("backups continue", || node.page("/readyz?verbose").1.contains("[+]backup ok"));
+}
+
+#[test]
+fn another_node_takes_over_the_backups_of_one_that_was_killed() {
+    let root = directory();
+    let location = path(root.path(), "backups");
+    let scheduled = |name, arguments: &[&str]| {
+        start(root.path(), name, &[arguments, &["--backup", &location, "--backup-every", "1s"]].concat())
+    };
+    let takes_backups = |node: &Node| metric(node, "backup_last_success_timestamp_seconds") > 0;
+    let a = scheduled("a", &["--bootstrap"]);
+    wait_until("the first backup", || takes_backups(&a));
+    let others = ["b", "c"].map(|name| scheduled(name, &["--join", &a.client]));
+    wait_replicated(&a, "kv", 3);
+    assert!(!others.iter().any(takes_backups));
+
+    drop(a);
+    wait_until("another node leads", || others[0].run(["kv", "put", "late", "yes"]).code == 0);
+    let before = manifests(&location).len();
+    // Instead of a minute's wait. The files of the contenders come and go.
+    let long_ago = std::time::SystemTime::now() - Duration::from_secs(61);
+    for lock in files(&format!("{location}/locks")).iter().flat_map(fs::File::open) {
+        lock.set_modified(long_ago).unwrap();
+    }
+    wait_until("backups continue", || manifests(&location).len() > before + 1);
+    assert_eq!(others.iter().filter(|node| takes_backups(node)).count(), 1);
+    others[0].run(["restore", &location, "--machine", "kv", "--as", "copy"]).ok();
+    assert_eq!(others[0].run(["kv", "--machine", "copy", "get", "late"]).ok(), "yes");
 }
 
 #[test]
@@ -279,11 +300,7 @@ fn backups_go_to_s3_and_come_back() {
     let mut minio = Command::new("minio");
     minio.envs([
         ("MINIO_ROOT_USER", "tester"),
-        (
-            "MINIO_ROOT_PASSWORD",
-            "a \
-        secret",
-        ),
+        ("MINIO_ROOT_PASSWORD", "a secret"),
         ("MINIO_BROWSER", "off"),
         ("MINIO_UPDATE", "off"),
     ]);

@@ -31,11 +31,9 @@ fn machines_and_client_errors_are_counted_under_the_names_that_alerts_use() {
     node.run(["apply", "sum", "1"]).ok();
     assert_eq!((node.run(["apply", "sum", "x"]).code, node.run(["apply", "nothing", "1"]).code), (1, 1));
     let of_sum = |name: &str| metric(&node, &format!("machine_{name}_total{{machine=\"sum\"}}"));
-    wait_until(
-        "both commands are \
-        counted",
-        || (of_sum("commands"), of_sum("refusals"), of_sum("traps")) == (2, 1, 0),
-    );
+    wait_until("both commands are counted", || {
+        (of_sum("commands"), of_sum("refusals"), of_sum("traps")) == (2, 1, 0)
+    });
     assert!(of_sum("fuel") > 0);
     assert!(metric(&node, "client_errors_total{code=\"NotFound\"}") >= 1);
 
