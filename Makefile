@@ -34,7 +34,7 @@ test: prepare ## run all tests: of the host, of the guests, and of the committed
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh --check
 
 .PHONY: test-clients
-test-clients: prepare ## compare with a real etcd, and run etcd's clients: etcdctl, Go, Python, Node, Rust, curl
+test-clients: prepare ## compare with a real etcd, and run etcd's clients: etcdctl, Go, Python, Node, Rust, Java, curl
 	tests/etcd/install
 	cargo test --release --locked --test etcd -- --include-ignored
 

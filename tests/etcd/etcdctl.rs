@@ -36,7 +36,7 @@ const FIGURES: [&str; 13] = [
     "lease",
 ];
 
-fn command(endpoints: &str) -> Command {
+pub fn command(endpoints: &str) -> Command {
     let mut command = Command::new(tool("etcdctl"));
     command.args(["--endpoints", endpoints]).env_remove("ETCDCTL_ENDPOINTS");
     command

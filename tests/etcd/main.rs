@@ -12,6 +12,8 @@
 #![cfg(target_os = "linux")]
 
 mod answer;
+#[path = "../../src/tls/testing.rs"]
+mod authorities;
 mod calls;
 #[path = "../lockstep/chance.rs"]
 #[allow(dead_code, reason = "the tests of clusters use more of it")]
@@ -30,6 +32,7 @@ mod oversized;
 #[allow(dead_code, reason = "the tests of the command line use more of it")]
 mod process;
 mod request;
+mod secured;
 mod server;
 mod streams;
 mod three;
@@ -205,28 +208,28 @@ async fn etcdctl_is_content_with_the_speed() {
 #[ignore = "needs etcd and its clients: make test-clients"]
 async fn the_go_client_and_its_recipes_work() {
     let _alone = alone().await;
-    clients::go(&Server::statehouse());
+    clients::passes(&mut clients::go(&Server::statehouse().address));
 }
 
 #[tokio::test]
 #[ignore = "needs etcd and its clients: make test-clients"]
 async fn the_rust_client_works() {
     let _alone = alone().await;
-    clients::rust(&Server::statehouse());
+    clients::passes(&mut clients::rust(&Server::statehouse().address));
 }
 
 #[tokio::test]
 #[ignore = "needs etcd and its clients: make test-clients"]
 async fn the_node_client_works() {
     let _alone = alone().await;
-    clients::node(&Server::statehouse());
+    clients::passes(&mut clients::node(&Server::statehouse().address));
 }
 
 #[tokio::test]
 #[ignore = "needs etcd and its clients: make test-clients"]
 async fn the_python_clients_work() {
     let _alone = alone().await;
-    clients::python(&Server::statehouse());
+    clients::passes(&mut clients::python(&Server::statehouse().address));
 }
 
 #[tokio::test]

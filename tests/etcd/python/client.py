@@ -2,7 +2,8 @@
 
     client.py HOST PORT
 
-Prints the failures, and exits with 1 if there are any.
+Prints the failures, and exits with 1 if there are any. Like etcdctl, it reads ETCDCTL_CACERT, ETCDCTL_CERT,
+ETCDCTL_KEY and ETCDCTL_USER (NAME:PASSWORD). With the first of them, only etcd3 runs.
 """
 
 import os
@@ -85,7 +86,9 @@ def cluster(client):
     expect(len(list(client.members)) == 1, "not one member")
     expect(list(client.list_alarms()) == [], "there are alarms")
     client.defragment()
-    client.hash()
+    # etcd3 sends no token with this call.
+    if "ETCDCTL_USER" not in os.environ:
+        client.hash()
 
 
 def several_addresses(client):
@@ -155,13 +158,20 @@ def gateway_cluster(client):
 
 def main():
     host, port = sys.argv[1:]
-    by_grpc = etcd3.client(host=host, port=int(port), timeout=30)
-    by_json = etcd3gw.client(host=host, port=int(port), timeout=30, api_path="/v3/")
+    authority, cert, key, login = (os.getenv(f"ETCDCTL_{name}") for name in ("CACERT", "CERT", "KEY", "USER"))
+    user, password = login.split(":", 1) if login else (None, None)
+    by_grpc = etcd3.client(
+        host, int(port), timeout=30, ca_cert=authority, cert_cert=cert, cert_key=key, user=user, password=password
+    )
+    suites = [((keys, transactions, watches, leases, locks, cluster, compaction), by_grpc)]
+    if not authority:
+        by_json = etcd3gw.client(host=host, port=int(port), timeout=30, api_path="/v3/")
+        suites += [
+            ((several_addresses,), by_grpc),
+            ((gateway_keys, gateway_leases, gateway_locks, gateway_watches, gateway_cluster), by_json),
+        ]
     failed = 0
-    for checks, client in (
-        ((keys, transactions, watches, leases, locks, cluster, several_addresses, compaction), by_grpc),
-        ((gateway_keys, gateway_leases, gateway_locks, gateway_watches, gateway_cluster), by_json),
-    ):
+    for checks, client in suites:
         for check in checks:
             try:
                 check(client)

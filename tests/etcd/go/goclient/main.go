@@ -3,6 +3,8 @@
 // are any.
 //
 //	goclient ENDPOINT[,ENDPOINT...]
+//
+// Like etcdctl, it reads ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY and ETCDCTL_USER (NAME:PASSWORD).
 package main
 
 import (
@@ -17,6 +19,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.etcd.io/etcd/client/v3/mirror"
@@ -80,8 +83,20 @@ func main() {
 }
 
 func connect() (*clientv3.Client, error) {
-	endpoints := strings.Split(os.Args[1], ",")
-	return clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: 10 * time.Second})
+	config := clientv3.Config{Endpoints: strings.Split(os.Args[1], ","), DialTimeout: 10 * time.Second}
+	config.Username, config.Password, _ = strings.Cut(os.Getenv("ETCDCTL_USER"), ":")
+	if authority := os.Getenv("ETCDCTL_CACERT"); authority != "" {
+		files := transport.TLSInfo{
+			TrustedCAFile: authority,
+			CertFile:      os.Getenv("ETCDCTL_CERT"),
+			KeyFile:       os.Getenv("ETCDCTL_KEY"),
+		}
+		var err error
+		if config.TLS, err = files.ClientConfig(); err != nil {
+			return nil, err
+		}
+	}
+	return clientv3.New(config)
 }
 
 // each runs a function several times concurrently, and returns all errors.
@@ -532,7 +547,7 @@ func knownErrors(ctx context.Context, client *clientv3.Client) error {
 		many[number] = clientv3.OpGet("errors/key")
 	}
 	_, over := client.Txn(ctx).Then(many...).Commit()
-	_, auth := client.AuthEnable(ctx)
+	_, role := client.RoleGet(ctx, "errors")
 	watched := <-client.Watch(ctx, "errors/key", clientv3.WithRev(1))
 	reason := watched.Err()
 	if watched.CompactRevision != last-1 {
@@ -549,7 +564,7 @@ func knownErrors(ctx context.Context, client *clientv3.Client) error {
 		ask("a large request", rpctypes.ErrRequestTooLarge, large),
 		ask("a duplicate key", rpctypes.ErrDuplicateKey, duplicate),
 		ask("too many operations", rpctypes.ErrTooManyOps, over),
-		ask("auth without a root user", rpctypes.ErrRootUserNotExist, auth),
+		ask("an unknown role", rpctypes.ErrRoleNotFound, role),
 		ask("a watch of a compacted revision", rpctypes.ErrCompacted, reason),
 	)
 }

@@ -3,14 +3,16 @@
 //!
 //!     rustclient HOST:PORT
 //!
-//! Prints the failures, and exits with 1 if there are any.
+//! Prints the failures, and exits with 1 if there are any. Like etcdctl, it reads `ETCDCTL_USER`
+//! (NAME:PASSWORD).
 
 use std::error::Error;
 use std::time::Duration;
 
 use etcd_client::{
-    Client, Compare, CompareOp, DeleteOptions, EventType, GetOptions, LockOptions, ProclaimOptions,
-    PutOptions, ResignOptions, SortOrder, SortTarget, Txn, TxnOp, WatchFilterType, WatchOptions,
+    Client, Compare, CompareOp, ConnectOptions, DeleteOptions, EventType, GetOptions, LockOptions,
+    ProclaimOptions, PutOptions, ResignOptions, SortOrder, SortTarget, Txn, TxnOp, WatchFilterType,
+    WatchOptions,
 };
 use tokio::time::timeout;
 
@@ -39,7 +41,9 @@ macro_rules! check {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let endpoint = std::env::args().nth(1).ok_or("usage: rustclient HOST:PORT")?;
-    let client = Client::connect([endpoint], None).await?;
+    let login = std::env::var("ETCDCTL_USER").unwrap_or_default();
+    let options = login.split_once(':').map(|(name, secret)| ConnectOptions::new().with_user(name, secret));
+    let client = Client::connect([endpoint], options).await?;
     let mut failed = 0;
     check!(
         failed,
@@ -51,9 +55,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
         locks_are_taken_in_turn,
         a_lock_ends_with_its_lease,
         elections,
-        maintenance,
-        users
+        maintenance
     );
+    if login.is_empty() {
+        check!(failed, client, users);
+    }
     if failed > 0 {
         println!("{failed} failed");
         std::process::exit(1);
