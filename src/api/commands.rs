@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::stream::Stream;
+use futures_util::stream::{Stream, TryStreamExt};
 use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::audit::{self, StreamEntries, code_of_result};
 use super::auth::Caller;
@@ -163,11 +163,12 @@ impl Commands for CommandsService {
             let bytes = command.len() + REQUEST_BYTES;
             let trace = traceparent.parse().ok();
             let applying = apply(client.clone(), addressee.follow(&machine), command, numbered, trace);
-            (bytes, entries.follow(applying, code_of_result).map(move |applied| apply_answer(id, applied)))
+            (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied)))
         };
         let stopping = self.context.stopping();
         let answers = InFlight::new(requests.into_inner(), bounds(&self.context), stopping, begin);
-        Ok(Response::new(Box::pin(answers)))
+        let node = self.context.node.clone();
+        Ok(Response::new(Box::pin(answers.map_ok(move |(id, applied)| apply_answer(&node, id, applied)))))
     }
 
     async fn query(&self, request: Request<v1::QueryRequest>) -> Result<Response<v1::QueryResponse>, Status> {
@@ -195,29 +196,38 @@ impl Commands for CommandsService {
             let bytes = asked.request.len() + REQUEST_BYTES;
             let machine = addressee.follow(&asked.machine);
             let asking = query(client.clone(), machine, asked.request, consistency, request_bytes_max, None);
-            (
-                bytes,
-                entries.follow(asking, code_of_result).map(move |answer| query_answer(request.id, answer)),
-            )
+            (bytes, entries.follow(asking, code_of_result).map(move |answer| (request.id, answer)))
         };
         let stopping = self.context.stopping();
         let answers = InFlight::new(requests.into_inner(), bounds(&self.context), stopping, begin);
-        Ok(Response::new(Box::pin(answers)))
+        let node = self.context.node.clone();
+        Ok(Response::new(Box::pin(answers.map_ok(move |(id, answer)| query_answer(&node, id, answer)))))
     }
 }
 
-fn apply_answer(id: u64, applied: Result<(Applied, Option<String>), Error>) -> v1::ApplyStreamResponse {
+/// Converts the error of one request on a stream, and counts it.
+pub(super) fn failure(node: &Node, error: &Error) -> v1::Failure {
+    let failure = status::to_failure(error);
+    node.count_client_error(format!("{:?}", Code::from(failure.code)));
+    failure
+}
+
+fn apply_answer(
+    node: &Node,
+    id: u64,
+    applied: Result<(Applied, Option<String>), Error>,
+) -> v1::ApplyStreamResponse {
     let result = match applied {
         Ok(applied) => apply_stream_response::Result::Applied(applied.into()),
-        Err(error) => apply_stream_response::Result::Failure(status::to_failure(&error)),
+        Err(error) => apply_stream_response::Result::Failure(failure(node, &error)),
     };
     v1::ApplyStreamResponse { id, result: Some(result) }
 }
 
-fn query_answer(id: u64, answer: Result<QueryResponse, Error>) -> v1::QueryStreamResponse {
+fn query_answer(node: &Node, id: u64, answer: Result<QueryResponse, Error>) -> v1::QueryStreamResponse {
     let result = match answer {
         Ok(answered) => query_stream_response::Result::Answered(answered.into()),
-        Err(error) => query_stream_response::Result::Failure(status::to_failure(&error)),
+        Err(error) => query_stream_response::Result::Failure(failure(node, &error)),
     };
     v1::QueryStreamResponse { id, result: Some(result) }
 }

@@ -105,7 +105,7 @@ async fn serve_connection<S>(
             None => Either::Right(response),
         };
         let node = node.clone();
-        // Errors within a stream are not counted.
+        // Streams count the failures of their requests themselves.
         response.map(move |response| {
             match audit::code_of_call(&response) {
                 Code::Ok => {}

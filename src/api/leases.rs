@@ -1,22 +1,21 @@
 //! The gRPC service `Leases`: grants, renews, revokes and lists leases.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::stream::Stream;
+use futures_util::FutureExt;
+use futures_util::stream::{Stream, TryStreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::audit::{StreamEntries, code_of_result};
 use super::auth::Caller;
-use super::commands::{StreamMachine, bounds};
+use super::commands::{StreamMachine, bounds, failure};
 use super::in_flight::InFlight;
 use super::{ServiceContext, refused};
 use crate::access::Right;
 use crate::error::Error;
 use crate::node::Node;
 use crate::node::types::{LeaseInfo, LeasePage};
-use crate::proto::status;
 use crate::proto::v1::leases_server::Leases;
 use crate::proto::v1::{self, keep_alive_response};
 
@@ -74,11 +73,12 @@ impl Leases for LeasesService {
             let v1::RenewLeasesRequest { machine, leases } = request.renew.unwrap_or_default();
             let bytes = REQUEST_BYTES + leases.len() * LEASE_BYTES;
             let renewing = renew(client.clone(), addressee.follow(&machine), leases);
-            (bytes, answer(request.id, entries.follow(renewing, code_of_result)))
+            (bytes, entries.follow(renewing, code_of_result).map(move |renewed| (request.id, renewed)))
         };
         let stopping = self.context.stopping();
         let answers = InFlight::new(requests.into_inner(), bounds(&self.context), stopping, begin);
-        Ok(Response::new(Box::pin(answers)))
+        let node = self.context.node.clone();
+        Ok(Response::new(Box::pin(answers.map_ok(move |(id, renewed)| answer(&node, id, renewed)))))
     }
 
     async fn revoke(
@@ -117,10 +117,10 @@ async fn renew(
     node.renew_leases(&machine, &leases).await
 }
 
-async fn answer(id: u64, renewing: impl Future<Output = Result<Vec<u64>, Error>>) -> v1::KeepAliveResponse {
-    let result = match renewing.await {
+fn answer(node: &Node, id: u64, renewed: Result<Vec<u64>, Error>) -> v1::KeepAliveResponse {
+    let result = match renewed {
         Ok(ttls_ms) => keep_alive_response::Result::Renewed(v1::RenewLeasesResponse { ttls_ms }),
-        Err(error) => keep_alive_response::Result::Failure(status::to_failure(&error)),
+        Err(error) => keep_alive_response::Result::Failure(failure(node, &error)),
     };
     v1::KeepAliveResponse { id, result: Some(result) }
 }

@@ -351,7 +351,7 @@ impl Metrics {
         registry.register("batch_operations", "Operations in a batch", self.batch_operations.clone());
         let help = "Time to apply a batch, including the state write and the new view";
         registry.register_with_unit("batch_apply", help, Unit::Seconds, self.batch_seconds.clone());
-        registry.register("client_errors", "Calls of clients that failed", self.client_errors.clone());
+        registry.register("client_errors", "Requests of clients that failed", self.client_errors.clone());
         self.health.register(&mut registry);
         self.of_machines.register(&mut registry);
         self.stages.register(&mut registry);

@@ -360,7 +360,7 @@ impl Node {
         self.inner.context.metrics.text(&report, &peers, self.machine_usage())
     }
 
-    /// Counts a call of a client that failed with this gRPC code.
+    /// Counts a request of a client that failed with this gRPC code.
     pub(crate) fn count_client_error(&self, code: String) {
         self.inner.context.metrics.client_errors.get_or_create(&[("code", code)]).inc();
     }

@@ -66,9 +66,9 @@ async fn a_thousand_commands_under_way_are_each_answered_once_and_applied_in_ord
 }
 
 #[tokio::test]
-async fn an_error_of_one_command_does_not_end_the_stream() {
+async fn an_error_of_one_command_is_counted_and_does_not_end_the_stream() {
     let directory = directory();
-    let (_node, client) = node_with_sum(&directory).await;
+    let (node, client) = node_with_sum(&directory).await;
     let (sender, mut answers) = client.apply_stream().await.unwrap();
     sender.send(1, "sum", "5").await.unwrap();
     sender.send(2, "nobody", "5").await.unwrap();
@@ -82,6 +82,7 @@ async fn an_error_of_one_command_does_not_end_the_stream() {
     assert!(matches!(&results[&2], Err(Error::NotFound(text)) if text.contains("nobody")));
     assert!(matches!(&results[&3], Ok(applied) if matches!(applied.outcome, Outcome::Refused(_))));
     assert_eq!(number(&results[&4].as_ref().unwrap().outcome), 10);
+    assert!(node.page("/metrics").1.contains("statehouse_client_errors_total{code=\"NotFound\"} 1\n"));
 }
 
 #[tokio::test]
