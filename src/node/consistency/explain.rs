@@ -54,9 +54,9 @@ impl Node {
         let replica = machine.replica().ok_or_else(missing)?.clone();
         let Some(why) = replica.halted() else {
             return Err(Error::FailedPrecondition(format!(
-                "the replica of {0:?} on this node is not halted: there is nothing to explain. `statehouse \
-                 machine verify {0}` compares it with the others now",
-                machine.record.name
+                "the replica of {0:?} on the node {1} is not halted: there is nothing to explain. \
+                 `statehouse machine verify {0}` compares it with the others now",
+                machine.record.name, self.inner.context.name
             )));
         };
         let note = self.halt_note(&replica).await?;
