@@ -499,7 +499,7 @@ fn state_options(sizes: DbOptions) -> Options {
     blocks.set_data_block_index_type(rocksdb::DataBlockIndexType::BinaryAndHash);
     options.set_block_based_table_factory(&blocks);
     options.set_atomic_flush(true);
-    // Rows of a batch are sorted: a single writer finds the position of each from that of the one before.
+    // Only a single writer appends a row without a search, if it directly follows the one before.
     options.set_allow_concurrent_memtable_write(false);
     options.set_enable_write_thread_adaptive_yield(false);
     options.set_write_buffer_size(sizes.write_buffer_bytes / 2);
