@@ -38,7 +38,7 @@ async fn main() {
     for nodes in SIZES {
         let (etcd, ours) = (Servers::etcd(nodes).await, Servers::statehouse(nodes).await);
         for servers in [&etcd, &ours] {
-            rows::requests(servers, Kind::Put, (1, 10), WARM_UP).await;
+            rows::requests(servers, Kind::Put, (1, 10), WARM_UP);
         }
         println!(
             "\n{nodes} node(s): etcd, Statehouse: a second; p50/p99 ms; servers' CPU us each; ratios (range)"

@@ -1,8 +1,11 @@
 //! Measures the rows of the table: requests of etcd's API through generated clients, one at a time from each.
 
 use std::collections::HashMap;
+use std::sync::Barrier;
+use std::thread;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use statehouse::kv::messages::{EventType, PutRequest, RangeRequest, Request, RequestOp, TxnRequest};
 use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
@@ -11,6 +14,7 @@ use statehouse::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use statehouse::proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest,
 };
+use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
@@ -75,7 +79,7 @@ impl Row {
     pub async fn measure(self, servers: &Servers, time: Duration) -> Figures {
         match self {
             Row::Requests(kind, connections, clients) => {
-                requests(servers, kind, (connections, clients), time).await
+                requests(servers, kind, (connections, clients), time)
             }
             Row::KeepAlives => kept_alive(servers, time).await,
             Row::Watched => watched(servers).await,
@@ -226,34 +230,48 @@ async fn put(kv: &mut KvClient<Channel>, key: Vec<u8>) {
 
 /// Measures requests from many clients, each with one at a time. `shape` has the numbers of connections and
 /// clients.
-pub async fn requests(servers: &Servers, kind: Kind, shape: (usize, usize), time: Duration) -> Figures {
-    let mut connections = Vec::new();
-    for _ in 0..shape.0 {
-        connections.push(connect(servers).await);
+///
+/// Each core runs a share of the connections on a runtime of its own, which polls its clients in turn. On a
+/// runtime that steals work, a thousand clients overflow the threads' queues; those in the shared queue then
+/// wait many times longer than others, and the 99th percentile would measure the generator.
+pub fn requests(servers: &Servers, kind: Kind, shape: (usize, usize), time: Duration) -> Figures {
+    let (connections, clients) = shape;
+    let threads = thread::available_parallelism().map_or(1, usize::from).min(connections);
+    let connected = Barrier::new(threads + 1);
+    let generate = |first: usize| {
+        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let own = Vec::from_iter((first..connections).step_by(threads));
+        let channels = runtime.block_on(join_all(own.iter().map(|_| connect(servers))));
+        connected.wait();
+        let (end, mut tasks) = (Instant::now() + time, JoinSet::new());
+        for (connection, channel) in own.into_iter().zip(channels) {
+            for client in (connection..clients).step_by(connections) {
+                tasks.spawn_on(repeat(channel.clone(), kind, client, end), runtime.handle());
+            }
+        }
+        runtime.block_on(tasks.join_all()).concat()
+    };
+    thread::scope(|scope| {
+        let running = Vec::from_iter((0..threads).map(|first| scope.spawn(move || generate(first))));
+        connected.wait();
+        let cpu = servers.cpu_us();
+        let took = running.into_iter().flat_map(|thread| thread.join().expect("a client does not panic"));
+        figures(servers, cpu, time, took.collect())
+    })
+}
+
+/// Sends the requests of one client until `end`. Returns their latencies, in microseconds.
+async fn repeat(channel: Channel, kind: Kind, client: usize, end: Instant) -> Vec<u32> {
+    let mut took = Vec::new();
+    for number in client as u64 * 7_919.. {
+        let begun = Instant::now();
+        if begun >= end {
+            break;
+        }
+        one(&channel, kind, number).await;
+        took.push(begun.elapsed().as_micros() as u32);
     }
-    let (cpu, end) = (servers.cpu_us(), Instant::now() + time);
-    let tasks: Vec<_> = (0..shape.1)
-        .map(|client| {
-            let channel = connections[client % connections.len()].clone();
-            tokio::spawn(async move {
-                let mut took = Vec::new();
-                for number in client as u64 * 7_919.. {
-                    let begun = Instant::now();
-                    if begun >= end {
-                        break;
-                    }
-                    one(&channel, kind, number).await;
-                    took.push(begun.elapsed().as_micros() as u32);
-                }
-                took
-            })
-        })
-        .collect();
-    let mut all = Vec::new();
-    for task in tasks {
-        all.extend(task.await.expect("a client does not panic"));
-    }
-    figures(servers, cpu, time, all)
+    took
 }
 
 /// Measures the time from sending a put until each of a thousand watchers receives its event.
