@@ -14,8 +14,8 @@ use tempfile::TempDir;
 /// Time limit for each wait. Generous, because computers that run tests are busy.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Time limit for a node's start, which may compile a module at low priority.
-const START_PATIENCE: Duration = Duration::from_secs(300);
+/// Time limit for a command, or a node's start. Both may compile a module at low priority.
+const COMPILE_PATIENCE: Duration = Duration::from_secs(300);
 
 /// A command that runs the program, without the settings of the user who runs the tests.
 pub fn program() -> Command {
@@ -71,7 +71,7 @@ pub fn run_with(command: &mut Command, input: &[u8]) -> Done {
     // Writing fails if the program ends without reading its input, which is no error here.
     let feeder = thread::spawn(move || stdin.write_all(&input));
     let (stdout, stderr) = (read_all(child.stdout.take()), read_all(child.stderr.take()));
-    let status = wait(&mut child);
+    let status = wait_within(&mut child, COMPILE_PATIENCE);
     let _ = feeder.join().expect("no panic");
     Done {
         code: status.code().unwrap_or(-1),
@@ -91,8 +91,12 @@ fn read_all(from: Option<impl Read + Send + 'static>) -> thread::JoinHandle<Vec<
 
 /// Waits for a process to end. After [`PATIENCE`] kills it and fails the test.
 pub fn wait(child: &mut Child) -> ExitStatus {
-    let status = wait_or_kill(child, PATIENCE);
-    status.unwrap_or_else(|| panic!("process {} did not end within {PATIENCE:?}", child.id()))
+    wait_within(child, PATIENCE)
+}
+
+fn wait_within(child: &mut Child, patience: Duration) -> ExitStatus {
+    let status = wait_or_kill(child, patience);
+    status.unwrap_or_else(|| panic!("process {} did not end within {patience:?}", child.id()))
 }
 
 /// Waits for a process to end. After `patience` kills it and returns `None`.
@@ -188,7 +192,7 @@ impl Node {
             let _ = send.send(lines.next());
             lines.for_each(drop);
         });
-        let ready: Option<Value> = match first.recv_timeout(START_PATIENCE) {
+        let ready: Option<Value> = match first.recv_timeout(COMPILE_PATIENCE) {
             Ok(Some(Ok(line))) => serde_json::from_str(&line).ok(),
             _ => None,
         };
