@@ -1,14 +1,12 @@
 //! The writes of a batch so far, layered over the view that it started from, with a savepoint for each input.
 
-use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter::{Peekable, Rev};
-use std::ops::{Bound, ControlFlow};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::view::{Direction, Span, Table, View, Visitor};
+use super::view::{Direction, Span, Table, View, Visitor, scan_over};
 use crate::error::Fault;
 
 /// A row that the batch has written; `None` if it has deleted it.
@@ -141,32 +139,14 @@ impl Overlay {
         if span.end.is_some_and(|end| end <= span.start) {
             return Ok(());
         }
-        let mut own = Own::of(&self.rows[table as usize], span, direction);
-        let mut ended = false;
-        self.base.scan(table, span, direction, &mut |key, value| {
-            // Overlay rows that come before this key are visited first; one with the same key hides it.
-            while let Some((own_key, row)) = own.next_up_to(key) {
-                let hides = own_key == key;
-                if let Some(row) = row
-                    && visit(own_key, row).is_break()
-                {
-                    ended = true;
-                    return ControlFlow::Break(());
-                }
-                if hides {
-                    return ControlFlow::Continue(());
-                }
-            }
-            let flow = visit(key, value);
-            ended = flow.is_break();
-            flow
-        })?;
-        while let Some((key, row)) = own.next().filter(|_| !ended) {
-            if let Some(row) = row {
-                ended = visit(key, row).is_break();
-            }
+        let end = span.end.map_or(Bound::Unbounded, Bound::Excluded);
+        let own = self.rows[table as usize].range::<[u8], _>((Bound::Included(span.start), end));
+        let own = own.map(|(key, row)| (key, row.as_ref()));
+        let below = |visit: &mut Visitor| self.base.scan(table, span, direction, visit);
+        match direction {
+            Direction::Forward => scan_over(own, direction, below, visit),
+            Direction::Backward => scan_over(own.rev(), direction, below, visit),
         }
-        Ok(())
     }
 
     /// All writes, by table and key.
@@ -178,42 +158,10 @@ impl Overlay {
     }
 }
 
-/// The overlay's rows in a span, in the direction of a scan.
-enum Own<'a> {
-    Forward(Peekable<Range<'a, Vec<u8>, Row>>),
-    Backward(Peekable<Rev<Range<'a, Vec<u8>, Row>>>),
-}
-
-impl<'a> Own<'a> {
-    fn of(rows: &'a BTreeMap<Vec<u8>, Row>, span: Span, direction: Direction) -> Own<'a> {
-        let end = span.end.map_or(Bound::Unbounded, Bound::Excluded);
-        let range = rows.range::<[u8], _>((Bound::Included(span.start), end));
-        match direction {
-            Direction::Forward => Own::Forward(range.peekable()),
-            Direction::Backward => Own::Backward(range.rev().peekable()),
-        }
-    }
-
-    fn next(&mut self) -> Option<(&'a [u8], &'a Row)> {
-        let pair = match self {
-            Own::Forward(range) => range.next(),
-            Own::Backward(range) => range.next(),
-        };
-        pair.map(|(key, row)| (key.as_slice(), row))
-    }
-
-    /// The next row, if it comes no later than `key` in the scan's order.
-    fn next_up_to(&mut self, key: &[u8]) -> Option<(&'a [u8], &'a Row)> {
-        let pair = match self {
-            Own::Forward(range) => range.next_if(|(own, _)| own.as_slice() <= key),
-            Own::Backward(range) => range.next_if(|(own, _)| own.as_slice() >= key),
-        };
-        pair.map(|(key, row)| (key.as_slice(), row))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::ops::ControlFlow;
+
     use super::*;
     use crate::machine::view::MemoryView;
     use proptest::prelude::*;

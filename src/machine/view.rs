@@ -57,6 +57,45 @@ pub trait View: Send + Sync {
     fn scan(&self, table: Table, span: Span, direction: Direction, visit: &mut Visitor) -> Result<(), Fault>;
 }
 
+/// Visits the rows of a layer and those `below` it, in `direction`, until the visitor breaks. A row of the
+/// layer hides the one with its key below; without a value, it is a deletion.
+pub(crate) fn scan_over<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+    layer: impl Iterator<Item = (K, Option<V>)>,
+    direction: Direction,
+    below: impl FnOnce(&mut Visitor) -> Result<(), Fault>,
+    visit: &mut Visitor,
+) -> Result<(), Fault> {
+    let mut layer = layer.peekable();
+    let mut flow = ControlFlow::Continue(());
+    let mut visit_below = |key: &[u8], value: &[u8]| {
+        let is_due = |(own, _): &(K, Option<V>)| match direction {
+            Direction::Forward => own.as_ref() <= key,
+            Direction::Backward => own.as_ref() >= key,
+        };
+        while layer.peek().is_some_and(is_due)
+            && let Some((own, row)) = layer.next()
+        {
+            if let Some(row) = row {
+                visit(own.as_ref(), row.as_ref())?;
+            }
+            if own.as_ref() == key {
+                return ControlFlow::Continue(());
+            }
+        }
+        visit(key, value)
+    };
+    below(&mut |key, value| {
+        flow = visit_below(key, value);
+        flow
+    })?;
+    while flow.is_continue()
+        && let Some((key, row)) = layer.next()
+    {
+        flow = row.map_or(flow, |row| visit(key.as_ref(), row.as_ref()));
+    }
+    Ok(())
+}
+
 /// A view in memory: for the replay of resident machines, and for tests.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryView {

@@ -135,7 +135,7 @@ impl Db {
 
     /// Opens the state database with `families`, and creates those that do not exist.
     pub fn open_state(path: &Path, families: &[FamilyName], sizes: DbOptions) -> Result<Db, Error> {
-        let mut options = state_options(sizes);
+        let mut options = state_options(sizes).map_err(|e| open_error("state", path, &e))?;
         compaction::fit_to_disk(&mut options, path);
         let described = std::iter::once(FamilyName::DEFAULT).chain(families.iter().copied());
         let described =
@@ -193,8 +193,14 @@ impl Db {
 
     /// Creates an empty batch for changes to `families`.
     pub fn changes(&self, families: &[FamilyName]) -> Result<Changes<'_>, Fault> {
+        self.changes_sized(families, 0)
+    }
+
+    /// Creates an empty batch with room for about `bytes` of changes to `families`.
+    pub fn changes_sized(&self, families: &[FamilyName], bytes: usize) -> Result<Changes<'_>, Fault> {
         let families = families.iter().map(|&family| Ok((family, self.family(family)?)));
-        Ok(Changes { batch: WriteBatch::default(), families: families.collect::<Result<_, Fault>>()? })
+        let families = families.collect::<Result<_, Fault>>()?;
+        Ok(Changes { batch: WriteBatch::with_capacity_bytes(bytes), families })
     }
 
     /// Applies `changes`, all or none, and returns when they are as durable as requested.
@@ -290,7 +296,8 @@ impl Db {
         self.db.cf_handle(family.0).ok_or_else(missing)
     }
 
-    fn check(&self) -> Result<(), Fault> {
+    /// Fails if the database has stopped.
+    pub fn check(&self) -> Result<(), Fault> {
         match self.failed.get() {
             None => Ok(()),
             Some(fault) => Err(fault.clone()),
@@ -353,11 +360,6 @@ impl DbSnapshot {
         let mut read = ReadOptions::default();
         read.set_snapshot(&snapshot);
         DbSnapshot { read, snapshot, db }
-    }
-
-    /// The database of the snapshot.
-    pub(super) fn db(&self) -> &Db {
-        &self.db
     }
 
     /// The value of `key` in the snapshot.
@@ -491,15 +493,26 @@ fn log_options(sizes: DbOptions) -> Options {
 
 /// Options of the state database: no write-ahead log, atomic flushes of all column families, fast point
 /// reads.
-fn state_options(sizes: DbOptions) -> Options {
-    let mut options = base_options(sizes);
+fn state_options(sizes: DbOptions) -> Result<Options, rocksdb::Error> {
+    // The Rust crate has no functions for these two.
+    let named = [
+        // Rows arrive sorted, so an insert begins its search at the previous row with the same prefix.
+        "memtable_insert_with_hint_prefix_extractor=capped:8",
+        // A file of the last level is rewritten once no snapshot is older than it. Under load it would be
+        // replaced within seconds anyway.
+        "bottommost_file_compaction_delay=600",
+    ];
+    let mut options = base_options(sizes).get_options_from_string(named.join(";"))?;
+    // Flushed files are a sixth of RocksDB's usual size, and each compaction of them rewrites the whole next
+    // level. Twice as many as usual halve that work, and cost a scan two more files on average.
+    options.set_level_zero_file_num_compaction_trigger(8);
     // A cache without locks, for many threads. 0: it adapts to the size of its blocks by itself.
     let cache = Cache::new_hyper_clock_cache(sizes.block_cache_bytes, 0);
     let mut blocks = block_options(&cache);
     blocks.set_data_block_index_type(rocksdb::DataBlockIndexType::BinaryAndHash);
     options.set_block_based_table_factory(&blocks);
     options.set_atomic_flush(true);
-    // Only a single writer appends a row without a search, if it directly follows the one before.
+    // Concurrent writers could not use the hint for inserts.
     options.set_allow_concurrent_memtable_write(false);
     options.set_enable_write_thread_adaptive_yield(false);
     options.set_write_buffer_size(sizes.write_buffer_bytes / 2);
@@ -508,5 +521,5 @@ fn state_options(sizes: DbOptions) -> Options {
     // A filter answers lookups of missing keys without a search through the rows in memory.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.02);
-    options
+    Ok(options)
 }

@@ -7,8 +7,13 @@
 //! that could still be lost.
 //!
 //! # How
-//! Writes go to memory only (no write-ahead log). Flushes bring them to files, atomically for all column
-//! families and in the order of the writes: so a crash leaves what was there after some write.
+//! Writes go to memory only (no write-ahead log): to the machine's write buffer, and from there to RocksDB's
+//! memtables, thousands of rows at a time. Flushes bring them to files, atomically for all column families
+//! and in the order of the writes: so a crash leaves what was there after some write.
+//!
+//! # Layout
+//! - `packed`: the rows of a write; `buffer`: a machine's latest writes; `write_behind`: drains the buffers
+//! - `view`: reads a machine's rows; `row_cache`: caches them; `generation`: their key prefixes
 //!
 //! # Keys
 //! The prefix of the machine's current [`Generation`] (8 bytes), then the table's own key.
@@ -21,18 +26,23 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use self::generation::{Generation, KeyPrefix, KeyPrefixes};
+pub(crate) use self::packed::PackedRows;
 use self::row_cache::{RowAt, RowCache, Version};
-use self::view::MachineView;
-use super::db::{Changes, Db, DbOptions, DbSnapshot, Durability, FamilyName, IncomingFile, Scan, SortedFile};
+use self::view::{MachineRows, MachineView, TableScan};
+use self::write_behind::{DrainThread, SharedLayers, WriteBehind};
+use super::db::{Changes, Db, DbOptions, Durability, FamilyName, IncomingFile, Scan, SortedFile};
 use super::directory::DirectoryLock;
 use crate::error::{Error, Fault, REPAIR};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
-use crate::machine::view::{Direction, Table, View};
+use crate::machine::view::{Direction, Span, Table, View};
 
+mod buffer;
 mod generation;
+mod packed;
 mod row_cache;
 mod view;
+mod write_behind;
 
 /// The column families: one for each table, in the order of `Table::ALL`, and one for the machines' key
 /// prefixes. Part of the stored format.
@@ -52,10 +62,14 @@ const FILE_BYTES: u64 = 64 << 20;
 /// Files of replaced rows that are dropped in one call.
 const FILES_DROPPED: usize = 2;
 
+/// The write buffers are drained when they have one part in this many of the memory for memtables.
+const DRAIN_SHARE: usize = 8;
+
 /// Memory and file limits of the state database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateSizes {
-    /// Memory for rows that are not in files yet, for all machines together. Allocated on demand.
+    /// Memory for rows that are not in files yet, for all machines together. Up to half as much again holds
+    /// the latest writes. Allocated on demand.
     pub write_buffer_bytes: usize,
     /// Cache for blocks of files. Half as much again caches single rows. Allocated on demand.
     pub block_cache_bytes: usize,
@@ -72,6 +86,8 @@ impl Default for StateSizes {
 /// The state of all machines on this node.
 pub struct StateDb {
     db: Arc<Db>,
+    buffers: Arc<WriteBehind>,
+    _drain_thread: DrainThread,
     cache: Arc<RowCache>,
     progress: Mutex<Progress>,
     places: Mutex<KeyPrefixes>,
@@ -93,11 +109,10 @@ struct Progress {
 /// A consistent snapshot of one machine. Cheap to take; its rows stay on disk as long as it exists.
 #[derive(Clone)]
 pub struct StateSnapshot {
-    pinned: Arc<DbSnapshot>,
+    layers: Arc<SharedLayers>,
     generation: Arc<Generation>,
     version: Version,
-    place: Arc<KeyPrefix>,
-    cache: Arc<RowCache>,
+    rows: MachineRows,
 }
 
 /// Called with each row of a machine; an error ends the scan.
@@ -126,8 +141,11 @@ impl StateDb {
         let places = KeyPrefixes::read(&db)?;
         let opened = read_heads(&db, &places)?;
         let durable: BTreeMap<_, _> = opened.heads.iter().map(|(&group, head)| (group, head.index)).collect();
+        let (buffers, _drain_thread) = WriteBehind::start(db.clone(), write_buffer_bytes / DRAIN_SHARE)?;
         let state = StateDb {
             db,
+            buffers,
+            _drain_thread,
             cache: Arc::new(RowCache::new(block_cache_bytes / 2, crate::time::seed())),
             progress: Mutex::new(Progress { written: durable.clone(), durable }),
             places: Mutex::new(places),
@@ -148,11 +166,7 @@ impl StateDb {
 
     /// A view of a machine's latest rows, which shows later writes, too: for the thread that writes them.
     pub fn view(&self, group: GroupId) -> Arc<dyn View> {
-        Arc::new(MachineView::Latest {
-            db: self.db.clone(),
-            place: self.place(group),
-            cache: self.cache.clone(),
-        })
+        Arc::new(MachineView::Latest(self.rows(group)))
     }
 
     /// A view of a machine's rows as they are now. Later writes do not change it.
@@ -162,17 +176,7 @@ impl StateDb {
 
     /// Takes a snapshot of a machine.
     pub fn snapshot(&self, group: GroupId) -> StateSnapshot {
-        let place = self.place(group);
-        // Locked until the snapshot exists, so that the snapshot has exactly this version and generation.
-        let version = place.version.read();
-        let generation = place.generation.read();
-        StateSnapshot {
-            pinned: Arc::new(DbSnapshot::new(self.db.clone())),
-            generation: generation.clone(),
-            version: *version,
-            place: place.clone(),
-            cache: self.cache.clone(),
-        }
+        self.rows(group).snapshot()
     }
 
     /// Writes the effects of one batch and the applied state after it, all or nothing. Durable after the next
@@ -183,24 +187,34 @@ impl StateDb {
         writes: impl IntoIterator<Item = (Table, K, Option<V>)>,
         head: &AppliedState,
     ) -> Result<(), Fault> {
+        let writes = Vec::from_iter(writes);
+        let rows =
+            writes.iter().map(|(table, key, value)| (*table, key.as_ref(), value.as_ref().map(V::as_ref)));
+        self.write_packed(group, Arc::new(PackedRows::new(rows)), head)
+    }
+
+    /// The same as [`write`](Self::write), without a copy of the rows.
+    pub(crate) fn write_packed(
+        &self,
+        group: GroupId,
+        rows: Arc<PackedRows>,
+        head: &AppliedState,
+    ) -> Result<(), Fault> {
+        self.buffers.make_room()?;
+        let encoded = head.encode();
+        let head_row = PackedRows::new(std::iter::once((Table::Head, AppliedState::KEY, Some(&*encoded))));
         let place = self.place(group);
         let mut version = place.version.write();
         version.writes += 1;
         let generation = place.now();
-        let mut changes = self.db.changes(&FAMILIES)?;
         let mut key = Vec::with_capacity(64);
-        for (table, row, value) in writes {
-            generation.set_key(&mut key, row.as_ref());
-            if RowCache::covers(table) {
-                self.cache
-                    .update(RowAt { table, key: &key, version: *version }, value.as_ref().map(V::as_ref));
-            }
-            match value {
-                Some(value) => changes.put(family(table), &key, value.as_ref()),
-                None => changes.delete(family(table), &key),
-            }
+        for (table, row, value) in rows.iter().filter(|(table, ..)| RowCache::covers(*table)) {
+            generation.set_key(&mut key, row);
+            self.cache.update(RowAt { table, key: &key, version: *version }, value);
         }
-        self.write_head(changes, group, &generation, head)
+        self.buffers.push(generation, [rows, Arc::new(head_row)]);
+        self.progress.lock().written.insert(group, head.index);
+        Ok(())
     }
 
     /// Removes the rows of a machine's table before `end`, which the machine no longer needs. They may
@@ -209,7 +223,7 @@ impl StateDb {
         let generation = self.place(group).now();
         let mut changes = self.db.changes(&FAMILIES)?;
         changes.delete_range(family(table), generation.start(), &generation.key(end));
-        let write = || self.db.write(changes, Durability::Memory);
+        let write = || self.write_unbuffered(changes);
         if RowCache::covers(table) { self.place(group).change_uncached(write) } else { write() }
     }
 
@@ -219,6 +233,7 @@ impl StateDb {
         let _flushing = self.flushing.lock();
         // Read before the flush begins, which may or may not include later writes.
         let written = self.progress.lock().written.clone();
+        self.buffers.drain()?;
         self.db.flush(&FAMILIES)?;
         let mut progress = self.progress.lock();
         let Progress { written: now, durable } = &mut *progress;
@@ -238,6 +253,7 @@ impl StateDb {
         let _dropping = self.dropping.lock();
         let mut changes = self.db.changes(&FAMILIES)?;
         self.place(group).change_uncached(|| {
+            self.buffers.drain()?;
             let generations = self.places.lock().drop_group(group, &mut changes);
             for generation in generations {
                 delete_rows(&mut changes, &generation);
@@ -291,6 +307,8 @@ impl StateDb {
 
     /// Ends running compactions, after the last write.
     pub(crate) fn end_compactions(&self) {
+        // A failure has stopped the database, and the next start replays the log.
+        let _ = self.buffers.drain();
         self.db.end_compactions();
     }
 
@@ -312,7 +330,7 @@ impl StateDb {
         let generation = self.place(group).now();
         let mut changes = self.db.changes(&FAMILIES)?;
         changes.put(family(Table::Head), &generation.key(HALTED_KEY), note);
-        self.db.write(changes, Durability::Memory)?;
+        self.write_unbuffered(changes)?;
         self.flush().map(drop)
     }
 
@@ -324,6 +342,10 @@ impl StateDb {
     /// The failure that stopped the database, if one did.
     pub fn failure(&self) -> Option<Fault> {
         self.db.failure()
+    }
+
+    fn rows(&self, group: GroupId) -> MachineRows {
+        MachineRows { buffers: self.buffers.clone(), place: self.place(group), cache: self.cache.clone() }
     }
 
     fn place(&self, group: GroupId) -> Arc<KeyPrefix> {
@@ -339,6 +361,7 @@ impl StateDb {
             // Locked, so that nobody begins to read the machine meanwhile.
             let mut version = place.version.write();
             version.epoch += 1;
+            self.buffers.drain()?;
             let mut now = place.generation.write();
             let mut changes = self.db.changes(&FAMILIES)?;
             generation::note_next(&mut changes, &now, &next);
@@ -355,17 +378,10 @@ impl StateDb {
         Ok(())
     }
 
-    fn write_head(
-        &self,
-        mut changes: Changes,
-        group: GroupId,
-        generation: &Generation,
-        head: &AppliedState,
-    ) -> Result<(), Fault> {
-        changes.put(family(Table::Head), &generation.key(AppliedState::KEY), &head.encode());
-        self.db.write(changes, Durability::Memory)?;
-        self.progress.lock().written.insert(group, head.index);
-        Ok(())
+    /// Writes `changes` to RocksDB, after all writes so far.
+    fn write_unbuffered(&self, changes: Changes) -> Result<(), Fault> {
+        self.buffers.drain()?;
+        self.db.write(changes, Durability::Memory)
     }
 
     fn forget_progress(&self, group: GroupId) {
@@ -408,7 +424,9 @@ impl Replacement<'_> {
         self.replace_rows()?;
         let mut changes = self.state.db.changes(&FAMILIES)?;
         changes.delete(family(Table::Head), &self.generation.key(REPLACING_KEY));
-        self.state.write_head(changes, self.generation.group(), &self.generation, head)?;
+        changes.put(family(Table::Head), &self.generation.key(AppliedState::KEY), &head.encode());
+        self.state.write_unbuffered(changes)?;
+        self.state.progress.lock().written.insert(self.generation.group(), head.index);
         self.state.flush().map(|_| ())
     }
 
@@ -445,15 +463,9 @@ impl StateSnapshot {
     pub fn rows(&self, visit: &mut RowVisitor) -> Result<(), Fault> {
         let mut ended = Ok(());
         for table in Table::ALL {
-            let all = Scan {
-                family: family(table),
-                start: self.generation.start(),
-                end: &self.generation.end(),
-                direction: Direction::Forward,
-                cache: false,
-            };
-            self.pinned.scan(all, &mut |key, value| {
-                let row = &key[8..];
+            let span = Span { start: &[], end: None };
+            let all = TableScan { table, span, direction: Direction::Forward, cache: false };
+            all.run(self, &mut |row, value| {
                 if table == Table::Head && [AppliedState::KEY, HALTED_KEY].contains(&row) {
                     return ControlFlow::Continue(());
                 }

@@ -170,7 +170,7 @@ impl Node {
             let applier = replica.applier();
             let ours = applier.lockstep();
             let (agreed, differed) = consistency_check::parting(question.passed(), ours.passed());
-            let effects = differed.and_then(|at| ours.did(at)).map(|did| Effects::of(&did.applied));
+            let effects = differed.and_then(|at| ours.did(at)).map(|did| Effects::of(&did.applied()));
             Compared::new(agreed, differed, effects)
         })
         .await
@@ -189,7 +189,7 @@ fn explain(replica: &Replica, why: &str, at: Index, leader: NodeId, compared: Co
         explanation.set_operations(&batch);
     }
     match (here, compared.effects) {
-        (Some(did), Some(theirs)) => explanation.compare(&Effects::of(&did.applied), &theirs),
+        (Some(did), Some(theirs)) => explanation.compare(&Effects::of(&did.applied()), &theirs),
         (None, _) => explanation.unknown = forgotten("this replica", differed),
         (_, None) => explanation.unknown = forgotten("the leader", differed),
     }

@@ -29,11 +29,14 @@ use crate::machine::stored::Stored;
 use crate::machine::verdicts::{Next, Permission, Verdicts};
 use crate::machine::view::{Table, View};
 use crate::node::replica::background_tasks::BackgroundTask;
-use crate::node::replica::consistency_check::{self, EffectBudget, EffectHistory, HashMismatch};
+use crate::node::replica::consistency_check::{
+    self, BatchEffects, EffectBudget, EffectHistory, HashMismatch,
+};
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::raft_loop::{RaftRequest, Waiter};
 use crate::node::rpc::OutcomeWithReason;
 use crate::storage::entry::{Entry, EntryKind};
+use crate::storage::state::PackedRows;
 use crate::trace::TraceContext;
 use crate::wakeup;
 use crate::wasm::instance::take_fuel_used;
@@ -215,10 +218,10 @@ impl Applier {
                 continue;
             }
             match self.decide(replica, context).and_then(|()| self.apply(replica, &placed.entry, context)) {
-                Ok(Some(applied)) => {
+                Ok(Some((applied, rows))) => {
                     wakeup::batch(|| answer(placed.waiters, &applied));
                     wakeup::batch(|| tell_watchers(replica, &applied));
-                    self.remember(placed.entry.data, applied, context);
+                    self.remember(placed.entry.data, applied, rows, context);
                 }
                 Ok(None) => self.answer_empty(placed),
                 Err(ApplyError::NeedsVerdict(offset)) => {
@@ -299,9 +302,9 @@ impl Applier {
     }
 
     /// Keeps the effects of a batch for a while, so that diverged replicas can find their first difference.
-    fn remember(&mut self, batch: Bytes, applied: Applied, context: &NodeContext) {
+    fn remember(&mut self, batch: Bytes, applied: Applied, rows: Arc<PackedRows>, context: &NodeContext) {
         if context.net.is_some() {
-            self.lockstep.keep(batch, Applied { notes: Vec::new(), ..applied }, context.machines());
+            self.lockstep.keep(BatchEffects::new(batch, applied, rows), context.machines());
         }
     }
 
@@ -310,13 +313,14 @@ impl Applier {
         &self.lockstep
     }
 
-    /// Applies an entry. Returns `None` if it carries no batch and only advances the index.
+    /// Applies an entry, and returns its effects with the rows as they were written. Returns `None` if it
+    /// carries no batch and only advances the index.
     fn apply(
         &mut self,
         replica: &Replica,
         entry: &Entry,
         context: &NodeContext,
-    ) -> Result<Option<Applied>, ApplyError> {
+    ) -> Result<Option<(Applied, Arc<PackedRows>)>, ApplyError> {
         if entry.kind != EntryKind::Batch || entry.data.is_empty() {
             self.head.index = entry.index;
             context.state.write(self.group, no_rows(), &self.head)?;
@@ -328,8 +332,9 @@ impl Applier {
         self.lockstep.check(&batch).map_err(ApplyError::Differs)?;
         let spans = self.spans(entry.index, &batch, context);
         let applied = self.run(entry.index, &batch, replica, context)?;
-        let rows = applied.writes.iter().map(|w| (w.table, &w.key, w.value.as_ref()));
-        context.state.write(self.group, rows, &applied.head)?;
+        let rows = applied.writes.iter().map(|write| (write.table, &*write.key, write.value.as_deref()));
+        let rows = Arc::new(PackedRows::new(rows));
+        context.state.write_packed(self.group, rows.clone(), &applied.head)?;
         let trimmed = applied.head.history_first > self.head.history_first;
         let forked = applied.head.history_first > self.head.revision.next();
         self.head = applied.head;
@@ -350,7 +355,7 @@ impl Applier {
         replica.usage.lock().count(&batch, &applied.outcomes);
         context.note_written(entry.data.len() as u64);
         context.metrics.batch_applied(batch.operations.len(), context.clock.elapsed_ns() - begun_ns);
-        Ok(Some(applied))
+        Ok(Some((applied, rows)))
     }
 
     /// The trace spans of the batch's traced operations.

@@ -25,6 +25,7 @@ use crate::machine::apply::Applied;
 use crate::machine::batch::{Act, AppliedState, Batch, HashCheck, Operation};
 use crate::machine::outcome::Outcome;
 use crate::machine::overlay::Write;
+use crate::storage::state::PackedRows;
 
 /// Number of batches whose hashes are kept. A hash check names an index that the leader had applied when it
 /// proposed the check, so it soon follows that index in the log. This is twice the distance between two
@@ -86,9 +87,33 @@ struct AppliedBatch {
 pub struct BatchEffects {
     /// The entry's bytes.
     pub batch: Bytes,
-    /// Its effects.
-    pub applied: Applied,
+    /// Its effects without the writes, which are in `rows`.
+    applied: Applied,
+    rows: Arc<PackedRows>,
+    /// The memory for all this.
     bytes: usize,
+}
+
+impl BatchEffects {
+    /// The effects of `batch`. `rows` has the writes of `applied`.
+    pub fn new(batch: Bytes, applied: Applied, rows: Arc<PackedRows>) -> BatchEffects {
+        let bytes = cost(&batch, &applied);
+        BatchEffects {
+            batch,
+            applied: Applied { writes: Vec::new(), notes: Vec::new(), ..applied },
+            rows,
+            bytes,
+        }
+    }
+
+    /// The effects as they were applied.
+    pub fn applied(&self) -> Applied {
+        let rows = &self.rows;
+        let write =
+            |row| Write { table: rows.table(row), key: rows.key(row).to_vec(), value: rows.value(row) };
+        let writes = (0..rows.len()).map(write).collect();
+        Applied { outcomes: self.applied.outcomes.clone(), writes, notes: Vec::new(), ..self.applied }
+    }
 }
 
 /// A hash check that this replica fails.
@@ -122,14 +147,15 @@ impl EffectHistory {
     }
 
     /// Keeps the effects of the batch that was recorded last. `machines` share the node's memory.
-    pub fn keep(&mut self, batch: Bytes, applied: Applied, machines: usize) {
+    pub fn keep(&mut self, effects: BatchEffects, machines: usize) {
         let limit = self.limit(machines);
-        let bytes = cost(&batch, &applied);
+        let bytes = effects.bytes;
         self.bytes_since_beacon = self.bytes_since_beacon.saturating_add(bytes);
-        let Some(last) = self.passed.back_mut().filter(|last| last.index == applied.head.index) else {
+        let Some(last) = self.passed.back_mut().filter(|last| last.index == effects.applied.head.index)
+        else {
             return;
         };
-        last.did = Some(Box::new(BatchEffects { batch, applied, bytes }));
+        last.did = Some(Box::new(effects));
         self.bytes += bytes;
         self.memory.bytes.fetch_add(bytes, Ordering::Relaxed);
         while self.bytes > limit && self.first_kept < self.passed.len() {
@@ -286,7 +312,8 @@ mod tests {
         lockstep.note(&head);
         let applied =
             Applied { outcomes: vec![], writes: vec![], head, notes: Vec::new(), one_by_one: false };
-        lockstep.keep(vec![0; bytes - BATCH_BYTES].into(), applied, machines);
+        let rows = Arc::new(PackedRows::new(std::iter::empty()));
+        lockstep.keep(BatchEffects::new(vec![0; bytes - BATCH_BYTES].into(), applied, rows), machines);
     }
 
     #[test]

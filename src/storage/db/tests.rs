@@ -32,12 +32,12 @@ fn the_log_is_compacted_during_a_long_compaction_of_the_state() {
         let families = vec![ColumnFamilyDescriptor::new("default", options.clone())];
         Db::open("state", &place.path().join("state"), options, families).unwrap()
     };
-    let state = open_state(state_options(SIZES));
+    let state = open_state(state_options(SIZES).unwrap());
     // Two files with the same keys have to be merged.
     add_file(&state, 2_000);
     add_file(&state, 2_000);
     drop(state);
-    let mut slow = state_options(SIZES);
+    let mut slow = state_options(SIZES).unwrap();
     // Eight seconds: other tests use the same threads, so the log may have to wait for theirs.
     slow.set_ratelimiter(256 << 10, 100_000, 10);
     let state = open_state(slow);

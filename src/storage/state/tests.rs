@@ -568,3 +568,108 @@ fn readers_cache_no_stale_rows_beside_a_writer() {
         }
     });
 }
+
+type Model = BTreeMap<String, String>;
+
+fn assert_has(view: &dyn View, model: &Model, keys: &[String]) {
+    let mut expected = Vec::from_iter(model.clone());
+    assert_eq!(rows(view, Table::Events, ALL, Direction::Forward), expected);
+    expected.reverse();
+    assert_eq!(rows(view, Table::Events, ALL, Direction::Backward), expected);
+    for key in keys {
+        let value = model.get(key).map(|value| value.clone().into_bytes());
+        assert_eq!(view.get(Table::Events, key.as_bytes()).unwrap(), value, "{key}");
+    }
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(24))]
+
+    #[test]
+    fn drains_change_no_view(steps in proptest::collection::vec([0..20_usize, 0..60], 200)) {
+        let keys = Vec::from_iter((0..10).map(|key| key.to_string()));
+        let place = tempfile::tempdir().unwrap();
+        let (state, _) = open(place.path());
+        let (mut models, mut snapshots) = ([Model::new(), Model::new()], Vec::new());
+        for (number, [step, choice]) in steps.into_iter().enumerate() {
+            let (group, key) = (GroupId(1 + choice as u64 % 2), &keys[choice / 2 % keys.len()]);
+            let model = &mut models[choice % 2];
+            match step {
+                0..2 => state.buffers.drain().unwrap(),
+                2 => {
+                    state.remove_before(group, Table::Events, key.as_bytes()).unwrap();
+                    *model = model.split_off(key);
+                }
+                3..6 => snapshots.push((state.snapshot_view(group), model.clone())),
+                6..9 => {
+                    state.write(group, [(Table::Events, key, None::<&str>)], &head(1)).unwrap();
+                    model.remove(key);
+                }
+                9..17 => {
+                    state.write(group, [(Table::Events, key, Some(number.to_string()))], &head(1)).unwrap();
+                    model.insert(key.clone(), number.to_string());
+                }
+                _ => assert_has(&*state.view(group), model, &keys),
+            }
+        }
+        snapshots.iter().for_each(|(view, model)| assert_has(&**view, model, &keys));
+    }
+}
+
+#[test]
+fn a_snapshot_has_whole_writes_while_buffers_are_drained() {
+    const KEYS: u64 = 50;
+    let place = tempfile::tempdir().unwrap();
+    let (state, _) = open(place.path());
+    let keys = Vec::from_iter((0..KEYS).map(|key| format!("{key:02}")));
+    // Each write replaces the oldest of the keys, so the rows follow from the applied index.
+    let row = |index: u64| (keys[(index % KEYS) as usize].clone(), index.to_string());
+    let model_at = |index: u64| Model::from_iter((index.saturating_sub(KEYS) + 1..=index).map(row));
+    let checks = std::sync::atomic::AtomicUsize::new(0);
+    let goes_on = || checks.load(std::sync::atomic::Ordering::Relaxed) < 300;
+    state.write(GroupId(1), NONE, &head(0)).unwrap();
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            while goes_on() {
+                let view = state.snapshot_view(GroupId(1));
+                let stored = view.get(Table::Head, AppliedState::KEY).unwrap().unwrap();
+                assert_has(&*view, &model_at(AppliedState::decode(&stored).unwrap().index.0), &keys);
+                checks.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            }
+        });
+        let mut drain = scope.spawn(|| ());
+        for index in (1..).take_while(|_| !reader.is_finished()) {
+            let (key, value) = row(index);
+            state.write(GroupId(1), [(Table::Events, key, Some(value))], &head(index)).unwrap();
+            if drain.is_finished() {
+                drain = scope.spawn(|| state.buffers.drain().unwrap());
+            }
+            assert_has(&*state.view(GroupId(1)), &model_at(index), &keys[..5]);
+        }
+    });
+}
+
+/// Writes one row, and returns a handle that shows whether it is still in a buffer.
+fn write_watched(state: &StateDb, group: GroupId, index: u64, value: &[u8]) -> std::sync::Weak<PackedRows> {
+    let rows = Arc::new(PackedRows::new(std::iter::once((Table::Events, &b"row"[..], Some(value)))));
+    state.write_packed(group, rows.clone(), &head(index)).unwrap();
+    Arc::downgrade(&rows)
+}
+
+#[test]
+fn buffers_are_bounded_and_idle_machines_keep_none() {
+    const VALUE_BYTES: usize = 1 << 20;
+    let place = tempfile::tempdir().unwrap();
+    let (state, _) = open(place.path());
+    let of_idle = write_watched(&state, GroupId(1), 1, b"idle");
+    let idle = state.snapshot_view(GroupId(1));
+    let writes_max = StateSizes::default().write_buffer_bytes / 2 / VALUE_BYTES + 2;
+    let (value, mut written) = (vec![0; VALUE_BYTES], Vec::new());
+    for index in 1..100 {
+        written.push(write_watched(&state, GroupId(2), index, &value));
+        let buffered = written.iter().filter(|rows| rows.strong_count() > 0).count();
+        assert!(buffered <= writes_max, "{buffered} writes are in memory");
+    }
+    assert_eq!(of_idle.strong_count(), 0);
+    assert_eq!(idle.get(Table::Events, b"row").unwrap().as_deref(), Some(&b"idle"[..]));
+}

@@ -1,45 +1,88 @@
-//! Reads one machine's tables from the state database, through the row cache.
+//! Reads one machine's tables: from the row cache, the machine's write buffers and RocksDB, in that order.
 
 use std::sync::Arc;
 
+use super::buffer::BufferSnapshot;
 use super::generation::{Generation, KeyPrefix};
 use super::row_cache::{RowAt, RowCache};
+use super::write_behind::{Buffered, WriteBehind};
 use super::{StateSnapshot, family};
 use crate::error::Fault;
-use crate::machine::view::{Direction, Span, Table, View, Visitor};
-use crate::storage::db::{Db, Scan};
+use crate::machine::view::{Direction, Span, Table, View, Visitor, scan_over};
+use crate::storage::db::Scan;
+
+/// Bytes of the machine's prefix in a key of RocksDB.
+const PREFIX_BYTES: usize = 8;
+
+/// The parts of the state database that hold one machine's rows.
+#[derive(Clone)]
+pub struct MachineRows {
+    pub buffers: Arc<WriteBehind>,
+    pub place: Arc<KeyPrefix>,
+    pub cache: Arc<RowCache>,
+}
+
+impl MachineRows {
+    /// Takes a snapshot of the rows.
+    pub fn snapshot(self) -> StateSnapshot {
+        // Locked until the snapshot exists, so that the snapshot has exactly this version and generation.
+        let locked = self.place.version.read();
+        let (version, generation) = (*locked, self.place.generation.read().clone());
+        let layers = self.buffers.snapshot(generation.group());
+        drop(locked);
+        StateSnapshot { layers, generation, version, rows: self }
+    }
+}
 
 /// The latest rows of a machine, or those of a snapshot.
 pub enum MachineView {
-    Latest { db: Arc<Db>, place: Arc<KeyPrefix>, cache: Arc<RowCache> },
+    Latest(MachineRows),
     Pinned(StateSnapshot),
 }
 
 impl MachineView {
+    fn rows(&self) -> &MachineRows {
+        match self {
+            MachineView::Latest(rows) => rows,
+            MachineView::Pinned(snapshot) => &snapshot.rows,
+        }
+    }
+
     fn generation(&self) -> Generation {
         match self {
-            MachineView::Latest { place, .. } => place.now(),
+            MachineView::Latest(rows) => rows.place.now(),
             MachineView::Pinned(snapshot) => *snapshot.generation,
         }
     }
 
-    fn get_stored(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+    fn get_uncached(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+        let find = |buffered: &Buffered| {
+            let row = buffered.iter().flatten().find_map(|buffer| buffer.get(table, &key[PREFIX_BYTES..]))?;
+            Some(Ok(row.map(|value| value.to_vec())))
+        };
         match self {
-            MachineView::Latest { db, .. } => db.get(family(table), key),
-            MachineView::Pinned(snapshot) => snapshot.pinned.get(family(table), key),
+            MachineView::Latest(MachineRows { buffers, place, .. }) => {
+                find(&buffers.buffered(place.now().group()))
+                    .unwrap_or_else(|| buffers.db().get(family(table), key))
+            }
+            MachineView::Pinned(snapshot) => {
+                let layers = snapshot.layers.lock().clone();
+                find(&layers.buffered).unwrap_or_else(|| layers.stored.get(family(table), key))
+            }
         }
     }
 
     fn get_cached(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        let (db, place, cache, version) = match self {
-            MachineView::Latest { db, place, cache } => (&**db, place, cache, *place.version.read()),
-            MachineView::Pinned(of) => (of.pinned.db(), &of.place, &of.cache, of.version),
+        let MachineRows { place, cache, .. } = self.rows();
+        let version = match self {
+            MachineView::Latest(_) => *place.version.read(),
+            MachineView::Pinned(snapshot) => snapshot.version,
         };
         let row = RowAt { table, key, version };
         if let Some(value) = cache.get(row) {
-            return db.failure().map_or(Ok(value), Err);
+            return Ok(value);
         }
-        let value = self.get_stored(table, key)?;
+        let value = self.get_uncached(table, key)?;
         // A write since this version may have changed the row.
         if let Some(_latest) = place.version.try_read().filter(|latest| **latest == version) {
             cache.insert(row, value.as_deref());
@@ -50,14 +93,15 @@ impl MachineView {
 
 impl View for MachineView {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+        self.rows().buffers.db().check()?;
         // Short keys need no allocation, and most are short.
         let generation = self.generation();
         let mut short = [0; 128];
         let long;
-        let key = match short.get_mut(..8 + key.len()) {
+        let key = match short.get_mut(..PREFIX_BYTES + key.len()) {
             Some(whole) => {
-                whole[..8].copy_from_slice(generation.start());
-                whole[8..].copy_from_slice(key);
+                whole[..PREFIX_BYTES].copy_from_slice(generation.start());
+                whole[PREFIX_BYTES..].copy_from_slice(key);
                 &*whole
             }
             None => {
@@ -65,18 +109,54 @@ impl View for MachineView {
                 &long
             }
         };
-        if RowCache::covers(table) { self.get_cached(table, key) } else { self.get_stored(table, key) }
+        if RowCache::covers(table) { self.get_cached(table, key) } else { self.get_uncached(table, key) }
     }
 
     fn scan(&self, table: Table, span: Span, direction: Direction, visit: &mut Visitor) -> Result<(), Fault> {
-        let generation = self.generation();
+        let scan = TableScan { table, span, direction, cache: true };
+        match self {
+            MachineView::Latest(rows) => scan.run(&rows.clone().snapshot(), visit),
+            MachineView::Pinned(snapshot) => scan.run(snapshot, visit),
+        }
+    }
+}
+
+/// A scan over a span of a machine's table.
+pub struct TableScan<'a> {
+    pub table: Table,
+    pub span: Span<'a>,
+    pub direction: Direction,
+    /// Whether blocks that are read go into the cache.
+    pub cache: bool,
+}
+
+impl TableScan<'_> {
+    /// Visits the rows of `snapshot` until the visitor breaks.
+    pub fn run(&self, snapshot: &StateSnapshot, visit: &mut Visitor) -> Result<(), Fault> {
+        let TableScan { table, span, direction, cache } = *self;
+        let (generation, layers) = (&snapshot.generation, snapshot.layers.lock().clone());
         let start = generation.key(span.start);
         let end = span.end.map_or_else(|| generation.end().to_vec(), |end| generation.key(end));
-        let scan = Scan { family: family(table), start: &start, end: &end, direction, cache: true };
-        let mut visit = |key: &[u8], value: &[u8]| visit(&key[8..], value);
-        match self {
-            MachineView::Latest { db, .. } => db.scan(scan, &mut visit),
-            MachineView::Pinned(snapshot) => snapshot.pinned.scan(scan, &mut visit),
+        let scan = Scan { family: family(table), start: &start, end: &end, direction, cache };
+        let stored = |visit: &mut Visitor| {
+            layers.stored.scan(scan, &mut |key, value| visit(&key[PREFIX_BYTES..], value))
+        };
+        let [newer, older] = &layers.buffered;
+        self.over(newer, |visit| self.over(older, stored, visit), visit)
+    }
+
+    /// Visits the rows of `buffer`, and those of `below` that it does not hide.
+    fn over(
+        &self,
+        buffer: &Option<BufferSnapshot>,
+        below: impl FnOnce(&mut Visitor) -> Result<(), Fault>,
+        visit: &mut Visitor,
+    ) -> Result<(), Fault> {
+        match buffer {
+            Some(rows) => {
+                scan_over(rows.scan(self.table, self.span, self.direction), self.direction, below, visit)
+            }
+            None => below(visit),
         }
     }
 }

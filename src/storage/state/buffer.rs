@@ -1,0 +1,318 @@
+//! A machine's write buffer: its latest writes, which are not in RocksDB yet.
+//!
+//! A write only appends its rows. Readers build the indexes that they need, for the table that they read: a
+//! hash table for point reads, a sorted list for scans. Most point reads end at the row cache, so most rows
+//! are never indexed.
+//!
+//! Promises: a [`BufferSnapshot`] shows the last version of each row among its writes, and no later write.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use foldhash::quality::FixedState;
+use parking_lot::{Mutex, MutexGuard};
+
+use super::packed::PackedRows;
+use crate::machine::view::{Direction, Span, Table};
+
+/// A scan takes this many keys from the index at first, and twice as many each further time.
+const PAGE_KEYS_MIN: usize = 4;
+/// A scan takes at most this many keys at a time, so that other readers do not wait long.
+const PAGE_KEYS_MAX: usize = 256;
+
+/// A key and its value; `None` if the row is deleted.
+type Row = (Vec<u8>, Option<Bytes>);
+
+/// The buffered writes of one machine.
+pub struct WriteBuffer {
+    /// Apart from `index`, so that a write never waits for a reader.
+    writes: Mutex<Vec<Arc<PackedRows>>>,
+    index: Mutex<BufferIndex>,
+}
+
+/// The first writes of a buffer.
+#[derive(Clone)]
+pub struct BufferSnapshot {
+    buffer: Arc<WriteBuffer>,
+    writes: usize,
+}
+
+struct BufferIndex {
+    /// The writes that readers have asked for so far.
+    writes: Vec<Arc<PackedRows>>,
+    hasher: FixedState,
+    hashed: [HashIndex; Table::ALL.len()],
+    sorted: [SortedIndex; Table::ALL.len()],
+}
+
+/// The position of a row in a buffer.
+#[derive(Clone, Copy)]
+struct RowId {
+    write: u32,
+    row: u32,
+}
+
+/// The rows of a table by the hashes of their keys.
+#[derive(Default)]
+struct HashIndex {
+    /// The number of writes that it covers.
+    writes: usize,
+    /// For each hash, its last element of `rows`.
+    newest: HashMap<u64, u32, FixedState>,
+    /// Each row, with the previous element that has the same hash.
+    rows: Vec<(RowId, Option<u32>)>,
+}
+
+/// The rows of a table in the order of their keys, and the versions of a key from the oldest to the newest.
+#[derive(Default)]
+struct SortedIndex {
+    /// The number of writes that it covers.
+    writes: usize,
+    rows: Vec<RowId>,
+}
+
+impl WriteBuffer {
+    /// With a secret `seed`, clients cannot choose keys whose hashes collide.
+    pub fn new(seed: u64) -> WriteBuffer {
+        let (writes, hashed, sorted) = Default::default();
+        let index = BufferIndex { writes, hasher: FixedState::with_seed(seed), hashed, sorted };
+        WriteBuffer { writes: Mutex::default(), index: Mutex::new(index) }
+    }
+
+    /// Appends a write.
+    pub fn push(&self, rows: Arc<PackedRows>) {
+        self.writes.lock().push(rows);
+    }
+
+    /// The writes so far.
+    pub fn snapshot(self: &Arc<Self>) -> BufferSnapshot {
+        BufferSnapshot { buffer: self.clone(), writes: self.writes.lock().len() }
+    }
+
+    /// Visits the last version of each row, in the order of tables and keys.
+    pub fn visit_sorted(&self, mut visit: impl FnMut(Table, &[u8], Option<&[u8]>)) {
+        let writes = self.writes.lock().clone();
+        let mut tables: [Vec<_>; Table::ALL.len()] = Default::default();
+        for (table, key, value) in writes.iter().flat_map(|rows| rows.iter()) {
+            tables[table as usize].push((key, value));
+        }
+        for (table, mut rows) in Table::ALL.into_iter().zip(tables) {
+            // The sort is stable: the versions of a key stay in their order.
+            rows.sort_by_key(|(key, _)| *key);
+            for versions in rows.chunk_by(|(one, _), (other, _)| one == other) {
+                let (key, value) = versions[versions.len() - 1];
+                visit(table, key, value);
+            }
+        }
+    }
+}
+
+impl BufferSnapshot {
+    /// The value of a row or its deletion; `None` if the row was not written.
+    pub fn get(&self, table: Table, key: &[u8]) -> Option<Option<Bytes>> {
+        let BufferIndex { writes, hasher, hashed, .. } = &mut *self.index();
+        let hashed = &mut hashed[table as usize];
+        hashed.catch_up(writes, table, hasher);
+        let mut next = hashed.newest.get(&hasher.hash_one(key)).copied();
+        while let Some((id, previous)) = next.map(|at| hashed.rows[at as usize]) {
+            if self.shows(id) && id.key(writes) == key {
+                return Some(id.value(writes));
+            }
+            next = previous;
+        }
+        None
+    }
+
+    /// The rows of `span` that were written or deleted, in `direction`.
+    pub fn scan(&self, table: Table, span: Span, direction: Direction) -> impl Iterator<Item = Row> {
+        let mut start = Bound::Included(span.start.to_vec());
+        let mut end = span.end.map(<[u8]>::to_vec);
+        let mut keys_max = PAGE_KEYS_MIN;
+        let pages = std::iter::from_fn(move || {
+            let rest = (start.as_ref().map(Vec::as_slice), end.as_deref());
+            let (rows, last) = self.page(table, rest, direction, keys_max)?;
+            match direction {
+                Direction::Forward => start = Bound::Excluded(last),
+                Direction::Backward => end = Some(last),
+            }
+            keys_max = PAGE_KEYS_MAX.min(2 * keys_max);
+            Some(rows)
+        });
+        pages.flatten()
+    }
+
+    /// Reads the next keys between `start` and `end`. Returns the rows that this snapshot has of them, and
+    /// the last of the keys; `None` if there are no keys.
+    fn page(
+        &self,
+        table: Table,
+        (start, end): (Bound<&[u8]>, Option<&[u8]>),
+        direction: Direction,
+        keys_max: usize,
+    ) -> Option<(Vec<Row>, Vec<u8>)> {
+        let BufferIndex { writes, sorted, .. } = &mut *self.index();
+        let sorted = &mut sorted[table as usize];
+        sorted.catch_up(writes, table);
+        let is_before = |id: &RowId| match start {
+            Bound::Included(start) => id.key(writes) < start,
+            Bound::Excluded(start) => id.key(writes) <= start,
+            Bound::Unbounded => false,
+        };
+        let mut rest = &sorted.rows[sorted.rows.partition_point(is_before)..];
+        rest = &rest[..rest.partition_point(|id| end.is_none_or(|end| id.key(writes) < end))];
+        let (mut rows, mut last) = (Vec::new(), None);
+        for versions in std::iter::from_fn(|| take_key(&mut rest, writes, direction)).take(keys_max) {
+            let key = versions[0].key(writes);
+            let shown = &versions[..versions.partition_point(|id| self.shows(*id))];
+            rows.extend(shown.last().map(|id| (key.to_vec(), id.value(writes))));
+            last = Some(key);
+        }
+        Some((rows, last?.to_vec()))
+    }
+
+    fn shows(&self, id: RowId) -> bool {
+        (id.write as usize) < self.writes
+    }
+
+    /// Locks the index, with at least the writes of this snapshot.
+    fn index(&self) -> MutexGuard<'_, BufferIndex> {
+        let mut index = self.buffer.index.lock();
+        let known = index.writes.len();
+        if known < self.writes {
+            index.writes.extend_from_slice(&self.buffer.writes.lock()[known..self.writes]);
+        }
+        index
+    }
+}
+
+/// Removes the versions of the next key from `sorted`, and returns them.
+fn take_key<'s>(
+    sorted: &mut &'s [RowId],
+    writes: &[Arc<PackedRows>],
+    direction: Direction,
+) -> Option<&'s [RowId]> {
+    let rows = *sorted;
+    // Most keys have one version. A few, such as counters, have thousands.
+    match (direction, rows) {
+        (_, []) => None,
+        (Direction::Forward, [first, second, ..]) if first.key(writes) == second.key(writes) => {
+            sorted.split_off(..rows.partition_point(|id| id.key(writes) == first.key(writes)))
+        }
+        (Direction::Backward, [.., second, first]) if first.key(writes) == second.key(writes) => {
+            sorted.split_off(rows.partition_point(|id| id.key(writes) != first.key(writes))..)
+        }
+        (Direction::Forward, _) => sorted.split_off(..1),
+        (Direction::Backward, _) => sorted.split_off(rows.len() - 1..),
+    }
+}
+
+impl RowId {
+    fn key(self, writes: &[Arc<PackedRows>]) -> &[u8] {
+        writes[self.write as usize].key(self.row as usize)
+    }
+
+    fn value(self, writes: &[Arc<PackedRows>]) -> Option<Bytes> {
+        writes[self.write as usize].value(self.row as usize)
+    }
+}
+
+/// The rows of `table` in the writes from number `first` on, with their keys.
+fn rows_from(writes: &[Arc<PackedRows>], first: usize, table: Table) -> impl Iterator<Item = (&[u8], RowId)> {
+    (first..writes.len()).flat_map(move |write| {
+        let rows = &writes[write];
+        let of_table = (0..rows.len()).filter(move |&row| rows.table(row) == table);
+        of_table.map(move |row| (rows.key(row), RowId { write: write as u32, row: row as u32 }))
+    })
+}
+
+impl HashIndex {
+    fn catch_up(&mut self, writes: &[Arc<PackedRows>], table: Table, hasher: &FixedState) {
+        for (key, id) in rows_from(writes, self.writes, table) {
+            let previous = self.newest.insert(hasher.hash_one(key), self.rows.len() as u32);
+            self.rows.push((id, previous));
+        }
+        self.writes = writes.len();
+    }
+}
+
+impl SortedIndex {
+    /// Sorts the new rows, and merges them in from the last on, so that each old row moves once.
+    fn catch_up(&mut self, writes: &[Arc<PackedRows>], table: Table) {
+        let mut new = Vec::from_iter(rows_from(writes, self.writes, table));
+        new.sort_by_key(|(key, _)| *key);
+        let mut old = self.rows.len();
+        self.rows.extend(new.iter().map(|(_, id)| id));
+        for (before, (key, id)) in new.into_iter().enumerate().rev() {
+            let at = self.rows[..old].partition_point(|other| other.key(writes) <= key);
+            self.rows.copy_within(at..old, at + before + 1);
+            self.rows[at + before] = id;
+            old = at;
+        }
+        self.writes = writes.len();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::collection::vec;
+    use proptest::option;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const KEYS: u8 = 24;
+    const TABLES: [Table; 2] = [Table::Store, Table::Leases];
+
+    type Model = BTreeMap<(Table, u8), Option<u8>>;
+
+    fn assert_shows(snapshot: &BufferSnapshot, model: &Model, table: Table, (start, end): (u8, Option<u8>)) {
+        let value = |value: &Option<u8>| value.map(|value| Bytes::from(vec![value]));
+        for key in 0..KEYS {
+            assert_eq!(snapshot.get(table, &[key]), model.get(&(table, key)).map(value));
+        }
+        let is_inside = |key: u8| key >= start && end.is_none_or(|end| key < end);
+        let inside = model.iter().filter(|((of, key), _)| *of == table && is_inside(*key));
+        let mut expected = Vec::from_iter(inside.map(|((_, key), row)| (vec![*key], value(row))));
+        let span = Span { start: &[start], end: end.as_ref().map(std::slice::from_ref) };
+        assert_eq!(Vec::from_iter(snapshot.scan(table, span, Direction::Forward)), expected);
+        expected.reverse();
+        assert_eq!(Vec::from_iter(snapshot.scan(table, span, Direction::Backward)), expected);
+    }
+
+    fn write() -> impl Strategy<Value = Vec<(usize, u8, Option<u8>)>> {
+        vec((0..TABLES.len(), 0..KEYS, option::of(any::<u8>())), 0..12)
+    }
+
+    /// A read: its snapshot, counted from the latest; its table; its span.
+    fn read() -> impl Strategy<Value = (usize, usize, (u8, Option<u8>))> {
+        (0..8_usize, 0..TABLES.len(), (0..KEYS / 2, option::of(0..KEYS)))
+    }
+
+    proptest! {
+        #[test]
+        fn each_snapshot_behaves_like_a_map(steps in vec((write(), vec(read(), 0..2)), 0..30)) {
+            let buffer = Arc::new(WriteBuffer::new(1));
+            let (mut model, mut snapshots) = (Model::new(), Vec::new());
+            for (rows, reads) in steps {
+                let packed = rows.iter().map(|(table, key, value)| {
+                    (TABLES[*table], std::slice::from_ref(key), value.as_ref().map(std::slice::from_ref))
+                });
+                buffer.push(Arc::new(PackedRows::new(packed)));
+                model.extend(rows.into_iter().map(|(table, key, value)| ((TABLES[table], key), value)));
+                snapshots.insert(0, (buffer.snapshot(), model.clone()));
+                for (age, table, span) in reads {
+                    let (snapshot, model) = &snapshots[age % snapshots.len()];
+                    assert_shows(snapshot, model, TABLES[table], span);
+                }
+            }
+            let mut sorted = Vec::new();
+            buffer.visit_sorted(|table, key, value| sorted.push(((table, key[0]), value.map(|v| v[0]))));
+            prop_assert_eq!(sorted, Vec::from_iter(model));
+        }
+    }
+}
