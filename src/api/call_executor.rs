@@ -42,6 +42,12 @@ struct Shared {
     turn_polls: AtomicU64,
 }
 
+impl Shared {
+    fn has_time(&self) -> bool {
+        self.clock.elapsed_ns() <= self.turn_end_ns.load(Ordering::Relaxed)
+    }
+}
+
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for CallExecutor {
     fn execute(&self, call: F) {
         self.0.arrived.lock().push(Box::pin(call));
@@ -101,7 +107,6 @@ impl CallExecutor {
         self.0.turn_end_ns.store(self.0.clock.elapsed_ns() + TURN_NS, Ordering::Relaxed);
         self.0.turn_polls.store(0, Ordering::Relaxed);
         let mut context = wakeup.context();
-        let mut has_yielded = false;
         loop {
             // Tokio's budget is meant for one call. Once it was used up, all others would be polled in vain.
             match pin!(unconstrained(calls.next())).poll(&mut context) {
@@ -111,8 +116,9 @@ impl CallExecutor {
                     calls.push(call);
                     return wakeup.waker().wake_by_ref();
                 }
-                // The set yields whenever it has polled all its calls, although none may be ready.
-                Poll::Pending if !has_yielded && wakeup.take() => has_yielded = true,
+                // The set yields after two calls that woke themselves, as a stream does whenever it sends.
+                // Ending the turn there would cost a write to the socket for every few messages.
+                Poll::Pending if self.0.has_time() && wakeup.take() => {}
                 Poll::Ready(None) | Poll::Pending => return,
             }
         }
@@ -226,6 +232,32 @@ mod tests {
         assert_eq!(stayed(1, |_| stream(1)).await, [false]);
         // A second try, because this thread may be preempted before the first poll.
         assert!(stayed(1, |_| stream(4)).await == [true] || stayed(1, |_| stream(4)).await == [true]);
+    }
+
+    #[tokio::test]
+    async fn streams_that_wake_themselves_share_a_turn() {
+        const STREAMS: u64 = 20;
+        async fn turns() -> u64 {
+            let (executor, polled, turns) =
+                (CallExecutor::new(), Arc::new(AtomicU64::new(0)), AtomicU64::new(0));
+            let (done, mut all_done) = mpsc::channel::<()>(1);
+            for (polled, done) in std::iter::repeat_n((polled, done), STREAMS as usize) {
+                executor.execute(poll_fn(move |context| {
+                    let _held = &done;
+                    context.waker().wake_by_ref();
+                    if polled.fetch_add(1, Ordering::Relaxed) < STREAMS {
+                        Poll::Pending
+                    } else {
+                        Poll::Ready(())
+                    }
+                }));
+            }
+            let connection = async { assert_eq!(all_done.recv().await, None) };
+            executor.run(connection, || turns.fetch_add(1, Ordering::Relaxed)).await;
+            turns.into_inner()
+        }
+        // A second try, because this thread may be preempted during the turn.
+        assert!(turns().await <= 2 || turns().await <= 2);
     }
 
     #[tokio::test]
