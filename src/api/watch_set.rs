@@ -6,11 +6,10 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures_util::future::{AbortHandle, Abortable, BoxFuture};
-use futures_util::stream::{FuturesUnordered, Stream};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, AbortHandle, Abortable, BoxStream, SelectAll, StreamExt};
 
 use crate::error::Error;
 use crate::id::Revision;
@@ -28,10 +27,8 @@ pub enum WatchUpdate {
     Ended(Error),
 }
 
-enum NextWatch {
-    Began(Result<Watch, Error>),
-    Told(Box<Watch>, Result<Watched, Error>),
-}
+/// The updates of one watch. The first also has the handle that requests its progress.
+type Updates<Id> = Abortable<BoxStream<'static, (Id, WatchUpdate, Option<WatchAsker>)>>;
 
 struct WatchEntry {
     abort: AbortHandle,
@@ -44,15 +41,14 @@ struct WatchEntry {
 /// The watches of a stream, by their ids on it.
 pub struct WatchSet<Id> {
     known: HashMap<Id, WatchEntry>,
-    /// For each watch, the future of its start or of its next update.
-    turns: FuturesUnordered<Abortable<BoxFuture<'static, (Id, NextWatch)>>>,
+    updates: SelectAll<Updates<Id>>,
     wakeup: Wakeup,
 }
 
 impl<Id: Copy + Eq + std::hash::Hash + Send + 'static> WatchSet<Id> {
     /// Creates an empty set.
     pub fn new() -> WatchSet<Id> {
-        WatchSet { known: HashMap::new(), turns: FuturesUnordered::new(), wakeup: Wakeup::nested() }
+        WatchSet { known: HashMap::new(), updates: SelectAll::new(), wakeup: Wakeup::nested() }
     }
 
     /// The number of watches.
@@ -77,7 +73,8 @@ impl<Id: Copy + Eq + std::hash::Hash + Send + 'static> WatchSet<Id> {
 
     /// Adds a watch that is about to begin, under an id that is not in use.
     pub fn begin(&mut self, id: Id, watch: impl Future<Output = Result<Watch, Error>> + Send + 'static) {
-        let abort = self.take_turn(Box::pin(async move { (id, NextWatch::Began(watch.await)) }));
+        let (updates, abort) = stream::abortable(updates_of(id, watch));
+        self.updates.push(updates);
         self.known.insert(id, WatchEntry { abort, asker: None, progress_wanted: false });
     }
 
@@ -90,7 +87,7 @@ impl<Id: Copy + Eq + std::hash::Hash + Send + 'static> WatchSet<Id> {
     /// Ends all watches.
     pub fn end_all(&mut self) {
         self.known.clear();
-        self.turns.clear();
+        self.updates.clear();
     }
 
     /// Asks a watch for a progress update, which comes after all earlier events. Returns false if there is no
@@ -104,54 +101,31 @@ impl<Id: Copy + Eq + std::hash::Hash + Send + 'static> WatchSet<Id> {
         true
     }
 
-    fn take_turn(&mut self, turn: BoxFuture<'static, (Id, NextWatch)>) -> AbortHandle {
-        let (abort, registration) = AbortHandle::new_pair();
-        self.turns.push(Abortable::new(turn, registration));
-        abort
-    }
-
-    fn came_to(&mut self, id: Id, turn: NextWatch) -> Option<WatchUpdate> {
-        let known = self.known.get_mut(&id)?;
-        let (mut watch, word) = match turn {
-            NextWatch::Began(Ok(watch)) => {
-                let asker = watch.asker();
-                if known.progress_wanted {
-                    asker.want_progress();
-                }
-                known.asker = Some(asker);
-                let first = watch.first();
-                (Box::new(watch), WatchUpdate::Began(first))
+    /// Records that a watch has begun or ended.
+    fn record(&mut self, id: Id, update: &WatchUpdate, asker: Option<WatchAsker>) {
+        if let WatchUpdate::Ended(_) = update {
+            self.end(id);
+        } else if let Some(asker) = asker
+            && let Some(known) = self.known.get_mut(&id)
+        {
+            if known.progress_wanted {
+                asker.want_progress();
             }
-            NextWatch::Told(watch, Ok(told)) => (watch, WatchUpdate::Told(told)),
-            NextWatch::Began(Err(why)) | NextWatch::Told(_, Err(why)) => {
-                self.known.remove(&id);
-                return Some(WatchUpdate::Ended(why));
-            }
-        };
-        let abort = self.take_turn(Box::pin(async move {
-            let told = watch.next().await;
-            (id, NextWatch::Told(watch, told))
-        }));
-        if let Some(known) = self.known.get_mut(&id) {
-            known.abort = abort;
+            known.asker = Some(asker);
         }
-        Some(word)
     }
 
     /// Returns the next update of any watch; `None` while there are no watches.
-    pub fn poll_word(&mut self, context: &mut Context<'_>) -> Poll<Option<(Id, WatchUpdate)>> {
+    pub fn poll_update(&mut self, context: &mut Context<'_>) -> Poll<Option<(Id, WatchUpdate)>> {
         self.wakeup.suspend();
         self.wakeup.take();
         let mut has_yielded = false;
         loop {
-            match Pin::new(&mut self.turns).poll_next(&mut self.wakeup.context()) {
-                Poll::Ready(Some(Ok((id, turn)))) => {
-                    if let Some(word) = self.came_to(id, turn) {
-                        return Poll::Ready(Some((id, word)));
-                    }
+            match self.updates.poll_next_unpin(&mut self.wakeup.context()) {
+                Poll::Ready(Some((id, update, asker))) => {
+                    self.record(id, &update, asker);
+                    return Poll::Ready(Some((id, update)));
                 }
-                // The watch was ended.
-                Poll::Ready(Some(Err(_aborted))) => {}
                 Poll::Ready(None) => return Poll::Ready(None),
                 // The set yields whenever it has polled all its watches, although none may be ready.
                 Poll::Pending if !has_yielded && self.wakeup.take() => has_yielded = true,
@@ -162,4 +136,34 @@ impl<Id: Copy + Eq + std::hash::Hash + Send + 'static> WatchSet<Id> {
             }
         }
     }
+}
+
+/// The updates of a watch that is about to begin.
+fn updates_of<Id: Copy + Send + 'static>(
+    id: Id,
+    beginning: impl Future<Output = Result<Watch, Error>> + Send + 'static,
+) -> BoxStream<'static, (Id, WatchUpdate, Option<WatchAsker>)> {
+    // Boxed, so that the large future of the start is freed afterwards.
+    let beginning = Box::pin(beginning);
+    let updates = stream::unfold(Stage::Beginning(beginning), move |stage| async move {
+        let (update, asker, watch) = match stage {
+            Stage::Beginning(beginning) => match beginning.await {
+                Ok(watch) => (WatchUpdate::Began(watch.first()), Some(watch.asker()), Some(Box::new(watch))),
+                Err(why) => (WatchUpdate::Ended(why), None, None),
+            },
+            Stage::Watching(mut watch) => match watch.next().await {
+                Ok(told) => (WatchUpdate::Told(told), None, Some(watch)),
+                Err(why) => (WatchUpdate::Ended(why), None, None),
+            },
+            Stage::Ended => return None,
+        };
+        Some(((id, update, asker), watch.map_or(Stage::Ended, Stage::Watching)))
+    });
+    updates.boxed()
+}
+
+enum Stage {
+    Beginning(BoxFuture<'static, Result<Watch, Error>>),
+    Watching(Box<Watch>),
+    Ended,
 }

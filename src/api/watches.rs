@@ -233,7 +233,7 @@ where
             if let Some(response) = stream.responses.pop_front() {
                 return Poll::Ready(Some(Ok(response)));
             }
-            match stream.watches.poll_word(context) {
+            match stream.watches.poll_update(context) {
                 Poll::Ready(Some((id, word))) => stream.hear(id, word),
                 Poll::Ready(None) if stream.requests.is_none() => {
                     return Poll::Ready(stream.last.take().map(Err));
