@@ -20,6 +20,7 @@ use super::context::{EtcdContext, consistency};
 use super::methods::{Form, unknown_method};
 use super::pages::is_too_large;
 use super::raw::{self, Answer, Encode, RawService};
+use super::unary;
 
 /// Implements etcd's service `KV`.
 #[derive(Clone)]
@@ -34,7 +35,7 @@ impl RawService for KvService {
         request: http::Request<B>,
     ) -> impl Future<Output = http::Response<Body>> + Send + 'static
     where
-        B: HttpBody + Send + 'static,
+        B: HttpBody<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<StdError> + Send + 'static,
     {
         let (kind, streams) = match method {
@@ -52,7 +53,22 @@ impl RawService for KvService {
                 Ok(_) if streams => {
                     Box::pin(raw::grpc::<Part>().server_streaming(RangeStream(etcd), request)).await
                 }
-                Ok(kind) => raw::grpc::<Answer>().unary(Unary { etcd, kind }, request).await,
+                Ok(kind) => {
+                    let (head, body) = request.into_parts();
+                    match unary::read(&head.headers, body).await {
+                        Ok(message) => {
+                            let etcd = etcd.called_by(&head.extensions);
+                            // Freed while it is in the processor's cache.
+                            drop(head);
+                            let answered = etcd.answer(kind, &message).await;
+                            answered.and_then(unary::respond).unwrap_or_else(Status::into_http)
+                        }
+                        Err(body) => {
+                            let request = http::Request::from_parts(head, body);
+                            Box::pin(raw::grpc::<Answer>().unary(Unary { etcd, kind }, request)).await
+                        }
+                    }
+                }
                 Err(unknown) => unknown.into_http(),
             }
         }

@@ -22,7 +22,7 @@ pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
 
 /// Size of the prefix of each message: whether it is compressed, and its length (gRPC over HTTP2,
 /// "Length-Prefixed-Message").
-const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 /// Adds the limit on the size of messages to `services`.
 pub fn refuse_large(services: Router) -> Router {

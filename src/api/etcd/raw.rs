@@ -32,7 +32,7 @@ pub trait RawService: Clone + Send + Sync + 'static {
         request: http::Request<B>,
     ) -> impl Future<Output = http::Response<Body>> + Send + 'static
     where
-        B: HttpBody + Send + 'static,
+        B: HttpBody<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<StdError> + Send + 'static;
 }
 
@@ -47,7 +47,7 @@ impl<S: RawService> NamedService for RawServer<S> {
 impl<S, B> Service<http::Request<B>> for RawServer<S>
 where
     S: RawService,
-    B: HttpBody + Send + 'static,
+    B: HttpBody<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<StdError> + Send + 'static,
 {
     type Response = http::Response<Body>;
@@ -116,6 +116,11 @@ impl Answer {
         }
         parts.push(Answer { header, rest });
         parts
+    }
+
+    /// The size of the message.
+    pub fn size_bytes(&self) -> usize {
+        self.header.len() + self.rest.len()
     }
 
     /// Returns the bytes of the message.

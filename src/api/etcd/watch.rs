@@ -56,7 +56,7 @@ impl RawService for WatchService {
         request: http::Request<B>,
     ) -> impl Future<Output = http::Response<Body>> + Send + 'static
     where
-        B: HttpBody + Send + 'static,
+        B: HttpBody<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<StdError> + Send + 'static,
     {
         let (is_known, unknown) = (method == "Watch", unknown_method(Self::NAME, method));
