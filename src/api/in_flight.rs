@@ -74,13 +74,12 @@ where
     /// Begins all requests that have arrived, up to the bounds. Returns whether it began any. Afterwards, the
     /// context is woken when another one can begin.
     fn read(&mut self, context: &mut Context<'_>) -> bool {
+        if self.requests.is_some() && self.stopping.as_mut().poll(context).is_ready() {
+            let text = "the node is stopping; commands without an answer were not applied";
+            self.end(Some(status::to_status(&Error::Unavailable(text.into()))));
+        }
         let mut any = false;
         while let Some(requests) = &mut self.requests {
-            if self.stopping.as_mut().poll(context).is_ready() {
-                let text = "the node is stopping; commands without an answer were not applied";
-                self.end(Some(status::to_status(&Error::Unavailable(text.into()))));
-                break;
-            }
             if self.running.len() >= self.bounds.requests_max || self.bytes >= self.bounds.bytes_max {
                 break;
             }

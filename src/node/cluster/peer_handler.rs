@@ -122,7 +122,7 @@ impl Node {
         if self.inner.registry.by_group(group).is_some_and(halted) {
             return Err(Error::NotLeader { leader: None });
         }
-        match self.propose_here(group, operation).await {
+        match self.propose_here(group, &operation).await {
             Ok(told) => Ok(told.into()),
             // The machine may be open here in a moment.
             Err(Error::NotFound(_)) => Err(Error::NotLeader { leader: None }),

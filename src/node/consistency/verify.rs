@@ -51,7 +51,7 @@ impl Node {
         let closed = || Error::NotLeader { leader: None };
         let machine = self.inner.registry.by_group(group).ok_or_else(closed)?;
         let head = machine.serving()?.replica.read_state().head;
-        Ok(self.propose_here(group, consistency_check::beacon(&head)).await?.applied.index)
+        Ok(self.propose_here(group, &consistency_check::beacon(&head)).await?.applied.index)
     }
 
     /// Has the group's leader write its hash to the log until this replica has applied the batch at `index`.

@@ -112,7 +112,7 @@ impl Node {
         while !due.ids.is_empty() {
             let Due { ids, last_ms, .. } = due;
             let operation = Act::Expire(Expire { leases: ids.clone() }).into();
-            self.propose_here(machine.record.group(), operation).await?;
+            self.propose_here(machine.record.group(), &operation).await?;
             due = match self.due_leases(machine, last_ms)? {
                 // The same ids: the log's clock may be slightly behind the clock that found them.
                 Some(next) if next.ids != ids => next,

@@ -31,7 +31,7 @@ impl Node {
     /// `NotFound`, `TooLarge`, `Overloaded`, `Unavailable`: the command was not applied. `Unknown`: it may
     /// have been.
     pub async fn apply(&self, machine: &str, command: Bytes) -> Result<Applied, Error> {
-        self.apply_traced(machine, command, None, None).await
+        Ok(self.apply_explained(machine, command, None, None).await?.0)
     }
 
     /// Sends a command that may belong to a session and to a trace.
@@ -77,10 +77,11 @@ impl Node {
             return Err(why);
         }
         let trace = trace.map(TraceContext::to_bytes).unwrap_or_default();
-        let operation = Operation { numbered, trace, ..Operation::command(command) };
+        let group = found.record.group();
+        let operation = self.with_user(group, Operation { numbered, trace, ..Operation::command(command) });
         let clock = self.inner.context.clock;
         let begun_ns = clock.elapsed_ns();
-        let told = self.propose_explained(found.record.group(), operation).await;
+        let told = self.route(group, &operation).await;
         self.inner.context.metrics.stages.command.observe(seconds(clock.elapsed_ns() - begun_ns));
         told.map(|OutcomeWithReason { applied, reason }| (applied, reason))
     }
@@ -95,7 +96,7 @@ impl Node {
         let found = self.find_ready(machine).await?;
         found.serving()?;
         let operation = self.with_user(found.record.group(), Operation::command(command));
-        Ok(self.propose_here(found.record.group(), operation).await?.applied)
+        Ok(self.propose_here(found.record.group(), &operation).await?.applied)
     }
 
     /// Runs a query on a machine.
@@ -254,22 +255,22 @@ impl Node {
     pub(in crate::node) async fn propose_here(
         &self,
         group: GroupId,
-        operation: Operation,
+        operation: &Operation,
     ) -> Result<OutcomeWithReason, Error> {
-        self.check_disks_of(group, &operation)?;
+        self.check_disks_of(group, operation)?;
         match &operation.act {
             Some(Act::Upgrade(upgrade)) => Box::pin(self.rehearse_upgrade(group, upgrade)).await?,
             Some(Act::Command(_)) if group != GroupId::CATALOG => self.check_rate(group)?,
             _ => {}
         }
         let (waiter, told) = oneshot::channel();
-        let numbered = operation.numbered;
-        let charged = operation.quota.as_deref().map(|quota| (operation.user.clone(), *quota));
-        self.inner.context.raft_loop.send(RaftRequest::Propose { group, operation, waiter: Some(waiter) });
+        let raft_loop = &self.inner.context.raft_loop;
+        raft_loop.send(RaftRequest::Propose { group, operation: operation.clone(), waiter: Some(waiter) });
         match told.await {
             Ok(answer) => answer.and_then(|OutcomeWithReason { applied, reason }| {
+                let charged = operation.quota.as_deref().map(|quota| (operation.user.clone(), *quota));
                 Ok(OutcomeWithReason {
-                    applied: self.as_answered(group, numbered, charged, applied)?,
+                    applied: self.as_answered(group, operation.numbered, charged, applied)?,
                     reason,
                 })
             }),

@@ -57,8 +57,17 @@ impl Node {
         group: GroupId,
         operation: Operation,
     ) -> Result<OutcomeWithReason, Error> {
+        self.route(group, &self.with_user(group, operation)).await
+    }
+
+    /// Proposes an operation that has its user already. It is borrowed, so that a command's future holds it
+    /// only once.
+    pub(super) async fn route(
+        &self,
+        group: GroupId,
+        operation: &Operation,
+    ) -> Result<OutcomeWithReason, Error> {
         let _inside = self.enter()?;
-        let operation = self.with_user(group, operation);
         if self.inner.context.net.is_none() {
             return self.propose_here(group, operation).await;
         }
@@ -83,7 +92,7 @@ impl Node {
     async fn propose_until_told(
         &self,
         group: GroupId,
-        operation: Operation,
+        operation: &Operation,
         doubt: &mut Option<Error>,
     ) -> Result<OutcomeWithReason, Error> {
         let clock = Clock::start();
@@ -92,7 +101,7 @@ impl Node {
         loop {
             let leader = self.leader_of(group, hint.take());
             let tried = match leader {
-                Leader::Here => self.propose_here(group, operation.clone()).await,
+                Leader::Here => self.propose_here(group, operation).await,
                 // Boxed, so that the futures of all commands stay small.
                 Leader::At(node) => Box::pin(self.propose_at(node, group, operation.clone())).await,
                 Leader::Unknown => Err(Error::NotLeader { leader: None }),

@@ -151,7 +151,8 @@ impl Node {
                 true => Operation::command(request.clone()),
                 false => return Ok(()),
             };
-            if !matches!(self.propose_here(replica.group, operation).await?.applied.outcome, Outcome::Ok(_)) {
+            if !matches!(self.propose_here(replica.group, &operation).await?.applied.outcome, Outcome::Ok(_))
+            {
                 return Ok(());
             }
         }
