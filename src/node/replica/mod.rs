@@ -183,6 +183,8 @@ impl Replica {
     pub(super) fn work(&self, context: &NodeContext) -> bool {
         let mut applier = self.applier.lock();
         let jobs = std::mem::take(&mut *self.queue.lock());
+        let has_clients = jobs.iter().flat_map(|job| &job.entries).any(|placed| !placed.waiters.is_empty());
+        let has_clients = has_clients || self.hub.present() > 0 || self.applied.receiver_count() > 0;
         for job in jobs {
             let waited_ns = context.clock.elapsed_ns() - job.since_ns;
             context.metrics.stages.apply_wait.observe(seconds(waited_ns));
@@ -195,8 +197,10 @@ impl Replica {
             }
             job.entries.into_iter().for_each(|placed| applier.apply_next(self, placed, context));
         }
-        // Lets the clients that were just answered run first, if they were woken on this core.
-        std::thread::yield_now();
+        if has_clients {
+            // Lets the clients that were just answered run first, if they were woken on this core.
+            std::thread::yield_now();
+        }
         context.applied(self.group, applier.passed());
         applier.prepare();
         drop(applier);
