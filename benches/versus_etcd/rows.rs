@@ -1,7 +1,7 @@
 //! Measures the rows of the table: requests of etcd's API through generated clients, one at a time from each.
 
 use std::collections::HashMap;
-use std::sync::Barrier;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use statehouse::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use statehouse::proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest,
 };
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
@@ -37,10 +37,14 @@ const UNDER_WAY: usize = 100;
 #[derive(Clone, Copy)]
 pub enum Kind {
     Put,
+    /// Puts a key that does not exist yet.
+    Create,
     Linearizable,
     Serializable,
     /// Alternates puts and linearizable reads.
     Half,
+    /// Alternates puts and linearizable reads of ten keys in a range.
+    Ranges,
     Grant,
 }
 
@@ -57,7 +61,7 @@ pub enum Row {
     NextPages,
 }
 
-pub const ROWS: [(&str, Row); 14] = [
+pub const ROWS: [(&str, Row); 16] = [
     ("put 1x1", Row::Requests(Kind::Put, 1, 1)),
     ("put 10x100", Row::Requests(Kind::Put, 10, 100)),
     ("put 100x1000", Row::Requests(Kind::Put, 100, 1_000)),
@@ -66,6 +70,8 @@ pub const ROWS: [(&str, Row); 14] = [
     ("linearizable read 100x1000", Row::Requests(Kind::Linearizable, 100, 1_000)),
     ("serializable read 10x100", Row::Requests(Kind::Serializable, 10, 100)),
     ("half and half 10x100", Row::Requests(Kind::Half, 10, 100)),
+    ("puts and ranges 10x100", Row::Requests(Kind::Ranges, 10, 100)),
+    ("new keys 10x100", Row::Requests(Kind::Create, 10, 100)),
     ("lease grants 10x100", Row::Requests(Kind::Grant, 10, 100)),
     ("keep-alives, one stream", Row::KeepAlives),
     ("watch, 1000 watchers", Row::Watched),
@@ -138,6 +144,13 @@ fn key(number: u64) -> Vec<u8> {
     format!("key{:05}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % KEYS).into_bytes()
 }
 
+/// A key that was not used before, at a random place among the others.
+fn new_key() -> Vec<u8> {
+    static CREATED: AtomicU64 = AtomicU64::new(0);
+    let number = CREATED.fetch_add(1, Ordering::Relaxed);
+    format!("new{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)).into_bytes()
+}
+
 async fn one(channel: &Channel, kind: Kind, number: u64) {
     let mut kv = KvClient::new(channel.clone());
     let serializable = matches!(kind, Kind::Serializable);
@@ -147,7 +160,17 @@ async fn one(channel: &Channel, kind: Kind, number: u64) {
             LeaseClient::new(channel.clone()).lease_grant(grant).await.expect("granted");
         }
         Kind::Put => put(&mut kv, key(number)).await,
-        Kind::Half if number.is_multiple_of(2) => put(&mut kv, key(number)).await,
+        Kind::Create => put(&mut kv, new_key()).await,
+        Kind::Half | Kind::Ranges if number.is_multiple_of(2) => put(&mut kv, key(number)).await,
+        Kind::Ranges => {
+            // The keys that differ only in their last digit. A colon follows the digits.
+            let mut prefix = key(number);
+            prefix.pop();
+            let range_end = [&prefix[..], b":"].concat();
+            kv.range(RangeRequest { key: prefix, range_end, ..RangeRequest::default() })
+                .await
+                .expect("answered");
+        }
         Kind::Half | Kind::Linearizable | Kind::Serializable => {
             let range = RangeRequest { key: key(number), serializable, ..RangeRequest::default() };
             kv.range(range).await.expect("answered");
@@ -237,14 +260,15 @@ async fn put(kv: &mut KvClient<Channel>, key: Vec<u8>) {
 pub fn requests(servers: &Servers, kind: Kind, shape: (usize, usize), time: Duration) -> Figures {
     let (connections, clients) = shape;
     let threads = thread::available_parallelism().map_or(1, usize::from).min(connections);
-    let connected = Barrier::new(threads + 1);
-    let generate = |first: usize| {
+    let prepare = |first: usize| {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let own = Vec::from_iter((first..connections).step_by(threads));
         let channels = runtime.block_on(join_all(own.iter().map(|_| connect(servers))));
-        connected.wait();
+        (runtime, Vec::from_iter(own.into_iter().zip(channels)))
+    };
+    let generate = |(runtime, channels): (Runtime, Vec<(usize, Channel)>)| {
         let (end, mut tasks) = (Instant::now() + time, JoinSet::new());
-        for (connection, channel) in own.into_iter().zip(channels) {
+        for (connection, channel) in channels {
             for client in (connection..clients).step_by(connections) {
                 tasks.spawn_on(repeat(channel.clone(), kind, client, end), runtime.handle());
             }
@@ -252,9 +276,11 @@ pub fn requests(servers: &Servers, kind: Kind, shape: (usize, usize), time: Dura
         runtime.block_on(tasks.join_all()).concat()
     };
     thread::scope(|scope| {
-        let running = Vec::from_iter((0..threads).map(|first| scope.spawn(move || generate(first))));
-        connected.wait();
+        // On other threads, because this one is within a runtime already.
+        let connecting = Vec::from_iter((0..threads).map(|first| scope.spawn(move || prepare(first))));
+        let shares = Vec::from_iter(connecting.into_iter().map(|thread| thread.join().expect("connected")));
         let cpu = servers.cpu_us();
+        let running = Vec::from_iter(shares.into_iter().map(|share| scope.spawn(move || generate(share))));
         let took = running.into_iter().flat_map(|thread| thread.join().expect("a client does not panic"));
         figures(servers, cpu, time, took.collect())
     })
