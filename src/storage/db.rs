@@ -503,9 +503,6 @@ fn state_options(sizes: DbOptions) -> Result<Options, rocksdb::Error> {
         "bottommost_file_compaction_delay=600",
     ];
     let mut options = base_options(sizes).get_options_from_string(named.join(";"))?;
-    // Flushed files are a sixth of RocksDB's usual size, and each compaction of them rewrites the whole next
-    // level. Twice as many as usual halve that work, and cost a scan two more files on average.
-    options.set_level_zero_file_num_compaction_trigger(8);
     // A cache without locks, for many threads. 0: it adapts to the size of its blocks by itself.
     let cache = Cache::new_hyper_clock_cache(sizes.block_cache_bytes, 0);
     let mut blocks = block_options(&cache);
