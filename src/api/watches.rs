@@ -234,7 +234,7 @@ where
                 return Poll::Ready(Some(Ok(response)));
             }
             match stream.watches.poll_update(context) {
-                Poll::Ready(Some((id, word))) => stream.hear(id, word),
+                Poll::Ready(Some((id, update))) => stream.hear(id, update),
                 Poll::Ready(None) if stream.requests.is_none() => {
                     return Poll::Ready(stream.last.take().map(Err));
                 }

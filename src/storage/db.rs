@@ -498,8 +498,8 @@ fn state_options(sizes: DbOptions) -> Result<Options, rocksdb::Error> {
     let named = [
         // Rows arrive sorted, so an insert begins its search at the previous row with the same prefix.
         "memtable_insert_with_hint_prefix_extractor=capped:8",
-        // A file of the last level is rewritten once no snapshot is older than it. Under load it would be
-        // replaced within seconds anyway.
+        // Seconds before a file of the last level is rewritten to drop the versions that only snapshots kept.
+        // Under load, another compaction replaces the file sooner.
         "bottommost_file_compaction_delay=600",
     ];
     let mut options = base_options(sizes).get_options_from_string(named.join(";"))?;

@@ -253,6 +253,7 @@ impl StateDb {
         let _dropping = self.dropping.lock();
         let mut changes = self.db.changes(&FAMILIES)?;
         self.place(group).change_uncached(|| {
+            // First, because a buffer has rows of only one generation.
             self.buffers.drain()?;
             let generations = self.places.lock().drop_group(group, &mut changes);
             for generation in generations {
@@ -361,6 +362,7 @@ impl StateDb {
             // Locked, so that nobody begins to read the machine meanwhile.
             let mut version = place.version.write();
             version.epoch += 1;
+            // First, because a buffer has rows of only one generation.
             self.buffers.drain()?;
             let mut now = place.generation.write();
             let mut changes = self.db.changes(&FAMILIES)?;

@@ -625,16 +625,13 @@ fn a_snapshot_has_whole_writes_while_buffers_are_drained() {
     // Each write replaces the oldest of the keys, so the rows follow from the applied index.
     let row = |index: u64| (keys[(index % KEYS) as usize].clone(), index.to_string());
     let model_at = |index: u64| Model::from_iter((index.saturating_sub(KEYS) + 1..=index).map(row));
-    let checks = std::sync::atomic::AtomicUsize::new(0);
-    let goes_on = || checks.load(std::sync::atomic::Ordering::Relaxed) < 300;
     state.write(GroupId(1), NONE, &head(0)).unwrap();
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
-            while goes_on() {
+            for _ in 0..300 {
                 let view = state.snapshot_view(GroupId(1));
                 let stored = view.get(Table::Head, AppliedState::KEY).unwrap().unwrap();
                 assert_has(&*view, &model_at(AppliedState::decode(&stored).unwrap().index.0), &keys);
-                checks.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             }
         });
         let mut drain = scope.spawn(|| ());

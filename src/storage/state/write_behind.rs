@@ -92,7 +92,7 @@ impl WriteBehind {
             requests: requests.clone(),
         });
         let own = behind.clone();
-        // After a failure the database returns it from every call, so nothing is lost by ignoring it here.
+        // A failed drain stops the database, which then returns the fault to every writer and reader.
         let run = move || {
             while let DrainRequest::Drain = received.next() {
                 let _ = own.drain_above(drain_bytes);
@@ -100,7 +100,7 @@ impl WriteBehind {
             let _ = own.drain();
         };
         let spawned = std::thread::Builder::new().name("drain".to_owned()).spawn(run);
-        let handle = spawned.map_err(|e| Fault::new(format!("cannot start the thread of the state: {e}")))?;
+        let handle = spawned.map_err(|e| Fault::new(format!("cannot start the drain thread: {e}")))?;
         Ok((behind, DrainThread { requests, handle: Some(handle) }))
     }
 
@@ -221,7 +221,7 @@ impl Drop for DrainThread {
         // Fails only if the thread panicked, which the join reports.
         let _ = self.requests.send(DrainRequest::Stop);
         if self.handle.take().is_some_and(|handle| handle.join().is_err()) {
-            tracing::error!("the thread of the state panicked; the next start replays the log");
+            tracing::error!("the drain thread panicked; the next start replays the log");
         }
     }
 }
