@@ -1,6 +1,7 @@
 //! Clusters of several nodes in one process, over real sockets and real disks.
 
 mod compiled;
+mod deferred;
 mod diverged;
 mod exhausted;
 mod expiring;
