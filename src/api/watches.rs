@@ -161,8 +161,8 @@ where
         Ok(())
     }
 
-    fn hear(&mut self, id: u64, word: WatchUpdate) {
-        match word {
+    fn handle_update(&mut self, id: u64, update: WatchUpdate) {
+        match update {
             WatchUpdate::Began(revision) => {
                 self.tell(id, Told::Created(v1::WatchCreated { revision: revision.0 }));
             }
@@ -234,7 +234,7 @@ where
                 return Poll::Ready(Some(Ok(response)));
             }
             match stream.watches.poll_update(context) {
-                Poll::Ready(Some((id, update))) => stream.hear(id, update),
+                Poll::Ready(Some((id, update))) => stream.handle_update(id, update),
                 Poll::Ready(None) if stream.requests.is_none() => {
                     return Poll::Ready(stream.last.take().map(Err));
                 }

@@ -296,6 +296,7 @@ impl Node {
         }
         let patience = left();
         self.inner.stopping.send_replace(true);
+        self.end_watches();
         let stopped = self.stop_all();
         tokio::pin!(stopped);
         if tokio::time::timeout(patience, &mut stopped).await.is_err() {

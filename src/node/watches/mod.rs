@@ -14,6 +14,7 @@ pub(in crate::node) mod remote;
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use crate::kv::Call;
@@ -154,6 +155,7 @@ impl Node {
     ) -> Result<LocalWatch, Error> {
         let open = machine.serving()?;
         let replica = open.replica.clone();
+        self.inner.context.note_client(&replica);
         let watches_max = replica.read_state().head.settings.in_force().watches_max;
         let permit = open.watches.take_up_to(1, watches_max).map_err(|watches| {
             Error::LimitReached(format!(
@@ -167,6 +169,11 @@ impl Node {
         let asker = watcher.asker();
         let (watcher, reading) = (Some(watcher), None);
         Ok(LocalWatch { node: self.clone(), replica, watcher, reading, asker, first, _permit: permit })
+    }
+
+    /// Ends the watches that wait for their queues, because the node stops.
+    pub(in crate::node) fn end_watches(&self) {
+        self.inner.registry.replicas().iter().for_each(|replica| replica.hub().end(&stopped()));
     }
 
     /// The first revision of a watch that was requested from `from` on.
@@ -307,6 +314,20 @@ impl Watch {
         let previous = if self.previous { Box::pin(self.values_before()).await? } else { Vec::new() };
         let revised = self.told.take().ok_or_else(|| Fault::new("a watch has no events to return"))?;
         Ok(Watched::Events(watch_events(revised, previous)))
+    }
+
+    /// Polls for the next item without a future. Returns `None` if it takes more than the watch's queue: then
+    /// [`next`](Watch::next) gets it.
+    pub(crate) fn poll_queue(&mut self, waker: &Waker) -> Option<Poll<Result<Watched, Error>>> {
+        let is_plain = !self.previous && self.idle.is_none() && !self.node.inner.request_tracker.is_closed();
+        let (true, EventSource::Here(local)) = (is_plain, &mut self.source) else { return None };
+        let Poll::Ready(step) = local.watcher.as_mut()?.poll(waker) else { return Some(Poll::Pending) };
+        Some(Poll::Ready(match step {
+            Ok(Step::Events(revised)) => Ok(Watched::Events(watch_events(revised, Vec::new()))),
+            Ok(Step::Progress(revision)) => Ok(Watched::Progress(revision)),
+            Ok(Step::Read) => return None,
+            Err(why) => Err(why),
+        }))
     }
 
     /// The previous values of the events' keys.
