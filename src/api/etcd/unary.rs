@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use hyper::body::{Body as HttpBody, Frame};
 use tonic::Status;
 use tonic::body::Body;
@@ -18,7 +18,7 @@ use tonic::codegen::http::header::CONTENT_TYPE;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Response};
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
-use super::message_size::PREFIX_BYTES;
+use super::message_size::{PREFIX_BYTES, begin_message};
 use super::raw::{Answer, Encode};
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -85,13 +85,8 @@ fn is_one_message(data: &[u8]) -> bool {
 
 /// The response with `answer`.
 pub fn respond(answer: Answer) -> Result<Response<Body>, Status> {
-    let bytes = answer.size_bytes();
-    let length = u32::try_from(bytes).map_err(|_| {
-        Status::resource_exhausted(format!("the answer has {bytes} bytes, gRPC's limit is {}", u32::MAX))
-    })?;
-    let mut message = Vec::with_capacity(PREFIX_BYTES + bytes);
-    message.put_u8(0);
-    message.put_u32(length);
+    let mut message = Vec::new();
+    begin_message(&mut message, answer.size_bytes())?;
     answer.encode(&mut message);
     let mut response =
         Response::new(Body::new(OneMessage { message: Some(message.into()), has_ended: false }));

@@ -11,22 +11,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::{BufMut, Bytes};
-use futures_util::future::BoxFuture;
+use bytes::Bytes;
 use futures_util::stream::Stream;
 
 use crate::kv::messages::{EventType, ResponseHeader};
 use prost::Message;
 use tonic::body::Body;
 use tonic::codegen::{Body as HttpBody, StdError, http};
-use tonic::server::StreamingService;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::context::{EtcdContext, revision_of};
 use super::message_size::MESSAGE_BYTES_MAX;
 use super::methods::{Form, unknown_method};
-use super::raw::{self, Encode, RawService};
-use super::status;
+use super::raw::RawService;
+use super::{status, streaming};
 use crate::api::Stopping;
 use crate::api::auth::WatchRights;
 use crate::api::watch_set::{WatchSet, WatchUpdate};
@@ -60,25 +58,15 @@ impl RawService for WatchService {
         B::Error: Into<StdError> + Send + 'static,
     {
         let (is_known, unknown) = (method == "Watch", unknown_method(Self::NAME, method));
+        let answer = move |requests: Request<Streaming<Bytes>>| {
+            WatchStream::new(self.0.called_by(requests.extensions()), requests.into_inner())
+        };
         async move {
             match is_known {
-                true => raw::grpc::<WatchAnswer>().streaming(WatchCall(self.0), request).await,
+                true => streaming::respond(request, answer).await,
                 false => unknown.into_http(),
             }
         }
-    }
-}
-
-struct WatchCall(Arc<EtcdContext>);
-
-impl StreamingService<Bytes> for WatchCall {
-    type Response = WatchAnswer;
-    type ResponseStream = WatchStream<Streaming<Bytes>>;
-    type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, requests: Request<Streaming<Bytes>>) -> Self::Future {
-        let stream = WatchStream::new(self.0.called_by(requests.extensions()), requests.into_inner());
-        Box::pin(async { Ok(Response::new(stream)) })
     }
 }
 
@@ -114,12 +102,6 @@ struct EventBytes {
     prev_kv: Bytes,
 }
 
-impl Encode for WatchAnswer {
-    fn encode(self, out: &mut impl BufMut) {
-        self.encode_raw(out);
-    }
-}
-
 impl From<WatchEvent> for EventBytes {
     fn from(event: WatchEvent) -> EventBytes {
         let kind = match event.kind {
@@ -131,6 +113,7 @@ impl From<WatchEvent> for EventBytes {
 }
 
 /// Options of a watch that are handled here instead of by the node.
+#[derive(Clone, Copy, Default, PartialEq)]
 struct WatchOptions {
     /// Events before this revision are left out; 0: none are.
     start: i64,
@@ -164,7 +147,8 @@ pub struct WatchStream<R> {
     /// Whether reading has stopped at a request that created a watch.
     is_paused: bool,
     watches: WatchSet<i64>,
-    wanted: HashMap<i64, WatchOptions>,
+    /// Only of the watches that have other options than the default.
+    options: HashMap<i64, WatchOptions>,
     /// The watch that is about to begin. No requests are read meanwhile.
     beginning: Option<i64>,
     next_id: i64,
@@ -188,7 +172,7 @@ where
             control: Wakeup::nested(),
             is_paused: false,
             watches: WatchSet::new(),
-            wanted: HashMap::new(),
+            options: HashMap::new(),
             beginning: None,
             next_id: 0,
             round: None,
@@ -269,7 +253,10 @@ where
         let allowed = self.rights.add(id, &self.etcd.machine, &selection.span);
         allowed.map_err(|refusal| status::watch::not_allowed(&refusal))?;
         let (start, progress) = (create.start_revision, create.progress_notify);
-        self.wanted.insert(id, WatchOptions { start, silent, fragment: create.fragment, progress });
+        let options = WatchOptions { start, silent, fragment: create.fragment, progress };
+        if options != WatchOptions::default() {
+            self.options.insert(id, options);
+        }
         let spec = WatchSpec { selection, from: None, progress, previous: create.prev_kv };
         self.watches.begin(id, begin(self.etcd.clone(), spec, start));
         self.beginning = Some(id);
@@ -310,10 +297,10 @@ where
         true
     }
 
-    fn forget(&mut self, id: i64) -> Option<WatchOptions> {
+    fn forget(&mut self, id: i64) {
         self.settle(id, None);
         self.rights.remove(id);
-        self.wanted.remove(&id)
+        self.options.remove(&id);
     }
 
     /// Ends watches that are not allowed any more, before they report anything else.
@@ -332,8 +319,9 @@ where
         }
     }
 
-    fn hear(&mut self, id: i64, word: WatchUpdate) {
-        match word {
+    /// Handles an update while no answers are queued. Returns the answer that is next, unless it is queued.
+    fn handle_update(&mut self, id: i64, update: WatchUpdate) -> Option<WatchAnswer> {
+        match update {
             WatchUpdate::Began(first) => {
                 self.beginning = None;
                 let revision = match self.etcd.replica() {
@@ -342,30 +330,36 @@ where
                 };
                 self.tell(revision, WatchAnswer { watch_id: id, created: true, ..WatchAnswer::default() });
             }
-            WatchUpdate::Told(Watched::Events(events)) => self.pass_on(id, events),
+            WatchUpdate::Told(Watched::Events(events)) => return self.pass_on(id, events),
             WatchUpdate::Told(Watched::Progress(revision)) => {
                 let revision = revision_of(revision);
                 let asked = self.settle(id, Some(revision));
-                if !asked && self.wanted.get(&id).is_some_and(|wanted| wanted.progress) {
+                if !asked && self.options_of(id).progress {
                     self.tell(revision, WatchAnswer { watch_id: id, ..WatchAnswer::default() });
                 }
             }
             WatchUpdate::Ended(why) => self.ended(id, &why),
         }
+        None
     }
 
-    fn pass_on(&mut self, id: i64, told: WatchEvents) {
-        let Some(wanted) = self.wanted.get(&id) else { return };
-        let revision = revision_of(told.revision);
-        if wanted.silent || revision < wanted.start {
-            return;
+    fn options_of(&self, id: i64) -> WatchOptions {
+        self.options.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Returns the answer with the events of a revision, or queues its fragments.
+    fn pass_on(&mut self, id: i64, told: WatchEvents) -> Option<WatchAnswer> {
+        let (options, revision) = (self.options_of(id), revision_of(told.revision));
+        if options.silent || revision < options.start {
+            return None;
         }
         let events = told.events.into_iter().map(EventBytes::from).collect();
         let whole = WatchAnswer { watch_id: id, events, ..WatchAnswer::default() };
-        match wanted.fragment {
-            true => fragments(whole).into_iter().for_each(|part| self.tell(revision, part)),
-            false => self.tell(revision, whole),
+        if options.fragment {
+            fragments(whole).into_iter().for_each(|part| self.tell(revision, part));
+            return None;
         }
+        Some(WatchAnswer { header: Some(self.etcd.header_at(revision)), ..whole })
     }
 
     fn ended(&mut self, id: i64, why: &Error) {
@@ -441,7 +435,15 @@ where
                 return Poll::Ready(Some(Ok(answer)));
             }
             match stream.watches.poll_update(context) {
-                Poll::Ready(Some((id, update))) => stream.hear(id, update),
+                Poll::Ready(Some((id, update))) => {
+                    let Some(answer) = stream.handle_update(id, update) else { continue };
+                    if !stream.control.take() {
+                        return Poll::Ready(Some(Ok(answer)));
+                    }
+                    // The watch may have lost its rights before these events.
+                    stream.answers.push_back(answer);
+                    stream.poll_control();
+                }
                 Poll::Ready(None) if stream.requests.is_none() => {
                     return Poll::Ready(stream.last.take().map(Err));
                 }
