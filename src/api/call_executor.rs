@@ -40,11 +40,19 @@ struct Shared {
     clock: Clock,
     turn_end_ns: AtomicU64,
     turn_polls: AtomicU64,
+    /// When the turn began, or its last poll of a call ended.
+    now_ns: AtomicU64,
 }
 
 impl Shared {
     fn has_time(&self) -> bool {
-        self.clock.elapsed_ns() <= self.turn_end_ns.load(Ordering::Relaxed)
+        self.now_ns.load(Ordering::Relaxed) <= self.turn_end_ns.load(Ordering::Relaxed)
+    }
+
+    fn read_clock(&self) -> u64 {
+        let now_ns = self.clock.elapsed_ns();
+        self.now_ns.store(now_ns, Ordering::Relaxed);
+        now_ns
     }
 }
 
@@ -56,8 +64,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for CallExe
 
 impl CallExecutor {
     pub fn new() -> CallExecutor {
-        let (arrived, turn_end_ns, turn_polls) = Default::default();
-        CallExecutor(Arc::new(Shared { arrived, clock: Clock::start(), turn_end_ns, turn_polls }))
+        let (arrived, turn_end_ns, turn_polls, now_ns) = Default::default();
+        CallExecutor(Arc::new(Shared { arrived, clock: Clock::start(), turn_end_ns, turn_polls, now_ns }))
     }
 
     /// Runs `connection` to its end, with the calls that it begins. Holds a `guard` while it polls calls.
@@ -104,7 +112,7 @@ impl CallExecutor {
 
     /// Polls the calls that are ready, until the turn ends.
     fn turn(&self, calls: &mut FuturesUnordered<Call>, wakeup: &Wakeup) {
-        self.0.turn_end_ns.store(self.0.clock.elapsed_ns() + TURN_NS, Ordering::Relaxed);
+        self.0.turn_end_ns.store(self.0.read_clock() + TURN_NS, Ordering::Relaxed);
         self.0.turn_polls.store(0, Ordering::Relaxed);
         let mut context = wakeup.context();
         loop {
@@ -152,8 +160,7 @@ impl Future for Call {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Call>> {
         let call = self.get_mut();
-        let begun_ns = call.shared.clock.elapsed_ns();
-        if begun_ns > call.shared.turn_end_ns.load(Ordering::Relaxed) || call.slow_polls >= SLOW_POLLS_MAX {
+        if !call.shared.has_time() || call.slow_polls >= SLOW_POLLS_MAX {
             return Poll::Ready(Some(Call {
                 future: call.future.take(),
                 shared: call.shared.clone(),
@@ -162,12 +169,12 @@ impl Future for Call {
         }
         let Some(future) = &mut call.future else { return Poll::Ready(None) };
         call.shared.turn_polls.fetch_add(1, Ordering::Relaxed);
+        let begun_ns = call.shared.now_ns.load(Ordering::Relaxed);
+        let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context)));
+        let is_slow = call.shared.read_clock() - begun_ns > TURN_NS;
         // The panic hook reports a panic, and dropping the call resets its stream.
-        let Ok(Poll::Pending) = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) else {
-            return Poll::Ready(None);
-        };
+        let Ok(Poll::Pending) = polled else { return Poll::Ready(None) };
         call.polls = call.polls.saturating_add(1);
-        let is_slow = call.shared.clock.elapsed_ns() - begun_ns > TURN_NS;
         call.slow_polls = if is_slow { call.slow_polls + 1 } else { 0 };
         Poll::Pending
     }
