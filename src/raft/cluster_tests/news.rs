@@ -72,6 +72,22 @@ fn no_follower_waits_longer_than_the_delay_for_the_last() {
 }
 
 #[test]
+fn a_busy_leader_keeps_delaying_after_one_late_append_but_not_after_many_or_a_pause() {
+    for (pauses_ms, is_delayed) in [(&[5][..], true), (&[5; 5], false), (&[20], false)] {
+        let mut cluster = cluster();
+        (1..=100).for_each(|id| propose(&mut cluster, id));
+        for (id, pause_ms) in (101..).zip(pauses_ms) {
+            cluster.now.monotonic_ms += pause_ms;
+            cluster.give(1, Input::Due);
+            cluster.deliver();
+            assert_eq!(cluster.applied(2), cluster.applied(1));
+            propose(&mut cluster, id);
+        }
+        assert_eq!(bare_appends(&cluster) == 0, is_delayed, "{pauses_ms:?}");
+    }
+}
+
+#[test]
 fn a_follower_that_reads_hears_at_once() {
     let mut cluster = cluster();
     hurry(&mut cluster);

@@ -2,7 +2,7 @@
 //!
 //! While commands keep coming, the next append is never far, and a message for each commit, with its
 //! response, would be half of the traffic between replicas. So a busy leader delays the broadcast for a
-//! moment. A leader whose commands are rare, or whose last delay brought no append, broadcasts at once. A
+//! moment. A leader whose commands are rare, or whose delays often bring no append, broadcasts at once. A
 //! read index need not wait: the heartbeats that confirm it carry the commit index as well.
 
 use super::Group;
@@ -16,7 +16,7 @@ pub(super) struct CommitBroadcast {
     told: Index,
     /// The latest commit index, and when it was noticed.
     latest: (Index, u64),
-    /// How many appends in a row came soon after a commit.
+    /// Rises with each append that comes soon after a commit, and falls with each that does not.
     soon: u32,
     /// Since when a broadcast is delayed.
     kept_since_ms: Option<u64>,
@@ -24,8 +24,14 @@ pub(super) struct CommitBroadcast {
     visit_due: bool,
 }
 
-/// A broadcast is delayed only after this many appends in a row came soon after a commit.
+/// A broadcast is delayed only after this many appends came soon after a commit.
 const SOON_MIN: u32 = 8;
+/// More of them are not counted, so that a lasting change of the load is noticed.
+const SOON_MAX: u32 = 24;
+/// An expired delay cancels this many of them, and so does a late append. On a busy computer some are late.
+const LATE_WEIGHT: u32 = 2;
+/// A pause of this many delays cancels all of them.
+const PAUSE_DELAYS: u64 = 5;
 
 impl CommitBroadcast {
     /// Starts a new leadership: the first append carries the commit index.
@@ -35,8 +41,11 @@ impl CommitBroadcast {
 
     /// Notes an append to all other replicas, which carries the commit index.
     pub(super) fn appended(&mut self, committed: Index, now_ms: u64, delay_ms: u64) {
-        let soon = now_ms.saturating_sub(self.latest.1) < delay_ms;
-        self.soon = if soon { self.soon.saturating_add(1) } else { 0 };
+        self.soon = match now_ms.saturating_sub(self.latest.1) {
+            pause_ms if pause_ms < delay_ms => SOON_MAX.min(self.soon + 1),
+            pause_ms if pause_ms < PAUSE_DELAYS * delay_ms => self.soon.saturating_sub(LATE_WEIGHT),
+            _ => 0,
+        };
         (self.told, self.kept_since_ms) = (committed, None);
     }
 }
@@ -55,7 +64,7 @@ impl Group {
         match self.news.kept_since_ms {
             None if self.news.soon < SOON_MIN => self.tell_news(committed),
             Some(since_ms) if now_ms >= since_ms + delay_ms => {
-                self.news.soon = 0;
+                self.news.soon = self.news.soon.saturating_sub(LATE_WEIGHT);
                 self.tell_news(committed);
             }
             _ => {
