@@ -8,6 +8,7 @@ use std::io::{self, BufRead, IoSlice, Write};
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use rustls::{ClientConnection, Connection, ServerConnection};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use super::TlsEnds;
@@ -139,7 +140,7 @@ impl PeerStream {
 
     /// Appends data that has arrived to `into`. 0 stands for the end of the connection.
     pub(super) fn try_read_buf(&self, into: &mut BytesMut) -> io::Result<usize> {
-        let Some(tls) = &self.tls else { return self.tcp.try_read_buf(into) };
+        let Some(tls) = &self.tls else { return self.try_read_plain(into) };
         let session = &mut *tls.lock();
         loop {
             let read = session.read(into)?;
@@ -160,6 +161,20 @@ impl PeerStream {
                 }
             }
         }
+    }
+
+    /// A read that leaves room in `into` has emptied the socket (epoll(7), "Questions and answers"). Clearing
+    /// its readiness then saves the read that would find nothing.
+    fn try_read_plain(&self, into: &mut BytesMut) -> io::Result<usize> {
+        let mut emptied = None;
+        let read = self.tcp.try_io(Interest::READABLE, || match self.tcp.try_read_buf(into)? {
+            bytes @ 1.. if into.len() < into.capacity() => {
+                emptied = Some(bytes);
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+            bytes => Ok(bytes),
+        });
+        emptied.map_or(read, Ok)
     }
 }
 
