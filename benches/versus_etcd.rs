@@ -3,7 +3,7 @@
 //!
 //!     cargo bench --profile release --bench versus_etcd -- [SECONDS] [WORDS]
 //!
-//! Both are measured in turn, for two seconds unless told otherwise, three times for each row. The servers
+//! Both are measured in turn, for two seconds unless told otherwise, seven times for each row. The servers
 //! share the processors with the load generator, so the ratios mean more than the figures.
 
 #[path = "versus_etcd/disturbance.rs"]
@@ -26,7 +26,7 @@ const WARM_UP: Duration = Duration::from_secs(3);
 const SIZES: [usize; 2] = [1, 3];
 
 /// How many times each server is measured in a row.
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 7;
 
 #[tokio::main]
 async fn main() {

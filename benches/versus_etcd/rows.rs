@@ -1,12 +1,15 @@
 //! Measures the rows of the table: requests of etcd's API through generated clients, one at a time from each.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use statehouse::kv::messages::{EventType, PutRequest, RangeRequest, Request, RequestOp, TxnRequest};
+use statehouse::kv::messages::{
+    DeleteRangeRequest, EventType, PutRequest, RangeRequest, Request, RequestOp, TxnRequest,
+};
 use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;
@@ -15,7 +18,7 @@ use statehouse::proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest,
 };
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,8 +31,8 @@ const VALUE_BYTES: usize = 256;
 /// The number of watchers of one key.
 const WATCHERS: usize = 1_000;
 const WATCHERS_PER_CONNECTION: usize = 100;
-/// The number of puts that are watched, one after the other.
-const WATCHED_PUTS: usize = 150;
+/// Their key.
+const WATCHED: &str = "watched";
 /// The number of keep-alives in flight on a stream.
 const UNDER_WAY: usize = 100;
 
@@ -88,7 +91,7 @@ impl Row {
                 requests(servers, kind, (connections, clients), time)
             }
             Row::KeepAlives => kept_alive(servers, time).await,
-            Row::Watched => watched(servers).await,
+            Row::Watched => watched(servers, time).await,
             Row::LeaseEnds => ended(servers).await,
             Row::FirstPage => listed(servers, true, time).await,
             Row::NextPages => listed(servers, false, time).await,
@@ -121,8 +124,8 @@ pub struct Figures {
     pub cpu_us_each: f64,
 }
 
-/// Calculates the results of a row from the latency of each request.
-fn figures(servers: &Servers, cpu_before_us: u64, time: Duration, mut took_us: Vec<u32>) -> Figures {
+/// Calculates the results of a row from the servers' processor time and the latency of each request.
+fn figures(cpu_us: u64, time: Duration, mut took_us: Vec<u32>) -> Figures {
     assert!(!took_us.is_empty(), "no request was completed");
     took_us.sort_unstable();
     let at = |share: f64| f64::from(took_us[(share * (took_us.len() - 1) as f64) as usize]) / 1_000.0;
@@ -131,12 +134,20 @@ fn figures(servers: &Servers, cpu_before_us: u64, time: Duration, mut took_us: V
         per_second: count / time.as_secs_f64(),
         p50_ms: at(0.5),
         p99_ms: at(0.99),
-        cpu_us_each: (servers.cpu_us() - cpu_before_us) as f64 / count,
+        cpu_us_each: cpu_us as f64 / count,
     }
 }
 
+fn single_threaded() -> Runtime {
+    Builder::new_current_thread().enable_all().build().expect("a runtime")
+}
+
 async fn connect(servers: &Servers) -> Channel {
-    let endpoint = Channel::from_shared(format!("http://{}", servers.leader)).expect("an address");
+    connect_to(&servers.leader).await
+}
+
+async fn connect_to(address: &str) -> Channel {
+    let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
     endpoint.connect().await.expect("the server listens")
 }
 
@@ -235,7 +246,7 @@ async fn listed(servers: &Servers, first_only: bool, time: Duration) -> Figures 
         took.push(begun.elapsed().as_micros() as u32);
         left -= PAGE as usize;
     }
-    figures(servers, cpu, start.elapsed(), took)
+    figures(servers.cpu_us() - cpu, start.elapsed(), took)
 }
 
 /// Reads a page, of which the listing has `left` keys, and makes `page` the request for the next one.
@@ -261,7 +272,7 @@ pub fn requests(servers: &Servers, kind: Kind, shape: (usize, usize), time: Dura
     let (connections, clients) = shape;
     let threads = thread::available_parallelism().map_or(1, usize::from).min(connections);
     let prepare = |first: usize| {
-        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let runtime = single_threaded();
         let own = Vec::from_iter((first..connections).step_by(threads));
         let channels = runtime.block_on(join_all(own.iter().map(|_| connect(servers))));
         (runtime, Vec::from_iter(own.into_iter().zip(channels)))
@@ -282,7 +293,8 @@ pub fn requests(servers: &Servers, kind: Kind, shape: (usize, usize), time: Dura
         let cpu = servers.cpu_us();
         let running = Vec::from_iter(shares.into_iter().map(|share| scope.spawn(move || generate(share))));
         let took = running.into_iter().flat_map(|thread| thread.join().expect("a client does not panic"));
-        figures(servers, cpu, time, took.collect())
+        let took = took.collect();
+        figures(servers.cpu_us() - cpu, time, took)
     })
 }
 
@@ -300,41 +312,73 @@ async fn repeat(channel: Channel, kind: Kind, client: usize, end: Instant) -> Ve
     took
 }
 
-/// Measures the time from sending a put until each of a thousand watchers receives its event.
-async fn watched(servers: &Servers) -> Figures {
-    let (events, mut seen) = mpsc::channel(WATCHERS);
-    // Dropping the readers cancels the watches, which would otherwise get the events of later rounds too.
-    let (mut kept, mut readers) = (Vec::new(), JoinSet::new());
-    for _ in 0..WATCHERS / WATCHERS_PER_CONNECTION {
-        let channel = connect(servers).await;
-        for _ in 0..WATCHERS_PER_CONNECTION {
-            let (sender, requests) = watch_of("watched", "").await;
-            kept.push(sender);
-            let mut client = WatchClient::new(channel.clone());
-            let mut answers = client.watch(requests).await.expect("a stream").into_inner();
-            assert!(answers.next().await.expect("an answer").expect("no error").created);
-            let events = events.clone();
-            readers.spawn(async move {
-                while let Some(Ok(answer)) = answers.next().await {
-                    for _ in answer.events {
-                        // The receiver is dropped at the end.
-                        let _ = events.send(Instant::now()).await;
-                    }
+/// Counts the answers of all watchers, and notifies when each has got one more.
+#[derive(Default)]
+struct Arrivals {
+    count: AtomicUsize,
+    complete: Notify,
+}
+
+/// Measures the time from sending a put until each of a thousand watchers receives its event. The next put
+/// follows the last event. As in [`requests`], each core has a runtime with a share of the connections.
+async fn watched(servers: &Servers, time: Duration) -> Figures {
+    let (arrivals, connections) = (Arc::new(Arrivals::default()), WATCHERS / WATCHERS_PER_CONNECTION);
+    let threads = thread::available_parallelism().map_or(1, usize::from).min(connections);
+    let watch_share = |first: usize| {
+        let (leader, arrivals) = (servers.leader.clone(), arrivals.clone());
+        let share = async move {
+            let mut watchers = JoinSet::new();
+            for _ in (first..connections).step_by(threads) {
+                for channel in std::iter::repeat_n(connect_to(&leader).await, WATCHERS_PER_CONNECTION) {
+                    watchers.spawn(watch(channel, arrivals.clone()));
                 }
-            });
-        }
-    }
+            }
+            watchers.join_all().await
+        };
+        thread::spawn(|| single_threaded().block_on(share))
+    };
+    let shares = Vec::from_iter((0..threads).map(watch_share));
     let mut kv = KvClient::new(connect(servers).await);
-    let (cpu, start, mut took) = (servers.cpu_us(), Instant::now(), Vec::new());
-    for _ in 0..WATCHED_PUTS {
-        let begun = Instant::now();
-        put(&mut kv, b"watched".to_vec()).await;
-        for _ in 0..WATCHERS {
-            let at = seen.recv().await.expect("the watchers are running");
-            took.push(at.duration_since(begun).as_micros() as u32);
+    let all_arrived = async || {
+        let arrived = tokio::time::timeout(Duration::from_secs(60), arrivals.complete.notified());
+        arrived.await.expect("every watcher gets its answer");
+    };
+    all_arrived().await;
+    let (cpu, start, mut sent) = (servers.cpu_us(), Instant::now(), Vec::new());
+    while start.elapsed() < time {
+        sent.push(Instant::now());
+        put(&mut kv, WATCHED.into()).await;
+        all_arrived().await;
+    }
+    let (time, cpu_until_end) = (start.elapsed(), servers.cpu_us());
+    let delete = DeleteRangeRequest { key: WATCHED.into(), ..DeleteRangeRequest::default() };
+    kv.delete_range(delete).await.expect("deleted");
+    let mut took = Vec::new();
+    for received in shares.into_iter().flat_map(|share| share.join().expect("a watcher does not panic")) {
+        assert_eq!(received.len(), sent.len(), "an event for each put");
+        took.extend(
+            received.iter().zip(&sent).map(|(received, sent)| (*received - *sent).as_micros() as u32),
+        );
+    }
+    figures(cpu_until_end - cpu, time, took)
+}
+
+/// Watches [`WATCHED`] until it is deleted. Returns when each put's event arrived.
+async fn watch(channel: Channel, arrivals: Arc<Arrivals>) -> Vec<Instant> {
+    let (_open, requests) = watch_of(WATCHED, "").await;
+    let mut answers = WatchClient::new(channel).watch(requests).await.expect("a stream").into_inner();
+    let mut received = Vec::new();
+    loop {
+        let answer = answers.next().await.expect("the watch continues").expect("no error");
+        match answer.events.first().map(|event| event.r#type()) {
+            None => assert!(answer.created),
+            Some(EventType::Put) => received.push(Instant::now()),
+            Some(EventType::Delete) => return received,
+        }
+        if (arrivals.count.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(WATCHERS) {
+            arrivals.complete.notify_one();
         }
     }
-    figures(servers, cpu, start.elapsed(), took)
 }
 
 /// Measures the time from a lease's deadline, counted from the response to its grant, until its key's
@@ -364,7 +408,7 @@ async fn ended(servers: &Servers) -> Figures {
             late_us.push(now.saturating_duration_since(over_at[&key[..]]).as_micros() as u32);
         }
     }
-    figures(servers, cpu, start.elapsed(), late_us)
+    figures(servers.cpu_us() - cpu, start.elapsed(), late_us)
 }
 
 /// Returns the requests of a stream with one watch, of a key or a range. The stream stays open until the
@@ -402,5 +446,5 @@ async fn kept_alive(servers: &Servers, time: Duration) -> Figures {
         sent.push_back(Instant::now());
         sender.send(LeaseKeepAliveRequest { id }).await.expect("the stream is open");
     }
-    figures(servers, cpu, time, took)
+    figures(servers.cpu_us() - cpu, time, took)
 }

@@ -71,8 +71,8 @@ impl Servers {
                 Some(first) => command.arg("--join").arg(address(first, "client")),
                 None => command.arg("--bootstrap"),
             };
-            let told = servers.spawn(command.arg("--data-dir"), number);
-            ready.push(first_line(&told).await);
+            servers.spawn(command.arg("--data-dir"), number);
+            ready.push(servers.ready_line(number).await);
         }
         let client = Client::connect([address(&ready[0], "client")]).await.expect("the node serves");
         replicated(&client, nodes).await;
@@ -81,13 +81,33 @@ impl Servers {
         servers
     }
 
-    /// Starts a node in its own directory. Returns the file with its standard output.
-    fn spawn(&mut self, command: &mut Command, number: usize) -> PathBuf {
-        let file = |name: &str| self.directory.path().join(format!("{name}-{number}"));
-        let open = |name: &str| File::create(file(name)).expect("a new file");
-        command.arg(file("data")).stdin(Stdio::null()).stdout(open("stdout")).stderr(open("stderr"));
+    /// Starts a node in its own directory.
+    fn spawn(&mut self, command: &mut Command, number: usize) {
+        let open = |name: &str| File::create(self.path(name, number)).expect("a new file");
+        command.arg(self.path("data", number));
+        command.stdin(Stdio::null()).stdout(open("stdout")).stderr(open("stderr"));
         self.processes.push(command.spawn().expect("the program starts"));
-        file("stdout")
+    }
+
+    fn path(&self, name: &str, number: usize) -> PathBuf {
+        self.directory.path().join(format!("{name}-{number}"))
+    }
+
+    /// Waits for the first line that a node of Statehouse prints.
+    async fn ready_line(&mut self, number: usize) -> Value {
+        let begun = Instant::now();
+        loop {
+            let ended = self.processes[number].try_wait().expect("the node is a child of this process");
+            let read = |name: &str| fs::read_to_string(self.path(name, number)).unwrap_or_default();
+            if let Some(status) = ended {
+                panic!("a node has ended with {status}: {}", read("stderr"));
+            }
+            if let Some((line, _)) = read("stdout").split_once('\n') {
+                return serde_json::from_str(line).expect("the ready line is JSON");
+            }
+            assert!(begun.elapsed() < PATIENCE, "a node is not ready after {PATIENCE:?}");
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 
     /// The processor time that the nodes have used so far, in microseconds.
@@ -127,18 +147,6 @@ fn free_ports(count: usize) -> Vec<u16> {
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
     listeners.iter().map(|listener| listener.local_addr().expect("the listener is bound").port()).collect()
-}
-
-async fn first_line(file: &Path) -> Value {
-    let begun = Instant::now();
-    loop {
-        let told = fs::read_to_string(file).unwrap_or_default();
-        if let Some((line, _)) = told.split_once('\n') {
-            return serde_json::from_str(line).expect("the ready line is JSON");
-        }
-        assert!(begun.elapsed() < PATIENCE, "a node is not ready after {PATIENCE:?}");
-        tokio::time::sleep(PAUSE).await;
-    }
 }
 
 /// Waits until every node has a replica that agrees with the leader's.
