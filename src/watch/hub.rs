@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -51,6 +51,8 @@ impl Default for Bounds {
 pub struct Hub {
     /// The last revision whose events were published, or are about to be.
     revision: AtomicU64,
+    /// The last revision that clients may have seen. Its events may not be published yet.
+    announced: AtomicU64,
     /// The number of synced watchers. Written under the lock of `present`, before `revision` is read;
     /// publishing writes `revision` before it reads this. So either the publisher sees a watcher that joins,
     /// or the watcher sees the new revision and reads it from disk.
@@ -69,13 +71,8 @@ pub(super) struct SyncedWatchers {
     delivered: Revision,
     /// Why the machine cannot be watched here, if so.
     ended: Option<Error>,
-}
-
-impl SyncedWatchers {
-    /// The revision up to which all synced watchers have their events, at least in their queues.
-    pub fn delivered(&self) -> Revision {
-        self.delivered
-    }
+    /// Watchers whose progress waits for the events of the announced revision.
+    awaiting_events: Vec<Waker>,
 }
 
 /// An event of a row, and a watcher that it matches.
@@ -90,11 +87,13 @@ impl Hub {
     pub fn new(revision: Revision, budget: Arc<Budget>, bounds: Bounds, seed: u64) -> Hub {
         Hub {
             revision: AtomicU64::new(revision.0),
+            announced: AtomicU64::new(revision.0),
             present_count: AtomicUsize::new(0),
             present: Mutex::new(SyncedWatchers {
                 matcher: Matcher::new(seed),
                 delivered: revision,
                 ended: None,
+                awaiting_events: Vec::new(),
             }),
             next_number: AtomicU64::new(0),
             budget,
@@ -113,6 +112,22 @@ impl Hub {
 
     pub(super) fn bounds(&self) -> &Bounds {
         &self.bounds
+    }
+
+    /// Holds back progress below `revision` until its events are published. Must be called before clients can
+    /// see the revision, so that progress is never behind an earlier answer of this replica.
+    pub(crate) fn announce(&self, revision: Revision) {
+        self.announced.store(revision.0, Ordering::SeqCst);
+    }
+
+    /// Returns the revision up to which all synced watchers have their events, unless a later one is
+    /// announced.
+    pub(super) fn poll_delivered(&self, present: &mut SyncedWatchers, waker: &Waker) -> Poll<Revision> {
+        if present.delivered.0 >= self.announced.load(Ordering::SeqCst) {
+            return Poll::Ready(present.delivered);
+        }
+        present.awaiting_events.push(waker.clone());
+        Poll::Pending
     }
 
     /// Queues the events of a batch for the synced watchers: the rows that the batch wrote, with their keys.
@@ -141,6 +156,7 @@ impl Hub {
             }
         }
         present.delivered = revision;
+        wakers.append(&mut present.awaiting_events);
         drop(present);
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -204,6 +220,7 @@ impl Hub {
     pub fn reset(&self, revision: Revision) {
         let mut wakers = Vec::new();
         self.revision.store(revision.0, Ordering::SeqCst);
+        self.announce(revision);
         let mut present = self.present.lock();
         self.send_all_away(&mut present, &mut wakers);
         present.delivered = revision;
@@ -221,7 +238,7 @@ impl Hub {
             place.standing = SyncState::Ended(why.clone());
             wakers.extend(place.waker.take());
         }
-        self.forget_all(&mut present);
+        self.forget_all(&mut present, &mut wakers);
         present.ended = Some(why.clone());
         drop(present);
         wakers.into_iter().for_each(Waker::wake);
@@ -234,10 +251,11 @@ impl Hub {
             place.mark_unsynced(next);
             wakers.extend(place.waker.take());
         }
-        self.forget_all(present);
+        self.forget_all(present, wakers);
     }
 
-    fn forget_all(&self, present: &mut SyncedWatchers) {
+    fn forget_all(&self, present: &mut SyncedWatchers, wakers: &mut Vec<Waker>) {
+        wakers.append(&mut present.awaiting_events);
         present.matcher.clear();
         self.present_count.store(0, Ordering::SeqCst);
     }

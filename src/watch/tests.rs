@@ -193,7 +193,7 @@ fn selection(span: u8, puts: bool, deletes: bool) -> Selection {
 }
 
 /// Requests progress, and takes the watcher's events until it reports it.
-fn ask(world: &World, watching: &mut Watching) {
+fn ask(world: &World, watching: &mut Watching) -> Revision {
     watching.watcher.asker().want_progress();
     for _ in 0..10_000 {
         match watching.watcher.poll(Waker::noop()) {
@@ -203,7 +203,7 @@ fn ask(world: &World, watching: &mut Watching) {
                 let due = world.events(&watching.selection, watching.from);
                 let due: Vec<Event> = due.into_iter().filter(|event| event.revision <= up_to).collect();
                 assert_eq!(watching.told, due, "up to {up_to}");
-                return;
+                return up_to;
             }
             other => panic!("progress was requested: {other:?}"),
         }
@@ -374,6 +374,23 @@ fn a_hub_that_ends_tells_its_watchers_why_and_those_who_come() {
     world.read(&mut late);
     late.step();
     assert!(late.idle);
+}
+
+#[test]
+fn progress_waits_for_the_events_of_an_announced_revision() {
+    let endings: [fn(&mut World); 2] = [World::tell, World::install];
+    for end_wait in endings {
+        let mut world = World::new(1 << 20);
+        let mut watching = world.watch(Selection::of(KeySpan::key("z").unwrap()), Revision(2));
+        world.read(&mut watching);
+        world.write(&[vec![(0, false)]]);
+        world.hub.announce(world.revision);
+        watching.watcher.asker().want_progress();
+        assert!(watching.watcher.poll(&Waker::from(watching.woken.clone())).is_pending());
+        end_wait(&mut world);
+        assert!(watching.woken.0.load(Ordering::SeqCst));
+        assert_eq!(ask(&world, &mut watching), world.revision);
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Poll, Waker, ready};
 
 use super::hub::Hub;
 use super::subscription::{Subscription, SyncState as Place};
@@ -111,7 +111,7 @@ impl Watcher {
             if let Some(step) = self.look(joined, waker) {
                 return step;
             }
-            if let Some(revision) = self.progress() {
+            if let Some(revision) = ready!(self.poll_progress(waker)) {
                 return Poll::Ready(Ok(Step::Progress(revision)));
             }
         }
@@ -151,15 +151,16 @@ impl Watcher {
     }
 
     /// The revision up to which all events are delivered. `None` if more arrived in between.
-    fn progress(&mut self) -> Option<Revision> {
-        let present = self.hub.lock();
+    fn poll_progress(&mut self, waker: &Waker) -> Poll<Option<Revision>> {
+        let mut present = self.hub.lock();
         let mut place = self.subscription.place.lock();
         if !matches!(&place.standing, Place::Present(queue) if queue.is_empty()) {
-            return None;
+            return Poll::Ready(None);
         }
+        let delivered = ready!(self.hub.poll_delivered(&mut present, waker));
         place.progress_wanted = false;
-        self.next = self.next.max(present.delivered().next());
-        Some(Revision(self.next.0 - 1))
+        self.next = self.next.max(delivered.next());
+        Poll::Ready(Some(Revision(self.next.0 - 1)))
     }
 
     /// Whether [`read`](Watcher::read) would read from disk. Otherwise it does not block.

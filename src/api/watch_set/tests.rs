@@ -105,6 +105,19 @@ async fn a_waiting_watch_continues_when_others_begin_and_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn progress_is_never_behind_the_answer_to_a_put() {
+    let mut fixture = Fixture::new().await;
+    fixture.watch(1, "a").await;
+    for revision in 2..500 {
+        fixture.put("b").await;
+        assert!(fixture.set.ask_progress(1));
+        fixture.task.waker().wake_by_ref();
+        assert_eq!(fixture.next().await, format!("1 up to {revision}"));
+    }
+    fixture.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn watches_with_events_take_turns() {
     let mut fixture = Fixture::new().await;
     fixture.watch(1, "a").await;

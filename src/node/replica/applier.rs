@@ -345,6 +345,7 @@ impl Applier {
             on_change(Changed::Rows(&applied.writes))?;
         }
         self.tell(entry.index, &applied.notes);
+        replica.hub().announce(self.head.revision);
         self.publish(replica, entry, context);
         if forked {
             // Open watches read from disk, and find that their next revision is gone.
