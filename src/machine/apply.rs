@@ -34,6 +34,10 @@ const FORK_GAP_MIN: u64 = 1_000_000_000;
 /// So a second restore of a backup also skips the revisions of the first.
 const FORK_GAP_PER_MS: u64 = 1_000;
 
+/// The rows for this many operations are prefetched together. Many more would not stay in the processor's
+/// caches.
+const PREFETCHED_OPERATIONS: usize = 32;
+
 /// The effects of a batch. None of them are on disk yet.
 #[derive(Debug)]
 pub struct Applied {
@@ -263,15 +267,19 @@ impl<'a> BatchRun<'a> {
         let mut outcomes = Vec::with_capacity(batch.operations.len());
         self.read_size()?;
         self.frame().read_owners()?;
-        for operation in &batch.operations {
-            self.begin_operation(operation);
-            outcomes.push(match &operation.numbered {
-                Some(numbered) => self.numbered(operation, numbered)?,
-                None => {
-                    let outcome = self.operation(operation)?;
-                    self.here(outcome)
-                }
-            });
+        self.frame().expect_inputs(batch.operations.len());
+        for operations in batch.operations.chunks(PREFETCHED_OPERATIONS) {
+            self.prefetch(operations);
+            for operation in operations {
+                self.begin_operation(operation);
+                outcomes.push(match &operation.numbered {
+                    Some(numbered) => self.numbered(operation, numbered)?,
+                    None => {
+                        let outcome = self.operation(operation)?;
+                        self.here(outcome)
+                    }
+                });
+            }
         }
         self.write_size()?;
         let frame = self.frame.take().expect("the frame is back after every call");
@@ -295,6 +303,16 @@ impl<'a> BatchRun<'a> {
             guest.retire(instance);
         }
         Ok(Applied { outcomes, writes, head, notes: self.notes, one_by_one })
+    }
+
+    /// Prefetches the rows that commands will read, so that their cache misses overlap.
+    fn prefetch(&mut self, operations: &[Operation]) {
+        let (Runner::Together { guest, .. }, [_, _, ..]) = (&self.runner, operations) else { return };
+        let keys = Vec::from_iter(operations.iter().filter_map(|operation| match &operation.act {
+            Some(Act::Command(command)) => guest.key_read_by(command),
+            _ => None,
+        }));
+        self.host_rows().0.prefetch(Table::Store, &keys);
     }
 
     /// Sets the user and the quota for the inputs of an operation.

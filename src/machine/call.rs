@@ -208,6 +208,11 @@ impl CallState {
         }
     }
 
+    /// A hint that the batch has about this many inputs.
+    pub(super) fn expect_inputs(&mut self, inputs: usize) {
+        self.events.expect_inputs(inputs);
+    }
+
     /// Begins an input: sets the savepoint for a rollback, and resets the use of limits.
     pub fn begin(&mut self, context: Context) {
         self.overlay.savepoint();
@@ -411,12 +416,22 @@ impl CallState {
 impl CallState {
     /// Emits one event under the input's revision.
     pub fn emit(&mut self, kind: EventKind, key: Vec<u8>, value: Vec<u8>) -> Result<(), CallError> {
+        self.emit_borrowed(kind, &key, &value)
+    }
+
+    /// The same as [`emit`](Self::emit), for a caller that would have to copy its arguments.
+    pub(crate) fn emit_borrowed(
+        &mut self,
+        kind: EventKind,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), CallError> {
         self.check_may_write("events.emit")?;
-        check_key(&key)?;
-        check_value(&value)?;
+        check_key(key)?;
+        check_value(value)?;
         check("events of one input", self.usage.events as usize + 1, EVENTS_MAX as usize)?;
         self.charge_write(key.len() + value.len())?;
-        self.events.push(&self.context, kind, key, value);
+        self.events.push_borrowed(&self.context, kind, key, value);
         self.usage.events += 1;
         self.usage.puts += u32::from(kind == EventKind::Put);
         Ok(())

@@ -14,7 +14,10 @@ use std::ops::ControlFlow;
 
 use bytes::{Buf, Bytes};
 use prost::Message;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::encoding::{
+    DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, encoded_len_varint,
+    skip_field,
+};
 
 use super::outcome::Context;
 use super::view::{Direction, Span, Table, View};
@@ -81,6 +84,8 @@ struct RowEvent {
 
 /// The field number of the events in [`EventRow`].
 const EVENTS_TAG: u32 = 3;
+/// Bytes of most events in a row, besides their keys and values.
+const FRAMING_BYTES: usize = 16;
 
 /// Builds the rows of a batch.
 #[derive(Debug, Default)]
@@ -92,6 +97,8 @@ pub struct EventRows {
     bytes: u64,
     /// `bytes` when the current input began.
     bytes_saved: u64,
+    /// About how many inputs the batch has.
+    inputs: usize,
 }
 
 impl EventRows {
@@ -103,6 +110,11 @@ impl EventRows {
     /// Total bytes of all events that the machine ever emitted.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// A hint that the batch has about this many inputs, so that its rows need not grow step by step.
+    pub(super) fn expect_inputs(&mut self, inputs: usize) {
+        self.inputs = inputs;
     }
 
     /// Begins an input: sets the savepoint to which [`rollback`](EventRows::rollback) returns.
@@ -123,6 +135,11 @@ impl EventRows {
 
     /// Adds an event of the input at `context`.
     pub fn push(&mut self, context: &Context, kind: EventKind, key: Vec<u8>, value: Vec<u8>) {
+        self.push_borrowed(context, kind, &key, &value);
+    }
+
+    /// The same as [`push`](Self::push), for a caller that would have to copy its arguments.
+    pub(super) fn push_borrowed(&mut self, context: &Context, kind: EventKind, key: &[u8], value: &[u8]) {
         let revision = Revision(context.revision);
         // Only an input's first event may begin a row: the others belong in the same row.
         let (rows, bytes) = self.saved;
@@ -134,23 +151,50 @@ impl EventRows {
                 events: Vec::new(),
                 bytes_before: self.bytes,
             };
-            self.rows.push((revision, row.encode_to_vec()));
+            // Assumes that the remaining inputs are like this one.
+            let event_bytes = key.len() + value.len() + FRAMING_BYTES;
+            let following = self.inputs.saturating_sub(context.offset as usize + 1);
+            let expected = row.encoded_len() + event_bytes + ROW_BYTES.min(following * event_bytes);
+            let mut encoded = Vec::with_capacity(expected);
+            row.encode_raw(&mut encoded);
+            self.rows.push((revision, encoded));
         }
         let (first, row) = self.rows.last_mut().expect("there is a row: the first event begins one");
-        let event = RowEvent {
-            delete: kind == EventKind::Delete,
-            key: key.into(),
-            value: value.into(),
-            step: revision.0 - first.0,
-        };
-        self.bytes += event.encoded_len() as u64;
-        prost::encoding::message::encode(EVENTS_TAG, &event, row);
+        self.bytes += encode_event(kind, key, value, revision.0 - first.0, row) as u64;
     }
 
     /// The rows, with their keys in `Table::Events`.
     pub fn into_rows(self) -> impl Iterator<Item = (Vec<u8>, Bytes)> {
-        self.rows.into_iter().map(|(first, row)| (row_key(first).to_vec(), row.into()))
+        self.rows.into_iter().map(|(first, mut row)| {
+            // The queues of watchers hold rows, and count only their lengths.
+            row.shrink_to(2 * row.len());
+            (row_key(first).to_vec(), row.into())
+        })
     }
+}
+
+/// Appends the same bytes to a row as prost does for a [`RowEvent`], which would have to own the key and the
+/// value. Returns the length of the event's message.
+fn encode_event(kind: EventKind, key: &[u8], value: &[u8], step: u64, row: &mut Vec<u8>) -> usize {
+    let delete = u64::from(kind == EventKind::Delete);
+    // Each field's tag has one byte, and fields with default values are left out.
+    let field_bytes = |number: u64| if number == 0 { 0 } else { 1 + encoded_len_varint(number) };
+    let numbers = [delete, key.len() as u64, value.len() as u64, step];
+    let length = numbers.into_iter().map(field_bytes).sum::<usize>() + key.len() + value.len();
+    encode_key(EVENTS_TAG, WireType::LengthDelimited, row);
+    encode_varint(length as u64, row);
+    let mut encode_field = |tag, wire, number, bytes: &[u8]| {
+        if number != 0 {
+            encode_key(tag, wire, row);
+            encode_varint(number, row);
+            row.extend_from_slice(bytes);
+        }
+    };
+    encode_field(1, WireType::Varint, delete, &[]);
+    encode_field(2, WireType::LengthDelimited, key.len() as u64, key);
+    encode_field(3, WireType::LengthDelimited, value.len() as u64, value);
+    encode_field(4, WireType::Varint, step, &[]);
+    length
 }
 
 /// The key of the row whose first revision is `first`.
@@ -359,6 +403,30 @@ mod tests {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
         let (revision, kind) = (Revision(5), EventKind::Delete);
         assert_eq!(event, Event { revision, ordinal: 1, kind, key, value, index: 7, time_ms: 1_007 });
+    }
+
+    #[test]
+    fn an_event_has_the_bytes_that_prost_writes() {
+        let sizes = [0, 1, 120, 127, 128, 20_000];
+        for (key_bytes, value_bytes) in sizes.iter().flat_map(|key| sizes.map(|value| (*key, value))) {
+            for (kind, step) in [(EventKind::Put, 0), (EventKind::Delete, 0), (EventKind::Put, 128)] {
+                let (key, value) = (Bytes::from(vec![1; key_bytes]), Bytes::from(vec![2; value_bytes]));
+                let mut row = Vec::new();
+                let length = encode_event(kind, &key, &value, step, &mut row);
+                let event = RowEvent { delete: kind == EventKind::Delete, key, value, step };
+                assert_eq!(length, event.encoded_len());
+                assert_eq!(row, EventRow { events: vec![event], ..EventRow::default() }.encode_to_vec());
+            }
+        }
+    }
+
+    #[test]
+    fn a_row_does_not_keep_the_room_for_events_that_never_came() {
+        let mut rows = EventRows::default();
+        rows.expect_inputs(1_000);
+        rows.push(&at(7, 5), EventKind::Put, b"a".to_vec(), b"1".to_vec());
+        let row = Vec::from(rows.into_rows().next().unwrap().1);
+        assert!(row.capacity() <= 2 * row.len(), "{}", row.capacity());
     }
 
     #[test]

@@ -157,6 +157,11 @@ pub trait Guest: Send {
 
     /// Creates the next instance ahead of its batch, if that saves time later.
     fn prepare(&mut self) {}
+
+    /// The key of the store that a command will probably read, if that is cheap to tell. Only a hint.
+    fn key_read_by(&self, _command: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// One instance of a component. After `Trapped`, `Exhausted` or `Fault` it is dead: it must not be called

@@ -53,6 +53,11 @@ impl Overlay {
         }
     }
 
+    /// Passes a hint on to the base: see [`View::prefetch`].
+    pub(super) fn prefetch(&self, table: Table, keys: &[Vec<u8>]) {
+        self.base.prefetch(table, keys);
+    }
+
     /// Writes or deletes one row.
     pub fn put(&mut self, table: Table, key: Vec<u8>, value: Option<Bytes>) {
         let former = self.rows[table as usize].insert(key.clone(), value);

@@ -55,6 +55,9 @@ pub trait View: Send + Sync {
 
     /// Visits the pairs of `span` in `direction` until the visitor breaks.
     fn scan(&self, table: Table, span: Span, direction: Direction, visit: &mut Visitor) -> Result<(), Fault>;
+
+    /// A hint that `keys` will be read soon. It changes no result.
+    fn prefetch(&self, _table: Table, _keys: &[Vec<u8>]) {}
 }
 
 /// Visits the rows of a layer and those `below` it, in `direction`, until the visitor breaks. A row of the

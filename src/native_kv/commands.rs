@@ -13,9 +13,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::decode_length_delimiter;
+use prost::encoding::{WireType, decode_key};
 
 use super::machine::{self, EventKind, Host, Moment, Pair, Read, TooManyLeases, UnknownLease};
 use crate::error::Fault;
+use crate::kv::Kind;
 use crate::machine::call::limits::REFUSAL_BYTES_MAX;
 use crate::machine::call::{CallError, CallState, LeaseFailure};
 use crate::machine::event;
@@ -33,6 +36,8 @@ const CALL_WORK: usize = 256;
 const INPUT_FUEL_MIN: u64 = 50_000_000;
 /// The least memory of an instance: many times what such a command takes.
 const MEMORY_BYTES_MIN: usize = 64 << 20;
+/// The first byte of the rows with current versions (`guests/kv/src/machine/rows.rs`).
+const CURRENT_ROW: u8 = b'c';
 
 /// Whether a machine with these limits may run its small commands here.
 pub fn fit(input_fuel: u64, memory_bytes_max: usize) -> bool {
@@ -59,6 +64,18 @@ impl Guest for NativeGuest {
     fn prepare(&mut self) {
         self.component.lock().prepare();
     }
+
+    fn key_read_by(&self, command: &[u8]) -> Option<Vec<u8>> {
+        row_read_by_put(command)
+    }
+}
+
+/// The row with the current version of a put's key. Encoders write the key first, as field 1.
+fn row_read_by_put(command: &[u8]) -> Option<Vec<u8>> {
+    let (Kind::Put, mut request) = Kind::split(command).ok()? else { return None };
+    let (1, WireType::LengthDelimited) = decode_key(&mut request).ok()? else { return None };
+    let bytes = decode_length_delimiter(&mut request).ok()?;
+    Some([&[CURRENT_ROW], request.get(..bytes)?].concat())
 }
 
 /// An instance of the machine, which creates one of the component once it needs it.
@@ -104,9 +121,7 @@ impl Instance for NativeInstance {
             && self.budget_factor == 1
             && command.len() < WORK_MAX
         {
-            let (after, ending) = apply(frame, context, command);
-            frame = after;
-            if let Some(ending) = ending {
+            if let Some(ending) = apply(&mut frame, context, command) {
                 return (frame, ending);
             }
             frame.rollback();
@@ -140,7 +155,7 @@ impl Instance for NativeInstance {
 }
 
 /// Applies a command natively. Without an ending, the component must apply it.
-fn apply(frame: CallState, context: Context, command: &[u8]) -> (CallState, Option<Ending>) {
+fn apply(frame: &mut CallState, context: Context, command: &[u8]) -> Option<Ending> {
     let mut host = CommandHost {
         calls: frame,
         work: Cell::new(command.len()),
@@ -150,8 +165,8 @@ fn apply(frame: CallState, context: Context, command: &[u8]) -> (CallState, Opti
     let moment = Moment { revision: context.revision, time_ms: context.time };
     let input = machine::Input::Command(command);
     let answer = catch_unwind(AssertUnwindSafe(|| machine::apply(&mut host, moment, input)));
-    let CommandHost { calls, gave_up, fault, .. } = host;
-    let ending = match (fault.into_inner(), answer) {
+    let CommandHost { gave_up, fault, .. } = host;
+    match (fault.into_inner(), answer) {
         (Some(fault), _) => Some(Ending::Fault(fault)),
         _ if gave_up.get() => None,
         (None, Ok(Ok(answer))) => Some(Ending::Answer(Bytes::from(answer))),
@@ -160,19 +175,18 @@ fn apply(frame: CallState, context: Context, command: &[u8]) -> (CallState, Opti
         }
         // The component crashes, too.
         (None, Ok(Err(_)) | Err(_)) => None,
-    };
-    (calls, ending)
+    }
 }
 
 /// The host of one command. Once it has given up, it reads and writes nothing, so that the command ends soon.
-struct CommandHost {
-    calls: CallState,
+struct CommandHost<'a> {
+    calls: &'a mut CallState,
     work: Cell<usize>,
     gave_up: Cell<bool>,
     fault: RefCell<Option<Fault>>,
 }
 
-impl CommandHost {
+impl CommandHost<'_> {
     /// Adds the work of a call with so many bytes. Returns whether the command may go on.
     fn goes_on(&self, bytes: usize) -> bool {
         self.work.set(self.work.get() + CALL_WORK + bytes);
@@ -198,7 +212,7 @@ impl CommandHost {
     }
 }
 
-impl Read for CommandHost {
+impl Read for CommandHost<'_> {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         if !self.goes_on(key.len()) {
             return None;
@@ -225,7 +239,7 @@ impl Read for CommandHost {
     }
 }
 
-impl Host for CommandHost {
+impl Host for CommandHost<'_> {
     fn set(&mut self, key: &[u8], value: &[u8]) {
         if self.goes_on(key.len() + value.len()) {
             let done = self.calls.set(key.to_vec(), value.to_vec());
@@ -246,7 +260,7 @@ impl Host for CommandHost {
             EventKind::Delete => event::EventKind::Delete,
         };
         if self.goes_on(key.len() + value.len()) {
-            let done = self.calls.emit(kind, key.to_vec(), value.to_vec());
+            let done = self.calls.emit_borrowed(kind, key, value);
             self.result(done);
         }
     }

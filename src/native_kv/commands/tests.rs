@@ -8,7 +8,7 @@ use crate::kv::messages::{
 };
 use crate::machine::apply::{self, Applied};
 use crate::machine::batch::{Act, AppliedState, Batch, Grant, Operation};
-use crate::machine::view::MemoryView;
+use crate::machine::view::{MemoryView, Table};
 use crate::wasm::testing::{self, KV};
 
 /// A machine in memory.
@@ -178,7 +178,7 @@ fn fuel_of(machine: &mut Machine, command: &[u8]) -> Option<u64> {
         frame.begin(context);
         frame
     };
-    let completed = apply(frame(), context, command).1.is_some();
+    let completed = apply(&mut frame(), context, command).is_some();
     let mut instance = testing::guest(KV).fresh().expect("an instance");
     let (after, ending) = instance.apply(frame(), context, &testing::command(command));
     assert!(matches!(ending, Ending::Answer(_)), "{ending:?}");
@@ -223,5 +223,20 @@ fn the_native_code_gives_up_long_before_the_component_runs_out() {
         let most = sizes.map_while(fuel).max().expect("the smallest is done natively");
         println!("{name}: up to {most} units of fuel");
         assert!(most * 10 <= INPUT_FUEL_MIN, "{name}: {most} units of fuel");
+    }
+}
+
+#[test]
+fn the_prefetched_row_of_a_put_has_its_current_version() {
+    let mut machine = Machine::new(Box::new(testing::guest(KV)));
+    for key in [vec![0], vec![b'k'; 300]] {
+        let command = PutRequest { key, value: b"v".to_vec(), ..PutRequest::default() }.to_envelope();
+        let row = row_read_by_put(&command).unwrap();
+        let writes = machine.apply(2, vec![Operation::command(command.clone().into())]).writes;
+        assert_eq!((writes[0].table, &writes[0].key), (Table::Store, &row));
+        // A truncated command has the same key or none.
+        for end in 0..command.len() {
+            assert!(row_read_by_put(&command[..end]).is_none_or(|found| found == row));
+        }
     }
 }

@@ -18,6 +18,8 @@ const SHARDS: usize = 16;
 const ROW_BYTES_MAX: usize = 4 << 10;
 /// Memory for a row besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 128;
+/// The unit in which processors load memory.
+const CACHE_LINE_BYTES: usize = 64;
 
 /// A point in the history of one machine's rows since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,9 +108,30 @@ impl RowCache {
         }
     }
 
+    /// Loads the cached rows with these hashes into the processor's caches. The loop is short and no step
+    /// depends on another, so the processor waits for several rows at a time.
+    pub fn prefetch(&self, hashes: &[u64]) {
+        let mut sum = 0;
+        for hash in hashes {
+            if let Some(row) = self.shard_of(*hash).lock().rows.get(hash) {
+                sum = row.bytes.iter().step_by(CACHE_LINE_BYTES).fold(sum, |sum, byte| sum ^ byte);
+            }
+        }
+        std::hint::black_box(sum);
+    }
+
+    /// The hash of a row. `key` includes the machine's prefix.
+    pub fn hash(&self, table: Table, key: &[u8]) -> u64 {
+        self.hasher.hash_one((table, key))
+    }
+
     fn locate(&self, at: RowAt) -> (u64, &Mutex<Shard>) {
-        let hash = self.hasher.hash_one((at.table, at.key));
-        (hash, &self.shards[hash as usize % SHARDS])
+        let hash = self.hash(at.table, at.key);
+        (hash, self.shard_of(hash))
+    }
+
+    fn shard_of(&self, hash: u64) -> &Mutex<Shard> {
+        &self.shards[hash as usize % SHARDS]
     }
 }
 

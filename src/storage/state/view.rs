@@ -119,6 +119,15 @@ impl View for MachineView {
             MachineView::Pinned(snapshot) => scan.run(snapshot, visit),
         }
     }
+
+    fn prefetch(&self, table: Table, rows: &[Vec<u8>]) {
+        let (generation, cache, mut key) = (self.generation(), &self.rows().cache, Vec::new());
+        let hashes = rows.iter().map(|row| {
+            generation.set_key(&mut key, row);
+            cache.hash(table, &key)
+        });
+        cache.prefetch(&Vec::from_iter(hashes));
+    }
 }
 
 /// A scan over a span of a machine's table.
