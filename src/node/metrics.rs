@@ -65,7 +65,7 @@ pub struct Stages {
     pub forward: Histogram,
     /// From appending a batch to the leader's log until a majority has it on disk.
     pub commit: Histogram,
-    /// From the commit of a batch until a thread begins to apply it, including a follower's deferral.
+    /// From the commit of a batch until a thread begins to apply it.
     pub apply_wait: Histogram,
     /// Finding the read index of a linearizable read.
     pub read_point: Histogram,

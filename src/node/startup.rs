@@ -35,7 +35,6 @@ use crate::node::replica::applier::{Changed, Executor, OnChange};
 use crate::node::replica::background_tasks::{BackgroundTask, BackgroundTasks};
 use crate::node::replica::consistency_check::EffectBudget;
 use crate::node::replica::context::{NodeContext, record_failure};
-use crate::node::replica::deferral::DeferredReplicas;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
 use crate::node::replica::log_holds::LogHolds;
 use crate::node::replica::open::{ReplicaStart, StartupState, open_replica};
@@ -81,7 +80,8 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
     let (clock, raft_loop) = (Clock::start(), RaftHandle::default());
     let (ready, ready_receiver) = channel::new();
     let (background_tasks, queued_tasks) = BackgroundTasks::new();
-    let (failure, log_reader, metrics) = (watch::Sender::new(None), log_db.reader(), Metrics::default());
+    let (failure, log_reader) = (watch::Sender::new(None), log_db.reader());
+    let metrics = Metrics::default();
     let log = start_log(log_db, metrics.stages.clone(), raft_loop.clone(), failure.clone())?;
     let context = Arc::new(NodeContext {
         name: config.name.clone(),
@@ -103,7 +103,6 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
         metrics,
         unflushed_bytes: AtomicU64::new(0),
         ready,
-        deferred: DeferredReplicas::default(),
         failure,
         interrupted: AtomicBool::new(false),
     });

@@ -1,7 +1,6 @@
 //! Clusters of several nodes in one process, over real sockets and real disks.
 
 mod compiled;
-mod deferred;
 mod diverged;
 mod exhausted;
 mod expiring;

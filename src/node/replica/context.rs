@@ -15,7 +15,6 @@ use crate::node::disk::{DiskAlarms, DiskLevel};
 use crate::node::metrics::Metrics;
 use crate::node::replica::background_tasks::BackgroundTasks;
 use crate::node::replica::consistency_check::EffectBudget;
-use crate::node::replica::deferral::DeferredReplicas;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
 use crate::node::replica::log_holds::LogHolds;
 use crate::node::replica::raft_loop::{RaftHandle, RaftRequest};
@@ -68,8 +67,6 @@ pub struct NodeContext {
     pub unflushed_bytes: AtomicU64,
     /// Replicas with entries to apply, for the apply workers; `None` stops one worker.
     pub(in crate::node) ready: Sender<Option<Arc<Replica>>>,
-    /// Replicas whose entries wait for further ones.
-    pub(in crate::node) deferred: DeferredReplicas,
     /// Set once, by the first failure.
     pub(in crate::node) failure: watch::Sender<Option<Fault>>,
     /// Whether the node is stopping and interrupts guests.
@@ -78,7 +75,7 @@ pub struct NodeContext {
 
 thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net,
     background_tasks, roles, leader_wait, watch_budget, incoming, effect_budget, disks, clock, metrics,
-    unflushed_bytes, ready, deferred, failure, interrupted);
+    unflushed_bytes, ready, failure, interrupted);
 
 impl NodeContext {
     /// Notifies those that wait for a leader that a replica's role has changed.
@@ -99,25 +96,11 @@ impl NodeContext {
         }
     }
 
-    /// Queues entries for a replica, and gives it to a worker unless one has it or the entries may wait.
+    /// Queues entries for a replica, and gives it to a worker unless one has it.
     pub fn enqueue_apply(&self, replica: &Arc<Replica>, job: Job) {
-        let is_deferred = replica.push(job) && self.deferred.add(replica);
-        if !is_deferred && replica.claim() {
+        if replica.push(job) {
             self.schedule(replica.clone());
         }
-    }
-
-    /// Records a client's request to a replica, which then applies its entries without delay.
-    pub(in crate::node) fn note_client(&self, replica: &Replica) {
-        if replica.deferral.note_client() {
-            self.schedule_deferred();
-        }
-    }
-
-    /// Gives the replicas whose entries wait to workers.
-    pub(super) fn schedule_deferred(&self) {
-        let waiting = self.deferred.take().into_iter().filter(|replica| replica.claim());
-        waiting.for_each(|replica| self.schedule(replica));
     }
 
     /// Has a replica apply the entries that it could not apply before, because something was missing.

@@ -3,8 +3,7 @@
 //!
 //! # Layout
 //! - `raft_loop`: steps all Raft groups, and queues committed entries
-//! - `applier`, `workers`: apply them; `deferral`: in larger steps on followers
-//! - `read_time`: the time that queries see
+//! - `applier`, `workers`: apply them; `read_time`: the time that queries see
 //! - `context`: state that these threads share; `background_tasks`: what they leave to others
 //! - `open`: opens a replica; `machine`, `registry`: the open machines; `stored_queries`: queries of stored
 //!   ones
@@ -17,7 +16,6 @@ pub(in crate::node) mod applier;
 pub(in crate::node) mod background_tasks;
 pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
-pub(in crate::node) mod deferral;
 pub(in crate::node) mod halt_record;
 pub(in crate::node) mod leader_wait;
 pub(in crate::node) mod log_holds;
@@ -48,11 +46,10 @@ use crate::machine::view::View;
 use crate::node::metrics::MachineUsage;
 use crate::node::replica::applier::Applier;
 use crate::node::replica::context::NodeContext;
-use crate::node::replica::deferral::Deferral;
 use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
 use crate::raft::{Role, RoleChange, SnapshotHead};
-use crate::storage::entry::{Entry, EntryKind};
+use crate::storage::entry::Entry;
 use crate::thread_safe::thread_safe;
 use crate::time::{Clock, Now};
 use crate::watch::{HistoryView, Hub};
@@ -110,7 +107,6 @@ pub struct Replica {
     queue: Mutex<VecDeque<Job>>,
     /// Whether a worker has this replica, or it is queued for one.
     taken: AtomicBool,
-    deferral: Deferral,
     applier: Mutex<Applier>,
     read_state: ArcSwap<ReadState>,
     applied: watch::Sender<Index>,
@@ -132,8 +128,8 @@ pub struct Replica {
     pub usage: Mutex<MachineUsage>,
 }
 
-thread_safe!(Replica: group, queue, taken, deferral, applier, read_state, applied, role, time, applied_term,
-    halted, left_leadership_ms, missing_module, installs, hub, usage);
+thread_safe!(Replica: group, queue, taken, applier, read_state, applied, role, time, applied_term, halted,
+    left_leadership_ms, missing_module, installs, hub, usage);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -161,7 +157,6 @@ impl Replica {
             group,
             queue: Mutex::default(),
             taken: AtomicBool::new(false),
-            deferral: Deferral::default(),
             applier: Mutex::new(applier),
             read_state: ArcSwap::from_pointee(read_state),
             applied,
@@ -177,29 +172,10 @@ impl Replica {
         }
     }
 
-    /// Queues a job. Returns whether it may wait for further ones.
-    fn push(&self, job: Job) -> bool {
-        let entries = || job.entries.iter().map(|committed| &committed.entry);
-        let may_wait = self.deferral.admit(entries().map(|entry| entry.data.len()).sum(), job.since_ns)
-            && self.group != GroupId::CATALOG
-            && self.role().is_some_and(|role| role.role == Role::Follower)
-            && job.snapshot.is_none()
-            && entries().all(|entry| entry.kind == EntryKind::Batch)
-            && !self.has_clients(&job);
+    /// Queues a job. Returns true if no worker has the replica, so that the caller must schedule it.
+    pub(super) fn push(&self, job: Job) -> bool {
         self.queue.lock().push_back(job);
-        may_wait
-    }
-
-    /// Whether a client on this node waits for the effects of a job.
-    fn has_clients(&self, job: &Job) -> bool {
-        job.entries.iter().any(|committed| !committed.waiters.is_empty())
-            || self.hub.present() > 0
-            || self.applied.receiver_count() > 0
-    }
-
-    /// Returns true if jobs are queued and no worker has the replica, so that the caller must schedule it.
-    fn claim(&self) -> bool {
-        !self.queue.lock().is_empty() && !self.taken.swap(true, Ordering::AcqRel)
+        !self.taken.swap(true, Ordering::AcqRel)
     }
 
     /// Applies the queued jobs. Returns true if more have arrived, so that the caller must schedule the
@@ -207,8 +183,8 @@ impl Replica {
     pub(super) fn work(&self, context: &NodeContext) -> bool {
         let mut applier = self.applier.lock();
         let jobs = std::mem::take(&mut *self.queue.lock());
-        self.deferral.note_step();
-        let has_clients = jobs.iter().any(|job| self.has_clients(job));
+        let has_clients = jobs.iter().flat_map(|job| &job.entries).any(|placed| !placed.waiters.is_empty());
+        let has_clients = has_clients || self.hub.present() > 0 || self.applied.receiver_count() > 0;
         for job in jobs {
             let waited_ns = context.clock.elapsed_ns() - job.since_ns;
             context.metrics.stages.apply_wait.observe(seconds(waited_ns));
@@ -230,7 +206,7 @@ impl Replica {
         drop(applier);
         self.taken.store(false, Ordering::Release);
         // A thread that pushed a job before the store saw `taken` and did not schedule the replica.
-        self.claim()
+        !self.queue.lock().is_empty() && !self.taken.swap(true, Ordering::AcqRel)
     }
 
     /// Locks the applier, for snapshots. Waits for the batch that is being applied.

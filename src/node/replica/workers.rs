@@ -1,5 +1,5 @@
 //! The apply workers: a few threads that apply the entries of replicas in turn, and a supervisor that adds
-//! threads while slow replicas block others. It also schedules the replicas whose entries were deferred.
+//! threads while slow replicas block others.
 //!
 //! If a worker is still busy with the same replica at the supervisor's next check, and other replicas wait, a
 //! new worker takes its place, and the old one ends after its replica. So guests that loop until their fuel
@@ -104,10 +104,7 @@ impl Supervisor {
         let mut interval = LOOK_INTERVAL;
         loop {
             stopped.take(&mut words, 1, interval);
-            let is_busy = self.look();
-            interval = if is_busy { LOOK_INTERVAL } else { IDLE_INTERVAL };
-            self.context.deferred.set_open(is_busy && words.is_empty());
-            self.context.schedule_deferred();
+            interval = if self.look() { LOOK_INTERVAL } else { IDLE_INTERVAL };
             if !words.is_empty() && self.ready.is_empty() {
                 return self;
             }

@@ -200,8 +200,6 @@ impl Node {
         match consistency {
             Consistency::Linearizable | Consistency::Lease if replica.can_read_locally() => Ok(()),
             Consistency::Linearizable | Consistency::Lease => {
-                // Before the read index arrives, so that deferred entries are applied meanwhile.
-                self.inner.context.note_client(replica);
                 let point = self.read_point(replica.group, consistency == Consistency::Lease).await?;
                 replica.note_time(point.time);
                 self.wait_applied(replica, point.index).await
@@ -211,7 +209,6 @@ impl Node {
     }
 
     pub(in crate::node) async fn wait_applied(&self, replica: &Replica, index: Index) -> Result<(), Error> {
-        self.inner.context.note_client(replica);
         if replica.read_state().head.index >= index {
             return Ok(());
         }

@@ -189,7 +189,6 @@ impl Node {
         if role.is_some_and(|role| role.role == Role::Leader) {
             return Leader::Here;
         }
-        replica.iter().for_each(|replica| self.inner.context.note_client(replica));
         let known = hint.or_else(|| role.and_then(|role| role.leader)).filter(|node| *node != own);
         match known {
             Some(node) => Leader::At(node),

@@ -155,7 +155,6 @@ impl Node {
     ) -> Result<LocalWatch, Error> {
         let open = machine.serving()?;
         let replica = open.replica.clone();
-        self.inner.context.note_client(&replica);
         let watches_max = replica.read_state().head.settings.in_force().watches_max;
         let permit = open.watches.take_up_to(1, watches_max).map_err(|watches| {
             Error::LimitReached(format!(
