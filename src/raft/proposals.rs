@@ -14,6 +14,9 @@ use crate::raft::output::ProposeError;
 
 /// What a held operation costs besides its bytes: ids, queues, framing. Keeps empty ones from being free.
 const OVERHEAD_BYTES: usize = 64;
+/// After a batch with at least this many operations, a smaller one waits until it is applied. With fewer
+/// clients, the wait would cost more than the larger batches save.
+const LARGE_BATCH_OPERATIONS: usize = 8;
 
 /// A batch that has not gone into the log yet.
 #[derive(Debug, Default)]
@@ -49,6 +52,8 @@ pub(super) struct Proposals {
     in_flight: VecDeque<InFlight>,
     /// The index and the held bytes of committed batches that are not applied.
     committed: VecDeque<(Index, usize)>,
+    /// The number of operations in the last batch that went into the log.
+    last_operations: usize,
     /// The held bytes of all commands.
     held_bytes: usize,
     /// Since when this replica, as a former leader, waits for the outcome of its batches.
@@ -126,14 +131,30 @@ impl Proposals {
         Ok(())
     }
 
-    /// Takes the next batch for the log. Unless there `is_room`, only one that unblocks the machine.
+    /// Takes the next batch that is due. Unless there `is_room`, only one that unblocks the machine.
     pub(super) fn next_batch(&mut self, is_room: bool) -> Option<PendingBatch> {
-        self.gathered.pop_front_if(|batch| is_room || batch.unblocks_machine)
+        let is_due = is_room && !self.waits_for_more();
+        self.gathered.pop_front_if(|batch| is_due || batch.unblocks_machine)
+    }
+
+    /// Whether the next batch should gather more commands. While a larger batch is not applied, more are
+    /// likely to come, and each batch costs every replica a sync, messages and wake-ups.
+    fn waits_for_more(&self) -> bool {
+        let can_grow = |batch: &PendingBatch| self.gathered.len() == 1 && !batch.is_alone;
+        // A batch of an earlier leadership may be gone from the log, and would never be applied.
+        self.unapplied() > 0
+            && !self.is_uncertain()
+            && self.last_operations >= LARGE_BATCH_OPERATIONS
+            && self
+                .gathered
+                .front()
+                .is_some_and(|next| can_grow(next) && next.ids.len() < self.last_operations)
     }
 
     /// Notes that a batch from [`next_batch`](Self::next_batch) goes into the log at this index. Called
     /// before the engine gets it, so that no command is forgotten if the engine panics.
     pub(super) fn sent(&mut self, index: Index, term: Term, ids: Vec<ProposalId>, held_bytes: usize) {
+        self.last_operations = ids.len();
         self.in_flight.push_back(InFlight { index, term, ids, held_bytes });
     }
 
@@ -216,5 +237,23 @@ impl Proposals {
         self.in_flight = open;
         self.doubt_since_ms = None;
         ids
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::id::NodeId;
+
+    #[test]
+    fn no_batch_waits_for_one_of_an_earlier_leadership() {
+        let (mut proposals, config) = (Proposals::default(), MultiRaftConfig::new(NodeId(1), 1));
+        proposals.sent(Index(9), Term(1), (0..100).map(ProposalId).collect(), 0);
+        proposals.gather(ProposalId(100), Operation::command(Bytes::new()), 0, &config).unwrap();
+        assert!(proposals.next_batch(true).is_none());
+        proposals.mark_uncertain(0);
+        assert_eq!(proposals.next_batch(true).unwrap().ids, [ProposalId(100)]);
     }
 }

@@ -119,19 +119,45 @@ fn the_only_voter_leads_at_once_and_begins_its_term_with_an_empty_entry() {
 #[test]
 fn commands_of_one_call_share_a_batch_and_those_that_come_during_its_sync_the_next() {
     let mut bench = Bench::serving();
-    let first = bench.propose(0..100);
+    let first = bench.propose(0..7);
     assert_eq!(first.log.len(), 1);
     assert_eq!(first.log[0].entries.len(), 1);
-    assert_eq!((first.proposed[0].index, &first.proposed[0].ids), (Index(2), &ids(0..100)));
-    assert_eq!(batch_of(&first.log[0].entries[0]).operations.len(), 100);
-    for id in 100..103 {
+    assert_eq!((first.proposed[0].index, &first.proposed[0].ids), (Index(2), &ids(0..7)));
+    assert_eq!(batch_of(&first.log[0].entries[0]).operations.len(), 7);
+    for id in 7..10 {
         assert!(bench.propose(id..id + 1).is_empty(), "the sync of the batch before is under way");
     }
     let second = bench.sync(&first);
     assert_eq!(second.apply[0].entries, first.log[0].entries);
-    assert_eq!((second.proposed[0].index, &second.proposed[0].ids), (Index(3), &ids(100..103)));
+    assert_eq!((second.proposed[0].index, &second.proposed[0].ids), (Index(3), &ids(7..10)));
     let commit = second.log[0].hard_state.unwrap().commit;
     assert_eq!(commit, Index(2), "the commit index rides along");
+}
+
+#[test]
+fn after_a_large_batch_the_next_waits_until_it_is_as_large_or_the_first_is_applied() {
+    let mut bench = Bench::serving();
+    let first = bench.propose(0..8);
+    let first = bench.sync(&first);
+    assert!(bench.propose(8..15).proposed.is_empty());
+    let second = bench.propose(15..16);
+    assert_eq!(second.proposed[0].ids, ids(8..16));
+    let second = bench.sync(&second);
+    assert!(bench.propose(16..17).proposed.is_empty());
+    assert!(bench.apply(&first).proposed.is_empty(), "the second batch is not applied");
+    assert_eq!(bench.apply(&second).proposed[0].ids, ids(16..17));
+}
+
+#[test]
+fn a_full_batch_does_not_wait_for_a_larger_one() {
+    let mut bench = Bench::new(MultiRaftConfig { batch_bytes_max: 200, ..config() });
+    let out = bench.handle([Input::Open(Box::new(new_group(G)))]);
+    bench.sync(&out);
+    let first = bench.propose(0..10);
+    bench.sync(&first);
+    let operation = Operation::command(Bytes::new());
+    let large = Input::Propose { group: G, id: ProposalId(10), operation, bytes: 200 };
+    assert_eq!(bench.handle([large, propose(G, 11)]).proposed[0].ids, ids(10..11));
 }
 
 #[test]
