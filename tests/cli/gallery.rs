@@ -1,12 +1,15 @@
 //! The example guests on three nodes, each a process. The lines of a guest's `scenario.txt` run at one node
 //! after the other, and the leader is killed in the middle. `module run` runs the same lines in memory.
 
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use statehouse::trial::script::{Ending, Line, Said};
 
-use super::killed::{Ports, ports, serve, start, wait_for_replicas};
+use super::killed::{Ports, ports, serve, start_all, wait_for_replicas};
+use super::languages::{SETTINGS_FILE, write_patient_settings};
 use super::process::{Done, Node, component, directory, program, run_with};
 
 /// Time limit for each wait for the cluster.
@@ -20,6 +23,12 @@ fn scenario(guest: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|why| panic!("{path}: {why}"))
 }
 
+fn serve_patiently(root: &Path, number: usize, ports: &[Ports]) -> Command {
+    let mut command = serve(root, number, ports);
+    command.arg("--config").arg(root.join(SETTINGS_FILE));
+    command
+}
+
 /// Three nodes, at least two of which run.
 pub struct Three {
     root: tempfile::TempDir,
@@ -31,11 +40,13 @@ pub struct Three {
 impl Three {
     fn start(component: &str, configuration: &str) -> Three {
         let (root, ports) = (directory(), [ports(), ports(), ports()]);
-        let mut nodes = start(root.path(), 0..1, &ports);
-        nodes.append(&mut start(root.path(), 1..3, &ports));
+        write_patient_settings(root.path());
+        let command = |number| serve_patiently(root.path(), number, &ports);
+        let mut nodes = start_all([command(0)]);
+        nodes.append(&mut start_all([command(1), command(2)]));
         let nodes: Vec<Option<Node>> = nodes.into_iter().map(Some).collect();
         let mut three = Three { root, ports, nodes, turn: 0 };
-        let create = ["--timeout", "300", "machine", "create", MACHINE, "--init", configuration];
+        let create = ["--timeout", "900", "machine", "create", MACHINE, "--init", configuration];
         let mut create = three.next().command(create.into_iter().chain(["--module", component]));
         // Only `--timeout` limits this command, because the component is compiled at low priority.
         let created = create.output().expect("the program starts");
@@ -66,7 +77,7 @@ impl Three {
     }
 
     fn begin_again(&mut self, number: usize) {
-        self.nodes[number] = Some(Node::start(&mut serve(self.root.path(), number, &self.ports)));
+        self.nodes[number] = Some(Node::start(&mut serve_patiently(self.root.path(), number, &self.ports)));
     }
 
     /// Checks that all replicas have the same hash, and that each node answers the query from its own state.

@@ -43,12 +43,14 @@ pub fn serve(root: &Path, number: usize, ports: &[Ports]) -> Command {
 
 /// Starts nodes at the same time, because none is ready before a majority runs.
 pub fn start(root: &Path, numbers: impl IntoIterator<Item = usize>, ports: &[Ports]) -> Vec<Node> {
-    let numbers: Vec<usize> = numbers.into_iter().collect();
+    start_all(numbers.into_iter().map(|number| serve(root, number, ports)))
+}
+
+/// The same for any commands that start nodes.
+pub fn start_all(commands: impl IntoIterator<Item = Command>) -> Vec<Node> {
     std::thread::scope(|scope| {
-        let starting: Vec<_> = numbers
-            .iter()
-            .map(|&number| scope.spawn(move || Node::start(&mut serve(root, number, ports))))
-            .collect();
+        let spawn = |mut command| scope.spawn(move || Node::start(&mut command));
+        let starting = Vec::from_iter(commands.into_iter().map(spawn));
         starting.into_iter().map(|node| node.join().expect("the node starts")).collect()
     })
 }
@@ -63,7 +65,7 @@ pub fn wait_for_replicas(node: &Node, machine: &str) {
             return;
         }
         assert!(
-            begun.elapsed() < Duration::from_secs(180),
+            begun.elapsed() < Duration::from_secs(600),
             "{machine} does not get three replicas: {}",
             verified.text()
         );

@@ -131,6 +131,17 @@ fn run_tests(project: &Path) {
     }
 }
 
+/// The file of [`write_patient_settings`].
+pub const SETTINGS_FILE: &str = "settings.toml";
+
+/// Writes settings with more time for compiling, and returns their path. A JavaScript guest nearly reaches
+/// the default on a shared computer.
+pub fn write_patient_settings(directory: &Path) -> String {
+    let settings = directory.join(SETTINGS_FILE);
+    std::fs::write(&settings, "[guests]\ncompile_seconds_max = 600\n").expect("writable");
+    settings.display().to_string()
+}
+
 fn the_counter_answers(language: &str) {
     for world in ["stored", "resident"] {
         let directory = directory();
@@ -140,10 +151,7 @@ fn the_counter_answers(language: &str) {
         let has_identity = bytes.windows(name.len()).any(|part| part == name);
         assert!(!has_identity, "clusters of earlier releases could not run it");
         run_tests(&directory.path().join("tally"));
-        let settings = directory.path().join("settings.toml");
-        // Other tests run at the same time: how long a component takes to compile is not tested here.
-        std::fs::write(&settings, "[guests]\ncompile_seconds_max = 600\n").expect("writable");
-        let settings = settings.display().to_string();
+        let settings = write_patient_settings(directory.path());
         let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
         create(&node, &component, world);
         follow(&node);

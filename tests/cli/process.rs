@@ -15,7 +15,7 @@ use tempfile::TempDir;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Time limit for a command, or a node's start. Both may compile a module at low priority.
-const COMPILE_PATIENCE: Duration = Duration::from_secs(300);
+const COMPILE_PATIENCE: Duration = Duration::from_secs(900);
 
 /// A command that runs the program, without the settings of the user who runs the tests.
 pub fn program() -> Command {

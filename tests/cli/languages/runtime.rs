@@ -231,9 +231,7 @@ fn check(language: &str, lines: &[Lines], crash: &[&str], wrong: &[(&str, &str)]
     let told = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && told.contains("deterministic: no difference"), "{told}");
 
-    let settings = directory.path().join("settings.toml");
-    std::fs::write(&settings, "[guests]\ncompile_seconds_max = 600\n").expect("writable");
-    let settings = settings.display().to_string();
+    let settings = super::write_patient_settings(directory.path());
     let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
     super::create(&node, &component, "stored");
     let (first, second) = (draw(&node), draw(&node));

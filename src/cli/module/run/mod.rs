@@ -23,6 +23,7 @@ use super::super::input::text;
 use super::super::{Global, Usage, output, payload};
 use crate::trial::script::{Ending, Line, Said};
 use crate::trial::{Host, Inspected, START_MS, Snapshot, engine};
+use crate::wasm::compile::CompileLimits;
 use crate::wasm::{Codegen, Compiler};
 
 const HELP: &str = "\
@@ -68,11 +69,12 @@ pub fn read_file(file: &Path) -> anyhow::Result<Vec<u8>> {
     std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
-/// The compiler of a node: this program, in a separate process with limits.
+/// The compiler of a node: this program, in a separate process with limits. These commands read no settings,
+/// so they allow as much time as any node can: a JavaScript guest exceeds the default on a slow computer.
 pub fn compiler() -> anyhow::Result<Compiler> {
     let program =
         std::env::current_exe().context("cannot find this program's file, which compiles modules")?;
-    Ok(Compiler::Process { program, limits: Default::default() })
+    Ok(Compiler::Process { program, limits: CompileLimits { seconds_max: 3_600, ..Default::default() } })
 }
 
 impl Run {
