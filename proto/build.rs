@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::{env, error, fs};
 
+use prost_build::{Config, Service, ServiceGenerator};
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
 /// The directory that imports are relative to.
@@ -42,6 +43,11 @@ const OF_THE_MACHINE: [&str; 16] = [
 /// server for them.
 const SERVED_RAW: [&str; 2] = ["KV", "Watch"];
 
+/// Services that have gained methods since a release. Their server traits have defaults, so that
+/// implementations written for that release still compile. Not for services that stream responses: tonic's
+/// defaults change the signatures of those methods.
+const EXTENDED: [&str; 1] = ["Members"];
+
 type Done = Result<(), Box<dyn error::Error>>;
 
 fn main() -> Done {
@@ -64,8 +70,22 @@ fn statehouse(out: &Path) -> Done {
         generator =
             generator.extern_path(format!(".statehouse.v1.{message}"), format!("crate::access::{own}"));
     }
-    generator.compile_fds(files)?;
+    let mut config = Config::new();
+    config.service_generator(Box::new(Services));
+    // Without these two, tonic replaces the generator of services with its own.
+    generator.build_client(false).build_server(false).compile_fds_with_config(files, config)?;
     Ok(())
+}
+
+/// tonic's generator of clients and servers, with default methods for the [`EXTENDED`] services.
+struct Services;
+
+impl ServiceGenerator for Services {
+    fn generate(&mut self, service: Service, code: &mut String) {
+        let has_defaults = EXTENDED.contains(&service.name.as_str());
+        let builder = tonic_prost_build::configure().generate_default_stubs(has_defaults);
+        builder.service_generator().generate(service, code);
+    }
 }
 
 /// Generates the code for etcd's services: first everything except the raw services, then clients for those.

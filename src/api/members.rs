@@ -33,6 +33,7 @@ fn introduction(request: v1::JoinRequest) -> Result<JoinRequest, Error> {
     Ok(request.into())
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults only refuse")]
 #[tonic::async_trait]
 impl Members for MembersService {
     async fn list(

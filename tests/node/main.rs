@@ -4,6 +4,7 @@ mod bound;
 mod crowd;
 mod deleted;
 mod exhausted;
+mod former_programs;
 mod guests;
 mod hostile;
 mod interrupted;

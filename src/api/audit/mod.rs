@@ -12,6 +12,7 @@ mod file;
 use std::convert::Infallible;
 use std::fmt;
 use std::net::IpAddr;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -56,6 +57,9 @@ pub struct AuditLog {
     /// Those of them that were left out since the last line.
     skipped: AtomicU64,
 }
+
+// A panic while a line is written loses that line at most.
+impl RefUnwindSafe for AuditLog {}
 
 /// A request that the audit log may mention.
 #[derive(Clone)]
