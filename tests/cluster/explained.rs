@@ -74,6 +74,24 @@ async fn a_state_that_was_changed_behind_its_back_is_explained_with_index_and_ke
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_halt_is_explained_as_soon_as_it_can_be_seen() {
+    let (cluster, victim, _) = with_wrong_value().await;
+    // Buffered rows are written before the record of the halt, and so delay it.
+    let puts = (0..500).map(|number| cluster.node(0).apply("kv", put(&format!("k{number}"), "v")));
+    futures_util::future::try_join_all(puts).await.unwrap();
+    let applied = cluster.node(0).apply("kv", put("a", "2")).await.unwrap();
+    let other = cluster.node((victim + 1) % 3).clone();
+    let verifying = tokio::spawn(async move { other.verify_machine("kv").await.unwrap() });
+    while halted(cluster.node(victim)).is_none() && !verifying.is_finished() {
+        std::thread::yield_now();
+    }
+    let explanation = explained(cluster.node(victim), victim).await;
+    assert_eq!(explanation.differed_index(), Some(applied.index), "{explanation:?}");
+    verifying.await.unwrap();
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_guest_that_answered_otherwise_is_explained_with_the_outcome() {
     let (cluster, victim, before) = with_wrong_value().await;
     let range = RangeRequest { key: b"a".to_vec(), ..Default::default() };

@@ -52,14 +52,14 @@ impl Node {
         let missing = || Error::Unavailable("the replica is not open on its node: try again".into());
         let machine = self.inner.registry.by_group(group).ok_or_else(missing)?;
         let replica = machine.replica().ok_or_else(missing)?.clone();
-        let Some(why) = replica.halted() else {
+        let (halted, note) = self.halt_of(replica.clone()).await?;
+        let Some(why) = halted else {
             return Err(Error::FailedPrecondition(format!(
                 "the replica of {0:?} on the node {1} is not halted: there is nothing to explain. \
                  `statehouse machine verify {0}` compares it with the others now",
                 machine.record.name, self.inner.context.name
             )));
         };
-        let note = self.halt_note(&replica).await?;
         match note {
             Some(HaltRecord { explanation: Some(explanation), .. }) => Ok(explanation),
             Some(HaltRecord { why, contradicted: Some(at), .. }) => {
@@ -80,10 +80,10 @@ impl Node {
         let machine = self.inner.registry.by_group(group);
         let Some(replica) = machine.as_ref().and_then(|machine| machine.replica()).cloned() else { return };
         for _ in 0..TRIES {
-            let note = match self.halt_note(&replica).await {
-                Ok(Some(note)) => note,
+            let note = match self.halt_of(replica.clone()).await {
+                Ok((_, Some(note))) => note,
                 // It was reseeded meanwhile.
-                Ok(None) => return,
+                Ok((_, None)) => return,
                 Err(why) => {
                     return tracing::warn!(%group, %why, "cannot find out where the machine diverged");
                 }
@@ -105,11 +105,16 @@ impl Node {
         tracing::warn!(%group, "no leader was found to compare the halted machine with");
     }
 
-    async fn halt_note(&self, replica: &Replica) -> Result<Option<HaltRecord>, Error> {
-        let (context, group) = (self.inner.context.clone(), replica.group);
-        let read = move || context.state.halted_note(group);
-        let read = background::blocking("reading a halt record", read).await??;
-        Ok(read.map(|bytes| HaltRecord::read(&bytes)))
+    /// The reason why a replica is halted and the stored record of that halt, at one moment.
+    async fn halt_of(&self, replica: Arc<Replica>) -> Result<(Option<String>, Option<HaltRecord>), Error> {
+        let context = self.inner.context.clone();
+        let read = move || {
+            // Locked, because installing a snapshot deletes the record before it ends the halt.
+            let _applier = replica.applier();
+            let note = context.state.halted_note(replica.group)?;
+            Ok((replica.halted(), note.map(|bytes| HaltRecord::read(&bytes))))
+        };
+        background::blocking("reading a halt record", read).await?
     }
 
     /// Stores the explanation in the record of the same halt, unless a snapshot has replaced the state

@@ -34,11 +34,14 @@ impl Applier {
     /// Marks the state as unusable, also after a restart. `note` holds the reason.
     pub fn halt(&mut self, replica: &Replica, note: &HaltRecord, context: &NodeContext) -> Result<(), Fault> {
         let group = self.group;
+        // The record comes first: a halt that a client has seen can be explained, and survives a crash. The
+        // catalog gets none, because the node needs the catalog to recover.
+        let recorded = match group {
+            GroupId::CATALOG => Ok(()),
+            _ => context.state.note_halted(group, &note.encode()),
+        };
         replica.halt(&note.why, HaltEnd::Snapshot);
-        // The catalog gets no mark on disk, because the node needs the catalog to recover.
-        if group != GroupId::CATALOG {
-            context.state.note_halted(group, &note.encode())?;
-        }
+        recorded?;
         for placed in self.stalled.drain(..) {
             self.passed_over = placed.entry.index;
             refuse(placed.waiters, &halted_here(&note.why));
