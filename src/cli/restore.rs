@@ -13,6 +13,7 @@ use crate::backup::{self, Repository, RestoreOptions, RestorePoint, Restored};
 use crate::catalog;
 use crate::node::Node;
 use crate::node::config::{CompileIn, NodeConfig};
+use crate::wasm::compile::CompileLimits;
 
 /// Restore a backup into a running cluster, or begin a new cluster from it
 #[derive(Debug, Args)]
@@ -104,8 +105,9 @@ async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
     let compile_in = CompileIn::Process(lifecycle::THIS_PROGRAM.into());
     let mut config = NodeConfig { bootstrap: true, compile_in, ..NodeConfig::new(data_dir, name) };
     // The highest values that the former cluster can have had.
-    (config.limits.module_bytes_max, config.compile_seconds_max, config.compile_memory_bytes_max) =
-        (1 << 30, 3_600, 64 << 30);
+    config.limits.module_bytes_max = 1 << 30;
+    config.compile_seconds_max = CompileLimits::HIGHEST.seconds_max;
+    config.compile_memory_bytes_max = CompileLimits::HIGHEST.memory_bytes_max;
     Ok(Node::open(config).await?)
 }
 

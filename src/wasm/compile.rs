@@ -44,6 +44,12 @@ pub struct CompileLimits {
     pub seconds_max: u64,
 }
 
+impl CompileLimits {
+    /// The highest limits that the settings of a node allow.
+    pub(crate) const HIGHEST: CompileLimits =
+        CompileLimits { memory_bytes_max: 64 << 30, seconds_max: 3_600 };
+}
+
 impl Default for CompileLimits {
     fn default() -> CompileLimits {
         CompileLimits { memory_bytes_max: 3 << 30, seconds_max: 60 }

@@ -70,11 +70,11 @@ pub fn read_file(file: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 /// The compiler of a node: this program, in a separate process with limits. These commands read no settings,
-/// so they allow as much time as any node can: a JavaScript guest exceeds the default on a slow computer.
+/// so they allow as much as any node can: a JavaScript guest exceeds the default time on a slow computer.
 pub fn compiler() -> anyhow::Result<Compiler> {
     let program =
         std::env::current_exe().context("cannot find this program's file, which compiles modules")?;
-    Ok(Compiler::Process { program, limits: CompileLimits { seconds_max: 3_600, ..Default::default() } })
+    Ok(Compiler::Process { program, limits: CompileLimits::HIGHEST })
 }
 
 impl Run {
