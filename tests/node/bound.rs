@@ -1,8 +1,6 @@
 //! Settings that affect outcomes are bound to the machine: a node whose settings changed replays its log with
 //! the same outcomes as before.
 
-use std::path::Path;
-
 use bytes::Bytes;
 use statehouse::machine::outcome::{HostCode, Outcome};
 use statehouse::node::Node;
@@ -26,21 +24,6 @@ fn counts_millions() -> Vec<u8> {
 
 async fn count(node: &Node, millions: u8) -> Outcome {
     node.apply("counts", Bytes::from(vec![millions])).await.unwrap().outcome
-}
-
-/// Copies a data directory as a kill at this moment would leave it: without data that is only in memory.
-/// Nothing may write meanwhile.
-fn copy(from: &Path, to: &Path) {
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            std::fs::create_dir_all(&target).unwrap();
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,7 @@
 //! Guests for these tests, and functions to call a node.
 
+use std::path::Path;
+
 use bytes::Bytes;
 use statehouse::error::Error;
 use statehouse::id::Digest;
@@ -22,8 +24,7 @@ pub use text::{
 /// Default settings, but with fuel for a tenth of a second per input and half a second per query, so that
 /// tests of loops are short.
 pub fn config(directory: &tempfile::TempDir) -> NodeConfig {
-    let node = NodeConfig::new(directory.path(), "test");
-    NodeConfig { bootstrap: true, input_fuel: 100_000_000, query_fuel: 500_000_000, ..node }
+    NodeConfig { input_fuel: 100_000_000, query_fuel: 500_000_000, ..super::config(directory) }
 }
 
 /// Pushes a component.
@@ -78,4 +79,19 @@ pub async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     panic!("timed out after 10 s: {what}");
+}
+
+/// Copies a data directory as a kill at this moment would leave it: without data that is only in memory.
+/// Nothing may write meanwhile.
+pub fn copy(from: &Path, to: &Path) {
+    for entry in std::fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let target = to.join(entry.file_name());
+        if entry.file_type().unwrap().is_dir() {
+            std::fs::create_dir_all(&target).unwrap();
+            copy(&entry.path(), &target);
+        } else {
+            std::fs::copy(entry.path(), target).unwrap();
+        }
+    }
 }

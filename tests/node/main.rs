@@ -28,7 +28,8 @@ use guests::wait_until;
 const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wasm");
 
 fn config(directory: &tempfile::TempDir) -> NodeConfig {
-    NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "test") }
+    // Tests share this process's address space, of which a default node reserves an eighth.
+    NodeConfig { bootstrap: true, instances_max: 256, ..NodeConfig::new(directory.path(), "test") }
 }
 
 fn put(key: &str, value: &str) -> Bytes {

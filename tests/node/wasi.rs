@@ -69,17 +69,6 @@ async fn apply(node: &Node) -> (u64, u64, u64) {
     (number(0) * 1_000 + u64::from(nanoseconds) / 1_000_000, number(16) / 1_000_000, number(24))
 }
 
-fn copy(from: &std::path::Path, to: &std::path::Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to.join(entry.file_name())),
-            false => drop(std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_of_a_stock_toolchain_runs_and_replays_to_the_same_state() {
     let directory = tempfile::tempdir().unwrap();

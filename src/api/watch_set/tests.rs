@@ -25,7 +25,8 @@ impl Fixture {
     async fn new() -> Fixture {
         let directory = tempfile::tempdir().unwrap();
         let config = NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "alone") };
-        let node = Node::open(config).await.unwrap();
+        // Tests share this process's address space, of which a default node reserves an eighth.
+        let node = Node::open(NodeConfig { instances_max: 16, ..config }).await.unwrap();
         node.create_machine("kv", node.builtin("kv").await.unwrap(), Bytes::new()).await.unwrap();
         Fixture { node, set: WatchSet::new(), task: Wakeup::nested(), _directory: directory }
     }
