@@ -1,9 +1,10 @@
 //! Serves gRPC on a port: accepts connections, and passes their calls to a service.
 //!
 //! Promises: a call without a response by its deadline is canceled; a server that stops closes its port at
-//! once, and each connection after its last call.
+//! once, and each connection after its last call. That includes connections that it had not accepted yet.
 
 use std::convert::Infallible;
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderName, Request, Response};
@@ -38,6 +40,11 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// connection. The library's own limit of 20 is reached by a program that gives up on a few calls at once.
 /// This many are canceled together only by a client that does nothing else, and take less than 10 MB.
 const EARLY_CANCELS_MAX: usize = 10_000;
+/// Time for a new connection to send its first request, if the server stops meanwhile. The library closes a
+/// connection without a response while it does not know its version of HTTP.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(100);
+/// Connections that are still accepted when the server stops: as many as Linux queues by default.
+const BACKLOG_MAX: usize = 4_096;
 
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
@@ -60,26 +67,49 @@ pub async fn serve<S>(
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>,
     S: Clone + Send + 'static,
 {
-    let (open, mut all_closed) = mpsc::channel::<()>(1);
+    // Each connection holds a receiver until it ends.
+    let port_closed = watch::Sender::new(());
+    let (tls, announcer) = (port.tls, &port_closed);
     let mut stopping = context.stopping();
-    loop {
-        let (stream, _) = tokio::select! {
-            // Logs errors, and tries again after a pause.
-            accepted = axum::serve::Listener::accept(&mut port.listener) => accepted,
-            () = &mut stopping => break,
-        };
-        let Some(permit) = limit.take() else { continue };
+    let start = move |stream: TcpStream| {
+        let Some(permit) = limit.take() else { return };
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        let stream = CoalescingStream::new(ClientSocket::new(stream, port.tls.as_ref())).in_place(permit);
-        let open = open.clone();
-        tokio::spawn(
-            serve_connection(stream, protocols, service.clone(), context.clone()).map(|()| drop(open)),
-        );
+        let stream = CoalescingStream::new(ClientSocket::new(stream, tls.as_ref())).in_place(permit);
+        let port_closed = announcer.subscribe();
+        tokio::spawn(serve_connection(stream, protocols, service.clone(), context.clone(), port_closed));
+    };
+    loop {
+        tokio::select! {
+            // Logs errors, and tries again after a pause.
+            (stream, _) = axum::serve::Listener::accept(&mut port.listener) => start(stream),
+            () = &mut stopping => break,
+        }
     }
-    drop((port, open));
-    all_closed.recv().await;
+    close_port(port.listener, start);
+    // Only now, because a client connects again as soon as its connection begins to end. It must be refused
+    // then: after a reset it could not tell whether its request was processed.
+    port_closed.send_replace(());
+    port_closed.closed().await;
+}
+
+/// Closes a port after accepting the connections that wait for it, which the system would reset.
+fn close_port(listener: TcpListener, start: impl Fn(TcpStream)) {
+    let accept_all = || {
+        // Not through tokio, which knows of a connection only after the next turn of its event loop.
+        for stream in listener.into_std()?.incoming().take(BACKLOG_MAX) {
+            let stream = stream?;
+            stream.set_nonblocking(true)?;
+            start(TcpStream::from_std(stream)?);
+        }
+        io::Result::Ok(())
+    };
+    if let Err(error) = accept_all()
+        && error.kind() != io::ErrorKind::WouldBlock
+    {
+        tracing::warn!(%error, "cannot accept the last connections before closing the port");
+    }
 }
 
 async fn serve_connection<S>(
@@ -87,6 +117,7 @@ async fn serve_connection<S>(
     protocols: Protocols,
     service: S,
     context: Arc<ServiceContext>,
+    mut port_closed: watch::Receiver<()>,
 ) where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send> + Send + 'static,
 {
@@ -116,11 +147,12 @@ async fn serve_connection<S>(
     });
     let executor = CallExecutor::new();
     let builder = builder(executor.clone(), protocols);
+    let grace = tokio::time::sleep(FIRST_REQUEST_GRACE);
     let connection = async {
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), call));
         let ended = tokio::select! {
             ended = &mut connection => ended,
-            () = context.stopping() => {
+            () = port_closed.changed().then(|_| grace) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }

@@ -14,8 +14,8 @@
 //!   ends streams with an error when the server stops
 //! - `connection`: serves gRPC on a port; `call_executor`: runs the calls of a connection on its task
 //! - `socket`: the connection of a client, with or without TLS; `write_coalescing`: coalesces small writes to
-//!   it; `authority`: repairs requests that the
-//!   HTTP/2 library would reject
+//!   it; `authority`: repairs requests that the HTTP/2 library would reject; `linger`: closes it without a
+//!   reset
 //! - `http`: pages for metrics and health; `health`: gRPC's health service; `readiness`: waits for the
 //!   machine behind the etcd API
 //! - `console`: the page for browsers, and its way to the services
@@ -35,6 +35,7 @@ mod health;
 mod http;
 mod in_flight;
 mod leases;
+mod linger;
 mod machines;
 mod members;
 mod modules;

@@ -17,6 +17,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::Requests;
+use super::linger::Linger;
 use super::socket::ClientSocket;
 use crate::fd_limit::ConnectionPermit;
 
@@ -39,6 +40,8 @@ pub struct CoalescingStream<S = ClientSocket> {
     written: usize,
     /// Whether the last write was a data frame: the flush after it is not the last.
     is_within: bool,
+    /// Set once all bytes are written and this end is shut down.
+    linger: Option<Linger>,
     _place: Option<ConnectionPermit>,
 }
 
@@ -60,6 +63,7 @@ impl<S> CoalescingStream<S> {
             kept: Vec::new(),
             written: 0,
             is_within: false,
+            linger: None,
             _place: None,
         }
     }
@@ -99,7 +103,7 @@ impl<S: AsyncWrite + Unpin> CoalescingStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
@@ -133,8 +137,15 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_kept(context))?;
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        if self.linger.is_none() {
+            ready!(self.poll_kept(context))?;
+            ready!(Pin::new(&mut self.stream).poll_shutdown(context))?;
+        }
+        // Clients of HTTP/1 send nothing while they wait for a response, and do not watch idle connections.
+        let CoalescingStream { protocol: Protocol::Http2, stream, linger, .. } = &mut *self else {
+            return Poll::Ready(Ok(()));
+        };
+        linger.get_or_insert_with(Linger::start).poll(Pin::new(stream), context).map(Ok)
     }
 }
 

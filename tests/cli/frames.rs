@@ -1,8 +1,12 @@
-//! HTTP/2 requests that no Rust client sends, written frame by frame.
+//! HTTP/2 requests, and timings of them, that no Rust client produces at will, written frame by frame.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
+
+use statehouse::NodeConfig;
+use statehouse::api::Server;
+use statehouse::config::{EtcdListen, Limits, Listen};
 
 use super::process::{Node, directory};
 
@@ -13,7 +17,10 @@ const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
+const PING: u8 = 6;
 const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
@@ -47,6 +54,13 @@ fn message(stream: u32, bytes: &[u8]) -> Vec<u8> {
     frame(DATA, END_STREAM, stream, &[&[0], &length[..], bytes].concat())
 }
 
+struct Frame {
+    kind: u8,
+    flags: u8,
+    stream: u32,
+    payload: Vec<u8>,
+}
+
 struct Connection(TcpStream);
 
 impl Connection {
@@ -62,18 +76,39 @@ impl Connection {
         self.0.write_all(&frames.concat()).expect("sent");
     }
 
+    /// Reads a frame; `None` once the server has closed the connection.
+    fn next(&mut self) -> Option<Frame> {
+        let mut head = [0; 9];
+        if self.0.read(&mut head[..1]).expect("a frame in time, and no reset") == 0 {
+            return None;
+        }
+        self.0.read_exact(&mut head[1..]).expect("the whole header");
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        self.0.read_exact(&mut payload).expect("the whole frame");
+        let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
+        Some(Frame { kind: head[3], flags: head[4], stream, payload })
+    }
+
+    /// Reads all frames of a server that stops, and answers its pings.
+    fn rest(&mut self) -> Vec<Frame> {
+        let mut frames = Vec::new();
+        while let Some(next) = self.next() {
+            if next.kind == PING {
+                self.send(&[frame(PING, ACK, 0, &next.payload)]);
+            }
+            frames.push(next);
+        }
+        frames
+    }
+
     /// Reads the response message of a call. Fails if the call ends without one, as a refused call does.
     fn answer(&mut self, stream: u32) -> Vec<u8> {
         loop {
-            let mut head = [0; 9];
-            self.0.read_exact(&mut head).expect("a frame in time");
-            let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
-            self.0.read_exact(&mut payload).expect("the whole frame");
-            let (kind, of) = (head[3], u32::from_be_bytes([head[5], head[6], head[7], head[8]]));
+            let Frame { kind, flags, stream: of, payload } = self.next().expect("the connection stays open");
             assert_ne!(kind, GOAWAY, "the server closes the connection: {}", payload.escape_ascii());
             if of == stream {
                 assert_ne!(kind, RST_STREAM, "the server resets the call: {}", payload.escape_ascii());
-                assert_eq!(head[4] & END_STREAM, 0, "the call ends without an answer");
+                assert_eq!(flags & END_STREAM, 0, "the call ends without an answer");
                 if kind == DATA {
                     return payload;
                 }
@@ -122,4 +157,47 @@ fn many_calls_canceled_at_once_do_not_end_the_others_of_their_connection() {
     connection.answer(last);
     assert_eq!(node.run(["kv", "put", "a", "1"]).code, 0);
     assert!(connection.answer(1).len() > 5, "the watch received no event");
+}
+
+// One thread, so that the server accepts nothing before it is stopped.
+#[tokio::test]
+async fn a_server_that_stops_answers_connections_that_it_had_not_accepted() {
+    let directory = directory();
+    let config = NodeConfig { bootstrap: true, instances_max: 16, ..NodeConfig::new(directory.path(), "a") };
+    let node = statehouse::Node::open(config).await.unwrap();
+    let any = || "127.0.0.1:0".to_owned();
+    let etcd = Some(EtcdListen { address: any(), machine: "kv".into() });
+    let server = Server::bind(&Listen { client: any(), etcd, ..Listen::default() }).await.unwrap();
+    let ports = [server.addresses().client, server.addresses().etcd.unwrap()];
+    let clients = ports.repeat(10).into_iter().map(|address| {
+        let mut connection = Connection::open(&address.to_string());
+        connection.send(&[call(1, "/grpc.health.v1.Health/Check", "a"), message(1, b"")]);
+        std::thread::spawn(move || (connection.rest(), TcpStream::connect(address)))
+    });
+    let clients = Vec::from_iter(clients);
+    server.start(node.clone(), Limits::default()).unwrap().stop().await;
+    for client in clients {
+        let (frames, again) = client.join().unwrap();
+        assert!(frames.iter().any(|frame| (frame.kind, frame.stream) == (HEADERS, 1)), "no response");
+        assert_eq!(again.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    }
+    node.shutdown().await;
+}
+
+#[test]
+fn a_node_that_stops_does_not_reset_a_client_that_still_writes() {
+    let directory = directory();
+    let node = Node::serve(directory.path(), &[]);
+    let mut connection = Connection::open(&node.client);
+    connection.send(&[call(1, "/statehouse.v1.Nodes/Status", "a"), message(1, b"")]);
+    connection.answer(1);
+    node.signal(rustix::process::Signal::TERM);
+    assert!(connection.rest().iter().any(|frame| frame.kind == GOAWAY));
+    // A reset would answer one write, and fail the next.
+    for _ in 0..5 {
+        connection.send(&[frame(WINDOW_UPDATE, 0, 0, &1u32.to_be_bytes())]);
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    // The node does not wait long for a client that never closes its end.
+    assert_eq!(node.end().0, Some(0));
 }
