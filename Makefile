@@ -33,6 +33,11 @@ test: prepare ## run all tests: of the host, of the guests, and of the committed
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --release --locked --manifest-path guests/Cargo.toml
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh --check
 
+.PHONY: test-races
+test-races: prepare ## run the host's tests while threads pause at random (ARGS='--test cluster' selects some)
+	tests/guests/install rust c
+	tests/races/run $(ARGS)
+
 .PHONY: test-clients
 test-clients: prepare ## compare with a real etcd, and run etcd's clients: etcdctl, Go, Python, Node, Rust, Java, curl
 	tests/etcd/install
