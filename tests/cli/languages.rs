@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
+
 use super::process::{Done, Node, directory, program, run_with};
 
 mod identity;
@@ -69,6 +71,13 @@ pub fn new(parent: &Path, language: &str, world: &str) -> Done {
     let mut command = program();
     command.args(["module", "new", "tally", "--lang", language, "--world", world]).current_dir(parent);
     run_with(&mut command, b"")
+}
+
+/// Locks the target directory that projects in Rust share. Hold it from creating a project to its last build:
+/// they all have one name, so cargo takes the newer output of another project as up to date.
+fn lock_target(language: &str) -> Option<MutexGuard<'static, ()>> {
+    static RUST_TARGET: Mutex<()> = Mutex::new(());
+    (language == "rust").then(|| RUST_TARGET.lock())
 }
 
 /// Prepares a command to run in a project, with the languages' tools, which its author would have.
@@ -145,12 +154,14 @@ pub fn write_patient_settings(directory: &Path) -> String {
 fn the_counter_answers(language: &str) {
     for world in ["stored", "resident"] {
         let directory = directory();
+        let target = lock_target(language);
         let component = built(directory.path(), language, world);
         let bytes = std::fs::read(&component).expect("a component");
         let name = b"statehouse:machine/identity";
         let has_identity = bytes.windows(name.len()).any(|part| part == name);
         assert!(!has_identity, "clusters of earlier releases could not run it");
         run_tests(&directory.path().join("tally"));
+        drop(target);
         let settings = write_patient_settings(directory.path());
         let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
         create(&node, &component, world);
@@ -301,6 +312,7 @@ fn tools_that_cannot_do_it_are_told_with_what_can() {
 
 /// Creates and builds a project with more `files`. The text for a file that exists is appended.
 fn with_files(parent: &Path, language: &str, files: &[(&str, &str)]) -> Done {
+    let _target = lock_target(language);
     new(parent, language, "stored").ok();
     let project = parent.join("tally");
     for (name, text) in files {

@@ -1,6 +1,6 @@
 //! Machines in all languages can ask for the user of a request.
 
-use super::{build, new, program, run_with};
+use super::{build, lock_target, new, program, run_with};
 use crate::process::directory;
 
 /// The changes to a counter after which its queries return the user, if there is one.
@@ -74,6 +74,7 @@ fn changes(language: &str) -> (&'static str, &'static [(&'static str, &'static s
 
 fn the_user_is_known(language: &str) {
     let directory = directory();
+    let _target = lock_target(language);
     new(directory.path(), language, "stored").ok();
     let project = directory.path().join("tally");
     let (file, changes) = changes(language);

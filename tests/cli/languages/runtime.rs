@@ -9,7 +9,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::super::process::{Node, directory, program, run_with};
-use super::{build, new};
+use super::{build, lock_target, new};
 
 /// Lines to insert into the machine's project.
 struct Lines {
@@ -190,6 +190,7 @@ const ZIG: &[Lines] = &[Lines {
 
 /// Builds a counter with more lines. Returns the path of its component.
 fn built(parent: &std::path::Path, language: &str, lines: &[Lines]) -> String {
+    let _target = lock_target(language);
     new(parent, language, "stored").ok();
     let project = parent.join("tally");
     for Lines { file, behind, text } in lines {
