@@ -53,8 +53,17 @@ type Done = Result<(), Box<dyn error::Error>>;
 fn main() -> Done {
     println!("cargo:rerun-if-changed={ROOT}");
     let out = PathBuf::from(env::var("OUT_DIR")?);
+    set_rocksdb_run_path();
     statehouse(&out)?;
     etcd(&out.join("etcd"))
+}
+
+/// Lets the programs find a prebuilt RocksDB library (see `.ci/rocksdb`) without `LD_LIBRARY_PATH`.
+fn set_rocksdb_run_path() {
+    println!("cargo:rerun-if-env-changed=ROCKSDB_LIB_DIR");
+    if let Ok(folder) = env::var("ROCKSDB_LIB_DIR") {
+        println!("cargo:rustc-link-arg=-Wl,-rpath,{folder}");
+    }
 }
 
 /// Generates the code for Statehouse's own services.
