@@ -35,7 +35,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tls", &["error", "time"]),
     ("access", &[]),
     ("config", &["id", "address", "error", "time", "tls"]),
-    ("machine", &["id", "error"]),
+    ("machine", &["id", "error", "kv"]),
     // Runs that machine with the code of its component.
     ("native_kv", &["id", "error", "kv", "time", "machine"]),
     ("storage", &["id", "error", "time", "channel", "priority", "config", "machine"]),
