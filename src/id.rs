@@ -85,8 +85,11 @@ impl ClusterVersion {
     /// From this one on, machines can be backed up, restored and recovered, and users can have limits on
     /// leases and state.
     pub const BACKUPS: ClusterVersion = ClusterVersion(6);
+    /// From this one on, sessions belong to their users, and a new leader gives leases their full time to
+    /// live.
+    pub const OWNERS: ClusterVersion = ClusterVersion(7);
     /// The newest one that this build supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::BACKUPS;
+    pub const NEWEST: ClusterVersion = ClusterVersion::OWNERS;
 
     /// The version that another node reports as the newest that it supports. The first release reports none.
     pub fn reported(number: u64) -> ClusterVersion {
