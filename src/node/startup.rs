@@ -287,7 +287,7 @@ fn enter_version(
         )));
     }
     if let Some(upgrade) = format_upgrade {
-        upgrade.write().map_err(|why| Fault::new(why.to_string()))?;
+        upgrade.write_for(version).map_err(|why| Fault::new(why.to_string()))?;
     }
     raft_loop.send(RaftRequest::Shard(Input::Version(version)));
     Ok(())

@@ -29,17 +29,17 @@ use super::atomic_file::{make_directory, remove_leftovers, sync_directory};
 use super::checksummed_file;
 use super::space::Reserve;
 use crate::error::{Error, Fault, REPAIR};
-use crate::id::NodeId;
+use crate::id::{ClusterVersion, NodeId};
 
 /// The format of everything in the directory. Raised with every change that older versions cannot read.
 ///
 /// 2: the events of a batch share rows. 3: each replacement of a machine's rows has a key prefix of its own.
 /// 4: the same, in a cluster whose version was raised: its logs have entries that earlier releases would
 /// apply wrongly. A directory gets format 4 when its node learns of the version; until then, those releases
-/// open it.
+/// open it. 5: likewise, from [`ClusterVersion::OWNERS`] on.
 const FORMAT: u32 = 3;
 /// The newest format that this version reads.
-const FORMAT_MAX: u32 = 4;
+const FORMAT_MAX: u32 = 5;
 /// The oldest format that this version reads. Opening such a directory raises it to [`FORMAT`].
 const FORMAT_MIN: u32 = 2;
 
@@ -92,13 +92,23 @@ pub struct Directory {
 pub struct FormatUpgrade {
     root: PathBuf,
     identity: Identity,
+    /// The format that the directory had when it was opened.
+    present: u32,
 }
 
 impl FormatUpgrade {
-    /// Writes the format durably. Earlier releases refuse the directory from then on.
+    /// Writes the newest format durably. Earlier releases refuse the directory from then on.
     pub fn write(&self) -> Result<(), DirectoryError> {
-        write_identity(&self.root, &self.identity, FORMAT_MAX)
-            .map_err(io_error(&self.root, "writing its format"))
+        self.write_for(ClusterVersion::NEWEST)
+    }
+
+    /// Writes the format of a raised `version` durably. Releases that support it still open the directory.
+    pub(crate) fn write_for(&self, version: ClusterVersion) -> Result<(), DirectoryError> {
+        let format = if version >= ClusterVersion::OWNERS { 5 } else { 4 };
+        if format <= self.present {
+            return Ok(());
+        }
+        write_identity(&self.root, &self.identity, format).map_err(io_error(&self.root, "writing its format"))
     }
 }
 
@@ -347,7 +357,7 @@ impl Directory {
     /// The change to the newest format, unless the directory had it when it was opened.
     pub fn format_upgrade(&self) -> Option<FormatUpgrade> {
         let identity = self.identity.clone().filter(|_| self.format < FORMAT_MAX)?;
-        Some(FormatUpgrade { root: self.root.clone(), identity })
+        Some(FormatUpgrade { root: self.root.clone(), identity, present: self.format })
     }
 
     /// The directory itself.
@@ -570,7 +580,7 @@ mod tests {
     fn a_newer_format_is_refused_with_both_numbers() {
         let error = refusal_of_format(7);
         assert!(matches!(error, DirectoryError::NewerFormat { found: 7, .. }), "{error}");
-        assert!(error.to_string().contains("format 7") && error.to_string().contains("up to 4"), "{error}");
+        assert!(error.to_string().contains("format 7") && error.to_string().contains("up to 5"), "{error}");
     }
 
     #[test]
@@ -581,6 +591,16 @@ mod tests {
         assert_eq!(Directory::open(place.path(), "n1").unwrap().identity(), Some(&identity()));
         // Raised before anything is written that an older version could not read.
         assert_eq!(read_identity(place.path()).unwrap(), Some((FORMAT, identity())));
+    }
+
+    #[test]
+    fn the_format_rises_only_as_far_as_the_cluster_version_requires() {
+        let place = established();
+        let upgrade = Directory::open(place.path(), "n1").unwrap().format_upgrade().unwrap();
+        for (version, format) in [(ClusterVersion::BACKUPS, 4), (ClusterVersion::NEWEST, FORMAT_MAX)] {
+            upgrade.write_for(version).unwrap();
+            assert_eq!(read_identity(place.path()).unwrap(), Some((format, identity())));
+        }
     }
 
     #[test]
