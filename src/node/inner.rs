@@ -3,6 +3,7 @@
 //! The files of this folder add methods to [`Node`], each for its own topic.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -87,12 +88,14 @@ pub(super) struct Inner {
     pub(super) user_usage: UserUsage,
     pub(super) renewals: RenewalBatcher,
     pub(super) renewed: RecentRenewals,
+    /// Whether leases are kept beyond their end, because their holders cannot reach this node.
+    pub(super) is_expiry_paused: AtomicBool,
     pub(super) transfers: Transfers,
 }
 
 thread_safe!(Inner: config, directory, context, module_cache, registry, removal, catalog, catalog_changes,
     rules_changes, catalog_replica, startup_state, threads, startup_task, ready, tasks, stopping,
-    request_tracker, long_queries, watch_limits, user_usage, renewals, renewed, transfers);
+    request_tracker, long_queries, watch_limits, user_usage, renewals, renewed, is_expiry_paused, transfers);
 
 impl Inner {
     /// This node's id.

@@ -135,6 +135,7 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
         user_usage: UserUsage::default(),
         renewals: RenewalBatcher::default(),
         renewed: RecentRenewals::default(),
+        is_expiry_paused: false.into(),
         transfers: Transfers::default(),
     };
     Ok(StartedNode { inner, peer_handler, foreseen, background_tasks: queued_tasks })
