@@ -37,7 +37,6 @@ enum Problem {
 impl Node {
     /// Runs all health checks.
     pub fn checks(&self) -> Vec<HealthCheck> {
-        let backup_error = self.inner.context.metrics.health.backup_error.lock().clone();
         let found = [
             ("majority", self.check_majority().err().map(|why| Problem::Failure(why.to_string()))),
             ("peers", self.unreachable_peers()),
@@ -47,7 +46,7 @@ impl Node {
             ("disk_speed", self.slow_disk()),
             ("certificates", self.expiring_certificate()),
             ("open_files", few_open_files()),
-            ("backup", backup_error.map(|why| Problem::Warning(format!("the last backup failed: {why}")))),
+            ("backup", self.backup_problem()),
         ];
         let check = |(name, problem): (&str, Option<Problem>)| {
             let fails = matches!(problem, Some(Problem::Failure(_)));
@@ -131,6 +130,12 @@ impl Node {
     fn machines_where(&self, holds: impl Fn(&Machine) -> bool) -> Vec<String> {
         let machines = self.inner.registry.all();
         machines.iter().filter(|machine| holds(machine)).map(|machine| machine.record.name.clone()).collect()
+    }
+
+    fn backup_problem(&self) -> Option<Problem> {
+        let health = &self.inner.context.metrics.health;
+        let failure = health.backup_error.lock().as_ref().map(|why| format!("the last backup failed: {why}"));
+        failure.or_else(|| health.backup_damage.lock().clone()).map(Problem::Warning)
     }
 
     fn low_disk(&self) -> Option<Problem> {

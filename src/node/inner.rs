@@ -121,6 +121,11 @@ impl Node {
         })
     }
 
+    /// Spawns a task that ends by itself after the node has begun to stop.
+    pub(super) fn spawn_to_end(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        tokio::spawn(task)
+    }
+
     /// Fails unless the node serves requests.
     pub fn ready(&self) -> Result<(), Error> {
         self.check_alive()?;

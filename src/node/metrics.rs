@@ -136,6 +136,11 @@ pub struct HealthMetrics {
     pub backup_failures: Counter,
     /// Why the last scheduled backup failed, until one succeeds.
     pub backup_error: Mutex<Option<String>>,
+    pub backup_damaged: Gauge,
+    pub backup_archived_until: Gauge,
+    pub backup_archive_gaps: Counter,
+    /// The damage that the last verification of the backups found.
+    pub backup_damage: Mutex<Option<String>>,
 }
 
 impl HealthMetrics {
@@ -160,6 +165,18 @@ impl HealthMetrics {
             "When the newest backup that this node has seen was finished",
             &self.backup_last_success,
         );
+        gauge(
+            "backup_damaged_objects",
+            "Objects of backups that are damaged or missing",
+            &self.backup_damaged,
+        );
+        gauge(
+            "backup_archived_timestamp_seconds",
+            "Until when this node has archived the log; 0 if it does not archive",
+            &self.backup_archived_until,
+        );
+        let gaps = self.backup_archive_gaps.clone();
+        registry.register("backup_archive_gaps", "Gaps in the archived log", gaps);
         registry.register("backup_failures", "Scheduled backups that failed", self.backup_failures.clone());
     }
 }

@@ -131,7 +131,7 @@ impl Node {
         };
         let node = Node::from(Arc::new(inner));
         node.register_peers(&peer_handler, &foreseen);
-        let running = tokio::spawn(upkeep::background_tasks::run(node.inner.clone(), errands));
+        let running = node.spawn_to_end(upkeep::background_tasks::run(node.inner.clone(), errands));
         node.inner.tasks.lock().push(running);
         let taking_up = node.clone();
         *node.inner.startup_task.lock() =
