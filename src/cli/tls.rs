@@ -8,6 +8,7 @@ use super::lifecycle::NODE_NAME;
 use super::{Global, Usage, output};
 use crate::address;
 use crate::config::{ConfigFile, Listen, TlsSettings, is_unspecified};
+use crate::node::Node;
 use crate::tls::{AutoTls, TlsFiles};
 
 /// Options of `serve` for the certificates of a node.
@@ -73,7 +74,13 @@ pub fn with_made(file: ConfigFile, data_dir: &Path, listen: &Listen) -> anyhow::
     }
     let directory = data_dir.join("tls");
     let node = file.name.as_deref().unwrap_or(NODE_NAME);
-    let made = AutoTls::make(&directory, node, &hosts(listen), file.bootstrap == Some(true))?;
+    // A restored directory has no certificates, and there is no other node to copy them from.
+    let is_founder = !directory.join("ca.pem").exists() && Node::is_founder(data_dir)?;
+    let begins = file.bootstrap == Some(true) || (is_founder && file.join.is_empty());
+    let made = AutoTls::make(&directory, node, &hosts(listen), begins)?;
+    if is_founder {
+        output::tell("made a new authority: clients and the other nodes need its files");
+    }
     output::tell(format_args!("clients trust this cluster with --ca {}", made.authority.display()));
     let tls = TlsSettings {
         cert: Some(made.certificate),

@@ -272,6 +272,11 @@ impl Directory {
         Ok(Directory::open(root, &identity.name)?)
     }
 
+    /// Reads the identity in a directory without locking it. `None` if it has none.
+    pub(crate) fn identity_in(root: &Path) -> Result<Option<Identity>, DirectoryError> {
+        Ok(read_identity(root)?.map(|(_, identity)| identity))
+    }
+
     /// Makes the node the first one of a new cluster, durably, in the newest format.
     pub(crate) fn begin_new_cluster(&mut self, cluster: u64, replica: u64) -> Result<(), DirectoryError> {
         self.format = FORMAT_MAX;

@@ -3,6 +3,7 @@
 //! Promises: the node's id is durable before the cluster learns of it, so that a crash in between leaves one
 //! node and not two; nothing is opened before the cluster has admitted the node.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,10 +13,10 @@ use crate::catalog::FOUNDER;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, NodeId};
 use crate::net::{Net, NetConfig};
-use crate::node::background;
 use crate::node::cluster::peer_handler::NodePeerHandler;
 use crate::node::config::{Join, NodeConfig};
 use crate::node::types::{JoinRequest, JoinResponse};
+use crate::node::{Node, background};
 use crate::storage::directory::{Contact, Directory, Identity};
 use crate::time::{self, Clock};
 
@@ -77,6 +78,13 @@ pub async fn enter(config: &NodeConfig) -> Result<Joined, Error> {
     }
     entered?;
     Ok(Joined { directory, peer_handler, net })
+}
+
+impl Node {
+    /// Whether a data directory is that of the node that began, restored or recovered its cluster.
+    pub(crate) fn is_founder(data_dir: &Path) -> Result<bool, Error> {
+        Ok(Directory::identity_in(data_dir)?.is_some_and(|identity| identity.replica == FOUNDER.0))
+    }
 }
 
 /// Draws a new identity: in a new cluster, or in one that has yet to admit the node.
