@@ -47,6 +47,28 @@ const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "LOCK";
 const UNFINISHED_FILE: &str = "unfinished";
 
+/// Entries that only a node with an identity has.
+const DATA_ENTRIES: [&str; 5] = ["log", "state", "modules", "snapshots", "age"];
+/// Entries that a new directory may have: those that a node writes before its identity, and those that file
+/// systems, file managers and version control put into empty directories.
+const HARMLESS_ENTRIES: [&str; 15] = [
+    LOCK_FILE,
+    "identity.tmp",
+    "tls",
+    "lost+found",
+    ".snapshot",
+    ".snapshots",
+    ".zfs",
+    ".DS_Store",
+    ".directory",
+    "Thumbs.db",
+    "desktop.ini",
+    ".gitkeep",
+    ".gitignore",
+    ".keep",
+    ".placeholder",
+];
+
 /// The node that owns a data directory. Written when the node first starts, and completed when the cluster
 /// admits it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -192,13 +214,24 @@ pub enum DirectoryError {
         /// The operating system's error.
         source: io::Error,
     },
+    /// It has no node's data, but other files.
+    #[error(
+        "{path} is not the data directory of a node, and is not empty (it has {what:?}): give --data-dir a \
+         new or empty directory"
+    )]
+    NotEmpty {
+        /// The directory.
+        path: String,
+        /// One of its entries.
+        what: String,
+    },
 }
 
 impl From<DirectoryError> for Error {
     fn from(error: DirectoryError) -> Error {
         let what = error.to_string();
         match error {
-            DirectoryError::InUse { .. } => Error::FailedPrecondition(what),
+            DirectoryError::InUse { .. } | DirectoryError::NotEmpty { .. } => Error::FailedPrecondition(what),
             DirectoryError::Io { .. } => Error::Fault(Fault::new(what)),
             _ => Error::Damaged(what),
         }
@@ -227,11 +260,20 @@ impl Directory {
             return Err(failed("opening it")(io::ErrorKind::NotADirectory.into()));
         }
         make_root(root).map_err(failed("creating it"))?;
+        // Before anything is written or removed: a directory that was named by mistake stays as it is.
+        refuse_leftover_data(root)?;
         let lock = take_lock(root)?;
         remove_leftovers(root).map_err(failed("removing incomplete files"))?;
-        let (format, identity) = read_identity(root)?.unzip();
-        match &identity {
-            None => refuse_leftover_data(root)?,
+        let (format, mut identity) = read_identity(root)?.unzip();
+        match &mut identity {
+            None => {}
+            // The cluster has not admitted the node, perhaps because another one has its name. If it has, and
+            // the answer was lost, it takes the new name with the next request to join.
+            Some(found) if found.name != name && found.replica == 0 => {
+                name.clone_into(&mut found.name);
+                let format = format.unwrap_or(FORMAT).max(FORMAT);
+                write_identity(root, found, format).map_err(failed("writing its identity"))?;
+            }
             Some(found) if found.name != name => {
                 return Err(DirectoryError::OtherNode {
                     path: root.display().to_string(),
@@ -244,7 +286,6 @@ impl Directory {
             }
             Some(_) => {}
         }
-        // Not before it is known to belong to a node: a directory that was named by mistake stays as it is.
         let former_mode = access::close_directory(root).map_err(failed("restricting its permissions"))?;
         // An empty directory contained nothing to read.
         if let Some(mode) = former_mode.filter(|_| identity.is_some()) {
@@ -470,18 +511,25 @@ fn write_identity(root: &Path, identity: &Identity, format: u32) -> io::Result<(
 /// Without an identity the directory must be empty: data of unknown origin must not be overwritten.
 fn refuse_leftover_data(root: &Path) -> Result<(), DirectoryError> {
     let failed = io_error(root, "listing it");
+    let mut others = Vec::new();
     for entry in std::fs::read_dir(root).map_err(&failed)? {
-        let name = entry.map_err(&failed)?.file_name();
-        // `lost+found`: the directory may be the root of a file system. `tls`: certificates come before the
-        // data.
-        if name != LOCK_FILE && name != "lost+found" && name != "tls" {
-            return Err(DirectoryError::NoIdentity {
-                path: root.display().to_string(),
-                what: name.to_string_lossy().into_owned(),
-            });
-        }
+        others.push(entry.map_err(&failed)?.file_name().to_string_lossy().into_owned());
     }
-    Ok(())
+    // After the listing, because another process may have established the directory meanwhile.
+    if root.join(IDENTITY_FILE).try_exists().map_err(&failed)? {
+        return Ok(());
+    }
+    others.retain(|name| !HARMLESS_ENTRIES.contains(&name.as_str()));
+    others.sort();
+    let path = root.display().to_string();
+    // One of these names alone is common elsewhere, as in `/var/log`.
+    let data: Vec<&str> =
+        DATA_ENTRIES.into_iter().filter(|name| others.iter().any(|it| it == name)).collect();
+    match others.first() {
+        None => Ok(()),
+        Some(_) if data.len() > 1 => Err(DirectoryError::NoIdentity { path, what: data.join(", ") }),
+        Some(other) => Err(DirectoryError::NotEmpty { path, what: other.clone() }),
+    }
 }
 
 #[doc(hidden)]
@@ -634,6 +682,35 @@ mod tests {
         let error = Directory::open(place.path(), "n1").unwrap_err();
         assert!(matches!(error, DirectoryError::NoIdentity { .. }), "{error}");
         assert!(place.path().join("log").is_dir());
+    }
+
+    #[test]
+    fn placeholders_leave_a_directory_empty() {
+        let place = tempfile::tempdir().unwrap();
+        for name in [".gitkeep", ".DS_Store"] {
+            std::fs::write(place.path().join(name), "").unwrap();
+        }
+        assert_eq!(Directory::open(place.path(), "n1").unwrap().identity(), None);
+    }
+
+    #[test]
+    fn a_directory_with_other_files_is_refused_and_left_as_it_is() {
+        let place = tempfile::tempdir().unwrap();
+        std::fs::write(place.path().join("draft.tmp"), "text").unwrap();
+        std::fs::create_dir(place.path().join("log")).unwrap();
+        let error = Directory::open(place.path(), "n1").unwrap_err();
+        assert!(matches!(&error, DirectoryError::NotEmpty { what, .. } if what == "draft.tmp"), "{error}");
+        assert_eq!(std::fs::read_dir(place.path()).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn a_node_that_was_not_admitted_keeps_its_id_under_another_name() {
+        let place = tempfile::tempdir().unwrap();
+        let refused = Identity { replica: 0, ..identity() };
+        Directory::open(place.path(), "n1").unwrap().establish(refused.clone()).unwrap();
+        let renamed = Identity { name: "n2".into(), ..refused };
+        assert_eq!(Directory::open(place.path(), "n2").unwrap().identity(), Some(&renamed));
+        assert_eq!(read_identity(place.path()).unwrap(), Some((FORMAT, renamed)));
     }
 
     #[test]
