@@ -2,7 +2,7 @@
 //!
 //! Accepts a leading `http://`, a trailing slash, surrounding spaces, and IPv6 addresses with or without
 //! brackets; for servers also `https://`. Rejects everything else with a message that contains the text and
-//! the expected form. Must never resolve a name.
+//! the expected form. Must never resolve a name, or repeat a password.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -14,6 +14,7 @@ const EXAMPLE: &str = "127.0.0.1:7070";
 /// # Errors
 /// A message with the text, the problem and the expected form.
 pub fn host_and_port(text: &str) -> Result<String, String> {
+    refuse_password(text)?;
     let refused = |why: String| format!("{text:?} is not an address: {why}");
     let bare = without_url(text).map_err(refused)?;
     let expected = format!("host:port is expected, such as {EXAMPLE}");
@@ -37,6 +38,7 @@ pub fn host_and_port(text: &str) -> Result<String, String> {
 /// # Errors
 /// A message with the text, the problem and the expected form.
 pub fn server(text: &str) -> Result<String, String> {
+    refuse_password(text)?;
     let bare = text.trim();
     match bare.split_once("://") {
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") && !rest.contains("://") => {
@@ -49,6 +51,18 @@ pub fn server(text: &str) -> Result<String, String> {
             Err(format!("{text:?} is not an address: {scheme}:// is unknown; http:// and https:// are known"))
         }
         None => host_and_port(text),
+    }
+}
+
+/// Refuses `USER:PASSWORD@` before a host, with a message that does not repeat it.
+pub fn refuse_password(text: &str) -> Result<(), String> {
+    let bare = text.split_once("://").map_or(text, |(_, rest)| rest);
+    match bare.rsplit_once('@').filter(|(credentials, _)| credentials.contains(':')) {
+        Some((_, host)) => Err(format!(
+            "the address {host:?} has a user and a password before it: leave them out (a client logs in with \
+             --user and STATEHOUSE_PASSWORD)"
+        )),
+        None => Ok(()),
     }
 }
 
@@ -67,6 +81,7 @@ fn named(text: &str, part: &str, why: &str) -> String {
 /// # Errors
 /// A message with the text, the problem and the expected form.
 pub fn advertised(text: &str) -> Result<String, String> {
+    refuse_password(text)?;
     let refused = |why: &str| format!("{text:?} cannot be advertised: {why}");
     let bare = without_url(text).map_err(|why| refused(&why))?;
     let address = host_alone(bare).or_else(|| host_and_port(text).ok());

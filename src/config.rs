@@ -3,6 +3,8 @@
 //! The parser reports all errors of a file at once, each with its line and the expected value. It never
 //! ignores a key. Every number has a range, and its unit in its name.
 
+pub(crate) mod path;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -316,6 +318,8 @@ pub struct TlsSettings {
     pub peer_key: Option<PathBuf>,
     /// `tls.peer_ca`: the authorities of nodes.
     pub peer_ca: Option<PathBuf>,
+    /// `tls.peer_names`: the names of which a node's certificate must have one.
+    pub peer_names: Vec<String>,
 }
 
 /// All errors in a configuration file.
@@ -370,7 +374,7 @@ const ROOT_KEYS: &str = "data_dir, name, bootstrap, first_machine, join, otlp, [
     [backup], [limits], [guests], [storage]";
 
 /// Keys of `[tls]`, for error messages.
-const TLS_KEYS: &str = "auto, cert, key, client_ca, peer_cert, peer_key, peer_ca";
+const TLS_KEYS: &str = "auto, cert, key, client_ca, peer_cert, peer_key, peer_ca, peer_names";
 
 /// Keys of `[listen]`, for error messages.
 const LISTEN_KEYS: &str = "client, peer, http, advertise, etcd, etcd_machine, etcd_advertise";
@@ -391,11 +395,11 @@ impl ConfigReader<'_> {
         let mut file = ConfigFile::default();
         for (key, value) in root {
             match key.get_ref().as_ref() {
-                "data_dir" => file.data_dir = self.text("data_dir", value).map(PathBuf::from),
+                "data_dir" => file.data_dir = self.path("data_dir", value),
                 "name" => file.name = self.name(value),
                 "bootstrap" => file.bootstrap = self.truth("bootstrap", value),
                 "first_machine" => file.first_machine = self.truth("first_machine", value),
-                "join" => file.join = self.servers("join", value),
+                "join" => file.join = self.list("join", value, address::server),
                 "otlp" => file.otlp = self.address("otlp", value),
                 "listen" => self.listen(value, &mut file),
                 "tls" => file.tls = self.tls(value),
@@ -443,11 +447,15 @@ impl ConfigReader<'_> {
         };
         for (key, value) in table {
             let name = key.get_ref().as_ref();
-            if name == "auto" {
-                tls.auto = self.truth("tls.auto", value);
-                continue;
-            }
             let path = match name {
+                "auto" => {
+                    tls.auto = self.truth("tls.auto", value);
+                    continue;
+                }
+                "peer_names" => {
+                    tls.peer_names = self.list("tls.peer_names", value, peer_name);
+                    continue;
+                }
                 "cert" => &mut tls.cert,
                 "key" => &mut tls.key,
                 "client_ca" => &mut tls.client_ca,
@@ -460,7 +468,7 @@ impl ConfigReader<'_> {
                     continue;
                 }
             };
-            *path = self.text(&format!("tls.{name}"), value).map(PathBuf::from);
+            *path = self.path(&format!("tls.{name}"), value);
         }
         tls
     }
@@ -473,7 +481,7 @@ impl ConfigReader<'_> {
         };
         for (key, value) in table {
             match key.get_ref().as_ref() {
-                "file" => audit.file = self.text("audit.file", value).map(PathBuf::from),
+                "file" => audit.file = self.path("audit.file", value),
                 "reads" => audit.reads = self.truth("audit.reads", value),
                 "keys" => audit.keys = self.truth("audit.keys", value),
                 _ => self.setting(&mut audit.files, key, value, "file, reads, keys, "),
@@ -566,6 +574,10 @@ impl ConfigReader<'_> {
         self.read(key, value, address::host_and_port)
     }
 
+    fn path(&mut self, key: &str, value: &Spanned<DeValue>) -> Option<PathBuf> {
+        self.read(key, value, |text| path::check(text.as_ref()).map(|()| text.to_owned())).map(PathBuf::from)
+    }
+
     /// Reads a string and normalizes it with `read`.
     fn read(
         &mut self,
@@ -577,12 +589,18 @@ impl ConfigReader<'_> {
         read(&text).map_err(|why| self.error(value.span().start, format!("`{key}`: {why}"))).ok()
     }
 
-    fn servers(&mut self, key: &str, value: &Spanned<DeValue>) -> Vec<String> {
+    /// Reads an array of strings and normalizes each with `read`.
+    fn list(
+        &mut self,
+        key: &str,
+        value: &Spanned<DeValue>,
+        read: fn(&str) -> Result<String, String>,
+    ) -> Vec<String> {
         let Some(array) = value.get_ref().as_array() else {
             self.wrong_type(key, value, "an array of strings");
             return Vec::new();
         };
-        array.iter().filter_map(|value| self.read(key, value, address::server)).collect()
+        array.iter().filter_map(|value| self.read(key, value, read)).collect()
     }
 
     fn client_urls(&mut self, key: &str, value: &Spanned<DeValue>) -> Vec<String> {
@@ -652,6 +670,7 @@ pub fn is_unspecified(address: &str) -> bool {
 /// # Errors
 /// A message with the text and the expected form.
 pub fn client_url(text: &str) -> Result<String, String> {
+    address::refuse_password(text)?;
     let (scheme, address) = text.trim().split_once("://").unwrap_or(("http", text.trim()));
     let (scheme, address) = (scheme.to_ascii_lowercase(), address.strip_suffix('/').unwrap_or(address));
     if is_unspecified(address) {
@@ -683,6 +702,22 @@ pub fn check_node_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("{name:?} is not a valid node name: 1 to 64 letters, digits, `-`, `_` and `.` are allowed"))
+}
+
+/// Parses a name that the certificate of a node may have: a common name, a host, or `*.` and a domain.
+pub(crate) fn peer_name(text: &str) -> Result<String, String> {
+    let name = text.trim();
+    if let Ok(ip) = name.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return Ok(ip.to_string());
+    }
+    let rest = name.strip_prefix("*.").unwrap_or(name);
+    if (1..=253).contains(&rest.len()) && !rest.contains(['*', ',']) && !rest.contains(char::is_control) {
+        return Ok(name.to_owned());
+    }
+    Err(format!(
+        "{text:?} is not a name for certificates of nodes: a common name, a host or `*.DOMAIN` of 1 to 253 \
+         bytes is expected"
+    ))
 }
 
 /// The keys of `[backup]` that are no numbers.

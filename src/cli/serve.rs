@@ -106,6 +106,7 @@ impl Serve {
         let data_dir = file.data_dir.clone().ok_or_else(|| {
             Usage("no data directory: give --data-dir, or `data_dir` in the file of --config".into())
         })?;
+        let data_dir = std::path::absolute(data_dir)?;
         let mut listen = listen(&file);
         let file = tls::with_made(file, &data_dir, &listen)?;
         listen.tls = tls::for_clients(&file.tls)?;
@@ -114,7 +115,7 @@ impl Serve {
         let joining = |addresses: &[String]| global.authenticated(Client::secure(addresses, files.clone())?);
         let node = NodeConfig {
             peer_tls: tls::for_peers(&file.tls)?,
-            client_tls: listen.tls.clone(),
+            peer_names: file.tls.peer_names.clone(),
             ..lifecycle::node_config(&file, data_dir, &listen, joining)?
         };
         let audit = audit::of_node(&file.audit)?;
@@ -175,7 +176,13 @@ impl Serve {
 }
 
 fn read(path: &Path) -> anyhow::Result<ConfigFile> {
-    ConfigFile::parse(&text::file(path)?)
+    let text = text::file(path)?;
+    if text.lines().any(|line| line.starts_with("-----BEGIN ")) {
+        // The parser would quote parts of a private key.
+        let why = "has the contents of a PEM file: a configuration file names such files by their paths";
+        return Err(Usage(format!("{} {why}", path.display())).into());
+    }
+    ConfigFile::parse(&text)
         .map_err(|errors| Usage(format!("{} has mistakes:\n{errors}", path.display())).into())
 }
 

@@ -7,7 +7,7 @@ use clap::Args;
 use super::lifecycle::NODE_NAME;
 use super::{Global, Usage, output};
 use crate::address;
-use crate::config::{ConfigFile, Listen, TlsSettings, is_unspecified};
+use crate::config::{self, ConfigFile, Listen, TlsSettings, is_unspecified};
 use crate::node::Node;
 use crate::tls::{AutoTls, TlsFiles};
 
@@ -28,12 +28,22 @@ pub struct NodeTls {
     /// Private key of --cert
     #[arg(long, value_name = "FILE", help_heading = "TLS options")]
     key: Option<PathBuf>,
-    /// Accept only clients with a certificate from this authority
+    /// Accept only clients with a certificate from this authority; the file may have revocation lists
     #[arg(long, value_name = "FILE", help_heading = "TLS options")]
     client_ca: Option<PathBuf>,
     /// Encrypt traffic between nodes, and accept only nodes with a certificate from this authority
     #[arg(long, value_name = "FILE", help_heading = "TLS options")]
     peer_ca: Option<PathBuf>,
+    /// Accept only nodes whose certificate has one of these names, separated by commas; `*.example.com`
+    /// stands for all hosts of a domain [default: any name]
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_delimiter = ',',
+        value_parser = config::peer_name,
+        help_heading = "TLS options"
+    )]
+    peer_names: Vec<String>,
     /// Certificate of the node for other nodes [default: that of --cert]
     #[arg(long, value_name = "FILE", help_heading = "TLS options")]
     peer_cert: Option<PathBuf>,
@@ -45,13 +55,15 @@ pub struct NodeTls {
 impl NodeTls {
     /// Merges the options with the configuration file. They take precedence.
     pub fn merged(&self, file: TlsSettings) -> TlsSettings {
-        let NodeTls { auto_tls, cert, key, client_ca, peer_ca, peer_cert, peer_key } = self.clone();
+        let NodeTls { auto_tls, cert, key, client_ca, peer_ca, peer_names, peer_cert, peer_key } =
+            self.clone();
         TlsSettings {
             auto: if auto_tls { Some(true) } else { file.auto },
             cert: cert.or(file.cert),
             key: key.or(file.key),
             client_ca: client_ca.or(file.client_ca),
             peer_ca: peer_ca.or(file.peer_ca),
+            peer_names: if peer_names.is_empty() { file.peer_names } else { peer_names },
             peer_cert: peer_cert.or(file.peer_cert),
             peer_key: peer_key.or(file.peer_key),
         }
@@ -87,6 +99,7 @@ pub fn with_made(file: ConfigFile, data_dir: &Path, listen: &Listen) -> anyhow::
         key: Some(made.key),
         peer_ca: Some(made.authority),
         client_ca: file.tls.client_ca,
+        peer_names: file.tls.peer_names,
         ..TlsSettings::default()
     };
     Ok(ConfigFile { tls, ..file })
@@ -148,6 +161,9 @@ pub fn for_peers(settings: &TlsSettings) -> Result<Option<TlsFiles>, Usage> {
             "--peer-cert needs the authority of the other nodes: add --peer-ca, or anybody could be a node"
                 .into(),
         )),
+        None if !settings.peer_names.is_empty() => {
+            Err(Usage("--peer-names are looked for in certificates: add --peer-ca or --auto-tls".into()))
+        }
         None => Ok(None),
     }
 }

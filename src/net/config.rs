@@ -24,6 +24,8 @@ pub struct NetConfig {
     /// This node's certificate, and the authorities from which other nodes must have theirs. `None`:
     /// connections are not encrypted.
     pub tls: Option<TlsFiles>,
+    /// With TLS, the certificates of nodes must have one of these names. Empty: any name is allowed.
+    pub peer_names: Vec<String>,
     /// The largest frame that is accepted. A log entry, a request and a response must each fit into a frame;
     /// longer appends are split. The largest batch, command or query has a little more than 16 MiB.
     pub frame_bytes_max: usize,
@@ -60,6 +62,7 @@ impl NetConfig {
             listen: listen.into(),
             advertise: None,
             tls: None,
+            peer_names: Vec::new(),
             frame_bytes_max: 32 << 20,
             queue_bytes_max: 64 << 20,
             beat_ms: 300,

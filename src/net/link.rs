@@ -85,7 +85,8 @@ impl Link {
             closed: AtomicBool::new(false),
             context,
         });
-        let task = link.context.runtime.spawn(link.clone().keep());
+        let keep = link.context.clone().supervise("connection to a peer", link.clone().keep());
+        let task = link.context.runtime.spawn(keep);
         link.state.lock().task = Some(task);
         link
     }

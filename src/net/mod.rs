@@ -69,12 +69,13 @@ pub use self::PeerHandler as Host;
 mod tests;
 
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -97,7 +98,7 @@ use crate::id::{ClusterVersion, GroupId, NodeId};
 use crate::raft::message::PeerMessage;
 use crate::raft::output::PeerOut;
 use crate::time::{self, Clock};
-use crate::tls::{ClientCertificate, TlsClient, TlsServer};
+use crate::tls::{TlsClient, TlsServer, TlsStatus};
 
 /// Longest time that a shutdown waits for queued data to be sent, and for peers to disconnect.
 const LEAVE_MS: u64 = 500;
@@ -131,6 +132,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Called when a node rejects the connection of this one: once, and again only for another reason or
     /// after a successful connection.
     fn turned_away(&self, by: NodeId, refusal: HandshakeRefusal);
+
+    /// Called when a panic has ended a task that accepts, keeps or watches connections.
+    fn task_died(&self, _name: &str) {}
 
     /// Opens a file to send. Returns [`Error::NotFound`] if it is not here. Called on a thread that may
     /// block.
@@ -171,6 +175,13 @@ impl Context {
     fn me(&self) -> Identity {
         Identity { age: self.age.load(Ordering::Relaxed), ..self.me }
     }
+
+    /// Runs a task, and reports to the host if it panics.
+    async fn supervise(self: Arc<Self>, name: &'static str, task: impl Future<Output = ()>) {
+        if AssertUnwindSafe(task).catch_unwind().await.is_err() {
+            self.host.task_died(name);
+        }
+    }
 }
 
 /// This node's connections to all others. See the module's documentation.
@@ -193,8 +204,8 @@ impl Net {
         let tls = match config.tls.clone() {
             None => None,
             Some(files) => Some(TlsEnds {
-                client: TlsClient::new(files.clone(), &[])?,
-                server: TlsServer::new(files, &[], ClientCertificate::Required)?,
+                client: TlsClient::for_peers(files.clone(), config.peer_names.clone())?,
+                server: TlsServer::for_peers(files, config.peer_names.clone())?,
             }),
         };
         let (listener, address) = bind(&config.listen).await?;
@@ -229,9 +240,10 @@ impl Net {
             guests: guests.clone(),
         };
         let mut tasks = JoinSet::new();
-        tasks.spawn(reception.run(listener));
+        tasks.spawn(context.clone().supervise("listener for peers", reception.run(listener)));
         let listening = peers.clone();
-        tasks.spawn(async move { listening.listen_for_silence().await });
+        let detect = async move { listening.listen_for_silence().await };
+        tasks.spawn(context.clone().supervise("detector of silent peers", detect));
         Ok(Net {
             context,
             peers,
@@ -261,6 +273,11 @@ impl Net {
     #[deprecated(note = "renamed to `set_rollback_count`")]
     pub fn grow_older(&self, age: u64) {
         self.set_rollback_count(age);
+    }
+
+    /// The certificates in use for accepting and for making connections; none without TLS.
+    pub(crate) fn tls_status(&self) -> Vec<TlsStatus> {
+        self.context.tls.iter().flat_map(|ends| [ends.server.status(), ends.client.status()]).collect()
     }
 
     /// The address that this node listens on.

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use super::TlsEnds;
 use super::socket::ConnectionError;
-use crate::tls;
+use crate::tls::{self, RevocationCheck};
 
 /// Bytes that one read takes from the socket at most.
 const READ_BYTES: usize = 64 << 10;
@@ -33,6 +33,8 @@ struct Session {
     received: BytesMut,
     /// Bytes that are encrypted, but not reported as written, because the socket has not taken all of them.
     accepted: usize,
+    /// Set after the handshake.
+    revocation: Option<RevocationCheck>,
 }
 
 impl PeerStream {
@@ -45,7 +47,7 @@ impl PeerStream {
         let Some(ends) = ends else { return PeerStream::new(tcp, None).await };
         let name = tls::server_name(host).map_err(|why| ConnectionError::Tls(why.to_string()))?;
         let connection = ClientConnection::new(ends.client.config(), name).map_err(tls_error)?;
-        PeerStream::new(tcp, Some(connection.into())).await
+        PeerStream::new(tcp, Some((connection.into(), ends))).await
     }
 
     /// Accepts a connection from another node.
@@ -55,21 +57,21 @@ impl PeerStream {
     ) -> Result<PeerStream, ConnectionError> {
         let Some(ends) = ends else { return PeerStream::new(tcp, None).await };
         let connection = ServerConnection::new(ends.server.config()).map_err(tls_error)?;
-        PeerStream::new(tcp, Some(connection.into())).await
+        PeerStream::new(tcp, Some((connection.into(), ends))).await
     }
 
     /// Completes the handshake. Has no deadline: the caller sets one.
-    async fn new(tcp: TcpStream, connection: Option<Connection>) -> Result<PeerStream, ConnectionError> {
+    async fn new(tcp: TcpStream, tls: Option<(Connection, &TlsEnds)>) -> Result<PeerStream, ConnectionError> {
         // Writes are batched already: the system must not delay them to gather more.
         tcp.set_nodelay(true)?;
-        let Some(mut connection) = connection else { return Ok(PeerStream { tcp, tls: None }) };
+        let Some((mut connection, ends)) = tls else { return Ok(PeerStream { tcp, tls: None }) };
         // Writes are limited here, so that nothing is refused in between.
         connection.set_buffer_limit(None);
-        let session = Session { connection, received: BytesMut::new(), accepted: 0 };
+        let session = Session { connection, received: BytesMut::new(), accepted: 0, revocation: None };
         let stream = PeerStream { tcp, tls: Some(Mutex::new(session)) };
         loop {
             match stream.advance_handshake() {
-                Ok(None) => return Ok(stream),
+                Ok(None) => break,
                 Ok(Some(Waits::Readable)) => stream.tcp.readable().await?,
                 Ok(Some(Waits::Writable)) => stream.tcp.writable().await?,
                 Err(why) => {
@@ -79,6 +81,11 @@ impl PeerStream {
                 }
             }
         }
+        if let Some(session) = &stream.tls {
+            let session = &mut *session.lock();
+            session.revocation = ends.server.revocation_check(&session.connection);
+        }
+        Ok(stream)
     }
 
     /// Does what can be done of the handshake. Returns `None` when it is complete.
@@ -195,6 +202,7 @@ impl Session {
 
     /// Receives and decrypts what has arrived. 0 stands for the end of the connection.
     fn receive(&mut self, tcp: &TcpStream) -> io::Result<usize> {
+        self.revocation.as_mut().map_or(Ok(()), RevocationCheck::run)?;
         if self.received.is_empty() {
             self.received.reserve(READ_BYTES);
             if tcp.try_read_buf(&mut self.received)? == 0 {

@@ -64,7 +64,7 @@ impl fmt::Debug for Join {
 pub struct NodeConfig {
     /// The data directory. Created if it does not exist.
     pub data_dir: PathBuf,
-    /// The node's name. A data directory belongs to one name permanently.
+    /// The node's name. A data directory belongs to one name, once a cluster has admitted its node.
     pub name: String,
     /// Begin a new cluster if the data directory is empty.
     pub bootstrap: bool,
@@ -75,7 +75,10 @@ pub struct NodeConfig {
     /// The node's certificate for other nodes, and the authorities of theirs. `None`: the connections between
     /// nodes are not encrypted.
     pub peer_tls: Option<TlsFiles>,
-    /// The files with which clients are served, so that the health checks know when they expire.
+    /// With `peer_tls`, the certificates of nodes must have one of these names. Empty: any name is allowed.
+    pub peer_names: Vec<String>,
+    /// The files with which a server of the program's own serves clients, so that the health checks know when
+    /// they expire. Not needed with [`Server`](crate::api::Server), which reports the certificates in use.
     pub client_tls: Option<TlsFiles>,
     /// The address for clients, which other nodes pass on; empty if there is none.
     pub client_address: String,
@@ -167,6 +170,7 @@ impl NodeConfig {
             join: None,
             peer: None,
             peer_tls: None,
+            peer_names: Vec::new(),
             client_tls: None,
             client_address: String::new(),
             etcd_address: String::new(),

@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    date_time_ymd,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, date_time_ymd,
 };
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tempfile::NamedTempFile;
 
+use super::files;
 use crate::error::Error;
 use crate::time::{self, Clock};
 
@@ -67,10 +69,8 @@ impl AutoTls {
             write(&authority_key, &key).map_err(|why| failed("write ca-key.pem", &why))?;
             write(&authority, &pem).map_err(|why| failed("write ca.pem", &why))?;
         }
-        let read =
-            |path: &Path| std::fs::read_to_string(path).map_err(|why| failed("read the authority", &why));
-        let (pem, issuer_key) = (read(&authority)?, read(&authority_key)?);
-        let made = new_certificate(&pem, &issuer_key, node, hosts);
+        let (issuer, issuer_key) = (files::certificates(&authority)?, files::private_key(&authority_key)?);
+        let made = new_certificate(&issuer[0], &issuer_key, node, hosts);
         let (pem, node_key) = made.map_err(|why| failed("use the authority", &why))?;
         write(&key, &node_key).map_err(|why| failed("write node-key.pem", &why))?;
         write(&certificate, &pem).map_err(|why| failed("write node.pem", &why))?;
@@ -87,14 +87,21 @@ fn new_authority() -> Result<(String, String), rcgen::Error> {
 }
 
 fn new_certificate(
-    authority: &str,
-    authority_key: &str,
+    authority: &CertificateDer<'_>,
+    authority_key: &PrivateKeyDer<'_>,
     node: &str,
     hosts: &[String],
 ) -> Result<(String, String), rcgen::Error> {
-    let issuer = Issuer::from_ca_cert_pem(authority, KeyPair::from_pem(authority_key)?)?;
+    let issuer = Issuer::from_ca_cert_der(authority, KeyPair::try_from(authority_key)?)?;
     let key = KeyPair::generate()?;
-    let certificate = named(node, hosts)?.signed_by(&key, &issuer)?;
+    let mut params = named(node, hosts)?;
+    // Strict verifiers, such as that of Python 3.13, demand the key identifiers of RFC 5280.
+    params.use_authority_key_identifier_extension = true;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    let certificate = params.signed_by(&key, &issuer)?;
     Ok((certificate.pem(), key.serialize_pem()))
 }
 

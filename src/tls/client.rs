@@ -6,14 +6,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::contents::TlsContents;
 use super::reload::Reloaded;
-use super::{TlsError, TlsFiles, files, reason};
+use super::verifier::Verifier;
+use super::{TlsError, TlsFiles, TlsStatus, files, reason};
 use crate::error::Error;
 
 /// Connects to servers, and checks their certificates.
@@ -27,8 +31,22 @@ impl TlsClient {
     /// # Errors
     /// `Invalid` names the file and the reason.
     pub fn new(files: TlsFiles, protocols: &'static [&'static str]) -> Result<TlsClient, Error> {
-        let make = move |files: &TlsFiles| config(files, protocols);
+        let make = move |contents: &TlsContents| config(contents, protocols, &[]);
         Ok(TlsClient { config: Reloaded::new(files, Box::new(make))? })
+    }
+
+    /// Reads the files for connections to other nodes, which must have one of `names` if there are any.
+    pub(crate) fn for_peers(files: TlsFiles, names: Vec<String>) -> Result<TlsClient, Error> {
+        let make = move |contents: &TlsContents| {
+            contents.check_for_peer(&names)?;
+            config(contents, &[], &names)
+        };
+        Ok(TlsClient { config: Reloaded::new(files, Box::new(make))? })
+    }
+
+    /// Reloads the files if they have changed, and returns what the next connection would use.
+    pub(crate) fn status(&self) -> TlsStatus {
+        self.config.status()
     }
 
     /// The settings made of the present files.
@@ -70,16 +88,23 @@ pub fn server_name(host: &str) -> Result<ServerName<'static>, TlsError> {
         .map_err(|_| TlsError(format!("{host:?} is not a name that a certificate can have")))
 }
 
-fn config(files: &TlsFiles, protocols: &[&str]) -> Result<ClientConfig, Error> {
-    let roots = match files::authorities(files)? {
+fn config(contents: &TlsContents, protocols: &[&str], names: &[String]) -> Result<ClientConfig, Error> {
+    let roots = match contents.roots.clone() {
         Some(roots) => roots,
-        None => of_system()?,
+        None => Arc::new(of_system()?),
     };
+    let library: Arc<dyn ServerCertVerifier> =
+        WebPkiServerVerifier::builder_with_provider(roots, files::provider())
+            .build()
+            .map_err(|why| Error::Invalid(format!("the authorities of servers cannot be used: {why}")))?;
+    let verifier = Verifier { library, revocations: contents.revocations.clone(), names: names.to_vec() };
     let builder = ClientConfig::builder_with_provider(files::provider())
         .with_safe_default_protocol_versions()
         .map_err(|why| Error::Invalid(format!("TLS cannot be used: {why}")))?
-        .with_root_certificates(roots);
-    let mut config = match files::identity(files)? {
+        // The library's name for any verifier but its own, which this one calls first.
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match contents.identity.clone() {
         Some(identity) => {
             builder.with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(identity)))
         }

@@ -5,22 +5,28 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
 
-use super::TlsFiles;
+use super::{TlsFiles, pem};
 use crate::error::Error;
 use crate::time::Clock;
 
 /// Maximum size of a file. The authorities of a whole operating system take less than half a megabyte.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// The byte-order mark of UTF-8.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+/// The error for a private key that was given in place of a path.
+pub const KEY_AS_PATH: &str =
+    "the contents of a PEM file were given in place of its path: write them to a file, and name that";
+
+/// Whether text is the contents of a PEM file, perhaps in base64 as in a secret of Kubernetes.
+pub fn is_key_text(text: &str) -> bool {
+    text.contains("-----BEGIN ") || text.contains("-----END ") || text.contains("LS0tLS1CRUdJTi")
+}
 
 /// The provider of the cryptographic algorithms.
 pub fn provider() -> Arc<CryptoProvider> {
@@ -67,6 +73,9 @@ pub fn identity(files: &TlsFiles) -> Result<Option<CertifiedKey>, Error> {
                 "the private key {key} does not belong to the certificate {certificate}: the first \
                  certificate in that file must be the one that was made for the key"
             ),
+            rustls::Error::InvalidCertificate(why) => {
+                format!("the certificate {certificate} cannot be used ({why}): issue another one")
+            }
             why => format!(
                 "the private key {key} cannot be used ({why}): keys of RSA (2048 bits and more), ECDSA \
                  (P-256, P-384, P-521) and Ed25519 can"
@@ -76,45 +85,51 @@ pub fn identity(files: &TlsFiles) -> Result<Option<CertifiedKey>, Error> {
     Ok(Some(identity))
 }
 
-/// Reads the authorities of all named files. `None` if none is named.
+/// Reads a file of authorities: their certificates and their revocation lists.
 ///
 /// # Errors
-/// `Invalid` if a file cannot be read or has no certificate of an authority.
-pub fn authorities(files: &TlsFiles) -> Result<Option<RootCertStore>, Error> {
-    let mut roots = RootCertStore::empty();
-    for path in &files.authorities {
-        for certificate in certificates(path)? {
-            roots.add(certificate).map_err(|why| {
-                Error::Invalid(format!("{} has a certificate that cannot be used: {why}", path.display()))
-            })?;
-        }
-    }
-    Ok((!roots.is_empty()).then_some(roots))
+/// `Invalid` if the file cannot be read or has no certificate.
+pub fn authorities(
+    path: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, Vec<CertificateRevocationListDer<'static>>), Error> {
+    let bytes = read(path)?;
+    Ok((certificates_in(path, &bytes)?, sections(path, &bytes)?))
 }
 
 /// The file that stops being valid first, and when, in seconds since the Unix epoch. A chain ends with its
 /// earliest certificate, a set of authorities with its latest. Files that cannot be read are left out: the
 /// attempt to reload them reports that.
 pub fn first_expiry(files: &TlsFiles) -> Option<(i64, &Path)> {
-    let ends = |path: &Path| {
-        let all = certificates(path).unwrap_or_default().into_iter();
-        all.filter_map(|der| Some(parse_x509_certificate(&der).ok()?.1.validity().not_after.timestamp()))
-    };
-    let own = files.certificate.iter().filter_map(|path| Some((ends(path).min()?, &**path)));
-    own.chain(files.authorities.iter().filter_map(|path| Some((ends(path).max()?, &**path)))).min()
+    let read = |path: &Path| certificates(path).unwrap_or_default();
+    let own = files.certificate.iter().filter_map(|path| Some((ends(&read(path)).min()?, &**path)));
+    own.chain(files.authorities.iter().filter_map(|path| Some((ends(&read(path)).max()?, &**path)))).min()
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let bytes = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(lacks(path, "certificate", "CERTIFICATE", &bytes)),
-        Err(why) => Err(Error::Invalid(format!("{} is damaged: {why}", path.display()))),
+/// When each certificate expires, in seconds since the Unix epoch.
+pub fn ends(certificates: &[CertificateDer<'static>]) -> impl Iterator<Item = i64> {
+    certificates
+        .iter()
+        .filter_map(|der| Some(parse_x509_certificate(der).ok()?.1.validity().not_after.timestamp()))
+}
+
+/// Reads the certificates of a file: at least one.
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    certificates_in(path, &read(path)?)
+}
+
+fn certificates_in(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+    match sections(path, bytes)? {
+        none if none.is_empty() => Err(lacks(path, "certificate", "CERTIFICATE", bytes)),
+        found => Ok(found),
     }
 }
 
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+fn sections<T: PemObject>(path: &Path, bytes: &[u8]) -> Result<Vec<T>, Error> {
+    pem::decode(bytes).map_err(|why| Error::Invalid(format!("{} is damaged: {why}", path.display())))
+}
+
+/// Reads the first private key of a file.
+pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     let bytes = read(path)?;
     let encrypted = [&b"BEGIN ENCRYPTED PRIVATE KEY"[..], b"Proc-Type: 4,ENCRYPTED"];
     if encrypted.iter().any(|mark| bytes.windows(mark.len()).any(|found| found == *mark)) {
@@ -124,13 +139,8 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
             path.display()
         )));
     }
-    match PrivateKeyDer::from_pem_slice(&bytes) {
-        Ok(key) => Ok(key),
-        Err(rustls::pki_types::pem::Error::NoItemsFound) => {
-            Err(lacks(path, "private key", "PRIVATE KEY", &bytes))
-        }
-        Err(why) => Err(Error::Invalid(format!("{} is damaged: {why}", path.display()))),
-    }
+    let first = sections(path, &bytes)?.into_iter().next();
+    first.ok_or_else(|| lacks(path, "private key", "PRIVATE KEY", &bytes))
 }
 
 /// The error for a file without the expected section. Names the cause if it is a common one.
@@ -145,6 +155,10 @@ fn lacks(path: &Path, what: &str, section: &str, bytes: &[u8]) -> Error {
         "it is UTF-16 or not text: save it as UTF-8".into()
     } else if found("-----BEGIN CERTIFICATE-----") {
         "it has a certificate: two files may have been mixed up".into()
+    } else if found("-----BEGIN OPENSSH PRIVATE KEY-----") {
+        "it has a key for SSH: make one with `openssl genpkey`".into()
+    } else if bytes.starts_with(b"LS0tLS1CRUdJTi") {
+        "it is encoded twice: decode it with `base64 -d`".into()
     } else if found("PRIVATE KEY-----") {
         "it has a private key: two files may have been mixed up".into()
     } else {
@@ -154,6 +168,9 @@ fn lacks(path: &Path, what: &str, section: &str, bytes: &[u8]) -> Error {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    if is_key_text(&path.to_string_lossy()) {
+        return Err(Error::Invalid(KEY_AS_PATH.into()));
+    }
     let failed = |why: std::io::Error| Error::Invalid(format!("cannot read {}: {why}", path.display()));
     let mut bytes = Vec::new();
     File::open(path).map_err(failed)?.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
@@ -161,17 +178,21 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
         let path = path.display();
         return Err(Error::Invalid(format!("{path} has more than {BYTES_MAX} bytes: it is no file of keys")));
     }
-    if bytes.starts_with(MARK) {
-        bytes.drain(..MARK.len());
-    }
     Ok(bytes)
 }
 
-/// Checks that a certificate is valid at present.
+/// Checks that a certificate has a version that can be used, and is valid at present.
 fn check_validity(path: &Path, certificate: &CertificateDer<'_>) -> Result<(), Error> {
     let refused = |why: String| Error::Invalid(format!("the certificate {} {why}", path.display()));
     let (_, parsed) =
         parse_x509_certificate(certificate).map_err(|why| refused(format!("cannot be decoded: {why}")))?;
+    if parsed.version() != X509Version::V3 {
+        return Err(refused(format!(
+            "has X.509 version {}, and version 3 is needed: issue it with an extension, such as `openssl \
+             x509 -req ... -extfile <(echo subjectAltName=DNS:HOST)`",
+            parsed.version().0.saturating_add(1)
+        )));
+    }
     let now_s = (Clock::start().now().wall_ms / 1_000) as i64;
     let validity = parsed.validity();
     if validity.not_after.timestamp() < now_s {

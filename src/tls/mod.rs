@@ -1,20 +1,26 @@
 //! TLS: certificates, keys and authorities in PEM files, for clients, servers and peers.
 //!
 //! Promises: changed files are reloaded for the next connection, without a restart, and open connections
-//! continue; if the new files do not fit together, the former ones stay in use, with a warning. Every failure
-//! names the file or the other end, the reason and the remedy.
+//! continue unless their certificate is revoked; if the new files cannot be used, the former ones stay in use
+//! until they can. Every failure names the file or the other end, the reason and the remedy, and never shows
+//! the contents of a file.
 //!
 //! # Layout
-//! - `files`: reads the files; `reload`: reloads them when they change
+//! - `pem`, `files`: read the files; `contents`: what was read; `reload`: reloads files when they change
 //! - `client`, `server`: the two ends of a connection
+//! - `verifier`: checks the other end's certificate; `revocation`: revocation lists
 //! - `auto`: makes the certificates of a cluster; `reason`: describes errors of the TLS library
 
 mod auto;
 mod client;
+mod contents;
 mod files;
+mod pem;
 mod reason;
 mod reload;
+mod revocation;
 mod server;
+mod verifier;
 
 #[cfg(test)]
 pub mod testing;
@@ -25,8 +31,11 @@ use std::path::PathBuf;
 
 pub use self::auto::AutoTls;
 pub use self::client::{ClientStream, Rejection, TlsClient, server_name};
+pub(crate) use self::files::{KEY_AS_PATH, is_key_text};
 pub use self::files::{certificate_user, first_expiry};
 pub use self::reason::{TlsError, of as reason_of};
+pub(crate) use self::reload::TlsStatus;
+pub(crate) use self::server::RevocationCheck;
 pub use self::server::{ClientCertificate, TlsServer, close_after};
 
 /// Paths of the PEM files with which one end of a connection identifies itself and checks the other end.
@@ -38,7 +47,8 @@ pub struct TlsFiles {
     /// The private key of the own certificate, without a pass phrase.
     pub key: Option<PathBuf>,
     /// Authorities from which the other end must have its certificate. Without them a client accepts those of
-    /// the system, and a server accepts clients without a certificate.
+    /// the system, and a server accepts clients without a certificate. The files may also have revocation
+    /// lists.
     pub authorities: Vec<PathBuf>,
 }
 

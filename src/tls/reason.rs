@@ -57,6 +57,10 @@ fn rejection(alert: AlertDescription) -> String {
         AlertDescription::CertificateExpired => {
             "it rejects this side's certificate, which has expired".into()
         }
+        AlertDescription::CertificateRevoked => "it rejects this side's certificate, which is revoked".into(),
+        AlertDescription::AccessDenied => {
+            "it rejects this side's certificate, whose names it does not allow (see its --peer-names)".into()
+        }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "it rejects this side's certificate, which comes from an authority that it does not know".into()
         }
@@ -95,6 +99,14 @@ fn certificate(why: &CertificateError) -> String {
         }
         CertificateError::InvalidPurposeContext { .. } => {
             "its certificate is not made for this side of a connection (see its extendedKeyUsage)".into()
+        }
+        CertificateError::Revoked => "its certificate is revoked".into(),
+        CertificateError::ApplicationVerificationFailure => {
+            "its certificate has none of the names in --peer-names".into()
+        }
+        other if other.to_string().contains("UnsupportedCertVersion") => {
+            "its certificate is not of X.509 version 3: issue one with an extension, such as a subjectAltName"
+                .into()
         }
         other if other.to_string().contains("CaUsedAsEndEntity") => {
             "its certificate is that of an authority: make one with `basicConstraints=CA:FALSE`".into()

@@ -1,24 +1,31 @@
 //! The accepting end.
 
+use std::io;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
+use rustls::{CertificateError, CommonState, ServerConfig};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use super::reload::Reloaded;
-use super::{TlsFiles, files, reason};
+use super::contents::TlsContents;
+use super::reload::{Make, Reloaded};
+use super::verifier::Verifier;
+use super::{TlsFiles, TlsStatus, files, reason};
 use crate::error::Error;
 use crate::time::Clock;
 
 /// At most one failed handshake is logged in this time, so that strangers cannot fill a disk.
 const LOG_INTERVAL_MS: u64 = 1_000;
+/// How often an open connection in use is checked against the revocation lists.
+const REVOCATION_INTERVAL_MS: u64 = 500;
 
 /// Whether clients must show a certificate, if the server has authorities to check it with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +55,7 @@ pub fn close_after(mut stream: TcpStream, message: Vec<u8>) {
 
 /// Accepts connections with TLS.
 pub struct TlsServer {
-    config: Reloaded<ServerConfig>,
+    config: Arc<Reloaded<ServerConfig>>,
     has_authorities: bool,
     clock: Clock,
     next_log_ms: AtomicU64,
@@ -67,10 +74,37 @@ impl TlsServer {
         protocols: &'static [&'static str],
         client: ClientCertificate,
     ) -> Result<TlsServer, Error> {
-        let make = move |files: &TlsFiles| config(files, protocols, client);
+        let make = move |contents: &TlsContents| {
+            contents.check_for_server()?;
+            config(contents, protocols, client, &[])
+        };
+        TlsServer::load(files, Box::new(make))
+    }
+
+    /// Reads the files for connections from other nodes, which must have one of `names` if there are any.
+    pub(crate) fn for_peers(files: TlsFiles, names: Vec<String>) -> Result<TlsServer, Error> {
+        let make = move |contents: &TlsContents| {
+            contents.check_for_peer(&names)?;
+            config(contents, &[], ClientCertificate::Required, &names)
+        };
+        TlsServer::load(files, Box::new(make))
+    }
+
+    fn load(files: TlsFiles, make: Make<ServerConfig>) -> Result<TlsServer, Error> {
         let has_authorities = !files.authorities.is_empty();
-        let config = Reloaded::new(files, Box::new(make))?;
+        let config = Arc::new(Reloaded::new(files, make)?);
         Ok(TlsServer { config, has_authorities, clock: Clock::start(), next_log_ms: AtomicU64::new(0) })
+    }
+
+    /// Reloads the files if they have changed, and returns what the next connection would use.
+    pub(crate) fn status(&self) -> TlsStatus {
+        self.config.status()
+    }
+
+    /// The check for a connection whose handshake is complete. `None` if the other end has no certificate.
+    pub(crate) fn revocation_check(&self, connection: &CommonState) -> Option<RevocationCheck> {
+        let chain = connection.peer_certificates()?.to_vec();
+        Some(RevocationCheck { config: self.config.clone(), chain, clock: self.clock, next_ms: 0 })
     }
 
     /// The settings made of the present files.
@@ -84,7 +118,7 @@ impl TlsServer {
     }
 
     /// Logs why a connection was not accepted.
-    pub fn log_failure(&self, from: &dyn std::fmt::Display, error: &std::io::Error) {
+    pub fn log_failure(&self, from: &dyn std::fmt::Display, error: &io::Error) {
         let now_ms = self.clock.now().monotonic_ms;
         let next_ms = self.next_log_ms.load(Ordering::Relaxed);
         if now_ms < next_ms {
@@ -100,21 +134,52 @@ impl TlsServer {
     }
 }
 
-fn config(files: &TlsFiles, protocols: &[&str], client: ClientCertificate) -> Result<ServerConfig, Error> {
-    let identity = files::identity(files)?
-        .ok_or_else(|| Error::Invalid("a server needs a certificate and its private key".into()))?;
+/// Ends an open connection when the certificate of its other end is revoked.
+pub struct RevocationCheck {
+    config: Arc<Reloaded<ServerConfig>>,
+    chain: Vec<CertificateDer<'static>>,
+    clock: Clock,
+    next_ms: u64,
+}
+
+impl RevocationCheck {
+    /// Fails if the certificate is revoked. Cheap enough for every read and write.
+    pub fn run(&mut self) -> io::Result<()> {
+        let now_ms = self.clock.elapsed_ns() / 1_000_000;
+        if now_ms < self.next_ms {
+            return Ok(());
+        }
+        if self.config.contents().revocations.has_any(&self.chain) {
+            let revoked = rustls::Error::from(CertificateError::Revoked);
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, revoked));
+        }
+        self.next_ms = now_ms + REVOCATION_INTERVAL_MS;
+        Ok(())
+    }
+}
+
+fn config(
+    contents: &TlsContents,
+    protocols: &[&str],
+    client: ClientCertificate,
+    names: &[String],
+) -> Result<ServerConfig, Error> {
+    let identity = contents.identity.clone();
+    let identity =
+        identity.ok_or_else(|| Error::Invalid("a server needs a certificate and its private key".into()))?;
     let provider = files::provider();
-    let verifier = match files::authorities(files)? {
+    let verifier: Arc<dyn ClientCertVerifier> = match contents.roots.clone() {
         None => Arc::new(NoClientAuth),
         Some(roots) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-            let verifier = match client {
-                ClientCertificate::Required => verifier,
-                ClientCertificate::Optional => verifier.allow_unauthenticated(),
+            let library = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
+            let library = match client {
+                ClientCertificate::Required => library,
+                ClientCertificate::Optional => library.allow_unauthenticated(),
             };
-            verifier
+            let library = library
                 .build()
-                .map_err(|why| Error::Invalid(format!("the authorities of clients cannot be used: {why}")))?
+                .map_err(|why| Error::Invalid(format!("the authorities of clients cannot be used: {why}")))?;
+            Arc::new(Verifier { library, revocations: contents.revocations.clone(), names: names.to_vec() })
         }
     };
     let mut config = ServerConfig::builder_with_provider(provider)
@@ -122,7 +187,7 @@ fn config(files: &TlsFiles, protocols: &[&str], client: ClientCertificate) -> Re
         .map_err(|why| Error::Invalid(format!("TLS cannot be used: {why}")))?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
-    if !files.authorities.is_empty() {
+    if contents.roots.is_some() {
         // A resumed session would not check the client's certificate again, not even whether it has expired.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;

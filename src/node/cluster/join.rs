@@ -23,6 +23,9 @@ use crate::time::{self, Clock};
 /// How long to wait for the node given to --join.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// How long to wait for a node that answers but is busy, for example compiling its first machine.
+const BUSY_WAIT: Duration = Duration::from_secs(900);
+
 /// Pause between two attempts to reach the node given to --join.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -61,6 +64,7 @@ pub async fn enter(config: &NodeConfig) -> Result<Joined, Error> {
             let listen = NetConfig {
                 advertise: peer.advertise.clone(),
                 tls: config.peer_tls.clone(),
+                peer_names: config.peer_names.clone(),
                 age: age.count,
                 life: age.life,
                 ..NetConfig::new(identity.cluster, NodeId(identity.node), &peer.listen)
@@ -118,13 +122,15 @@ async fn retry_until_available<'i, T>(
 ) -> Result<T, Error> {
     let clock = Clock::start();
     loop {
-        match ask().await {
-            Err(Error::Unavailable(why)) if clock.elapsed_ns() < PATIENCE.as_nanos() as u64 => {
-                tracing::info!(why, "waiting for the node to join");
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-            told => return told,
-        }
+        let answer = ask().await;
+        let waited = Duration::from_nanos(clock.elapsed_ns());
+        let why = match answer {
+            Err(Error::Unavailable(why)) if waited < PATIENCE => why,
+            Err(Error::Overloaded(why)) if waited < BUSY_WAIT => why,
+            answer => return answer,
+        };
+        tracing::info!(why, "waiting for the node to join");
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -175,9 +181,10 @@ fn check_same(config: &NodeConfig, identity: &Identity, cluster: u64) -> Result<
     }
     Err(Error::FailedPrecondition(format!(
         "the data directory {} belongs to the cluster {:016x}, and the node given to --join to \
-         {cluster:016x}: join its own cluster, or give this node another --data-dir",
+         {cluster:016x}: join its own cluster, or give this node {}another --data-dir",
         config.data_dir.display(),
-        identity.cluster
+        identity.cluster,
+        if identity.replica == 0 { "an emptied directory (it has no data yet) or " } else { "" }
     )))
 }
 
