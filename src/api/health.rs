@@ -36,7 +36,7 @@ impl NodeHealth {
         services: &'static [&'static str],
     ) -> HealthServer<NodeHealth> {
         let (report, status) = watch::channel(status(context));
-        tokio::spawn(follow(context.clone(), report));
+        tokio::spawn(context.node.supervised(follow(context.clone(), report)));
         HealthServer::new(NodeHealth { context: context.clone(), services, status })
     }
 

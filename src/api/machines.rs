@@ -64,6 +64,7 @@ impl Machines for MachinesService {
         let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
         let v1::ListMachinesRequest { limit, after } = request.into_inner();
         let after = if after.is_empty() { None } else { Some(after) };
+        node.check_started().map_err(refused)?;
         let mut machines = node.machines();
         machines.retain(|machine| caller.sees(node, &machine.name));
         let (machines, more) = page(machines, after.as_ref(), limit, PAGE_MAX, |m| &m.name);

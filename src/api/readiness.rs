@@ -1,15 +1,22 @@
-//! Waits until the machines of a node are open, and the one behind the etcd API answers. Until then, the node
-//! is not ready: `/readyz`, the health services and the line that `serve` prints all wait for it.
+//! Waits until the machines of a node are open and have caught up, and the one behind the etcd API answers.
+//! Until then, the node is not ready: `/readyz`, the health services and the line that `serve` prints all
+//! wait for it.
 //!
 //! A node that joins fetches and compiles the modules of its machines first, and a new release compiles them
-//! again. Only then may another node of the cluster be stopped. After a restart, machines are open before
-//! they have a leader, so only an answered read shows that clients can be sent here.
+//! again. Only when its replicas have caught up may another node of the cluster be stopped: one that takes
+//! over a leadership with a backlog holds all commands. After a restart, machines are open before they have a
+//! leader, so only an answered read shows that clients can be sent here.
 
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, Either};
 use tokio::sync::watch;
+use tonic::body::Body;
+use tonic::codegen::{Service, http};
 
-use super::Stopping;
+use super::{ServiceContext, Stopping};
 use crate::error::Error;
 use crate::kv::Call;
 use crate::kv::messages::RangeRequest;
@@ -27,6 +34,46 @@ const CREATION_PATIENCE: Duration = Duration::from_secs(10);
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How long a request of etcd's API waits for the node's start: etcd's timeout for requests.
+const START_WAIT: Duration = Duration::from_secs(7);
+
+/// Holds requests of etcd's API while the node starts, as etcd does: its clients do not repeat writes.
+#[derive(Clone)]
+pub struct AfterStart<S> {
+    pub service: S,
+    pub context: Arc<ServiceContext>,
+}
+
+impl<S> Service<http::Request<Body>> for AfterStart<S>
+where
+    S: Service<http::Request<Body>, Future: Send> + Clone + Send + 'static,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = Either<S::Future, BoxFuture<'static, Result<S::Response, S::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.service.poll_ready(context)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        // Probes are answered at once.
+        let is_api = || ["/etcdserverpb.", "/v3"].iter().any(|api| request.uri().path().starts_with(api));
+        if self.context.node.check_started().is_ok() || !is_api() {
+            return Either::Left(self.service.call(request));
+        }
+        let AfterStart { mut service, context } = self.clone();
+        Either::Right(Box::pin(async move {
+            tokio::select! {
+                () = context.node.started() => {}
+                () = context.stopping() => {}
+                () = tokio::time::sleep(START_WAIT) => {}
+            }
+            service.call(request).await
+        }))
+    }
+}
+
 /// Sets `answers` once the machines of `node` are open and `etcd_machine` has answered a read through it, or
 /// waiting for that has ended.
 pub async fn follow(
@@ -36,15 +83,17 @@ pub async fn follow(
     stopping: Stopping,
 ) {
     let answered = async {
-        while matches!(node.ready(), Err(Error::Unavailable(_))) {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        if tokio::time::timeout(PATIENCE, node.modules_compiled()).await.is_err() {
+        node.started().await;
+        let caught_up = async {
+            node.modules_compiled().await;
+            node.replicas_caught_up().await;
+        };
+        if tokio::time::timeout(PATIENCE, caught_up).await.is_err() {
             let waited_s = PATIENCE.as_secs();
             tracing::warn!(
                 waited_s,
-                "modules of machines on this node are still being fetched or compiled; the \
-                node counts as ready"
+                "machines on this node are still being fetched, compiled or brought up to date; the node \
+                 counts as ready"
             );
         }
         if let Some(machine) = etcd_machine {

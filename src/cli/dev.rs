@@ -55,6 +55,7 @@ impl Dev {
         let starting =
             (0..self.nodes).zip(bound).map(|(number, bound)| self.start(number, bound, first.clone()));
         let services = future::try_join_all(starting).await?;
+        // Also if the machine was deleted in an earlier run.
         lifecycle::create_kv(&services[0].node, MACHINE).await?;
         welcome(&services, global.json)?;
         let ended = future::try_join_all(services.into_iter().map(Service::until_end)).await?;
@@ -89,12 +90,13 @@ impl Dev {
         }
         let begins = number == 0;
         let name = format!("node-{}", number + 1);
-        let data_dir = if self.nodes == 1 { self.data_dir.clone() } else { self.data_dir.join(&name) };
+        let root = std::path::absolute(&self.data_dir)?;
+        let data_dir = if self.nodes == 1 { root } else { root.join(&name) };
         let join = if begins { Vec::new() } else { vec![first] };
         let file = ConfigFile { name: Some(name), bootstrap: Some(begins), join, ..ConfigFile::default() };
         let config =
             lifecycle::node_config(&file, data_dir, &listen, |addresses| Ok(Client::new(addresses)?))?;
-        lifecycle::start(config, server, &listen, file.limits, None).await
+        lifecycle::start(config, server, &listen, file.limits, begins.then_some(MACHINE)).await
     }
 }
 

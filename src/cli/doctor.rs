@@ -18,10 +18,10 @@ const CLUSTER: &str = "cluster";
 /// Examine all nodes of a cluster, and say what to do about their problems
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Checks majorities, halted machines, disk space and speed, certificates, backups, limits of \
-        the system, clocks, lag and versions. Exits with 1 if requests fail because of a problem, and with 0 \
-        if there are only warnings.\n\nExamples:\n  statehouse doctor\n  statehouse doctor --json | jq \
-        .problems"
+    after_help = "Checks majorities, halted machines, background tasks, disk space and speed, certificates, \
+        the peer port, backups, limits of the system, clocks, lag and versions. Exits with 1 if a check \
+        fails, and with 0 if there are only warnings.\n\nExamples:\n  statehouse doctor\n  statehouse doctor \
+        --json | jq .problems"
 )]
 pub struct Doctor {}
 

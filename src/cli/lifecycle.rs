@@ -119,6 +119,7 @@ async fn stop_well(node: &Node, running: Running, stop_wait: Duration) {
     let left = |of: Duration| of.saturating_sub(Duration::from_nanos(begun.elapsed_ns()));
     let held = stop_wait * HELD.0 / HELD.1;
     node.hand_over_within(left(held)).await;
+    let transfers_ms = begun.now().monotonic_ms;
     let closing = async {
         tokio::time::sleep(left(held)).await;
         node.close_door();
@@ -128,7 +129,10 @@ async fn stop_well(node: &Node, running: Running, stop_wait: Duration) {
         () = running.stop_within(left(stop_wait)) => {}
         () = closing => {}
     }
+    let requests_ms = begun.now().monotonic_ms - transfers_ms;
     node.shutdown_within(left(stop_wait)).await;
+    let closing_ms = begun.now().monotonic_ms - transfers_ms - requests_ms;
+    tracing::info!(transfers_ms, requests_ms, closing_ms, "the node is shut down");
 }
 
 /// Lets only this user read the files that the process creates. RocksDB and backups would let all users.
@@ -155,7 +159,7 @@ pub fn tell_how_to_start(data_dir: &Path, name: &str) {
     output::tell(format_args!(
         "Done. Start the node with its usual options, but without --join:\n  statehouse serve --data-dir {} \
          --name {name}\nThen let the other nodes join it, each with an empty data directory.",
-        data_dir.display()
+        std::path::absolute(data_dir).as_deref().unwrap_or(data_dir).display()
     ));
 }
 
@@ -193,6 +197,7 @@ pub async fn start(
     }
     let node = begun?;
     let addresses = Reached { client, http, etcd, peer: node.peer_address() };
+    node.set_creating_first_machine(begins && (listen.etcd.is_some() || first_machine.is_some()));
     // From here on the node reports its status, even while it waits for the other nodes of its cluster.
     let running = server.start(node.clone(), limits)?;
     let serves = async {
@@ -203,6 +208,7 @@ pub async fn start(
         if let Some(name) = first_machine.filter(|_| begins) {
             create_first_machine(&node, name).await?;
         }
+        node.set_creating_first_machine(false);
         running.ready().await;
         anyhow::Ok(())
     };
@@ -226,7 +232,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Creates a machine of `builtin:kv` unless it exists, and waits until it answers. A creation that takes
 /// longer, because the computer is busy, continues in the background.
 pub async fn create_kv(node: &Node, name: &str) -> Result<(), Error> {
-    if !matches!(node.machine(name), Err(Error::NotFound(_))) {
+    if node.machines().iter().any(|machine| machine.name == name) {
         return Ok(());
     }
     let module = node.builtin("kv").await?;

@@ -1,10 +1,72 @@
 //! Runs work that blocks outside the threads that serve requests: briefly on a pool, or for long on a
-//! separate low-priority thread.
+//! separate low-priority thread. Records background tasks that have died.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::error::Fault;
 use crate::priority::lower_priority;
+
+/// The names of the background tasks and threads that a panic has ended. Clones share them.
+#[derive(Clone, Default)]
+pub struct DeadTasks(Arc<Mutex<BTreeSet<String>>>);
+
+/// Records its task as dead if a panic drops it.
+#[must_use]
+pub struct PanicGuard {
+    dead: DeadTasks,
+    name: &'static str,
+}
+
+impl DeadTasks {
+    /// Records that a task has died. The panic's message is left to standard error: it may quote any data.
+    pub fn record(&self, name: &str) {
+        let task = without_closures(name);
+        tracing::error!(task, "a background task has died: restart the node, and report this bug");
+        self.0.lock().insert(task);
+    }
+
+    /// The names, sorted.
+    pub fn names(&self) -> Vec<String> {
+        self.0.lock().iter().cloned().collect()
+    }
+
+    /// Returns a guard for a thread to hold while it runs.
+    pub fn guard(&self, name: &'static str) -> PanicGuard {
+        PanicGuard { dead: self.clone(), name }
+    }
+
+    /// Wraps a task, so that a panic records it under the name of the function that made it.
+    pub fn supervise<F: Future>(&self, task: F) -> impl Future<Output = F::Output> + use<F> {
+        let guard = self.guard(std::any::type_name::<F>());
+        async move {
+            let _guard = guard;
+            task.await
+        }
+    }
+}
+
+impl Drop for PanicGuard {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.dead.record(self.name);
+        }
+    }
+}
+
+/// Shortens the name of a future's type to the path of its function.
+fn without_closures(name: &str) -> String {
+    let mut depth = 0;
+    let outside_brackets = name.chars().filter(|c| {
+        depth += i32::from(matches!(c, '<' | '{')) - i32::from(matches!(c, '>' | '}'));
+        depth == 0 && !matches!(c, '>' | '}')
+    });
+    let path: String = outside_brackets.collect();
+    path.split("::").filter(|part| !["", "statehouse"].contains(part)).collect::<Vec<_>>().join("::")
+}
 
 /// Runs `work`, which may block, on a thread of tokio's pool. `what` says in the error what panicked.
 ///

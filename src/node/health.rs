@@ -3,7 +3,8 @@
 //! Must never send a request or wake a Raft group: checks run often, and must answer without a majority.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use indicatif::HumanBytes;
 use rustix::process::{Resource, getrlimit};
@@ -16,7 +17,7 @@ use super::types::HealthCheck;
 use crate::error::Error;
 use crate::id::NodeId;
 use crate::storage::space::DiskSpace;
-use crate::tls;
+use crate::tls::{self, TlsServer, TlsStatus};
 
 const DAY_SECONDS: i64 = 86_400;
 /// A certificate that expires within this many days causes a warning.
@@ -44,7 +45,9 @@ impl Node {
             ("halted", self.halted_machines()),
             ("disk", self.low_disk()),
             ("disk_speed", self.slow_disk()),
-            ("certificates", self.expiring_certificate()),
+            ("tasks", self.dead_tasks()),
+            ("certificates", self.certificate_problem()),
+            ("peer_access", self.open_peer_port()),
             ("open_files", few_open_files()),
             ("backup", self.backup_problem()),
         ];
@@ -54,6 +57,11 @@ impl Node {
             HealthCheck { name: name.into(), problem: problem.unwrap_or_default(), fails }
         };
         found.into_iter().map(check).collect()
+    }
+
+    /// Adds a port for clients to those whose certificates are checked.
+    pub(crate) fn monitor_tls(&self, port: Arc<TlsServer>) {
+        self.inner.tls_ports.lock().push(port);
     }
 
     /// Fails if this node reaches neither a majority of the cluster nor a leader. An election alone is no
@@ -83,7 +91,8 @@ impl Node {
         if let Some(space) = DiskSpace::of(self.inner.directory.root()) {
             metrics.disk_used_percent.set(100 - (space.free_bytes / (space.total_bytes / 100).max(1)) as i64);
         }
-        metrics.certificate_expiry.set(self.first_expiry().map_or(0, |(at, _)| at));
+        metrics.certificate_expiry.set(self.first_expiry(&self.tls_in_use()).map_or(0, |(at, _)| at));
+        metrics.dead_task_count.set(metrics.dead_tasks.names().len() as i64);
     }
 
     fn reachable_nodes(&self) -> BTreeSet<NodeId> {
@@ -162,20 +171,85 @@ impl Node {
         })
     }
 
-    fn first_expiry(&self) -> Option<(i64, &Path)> {
-        let config = &self.inner.config;
-        config.client_tls.iter().chain(&config.peer_tls).filter_map(tls::first_expiry).min()
+    fn dead_tasks(&self) -> Option<Problem> {
+        let names = listed(self.inner.context.metrics.health.dead_tasks.names())?;
+        Some(Problem::Failure(format!(
+            "background tasks have died ({names}): see the node's log, restart the node, and report this bug"
+        )))
     }
 
-    fn expiring_certificate(&self) -> Option<Problem> {
-        let (at, file) = self.first_expiry()?;
-        let (left, file) = (at - (self.inner.context.clock.now().wall_ms / 1_000) as i64, file.display());
+    fn client_tls(&self) -> Vec<TlsStatus> {
+        self.inner.tls_ports.lock().iter().map(|port| port.status()).collect()
+    }
+
+    fn peer_tls(&self) -> Vec<TlsStatus> {
+        self.inner.context.net.iter().flat_map(|net| net.tls_status()).collect()
+    }
+
+    fn tls_in_use(&self) -> Vec<TlsStatus> {
+        self.client_tls().into_iter().chain(self.peer_tls()).collect()
+    }
+
+    fn first_expiry(&self, in_use: &[TlsStatus]) -> Option<(i64, PathBuf)> {
+        let served = in_use.iter().filter_map(|status| status.contents.first_expiry());
+        let named = self.inner.config.client_tls.iter().filter_map(tls::first_expiry);
+        served.chain(named).min().map(|(at, file)| (at, file.to_owned()))
+    }
+
+    /// Examines the certificates in use, which may differ from those in the files.
+    fn certificate_problem(&self) -> Option<Problem> {
+        let (in_use, mut fails, mut problems) = (self.tls_in_use(), false, Vec::new());
         let remedy = "write a new one over it; no restart is needed";
-        if left <= 0 {
-            return Some(Problem::Failure(format!("the certificate {file} has expired: {remedy}")));
+        if let Some((at, file)) = self.first_expiry(&in_use) {
+            let (left, file) = (at - (self.inner.context.clock.now().wall_ms / 1_000) as i64, file.display());
+            if left <= 0 {
+                fails = true;
+                problems.push(format!("the certificate {file} has expired: {remedy}"));
+            } else if left < CERTIFICATE_DAYS_MIN * DAY_SECONDS {
+                problems.push(format!("the certificate {file} expires in {} hours: {remedy}", left / 3_600));
+            }
         }
-        (left < CERTIFICATE_DAYS_MIN * DAY_SECONDS).then(|| {
-            Problem::Warning(format!("the certificate {file} expires in {} hours: {remedy}", left / 3_600))
+        if let (Some(peer), Some(address)) = (self.peer_tls().first(), self.peer_address()) {
+            if let Some(file) = peer.contents.revoked_file() {
+                fails = true;
+                problems.push(format!("the certificate {} is revoked: {remedy}", file.display()));
+            }
+            let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
+            if let Some(file) = peer.contents.file_not_for(host) {
+                problems.push(format!(
+                    "other nodes cannot connect to {address}, because the certificate {} does not name \
+                     {host}: {remedy}",
+                    file.display()
+                ));
+            }
+        }
+        let errors: BTreeSet<_> = in_use.iter().filter_map(|status| status.reload_error.as_ref()).collect();
+        problems
+            .extend(errors.iter().map(|why| format!("the former certificates stay in use, because {why}")));
+        let problem = if fails { Problem::Failure } else { Problem::Warning };
+        (!problems.is_empty()).then(|| problem(problems.join(". Also, ")))
+    }
+
+    /// Warns if the peer port gives away what the ports for clients protect: any node may change anything.
+    fn open_peer_port(&self) -> Option<Problem> {
+        let address = self.inner.context.net.as_ref()?.address();
+        let (clients, peers) = (self.client_tls(), self.peer_tls());
+        let Some(peer) = peers.first() else {
+            let needs_certificates = self.inner.tls_ports.lock().iter().any(|port| port.has_authorities());
+            return (self.has_rules() || needs_certificates).then(|| {
+                Problem::Warning(format!(
+                    "clients must authenticate, but any program that reaches the peer port {address} can \
+                     read and change all data: start all nodes with --peer-ca or --auto-tls"
+                ))
+            });
+        };
+        let is_shared = clients.iter().any(|client| client.contents.has_authority_of(&peer.contents));
+        (is_shared && self.inner.config.peer_names.is_empty()).then(|| {
+            Problem::Warning(
+                "a client's certificate also passes as that of a node, because --client-ca and --peer-ca \
+                 share an authority: give nodes an authority of their own, or list them in --peer-names"
+                    .into(),
+            )
         })
     }
 }
@@ -199,5 +273,40 @@ fn listed(names: Vec<String>) -> Option<String> {
         0 => None,
         1..=NAMES_MAX => Some(names.join(", ")),
         count => Some(format!("{} and {} more", names[..NAMES_MAX].join(", "), count - NAMES_MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::NodeConfig;
+    use crate::node::upkeep::periodic::PeriodicThread;
+
+    async fn faulty_task() {
+        panic!("with a secret");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_task_or_a_thread_that_dies_fails_a_check_and_one_that_ends_does_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "a") };
+        let node = Node::open(config).await.unwrap();
+        let check = || node.checks().into_iter().find(|check| check.name == "tasks").unwrap();
+        node.spawn(async {}).await.unwrap();
+        let cancelled = node.spawn(tokio::time::sleep(Duration::from_secs(3_600)));
+        cancelled.abort();
+        cancelled.await.unwrap_err();
+        assert_eq!((check().fails, &*check().problem), (false, ""));
+
+        node.spawn(faulty_task()).await.unwrap_err();
+        let context = node.inner.context.clone();
+        PeriodicThread::start("faulty thread", context, |_| panic!("with a secret")).unwrap().stop();
+        let HealthCheck { fails, problem, .. } = check();
+        assert!(fails && problem.contains("(faulty thread, node::health::tests::faulty_task)"), "{problem}");
+        assert!(!problem.contains("secret"), "{problem}");
+        assert!(node.metrics().await.contains("statehouse_dead_tasks 2\n"));
+        node.shutdown().await;
     }
 }

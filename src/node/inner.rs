@@ -29,6 +29,7 @@ use crate::error::Error;
 use crate::id::NodeId;
 use crate::storage::directory::Directory;
 use crate::thread_safe::thread_safe;
+use crate::tls::TlsServer;
 
 /// A running node. Clones share the same node.
 #[derive(Clone)]
@@ -78,6 +79,10 @@ pub(super) struct Inner {
     pub(super) startup_task: Mutex<Option<JoinHandle<Result<(), Error>>>>,
     /// Whether the machines of the catalog were opened.
     pub(super) ready: watch::Sender<bool>,
+    /// Whether the first machine of a new cluster is being created.
+    pub(super) creating_first_machine: watch::Sender<bool>,
+    /// The ports for clients that have TLS, for the health checks.
+    pub(super) tls_ports: Mutex<Vec<Arc<TlsServer>>>,
     /// Background tasks, which end when `stopping` is set.
     pub(super) tasks: Mutex<Vec<JoinHandle<()>>>,
     pub(super) stopping: watch::Sender<bool>,
@@ -94,8 +99,9 @@ pub(super) struct Inner {
 }
 
 thread_safe!(Inner: config, directory, context, module_cache, registry, removal, catalog, catalog_changes,
-    rules_changes, catalog_replica, startup_state, threads, startup_task, ready, tasks, stopping,
-    request_tracker, long_queries, watch_limits, user_usage, renewals, renewed, is_expiry_paused, transfers);
+    rules_changes, catalog_replica, startup_state, threads, startup_task, ready, creating_first_machine,
+    tls_ports, tasks, stopping, request_tracker, long_queries, watch_limits, user_usage, renewals, renewed,
+    is_expiry_paused, transfers);
 
 impl Inner {
     /// This node's id.
@@ -110,9 +116,16 @@ impl Node {
         self.inner.id()
     }
 
-    /// Spawns a task that is dropped when the node stops, so that it keeps nothing of the node alive.
+    /// Wraps a background task, so that a health check fails if it panics.
+    pub(crate) fn supervised<F: Future>(&self, task: F) -> impl Future<Output = F::Output> + use<F> {
+        self.inner.context.metrics.health.dead_tasks.supervise(task)
+    }
+
+    /// Spawns a [supervised](Node::supervised) task that is dropped when the node stops, so that it keeps
+    /// nothing of the node alive.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         let mut stopping = self.inner.stopping.subscribe();
+        let task = self.supervised(task);
         tokio::spawn(async move {
             tokio::select! {
                 () = task => {}
@@ -121,9 +134,9 @@ impl Node {
         })
     }
 
-    /// Spawns a task that ends by itself after the node has begun to stop.
+    /// Spawns a [supervised](Node::supervised) task that ends by itself after the node has begun to stop.
     pub(super) fn spawn_to_end(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        tokio::spawn(task)
+        tokio::spawn(self.supervised(task))
     }
 
     /// Fails unless the node serves requests.

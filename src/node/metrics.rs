@@ -16,6 +16,7 @@ use prometheus_client::registry::{Registry, Unit};
 use self::machines::MachineMetrics;
 pub use self::machines::MachineUsage;
 use crate::net::NetCounters;
+use crate::node::background::DeadTasks;
 use crate::node::types::NodeReport;
 
 /// The name and the value of one label.
@@ -131,6 +132,8 @@ pub struct HealthMetrics {
     pub disk_used_percent: Gauge,
     pub disk_full: Gauge,
     pub certificate_expiry: Gauge,
+    pub dead_tasks: DeadTasks,
+    pub dead_task_count: Gauge,
     pub backup_interval: Gauge,
     pub backup_last_success: Gauge,
     pub backup_failures: Counter,
@@ -159,6 +162,7 @@ impl HealthMetrics {
             "When the first certificate expires; 0 without TLS",
             &self.certificate_expiry,
         );
+        gauge("dead_tasks", "Background tasks that have died since the start", &self.dead_task_count);
         gauge("backup_interval_seconds", "Time between scheduled backups; 0 without", &self.backup_interval);
         gauge(
             "backup_last_success_timestamp_seconds",

@@ -3,8 +3,8 @@
 //! # Layout
 //! - [`types`]: requests, responses and status types; [`config`]: the settings
 //! - `inner`: the state of a running node
-//! - `startup`: builds a node from its parts; `report`: the status of nodes and replicas; `health`: its
-//!   checks
+//! - `startup`: builds a node from its parts; `readiness`: the last steps of its start; `report`: the status
+//!   of nodes and replicas; `health`: its checks
 //!
 //! Of the folders, each may use those below it (`tests/tidy` checks this):
 //! - `requests`: clients' commands and queries; `backups`: backups, restores and recoveries
@@ -29,6 +29,7 @@ mod inner;
 pub mod leases;
 mod metrics;
 mod modules;
+mod readiness;
 mod replica;
 mod report;
 mod request_tracker;
@@ -177,14 +178,14 @@ impl Node {
         }
         self.register().await?;
         let mut tasks = vec![self.spawn(self.clone().discard_interrupted_restores())];
-        tasks.push(tokio::spawn(cluster::reconcile::run(self.inner.clone())));
+        tasks.push(self.spawn_to_end(cluster::reconcile::run(self.inner.clone())));
         tasks.push(self.spawn(self.inner.transfers.clone().expire()));
         tasks.push(self.spawn(self.clone().end_leases()));
         tasks.push(self.spawn(self.clone().raise_version()));
         tasks.push(self.spawn(self.clone().finish_compactions()));
         if self.inner.context.net.is_some() {
-            tasks.push(tokio::spawn(cluster::replication_controller::run(self.inner.clone())));
-            tasks.push(tokio::spawn(self.clone().advance_counter()));
+            tasks.push(self.spawn(cluster::replication_controller::run(self.inner.clone())));
+            tasks.push(self.spawn_to_end(self.clone().advance_counter()));
             tasks.push(self.spawn(self.clone().send_disk_alarms()));
         }
         self.inner.tasks.lock().append(&mut tasks);

@@ -80,8 +80,7 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
     let (clock, raft_loop) = (Clock::start(), RaftHandle::default());
     let (ready, ready_receiver) = channel::new();
     let (background_tasks, queued_tasks) = BackgroundTasks::new();
-    let (failure, log_reader) = (watch::Sender::new(None), log_db.reader());
-    let metrics = Metrics::default();
+    let (failure, log_reader, metrics) = (watch::Sender::new(None), log_db.reader(), Metrics::default());
     let log = start_log(log_db, metrics.stages.clone(), raft_loop.clone(), failure.clone())?;
     let context = Arc::new(NodeContext {
         name: config.name.clone(),
@@ -111,8 +110,8 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
     let OpenCatalog { catalog, catalog_changes, rules_changes, catalog_replica, foreseen } =
         open_catalog(&context, &directory, &mut found)?;
     registry.set_catalog_replica(&catalog_replica);
-    let watch_limits = WatchLimits::new(config.watches_max, config.remote_watches_max);
     let inner = Inner {
+        watch_limits: WatchLimits::new(config.watches_max, config.remote_watches_max),
         config,
         directory,
         context,
@@ -127,11 +126,12 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
         threads: Mutex::new(Some(threads)),
         startup_task: Mutex::default(),
         ready: watch::Sender::new(false),
+        creating_first_machine: watch::Sender::new(false),
+        tls_ports: Mutex::default(),
         tasks: Mutex::default(),
         stopping: watch::Sender::new(false),
         request_tracker: RequestTracker::default(),
         long_queries: tokio::sync::Semaphore::new(LONG_QUERIES_MAX),
-        watch_limits,
         user_usage: UserUsage::default(),
         renewals: RenewalBatcher::default(),
         renewed: RecentRenewals::default(),

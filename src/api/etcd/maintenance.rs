@@ -156,6 +156,7 @@ impl EtcdContext {
     /// Returns the status of the machine's log on this node, and the leader that this node knows. A node
     /// without a replica reports the leader's log, or that of the replica that has applied most.
     async fn standing(&self) -> Result<(ReplicaLog, Option<NodeId>), Error> {
+        self.node().check_started()?;
         let machine = self.node().machine(&self.machine)?;
         if let Some(replica) = machine.replica {
             return Ok((self.node().replica_log(machine.group).await?, replica.leader));

@@ -63,10 +63,12 @@ impl EtcdContext {
         self.without_leader(why, status::NO_LEADER)
     }
 
-    /// Converts an error. If there is no leader, an `Unavailable` one becomes `said`, as in etcd.
+    /// Converts an error. If there is no leader, an `Unavailable` one becomes `said`, as in etcd. Not while
+    /// the node starts: the request has not waited for a leader then, and its error says why.
     fn without_leader(&self, why: &Error, said: status::EtcdError) -> Status {
         let status = status::of(why);
-        match status.code() == Code::Unavailable && !self.has_leader() {
+        match status.code() == Code::Unavailable && !self.has_leader() && self.node().check_started().is_ok()
+        {
             true => said.into(),
             false => status,
         }
@@ -75,7 +77,7 @@ impl EtcdContext {
 
 /// Checks for a leader until the server stops, and notifies `lost` when there was none for too long.
 pub fn look_out(etcd: Arc<EtcdContext>, lost: watch::Sender<()>) {
-    let stopping = etcd.context.stopping();
+    let (node, stopping) = (etcd.node().clone(), etcd.context.stopping());
     let looking = async move {
         let mut missed = 0;
         loop {
@@ -86,12 +88,12 @@ pub fn look_out(etcd: Arc<EtcdContext>, lost: watch::Sender<()>) {
             }
         }
     };
-    tokio::spawn(async move {
+    tokio::spawn(node.supervised(async move {
         tokio::select! {
             () = looking => {}
             () = stopping => {}
         }
-    });
+    }));
 }
 
 /// Adds the check for a leader to calls of `services` that require one.

@@ -5,10 +5,12 @@
 //! them; later ones are forwarded to it. A group that no other node can lead stays with this node until the
 //! end. Afterwards, its requests wait where they arrive, as always without a leader.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use parking_lot::Mutex;
 
 use super::plan::{self, Wanted};
 use crate::id::{GroupId, NodeId, ReplicaId};
@@ -34,8 +36,10 @@ impl Node {
             return;
         }
         let handing_over = async {
+            let failed = Mutex::default();
             for _ in 0..TRIES {
-                let led = stream::iter(self.led_replicas()).map(|(replica, _)| self.hand_over(replica));
+                let led = stream::iter(self.led_replicas());
+                let led = led.map(|(replica, _)| self.hand_over(replica, &failed));
                 let handed =
                     led.buffer_unordered(AT_A_TIME).fold(Handed::Nothing, async |all, one| all.max(one));
                 if handed.await == Handed::Nothing {
@@ -73,18 +77,27 @@ impl Node {
         self.draining_started().await;
     }
 
-    async fn hand_over(&self, replica: Arc<Replica>) -> Handed {
+    /// Transfers one leadership. Commands wait meanwhile, so a replica that has `failed` to take over is
+    /// tried again only if there is no other.
+    async fn hand_over(
+        &self,
+        replica: Arc<Replica>,
+        failed: &Mutex<HashSet<(GroupId, ReplicaId)>>,
+    ) -> Handed {
         let group = replica.group;
         let Some(status) = self.group_status(group).await else { return Handed::Nothing };
         if status.standing.role != Role::Leader {
             return Handed::Nothing;
         }
-        let Some(to) = plan::successor(&self.reachable_replicas(group), &status) else {
+        let (tried, untried): (Vec<_>, Vec<_>) = (self.reachable_replicas(group).into_iter())
+            .partition(|other| failed.lock().contains(&(group, other.replica)));
+        let Some(to) = plan::successor(&untried, &status).or_else(|| plan::successor(&tried, &status)) else {
             tracing::debug!(%group, "no other replica can lead the group now");
             return Handed::Nothing;
         };
         if let Err(why) = self.transfer_here(group, to).await {
-            tracing::debug!(%group, %to, %why, "cannot transfer the group's leadership");
+            tracing::info!(%group, %to, %why, "cannot transfer the group's leadership");
+            failed.lock().insert((group, to));
         }
         // Check the group again in any case: the new leader may be about to stop too.
         Handed::Something

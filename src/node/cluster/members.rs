@@ -31,13 +31,18 @@ impl Node {
     ///
     /// # Errors
     /// `AlreadyExists` names the value that another node has already; `FailedPrecondition` if the node was
-    /// removed, or is not the one at its address; `Unavailable` if it cannot be reached there.
+    /// removed, or is not the one at its address; `Unavailable` if it cannot be reached there;
+    /// `Overloaded` until the first machine of a new cluster exists.
     pub async fn introduce(&self, node: JoinRequest) -> Result<JoinResponse, Error> {
         let Some(net) = &self.inner.context.net else {
             return Err(Error::FailedPrecondition(
                 "this node does not listen for other nodes, so none can join it: set `listen.peer`".into(),
             ));
         };
+        if *self.inner.creating_first_machine.borrow() {
+            // The new node would report that it is ready, in a cluster that lacks its machine.
+            return Err(Error::Overloaded("the cluster is creating its first machine: try again".into()));
+        }
         let newest = ClusterVersion::reported(node.newest_version);
         let name = format!("node {:?} with release {}", node.name, node.version);
         check_supported(self.inner.catalog.load().version(), newest, &name)

@@ -60,6 +60,12 @@ impl PeerHandler for NodePeerHandler {
         })
     }
 
+    fn task_died(&self, name: &str) {
+        if let Some(own) = self.node() {
+            own.inner.context.metrics.health.dead_tasks.record(name);
+        }
+    }
+
     fn silent(&self, node: NodeId) {
         if let Some(own) = self.node() {
             own.inner.context.raft_loop.send(RaftRequest::Shard(Input::NodeSilent(node)));

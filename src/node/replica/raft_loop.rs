@@ -205,7 +205,11 @@ impl RaftHandle {
         let (tasks, receiver) = channel::new();
         let tick_ms = config.tick_ms;
         let (orders, reader) = (self.clone(), context.clone());
-        let run = move || run(&orders, &receiver, &reader, tick_ms);
+        let run = move || {
+            if catch_unwind(AssertUnwindSafe(|| run(&orders, &receiver, &reader, tick_ms))).is_err() {
+                reader.fail(Fault::new("internal error: the raft thread panicked; please report this bug"));
+            }
+        };
         let spawned = std::thread::Builder::new().name("order".to_owned()).spawn(run);
         let thread =
             spawned.map_err(|e| Fault::new(format!("cannot start the thread of the raft loop: {e}")))?;

@@ -100,6 +100,7 @@ struct WorkerState {
 
 impl Supervisor {
     fn run(mut self, stopped: &Receiver<()>) -> Supervisor {
+        let _guard = self.context.metrics.health.dead_tasks.guard("supervisor of the apply workers");
         let mut words = Vec::new();
         let mut interval = LOOK_INTERVAL;
         loop {
@@ -172,6 +173,7 @@ impl Supervisor {
 }
 
 fn work(ready: &Receiver<Option<Arc<Replica>>>, context: &NodeContext, shift: &WorkerState) {
+    let _guard = context.metrics.health.dead_tasks.guard("apply worker");
     while let Some(replica) = ready.next() {
         shift.passes.fetch_add(1, Ordering::Relaxed);
         let again = replica.work(context);

@@ -27,7 +27,10 @@ impl PeriodicThread {
         round: impl FnMut(bool) -> Result<(), Fault> + Send + 'static,
     ) -> Result<PeriodicThread, Fault> {
         let (stop, stopped) = channel::new();
-        let run = move || run(&stopped, &context, round);
+        let run = move || {
+            let _guard = context.metrics.health.dead_tasks.guard(name);
+            run(&stopped, &context, round);
+        };
         let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(run);
         let thread = spawned.map_err(|e| Fault::new(format!("cannot start the thread {name}: {e}")))?;
         Ok(PeriodicThread { stop, thread, name })

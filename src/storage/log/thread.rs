@@ -7,6 +7,7 @@
 //! after a failed sync.
 
 use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -85,7 +86,10 @@ impl LogThread {
             clock: Clock::start(),
         };
         let run = move || {
-            let ended = writer.run(receiver, on_done);
+            let ended =
+                catch_unwind(AssertUnwindSafe(|| writer.run(receiver, on_done))).unwrap_or_else(|_| {
+                    Err(Fault::new("internal error: the log thread panicked; please report this bug"))
+                });
             if let Err(fault) = &ended {
                 on_failure(fault.clone());
             }
