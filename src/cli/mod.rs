@@ -15,6 +15,7 @@
 //! - `input`: parses arguments and files; `output`: formats results; `telemetry`: sets up the log and traces
 //! - `explain`: prints why a replica halted; `settings`: parses and prints the settings of machines;
 //!   `tls`: the options for certificates
+//! - `log_filter`: parses `--log`; `secrets`: keeps secrets out of error messages
 
 mod apply;
 mod audit;
@@ -33,6 +34,7 @@ mod kv;
 mod lease;
 mod lease_id;
 mod lifecycle;
+mod log_filter;
 mod machine;
 mod machine_rows;
 mod man;
@@ -43,6 +45,7 @@ mod query;
 mod recover;
 mod restore;
 mod role;
+mod secrets;
 mod serve;
 mod session;
 mod settings;
@@ -61,13 +64,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::Resettable;
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub use self::exit::ExitCode;
 use self::input::{duration, password, payload};
 use crate::address;
 use crate::client::Client;
-use crate::config::CLIENT_ADDRESS;
+use crate::config::{self, CLIENT_ADDRESS};
 use crate::proto::status as wire_status;
 use crate::time;
 use crate::tls::TlsFiles;
@@ -254,16 +257,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let cli = match Cli::of(&arguments) {
         Ok(cli) => cli,
-        Err(error) if error.use_stderr() && arguments.iter().any(|argument| argument == "--json") => {
-            let text = error.to_string();
-            tell_as_json("USAGE", text.strip_prefix("error: ").unwrap_or(&text).trim_end());
-            return ExitCode::from(2);
-        }
-        Err(error) => {
-            // If standard error is closed, there is nowhere left to print to.
-            let _ = error.print();
-            return ExitCode::from(if error.use_stderr() { 2 } else { 0 });
-        }
+        Err(error) => return refuse_arguments(&error, &arguments),
     };
     let Cli { global, command } = cli;
     match command.run(&global) {
@@ -272,11 +266,37 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
+/// Prints an error in the arguments, or the help that they ask for. Returns the exit code.
+fn refuse_arguments(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
+    let text = secrets::hide_in_usage(error, arguments);
+    // If the stream is closed, there is nowhere left to print to.
+    if error.use_stderr() && arguments.iter().any(|argument| argument == "--json") {
+        tell_as_json("USAGE", text.strip_prefix("error: ").unwrap_or(&text).trim_end());
+    } else if text == error.to_string() {
+        let _ = error.print();
+    } else if error.use_stderr() {
+        output::tell(text.trim_end());
+    } else {
+        let _ = output::line(text.trim_end());
+    }
+    ExitCode::from(if error.use_stderr() { 2 } else { 0 })
+}
+
 impl Cli {
     fn of(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-        let mut matches = without_empty_variables(Cli::command()).try_get_matches_from(arguments)?;
+        let command = without_empty_variables(Cli::command()).mut_args(secrets::hide_in_help);
+        let mut matches = command.try_get_matches_from(arguments)?;
+        let invalid = |why: String| clap::Error::raw(clap::error::ErrorKind::ValueValidation, why + "\n");
+        check_paths(&matches).map_err(invalid)?;
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
     }
+}
+
+/// Checks every argument that is a path, of the command and its subcommands.
+fn check_paths(matches: &ArgMatches) -> Result<(), String> {
+    let paths = matches.ids().filter_map(|id| matches.try_get_many::<PathBuf>(id.as_str()).ok()?);
+    paths.flatten().try_for_each(|path| config::path::check(path))?;
+    matches.subcommand().map_or(Ok(()), |(_, matches)| check_paths(matches))
 }
 
 /// Ignores environment variables that are set to an empty string: scripts and service files pass on variables
@@ -373,7 +393,14 @@ impl Global {
     /// Makes a client send the token, or log in.
     fn authenticated(&self, client: Client) -> anyhow::Result<Client> {
         match (&self.user, &self.token) {
-            (Some(user), _) => Ok(client.with_password(user, &password::present(user)?)),
+            (Some(user), _) => {
+                // Names may have a colon, but without a password this is more likely etcdctl's form.
+                if user.contains(':') && std::env::var_os("STATEHOUSE_PASSWORD").is_none() {
+                    let text = "--user takes only a name, not NAME:PASSWORD: set STATEHOUSE_PASSWORD";
+                    return Err(Usage(text.into()).into());
+                }
+                Ok(client.with_password(user, &password::present(user)?))
+            }
             (None, Some(token)) => Ok(client.with_token(token)?),
             (None, None) => Ok(client),
         }
@@ -401,15 +428,16 @@ fn fail(global: &Global, error: &anyhow::Error) -> ExitCode {
     }
     let usage = error.downcast_ref::<Usage>().is_some();
     if error.downcast_ref::<AlreadyPrinted>().is_none() {
+        let message = secrets::hide(&format!("{error:#}"));
         if global.json {
             let reason = match error.downcast_ref::<crate::error::Error>() {
                 Some(error) => wire_status::reason(error),
                 None if usage => "USAGE",
                 None => "FAILED",
             };
-            tell_as_json(reason, &format!("{error:#}"));
+            tell_as_json(reason, &message);
         } else {
-            output::tell(format_args!("error: {error:#}"));
+            output::tell(format_args!("error: {message}"));
         }
     }
     ExitCode::from(if usage { 2 } else { 1 })

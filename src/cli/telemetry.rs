@@ -13,9 +13,9 @@ use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer, fmt};
+use tracing_subscriber::{Layer, fmt};
 
-use super::{Global, Usage};
+use super::{Global, log_filter};
 use crate::trace::TARGET;
 
 /// The `service.name` of every span.
@@ -41,12 +41,9 @@ pub struct Collector<'a> {
     pub node: &'a str,
 }
 
-/// Starts the log and the export of spans. `default` is the filter of the log if the user gave none.
+/// Starts the log and the export of spans. `default` is the level of the log if the user gave none.
 pub fn start(global: &Global, default: &str, collector: Option<Collector>) -> anyhow::Result<Export> {
-    let filter = global.log.as_deref().unwrap_or(default);
-    let filter = EnvFilter::try_new(filter).map_err(|e| {
-        Usage(format!("--log {filter:?} is not a valid filter ({e}): try `info` or `statehouse=debug`"))
-    })?;
+    let filter = log_filter::parse(global.log.as_deref().unwrap_or_default(), default)?;
     let provider = collector.map(provider).transpose()?;
     // Lines that cannot be written are dropped. Otherwise the library would report the failure on standard
     // error, and panic if that is closed, even on the thread that applies a node's commands.
