@@ -1,6 +1,8 @@
 //! Input as users type and save it: files and pipes as arguments, text files of any editor, durations,
 //! addresses.
 
+mod node_settings;
+
 use std::path::Path;
 use std::process::Stdio;
 

@@ -1,0 +1,72 @@
+//! The name, the paths and the log filter of a node, as people give them.
+
+use crate::process::{Node, directory, program, run_with, serve_arguments};
+
+#[test]
+fn a_node_that_was_refused_for_its_name_joins_under_another_one() {
+    let directory = directory();
+    let first = Node::serve(&directory.path().join("a"), &["--name", "a"]);
+    let data = directory.path().join("b");
+    std::fs::create_dir(&data).unwrap();
+    std::fs::write(data.join(".gitkeep"), "").unwrap();
+    let join = |name: &str| {
+        let mut command = program();
+        command.args(["serve", "--json", "--name", name, "--join", &first.client]);
+        command.args(["--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data-dir"]).arg(&data);
+        command
+    };
+    run_with(&mut join("a"), b"").failed(1, &["another --name"]);
+    let second = Node::start(&mut join("b"));
+    let members = second.run(["member", "list", "--json"]).json();
+    let names: Vec<_> = members["members"].as_array().unwrap().iter().map(|member| &member["name"]).collect();
+    assert_eq!(names, ["a", "b"]);
+    second.kill();
+    run_with(&mut join("c"), b"").failed(1, &["start with --name b"]);
+}
+
+#[test]
+fn a_path_that_only_a_shell_would_expand_creates_nothing() {
+    let directory = directory();
+    let settings = "data_dir = '~/data'\n[tls]\ncert = '$HOME/a.pem'\n[audit]\nfile = 'ann@nas:/audit'\n";
+    std::fs::write(directory.path().join("s.toml"), settings).unwrap();
+    let run = |line: &str| run_with(program().args(line.split(' ')).current_dir(directory.path()), b"");
+    run("serve --client 127.0.0.1:0 --peer 127.0.0.1:0 --config s.toml")
+        .failed(2, &["line 1: `data_dir`", "full path", "line 3: `tls.cert`", "line 5"]);
+    for line in [
+        "serve --bootstrap --client 127.0.0.1:0 --peer 127.0.0.1:0 --data-dir=~/data",
+        "dev --client 127.0.0.1:0 --http 127.0.0.1:0 --data-dir=~/data",
+        "restore backups --data-dir=~/data",
+        "man ~/data",
+    ] {
+        run(line).failed(2, &["\"~/data\"", "only a shell expands"]);
+    }
+    assert_eq!(directory.path().read_dir().unwrap().count(), 1);
+
+    let mut literal = program();
+    serve_arguments(&mut literal, "./~/data".as_ref());
+    let node = Node::start(literal.current_dir(directory.path()));
+    node.signal(rustix::process::Signal::TERM);
+    let absolute = directory.path().canonicalize().unwrap().join("~/data");
+    assert!(node.end().1.contains(&format!("data {}", absolute.display())));
+    run("recover --data-dir=~/data").failed(2, &["\"./~/data\" for the folder of that name"]);
+}
+
+#[test]
+fn no_filter_of_the_log_hides_warnings_by_accident() {
+    use std::os::unix::fs::PermissionsExt;
+    let directory = directory();
+    Node::serve(directory.path(), &[]).kill();
+    let serve = |filter: &str| {
+        let mut command = program();
+        serve_arguments(command.env("STATEHOUSE_LOG", filter), directory.path());
+        command
+    };
+    for filter in ["warning", "statehouse::raft=debug"] {
+        std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755)).unwrap();
+        let node = Node::start(&mut serve(filter));
+        node.signal(rustix::process::Signal::TERM);
+        let (_, log) = node.end();
+        assert!(log.contains("other users had access"), "{filter}: {log}");
+    }
+    run_with(&mut serve("verbose"), b"").failed(2, &["STATEHOUSE_LOG", "verbose", "error, warn, info"]);
+}
