@@ -150,6 +150,9 @@ pub enum Machine {
     Export {
         /// Name of the machine
         name: String,
+        /// Leave out the last line, by which an import detects a cut, as release 0.2.0 did
+        #[arg(long)]
+        no_trailer: bool,
     },
     /// Create a machine from the output of `machine export`; the cluster must have its module
     #[command(after_help = "Examples:\n  statehouse machine import copy notes.jsonl")]
@@ -215,9 +218,9 @@ impl Machine {
                 &client.explain_machine(&name, &node).await?,
                 &Names::of(&client).await?,
             ),
-            Machine::Export { name } => machine_rows::export(&client, &name).await,
+            Machine::Export { name, no_trailer } => machine_rows::export(&client, &name, !no_trailer).await,
             Machine::Import { name, file } => {
-                machine_rows::import(&client, &name, &file).await?;
+                machine_rows::import(&client, &name, &file, global.json).await?;
                 Box::pin(Machine::Show { name }.run(global)).await
             }
             Machine::Delete { name, yes } => {

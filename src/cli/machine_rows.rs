@@ -11,6 +11,7 @@ use prost::Message;
 use serde_json::json;
 
 use super::Usage;
+use super::input::export_lines::{ExportLines, HEADER_FIELD, trailer};
 use super::input::json_lines::JsonLines;
 use super::input::object::Found;
 use crate::backup::messages::{Content, Piece, ReadMachine, RestoreMachine, SavedMachine};
@@ -39,14 +40,14 @@ async fn check_module(client: &Client, module: Digest) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints a line that describes the machine, then one for each row, all as of one index.
-pub async fn export(client: &Client, name: &str) -> anyhow::Result<()> {
+/// Prints a line that describes the machine, then one for each row, all as of one index, then the trailer.
+pub async fn export(client: &Client, name: &str, has_trailer: bool) -> anyhow::Result<()> {
     let machine = client.machine(name).await?;
     check_module(client, machine.module).await?;
     let request = ReadMachine { group: machine.group.0, ..ReadMachine::default() };
     let opened = client.export(ExportStep::Machine(request)).await?;
     let (head, mut cursor) = (AppliedState::decode(&opened.head)?, opened.cursor.unwrap_or_default());
-    let header = json!({
+    let mut header = json!({
         "module": head.module.unwrap_or(machine.module).to_string(),
         "index": head.index.0,
         "revision": head.revision.0,
@@ -55,11 +56,17 @@ pub async fn export(client: &Client, name: &str) -> anyhow::Result<()> {
         "input_fuel": machine.input_fuel,
         "memory_bytes_max": machine.memory_bytes_max,
     });
-    let (mut out, mut received) = (BufWriter::new(std::io::stdout()), BytesMut::new());
+    if has_trailer {
+        header[HEADER_FIELD] = json!("machine");
+    }
+    let (mut out, mut received, mut exported) = (BufWriter::new(std::io::stdout()), BytesMut::new(), 0);
     writeln!(out, "{header}")?;
     loop {
         let data = client.export(ExportStep::Read(cursor)).await.context("the export is incomplete")?.data;
         if data.is_empty() {
+            if has_trailer {
+                writeln!(out, "{}", trailer(exported, head.revision.0))?;
+            }
             return Ok(out.flush()?);
         }
         cursor.offset += data.len() as u64;
@@ -67,23 +74,26 @@ pub async fn export(client: &Client, name: &str) -> anyhow::Result<()> {
         while let Some((table, key, value)) = rows::take(&mut received) {
             if table == Table::Store as u8 {
                 writeln!(out, "{}", json!({ "key": bytes_json(&key), "value": bytes_json(&value) }))?;
+                exported += 1;
             }
         }
     }
 }
 
 /// Creates a machine from the lines of an export. Sends nothing unless all lines are valid.
-pub async fn import(client: &Client, name: &str, file: &Path) -> anyhow::Result<()> {
+pub async fn import(client: &Client, name: &str, file: &Path, as_json: bool) -> anyhow::Result<()> {
     let shown = file.display().to_string();
-    let mut lines = match &*shown {
+    let lines = match &*shown {
         "-" => JsonLines::new(std::io::stdin(), "standard input"),
         _ => JsonLines::new(File::open(file).with_context(|| format!("cannot read {shown}"))?, &shown),
     };
-    let header = lines.next_with(|_, line| header(line))?;
+    let mut lines = ExportLines::new(lines, "machine");
+    let header = lines.header_with(header)?;
     let (module, head, record) =
         header.ok_or_else(|| Usage("the input is empty: give the output of `machine export`".into()))?;
     check_module(client, module).await?;
-    let (mut spooled, state) = spool(lines)?;
+    let (mut spooled, state) = spool(&mut lines)?;
+    lines.warn(as_json);
     let machine = SavedMachine {
         name: name.into(),
         group: 0,
@@ -107,6 +117,7 @@ pub async fn import(client: &Client, name: &str, file: &Path) -> anyhow::Result<
 
 fn header(line: Found) -> Result<(Digest, AppliedState, MachineRecord), Usage> {
     let fields = line.object(&[
+        HEADER_FIELD,
         "module",
         "index",
         "revision",
@@ -139,7 +150,7 @@ fn header(line: Found) -> Result<(Digest, AppliedState, MachineRecord), Usage> {
 }
 
 /// Writes the rows to a temporary file, because a restore begins with their size and checksum.
-fn spool(mut lines: JsonLines) -> anyhow::Result<(File, Content)> {
+fn spool(lines: &mut ExportLines) -> anyhow::Result<(File, Content)> {
     let mut out = BufWriter::new(tempfile::tempfile().context("cannot create a temporary file")?);
     let mut last = None;
     while let Some((key, value)) = lines.next_with(|_, line| row(line, last.as_ref()))? {

@@ -16,12 +16,28 @@ pub struct JsonLines {
     input: BufReader<Box<dyn Read + Send>>,
     name: String,
     line: u64,
+    ended_within_line: bool,
 }
 
 impl JsonLines {
     /// Errors call the input `name`.
     pub fn new(input: impl Read + Send + 'static, name: &str) -> JsonLines {
-        JsonLines { input: BufReader::new(Box::new(input)), name: name.into(), line: 0 }
+        JsonLines {
+            input: BufReader::new(Box::new(input)),
+            name: name.into(),
+            line: 0,
+            ended_within_line: false,
+        }
+    }
+
+    /// The name of the input in errors.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether the input ended before the line end of the last line that was read.
+    pub fn ended_within_line(&self) -> bool {
+        self.ended_within_line
     }
 
     /// Parses the next line that is not blank, and passes its number and its value to `convert`.
@@ -38,6 +54,7 @@ impl JsonLines {
             if length == 0 {
                 return Ok(None);
             }
+            self.ended_within_line = length <= LINE_BYTES_MAX && !bytes.ends_with(b"\n");
             if line == 1 {
                 bytes = text::without_mark(bytes, name)?;
                 text::check_line_ends(&bytes, name)?;

@@ -4,7 +4,7 @@
 //! - `payload`: arguments that stand for bytes: `TEXT`, `@FILE` or `-`
 //! - `text`: text files as editors and shells save them
 //! - `object`: JSON objects, with errors that name the place and the expected value; `json_lines`: one on
-//!   each line
+//!   each line; `export_lines`: those of an export, between its header and its trailer
 //! - `password`: passwords, without showing them; `confirmation`: yes or no
 //! - `duration`: times, such as `1m30s`
 //!
@@ -12,6 +12,7 @@
 
 pub mod confirmation;
 pub mod duration;
+pub mod export_lines;
 pub mod json_lines;
 pub mod object;
 pub mod password;

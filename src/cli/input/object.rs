@@ -81,6 +81,11 @@ impl<'v> Found<'v> {
         }
     }
 
+    /// Returns the value of a key, if this is an object that has it.
+    pub fn field(&self, key: &str) -> Option<Found<'v>> {
+        self.value.get(key).map(|value| Found { value, place: below(&self.place, key) })
+    }
+
     /// Whether the value is `null`.
     pub fn is_null(&self) -> bool {
         self.value.is_null()

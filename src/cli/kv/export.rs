@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::parts::Parts;
 use super::{progress, revision_of, span};
+use crate::cli::input::export_lines::{HEADER_FIELD, trailer};
 use crate::cli::{Global, lease_id, output};
 use crate::json::bytes_json;
 use crate::kv::messages::{KeyValue, RangeRequest};
@@ -18,10 +19,12 @@ use crate::node::types::Consistency;
 
 pub const HELP: &str = r#"Prints a line such as {"key":"colour","value":"green"} for each key, in key order.
 Bytes that are not UTF-8 are written as {"hex":"00ff"}. `kv import` reads these lines.
+A header comes first and a trailer last, so that the import detects an export that was cut short.
 
 Examples:
   statehouse kv export > all.jsonl
-  statehouse kv export user/ --rev 1200 > users.jsonl"#;
+  statehouse kv export user/ --rev 1200 > users.jsonl
+  statehouse kv export --no-trailer | jq -r .key"#;
 
 #[derive(Debug, Args)]
 pub struct KvExport {
@@ -30,6 +33,9 @@ pub struct KvExport {
     /// Export the store as it was at this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     rev: Option<i64>,
+    /// Print only the keys, without the header and the trailer, as release 0.2.0 did
+    #[arg(long)]
+    no_trailer: bool,
 }
 
 impl KvExport {
@@ -37,6 +43,10 @@ impl KvExport {
         let (key, range_end) = span(self.prefix.unwrap_or_default().into_vec(), true);
         let revision = self.rev.unwrap_or_default();
         let mut rest = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
+        // Before anything can fail: an empty output would import as an empty store.
+        if !self.no_trailer {
+            output::json(&json!({ HEADER_FIELD: "kv" }))?;
+        }
         let client = global.client()?;
         let mut parts = Parts::of(&client, machine);
         let (mut page, min_index) = parts.page(&rest, i64::MAX, Consistency::Linearizable).await?;
@@ -61,8 +71,12 @@ impl KvExport {
                 next.with_context(|| format!("the export is incomplete after {keys} keys (run it again)"))?;
         }
         drop(progress);
+        let trailer = trailer(keys, rest.revision.unsigned_abs());
+        if !self.no_trailer {
+            output::json(&trailer)?;
+        }
         match global.json {
-            true => output::tell(json!({ "exported": keys, "revision": rest.revision })),
+            true => output::tell(trailer),
             false => output::tell(format_args!("keys exported at revision {}: {keys}", rest.revision)),
         }
         Ok(())

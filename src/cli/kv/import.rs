@@ -13,6 +13,7 @@ use anyhow::{Context, anyhow};
 use clap::Args;
 use serde_json::json;
 
+use crate::cli::input::export_lines::ExportLines;
 use crate::cli::input::json_lines::JsonLines;
 use crate::cli::input::object::Found;
 use crate::cli::{Global, Usage, output};
@@ -30,7 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub const HELP: &str = r#"Reads lines such as {"key":"colour","value":"green"}, as `kv export` prints them.
 Overwrites existing keys and deletes none. The import is not atomic, but safe to repeat.
-Skips keys that have expired, and keys that were attached to a lease.
+Skips keys that have expired, and keys that were attached to a lease. Fails if the export was cut short.
 
 Examples:
   statehouse kv import all.jsonl
@@ -48,11 +49,11 @@ pub struct KvImport {
 
 impl KvImport {
     pub async fn run(self, global: &Global, machine: &str) -> anyhow::Result<()> {
-        let rows = self.open()?;
+        let mut rows = self.open()?;
         let client = global.client()?;
         let mut importer =
             Importer { client, machine, timeout: global.timeout, counts: ImportCounts::default() };
-        let result = importer.import(rows, self.detach).await;
+        let result = importer.import(&mut rows, self.detach).await;
         let ImportCounts { imported, expired, leased, last_line } = importer.counts;
         if let Err(error) = result {
             if imported == 0 {
@@ -64,6 +65,7 @@ impl KvImport {
                 error.context(format!("imported up to line {last_line} (it is safe to repeat the import)"))
             );
         }
+        rows.warn(global.json);
         if global.json {
             let counts =
                 json!({ "imported": imported, "skipped_expired": expired, "skipped_leased": leased });
@@ -81,18 +83,19 @@ impl KvImport {
     }
 
     /// Opens the input. Checks all lines of a regular file first, because it can be read twice.
-    fn open(&self) -> anyhow::Result<JsonLines> {
+    fn open(&self) -> anyhow::Result<ExportLines> {
+        let export = |lines| ExportLines::new(lines, "kv");
         if self.file.as_os_str() == "-" {
-            return Ok(JsonLines::new(std::io::stdin(), "standard input"));
+            return Ok(export(JsonLines::new(std::io::stdin(), "standard input")));
         }
         let name = self.file.display().to_string();
         let mut file = File::open(&self.file).with_context(|| format!("cannot read {name}"))?;
         if file.metadata()?.is_file() {
-            let mut rows = JsonLines::new(file.try_clone()?, &name);
+            let mut rows = export(JsonLines::new(file.try_clone()?, &name));
             while rows.next_with(ImportRow::parse)?.is_some() {}
             file.rewind()?;
         }
-        Ok(JsonLines::new(file, &name))
+        Ok(export(JsonLines::new(file, &name)))
     }
 }
 
@@ -156,7 +159,7 @@ struct Importer<'m> {
 }
 
 impl Importer<'_> {
-    async fn import(&mut self, mut rows: JsonLines, detach: bool) -> anyhow::Result<()> {
+    async fn import(&mut self, rows: &mut ExportLines, detach: bool) -> anyhow::Result<()> {
         let progress = super::progress("imported")?;
         let (mut batch, mut batch_bytes) = (Vec::<ImportRow>::new(), 0);
         while let Some(row) = rows.next_with(ImportRow::parse)? {
