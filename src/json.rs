@@ -3,10 +3,15 @@
 //! `serde_json` silently keeps the last value of a repeated key, so that a condition or a limit can vanish.
 //! Callers parse a [`Document`] instead of a `Value`, and reject it or define what the repeated key means.
 
+use std::cell::Cell;
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value, json};
+
+/// Maximum number of values in a document. A parsed value takes up to a hundred times the memory of its text,
+/// so a limit on bytes is not enough.
+const VALUES_MAX: usize = 200_000;
 
 /// Converts bytes to JSON: a string for UTF-8, else an object with hexadecimal digits.
 pub fn bytes_json(bytes: &[u8]) -> Value {
@@ -27,7 +32,7 @@ pub struct Document {
 
 impl<'de> Deserialize<'de> for Document {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Document, D::Error> {
-        deserializer.deserialize_any(DocumentVisitor)
+        DocumentVisitor { values: &Cell::new(0) }.deserialize(deserializer)
     }
 }
 
@@ -37,9 +42,27 @@ impl Document {
     }
 }
 
-struct DocumentVisitor;
+#[derive(Clone, Copy)]
+struct DocumentVisitor<'c> {
+    /// The number of values that were read so far.
+    values: &'c Cell<usize>,
+}
 
-impl<'de> Visitor<'de> for DocumentVisitor {
+impl<'de> DeserializeSeed<'de> for DocumentVisitor<'_> {
+    type Value = Document;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Document, D::Error> {
+        self.values.set(self.values.get() + 1);
+        if self.values.get() > VALUES_MAX {
+            return Err(D::Error::custom(format_args!(
+                "more than {VALUES_MAX} values, the limit for a JSON document (split it into smaller ones)"
+            )));
+        }
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for DocumentVisitor<'_> {
     type Value = Document;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -76,7 +99,7 @@ impl<'de> Visitor<'de> for DocumentVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Document, A::Error> {
         let (mut values, mut repeated) = (Vec::new(), None);
-        while let Some(element) = elements.next_element::<Document>()? {
+        while let Some(element) = elements.next_element_seed(self)? {
             if let (None, Some(place)) = (&repeated, element.repeated) {
                 repeated = Some(below(&format!("[{}]", values.len()), &place));
             }
@@ -87,7 +110,8 @@ impl<'de> Visitor<'de> for DocumentVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Document, A::Error> {
         let (mut values, mut repeated) = (Map::new(), None);
-        while let Some((key, entry)) = entries.next_entry::<String, Document>()? {
+        while let Some(key) = entries.next_key::<String>()? {
+            let entry = entries.next_value_seed(self)?;
             if repeated.is_none() {
                 repeated = match entry.repeated {
                     Some(place) => Some(below(&key, &place)),
@@ -126,6 +150,15 @@ mod tests {
             assert_eq!(document.repeated, None, "{text}");
         }
         assert!(serde_json::from_str::<Document>(&"[".repeat(100_000)).is_err(), "no overflow of the stack");
+    }
+
+    #[test]
+    fn the_values_of_all_levels_count_towards_the_limit() {
+        let read = |objects: usize| {
+            serde_json::from_str::<Document>(&format!("[{}0]", r#"{"a":0},"#.repeat(objects)))
+        };
+        assert!(read(VALUES_MAX / 2 - 1).is_ok());
+        assert!(read(VALUES_MAX / 2).unwrap_err().to_string().contains("more than 200000 values"));
     }
 
     #[test]

@@ -50,6 +50,32 @@ impl Client {
         }
         Err(failures.end())
     }
+
+    /// Asks whether a node accepts a module of this size, without sending the module.
+    ///
+    /// # Errors
+    /// `TooLarge` names the limit.
+    pub(crate) async fn check_module_size(&self, total_bytes: u64) -> Result<(), Error> {
+        self.log_in().await?;
+        let mut failures = Failures::default();
+        for (_, peer) in self.nodes.in_turn() {
+            let mut request = Request::new(stream::iter([header("", Digest::of(b""), total_bytes)]));
+            request.set_timeout(UPLOAD_TIMEOUT);
+            let pushed = ModulesClient::new(self.connection(peer)).push(request).await;
+            match pushed.map_err(|status| peer.error(&status)) {
+                // A node checks the size in the header before it finds that the bytes are missing.
+                Ok(_) | Err(Error::Invalid(_)) => return Ok(()),
+                Err(error) => failures.add(RetryPolicy::Always, error)?,
+            }
+        }
+        Err(failures.end())
+    }
+}
+
+/// The first message of an upload.
+fn header(label: &str, digest: Digest, total_bytes: u64) -> v1::PushModuleRequest {
+    let header = v1::PushModuleHeader { digest: digest.to_string(), label: label.into(), total_bytes };
+    v1::PushModuleRequest { part: Some(Part::Header(header)) }
 }
 
 /// The messages of an upload. Each is created when it is needed, and `report` is called then.
@@ -60,9 +86,7 @@ fn parts(
     report: impl FnMut(u64) + Send + 'static,
 ) -> impl Iterator<Item = v1::PushModuleRequest> + Send + 'static {
     let mut report = report;
-    let total_bytes = bytes.len() as u64;
-    let header = v1::PushModuleHeader { digest: digest.to_string(), label: label.into(), total_bytes };
-    let header = v1::PushModuleRequest { part: Some(Part::Header(header)) };
+    let header = header(label, digest, bytes.len() as u64);
     let chunks = (0..bytes.len()).step_by(CHUNK_BYTES).map(move |from| {
         let to = bytes.len().min(from + CHUNK_BYTES);
         report(to as u64);

@@ -28,6 +28,30 @@ fn a_line_that_is_not_understood_is_told_as_json_with_json() {
 }
 
 #[test]
+fn huge_inputs_are_refused_with_little_memory() {
+    let directory = directory();
+    let node = Node::serve(&directory.path().join("data"), &[]);
+    let (module, txn) = (directory.path().join("huge.wasm"), directory.path().join("huge.json"));
+    std::fs::File::create(&module).unwrap().set_len(1 << 30).unwrap();
+    let step = r#"{"put":{"key":"a","value":""}}"#;
+    std::fs::write(&txn, format!("{{\"success\":[{}{step}]}}", format!("{step},").repeat(2_000_000)))
+        .unwrap();
+    let (module, txn) = (module.to_str().unwrap(), format!("@{}", txn.display()));
+    for (arguments, code, why) in [
+        (&["module", "push", module][..], 1, "1073741824 bytes, the limit is 67108864"),
+        (&["machine", "create", "m", "--module", module], 1, "limits.module_bytes_max"),
+        (&["module", "check", module], 1, "the limit for modules is 67108864"),
+        (&["module", "run", module], 1, "the limit for modules is 67108864"),
+        (&["kv", "txn", &txn], 2, "more than 200000 values"),
+    ] {
+        let mut limited = std::process::Command::new("prlimit");
+        limited.args(["--data=700000000", env!("CARGO_BIN_EXE_statehouse"), "--endpoints", &node.client]);
+        // The stacks of threads count towards the limit.
+        run_with(limited.env("TOKIO_WORKER_THREADS", "2").args(arguments), b"").failed(code, &[why]);
+    }
+}
+
+#[test]
 fn output_that_cannot_be_written_is_a_failure_unless_nobody_reads_it() {
     let directory = directory();
     let node = Node::serve(directory.path(), &[]);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::super::input::text;
 use super::super::{AlreadyPrinted, Global, Usage, output, payload};
-use super::run::{compiler, read_file};
+use super::run::compiler;
 use crate::trial::Inspected;
 use crate::trial::check::{Certificate, Comparison, Spread, Tally, TestAction, certify, generate};
 use crate::wasm::describe;
@@ -69,7 +69,7 @@ impl Check {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let configuration = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
         let compiler = compiler()?;
-        let (inspected, rejected) = Inspected::look(&read_file(&self.file)?, &compiler)?;
+        let (inspected, rejected) = Inspected::look(&super::file::read(&self.file)?, &compiler)?;
         if !rejected.is_empty() {
             return refuse(global, &inspected, &rejected);
         }
@@ -93,7 +93,7 @@ impl Check {
             None => Vec::new(),
             Some(file) => {
                 let name = file.display().to_string();
-                let lines = text::without_mark(read_file(file)?, &name)?;
+                let lines = text::without_mark(text::read_file(file)?, &name)?;
                 text::check_line_ends(&lines, &name)?;
                 TestAction::read_all(&lines)
                     .map_err(Usage)

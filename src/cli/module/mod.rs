@@ -4,10 +4,12 @@
 //! - `new`: writes a project from `templates`; `build`: builds its component; `project`: reads its language
 //!   and world
 //! - `run`: runs a component in memory; `check`: tests whether it is deterministic
+//! - `file`: reads a module's file
 //! - here: uploads, lists and shows the modules of a cluster
 
 mod build;
 mod check;
+mod file;
 mod new;
 mod project;
 mod run;
@@ -16,7 +18,6 @@ mod templates;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
 use bytes::Bytes;
 use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -89,8 +90,7 @@ impl Module {
 
 /// Uploads a file, with a progress bar on a terminal.
 pub async fn push(client: &Client, file: &Path) -> anyhow::Result<ModuleInfo> {
-    let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let bytes = Bytes::from(bytes);
+    let bytes = Bytes::from(file::read_for_upload(client, file).await?);
     let label = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     // Hidden if standard error is not a terminal.
     let bar = ProgressBar::new(bytes.len() as u64).with_style(style()?).with_message(label.clone());

@@ -13,7 +13,7 @@ mod command;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{BufRead, IsTerminal, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -64,11 +64,6 @@ pub struct Run {
     argument: Option<OsString>,
 }
 
-/// Reads a module's file.
-pub fn read_file(file: &Path) -> anyhow::Result<Vec<u8>> {
-    std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))
-}
-
 /// The compiler of a node: this program, in a separate process with limits. These commands read no settings,
 /// so they allow as much as any node can: a JavaScript guest exceeds the default time on a slow computer.
 pub fn compiler() -> anyhow::Result<Compiler> {
@@ -81,7 +76,7 @@ impl Run {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let configuration = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
         let compiler = compiler()?;
-        let inspected = Inspected::of(&read_file(&self.file)?, &compiler)?;
+        let inspected = Inspected::of(&super::file::read(&self.file)?, &compiler)?;
         let waiting = super::waiting("compiling")?;
         let module = inspected.load(&engine(Codegen::Optimised)?, &compiler);
         waiting.finish_and_clear();
