@@ -7,7 +7,8 @@
 #   guests/build.sh DIRECTORY builds a crate of your own into its target/, ready to be uploaded
 #   guests/build.sh --prepare only sees to the compiler
 #   guests/build.sh --check   rebuilds elsewhere and compares with what is committed, byte by byte; that can only be
-#                             asked of the compiler named in reference-toolchain.txt, so without it the check is skipped
+#                             asked of the compiler named in reference-toolchain.txt, so without it the check is skipped,
+#                             or fails if CI is set
 #
 # Takes the first toolchain that can: rustc in PATH with the wasm32-unknown-unknown target (added by rustup if it is not
 # there yet), else Debian's rustc-web (installed if this is root and apt has it). Two of the bad guests ask WASI for a
@@ -42,6 +43,15 @@ for argument in "$@"; do
         *) say "usage: guests/build.sh [--check] [GUEST | bad] | --prepare | DIRECTORY (with a slash in it, as ./tally)"; exit 2 ;;
     esac
 done
+
+# Reports a part that cannot run on this computer. In CI that is a failure.
+leave_out() {
+    if [ -n "${CI:-}" ]; then
+        say "cannot check $*"
+        exit 1
+    fi
+    say "left out: $*"
+}
 
 # Whether the compiler $1 brings the standard library for the target $2.
 has_target() { [ -d "$("$1" --print sysroot 2>/dev/null)/lib/rustlib/$2/lib" ]; }
@@ -171,14 +181,14 @@ done
 find_toolchain
 "$cargo" fetch --locked --quiet
 if [ -n "$bad_of_wasi" ] && { [ -n "$build_std" ] || ! gets_target "$wasi"; }; then
-    say "left out: $bad_of_wasi. They take rustup target add $wasi"
+    leave_out "$bad_of_wasi. They take rustup target add $wasi"
     bad_of_wasi=
 fi
 
 if [ "$check" = yes ]; then
     version=$("${RUSTC:-rustc}" --version)
     if [ "$version" != "$reference" ]; then
-        say "skipped: reference toolchain $reference absent (this is $version)"
+        leave_out "the committed components: they need $reference, and this is $version"
         exit 0
     fi
     fresh=$(mktemp -d)

@@ -129,16 +129,14 @@ fn clients_that_take_every_connection_do_not_end_the_node() {
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Returns `None` if the user who runs the tests may not mount.
-    pub fn mount(at: &Path, size: &str) -> Option<SmallDisk> {
+    /// Fails if the user who runs the tests may not mount.
+    pub fn mount(at: &Path, size: &str) -> SmallDisk {
         fs::create_dir_all(at).expect("a directory");
         let mut mount = Command::new("mount");
         let mounted = mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(at).output();
-        if !mounted.is_ok_and(|mounted| mounted.status.success()) {
-            eprintln!("SKIPPED: mounting a small disk needs more rights than this user has (try it as root)");
-            return None;
-        }
-        Some(SmallDisk(at.to_owned()))
+        let mounted = mounted.expect("mount runs");
+        assert!(mounted.status.success(), "cannot mount a small disk (run this test as root): {mounted:?}");
+        SmallDisk(at.to_owned())
     }
 
     fn resize(&self, size: &str) {
@@ -156,12 +154,11 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "mounts a file system: make test-disks"]
 async fn a_node_without_a_reserve_stops_on_a_full_disk_and_loses_nothing() {
     let directory = directory();
     let data = directory.path().join("disk");
-    let Some(disk) = SmallDisk::mount(&data, "12m") else {
-        return;
-    };
+    let disk = SmallDisk::mount(&data, "12m");
     prepare(&data);
     let config = directory.path().join("config.toml");
     fs::write(&config, "[storage]\ndisk_free_bytes_min = 0\ndisk_reserve_bytes = 0\n").expect("writable");
@@ -180,12 +177,11 @@ async fn a_node_without_a_reserve_stops_on_a_full_disk_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "mounts a file system: make test-disks"]
 fn a_node_on_a_nearly_full_disk_spends_nothing_that_it_does_not_need() {
     let directory = directory();
     let data = directory.path().join("disk");
-    let Some(_disk) = SmallDisk::mount(&data, "48m") else {
-        return;
-    };
+    let _disk = SmallDisk::mount(&data, "48m");
     prepare(&data);
     let node = Node::serve(&data, &[]);
     // Longer than a node waits until it preallocates its log's files, which would not fit.

@@ -43,10 +43,10 @@ fn occupy(file: &Path, free_bytes: u64) {
 }
 
 #[test]
-#[ignore = "writes gigabytes, and needs an optimized RocksDB: make test-disks"]
+#[ignore = "mounts a file system: make test-disks"]
 fn deleting_and_compacting_free_a_full_disk() {
     let root = directory();
-    let Some(_disk) = SmallDisk::mount(root.path(), "1g") else { return };
+    let _disk = SmallDisk::mount(root.path(), "1g");
     let node = start(root.path(), "a", &["--bootstrap"]);
     assert!(fill(&node, "kv").contains("the disk of the node \"a\" is full"));
     // An idle machine must not keep the deleted rows on the disk.
@@ -67,10 +67,10 @@ fn deleting_and_compacting_free_a_full_disk() {
 }
 
 #[test]
-#[ignore = "writes gigabytes, and needs an optimized RocksDB: make test-disks"]
+#[ignore = "mounts a file system: make test-disks"]
 fn a_node_starts_on_a_disk_without_a_free_byte_and_deletes_a_machine() {
     let root = directory();
-    let Some(_disk) = SmallDisk::mount(root.path(), "2g") else { return };
+    let _disk = SmallDisk::mount(root.path(), "2g");
     let node = start(root.path(), "a", &["--bootstrap"]);
     node.run(["machine", "create", "large", "--module", "builtin:kv"]).ok();
     fill(&node, "large");
@@ -86,9 +86,10 @@ fn a_node_starts_on_a_disk_without_a_free_byte_and_deletes_a_machine() {
 }
 
 #[test]
+#[ignore = "mounts a file system: make test-disks"]
 fn the_full_disk_of_a_follower_stops_puts_until_it_has_room() {
     let (root, small) = (directory(), directory());
-    let Some(_disk) = SmallDisk::mount(small.path(), "256m") else { return };
+    let _disk = SmallDisk::mount(small.path(), "256m");
     let a = start(root.path(), "a", &["--bootstrap"]);
     let b = start(small.path(), "b", &["--join", &a.client]);
     a.run(["kv", "put", "k", "v"]).ok();
