@@ -32,16 +32,27 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
+/// The folder of each release that has backups, exports and users: all but the first.
+fn later_releases() -> Vec<PathBuf> {
+    let releases: Vec<PathBuf> = releases().into_iter().filter(|path| !path.ends_with("fc179f2")).collect();
+    assert!(!releases.is_empty(), "no release has backups");
+    releases
+}
+
 /// Unpacks the data `name` of a release. Returns it with the release's answers.
 fn unpack(release: &Path, name: &str) -> (TempDir, String) {
+    let answers = std::fs::read_to_string(release.join(format!("{name}.txt"))).expect("answers");
+    (extract(release, name), answers)
+}
+
+fn extract(release: &Path, name: &str) -> TempDir {
     let archive = File::open(release.join("data.tar.zst")).expect("an archive");
     let archive = zstd::decode_all(archive).expect("compressed with zstd");
     let directory = directory();
     let mut tar = Command::new("tar");
     tar.args(["--extract", "--no-same-owner", "--file=-", "--strip-components=1", "--directory"]);
     run_with(tar.arg(directory.path()).arg(name), &archive).ok();
-    let answers = std::fs::read_to_string(release.join(format!("{name}.txt"))).expect("answers");
-    (directory, answers)
+    directory
 }
 
 /// Sends the commands that begin with `prefix` again, and compares the answers with the release's.
@@ -93,8 +104,10 @@ fn write(node: &Node, answers: &str) {
     assert_eq!(node.run(["query", "notes", "milk"]).ok(), "none");
 
     let outdated = || node.run(["status", "--json"]).json()["outdated_machines"].clone();
-    assert_eq!(outdated(), json!(["kv"]));
+    let module = || node.run(["machine", "show", "kv", "--json"]).json()["module"].clone();
+    let (former, outdated_before) = (module(), outdated());
     node.run(["machine", "upgrade", "kv", "--module", "builtin:kv", "--timeout", "300"]).ok();
+    assert_eq!(outdated_before, if module() == former { json!([]) } else { json!(["kv"]) });
     assert_eq!(outdated(), json!([]));
     ask_again(node, answers, "kv get");
     ask_again(node, answers, "watch kv");
@@ -128,6 +141,65 @@ fn the_data_of_a_stopped_node_is_complete() {
 #[test]
 fn the_data_of_a_killed_node_is_complete() {
     check_single_node("killed");
+}
+
+/// Restores the backup in `folder/backup` into a new data directory there, and starts a node with it.
+fn restore(folder: &Path, arguments: &[&str]) -> Node {
+    let (backup, data) = (folder.join("backup"), folder.join("restored"));
+    run_with(program().arg("backup").arg(&backup).arg("--verify"), b"").ok();
+    run_with(program().arg("restore").arg(&backup).arg("--data-dir").arg(&data).args(arguments), b"").ok();
+    Node::serve(&data, &[])
+}
+
+#[test]
+fn a_backup_and_its_archived_log_restore_completely() {
+    for release in later_releases() {
+        let (folder, answers) = unpack(&release, "backup");
+        ask_again(&restore(folder.path(), &["--keep-history"]), &answers, "");
+    }
+}
+
+#[test]
+fn exports_import_completely() {
+    for release in later_releases() {
+        let folder = extract(&release, "backup");
+        let node = restore(folder.path(), &[]);
+        let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect("an export");
+        let rows = |export: &str| -> Vec<(Value, Value)> {
+            let lines = export.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+            let rows = lines.filter(|line| line.get("key").is_some());
+            rows.map(|row| (row["key"].clone(), row["value"].clone())).collect()
+        };
+        node.run(["machine", "create", "keys", "--module", "builtin:kv"]).ok();
+        for (file, import, export) in [
+            ("kv.jsonl", "kv --machine keys import - --detach", "kv --machine keys export"),
+            ("notes.jsonl", "machine import copy -", "machine export copy"),
+        ] {
+            let released = read(file);
+            let done = run_with(&mut node.command(import.split(' ')), released.as_bytes());
+            assert_eq!(done.code, 0, "{done:?}");
+            assert_eq!(done.stderr.contains("cannot check"), !released.contains("\"exported\""), "{done:?}");
+            assert!(rows(&released).len() > 1);
+            assert_eq!(rows(run_with(&mut node.command(export.split(' ')), b"").ok()), rows(&released));
+        }
+    }
+}
+
+#[test]
+fn users_keep_their_passwords_and_rights() {
+    for release in later_releases() {
+        let folder = extract(&release, "users");
+        for node in [Node::serve(&folder.path().join("data"), &[]), restore(folder.path(), &[])] {
+            let get = |user: &str, key: &str| {
+                let mut get = node.command(["--user", user, "kv", "get", key]);
+                run_with(get.env("STATEHOUSE_PASSWORD", format!("password of {user}")), b"")
+            };
+            assert_eq!(get("ann", "ann/colour").ok(), "green");
+            assert_eq!(get("root", "secret").ok(), "of root");
+            get("ann", "secret").failed(1, &["ann"]);
+            assert_eq!(node.run(["kv", "get", "secret"]).code, 1);
+        }
+    }
 }
 
 /// Waits until no other run uses [`PEERS`].
