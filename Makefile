@@ -16,7 +16,15 @@ endif
 ifneq ($(and $(CROSS),$(filter-out build package,$(MAKECMDGOALS))),)
 $(error ARCH=$(ARCH) works only with `make build` and `make package`)
 endif
-BUILT := $(CARGO_TARGET_DIR)$(if $(CROSS),/aarch64-unknown-linux-gnu)/release/statehouse
+# The program of the packages contains RocksDB. Its own directory keeps that build when others use a prebuilt one.
+PACKAGED := $(CARGO_TARGET_DIR)/$(if $(CROSS),aarch64-unknown-linux-gnu,package)/release/statehouse
+# The commits of the releases, each with a folder in tests/released.
+RELEASES := fc179f2 0bf8cdc
+
+# CI sets TEST_FLAGS to compile the tests faster.
+CARGO_TEST := cargo test --release --locked $(TEST_FLAGS)
+# Builds the program with the dependencies' features that tests add, so that `make test` has done it already.
+TESTED_BUILD := $(CARGO_TEST) --test cli --no-run
 
 .PHONY: help
 help: ## list the targets
@@ -27,11 +35,16 @@ demo: build ## start three nodes, upload a machine, kill and restart the leader,
 	@tests/demo.sh "$$CARGO_TARGET_DIR/release/statehouse"
 
 .PHONY: test
-test: prepare ## run all tests: of the host, of the guests, and of the committed components
+test: prepare ## run the tests that need no other servers, clients or languages than Rust and C
 	tests/guests/install rust c
-	cargo test --release --locked --workspace
+	$(CARGO_TEST) --workspace
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --release --locked --manifest-path guests/Cargo.toml
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh --check
+
+.PHONY: test-all
+test-all: lint doc test ## run every check: lint, doc, test, and the suites below (as root; hours the first time)
+	.ci/suites --all
+	$(MAKE) test-races
 
 .PHONY: test-races
 test-races: prepare ## run the host's tests while threads pause at random (ARGS='--test cluster' selects some)
@@ -41,41 +54,46 @@ test-races: prepare ## run the host's tests while threads pause at random (ARGS=
 .PHONY: test-clients
 test-clients: prepare ## compare with a real etcd, and run etcd's clients: etcdctl, Go, Python, Node, Rust, Java, curl
 	tests/etcd/install
-	cargo test --release --locked --test etcd -- --include-ignored
+	$(CARGO_TEST) --test etcd -- --include-ignored
 
 .PHONY: test-guests
 test-guests: prepare ## build machines in Rust, Go, JavaScript, TypeScript, Python, C and Zig, and run them
 	tests/guests/install
-	cargo test --release --locked --test cli -- --include-ignored languages:: gallery::the_counter stock::
+	$(CARGO_TEST) --test cli -- --include-ignored languages:: gallery::the_counter stock::
 
 .PHONY: test-crate
 test-crate: prepare ## package the crate, build the package in an empty folder, and run the demo with it
 	.ci/crate
 
 .PHONY: test-upgrade
-test-upgrade: prepare ## upgrade a running cluster of the first release node by node, and go back, under load
-	tests/released/build fc179f2 "$$CARGO_TARGET_DIR/released"
-	cargo build --release --locked
-	tests/released/upgrade "$$CARGO_TARGET_DIR/released/fc179f2" "$$CARGO_TARGET_DIR/release/statehouse"
+test-upgrade: prepare ## upgrade a running cluster of each release node by node, and go back, under load
+	set -e; for release in $(RELEASES); do tests/released/build $$release "$$CARGO_TARGET_DIR/released"; done
+	$(TESTED_BUILD)
+	set -e; for release in $(RELEASES); do \
+		tests/released/upgrade "$$CARGO_TARGET_DIR/released/$$release" "$$CARGO_TARGET_DIR/release/statehouse"; \
+	done
 
 .PHONY: test-compatible
-test-compatible: ## compare the library's public items with those of the first release
+test-compatible: ## compare the library's public items with those of each release
 	@.ci/prepare compatible
 	mkdir -p "$$CARGO_TARGET_DIR/no-rocksdb"
-	ROCKSDB_LIB_DIR="$$CARGO_TARGET_DIR/no-rocksdb" $(TOOLS)/bin/cargo-semver-checks semver-checks \
-		--package statehouse --baseline-rev fc179f2 --release-type minor
+	set -e; for release in $(RELEASES); do \
+		ROCKSDB_LIB_DIR="$$CARGO_TARGET_DIR/no-rocksdb" CARGO_BUILD_BUILD_DIR="$$CARGO_TARGET_DIR/compatible" \
+			$(TOOLS)/bin/cargo-semver-checks semver-checks --package statehouse --baseline-rev $$release \
+			--release-type minor; \
+	done
 
 .PHONY: test-s3
 test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
-	bash -ec '. deploy/tools.sh; need_conda minio minio-server; cargo test --release --locked --test cli -- --ignored to_s3'
+	bash -ec '. deploy/tools.sh; need_conda minio minio-server; $(CARGO_TEST) --test cli -- --ignored to_s3'
 
 .PHONY: test-disks
-test-disks: prepare ## fill disks of gigabytes, and free them by deleting (as root)
-	cargo test --release --locked --test cli -- --include-ignored operated::full_disk
+test-disks: prepare ## fill small and large disks, and free them by deleting (as root)
+	$(CARGO_TEST) --test cli -- --ignored full_disk
 
 .PHONY: test-console
 test-console: prepare ## drive the console in headless Chromium
-	cargo test --release --locked --test cli --no-run
+	$(TESTED_BUILD)
 	tests/console/run "$$CARGO_TARGET_DIR/release/statehouse"
 
 .PHONY: test-deploy
@@ -87,8 +105,10 @@ test-package: package ## install the packages in a fresh system, and run the cha
 	tests/deploy/packages dist
 
 .PHONY: package
-package: $(if $(BINARY),,build) ## build a .deb, a .tar.gz and an OCI image in dist/ (ARCH=arm64 for Arm; BINARY=path skips the build)
-	deploy/package "$(or $(BINARY),$(BUILT))" dist$(addprefix /,$(CROSS))
+package: $(if $(BINARY),,prepare) ## build a .deb, a .tar.gz and an OCI image in dist/ (ARCH=arm64 for Arm; BINARY=path skips the build)
+	$(if $(BINARY),,$(if $(CROSS),deploy/cross-build,ROCKSDB_COMPILE=1 \
+		cargo build --release --locked --target-dir "$$CARGO_TARGET_DIR/package"))
+	deploy/package "$(or $(BINARY),$(PACKAGED))" dist$(addprefix /,$(CROSS))
 
 .PHONY: build
 build: prepare ## build the release binary
@@ -105,6 +125,12 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 	cargo fmt --check --manifest-path guests/Cargo.toml --all
 	cargo clippy --release --locked --all-targets -- -D warnings
 	$(TOOLS)/bin/cargo-deny --locked check --hide-inclusion-graph bans licenses sources
+	shellcheck .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/released/build
+	$(TOOLS)/ruff/bin/ruff check --no-cache tests/released/make tests/released/upgrade
+
+.PHONY: doc
+doc: prepare ## build the library's documentation, and fail on broken links
+	RUSTDOCFLAGS='-D warnings' cargo doc --release --locked --no-deps --lib
 
 .PHONY: fmt
 fmt: ## format the code, and wrap long comments and messages

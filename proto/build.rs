@@ -61,7 +61,9 @@ fn main() -> Done {
 /// Lets the programs find a prebuilt RocksDB library (see `.ci/rocksdb`) without `LD_LIBRARY_PATH`.
 fn set_rocksdb_run_path() {
     println!("cargo:rerun-if-env-changed=ROCKSDB_LIB_DIR");
-    if let Ok(folder) = env::var("ROCKSDB_LIB_DIR") {
+    println!("cargo:rerun-if-env-changed=ROCKSDB_COMPILE");
+    let is_compiled = env::var("ROCKSDB_COMPILE").is_ok_and(|value| value == "1" || value == "true");
+    if !is_compiled && let Ok(folder) = env::var("ROCKSDB_LIB_DIR") {
         println!("cargo:rustc-link-arg=-Wl,-rpath,{folder}");
     }
 }
