@@ -16,8 +16,7 @@ endif
 ifneq ($(and $(CROSS),$(filter-out build package,$(MAKECMDGOALS))),)
 $(error ARCH=$(ARCH) works only with `make build` and `make package`)
 endif
-# The program of the packages contains RocksDB. Its own directory keeps that build when others use a prebuilt one.
-PACKAGED := $(CARGO_TARGET_DIR)/$(if $(CROSS),aarch64-unknown-linux-gnu,package)/release/statehouse
+BUILT := $(CARGO_TARGET_DIR)$(if $(CROSS),/aarch64-unknown-linux-gnu)/release/statehouse
 # The commits of the releases, each with a folder in tests/released.
 RELEASES := fc179f2 0bf8cdc
 
@@ -53,8 +52,13 @@ test-races: prepare ## run the host's tests while threads pause at random (ARGS=
 
 .PHONY: test-clients
 test-clients: prepare ## compare with a real etcd, and run etcd's clients: etcdctl, Go, Python, Node, Rust, Java, curl
-	tests/etcd/install
-	$(CARGO_TEST) --test etcd -- --include-ignored
+	tests/etcd/install go python node rust java
+	$(CARGO_TEST) --test etcd -- --include-ignored --skip coredns_ --skip kubernetes_
+
+.PHONY: test-kubernetes
+test-kubernetes: prepare ## run Kubernetes' storage tests and CoreDNS on etcd's API
+	tests/etcd/install go coredns kubernetes
+	$(CARGO_TEST) --test etcd -- --ignored coredns_ kubernetes_
 
 .PHONY: test-guests
 test-guests: prepare ## build machines in Rust, Go, JavaScript, TypeScript, Python, C and Zig, and run them
@@ -89,7 +93,7 @@ test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
 
 .PHONY: test-disks
 test-disks: prepare ## fill small and large disks, and free them by deleting (as root)
-	$(CARGO_TEST) --test cli -- --ignored full_disk
+	$(CARGO_TEST) --test cli -- --ignored full_disk operated::locations
 
 .PHONY: test-console
 test-console: prepare ## drive the console in headless Chromium
@@ -105,10 +109,9 @@ test-package: package ## install the packages in a fresh system, and run the cha
 	tests/deploy/packages dist
 
 .PHONY: package
-package: $(if $(BINARY),,prepare) ## build a .deb, a .tar.gz and an OCI image in dist/ (ARCH=arm64 for Arm; BINARY=path skips the build)
-	$(if $(BINARY),,$(if $(CROSS),deploy/cross-build,ROCKSDB_COMPILE=1 \
-		cargo build --release --locked --target-dir "$$CARGO_TARGET_DIR/package"))
-	deploy/package "$(or $(BINARY),$(PACKAGED))" dist$(addprefix /,$(CROSS))
+package: ## build a .deb, a .tar.gz and an OCI image in dist/ (ARCH=arm64 for Arm; BINARY=path skips the build)
+	$(if $(BINARY),,ROCKSDB_COMPILE=1 $(MAKE) build)
+	deploy/package "$(or $(BINARY),$(BUILT))" dist$(addprefix /,$(CROSS))
 
 .PHONY: build
 build: prepare ## build the release binary

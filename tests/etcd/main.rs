@@ -1,7 +1,7 @@
 //! Compares Statehouse's etcd API with a real etcd: both get the same requests, and every answer is compared.
 //! Third-party clients and programs run against it, too.
 //!
-//!     make test-clients
+//!     make test-clients test-kubernetes
 //!
 //! installs etcd and the clients, and runs all tests. A seed determines the stream of requests:
 //!
@@ -233,21 +233,21 @@ async fn the_python_clients_work() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd and its clients: make test-clients"]
+#[ignore = "needs CoreDNS: make test-kubernetes"]
 async fn coredns_answers_the_same_on_both() {
     let _alone = alone().await;
     none(&coredns::differences(&Server::etcd(), &Server::statehouse()));
 }
 
 #[tokio::test]
-#[ignore = "needs etcd and its clients: make test-clients"]
+#[ignore = "needs CoreDNS: make test-kubernetes"]
 async fn coredns_answers_every_question_while_nodes_are_killed() {
     let _alone = alone().await;
     coredns::nobody_misses_a_killed_node();
 }
 
 #[tokio::test]
-#[ignore = "needs Kubernetes' tests: make test-clients"]
+#[ignore = "needs Kubernetes' tests: make test-kubernetes"]
 async fn kubernetes_storage_tests_pass() {
     let _alone = alone().await;
     for (package, tests_min) in kubernetes::PACKAGES {

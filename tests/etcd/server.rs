@@ -35,7 +35,7 @@ pub fn tools() -> PathBuf {
 /// The path of an installed program.
 pub fn tool(name: &str) -> PathBuf {
     let path = tools().join("bin").join(name);
-    assert!(path.exists(), "{} is missing: run make test-clients", path.display());
+    assert!(path.exists(), "{} is missing: run tests/etcd/install", path.display());
     path
 }
 
