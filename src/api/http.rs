@@ -3,71 +3,23 @@
 //! `/healthz` says whether the process should be left running, `/readyz` whether it should be sent requests.
 //! Neither reveals a name or a value to strangers, so both also answer those without a certificate.
 
-use std::io;
-use std::net::SocketAddr;
+mod server;
+
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::serve::IncomingStream;
-use tokio::net::TcpListener;
 
-use super::socket::{ClientInfo, ClientSocket};
-use super::write_coalescing::CoalescingStream;
+pub use self::server::serve;
+use super::socket::ClientInfo;
 use super::{ServiceContext, auth};
 use crate::error::Error;
-use crate::fd_limit::ConnectionLimit;
-use crate::tls::TlsServer;
 
 /// The content type of the OpenMetrics text format.
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
-/// Maximum number of monitoring connections. They have a limit of their own, so that a node can still be
-/// checked when clients use all of theirs.
-const CONNECTIONS_MAX: usize = 100;
-
-/// Accepts monitoring connections, up to the limit.
-pub struct Listener {
-    listener: TcpListener,
-    tls: Option<Arc<TlsServer>>,
-    places: ConnectionLimit,
-}
-
-impl Listener {
-    pub fn new(listener: TcpListener, tls: Option<Arc<TlsServer>>) -> Listener {
-        let places = ConnectionLimit::new(CONNECTIONS_MAX, "close connections to `--http`");
-        Listener { listener, tls, places }
-    }
-}
-
-impl axum::serve::Listener for Listener {
-    type Io = CoalescingStream;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (CoalescingStream, SocketAddr) {
-        loop {
-            let (stream, address) = axum::serve::Listener::accept(&mut self.listener).await;
-            if let Some(place) = self.places.take() {
-                let socket = ClientSocket::new(stream, self.tls.as_ref());
-                return (CoalescingStream::new(socket).in_place(place), address);
-            }
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
-}
-
-impl Connected<IncomingStream<'_, Listener>> for ClientInfo {
-    fn connect_info(stream: IncomingStream<'_, Listener>) -> ClientInfo {
-        stream.io().get_ref().client()
-    }
-}
 
 /// The routes of all pages.
 pub fn routes(context: Arc<ServiceContext>) -> Router {

@@ -10,6 +10,7 @@
 //! - `backups`, `commands`, `leases`, `sessions`, `modules`, `machines`, `members`, `nodes`, `watches`: the
 //!   services of `proto/statehouse/v1`, one file each
 //! - `auth`: checks every request by users and roles; `audit`: writes requests to the audit log
+//! - `sites`: refuses requests of foreign web pages
 //! - `in_flight`: runs many requests of one stream at once; `watch_set`: the watches of one stream; `ending`:
 //!   ends streams with an error when the server stops
 //! - `connection`: serves gRPC on a port; `call_executor`: runs the calls of a connection on its task
@@ -42,6 +43,7 @@ mod modules;
 mod nodes;
 mod readiness;
 mod sessions;
+mod sites;
 mod socket;
 mod watch_set;
 mod watches;
@@ -69,7 +71,8 @@ use self::auth::users::UsersService;
 use self::connection::Protocols;
 use self::ending::UntilStop;
 use self::health::NodeHealth;
-use self::socket::ClientInfo;
+use self::sites::{SiteGuard, Sites};
+pub(crate) use self::sites::{parse_host, parse_origin};
 use crate::backup::STEP_BYTES_MAX;
 use crate::config::{Audit, Limits, Listen};
 use crate::error::Error;
@@ -115,6 +118,10 @@ struct ServiceContext {
     limits: Limits,
     uploads: Semaphore,
     passwords: Passwords,
+    /// Whether clients connect with TLS.
+    has_tls: bool,
+    /// Whether clients need a certificate.
+    requires_certificates: bool,
     audit: Option<Arc<AuditLog>>,
     stop: watch::Receiver<bool>,
     /// Whether the machines here are open, and the one behind the etcd API answers.
@@ -195,6 +202,8 @@ pub struct Server {
     http: Option<Port>,
     /// The port, and the name of the machine that answers on it.
     etcd: Option<(Port, String)>,
+    /// The origins and hosts that the etcd port accepts.
+    sites: Sites,
     audit: Option<Arc<AuditLog>>,
     addresses: Addresses,
 }
@@ -255,7 +264,25 @@ impl Server {
             http: http.as_ref().map(Port::address).transpose()?,
             etcd: etcd.as_ref().map(|(port, _)| port.address()).transpose()?,
         };
-        Ok(Server { client, http, etcd, audit: None, addresses })
+        Ok(Server { client, http, etcd, sites: Sites::of_gateway(listen), audit: None, addresses })
+    }
+
+    /// Accepts requests to etcd's JSON gateway from the web pages of `origins`, and under the names `hosts`.
+    ///
+    /// # Errors
+    /// `Invalid` for a text that is no origin or no host name.
+    pub(crate) fn with_gateway_sites(
+        mut self,
+        origins: &[String],
+        hosts: &[String],
+    ) -> Result<Server, Error> {
+        for origin in origins {
+            self.sites.origins.push(parse_origin(origin).map_err(Error::Invalid)?);
+        }
+        for host in hosts {
+            self.sites.hosts.push(parse_host(host).map_err(Error::Invalid)?);
+        }
+        Ok(self)
     }
 
     /// Writes requests to an audit log.
@@ -286,35 +313,29 @@ impl Server {
             limits,
             uploads,
             passwords,
+            has_tls: self.client.tls.is_some(),
+            requires_certificates: self.client.tls.as_ref().is_some_and(|tls| tls.has_authorities()),
             audit: self.audit,
             stop: stopping,
             machines_answer,
         });
         let services = services(&context)?;
         let admitting = AuthLayer(context.clone()).layer(services.clone());
+        let admitting = SiteGuard { service: admitting, sites: Arc::default(), context: context.clone() };
         let limit = ConnectionLimit::of_clients();
         let served =
             connection::serve(self.client, Protocols::Http2, limit.clone(), admitting, context.clone());
         let mut tasks = vec![tokio::spawn(served)];
         if let Some(port) = self.http {
-            let requires_certificates = port.tls.as_ref().is_some_and(|tls| tls.has_authorities());
-            let console = console::routes(context.clone(), services, requires_certificates);
-            let pages = http::routes(context.clone())
-                .merge(console)
-                .into_make_service_with_connect_info::<ClientInfo>();
-            let stopping = context.stopping();
-            tasks.push(tokio::spawn(async move {
-                let listener = http::Listener::new(port.listener, port.tls);
-                let served = axum::serve(listener, pages).with_graceful_shutdown(stopping).await;
-                if let Err(error) = served {
-                    tracing::error!(%error, "the HTTP server failed");
-                }
-            }));
+            let console = console::routes(context.clone(), services, context.requires_certificates);
+            let pages = http::routes(context.clone()).merge(console);
+            tasks.push(tokio::spawn(http::serve(port, pages, context.clone())));
         }
         let etcd_machine = self.etcd.as_ref().map(|(_, machine)| machine.clone());
         tokio::spawn(readiness::follow(context.node.clone(), etcd_machine, answers, context.stopping()));
         if let Some((port, machine)) = self.etcd {
-            let services = etcd::services(&context, &machine);
+            let service = etcd::services(&context, &machine);
+            let services = SiteGuard { service, sites: Arc::new(self.sites), context: context.clone() };
             tasks.push(tokio::spawn(connection::serve(port, Protocols::Http1And2, limit, services, context)));
         }
         Ok(Running { stop, tasks, ready, stop_wait: Duration::from_millis(limits.stop_wait_ms) })

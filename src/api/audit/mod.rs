@@ -4,8 +4,8 @@
 //! The checks of rights and the services note what it is about.
 //!
 //! Promises: the line is in the file before the client has its answer; values are never written, and keys
-//! only if the operator asks for them; a denied request of a user is always written; refused requests without
-//! a user cannot fill the files, which would delete older lines.
+//! only if the operator asks for them; a denied request of a user is always written; clients that are not
+//! users get few and short lines, because filling the files would delete older lines.
 
 mod file;
 
@@ -28,7 +28,7 @@ use tonic::{Code, Status};
 
 use self::file::RotatedFile;
 use super::socket::ClientInfo;
-use crate::access::{End, Keys};
+use crate::access::{End, Keys, NAME_BYTES_MAX};
 use crate::config::Audit;
 use crate::error::Error;
 use crate::json::bytes_json;
@@ -43,8 +43,10 @@ const KEYS_MAX: usize = 100;
 const KEYS_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of a name or of details. The rest is cut off.
 const TEXT_BYTES_MAX: usize = 1 << 10;
-/// Maximum number of lines a second for refused requests without a user.
-const ANONYMOUS_A_SECOND: u64 = 10;
+/// Maximum number of lines a second for failed requests of clients that are not users.
+const STRANGERS_A_SECOND: u64 = 10;
+/// Maximum number of such lines an hour.
+const STRANGERS_AN_HOUR: u64 = 1_000;
 
 /// The audit log of a node.
 pub struct AuditLog {
@@ -52,8 +54,8 @@ pub struct AuditLog {
     reads: bool,
     keys: bool,
     clock: Clock,
-    /// Refused requests without a user.
-    anonymous: Rate,
+    /// Failed requests of clients that are not users: in the last second, and in the last hour.
+    strangers: [Rate; 2],
     /// Those of them that were left out since the last line.
     skipped: AtomicU64,
 }
@@ -69,6 +71,8 @@ pub struct Entry {
     address: Option<IpAddr>,
     reads: bool,
     user: Option<Arc<str>>,
+    /// Whether the client was not recognized as a user.
+    is_stranger: bool,
     about: Arc<Mutex<About>>,
 }
 
@@ -136,7 +140,7 @@ impl AuditLog {
             reads: audit.reads,
             keys: audit.keys,
             clock: Clock::start(),
-            anonymous: Rate::default(),
+            strangers: Default::default(),
             skipped: AtomicU64::new(0),
         })
     }
@@ -145,12 +149,20 @@ impl AuditLog {
     pub fn entry(self: &Arc<Self>, path: &str, reads: bool, client: Option<&ClientInfo>) -> Entry {
         Entry {
             log: self.clone(),
-            method: path.trim_start_matches('/').into(),
+            method: shortened(path.trim_start_matches('/'), NAME_BYTES_MAX).into(),
             address: client.and_then(|client| client.address),
             reads,
             user: client.and_then(ClientInfo::user),
+            is_stranger: false,
             about: Arc::default(),
         }
+    }
+
+    /// Counts a line about a client that is not a user. Returns whether it may be written.
+    fn has_room_for_stranger(&self) -> bool {
+        let (now_ns, [second, hour]) = (self.clock.elapsed_ns(), &self.strangers);
+        // With a clock that is 3,600 times slower, a rate counts by the hour.
+        second.take(STRANGERS_A_SECOND, now_ns) && hour.take(STRANGERS_AN_HOUR, now_ns / 3_600)
     }
 }
 
@@ -161,6 +173,11 @@ impl Entry {
         self
     }
 
+    /// Marks the client as not recognized: if its request fails, the line is subject to a rate limit.
+    pub fn of_stranger(self) -> Entry {
+        Entry { is_stranger: true, ..self }
+    }
+
     /// Writes the line, if it is wanted and was not written before.
     pub fn finish(&self, code: Code) {
         let mut about = self.about.lock();
@@ -168,11 +185,13 @@ impl Entry {
         if std::mem::replace(&mut about.done, true) || !(is_denied || !self.reads || self.log.reads) {
             return;
         }
-        let is_refused = matches!(code, Code::Unauthenticated | Code::ResourceExhausted);
-        if self.user.is_none()
-            && is_refused
-            && !self.log.anonymous.take(ANONYMOUS_A_SECOND, self.log.clock.elapsed_ns())
-        {
+        let is_limited = match code {
+            Code::Ok => false,
+            Code::Unauthenticated => true,
+            Code::ResourceExhausted => self.is_stranger || self.user.is_none(),
+            _ => self.is_stranger,
+        };
+        if is_limited && !self.log.has_room_for_stranger() {
             self.log.skipped.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -282,12 +301,11 @@ impl StreamEntries {
 }
 
 /// The beginning of a text, if it is too long for a line.
-fn shortened(mut text: String) -> String {
-    if text.len() > TEXT_BYTES_MAX {
-        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
-        text.push_str("...");
+fn shortened(text: &str, bytes_max: usize) -> String {
+    match text.len() > bytes_max {
+        true => format!("{}...", &text[..text.floor_char_boundary(bytes_max)]),
+        false => text.to_owned(),
     }
-    text
 }
 
 fn note(change: impl FnOnce(&mut About)) {
@@ -297,21 +315,21 @@ fn note(change: impl FnOnce(&mut About)) {
 
 /// Notes the user that the current request names: one that logs in.
 pub fn note_user(name: &str) {
-    note(|about| about.user = Some(shortened(name.to_owned())));
+    note(|about| about.user = Some(shortened(name, NAME_BYTES_MAX)));
 }
 
 /// Notes the machine that the current request is about.
 pub fn note_machine(name: &str) {
     note(|about| {
         if about.machine.is_empty() {
-            about.machine = shortened(name.to_owned());
+            about.machine = shortened(name, TEXT_BYTES_MAX);
         }
     });
 }
 
 /// Notes what the current request does, if its method and machine do not tell.
 pub fn note_details(details: impl fmt::Display) {
-    note(|about| about.details = shortened(details.to_string()));
+    note(|about| about.details = shortened(&details.to_string(), TEXT_BYTES_MAX));
 }
 
 /// Notes what a machine answered to the current request.
@@ -447,12 +465,14 @@ mod tests {
     fn refused_requests_without_a_user_cannot_fill_the_log() {
         let directory = tempfile::tempdir().unwrap();
         let log = log(&directory, false, false);
-        let refuse = |user: Option<&str>| {
-            let entry = log.entry("/s/M", false, None).of_user(user);
-            entry.finish(Code::Unauthenticated);
-        };
-        (0..1_000).for_each(|_| refuse(None));
-        (0..20).for_each(|_| refuse(Some("ann")));
+        let entry = |user: Option<&str>| log.entry("/s/M", false, None).of_user(user);
+        for _ in 0..250 {
+            entry(None).finish(Code::Unauthenticated);
+            entry(Some("removed")).finish(Code::Unauthenticated);
+            entry(None).of_stranger().finish(Code::InvalidArgument);
+            entry(None).of_stranger().finish(Code::Cancelled);
+        }
+        (0..20).for_each(|_| entry(Some("ann")).finish(Code::PermissionDenied));
         let lines = lines(&directory);
         let skipped: u64 = lines.iter().filter_map(|line| line["skipped"].as_u64()).sum();
         assert!(lines.len() < 60, "{} lines", lines.len());
@@ -462,8 +482,8 @@ mod tests {
     #[test]
     fn a_long_text_is_cut_off_between_two_letters() {
         let long = format!("a{}", "ä".repeat(TEXT_BYTES_MAX));
-        assert_eq!(shortened(long).len(), TEXT_BYTES_MAX - 1 + 3);
-        assert_eq!(shortened("kv".into()), "kv");
+        assert_eq!(shortened(&long, TEXT_BYTES_MAX).len(), TEXT_BYTES_MAX - 1 + 3);
+        assert_eq!(shortened("kv", TEXT_BYTES_MAX), "kv");
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //!
 //! # Layout
 //! - `caller`: the client of a request, and the checks; `kv`: what requests to the key-value machine need
-//! - `rights`: what each method needs; `watches`: ends watches when a right is taken away
+//! - `rights`: what each method needs; `watches`: ends watches with their rights or their token
 //! - `passwords`: checks passwords, and slows down guessing; `users`: the gRPC service `Users`
 
 mod caller;
@@ -73,6 +73,8 @@ pub fn admit<B>(
         }
         Ok(caller)
     });
+    let is_stranger = !matches!(admitted, Ok(_) | Err(Refusal::Denied(_))) || method.need == Need::Nothing;
+    let entry = entry.map(|entry| if is_stranger { entry.of_stranger() } else { entry });
     match admitted {
         Ok(Caller::Anonymous) => {}
         Ok(caller) => {

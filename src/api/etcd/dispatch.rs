@@ -21,6 +21,7 @@ use super::methods::{Methods, split};
 use super::raw::RawServer;
 use super::watch::WatchService;
 use super::{require_leader, status};
+use crate::api::sites::is_grpc;
 use crate::api::{audit, auth};
 
 /// All services of the etcd API, with fast paths to the most frequent ones.
@@ -90,11 +91,6 @@ impl Dispatcher {
             Err(unknown) => Box::pin(ready(Ok(unknown.into_http()))),
         }
     }
-}
-
-fn is_grpc(request: &http::Request<Body>) -> bool {
-    let content = request.headers().get(http::header::CONTENT_TYPE);
-    content.is_some_and(|content| content.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// The service of a path `/SERVICE/METHOD`.

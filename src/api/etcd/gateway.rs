@@ -5,7 +5,7 @@
 //! strings, bytes in base64, empty fields left out.
 //!
 //! Promises: etcd's paths, shapes, codes and HTTP statuses. Must never interpret a request: that is left to
-//! the gRPC services.
+//! the gRPC services. `api::sites` checks the origin and the host of a request before it gets here.
 //!
 //! # Layout
 //! - `paths`: maps paths to methods; `convert`: messages to JSON and back; `json_errors`: error messages
@@ -58,12 +58,6 @@ const PROBES: [(&str, &[Check]); 5] = [
     ("/readyz/serializable_read", &[Check::SerializableRead]),
     ("/readyz/linearizable_read", &[Check::LinearizableRead]),
 ];
-/// Allows browsers to send requests from any origin, which is etcd's default.
-const CORS: [(&str, &str); 3] = [
-    ("access-control-allow-methods", "POST, GET, OPTIONS, PUT, DELETE"),
-    ("access-control-allow-origin", "*"),
-    ("access-control-allow-headers", "accept, content-type, authorization"),
-];
 
 /// Adds the paths of the gateway to the gRPC services `grpc`.
 pub fn routes(grpc: Router) -> Router {
@@ -106,7 +100,7 @@ impl Gateway {
     /// Answers one request.
     async fn serve(&self, request: Request) -> Response {
         if request.method() == Method::OPTIONS {
-            return with_cors(StatusCode::OK.into_response());
+            return StatusCode::OK.into_response();
         }
         let call = self.methods.get(request.uri().path());
         let Some(call) = call.filter(|_| request.method() == Method::POST) else {
@@ -282,19 +276,12 @@ fn answered(body: Body) -> Response {
         (header::CONTENT_TYPE, "application/json"),
         (header::HeaderName::from_static("grpc-metadata-content-type"), "application/grpc"),
     ];
-    with_cors((content, body).into_response())
-}
-
-fn with_cors(mut answer: Response) -> Response {
-    for (name, value) in CORS {
-        answer.headers_mut().insert(name, header::HeaderValue::from_static(value));
-    }
-    answer
+    (content, body).into_response()
 }
 
 async fn not_allowed() -> Response {
     let allow = [(header::ALLOW, "GET")];
-    with_cors((StatusCode::METHOD_NOT_ALLOWED, allow, "Method Not Allowed\n").into_response())
+    (StatusCode::METHOD_NOT_ALLOWED, allow, "Method Not Allowed\n").into_response()
 }
 
 /// Refuses an unknown path, in the form that the client expects.
@@ -308,5 +295,5 @@ async fn unknown(request: Request) -> Response {
     if request.uri().path().starts_with(paths::PREFIX) {
         return refusal(&Status::not_found("Not Found"), false);
     }
-    with_cors((StatusCode::NOT_FOUND, "404 page not found\n").into_response())
+    (StatusCode::NOT_FOUND, "404 page not found\n").into_response()
 }

@@ -15,7 +15,6 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
 use super::super::{CLUSTER_VERSION, VERSION, require_leader, status};
-use super::with_cors;
 use crate::api::auth::Caller;
 use crate::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 
@@ -52,7 +51,7 @@ pub async fn version() -> Response {
     let versions = format!(
         r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}","storage":"{CLUSTER_VERSION}"}}"#
     );
-    with_cors(([(header::CONTENT_TYPE, "application/json")], versions).into_response())
+    ([(header::CONTENT_TYPE, "application/json")], versions).into_response()
 }
 
 /// Answers whether this node serves linearizable reads, or with `?serializable=true` local ones.
@@ -74,7 +73,7 @@ pub async fn health(grpc: &Router, uri: Uri) -> Response {
     };
     // In this order, as etcd has it: some probes compare text.
     let body = format!("{{\"health\":{},\"reason\":{}}}", json!(health), json!(reason));
-    with_cors((status, body).into_response())
+    (status, body).into_response()
 }
 
 /// Runs `checks`, except those that the request excludes. Answers which of them failed and why, or `ok`. With
@@ -95,11 +94,11 @@ pub async fn checks(grpc: &Router, checks: &[Check], uri: Uri) -> Response {
     }
     if failed {
         // In etcd's way: with an empty line at the end.
-        return with_cors((StatusCode::SERVICE_UNAVAILABLE, format!("{told}\n")).into_response());
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{told}\n")).into_response();
     }
     let is_verbose = parameters(&uri).any(|(name, _)| name == "verbose");
     let text = if is_verbose { format!("{told}ok\n") } else { "ok\n".to_owned() };
-    with_cors(text.into_response())
+    text.into_response()
 }
 
 /// The query parameters of a request. They are not unescaped: those that are used here need no escapes.

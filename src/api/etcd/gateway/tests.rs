@@ -231,7 +231,6 @@ async fn a_message_of_a_stream_has_a_limit() {
 async fn metadata_browsers_probes_and_grpc_get_what_is_theirs() {
     let request = HttpRequest::post("/v3/lease/grant").header("Authorization", "token").body(Body::empty());
     let answer = router().call(request.unwrap()).await.unwrap();
-    assert_eq!(answer.headers()["access-control-allow-origin"], "*");
     assert_eq!(answer.headers()["content-type"], "application/json");
     let body = axum::body::to_bytes(answer.into_body(), 1_000).await.unwrap();
     assert!(body.ends_with(br#""error":"token"}"#), "the token is passed on");
