@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::ROOT;
 use super::keys::Keys;
-use super::record::{Right, RoleGrant, RoleRecord, Settings, UserRecord};
+use super::record::{Membership, Right, RoleGrant, RoleRecord, RulesChange, Settings, UserRecord};
 use super::token::{Claims, SECRET_BYTES};
 
 /// The users and roles of a cluster. Copies share the records.
@@ -26,6 +26,16 @@ pub struct UserIdentity {
     pub user: Arc<str>,
     /// The revision of the rules at which a token was issued. `None` for a certificate.
     pub token_revision: Option<u64>,
+}
+
+impl UserIdentity {
+    /// Fails if the user's token, which expires at `expires_ms`, has expired at `now_ms`.
+    pub(crate) fn check_expiry(&self, expires_ms: u64, now_ms: u64) -> Result<(), String> {
+        match expires_ms <= now_ms {
+            true => Err(format!("the token of {:?} has expired: log in again", self.user)),
+            false => Ok(()),
+        }
+    }
 }
 
 /// A user, with the rules that apply.
@@ -63,11 +73,35 @@ impl Rules {
     /// # Errors
     /// The reason why it is not valid.
     pub fn check_token(&self, token: &str, now_ms: u64, cluster: u64) -> Result<UserIdentity, String> {
-        let claims = Claims::verify(token, self.secret()?, cluster)?;
-        if claims.expires_ms <= now_ms {
-            return Err(format!("the token of {:?} has expired: log in again", claims.user));
-        }
-        Ok(UserIdentity { user: claims.user.into(), token_revision: Some(claims.revision) })
+        self.check_token_with_expiry(token, now_ms, cluster).map(|(identity, _)| identity)
+    }
+
+    /// Like [`check_token`](Rules::check_token), and also returns when the token expires.
+    pub(crate) fn check_token_with_expiry(
+        &self,
+        token: &str,
+        now_ms: u64,
+        cluster: u64,
+    ) -> Result<(UserIdentity, u64), String> {
+        let Claims { user, revision, expires_ms, .. } = Claims::verify(token, self.secret()?, cluster)?;
+        let identity = UserIdentity { user: user.into(), token_revision: Some(revision) };
+        identity.check_expiry(expires_ms, now_ms)?;
+        Ok((identity, expires_ms))
+    }
+
+    /// The user whom `change` takes from the administrators, if all that remain lack a password.
+    pub(crate) fn last_administrator_with_password<'c>(&self, change: &'c RulesChange) -> Option<&'c str> {
+        let name = match change {
+            RulesChange::RemoveUser(user) => user,
+            RulesChange::RevokeRole(Membership { user, role }) if role == ROOT => user,
+            _ => return None,
+        };
+        let users = self.users.values().map(|record| User { rules: self, record });
+        let (leaving, remaining): (Vec<User<'_>>, Vec<User<'_>>) =
+            users.filter(|user| user.is_administrator()).partition(|user| user.record.name == *name);
+        let has_password = |users: &[User<'_>]| users.iter().any(|user| !user.record.password.is_empty());
+        // The catalog itself refuses to remove the very last one.
+        (has_password(&leaving) && !remaining.is_empty() && !has_password(&remaining)).then_some(name)
     }
 
     fn secret(&self) -> Result<&[u8; SECRET_BYTES], String> {

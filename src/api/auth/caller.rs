@@ -19,7 +19,11 @@ pub enum Caller {
     /// A client that has not proved who it is.
     Anonymous,
     /// A client that has proved to be a user, who may have been removed meanwhile.
-    User(UserIdentity),
+    User {
+        identity: UserIdentity,
+        /// When the client's token expires, which a stream can outlast. `None` for a certificate.
+        expires_ms: Option<u64>,
+    },
     /// The node itself, which checks its health.
     Node,
 }
@@ -39,6 +43,13 @@ pub enum Refusal {
     Starting(String),
     /// The user has reached a limit.
     OverLimit(String),
+}
+
+impl Refusal {
+    /// Whether the request may succeed if the client logs in and sends it again.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Refusal::Anonymous | Refusal::Invalid(_) | Refusal::Starting(_))
+    }
 }
 
 impl From<Refusal> for Error {
@@ -69,19 +80,20 @@ impl Caller {
     /// The token is not valid.
     pub fn with_token(node: &Node, token: &str) -> Result<Caller, Refusal> {
         let now_ms = Clock::start().now().wall_ms;
-        let identity = node.rules().check_token(token, now_ms, node.cluster());
-        identity.map(Caller::User).map_err(Refusal::Invalid)
+        let checked = node.rules().check_token_with_expiry(token, now_ms, node.cluster());
+        let (identity, expires_ms) = checked.map_err(Refusal::Invalid)?;
+        Ok(Caller::User { identity, expires_ms: Some(expires_ms) })
     }
 
     /// The client with a certificate whose common name is `name`.
     pub fn with_certificate(name: Arc<str>) -> Caller {
-        Caller::User(UserIdentity { user: name, token_revision: None })
+        Caller::User { identity: UserIdentity { user: name, token_revision: None }, expires_ms: None }
     }
 
     /// The name of the user.
     pub fn name(&self) -> Option<&str> {
         match self {
-            Caller::User(identity) => Some(&identity.user),
+            Caller::User { identity, .. } => Some(&identity.user),
             Caller::Anonymous | Caller::Node => None,
         }
     }
@@ -90,7 +102,7 @@ impl Caller {
     /// applies.
     pub fn through(&self, node: &Node) -> Node {
         match self {
-            Caller::User(identity) => node.for_user(identity.user.clone()),
+            Caller::User { identity, .. } => node.for_user(identity.user.clone()),
             Caller::Anonymous | Caller::Node => node.clone(),
         }
     }
@@ -117,10 +129,23 @@ impl Caller {
         match self {
             Caller::Node => Ok(true),
             Caller::Anonymous => Err(Refusal::Anonymous),
-            Caller::User(identity) => {
+            Caller::User { identity, expires_ms } => {
+                if let Some(expires_ms) = *expires_ms {
+                    let now_ms = Clock::start().now().wall_ms;
+                    identity.check_expiry(expires_ms, now_ms).map_err(Refusal::Invalid)?;
+                }
                 let has_token = identity.token_revision.is_some();
                 let refusal = if has_token { Refusal::Invalid } else { Refusal::UnknownUser };
-                node.rules().user(identity).map(is_allowed).map_err(refusal)
+                let rules = node.rules();
+                let decided = rules.user(identity).map(is_allowed).map_err(refusal);
+                // Clients give up after a refusal, so a node that is catching up must not send one.
+                if decided != Ok(true)
+                    && identity.token_revision > Some(rules.settings.revision)
+                    && let Err(Error::Unavailable(why)) = node.ready()
+                {
+                    return Err(Refusal::Starting(why));
+                }
+                decided
             }
         }
     }

@@ -37,23 +37,41 @@ impl UsersService {
     }
 }
 
-/// Issues a token for `user` that is valid for `ttl`.
+/// Issues a token for `user` under `rules` that is valid for `ttl`.
 ///
 /// # Errors
 /// `NotFound` for an unknown user, `Invalid` for a time over the limit.
-pub fn issue_token(node: &Node, user: &str, ttl: Duration) -> Result<v1::Token, Error> {
+pub fn issue_token(node: &Node, rules: &Rules, user: &str, ttl: Duration) -> Result<v1::Token, Error> {
     if ttl > TOKEN_TTL_MAX {
         let (days, days_max) = (ttl.as_secs() / 86_400, TOKEN_TTL_MAX.as_secs() / 86_400);
         return Err(Error::Invalid(format!("a token cannot be valid for {days} days: at most {days_max}")));
     }
-    let rules = node.rules();
-    check_enabled(&rules)?;
+    check_enabled(rules)?;
     if !rules.users.contains_key(user) {
         return Err(Error::NotFound(format!("there is no user {user:?}")));
     }
     let expires_at_ms = Clock::start().now().wall_ms + ttl.as_millis() as u64;
     let token = rules.issue_token(user, expires_at_ms, node.cluster()).map_err(Error::FailedPrecondition)?;
     Ok(v1::Token { token, expires_at_ms })
+}
+
+/// Changes users or roles. Returns the names of the nodes that have not applied the change yet.
+///
+/// # Errors
+/// Those of [`Node::change_rules`]; `FailedPrecondition` if no administrator could log in afterwards.
+pub async fn change(context: &ServiceContext, action: RulesChange) -> Result<Vec<String>, Error> {
+    audit::note_details(&action);
+    let rules = context.node.rules();
+    if rules.settings.enabled
+        && !context.requires_certificates
+        && let Some(user) = rules.last_administrator_with_password(&action)
+    {
+        return Err(Error::FailedPrecondition(format!(
+            "{user:?} is the last administrator who can log in: first give another one a password, with \
+             `statehouse user password`"
+        )));
+    }
+    context.node.change_rules(action).await
 }
 
 fn check_enabled(rules: &Rules) -> Result<(), Error> {
@@ -145,9 +163,12 @@ impl Users for UsersService {
         let address = request.extensions().get::<ClientInfo>().and_then(|client| client.address);
         let v1::LoginRequest { user, password, ttl_ms } = request.into_inner();
         let node = &self.context.node;
+        audit::note_user(&user);
+        // Without a confirmation, this node decides by the rules that it has, as for other requests.
+        node.confirm_rules().await;
         check_enabled(&node.rules()).map_err(refused)?;
-        self.context.passwords.check(node, &user, password, address).await.map_err(refused)?;
-        Ok(Response::new(issue_token(node, &user, ttl(ttl_ms)).map_err(refused)?))
+        let rules = self.context.passwords.check(node, &user, &password, address).await.map_err(refused)?;
+        Ok(Response::new(issue_token(node, &rules, &user, ttl(ttl_ms)).map_err(refused)?))
     }
 
     async fn issue_token(
@@ -156,7 +177,8 @@ impl Users for UsersService {
     ) -> Result<Response<v1::Token>, Status> {
         let v1::IssueTokenRequest { user, ttl_ms } = request.into_inner();
         audit::note_details(format_args!("a token for the user {user:?}"));
-        Ok(Response::new(issue_token(&self.context.node, &user, ttl(ttl_ms)).map_err(refused)?))
+        let node = &self.context.node;
+        Ok(Response::new(issue_token(node, &node.rules(), &user, ttl(ttl_ms)).map_err(refused)?))
     }
 
     async fn who_am_i(
@@ -223,8 +245,7 @@ impl Users for UsersService {
             refused(Error::Invalid(text.into()))
         })?;
         let action = self.action(change, &caller).await.map_err(refused)?;
-        audit::note_details(&action);
-        let late_nodes = self.context.node.change_rules(action).await.map_err(refused)?;
+        let late_nodes = self::change(&self.context, action).await.map_err(refused)?;
         Ok(Response::new(v1::ChangeUsersResponse { late_nodes }))
     }
 }

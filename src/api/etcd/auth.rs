@@ -41,8 +41,7 @@ const OF_ROLES: Errors = Errors { missing: status::ROLE_NOT_FOUND, exists: statu
 impl AuthService {
     /// Changes the rules, and returns the header of the answer.
     async fn change(&self, action: RulesChange, errors: &Errors) -> Result<Option<ResponseHeader>, Status> {
-        audit::note_details(&action);
-        let changed = self.0.node().change_rules(action).await;
+        let changed = users::change(&self.0.context, action).await;
         changed.map_err(|why| match why {
             Error::NotFound(_) => errors.missing.into(),
             Error::AlreadyExists(_) => errors.exists.into(),
@@ -165,19 +164,27 @@ impl Auth for AuthService {
         request: Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let node = self.0.node();
-        if !node.has_rules() {
-            return Err(status::AUTH_NOT_ENABLED.into());
-        }
         let address = request.extensions().get::<ClientInfo>().and_then(|client| client.address);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
-        let checked = self.0.context.passwords.check(node, &name, password, address).await;
-        checked.map_err(|why| match why {
-            Error::Unauthenticated(_) => status::AUTH_FAILED.into(),
-            Error::Overloaded(why) => Status::resource_exhausted(status::ours(why)),
-            why => status::of(&why),
+        audit::note_user(&name);
+        let is_confirmed = node.confirm_rules().await;
+        // Clients give up after a refusal, so it must not come from outdated rules.
+        let refuse = |error: EtcdError| match is_confirmed {
+            true => error.into(),
+            false => status::retry_login("this node cannot confirm the users of its cluster at present"),
+        };
+        if !node.has_rules() {
+            return Err(refuse(status::AUTH_NOT_ENABLED));
+        }
+        let checked = self.0.context.passwords.check(node, &name, &password, address).await;
+        let issued = checked.and_then(|rules| users::issue_token(node, &rules, &name, TOKEN_TTL));
+        let issued = issued.map_err(|why| match why {
+            Error::Unauthenticated(_) => refuse(status::AUTH_FAILED),
+            Error::FailedPrecondition(_) => refuse(status::AUTH_NOT_ENABLED),
+            Error::Overloaded(why) | Error::Unavailable(why) => status::retry_login(why),
+            why => status::retry_login(why),
         })?;
-        let issued = users::issue_token(node, &name, TOKEN_TTL).map_err(|why| status::of(&why))?;
-        let header = self.0.header().await?;
+        let header = self.0.header().await.map_err(|why| status::retry_login(why.message()))?;
         Ok(Response::new(pb::AuthenticateResponse { header, token: issued.token }))
     }
 

@@ -202,6 +202,8 @@ struct QueueEntryGuard {
 impl Drop for QueueEntryGuard {
     fn drop(&mut self) {
         let Some(store) = self.store.take() else { return };
+        // The client's token or rights may have ended while it waited. Its entry must not block the others.
+        let store = LockQueue(store.0.as_node());
         let key = std::mem::take(&mut self.key);
         tokio::spawn(async move {
             if let Err(why) = store.delete(&key).await {

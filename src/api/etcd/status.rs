@@ -77,6 +77,8 @@ pub const PERMISSION_DENIED: EtcdError = EtcdError(Code::PermissionDenied, "etcd
 pub const INVALID_AUTH_TOKEN: EtcdError = EtcdError(Code::Unauthenticated, "etcdserver: invalid auth token");
 pub const INVALID_AUTH_MANAGEMENT: EtcdError =
     EtcdError(Code::InvalidArgument, "etcdserver: invalid auth management");
+/// Not `NO_LEADER`, after which etcd's Go client ends its watches.
+pub const STARTING: EtcdError = EtcdError(Code::Unavailable, "statehouse: the node is starting");
 pub const NO_DOWNGRADE: EtcdError =
     EtcdError(Code::FailedPrecondition, "etcdserver: no inflight downgrade job");
 
@@ -126,9 +128,18 @@ pub fn of_refusal(refusal: &Refused) -> EtcdError {
         Refused::Anonymous => USER_EMPTY,
         Refused::Invalid(_) => INVALID_AUTH_TOKEN,
         Refused::Denied(_) | Refused::UnknownUser(_) => PERMISSION_DENIED,
-        Refused::Starting(_) => NO_LEADER,
+        Refused::Starting(_) => STARTING,
         Refused::OverLimit(_) => TOO_MANY_REQUESTS,
     }
+}
+
+/// The status after which a client logs in again and resumes its watches.
+///
+/// etcd's Go client logs in whenever it opens a stream. It ends its watches if the stream or that login fails
+/// with another code than `Unavailable` or `Internal` (`isHaltErr`). It also ends them if the login fails
+/// with one of etcd's own messages, because `Authenticate` converts those to errors without a gRPC code.
+pub fn retry_login(why: impl std::fmt::Display) -> Status {
+    Status::unavailable(ours(why))
 }
 
 /// Converts a refusal of the machine, whose codes are those of gRPC. A malformed request gets the error of

@@ -3,7 +3,7 @@
 //! Events are sent as the bytes that the machine wrote. A request is read only after the one before it is
 //! settled, so answers have the order of the requests: clients that let the server choose ids rely on that.
 //! A watch that cannot continue through this node ends the stream: etcd's clients then resume all watches at
-//! another node.
+//! another node. The end of the client's token ends the stream in the same way, so that it logs in again.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::future::Future;
@@ -26,7 +26,7 @@ use super::methods::{Form, unknown_method};
 use super::raw::RawService;
 use super::{status, streaming};
 use crate::api::Stopping;
-use crate::api::auth::WatchRights;
+use crate::api::auth::{Refusal, WatchRights};
 use crate::api::watch_set::{WatchSet, WatchUpdate};
 use crate::error::Error;
 use crate::id::Revision;
@@ -250,8 +250,14 @@ where
             id if self.watches.contains(id) => return Err(status::watch::DUPLICATE_ID.to_owned()),
             id => id,
         };
-        let allowed = self.rights.add(id, &self.etcd.machine, &selection.span);
-        allowed.map_err(|refusal| status::watch::not_allowed(&refusal))?;
+        match self.rights.add(id, &self.etcd.machine, &selection.span) {
+            Ok(()) => {}
+            Err(refusal) if refusal.is_retryable() => {
+                self.end_for_login(&refusal);
+                return Ok(());
+            }
+            Err(refusal) => return Err(status::watch::not_allowed(&refusal)),
+        }
         let (start, progress) = (create.start_revision, create.progress_notify);
         let options = WatchOptions { start, silent, fragment: create.fragment, progress };
         if options != WatchOptions::default() {
@@ -306,7 +312,9 @@ where
     /// Ends watches that are not allowed any more, before they report anything else.
     fn end_lost(&mut self, context: &mut Context<'_>) {
         while let Poll::Ready((id, refusal)) = self.rights.poll_lost(context) {
-            if self.watches.end(id) {
+            if refusal.is_retryable() {
+                self.end_for_login(&refusal);
+            } else if self.watches.end(id) {
                 self.forget(id);
                 if self.beginning == Some(id) {
                     self.beginning = None;
@@ -317,6 +325,17 @@ where
                 self.tell(self.revision(), WatchAnswer { cancel_reason, ..canceled });
             }
         }
+    }
+
+    /// Ends the stream of a client whose token has ended, or that needs one now. A canceled watch would be
+    /// lost; after this error the client resumes it.
+    fn end_for_login(&mut self, refusal: &Refusal) {
+        let why = match refusal {
+            Refusal::Invalid(why) | Refusal::Starting(why) => why,
+            _ => "authentication was enabled: log in",
+        };
+        self.answers.clear();
+        self.end(Some(status::retry_login(why)));
     }
 
     /// Handles an update while no answers are queued. Returns the answer that is next, unless it is queued.

@@ -15,7 +15,10 @@ use crate::id::{ClusterVersion, GroupId, Index, NodeId};
 use crate::node::Node;
 
 /// How long a change waits for nodes to apply it.
-const PATIENCE: Duration = Duration::from_secs(3);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a login waits for the leader to confirm the rules. Operators also log in to repair a cluster that
+/// has no leader.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two looks at a node.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -34,6 +37,13 @@ impl Node {
     /// Receives the revision of the rules whenever it changes.
     pub fn rules_changes(&self) -> watch::Receiver<u64> {
         self.inner.rules_changes.subscribe()
+    }
+
+    /// Waits until this node has every change of users and roles that any node had applied before the call.
+    /// Returns `false` if the cluster does not confirm that in time.
+    pub(crate) async fn confirm_rules(&self) -> bool {
+        let Ok(_inside) = self.enter() else { return false };
+        matches!(tokio::time::timeout(CONFIRM_TIMEOUT, self.confirm_catalog()).await, Ok(Ok(())))
     }
 
     /// Changes users or roles, and waits until the other nodes apply the change. Returns the names of those
@@ -57,7 +67,7 @@ impl Node {
         let catalog = self.inner.catalog.load_full();
         let others = catalog.nodes.values().filter(|node| node.node() != self.id());
         let late = others.map(|node| async {
-            let applied = tokio::time::timeout(PATIENCE, self.wait_applied_at(node.node(), index)).await;
+            let applied = tokio::time::timeout(APPLY_TIMEOUT, self.wait_applied_at(node.node(), index)).await;
             applied.is_err().then(|| node.name.clone())
         });
         Ok(join_all(late).await.into_iter().flatten().collect())
