@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::Mutex;
@@ -14,8 +13,9 @@ use super::{Client, Peer};
 use crate::error::Error;
 use crate::time::Clock;
 
-/// A token is renewed this long before it expires.
-const RENEWED_BEFORE: Duration = Duration::from_secs(60);
+/// Sent by a client with a password while the cluster has no users. Once it has, nodes reject this, and the
+/// client logs in; without a token they would take it for the user of its certificate.
+const PLACEHOLDER_TOKEN: &str = "none";
 
 /// The credentials of a client. Clones share the token.
 #[derive(Clone, Default)]
@@ -34,17 +34,17 @@ struct Password {
 struct SentToken {
     /// `Bearer` and the token.
     header: http::HeaderValue,
-    /// By the clock of this computer.
-    expires_ms: u64,
+    /// When the client logs in again, by the clock of this computer.
+    renew_at_ms: u64,
 }
 
 impl SentToken {
-    fn new(token: &str, expires_ms: u64) -> Result<SentToken, Error> {
+    fn new(token: &str, renew_at_ms: u64) -> Result<SentToken, Error> {
         let mut header: http::HeaderValue = format!("Bearer {token}").parse().map_err(|_| {
             Error::Invalid("a token has only letters, digits and dashes: was something else copied?".into())
         })?;
         header.set_sensitive(true);
-        Ok(SentToken { header, expires_ms })
+        Ok(SentToken { header, renew_at_ms })
     }
 }
 
@@ -83,8 +83,8 @@ impl Client {
         Ok(Client { credentials, ..self })
     }
 
-    /// Logs in before the first request, and again when the token expires or is revoked, for clusters with
-    /// users.
+    /// Logs in before the first request, and again when the token expires or is revoked. In a cluster without
+    /// users, the client works without a login until they are enabled.
     pub fn with_password(self, user: &str, password: &str) -> Client {
         let password = Password { user: user.into(), password: password.into(), turn: Mutex::new(()) };
         let credentials = Credentials { password: Some(Arc::new(password)), token: Arc::default() };
@@ -107,22 +107,48 @@ impl Client {
         }
         let anonymous = Client { credentials: Credentials::default(), ..self.clone() };
         // Boxed, because the login is a request itself.
-        let issued = Box::pin(anonymous.login(&password.user, &password.password, None)).await?;
-        self.credentials.token.store(Some(Arc::new(SentToken::new(&issued.token, issued.expires_at_ms)?)));
+        let token = match Box::pin(anonymous.login(&password.user, &password.password, None)).await {
+            // Renewed at half of its time, so that a stream never begins with a token that is about to
+            // expire.
+            Ok(issued) => {
+                let renew_at_ms = Clock::start().now().wall_ms.midpoint(issued.expires_at_ms);
+                SentToken::new(&issued.token, renew_at_ms)?
+            }
+            // Users are not enabled.
+            Err(Error::FailedPrecondition(_)) => SentToken::new(PLACEHOLDER_TOKEN, u64::MAX)?,
+            Err(why) => return Err(why),
+        };
+        self.credentials.token.store(Some(Arc::new(token)));
         Ok(())
     }
 
-    fn has_token(&self) -> bool {
-        let soon_ms = Clock::start().now().wall_ms + RENEWED_BEFORE.as_millis() as u64;
-        self.credentials.token.load().as_ref().is_some_and(|token| token.expires_ms > soon_ms)
+    /// Runs `request` after a login, if one is due. If a node rejects the token, logs in and runs it again.
+    pub(super) async fn with_login<T, F>(&self, request: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut is_repeated = false;
+        loop {
+            self.log_in().await?;
+            let token = self.credentials.token.load_full();
+            match request().await {
+                Err(Error::Unauthenticated(_)) if !is_repeated && self.has_password() => {
+                    // Another request may have replaced the rejected token already.
+                    self.credentials.token.compare_and_swap(&token, None);
+                    is_repeated = true;
+                }
+                answered => return answered,
+            }
+        }
     }
 
-    /// Forgets a token that a node has rejected. Returns whether the client can get another one.
-    pub(super) fn forget_token(&self) -> bool {
-        let had_token = self.credentials.password.is_some() && self.credentials.token.load().is_some();
-        if had_token {
-            self.credentials.token.store(None);
-        }
-        had_token
+    fn has_token(&self) -> bool {
+        let now_ms = Clock::start().now().wall_ms;
+        self.credentials.token.load().as_ref().is_some_and(|token| token.renew_at_ms > now_ms)
+    }
+
+    /// Whether the client can get another token.
+    pub(super) fn has_password(&self) -> bool {
+        self.credentials.password.is_some()
     }
 }

@@ -63,16 +63,18 @@ impl Client {
     /// # Errors
     /// Network errors.
     pub async fn keep_alive(&self) -> Result<(KeepAliveSender, KeepAliveAnswers), Error> {
-        let (messages, queue) = mpsc::channel(QUEUE);
-        self.log_in().await?;
-        let peer = self.nodes.current();
-        let opened = LeasesClient::new(self.connection(peer))
-            .max_decoding_message_size(ANSWER_BYTES_MAX)
-            .keep_alive(ReceiverStream::new(queue))
-            .await;
-        let answers = opened.map_err(|e| peer.error(&e))?.into_inner();
-        let (address, sender) = (peer.address.clone(), messages.downgrade());
-        Ok((KeepAliveSender { messages }, KeepAliveAnswers { answers, address, sender }))
+        self.with_login(|| async {
+            let (messages, queue) = mpsc::channel(QUEUE);
+            let peer = self.nodes.current();
+            let opened = LeasesClient::new(self.connection(peer))
+                .max_decoding_message_size(ANSWER_BYTES_MAX)
+                .keep_alive(ReceiverStream::new(queue))
+                .await;
+            let answers = opened.map_err(|e| peer.error(&e))?.into_inner();
+            let (address, sender) = (peer.address.clone(), messages.downgrade());
+            Ok((KeepAliveSender { messages }, KeepAliveAnswers { answers, address, sender }))
+        })
+        .await
     }
 
     /// Ends a lease now.

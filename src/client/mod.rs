@@ -481,14 +481,7 @@ impl Client {
         M: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        self.log_in().await?;
-        match self.call_in_turn(leader, again, &message, &call).await {
-            Err(Error::Unauthenticated(_)) if self.forget_token() => {
-                self.log_in().await?;
-                self.call_in_turn(leader, again, &message, &call).await
-            }
-            answered => answered,
-        }
+        self.with_login(|| self.call_in_turn(leader, again, &message, &call)).await
     }
 
     async fn call_in_turn<M, A, F>(

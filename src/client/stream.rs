@@ -51,16 +51,18 @@ impl Client {
     /// # Errors
     /// Network errors.
     pub async fn apply_stream(&self) -> Result<(ApplySender, ApplyAnswers), Error> {
-        let (messages, queue) = mpsc::channel(QUEUE);
-        self.log_in().await?;
-        let peer = self.nodes.current();
-        let opened = CommandsClient::new(self.connection(peer))
-            .max_decoding_message_size(ANSWER_BYTES_MAX)
-            .apply_stream(ReceiverStream::new(queue))
-            .await;
-        let answers = opened.map_err(|e| peer.error(&e))?.into_inner();
-        let (address, sender) = (peer.address.clone(), messages.downgrade());
-        Ok((ApplySender { messages }, ApplyAnswers { answers, address, sender }))
+        self.with_login(|| async {
+            let (messages, queue) = mpsc::channel(QUEUE);
+            let peer = self.nodes.current();
+            let opened = CommandsClient::new(self.connection(peer))
+                .max_decoding_message_size(ANSWER_BYTES_MAX)
+                .apply_stream(ReceiverStream::new(queue))
+                .await;
+            let answers = opened.map_err(|e| peer.error(&e))?.into_inner();
+            let (address, sender) = (peer.address.clone(), messages.downgrade());
+            Ok((ApplySender { messages }, ApplyAnswers { answers, address, sender }))
+        })
+        .await
     }
 
     /// Opens a stream of queries to the node that answered last.
@@ -68,16 +70,18 @@ impl Client {
     /// # Errors
     /// Network errors.
     pub async fn query_stream(&self) -> Result<(QuerySender, QueryAnswers), Error> {
-        let (messages, queue) = mpsc::channel(QUEUE);
-        self.log_in().await?;
-        let peer = self.nodes.current();
-        let opened = CommandsClient::new(self.connection(peer))
-            .max_decoding_message_size(ANSWER_BYTES_MAX)
-            .query_stream(ReceiverStream::new(queue))
-            .await;
-        let answers = opened.map_err(|e| peer.error(&e))?.into_inner();
-        let (address, sender) = (peer.address.clone(), messages.downgrade());
-        Ok((QuerySender { messages }, QueryAnswers { answers, address, sender }))
+        self.with_login(|| async {
+            let (messages, queue) = mpsc::channel(QUEUE);
+            let peer = self.nodes.current();
+            let opened = CommandsClient::new(self.connection(peer))
+                .max_decoding_message_size(ANSWER_BYTES_MAX)
+                .query_stream(ReceiverStream::new(queue))
+                .await;
+            let answers = opened.map_err(|e| peer.error(&e))?.into_inner();
+            let (address, sender) = (peer.address.clone(), messages.downgrade());
+            Ok((QuerySender { messages }, QueryAnswers { answers, address, sender }))
+        })
+        .await
     }
 }
 

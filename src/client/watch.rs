@@ -27,7 +27,7 @@ const PAUSE_MS: u64 = 20;
 const PAUSE_MAX_MS: u64 = 2_000;
 
 /// A watch of a machine. When its node fails, it resumes at another one, from the next revision: no event is
-/// lost or repeated.
+/// lost or repeated. A client with a password also resumes it when its token expires or is revoked.
 pub struct ClientWatch {
     client: Client,
     machine: String,
@@ -94,6 +94,9 @@ impl ClientWatch {
                 }
                 Err(why) => {
                     let failed = self.open.take();
+                    if matches!(why, Error::Unauthenticated(_)) && self.client.has_password() {
+                        continue;
+                    }
                     if !passes(&why) {
                         return Err(why);
                     }
@@ -153,28 +156,13 @@ impl ClientWatch {
     }
 
     async fn connect_to(&mut self, number: usize) -> Result<(), Error> {
-        self.client.log_in().await?;
-        let peer = &self.client.nodes.nodes[number];
-        let address = peer.address.clone();
-        let (requests, queue) = mpsc::channel(4);
-        let create = Asked::Create(watches::create(ID, &self.machine, &self.spec));
-        let first = requests.send(WatchRequest { request: Some(create) });
-        first.await.map_err(|_| Error::Unavailable("the stream ended before it began".into()))?;
-        let mut client =
-            WatchesClient::new(self.client.connection(peer)).max_decoding_message_size(ANSWER_BYTES_MAX);
-        let opened = tokio::time::timeout(self.client.timeout, client.watch(ReceiverStream::new(queue)));
-        let late = || Error::DeadlineExceeded(format!("{address} did not begin to watch in time"));
-        let responses = opened.await.map_err(|_| late())?.map_err(|e| peer.error(&e))?;
-        let fragments = Fragments::default();
-        let mut open = OpenWatch {
-            requests,
-            responses: responses.into_inner(),
-            number,
-            address: address.clone(),
-            fragments,
-        };
-        let began = tokio::time::timeout(self.client.timeout, open.began()).await;
-        let revision = began.map_err(|_| late())??;
+        self.client.log_in().await.map_err(|why| match why {
+            // The delay after wrong passwords, which may be those of another client, passes by itself.
+            Error::Overloaded(why) => Error::Unavailable(why),
+            why => why,
+        })?;
+        let (client, machine, spec) = (&self.client, &self.machine, &self.spec);
+        let (open, revision) = client.with_login(|| OpenWatch::begin(client, number, machine, spec)).await?;
         self.spec.from = Some(self.spec.from.unwrap_or_default().max(revision));
         if self.progress_wanted {
             open.want_progress();
@@ -198,6 +186,36 @@ fn passes(why: &Error) -> bool {
 }
 
 impl OpenWatch {
+    /// Begins a watch at the client's node `number`. Also returns its first revision.
+    async fn begin(
+        client: &Client,
+        number: usize,
+        machine: &str,
+        spec: &WatchSpec,
+    ) -> Result<(OpenWatch, Revision), Error> {
+        let peer = &client.nodes.nodes[number];
+        let address = peer.address.clone();
+        let (requests, queue) = mpsc::channel(4);
+        let create = Asked::Create(watches::create(ID, machine, spec));
+        let first = requests.send(WatchRequest { request: Some(create) });
+        first.await.map_err(|_| Error::Unavailable("the stream ended before it began".into()))?;
+        let mut watches =
+            WatchesClient::new(client.connection(peer)).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let opened = tokio::time::timeout(client.timeout, watches.watch(ReceiverStream::new(queue)));
+        let late = || Error::DeadlineExceeded(format!("{address} did not begin to watch in time"));
+        let responses = opened.await.map_err(|_| late())?.map_err(|e| peer.error(&e))?;
+        let fragments = Fragments::default();
+        let mut open = OpenWatch {
+            requests,
+            responses: responses.into_inner(),
+            number,
+            address: address.clone(),
+            fragments,
+        };
+        let began = tokio::time::timeout(client.timeout, open.began()).await;
+        Ok((open, began.map_err(|_| late())??))
+    }
+
     /// Waits until the watch has begun, and returns its first revision.
     async fn began(&mut self) -> Result<Revision, Error> {
         match self.response().await? {
