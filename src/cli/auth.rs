@@ -1,8 +1,11 @@
 //! `statehouse auth`, `statehouse login` and `statehouse token`: begins to check who sends requests, and
 //! gives out tokens.
 
+use std::io::Write;
+use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -10,8 +13,13 @@ use super::input::password;
 use super::{Global, duration, output};
 use crate::access::ROOT;
 use crate::id::LogTime;
+use crate::node::Node;
 use crate::proto::v1::change_users_request::Change;
 use crate::proto::v1::{DisableUsers, EnableUsers, Token};
+use crate::time::Clock;
+
+/// How long the token of `serve --rescue-token` is valid.
+const RESCUE_TOKEN_TTL: Duration = Duration::from_hours(1);
 
 /// Begin or end to check who sends requests
 #[derive(Debug, Subcommand)]
@@ -22,7 +30,7 @@ pub enum Auth {
     /// Refuse requests of clients that are not users with the right to send them
     #[command(
         after_help = "The first user gets the role `root`, which allows everything. The password is read \
-        from the terminal, or from standard input.\n\n\
+        from STATEHOUSE_PASSWORD, the terminal or standard input.\n\n\
         Examples:\n  \
         statehouse auth enable\n  \
         statehouse auth enable ann < password.txt\n  \
@@ -49,7 +57,12 @@ impl Auth {
         let client = global.client()?;
         match self {
             Auth::Enable { name: user, certificate } => {
-                let password = if certificate { String::new() } else { password::new(&user)? };
+                let password = match &global.user {
+                    _ if certificate => String::new(),
+                    // The variable has the password of that other user.
+                    Some(other) if *other != user => password::new(&user)?,
+                    _ => password::of_first_user(&user)?,
+                };
                 let enable = EnableUsers { user, password };
                 changed(global, &client.change_users(Change::Enable(enable)).await?)
             }
@@ -79,6 +92,36 @@ pub fn changed(global: &Global, late_nodes: &[String]) -> anyhow::Result<()> {
         let nodes = late_nodes.join(", ");
         output::tell(format_args!("warning: cannot reach {nodes}; until then the former rules apply there"));
     }
+    Ok(())
+}
+
+/// Writes a token of an administrator to a file that only its owner can read: the way back after a lock-out.
+/// It gives nothing away, because the data directory of a node contains the secret that signs tokens.
+pub fn write_rescue_token(node: &Node, path: &Path) -> anyhow::Result<()> {
+    let rules = node.rules();
+    let administrators = rules.users.values().filter(|user| user.roles.iter().any(|role| role == ROOT));
+    let chosen = administrators.min_by_key(|user| user.name != ROOT).filter(|_| rules.settings.enabled);
+    let Some(user) = chosen.map(|user| &user.name) else {
+        output::tell("warning: --rescue-token writes no token, because users are not enabled");
+        return Ok(());
+    };
+    let expires_ms = Clock::start().now().wall_ms + RESCUE_TOKEN_TTL.as_millis() as u64;
+    let token = rules.issue_token(user, expires_ms, node.cluster()).map_err(anyhow::Error::msg)?;
+    let write = || {
+        let path = std::path::absolute(path)?;
+        // A temporary file has the mode 0600, and renaming it follows no link.
+        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+        writeln!(file, "{token}")?;
+        file.persist(&path)?;
+        std::io::Result::Ok(path)
+    };
+    let path =
+        write().with_context(|| format!("cannot write the file of --rescue-token, {}", path.display()))?;
+    output::tell(format_args!(
+        "warning: {} has a token of the administrator {user:?}, valid for an hour: set a password with it, \
+         and start the node without --rescue-token the next time",
+        path.display()
+    ));
     Ok(())
 }
 
