@@ -1,5 +1,9 @@
 //! Users, roles and tokens, on every way into a node.
 
+mod logins;
+mod strangers;
+mod streams;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -18,7 +22,7 @@ use tonic_prost::ProstCodec;
 use crate::authorities::Authority;
 use crate::process::{Done, Node, directory, run_with};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PASSWORD: &str = "correct horse";
 
 /// Runs a command as the user of a token.
@@ -253,9 +257,9 @@ async fn no_method_answers_a_user_without_rights() {
                 let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
                 let code =
                     |called: Result<(), Status>| called.map_or_else(|status| status.code(), |()| Code::Ok);
-                let anonymous = tokio::time::timeout(PATIENCE, call(&channel, &path, None)).await;
+                let anonymous = tokio::time::timeout(TIMEOUT, call(&channel, &path, None)).await;
                 let anonymous = code(anonymous.expect("an answer in time"));
-                let known = tokio::time::timeout(PATIENCE, call(&channel, &path, Some(&stranger))).await;
+                let known = tokio::time::timeout(TIMEOUT, call(&channel, &path, Some(&stranger))).await;
                 let known = code(known.expect("an answer in time"));
                 let is_denied = match &*path {
                     path if OPEN.contains(&path) => true,
@@ -301,7 +305,7 @@ async fn open_streams_end_with_the_right_to_them() {
     let open = Client::connect([&node.client]).await.unwrap();
     let mut before = open.watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();
     let root = enable(&node);
-    let ended = tokio::time::timeout(PATIENCE, before.next()).await.expect("the watch ends by itself");
+    let ended = tokio::time::timeout(TIMEOUT, before.next()).await.expect("the watch ends by itself");
     assert!(matches!(ended, Err(Error::Unauthenticated(_))), "{ended:?}");
 
     let token = add(&node, &root, "ann", &[&["read", "write", "--prefix", "a/"]]);
@@ -315,7 +319,7 @@ async fn open_streams_end_with_the_right_to_them() {
         RangeRequest { key: key.into(), ..RangeRequest::default() }.to_envelope()
     };
     run_as(&node, &root, &["kv", "put", "a/b", "1"]).ok();
-    let event = tokio::time::timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
+    let event = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();
     assert!(matches!(event, Watched::Events(_)), "{event:?}");
     queries.send(1, "kv", get("a/b"), Consistency::Linearizable).await.unwrap();
     assert!(answers.next().await.unwrap().unwrap().1.is_ok());
@@ -324,7 +328,7 @@ async fn open_streams_end_with_the_right_to_them() {
 
     run_as(&node, &root, &["role", "revoke", "ann", "read", "--prefix", "a/"]).ok();
     run_as(&node, &root, &["kv", "put", "a/c", "secret"]).ok();
-    let ended = tokio::time::timeout(PATIENCE, watch.next()).await.expect("the watch ends by itself");
+    let ended = tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the watch ends by itself");
     assert!(matches!(ended, Err(Error::Denied(_))), "{ended:?}");
     queries.send(3, "kv", get("a/b"), Consistency::Linearizable).await.unwrap();
     assert!(matches!(answers.next().await.unwrap().unwrap().1, Err(Error::Denied(_))));
@@ -368,7 +372,7 @@ fn a_node_changes_nothing_before_it_knows_the_rules() {
     let run = |arguments: &[&str]| {
         run_with(crate::process::program().args(arguments).args(["--endpoints", &free]), b"")
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while run(&["member", "list"]).code != 0 && Instant::now() < deadline {}
     let refused = [&["role", "add", "mine"][..], &["machine", "create", "mine", "--module", "builtin:kv"]];
     let done = refused.map(run);
