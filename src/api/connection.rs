@@ -154,7 +154,12 @@ async fn serve_connection<S>(
             ended = &mut connection => ended,
             () = port_closed.changed().then(|_| grace) => {
                 connection.as_mut().graceful_shutdown();
-                connection.await
+                tokio::select! {
+                    biased;
+                    ended = connection => ended,
+                    // The sender is dropped when the server gives up waiting.
+                    _ = port_closed.changed() => Ok(()),
+                }
             }
         };
         if let Err(error) = ended {

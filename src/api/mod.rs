@@ -146,8 +146,8 @@ impl ServiceContext {
         }
         self.node.ready()?;
         if !*self.machines_answer.borrow() {
-            let why = "modules of its machines are being compiled, or the machine behind the etcd API does \
-                not answer yet";
+            let why = "its machines are being created, compiled or brought up to date, or the one behind the \
+                etcd API does not answer yet";
             return Err(Error::Unavailable(why.into()));
         }
         self.node.check_majority()
@@ -303,6 +303,8 @@ impl Server {
     /// # Errors
     /// `FailedPrecondition` if the descriptors of the services cannot be decoded.
     pub fn start(self, node: Node, limits: Limits) -> Result<Running, Error> {
+        let ports = [Some(&self.client), self.http.as_ref(), self.etcd.as_ref().map(|(port, _)| port)];
+        ports.into_iter().filter_map(|port| port?.tls.clone()).for_each(|tls| node.monitor_tls(tls));
         let (stop, stopping) = watch::channel(false);
         let (answers, machines_answer) = watch::channel(false);
         let ready = machines_answer.clone();
@@ -325,18 +327,21 @@ impl Server {
         let limit = ConnectionLimit::of_clients();
         let served =
             connection::serve(self.client, Protocols::Http2, limit.clone(), admitting, context.clone());
-        let mut tasks = vec![tokio::spawn(served)];
+        let mut tasks = vec![tokio::spawn(context.node.supervised(served))];
         if let Some(port) = self.http {
             let console = console::routes(context.clone(), services, context.requires_certificates);
             let pages = http::routes(context.clone()).merge(console);
-            tasks.push(tokio::spawn(http::serve(port, pages, context.clone())));
+            tasks.push(tokio::spawn(context.node.supervised(http::serve(port, pages, context.clone()))));
         }
         let etcd_machine = self.etcd.as_ref().map(|(_, machine)| machine.clone());
-        tokio::spawn(readiness::follow(context.node.clone(), etcd_machine, answers, context.stopping()));
+        let follow = readiness::follow(context.node.clone(), etcd_machine, answers, context.stopping());
+        tokio::spawn(context.node.supervised(follow));
         if let Some((port, machine)) = self.etcd {
             let service = etcd::services(&context, &machine);
-            let services = SiteGuard { service, sites: Arc::new(self.sites), context: context.clone() };
-            tasks.push(tokio::spawn(connection::serve(port, Protocols::Http1And2, limit, services, context)));
+            let service = readiness::AfterStart { service, context: context.clone() };
+            let service = SiteGuard { service, sites: Arc::new(self.sites), context: context.clone() };
+            let served = connection::serve(port, Protocols::Http1And2, limit, service, context.clone());
+            tasks.push(tokio::spawn(context.node.supervised(served)));
         }
         Ok(Running { stop, tasks, ready, stop_wait: Duration::from_millis(limits.stop_wait_ms) })
     }

@@ -20,7 +20,7 @@ use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{FallibleAccept, TlsAcceptor};
 
-use crate::tls::{self, TlsServer};
+use crate::tls::{self, RevocationCheck, TlsServer};
 
 /// Time limit of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,6 +66,7 @@ pub struct SecureSocket {
     client: Option<SocketAddr>,
     certificate: Arc<OnceLock<Arc<str>>>,
     timeout: Pin<Box<Sleep>>,
+    revocation: Option<RevocationCheck>,
 }
 
 enum Phase {
@@ -86,6 +87,7 @@ impl ClientSocket {
             server: server.clone(),
             certificate: Arc::default(),
             timeout: Box::pin(tokio::time::sleep(HANDSHAKE_TIMEOUT)),
+            revocation: None,
         }))
     }
 
@@ -124,6 +126,7 @@ impl SecureSocket {
                         // Set only here, once for each connection.
                         let _ = self.certificate.set(tls::certificate_user(own).unwrap_or_default().into());
                     }
+                    self.revocation = self.server.revocation_check(stream.get_ref().1);
                     Phase::Open(stream)
                 }
                 Err(error) => {
@@ -136,6 +139,7 @@ impl SecureSocket {
                 }
             };
         }
+        self.revocation.as_mut().map_or(Ok(()), RevocationCheck::run)?;
         match &mut self.phase {
             Phase::Open(stream) => Poll::Ready(Ok(Pin::new(stream))),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
