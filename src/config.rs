@@ -283,6 +283,10 @@ pub struct ConfigFile {
     pub etcd_machine: Option<String>,
     /// `listen.etcd_advertise`
     pub etcd_advertise: Vec<String>,
+    /// `listen.etcd_origins`
+    pub etcd_origins: Vec<String>,
+    /// `listen.etcd_hosts`
+    pub etcd_hosts: Vec<String>,
     /// `otlp`
     pub otlp: Option<String>,
     /// `listen.advertise`
@@ -377,7 +381,8 @@ const ROOT_KEYS: &str = "data_dir, name, bootstrap, first_machine, join, otlp, [
 const TLS_KEYS: &str = "auto, cert, key, client_ca, peer_cert, peer_key, peer_ca, peer_names";
 
 /// Keys of `[listen]`, for error messages.
-const LISTEN_KEYS: &str = "client, peer, http, advertise, etcd, etcd_machine, etcd_advertise";
+const LISTEN_KEYS: &str =
+    "client, peer, http, advertise, etcd, etcd_machine, etcd_advertise, etcd_origins, etcd_hosts";
 
 struct ConfigReader<'t> {
     text: &'t str,
@@ -428,6 +433,9 @@ impl ConfigReader<'_> {
                 "etcd" => file.etcd = self.address("listen.etcd", value),
                 "etcd_machine" => file.etcd_machine = self.text("listen.etcd_machine", value),
                 "etcd_advertise" => file.etcd_advertise = self.client_urls("listen.etcd_advertise", value),
+                // The server checks these two.
+                "etcd_origins" => file.etcd_origins = self.list("listen.etcd_origins", value, as_written),
+                "etcd_hosts" => file.etcd_hosts = self.list("listen.etcd_hosts", value, as_written),
                 "advertise" => {
                     file.advertise = self.read("listen.advertise", value, address::advertised);
                 }
@@ -648,6 +656,10 @@ impl ConfigReader<'_> {
         let found = value.get_ref().type_str();
         self.error(value.span().start, format!("`{key}` has the type {found}; it must be {expected}"));
     }
+}
+
+fn as_written(text: &str) -> Result<String, String> {
+    Ok(text.to_owned())
 }
 
 /// Checks that `address` has the form `host:port`.

@@ -13,7 +13,7 @@ use super::telemetry::Collector;
 use super::tls::{self, NodeTls};
 use super::{Global, Usage, client_urls, output, signals, telemetry};
 use crate::address::{self, host_and_port};
-use crate::api::Server;
+use crate::api::{self, Server};
 use crate::cli::ExitCode;
 use crate::client::Client;
 use crate::config::{self, ConfigFile, EtcdListen, Listen};
@@ -57,6 +57,14 @@ pub struct Serve {
     /// --etcd, because it is 0.0.0.0 or behind a proxy
     #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = config::client_url)]
     etcd_advertise: Vec<String>,
+    /// Web pages that may use etcd's API as JSON, such as `https://app.example.com`, separated by commas; *
+    /// allows all [default: none]
+    #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = api::parse_origin)]
+    etcd_origins: Vec<String>,
+    /// Host names under which etcd's API as JSON is served without TLS, besides IP addresses, localhost and
+    /// the advertised names; * allows all
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = api::parse_host)]
+    etcd_hosts: Vec<String>,
     /// Begin a new cluster without a machine, unless --etcd needs one
     #[arg(long)]
     no_machine: bool,
@@ -74,6 +82,10 @@ pub struct Serve {
     /// separated by commas, are tried in turn. A member finds the other nodes through them if they have moved
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address::server)]
     join: Vec<String>,
+    /// Write a token of an administrator, valid for an hour, to this new file: the way back in when all
+    /// passwords are lost
+    #[arg(long, value_name = "FILE")]
+    rescue_token: Option<PathBuf>,
     /// Configuration file; flags take precedence over it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -121,6 +133,7 @@ impl Serve {
         let audit = audit::of_node(&file.audit)?;
         let backups = self.backups.schedule(&file.backup)?;
         let mut server = Server::bind(&listen).await?;
+        server = server.with_gateway_sites(&file.etcd_origins, &file.etcd_hosts)?;
         if let Some(audit) = audit {
             server = server.with_audit_log(&audit)?;
         }
@@ -133,6 +146,9 @@ impl Serve {
             }
             started => started?,
         };
+        if let Some(path) = &self.rescue_token {
+            super::auth::write_rescue_token(&service.node, path)?;
+        }
         if let Some((repository, schedule)) = backups {
             service.node.schedule_backups(repository, schedule);
         }
@@ -147,6 +163,7 @@ impl Serve {
             Some(path) => read(path)?,
             None => ConfigFile::default(),
         };
+        let list = |flag: &[String], file: Vec<String>| if flag.is_empty() { file } else { flag.to_vec() };
         Ok(ConfigFile {
             data_dir: self.data_dir.clone().or(file.data_dir),
             name: self.name.clone().or(file.name),
@@ -156,17 +173,16 @@ impl Serve {
                 (_, Some(_)) => Some(true),
                 _ => file.first_machine,
             },
-            join: if self.join.is_empty() { file.join } else { self.join.clone() },
+            join: list(&self.join, file.join),
             advertise: self.advertise.clone().or(file.advertise),
             client: self.client.clone().or(file.client),
             peer: self.peer.clone().or(file.peer),
             http: self.http.clone().or(file.http),
             etcd: self.etcd.clone().or(file.etcd),
             etcd_machine: self.machine.clone().or(file.etcd_machine),
-            etcd_advertise: match &self.etcd_advertise[..] {
-                [] => file.etcd_advertise,
-                urls => urls.to_vec(),
-            },
+            etcd_advertise: list(&self.etcd_advertise, file.etcd_advertise),
+            etcd_origins: list(&self.etcd_origins, file.etcd_origins),
+            etcd_hosts: list(&self.etcd_hosts, file.etcd_hosts),
             otlp: self.otlp.clone().or(file.otlp),
             tls: self.tls.merged(file.tls),
             audit: self.audit.merged(file.audit),
@@ -243,11 +259,14 @@ mod tests {
             etcd: None,
             machine: None,
             etcd_advertise: Vec::new(),
+            etcd_origins: Vec::new(),
+            etcd_hosts: Vec::new(),
             no_machine: false,
             otlp: None,
             advertise: None,
             bootstrap: false,
             join: Vec::new(),
+            rescue_token: None,
             config: None,
             tls: NodeTls::default(),
             audit: NodeAudit::default(),
