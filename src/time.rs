@@ -4,6 +4,8 @@
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use prost::Message;
+
 /// A reading of the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
@@ -34,6 +36,35 @@ impl Clock {
     /// Nanoseconds since the clock was started: for measuring, never for decisions that replicas share.
     pub fn elapsed_ns(&self) -> u64 {
         self.origin.elapsed().as_nanos() as u64
+    }
+}
+
+/// The wall clock's offset from the timestamp of a batch, for restores to a time of day. The two differ once
+/// a computer's clock was corrected, because the log's clock does not jump.
+///
+/// It is encoded as a further field of the batch, which machines do not decode.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct WallOffset {
+    #[prost(sint64, tag = "15")]
+    offset_ms: i64,
+}
+
+impl WallOffset {
+    /// Smaller offsets are noise, and are not recorded.
+    const MIN_MS: u64 = 10;
+
+    /// Adds the offset to an encoded batch with the timestamp `stamp_ms`.
+    pub(crate) fn append(batch: &mut Vec<u8>, stamp_ms: u64, now: Now) {
+        if now.wall_ms.abs_diff(stamp_ms) >= WallOffset::MIN_MS {
+            let field = WallOffset { offset_ms: now.wall_ms.wrapping_sub(stamp_ms) as i64 }.encode_to_vec();
+            batch.reserve_exact(field.len());
+            batch.extend(field);
+        }
+    }
+
+    /// The leader's wall clock when it wrote an encoded batch with the timestamp `stamp_ms`.
+    pub(crate) fn wall_ms(batch: &[u8], stamp_ms: u64) -> Result<u64, prost::DecodeError> {
+        Ok(stamp_ms.saturating_add_signed(WallOffset::decode(batch)?.offset_ms))
     }
 }
 

@@ -3,9 +3,10 @@
 //! | name | content |
 //! | --- | --- |
 //! | `backups/ID.manifest` | a [`Manifest`], written last |
+//! | `backups/ID.coverage` | its [`Coverage`], rewritten as long as the archived log continues it |
 //! | `chunks/HH/HASH` | a part of a state or a component, which backups share |
 //! | `log/CLUSTER-GROUP/FIRST-LAST` | a [`LogSegment`] with the entries of these indexes |
-//! | `locks/NAME/HOLDER` | see `lock` |
+//! | `locks/NAME/HOLDER`, `backups/HOLDER.reader` | see `lock` |
 //!
 //! Must never delete an object with another name.
 
@@ -16,8 +17,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 
-use super::OnProgress;
-use super::messages::{Content, LogSegment, Manifest};
+use super::messages::{Content, Coverage, LogSegment, Manifest};
 use super::store::Objects;
 use crate::error::Error;
 
@@ -29,8 +29,28 @@ pub struct Repository {
     pub(super) objects: Objects,
 }
 
+/// The manifests of a repository, with their coverage.
+#[derive(Default)]
+pub(crate) struct Inventory {
+    /// The backups that can be read, the oldest first.
+    pub backups: Vec<Manifest>,
+    /// The ids of the other backups, each with its error.
+    pub unreadable: Vec<(String, Error)>,
+    /// By the id of the backup.
+    pub(super) coverage: HashMap<String, Coverage>,
+    /// The errors of the coverage that cannot be read.
+    pub(super) coverage_errors: Vec<Error>,
+}
+
+impl Inventory {
+    /// The errors of all objects that cannot be read.
+    pub fn errors(&self) -> impl Iterator<Item = &Error> {
+        self.unreadable.iter().map(|(_, why)| why).chain(&self.coverage_errors)
+    }
+}
+
 /// Identifies an archived part of a machine's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SegmentName {
     pub cluster: u64,
     pub group: u64,
@@ -63,8 +83,20 @@ pub(super) fn chunk_object(hash: &[u8]) -> String {
     format!("chunks/{hash:.2}/{hash}")
 }
 
-pub(super) fn manifest_object(manifest: &Manifest) -> String {
-    format!("backups/{}.manifest", manifest.id())
+pub(super) fn manifest_object(id: &str) -> String {
+    format!("backups/{id}.manifest")
+}
+
+pub(super) fn coverage_object(id: &str) -> String {
+    format!("backups/{id}.coverage")
+}
+
+/// The ids in the names of the objects with this extension.
+pub(super) fn ids<'a>(listed: &'a [(String, i64)], extension: &'a str) -> impl Iterator<Item = &'a str> {
+    let ids =
+        listed.iter().filter_map(move |(name, _)| name.strip_prefix("backups/")?.strip_suffix(extension));
+    // Copies that went through macOS have a hidden file beside each real one.
+    ids.filter(|id| !id.starts_with('.') && !id.contains("/."))
 }
 
 impl Repository {
@@ -78,24 +110,51 @@ impl Repository {
         Ok(Repository { objects: Objects::open(location, true)? })
     }
 
-    /// All backups, the oldest first.
-    pub async fn backups(&self) -> Result<Vec<Manifest>, Error> {
-        let mut names = self.objects.list("backups").await?;
-        // Copies that went through macOS have a hidden file beside each real one.
-        names.retain(|(name, _)| name.ends_with(".manifest") && !name.contains("/."));
-        stream::iter(names).map(|(name, _)| self.message(name)).buffered(REQUESTS_MAX).try_collect().await
+    /// The absolute path of the directory, or the URL.
+    pub(crate) fn location(&self) -> &str {
+        &self.objects.location
     }
 
-    /// Reads every chunk that a backup needs, and the archived log. Returns the errors of the objects that
-    /// are missing or damaged.
-    pub async fn verify(&self, progress: OnProgress<'_>) -> Result<Vec<Error>, Error> {
-        let chunks = stream::iter(chunks_of(&self.backups().await?)).map(|hash| self.chunk(hash));
-        let segments = stream::iter(self.segments().await?)
-            .map(|name| async move { self.objects.get(&name.object()).await });
-        let read = chunks.buffered(REQUESTS_MAX).chain(segments.buffered(REQUESTS_MAX));
-        let errors =
-            read.filter_map(|read| async { read.map(|data| progress("verifying", data.len() as u64)).err() });
-        Ok(errors.collect().await)
+    /// All backups that can be read, the oldest first. [`verify`](Repository::verify) reports the others.
+    pub async fn backups(&self) -> Result<Vec<Manifest>, Error> {
+        Ok(self.inventory().await?.backups)
+    }
+
+    /// Reads all manifests and their coverage. One that cannot be read does not affect the others.
+    pub(crate) async fn inventory(&self) -> Result<Inventory, Error> {
+        let (listed, mut inventory) = (self.objects.list("backups").await?, Inventory::default());
+        let manifests = Vec::from_iter(ids(&listed, ".manifest").map(str::to_owned));
+        let known: HashSet<&str> = ids(&listed, ".manifest").collect();
+        let covered = ids(&listed, ".coverage").filter(|id| known.contains(id)).map(str::to_owned).collect();
+        for (id, read) in self.messages(manifests, manifest_object).await {
+            match read {
+                Ok(manifest) => inventory.backups.push(manifest),
+                Err(why) => inventory.unreadable.push((id, why)),
+            }
+        }
+        inventory.backups.sort_by_key(|backup| backup.time_ms);
+        for (id, read) in self.messages(covered, coverage_object).await {
+            match read {
+                Ok(coverage) => drop(inventory.coverage.insert(id, coverage)),
+                Err(why) => inventory.coverage_errors.push(why),
+            }
+        }
+        Ok(inventory)
+    }
+
+    /// Reads an object for each id. Leaves out those that were pruned since they were listed.
+    async fn messages<M: Message + Default>(
+        &self,
+        ids: Vec<String>,
+        object: fn(&str) -> String,
+    ) -> Vec<(String, Result<M, Error>)> {
+        let reads = stream::iter(ids).map(|id| async move {
+            let read = self.message(object(&id)).await;
+            (id, read)
+        });
+        let mut read: Vec<_> = reads.buffered(REQUESTS_MAX).collect().await;
+        read.retain(|(_, read)| !matches!(read, Err(Error::NotFound(_))));
+        read
     }
 
     /// The hashes of all chunks.
@@ -112,7 +171,7 @@ impl Repository {
         stream::iter(content.chunks.clone()).map(|hash| self.chunk(hash)).buffered(REQUESTS_MAX).boxed()
     }
 
-    async fn chunk(&self, hash: Bytes) -> Result<Bytes, Error> {
+    pub(super) async fn chunk(&self, hash: Bytes) -> Result<Bytes, Error> {
         let name = chunk_object(&hash);
         let chunk = self.objects.get(&name).await?;
         if blake3::hash(&chunk) == *hash { Ok(chunk) } else { Err(self.objects.damaged(&name)) }
@@ -124,48 +183,22 @@ impl Repository {
     }
 
     pub(super) async fn segment(&self, name: SegmentName) -> Result<LogSegment, Error> {
-        self.message(name.object()).await
+        let segment: LogSegment = self.message(name.object()).await?;
+        let is_as_named = segment.entries.iter().map(|entry| entry.index).eq(name.first..=name.last);
+        if is_as_named { Ok(segment) } else { Err(self.objects.damaged(&name.object())) }
     }
 
     async fn message<M: Message + Default>(&self, name: String) -> Result<M, Error> {
         M::decode(self.objects.get(&name).await?).map_err(|_| self.objects.damaged(&name))
     }
 
-    /// Deletes the backups in the series of `newest` that are older than its last `keep`, and then the chunks
-    /// and segments that no backup needs. The caller has the lock.
-    pub(super) async fn prune(&self, newest: &Manifest, keep: usize) -> Result<(), Error> {
-        let backups = self.backups().await?;
-        let series =
-            backups.iter().rev().filter(|backup| backup.is_in_series_with(newest) && !backup.interim);
-        let since_ms = series.take(keep).last().map_or(0, |oldest| oldest.time_ms);
-        let (old, kept): (Vec<_>, Vec<_>) = backups
-            .into_iter()
-            .partition(|backup| backup.is_in_series_with(newest) && backup.time_ms < since_ms);
-        self.delete(old.iter().map(manifest_object).collect()).await?;
-
-        let mut oldest_index = HashMap::new();
-        for backup in &kept {
-            for machine in &backup.machines {
-                let oldest = oldest_index.entry((backup.cluster, machine.group)).or_insert(u64::MAX);
-                *oldest = machine.head()?.index.0.min(*oldest);
-            }
-        }
-        let mut segments = self.segments().await?;
-        segments.retain(|name| {
-            oldest_index.get(&(name.cluster, name.group)).is_none_or(|index| name.last <= *index)
-        });
-        self.delete(segments.iter().map(SegmentName::object).collect()).await?;
-        let unused =
-            self.chunks().await?.difference(&chunks_of(&kept)).map(|hash| chunk_object(hash)).collect();
-        self.delete(unused).await
-    }
-
-    async fn delete(&self, names: Vec<String>) -> Result<(), Error> {
+    pub(super) async fn delete(&self, names: Vec<String>) -> Result<(), Error> {
         let deletions = stream::iter(names).map(|name| async move { self.objects.delete(&name).await });
         deletions.buffer_unordered(REQUESTS_MAX).try_collect().await
     }
 }
 
-fn chunks_of(backups: &[Manifest]) -> HashSet<Bytes> {
+/// The hashes of the chunks that the backups need.
+pub(super) fn chunks_of(backups: &[Manifest]) -> HashSet<Bytes> {
     backups.iter().flat_map(Manifest::contents).flat_map(|content| content.chunks.clone()).collect()
 }

@@ -1,4 +1,7 @@
-//! Restores a backup: chooses it, and sends its modules, states, archived log and users to a cluster.
+//! Restores a backup: sends its modules, states, archived log and users to a cluster.
+//!
+//! Promises: a restore that may not have reached the requested moment fails, or returns a warning with the
+//! times that the backups cover.
 
 use std::collections::HashSet;
 
@@ -6,45 +9,27 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use prost::Message;
 
+use super::coverage::SegmentIndex;
 use super::messages::{
     Content, Cursor, LogSegment, Manifest, Piece, RestoreMachine, SavedMachine, SavedRules,
 };
-use super::repository::{Repository, SegmentName};
-use super::{BackupEndpoint, ImportStep, OnProgress, PIECE_BYTES, describe, timestamp};
+use super::repository::{Inventory, Repository};
+use super::selection::{RestoreOptions, RestorePoint};
+use super::{BackupEndpoint, ImportStep, OnProgress, PIECE_BYTES, describe, lock, timestamp};
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::batch::Batch;
+use crate::time::WallOffset;
 
-/// The moment to go back to.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum RestorePoint {
-    /// The newest backup, and all of the log that was archived after it.
-    #[default]
-    Latest,
-    /// The backup with this id, without the log.
-    Backup(String),
-    /// This time of the log's clock, in milliseconds since the Unix epoch.
-    Time(u64),
-    /// This index of the machine's log.
-    Index(u64),
-}
-
-/// What to restore.
-#[derive(Clone, Debug, Default)]
-pub struct RestoreOptions {
-    /// The moment to go back to.
-    pub point: RestorePoint,
-    /// Only the machine with the first name, under the second.
-    pub machine: Option<(String, String)>,
-    /// Lets sessions and watches continue. Only right if no client has seen a later state.
-    pub keep_history: bool,
-}
+/// A message names at most this many machines.
+const NAMES_MAX: usize = 5;
 
 /// The result of a restore.
 #[derive(Clone, Debug)]
 pub struct Restored {
     /// The id of the backup.
     pub backup: String,
+    /// The id of the cluster from which it was taken.
+    pub cluster: u64,
     /// The new machines.
     pub machines: Vec<RestoredMachine>,
     /// The number of restored users.
@@ -71,9 +56,21 @@ pub async fn restore(
     options: &RestoreOptions,
     progress: OnProgress<'_>,
 ) -> Result<Restored, Error> {
-    let backups = repository.backups().await?;
-    let backup = options.choose(repository, &backups)?;
+    lock::reading(&repository.objects, Box::pin(restore_protected(cluster, repository, options, progress)))
+        .await
+}
+
+async fn restore_protected(
+    cluster: &impl BackupEndpoint,
+    repository: &Repository,
+    options: &RestoreOptions,
+    progress: OnProgress<'_>,
+) -> Result<Restored, Error> {
+    let (inventory, segments) = &repository.survey().await?;
+    let backup = options.select(repository, inventory)?;
     let present = describe(cluster).await?;
+    let version = present.cluster_version;
+    check_version(backup.cluster_version, version)?;
     let machines = options.machines_of(backup);
     let taken: HashSet<&String> = present.machines.iter().map(|machine| &machine.name).collect();
     if let Some(SavedMachine { name, .. }) = machines.iter().find(|machine| taken.contains(&machine.name)) {
@@ -82,16 +79,27 @@ pub async fn restore(
              --machine NAME --as NEW. Nothing was restored"
         )));
     }
-    let mut segments = repository.segments().await?;
-    segments.retain(|segment| segment.cluster == backup.cluster);
     let modules = present.modules.into_iter().map(|module| module.digest).collect();
-    let mut restorer =
-        Restorer { cluster, repository, options, progress, backups: &backups, backup, segments, modules };
-    let warnings = Vec::from_iter(backup.check_complete().err().map(|why| why.to_string()));
-    let mut restored = Restored { backup: backup.id(), machines: Vec::new(), users: 0, warnings };
+    let mut restorer = Restorer {
+        cluster,
+        version,
+        repository,
+        options,
+        progress,
+        inventory,
+        backup,
+        segments,
+        modules,
+        uncertain: Vec::new(),
+    };
+    let errors = inventory.errors().cloned().chain(backup.check_complete().err());
+    let warnings = errors.map(|why| why.to_string()).collect();
+    let mut restored =
+        Restored { backup: backup.id(), cluster: backup.cluster, machines: Vec::new(), users: 0, warnings };
     for machine in machines {
         restored.machines.push(restorer.machine(machine).await?);
     }
+    restored.warnings.extend(restorer.shortfall());
     if options.machine.is_some() {
         return Ok(restored);
     }
@@ -113,75 +121,31 @@ pub async fn restore(
     Ok(restored)
 }
 
-impl RestoreOptions {
-    /// The backup to start from: the newest that fits. One of the whole cluster is preferred unless a machine
-    /// is asked for.
-    pub fn choose<'b>(
-        &self,
-        repository: &Repository,
-        backups: &'b [Manifest],
-    ) -> Result<&'b Manifest, Error> {
-        let fits = |backup: &&Manifest| {
-            let machines = self.machines_of(backup);
-            let is_early_enough = match &self.point {
-                RestorePoint::Latest => true,
-                RestorePoint::Backup(id) => backup.id() == *id,
-                RestorePoint::Time(time_ms) => backup.time_ms <= *time_ms,
-                RestorePoint::Index(index) => {
-                    machines.iter().all(|machine| machine.head().is_ok_and(|head| head.index.0 <= *index))
-                }
-            };
-            is_early_enough && (self.machine.is_none() || !machines.is_empty())
-        };
-        let rank = |backup: &&Manifest| (self.machine.is_some() || backup.only.is_empty(), backup.time_ms);
-        let backup = backups.iter().filter(fits).max_by_key(rank).ok_or_else(|| {
-            let location = &repository.objects.location;
-            let of = self
-                .machine
-                .as_ref()
-                .map(|(name, _)| format!(" of the machine {name:?}"))
-                .unwrap_or_default();
-            let when = match &self.point {
-                RestorePoint::Latest => String::new(),
-                RestorePoint::Backup(id) => format!(" with the id {id:?}"),
-                RestorePoint::Time(time_ms) => format!(" from before {}", timestamp(*time_ms)),
-                RestorePoint::Index(index) => format!(" from before index {index}"),
-            };
-            Error::NotFound(format!(
-                "there is no backup{of}{when} in {location}: see `statehouse backup {location} --list`"
-            ))
-        })?;
-        if backup.cluster_version > ClusterVersion::NEWEST.0 {
-            return Err(Error::FailedPrecondition(format!(
-                "the backup {} is of cluster version {}, and this release supports versions up to {}: use a \
-                 later release",
-                backup.id(),
-                backup.cluster_version,
-                ClusterVersion::NEWEST
-            )));
-        }
-        Ok(backup)
+/// Refuses data of a later version than the cluster's, which its replicas might apply in different ways.
+fn check_version(of_data: u64, of_cluster: u64) -> Result<(), Error> {
+    if of_data <= of_cluster {
+        return Ok(());
     }
-
-    /// The machines to restore, under their new names.
-    fn machines_of(&self, backup: &Manifest) -> Vec<SavedMachine> {
-        let Some((name, new_name)) = &self.machine else { return backup.machines.clone() };
-        let found = backup.machines.iter().filter(|machine| machine.name == *name);
-        found.map(|machine| SavedMachine { name: new_name.clone(), ..machine.clone() }).collect()
-    }
+    Err(Error::FailedPrecondition(format!(
+        "the backup is of cluster version {of_data}, and this cluster has {of_cluster}: it rises once every \
+         node is connected and upgraded"
+    )))
 }
 
 struct Restorer<'a, C> {
     cluster: &'a C,
+    /// The version of that cluster.
+    version: u64,
     repository: &'a Repository,
     options: &'a RestoreOptions,
     progress: OnProgress<'a>,
-    backups: &'a [Manifest],
+    inventory: &'a Inventory,
     backup: &'a Manifest,
-    /// The archived log of the backup's cluster.
-    segments: Vec<SegmentName>,
+    segments: &'a SegmentIndex,
     /// The digests of the modules that the cluster has.
     modules: HashSet<Bytes>,
+    /// The restored machines that may have changed between their last archived entry and the requested time.
+    uncertain: Vec<String>,
 }
 
 impl<C: BackupEndpoint> Restorer<'_, C> {
@@ -207,8 +171,9 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
         if !self.modules.insert(Bytes::copy_from_slice(digest)) {
             return Ok(());
         }
+        let backups = &self.inventory.backups;
         let module =
-            self.backups.iter().flat_map(|backup| &backup.modules).rfind(|module| module.digest == digest);
+            backups.iter().flat_map(|backup| &backup.modules).rfind(|module| module.digest == digest);
         let module = module.ok_or_else(|| {
             Error::NotFound(format!(
                 "no backup has the module {}: push it first, or choose an earlier time",
@@ -236,9 +201,9 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
             RestorePoint::Time(time_ms) => (u64::MAX, time_ms),
             RestorePoint::Index(index) => (index, u64::MAX),
         };
-        let names = Vec::from_iter(self.segments.iter().copied().filter(|name| name.group == group));
+        let names = self.segments.of(self.backup.cluster, group);
         let mut is_reached = at.index == index_max;
-        for &name in &names {
+        for &name in names {
             if is_reached || !(name.first..=name.last).contains(&(at.index + 1)) {
                 continue;
             }
@@ -246,14 +211,18 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
             let known = (at.index + 1 - name.first) as usize;
             for entry in self.repository.segment(name).await?.entries.into_iter().skip(known) {
                 let batch = Batch::read(entry.batch.clone())?;
-                is_reached |= batch.time_ms > time_ms_max;
+                let wall_ms = WallOffset::wall_ms(&entry.batch, batch.time_ms)
+                    .map_err(|_| self.repository.objects.damaged(&name.object()))?;
+                is_reached |= wall_ms > time_ms_max;
                 if is_reached {
                     break;
                 }
+                check_version(batch.version, self.version)?;
                 if let Some(module) = batch.upgrade() {
                     self.module(&module.0).await?;
                 }
-                (at.index, at.time_ms) = (entry.index, at.time_ms.max(batch.time_ms));
+                // An entry without a batch has no time.
+                (at.index, at.time_ms) = (entry.index, if wall_ms == 0 { at.time_ms } else { wall_ms });
                 is_reached = at.index == index_max;
                 segment.entries.push(entry);
             }
@@ -261,24 +230,107 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
                 [&(segment.encoded_len() as u32).to_le_bytes()[..], &segment.encode_to_vec()].concat();
             self.send(cursor, &at.name, framed.into()).await?;
         }
-        let has_gap = names.iter().any(|name| name.last > at.index) || self.has_state_after(group, at.index);
-        if !is_reached && (has_gap || index_max < u64::MAX) {
+        if is_reached || self.was_last_at(group, at.index, time_ms_max) {
+            return Ok(());
+        }
+        if index_max < u64::MAX || self.has_entries_after(group, at.index) {
             return Err(Error::NotFound(format!(
                 "the archived log of {:?} ends at index {} ({}), before the requested point: choose an \
-                 earlier one, or a backup with --id",
+                 earlier one, or a backup with --id. {}",
                 at.name,
                 at.index,
-                timestamp(at.time_ms)
+                timestamp(at.time_ms),
+                self.covered_around(time_ms_max)
             )));
         }
+        self.uncertain.push(at.name.clone());
         Ok(())
     }
 
-    /// Whether a backup proves that the machine had entries after `index`.
-    fn has_state_after(&self, group: u64, index: u64) -> bool {
-        let series = self.backups.iter().filter(|other| other.is_in_series_with(self.backup));
+    /// For each coverage that includes the machine, its end and the machine's last index at that time.
+    fn covered_indexes(&self, group: u64) -> impl Iterator<Item = (u64, u64)> {
+        let covered = self.inventory.covered().filter(|(backup, _)| backup.cluster == self.backup.cluster);
+        covered.filter_map(move |(backup, coverage)| {
+            let saved = backup.machines.iter().find(|machine| machine.group == group)?.head().ok()?.index.0;
+            Some((coverage.until_ms, coverage.last_indexes.get(&group).copied().unwrap_or(saved)))
+        })
+    }
+
+    /// Whether it is known that the machine had no entry after `index` at this time.
+    fn was_last_at(&self, group: u64, index: u64, time_ms: u64) -> bool {
+        (time_ms == self.backup.moment_ms() && !self.backup.interim)
+            || self.covered_indexes(group).any(|(until_ms, last)| until_ms >= time_ms && last <= index)
+    }
+
+    /// Whether the repository proves that the machine had entries after `index`.
+    fn has_entries_after(&self, group: u64, index: u64) -> bool {
+        let series = self.inventory.backups.iter().filter(|other| other.is_in_series_with(self.backup));
         let mut states = series.flat_map(|backup| &backup.machines).filter(|machine| machine.group == group);
         states.any(|machine| machine.head().is_ok_and(|head| head.index.0 > index))
+            || self.segments.of(self.backup.cluster, group).iter().any(|name| name.last > index)
+            || self.covered_indexes(group).any(|(_, last)| last > index)
+    }
+
+    /// The warning for a restore that may differ from what the cluster had at the requested point.
+    fn shortfall(&self) -> Option<String> {
+        let time_ms = match self.options.point {
+            RestorePoint::Time(time_ms) => time_ms,
+            RestorePoint::Backup(_) if self.backup.interim => {
+                return Some(format!(
+                    "{} is an interim backup, in which machines may have the states of earlier ones: for the \
+                     state at its time, restore with --to {}",
+                    self.backup.id(),
+                    timestamp(self.backup.moment_ms())
+                ));
+            }
+            _ => return None,
+        };
+        let mut doubts = Vec::from_iter(self.catalog_doubt(time_ms));
+        if !self.uncertain.is_empty() {
+            doubts.push(format!("later changes of {} may be missing", listed(&self.uncertain)));
+        }
+        let (time, doubts) = (timestamp(time_ms), Some(doubts.join("; ")).filter(|text| !text.is_empty())?);
+        Some(format!("the backups do not cover {time}: {doubts}. {}", self.covered_around(time_ms)))
+    }
+
+    /// How the machines, modules and users of the backup may differ from those at a later time.
+    fn catalog_doubt(&self, time_ms: u64) -> Option<String> {
+        let mut covered = self.inventory.covered().filter(|(other, _)| other.is_in_series_with(self.backup));
+        let is_covered = time_ms == self.backup.moment_ms()
+            || covered.any(|(other, coverage)| (other.moment_ms()..=coverage.until_ms).contains(&time_ms));
+        if is_covered || self.options.machine.is_some() {
+            return None;
+        }
+        let mut later = self.inventory.backups.iter().filter(|other| other.time_ms > self.backup.time_ms);
+        let Some(next) = later.find(|other| other.is_in_series_with(self.backup)) else {
+            return Some("later machines and users may be missing".into());
+        };
+        let is_new = |group: u64| !self.backup.machines.iter().any(|known| known.group == group);
+        let new = next.machines.iter().filter(|machine| is_new(machine.group));
+        let new = Vec::from_iter(new.map(|machine| machine.name.clone()));
+        match new.is_empty() {
+            true if next.has_catalog_of(self.backup) => None,
+            true => Some(format!("machines, modules or users changed before the backup {}", next.id())),
+            false => Some(format!(
+                "{} may have existed already, but can be restored only from the backup {} on",
+                listed(&new),
+                next.id()
+            )),
+        }
+    }
+
+    /// A sentence with the last period that begins before a time, and the first after it.
+    fn covered_around(&self, time_ms: u64) -> String {
+        let mut periods = self.inventory.periods(self.segments);
+        periods.retain(|period| (period.cluster, &period.only) == (self.backup.cluster, &self.backup.only));
+        let later = periods.partition_point(|period| period.from_ms <= time_ms);
+        let nearest = periods.iter().take(later + 1).skip(later.saturating_sub(1));
+        let nearest = Vec::from_iter(nearest.map(ToString::to_string));
+        let list = format!("`statehouse backup {} --list`", self.repository.location());
+        match nearest.is_empty() {
+            true => format!("See {list}"),
+            false => format!("The nearest covered times are {}; see {list}", nearest.join(", and ")),
+        }
     }
 
     async fn send_content(&self, cursor: &mut Cursor, name: &str, content: &Content) -> Result<(), Error> {
@@ -304,5 +356,14 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
     async fn end(&self, cursor: Cursor, sent: Result<(), Error>) -> Result<(), Error> {
         let step = if sent.is_ok() { ImportStep::Finish(cursor) } else { ImportStep::Cancel(cursor) };
         sent.and(self.cluster.import(step).await.map(drop))
+    }
+}
+
+/// The first names, in quotes.
+fn listed(names: &[String]) -> String {
+    let first = Vec::from_iter(names.iter().take(NAMES_MAX).map(|name| format!("{name:?}"))).join(", ");
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => first,
+        more => format!("{first} and {more} more"),
     }
 }

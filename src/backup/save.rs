@@ -1,15 +1,19 @@
 //! Takes a backup: reads machines and modules, cuts them into chunks, and stores the chunks that are new.
+//!
+//! A chunk that exists is read before a backup relies on it, and written again if it is damaged. Only a
+//! schedule relies unread on the chunks of its last backup, because it verifies a share of them each time.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::{Bytes, BytesMut};
 use fastcdc::v2020::FastCDC;
 use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
 use prost::Message;
 
-use super::lock::locked;
+use super::lock::{self, locked};
 use super::messages::{Content, Cursor, Manifest, ReadMachine, SavedMachine, SavedModule};
-use super::repository::{REQUESTS_MAX, Repository, chunk_object, manifest_object};
+use super::repository::{REQUESTS_MAX, Repository, chunk_object, chunks_of, manifest_object};
 use super::{BackupEndpoint, ExportStep, OnProgress, describe};
 use crate::error::Error;
 use crate::time::{self, Clock};
@@ -34,6 +38,8 @@ pub struct Summary {
     pub manifest: Manifest,
     /// The size of the chunks that it added.
     pub added_bytes: u64,
+    /// Problems of the repository that did not prevent the backup.
+    pub warnings: Vec<String>,
 }
 
 /// How a backup relates to the archived log.
@@ -46,6 +52,16 @@ pub(super) enum LogUse<'a> {
     Interim(&'a BTreeSet<u64>),
 }
 
+/// What a schedule adds to the options of a backup.
+#[derive(Clone, Copy)]
+pub(super) struct SaveContext<'a> {
+    /// Identifies the program's lock in the repository, and its holds on the logs.
+    pub holder: u64,
+    pub log: LogUse<'a>,
+    /// The chunks that are known to be damaged. With `None`, all are read.
+    pub damaged: Option<&'a HashSet<Bytes>>,
+}
+
 /// Takes a backup. A machine that cannot be read does not keep the others from being saved: see
 /// [`Manifest::check_complete`].
 pub async fn save(
@@ -54,41 +70,53 @@ pub async fn save(
     options: &SaveOptions,
     progress: OnProgress<'_>,
 ) -> Result<Summary, Error> {
-    save_for(cluster, repository, options, LogUse::None, progress).await
+    let context = SaveContext { holder: time::seed(), log: LogUse::None, damaged: None };
+    save_for(cluster, repository, options, context, progress).await
 }
 
 pub(super) async fn save_for(
     cluster: &impl BackupEndpoint,
     repository: &Repository,
     options: &SaveOptions,
-    log: LogUse<'_>,
+    context: SaveContext<'_>,
     progress: OnProgress<'_>,
 ) -> Result<Summary, Error> {
+    let SaveContext { holder, log, damaged } = context;
     let work = async {
         let mut manifest = wanted(cluster, options).await?;
-        let backups = repository.backups().await?;
-        let newest_ms = backups.last().map_or(0, |backup| backup.time_ms);
-        let before =
-            backups.into_iter().rfind(|backup| backup.is_in_series_with(&manifest)).unwrap_or_default();
-        let mut saver =
-            Saver { cluster, repository, log, progress, stored: repository.chunks().await?, added_bytes: 0 };
+        let inventory = repository.inventory().await?;
+        let mut warnings = Vec::from_iter(inventory.errors().map(ToString::to_string));
+        let newest_ms = inventory.backups.last().map_or(0, |backup| backup.time_ms);
+        let before = inventory.backups.into_iter().rfind(|backup| backup.is_in_series_with(&manifest));
+        let (before, listed) = (before.unwrap_or_default(), repository.chunks().await?);
+        let mut intact = HashSet::new();
+        if let Some(damaged) = damaged {
+            intact = chunks_of(std::slice::from_ref(&before));
+            intact.retain(|hash| listed.contains(hash) && !damaged.contains(hash));
+        }
+        let mut saver = Saver { cluster, repository, holder, log, progress, listed, intact, added_bytes: 0 };
         saver.machines(&mut manifest, &before).await?;
         saver.modules(&mut manifest, &before).await?;
         manifest.interim = matches!(log, LogUse::Interim(_));
-        if manifest.interim
-            && before == (Manifest { time_ms: before.time_ms, interim: before.interim, ..manifest.clone() })
-        {
-            return Ok(Summary { manifest: before, added_bytes: 0 });
+        manifest.archives_log = !matches!(log, LogUse::None);
+        if manifest.interim && adds_nothing(&manifest, &before) {
+            return Ok(Summary { manifest: before, added_bytes: saver.added_bytes, warnings });
         }
         // Later than its states and than all other backups, even if this computer's clock is behind.
         manifest.time_ms = manifest.time_ms.max(newest_ms + 1).max(Clock::start().now().wall_ms);
-        repository.objects.put(&manifest_object(&manifest), manifest.encode_to_vec().into()).await?;
+        repository.objects.put(&manifest_object(&manifest.id()), manifest.encode_to_vec().into()).await?;
         if let Some(keep) = options.keep.filter(|_| !manifest.interim) {
-            repository.prune(&manifest, keep).await?;
+            warnings.extend(repository.prune(&manifest, keep).await?);
         }
-        Ok(Summary { manifest, added_bytes: saver.added_bytes })
+        Ok(Summary { manifest, added_bytes: saver.added_bytes, warnings })
     };
-    locked(&repository.objects, ("write", time::seed()), Box::pin(work)).await
+    locked(&repository.objects, (lock::WRITE, holder), Box::pin(work)).await
+}
+
+/// Whether a new backup has the contents of the one before it, and the clock was not set back in between.
+fn adds_nothing(new: &Manifest, before: &Manifest) -> bool {
+    let Manifest { time_ms, wall_ms, interim, .. } = *before;
+    wall_ms <= new.wall_ms && *before == Manifest { time_ms, wall_ms, interim, ..new.clone() }
 }
 
 /// The part of the cluster that the options select, without contents.
@@ -105,10 +133,13 @@ pub(super) async fn wanted(cluster: &impl BackupEndpoint, options: &SaveOptions)
 struct Saver<'a, C> {
     cluster: &'a C,
     repository: &'a Repository,
+    holder: u64,
     log: LogUse<'a>,
     progress: OnProgress<'a>,
-    /// The hashes of the chunks in the repository.
-    stored: HashSet<Bytes>,
+    /// The hashes of the chunks in the repository, except those that were found damaged.
+    listed: HashSet<Bytes>,
+    /// The hashes of the chunks on which the backup can rely.
+    intact: HashSet<Bytes>,
     added_bytes: u64,
 }
 
@@ -122,7 +153,10 @@ impl<C: BackupEndpoint> Saver<'_, C> {
     async fn machines(&mut self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
         let former: HashMap<_, _> = before.machines.iter().map(|machine| (machine.group, machine)).collect();
         for machine in std::mem::take(&mut manifest.machines) {
-            let former = former.get(&machine.group).copied().filter(|former| self.has(&former.state));
+            let former = match former.get(&machine.group).copied() {
+                Some(former) if self.has(&former.state).await => Some(former),
+                _ => None,
+            };
             match self.machine(machine.clone(), former).await {
                 Ok(saved) => {
                     manifest.time_ms = manifest.time_ms.max(saved.head()?.time.0);
@@ -153,8 +187,8 @@ impl<C: BackupEndpoint> Saver<'_, C> {
             return Ok(former.clone());
         }
         let unless_head = former.map(|former| former.head.clone()).unwrap_or_default();
-        let request =
-            ReadMachine { group: machine.group, unless_head, hold_log: !matches!(self.log, LogUse::None) };
+        let hold_log = !matches!(self.log, LogUse::None);
+        let request = ReadMachine { group: machine.group, unless_head, hold_log, archiver: self.holder };
         let opened = self.cluster.export(ExportStep::Machine(request)).await.map_err(SaveError::Read)?;
         let state = match opened.cursor {
             Some(cursor) => Some(self.copy(&machine.name, cursor).await?),
@@ -165,7 +199,8 @@ impl<C: BackupEndpoint> Saver<'_, C> {
 
     async fn modules(&mut self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
         // Listed again, because a machine may have been upgraded before it was read.
-        manifest.modules = describe(self.cluster).await?.modules;
+        let present = describe(self.cluster).await?;
+        (manifest.modules, manifest.wall_ms) = (present.modules, present.wall_ms);
         if !manifest.only.is_empty() && matches!(self.log, LogUse::None) {
             let used =
                 manifest.machines.first().map(SavedMachine::head).transpose()?.and_then(|head| head.module);
@@ -174,7 +209,7 @@ impl<C: BackupEndpoint> Saver<'_, C> {
         for SavedModule { digest, label, component } in &mut manifest.modules {
             let former = before.modules.iter().find(|former| former.digest == *digest);
             *component = former.and_then(|former| former.component.clone());
-            if !self.has(component) {
+            if !self.has(component).await {
                 let opened = self.cluster.export(ExportStep::Module(digest.clone())).await?;
                 let copied = self.copy(label, opened.cursor.unwrap_or_default()).await;
                 *component = Some(copied.map_err(|(SaveError::Read(why) | SaveError::Write(why))| why)?);
@@ -183,9 +218,34 @@ impl<C: BackupEndpoint> Saver<'_, C> {
         Ok(())
     }
 
-    /// Whether the repository still has all chunks of a content.
-    fn has(&self, content: &Option<Content>) -> bool {
-        content.as_ref().is_some_and(|content| content.chunks.iter().all(|hash| self.stored.contains(hash)))
+    /// Whether the repository still has all chunks of a content, undamaged.
+    async fn has(&mut self, content: &Option<Content>) -> bool {
+        let Some(content) = content else { return false };
+        self.verify(&content.chunks).await;
+        content.chunks.iter().all(|hash| self.intact.contains(hash))
+    }
+
+    /// Reads those of the chunks that exist and are not yet known to be intact.
+    async fn verify(&mut self, hashes: &[Bytes]) {
+        let is_unread = |hash: &&Bytes| self.listed.contains(*hash) && !self.intact.contains(*hash);
+        let unread: HashSet<Bytes> = hashes.iter().filter(is_unread).cloned().collect();
+        let repository = self.repository;
+        let reads =
+            stream::iter(unread).map(|hash| async move { (hash.clone(), repository.chunk(hash).await) });
+        let mut reads = reads.buffered(REQUESTS_MAX).boxed();
+        while let Some((hash, read)) = reads.next().await {
+            match read {
+                Ok(chunk) => {
+                    (self.progress)("verifying", chunk.len() as u64);
+                    self.intact.insert(hash);
+                }
+                Err(_) => {
+                    let chunk = format!("{}/{}", repository.location(), chunk_object(&hash));
+                    tracing::warn!("{chunk} is damaged or unreadable: the new backup does not rely on it");
+                    self.listed.remove(&hash);
+                }
+            }
+        }
     }
 
     /// Stores the data of a transfer.
@@ -209,16 +269,17 @@ impl<C: BackupEndpoint> Saver<'_, C> {
         }
     }
 
-    /// Stores the chunks that are new, and returns the hashes of all.
+    /// Stores the chunks that are new or damaged, and returns the hashes of all.
     async fn store(&mut self, chunks: Vec<Bytes>) -> Result<Vec<Bytes>, Error> {
-        let (objects, mut hashes, mut writes) = (&self.repository.objects, Vec::new(), Vec::new());
-        for chunk in chunks {
-            let hash = Bytes::copy_from_slice(blake3::hash(&chunk).as_bytes());
-            if self.stored.insert(hash.clone()) {
-                let name = chunk_object(&hash);
+        let hashes: Vec<Bytes> =
+            chunks.iter().map(|chunk| Bytes::copy_from_slice(blake3::hash(chunk).as_bytes())).collect();
+        self.verify(&hashes).await;
+        let (objects, mut writes) = (&self.repository.objects, Vec::new());
+        for (chunk, hash) in chunks.into_iter().zip(&hashes) {
+            if self.intact.insert(hash.clone()) {
+                let name = chunk_object(hash);
                 writes.push(async move { objects.put(&name, chunk).await });
             }
-            hashes.push(hash);
         }
         self.added_bytes += try_join_all(writes).await?.iter().sum::<u64>();
         Ok(hashes)

@@ -8,42 +8,54 @@
 use std::fs::DirBuilder;
 use std::io::Read;
 use std::os::unix::fs::DirBuilderExt;
+use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, TryStreamExt};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 
+use super::location::{self, Location};
 use crate::error::Error;
 
 const COMPRESSION_LEVEL: i32 = 1;
 /// The largest content of an object: a manifest of more than ten terabytes.
 const CONTENT_BYTES_MAX: u64 = 1 << 30;
 /// How long a request to S3 is repeated.
-const RETRY_PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A directory, or a prefix in a bucket.
 pub struct Objects {
     store: Box<dyn ObjectStore>,
-    /// As the user wrote it.
+    directory: Option<PathBuf>,
+    /// The absolute path, or the URL.
     pub location: String,
 }
 
 impl Objects {
     /// Opens `DIR` or `s3://BUCKET/PREFIX`. With `create`, a missing directory is created.
-    pub fn open(location: &str, create: bool) -> Result<Objects, Error> {
-        let store = match location.split_once("://") {
-            None => open_directory(location, create),
-            Some(("s3", rest)) => open_bucket(rest),
-            Some(_) => Err("a directory or s3://BUCKET/PREFIX is expected".into()),
+    pub fn open(text: &str, create: bool) -> Result<Objects, Error> {
+        let location = Location::parse(text)?;
+        let (store, directory) = match &location {
+            Location::Directory(path) => (open_directory(path, create), Some(path.clone())),
+            Location::Bucket { bucket, prefix } => (open_bucket(bucket, prefix), None),
         };
+        let location = location.to_string();
         let store =
             store.map_err(|why| Error::Invalid(format!("cannot use {location:?} for backups: {why}")))?;
-        Ok(Objects { store, location: location.trim_end_matches('/').to_owned() })
+        Ok(Objects { store, directory, location })
+    }
+
+    /// Fails if the directory is another user's, who could not read what this program writes.
+    pub async fn check_owner(&self) -> Result<(), Error> {
+        let Some(directory) = self.directory.clone() else { return Ok(()) };
+        let checked = tokio::task::spawn_blocking(move || location::check_owner(&directory)).await;
+        checked.map_err(|why| self.failed("examine", "", why))?
     }
 
     /// Writes an object, and returns its size.
@@ -54,8 +66,7 @@ impl Objects {
         };
         let sealed = tokio::task::spawn_blocking(seal).await.map_err(std::io::Error::other).flatten();
         let sealed = sealed.map_err(|why| self.failed("compress", name, why))?;
-        self.store
-            .put(&name.into(), sealed.clone().into())
+        guarded(self.store.put(&name.into(), sealed.clone().into()))
             .await
             .map_err(|why| self.failed("write", name, why))?;
         if self.get_sealed(name).await? != sealed {
@@ -78,7 +89,7 @@ impl Objects {
 
     async fn get_sealed(&self, name: &str) -> Result<Bytes, Error> {
         let read = async { self.store.get(&name.into()).await?.bytes().await };
-        read.await.map_err(|why| match why {
+        guarded(read).await.map_err(|why| match why {
             object_store::Error::NotFound { .. } => Error::NotFound(format!(
                 "{}/{name} is missing: restore it from a copy, or use another backup",
                 self.location
@@ -93,14 +104,15 @@ impl Objects {
         let listed = self.store.list(Some(&folder.into()));
         let listed =
             listed.map_ok(|object| (object.location.to_string(), object.last_modified.timestamp_millis()));
-        let mut names: Vec<_> = listed.try_collect().await.map_err(|why| self.failed("list", folder, why))?;
+        let mut names: Vec<_> =
+            guarded(listed.try_collect()).await.map_err(|why| self.failed("list", folder, why))?;
         names.sort();
         Ok(names)
     }
 
     /// Deletes an object, if it exists.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
-        match self.store.delete(&name.into()).await {
+        match guarded(self.store.delete(&name.into())).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(why) => Err(self.failed("delete", name, why)),
         }
@@ -108,20 +120,37 @@ impl Objects {
 
     /// The error for an object that is not as it was written.
     pub fn damaged(&self, name: &str) -> Error {
-        Error::Damaged(format!(
-            "{}/{name} is damaged: replace it with a copy, or delete it and take a new backup",
-            self.location
-        ))
+        let location = &self.location;
+        let remedy = match name.strip_prefix("backups/").map(|file| file.strip_suffix(".manifest")) {
+            Some(Some(id)) => format!("delete it with `statehouse backup {location} --delete {id}`"),
+            Some(None) => "delete it".to_owned(),
+            None => format!("take a backup that does not depend on it: `statehouse backup {location}`"),
+        };
+        Error::Damaged(format!("{location}/{name} is damaged: replace it with a copy, or {remedy}"))
     }
 
     fn failed(&self, verb: &str, name: &str, why: impl std::fmt::Display) -> Error {
-        Error::FailedPrecondition(format!("cannot {verb} {}/{name}: {why}", self.location))
+        let (location, why) = (&self.location, why.to_string());
+        let remedy = match self.directory.is_some() && why.contains("Permission denied") {
+            true => "; all files of a location must belong to one user: run as that user, or use `chown -R`",
+            false => "",
+        };
+        Error::FailedPrecondition(format!("cannot {verb} {location}/{name}: {why}{remedy}"))
     }
+}
+
+/// Turns a panic into an error. The library panics on a URL or a credential that it cannot put into a
+/// request, and credentials also come from files and servers.
+async fn guarded<T>(request: impl Future<Output = object_store::Result<T>>) -> object_store::Result<T> {
+    AssertUnwindSafe(request).catch_unwind().await.unwrap_or_else(|_| {
+        let source = "cannot build the request: check the variables AWS_* and the credentials".into();
+        Err(object_store::Error::Generic { store: "S3", source })
+    })
 }
 
 type Opening = Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>>;
 
-fn open_directory(path: &str, create: bool) -> Opening {
+fn open_directory(path: &std::path::Path, create: bool) -> Opening {
     if create {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     }
@@ -129,23 +158,47 @@ fn open_directory(path: &str, create: bool) -> Opening {
     Ok(Box::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true)))
 }
 
-fn open_bucket(address: &str) -> Opening {
-    let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
-    if bucket.is_empty() || !bucket.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)) {
-        return Err(
-            "s3://BUCKET/PREFIX is expected, with letters, digits, `-` and `.` in the bucket's name".into()
-        );
+fn open_bucket(bucket: &str, prefix: &str) -> Opening {
+    let mut builder = AmazonS3Builder::new();
+    for (name, value) in std::env::vars_os() {
+        let Some(name) = name.to_str().filter(|name| name.starts_with("AWS_")) else { continue };
+        let Ok(key) = name.to_ascii_lowercase().parse() else { continue };
+        let value = value.to_str().ok_or("is not UTF-8").and_then(|value| setting(key, value));
+        builder = builder.with_config(key, value.map_err(|why| format!("{name} {why}"))?);
     }
-    let retry = RetryConfig { retry_timeout: RETRY_PATIENCE, ..RetryConfig::default() };
-    let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
     let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
     let endpoint = endpoints.iter().find_map(|key| builder.get_config_value(key));
-    let allow_http = match endpoint {
-        Some(url) if url.starts_with("http://") => true,
-        Some(url) if !url.starts_with("https://") => {
-            return Err(format!("AWS_ENDPOINT_URL is {url:?}; it must begin with https:// or http://").into());
+    let allow_http = endpoint.is_some_and(|url| url.starts_with("http://"));
+    let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+    let builder = builder.with_bucket_name(bucket).with_retry(retry).with_allow_http(allow_http);
+    Ok(Box::new(PrefixStore::new(builder.build()?, Path::parse(prefix)?)))
+}
+
+/// Checks a setting of S3, and removes the white space around it, such as the line end of a secret that was
+/// made with `echo`. The error never has the value, which may be a secret.
+fn setting(key: AmazonS3ConfigKey, value: &str) -> Result<&str, &'static str> {
+    use AmazonS3ConfigKey::{Client, DefaultRegion, Endpoint, Region, S3Endpoint, StsEndpoint};
+    let value = value.trim_ascii();
+    match key {
+        // The certificate of a proxy has several lines.
+        Client(_) => Ok(value),
+        _ if value.contains(char::is_control) => {
+            Err("has a line end or another control character in the middle: set it to one line")
         }
-        _ => false,
-    };
-    Ok(Box::new(PrefixStore::new(builder.with_allow_http(allow_http).build()?, Path::parse(prefix)?)))
+        Region | DefaultRegion if !location::is_name(value) => {
+            Err("may have only letters, digits, `-`, `_` and `.`, as in eu-west-1")
+        }
+        Endpoint | S3Endpoint | StsEndpoint if !is_endpoint(value) => {
+            Err("must begin with https:// or http://, followed by HOST or HOST:PORT")
+        }
+        _ => Ok(value),
+    }
+}
+
+fn is_endpoint(url: &str) -> bool {
+    let Ok(url) = url.parse::<hyper::Uri>() else { return false };
+    let is_host_and_port =
+        |text: &str| !text.contains('@') && (url.host() == Some(text) || url.port().is_some());
+    matches!(url.scheme_str(), Some("http" | "https"))
+        && url.authority().is_some_and(|authority| is_host_and_port(authority.as_str()))
 }

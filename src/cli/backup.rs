@@ -1,15 +1,20 @@
-//! `statehouse backup`: takes, lists and verifies backups. Also the options of `serve` that schedule them.
+//! `statehouse backup`: takes, lists, verifies and deletes backups. Also the options of `serve` that schedule
+//! them.
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
-use clap::{Args, value_parser};
+use anyhow::Context;
+use clap::{ArgGroup, Args, value_parser};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
+use super::input::confirmation::confirm;
 use super::input::duration;
+use super::signals::Signals;
 use super::{Global, Usage, lifecycle, output};
 use crate::backup::messages::Manifest;
-use crate::backup::{self, Repository, SaveOptions, Schedule, ScheduleEvent, Summary};
+use crate::backup::{self, Period, Repository, SaveOptions, Schedule, ScheduleEvent, Summary};
 use crate::config::BackupSettings;
 use crate::time;
 
@@ -20,7 +25,10 @@ use crate::time;
         the nodes take backups themselves.\n\nExamples:\n  statehouse backup /var/backups/statehouse\n  \
         statehouse backup s3://backups/production --machine kv --keep 7\n  statehouse backup \
         /var/backups/statehouse --every 1h --keep 48 --archive-log\n  statehouse backup \
-        /var/backups/statehouse --list")]
+        /var/backups/statehouse --list\n  statehouse backup /var/backups/statehouse --delete \
+        20261224T183000.000Z")]
+#[command(group = ArgGroup::new("instead").conflicts_with_all(["machine", "keep", "every"]))]
+#[command(group = ArgGroup::new("deletion").args(["delete", "delete_cluster"]))]
 pub struct Backup {
     /// Where the backups are
     #[arg(value_name = "DIR|s3://BUCKET/PREFIX")]
@@ -37,12 +45,27 @@ pub struct Backup {
     /// Also archive the log, so that any moment can be restored
     #[arg(long, requires = "every")]
     archive_log: bool,
-    /// List the backups instead
-    #[arg(long, conflicts_with_all = ["machine", "keep", "every", "verify"])]
+    /// List the backups and the times that can be restored instead
+    #[arg(long, group = "instead")]
     list: bool,
     /// Read all backups and check their checksums instead
-    #[arg(long, conflicts_with_all = ["machine", "keep", "every"])]
+    #[arg(long, group = "instead")]
     verify: bool,
+    /// Delete this backup instead, as --list names it
+    #[arg(long, value_name = "ID", group = "instead")]
+    delete: Option<String>,
+    /// Delete all backups of this cluster instead, as --list names it
+    #[arg(long, value_name = "CLUSTER", group = "instead", value_parser = cluster_id)]
+    delete_cluster: Option<u64>,
+    /// Do not ask before deleting
+    #[arg(long, short, requires = "deletion")]
+    yes: bool,
+}
+
+/// Reads the id of a cluster.
+pub fn cluster_id(text: &str) -> Result<u64, String> {
+    let id = u64::from_str_radix(text.trim(), 16);
+    id.map_err(|_| "16 hexadecimal digits are expected, as `statehouse backup --list` shows them".into())
 }
 
 fn interval_ms(text: &str) -> Result<u64, String> {
@@ -55,17 +78,20 @@ fn interval_ms(text: &str) -> Result<u64, String> {
 impl Backup {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         if self.list {
-            return list(global, &Repository::open(&self.location)?.backups().await?);
+            return list(global, &Repository::open(&self.location)?).await;
         }
         if self.verify {
-            return verify(global, &self.location).await;
+            return verify(global, &Repository::open(&self.location)?).await;
         }
         lifecycle::keep_files_private();
+        if self.delete.is_some() || self.delete_cluster.is_some() {
+            return self.delete(global, &Repository::open(&self.location)?).await;
+        }
         let (client, repository) = (global.client()?, Repository::create(&self.location)?);
         let options = SaveOptions { machine: self.machine, keep: self.keep.map(|keep| keep as usize) };
         let Some(every_ms) = self.every else {
             let summary = backup::save(&client, &repository, &options, &progress(global)).await?;
-            print(global, &summary)?;
+            print(global, &repository, &summary)?;
             return Ok(summary.manifest.check_complete()?);
         };
         let schedule =
@@ -74,10 +100,52 @@ impl Backup {
             ScheduleEvent::StandingBy => output::tell("another program takes these backups; standing by"),
             ScheduleEvent::Resumed(last) => output::tell(format_args!("the last backup is {}", last.id())),
             // Backups continue if nobody reads the output.
-            ScheduleEvent::Saved(summary) => drop(print(global, summary)),
+            ScheduleEvent::Saved(summary) => drop(print(global, &repository, summary)),
             ScheduleEvent::Failed(why) => tracing::error!(%why, "a backup failed; retrying"),
+            ScheduleEvent::Verified(damage) => damage.iter().for_each(|why| tracing::error!("{why}")),
+            ScheduleEvent::Archived(_) => {}
+            ScheduleEvent::Gap { machine, after, until } => {
+                tracing::warn!(machine, after, until, "the archived log has a gap")
+            }
         };
-        match schedule.run(&client, &repository, time::seed(), &report).await {}
+        let mut signals = Signals::catch()?;
+        let stop = async {
+            signals.next().await;
+        };
+        let stopped = schedule.run_until(&client, &repository, time::seed(), &report, stop).await;
+        stopped.context("the backups may lack the last changes before the stop")
+    }
+
+    async fn delete(&self, global: &Global, repository: &Repository) -> anyhow::Result<()> {
+        let (inventory, location) = (repository.inventory().await?, repository.location());
+        let is_named = |id: &String| self.delete.as_ref() == Some(id);
+        let is_meant =
+            |backup: &&Manifest| is_named(&backup.id()) || self.delete_cluster == Some(backup.cluster);
+        let mut ids: Vec<String> = inventory.backups.iter().filter(is_meant).map(Manifest::id).collect();
+        ids.extend(inventory.unreadable.into_iter().map(|(id, _)| id).filter(is_named));
+        let (Some(first), Some(last)) = (ids.first(), ids.last()) else {
+            anyhow::bail!("{location} has no such backup: see `statehouse backup {location} --list`");
+        };
+        let what = match ids.len() {
+            1 => format!("the backup {first}"),
+            count => format!("{count} backups, from {first} to {last},"),
+        };
+        let question = format!("Delete {what} in {location}? This cannot be undone.");
+        let is_confirmed = self.yes || (std::io::stdin().is_terminal() && confirm(&question)?);
+        anyhow::ensure!(is_confirmed, "nothing was deleted: confirm on a terminal, or give --yes");
+        let warnings = Vec::from_iter(repository.delete_backups(&ids).await?);
+        if global.json {
+            return Ok(output::json(&json!({ "deleted": ids, "location": location, "warnings": warnings }))?);
+        }
+        warn(&warnings);
+        Ok(output::line(format_args!("deleted {what} in {location}"))?)
+    }
+}
+
+/// Prints warnings to standard error.
+pub fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::tell(format_args!("warning: {}", output::printable_lines(warning)));
     }
 }
 
@@ -93,23 +161,30 @@ pub fn progress(global: &Global) -> impl Fn(&str, u64) + Sync {
     }
 }
 
-fn print(global: &Global, Summary { manifest, added_bytes }: &Summary) -> std::io::Result<()> {
+fn print(global: &Global, repository: &Repository, summary: &Summary) -> std::io::Result<()> {
+    let (Summary { manifest, added_bytes, warnings }, location) = (summary, repository.location());
+    warn(warnings);
     if global.json {
         let mut backup = backup_json(manifest);
         backup["added_bytes"] = json!(added_bytes);
+        backup["location"] = json!(location);
+        backup["warnings"] = json!(warnings);
         return output::json(&backup);
     }
     let (size, added) = (HumanBytes(manifest.bytes()), HumanBytes(*added_bytes));
-    output::line(format_args!("backup {}: {}, {size}; {added} written", manifest.id(), scope(manifest)))
+    let (id, scope) = (manifest.id(), scope(manifest));
+    output::line(format_args!("backup {id}: {scope}, {size}; {added} written to {location}"))
 }
 
 fn scope(backup: &Manifest) -> String {
+    let machines = match backup.machines.len() {
+        _ if !backup.only.is_empty() => format!("only {}", backup.only),
+        1 => "1 machine".to_owned(),
+        count => format!("{count} machines"),
+    };
+    let interim = if backup.interim { ", interim" } else { "" };
     let incomplete = if backup.failures.is_empty() { "" } else { ", incomplete" };
-    match backup.machines.len() {
-        _ if !backup.only.is_empty() => format!("only {}{incomplete}", backup.only),
-        1 => format!("1 machine{incomplete}"),
-        count => format!("{count} machines{incomplete}"),
-    }
+    format!("{machines}{interim}{incomplete}")
 }
 
 fn backup_json(backup: &Manifest) -> Value {
@@ -120,7 +195,8 @@ fn backup_json(backup: &Manifest) -> Value {
     });
     json!({
         "id": backup.id(),
-        "time": backup::timestamp(backup.time_ms),
+        "time": backup::timestamp(backup.moment_ms()),
+        "interim": backup.interim,
         "cluster": format!("{:016x}", backup.cluster),
         "bytes": backup.bytes(),
         "machines": machines.collect::<Value>(),
@@ -128,27 +204,61 @@ fn backup_json(backup: &Manifest) -> Value {
     })
 }
 
-fn list(global: &Global, backups: &[Manifest]) -> anyhow::Result<()> {
-    let backups = backups.iter().filter(|backup| !backup.interim);
+async fn list(global: &Global, repository: &Repository) -> anyhow::Result<()> {
+    let (inventory, mut periods) = repository.list().await?;
+    let warnings: Vec<String> = inventory.errors().map(ToString::to_string).collect();
+    warn(&warnings);
     if global.json {
-        return Ok(output::json(&json!({ "backups": backups.map(backup_json).collect::<Value>() }))?);
+        return Ok(output::json(&json!({
+            "location": repository.location(),
+            "backups": inventory.backups.iter().map(backup_json).collect::<Value>(),
+            "restorable": periods.iter().map(period_json).collect::<Value>(),
+            "warnings": warnings,
+        }))?);
     }
     let row = |backup: &Manifest| {
-        let (time, size) = (backup::timestamp(backup.time_ms), HumanBytes(backup.bytes()).to_string());
+        let (time, size) = (backup::timestamp(backup.moment_ms()), HumanBytes(backup.bytes()).to_string());
         vec![backup.id(), time, scope(backup), size, format!("{:016x}", backup.cluster)]
     };
-    Ok(output::table(&["ID", "TIME", "CONTENTS", "SIZE", "CLUSTER"], &backups.map(row).collect::<Vec<_>>())?)
+    let rows: Vec<_> = inventory.backups.iter().map(row).collect();
+    output::table(&["ID", "TIME", "CONTENTS", "SIZE", "CLUSTER"], &rows)?;
+    // The table above has the single moments.
+    periods.retain(|period| period.from_ms < period.until_ms);
+    if periods.is_empty() {
+        return Ok(());
+    }
+    let row = |period: &Period| {
+        let contents =
+            if period.only.is_empty() { "all machines".into() } else { format!("only {}", period.only) };
+        let [from, until] = [period.from_ms, period.until_ms].map(backup::timestamp);
+        vec![from, until, contents, format!("{:016x}", period.cluster)]
+    };
+    output::line("\nAny moment in these periods can be restored:")?;
+    Ok(output::table(
+        &["FROM", "UNTIL", "CONTENTS", "CLUSTER"],
+        &periods.iter().map(row).collect::<Vec<_>>(),
+    )?)
 }
 
-async fn verify(global: &Global, location: &str) -> anyhow::Result<()> {
-    let repository = Repository::open(location)?;
-    anyhow::ensure!(!repository.backups().await?.is_empty(), "there is no backup in {location}");
+fn period_json(period: &Period) -> Value {
+    json!({
+        "cluster": format!("{:016x}", period.cluster),
+        "machine": Some(&period.only).filter(|only| !only.is_empty()),
+        "from": backup::timestamp(period.from_ms),
+        "until": backup::timestamp(period.until_ms),
+    })
+}
+
+async fn verify(global: &Global, repository: &Repository) -> anyhow::Result<()> {
+    let (inventory, location) = (repository.inventory().await?, repository.location());
+    let is_empty = inventory.backups.is_empty() && inventory.unreadable.is_empty();
+    anyhow::ensure!(!is_empty, "there is no backup in {location}");
     let errors: Vec<String> =
         repository.verify(&progress(global)).await?.iter().map(ToString::to_string).collect();
     anyhow::ensure!(errors.is_empty(), errors.join("\n"));
     match global.json {
         true => Ok(output::json(&json!({ "intact": true }))?),
-        false => Ok(output::line("all backups are intact")?),
+        false => Ok(output::line(format_args!("all backups are intact in {location}"))?),
     }
 }
 

@@ -7,7 +7,7 @@ use ::time::format_description::well_known::Rfc3339;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::backup::progress;
+use super::backup::{cluster_id, progress, warn};
 use super::{Global, Usage, lifecycle, output, serve};
 use crate::backup::{self, Repository, RestoreOptions, RestorePoint, Restored};
 use crate::catalog;
@@ -27,6 +27,9 @@ pub struct Restore {
     /// Where the backups are
     #[arg(value_name = "DIR|s3://BUCKET/PREFIX")]
     location: String,
+    /// Restore a backup of this cluster, as `backup --list` names it; needed if the location has several
+    #[arg(long, value_name = "CLUSTER", value_parser = cluster_id)]
+    cluster: Option<u64>,
     /// Restore exactly this backup, as `backup --list` names it
     #[arg(long, value_name = "ID", group = "point")]
     id: Option<String>,
@@ -73,23 +76,24 @@ impl Restore {
             point: point.unwrap_or_default(),
             machine: self.machine.map(|name| (name.clone(), self.new_name.unwrap_or(name))),
             keep_history: self.keep_history,
+            cluster: self.cluster,
         };
         let repository = Repository::open(&self.location)?;
         let Some(data_dir) = self.data_dir else {
             let restored =
                 backup::restore(&global.client()?, &repository, &options, &progress(global)).await?;
-            return print(global, &restored);
+            return print(global, &repository, &restored);
         };
         // Before the directory is created.
-        options.choose(&repository, &repository.backups().await?)?;
+        options.select(&repository, &repository.inventory().await?)?;
         let name = self.name.as_deref().unwrap_or(lifecycle::NODE_NAME);
         let node = new_node(&data_dir, name).await?;
         let restored =
             node.all_or_nothing(backup::restore(&node, &repository, &options, &progress(global))).await;
         node.shutdown().await;
-        print(global, &restored?)?;
+        print(global, &repository, &restored?)?;
         if !global.json {
-            lifecycle::tell_how_to_start(&data_dir, name);
+            lifecycle::tell_how_to_start(&std::path::absolute(&data_dir)?, name);
         }
         Ok(())
     }
@@ -111,19 +115,26 @@ async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
     Ok(Node::open(config).await?)
 }
 
-fn print(global: &Global, restored: &Restored) -> anyhow::Result<()> {
-    let Restored { backup, machines, users, warnings } = restored;
+fn print(global: &Global, repository: &Repository, restored: &Restored) -> anyhow::Result<()> {
+    let Restored { backup, cluster, machines, users, warnings } = restored;
+    let (cluster, location) = (format!("{cluster:016x}"), repository.location());
     let machines =
         machines.iter().map(|machine| (&machine.name, machine.index, backup::timestamp(machine.time_ms)));
     if global.json {
         let machines: Value = machines
             .map(|(name, index, time)| json!({ "name": name, "index": index, "time": time }))
             .collect();
-        return Ok(output::json(
-            &json!({ "backup": backup, "machines": machines, "users": users, "warnings": warnings }),
-        )?);
+        warn(warnings);
+        return Ok(output::json(&json!({
+            "backup": backup,
+            "cluster": cluster,
+            "location": location,
+            "machines": machines,
+            "users": users,
+            "warnings": warnings,
+        }))?);
     }
-    output::line(format_args!("restored from backup {backup}"))?;
+    output::line(format_args!("restored from backup {backup} of the cluster {cluster} in {location}"))?;
     let rows: Vec<_> =
         machines.map(|(name, index, time)| vec![name.clone(), index.to_string(), time]).collect();
     output::table(&["MACHINE", "INDEX", "LAST CHANGE"], &rows)?;
@@ -132,8 +143,6 @@ fn print(global: &Global, restored: &Restored) -> anyhow::Result<()> {
             "users: {users}; their passwords and certificates work, but they need new tokens"
         ))?;
     }
-    warnings
-        .iter()
-        .for_each(|warning| output::tell(format_args!("warning: {}", output::printable_lines(warning))));
+    warn(warnings);
     Ok(())
 }

@@ -31,7 +31,7 @@ use crate::raft::simulation::Bug;
 use crate::raft::startup_check;
 use crate::raft::unsynced::{Synced, Unsynced};
 use crate::storage::entry::{Entry, LogWrite, Membership};
-use crate::time::Now;
+use crate::time::{Now, WallOffset};
 
 mod commit_broadcast;
 mod election;
@@ -375,7 +375,9 @@ impl Group {
             let begins_term = self.clock.is_fresh();
             let time_ms = self.clock.stamp(turn.now).0;
             let version = turn.config.version.0;
-            let data = Batch { time_ms, operations: batch.operations, begins_term, version }.encode_to_vec();
+            let mut data =
+                Batch { time_ms, operations: batch.operations, begins_term, version }.encode_to_vec();
+            WallOffset::append(&mut data, time_ms, turn.now);
             if self.node.propose(Vec::new(), data).is_ok() {
                 self.unsynced.add_batch();
                 let committed = self.committed();

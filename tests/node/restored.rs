@@ -29,7 +29,8 @@ async fn the_archived_log_gives_the_same_hash_in_another_group() {
         Schedule { options: SaveOptions::default(), every: Duration::from_secs(3_600), archive_log: true };
     node.schedule_backups(repository(), schedule);
     let machine = Some(("guest".into(), "copy".into()));
-    let options = RestoreOptions { point: RestorePoint::Index(index.0), machine, keep_history: true };
+    let options =
+        RestoreOptions { point: RestorePoint::Index(index.0), machine, keep_history: true, cluster: None };
     let restoring = async {
         while backup::restore(&node, &repository(), &options, &|_, _| ()).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -44,6 +44,7 @@ impl Node {
             ExportStep::Module(digest) => self.export_module(&digest).await,
             ExportStep::Read(cursor) => self.next_piece(cursor).await,
             ExportStep::Log(request) => self.export_log(request).await,
+            ExportStep::AwaitArchive(group) => self.await_archive_here(GroupId(group)).await,
         }
     }
 
@@ -71,12 +72,13 @@ impl Node {
             machines: machines.collect(),
             modules: modules.collect(),
             rules: Some(rules),
+            wall_ms: self.inner.context.clock.now().wall_ms,
             ..Manifest::default()
         }
     }
 
     /// The machine of a group. Its errors make the asking node try another replica.
-    fn exported_machine(&self, group: GroupId) -> Result<Arc<Machine>, Error> {
+    pub(super) fn exported_machine(&self, group: GroupId) -> Result<Arc<Machine>, Error> {
         let machine = self.inner.registry.by_group(group);
         let machine =
             machine.ok_or_else(|| Error::Unavailable("the machine is not open on this node".into()))?;
@@ -89,15 +91,16 @@ impl Node {
         let replica = machine.serving()?.replica.clone();
         self.wait_consistent(&replica, Consistency::Linearizable).await?;
         let head = replica.read_state().head;
-        if request.hold_log {
-            context.log_holds.begin(replica.group, head.index);
+        let archiver = request.hold_log.then_some(request.archiver);
+        if let Some(archiver) = archiver {
+            context.log_holds.begin(replica.group, archiver, head.index);
         }
         if head.encode() == request.unless_head {
             return Ok(StepResponse { head: request.unless_head, ..StepResponse::default() });
         }
         let node = self.clone();
         let (head, producer) = background::run("backup", move || node.pin_state(&machine)).await??;
-        Ok(StepResponse { head: head.encode().into(), ..self.begin_export(producer)? })
+        Ok(StepResponse { head: head.encode().into(), ..self.begin_export(producer, archiver)? })
     }
 
     /// Takes a snapshot of a machine. Blocks while a resident guest saves its state.
@@ -137,14 +140,14 @@ impl Node {
         if !cache.has(digest) {
             self.fetch_module(digest, &self.other_nodes()).await?;
         }
-        self.begin_export(Box::new(move |out| {
-            Ok(out.write_all(&cache.bytes(digest)?).map_err(not_copied)?)
-        }))
+        let producer: Producer =
+            Box::new(move |out| Ok(out.write_all(&cache.bytes(digest)?).map_err(not_copied)?));
+        self.begin_export(producer, None)
     }
 
-    fn begin_export(&self, producer: Producer) -> Result<StepResponse, Error> {
+    fn begin_export(&self, producer: Producer, archiver: Option<u64>) -> Result<StepResponse, Error> {
         let (pieces, receiver) = mpsc::channel(PIECES_MAX);
-        let begun = self.begin_transfer(Pipe::Export(receiver))?;
+        let begun = self.begin_transfer(Pipe::Export(receiver, archiver))?;
         tokio::spawn(background::run("backup", move || {
             let mut out =
                 BufWriter::with_capacity(PIECE_BYTES, PieceWriter { pieces, sum: blake3::Hasher::new() });
@@ -159,11 +162,15 @@ impl Node {
     }
 
     async fn next_piece(&self, cursor: Cursor) -> Result<StepResponse, Error> {
-        self.inner.context.log_holds.renew_all();
-        let Pipe::Export(mut pieces) = self.inner.transfers.take(cursor)? else { return Err(interrupted()) };
+        let Pipe::Export(mut pieces, archiver) = self.inner.transfers.take(cursor)? else {
+            return Err(interrupted());
+        };
+        if let Some(archiver) = archiver {
+            self.inner.context.log_holds.renew(archiver);
+        }
         let piece = pieces.recv().await.ok_or_else(interrupted)??;
         if !piece.data.is_empty() {
-            self.inner.transfers.put(cursor, piece.data.len(), Pipe::Export(pieces));
+            self.inner.transfers.put(cursor, piece.data.len(), Pipe::Export(pieces, archiver));
         }
         Ok(piece)
     }
@@ -172,8 +179,8 @@ impl Node {
         let (context, group, after) =
             (self.inner.context.clone(), GroupId(request.group), Index(request.after));
         let applied = self.exported_machine(group)?.serving()?.replica.read_state().head.index;
-        context.log_holds.advance(group, after);
-        if applied <= after {
+        context.log_holds.advance(group, request.archiver, after, request.standby);
+        if applied <= after || request.hold_only {
             return Ok(StepResponse::default());
         }
         let read = move || context.log_reader.entries(group, after.next(), applied.next(), SEGMENT_BYTES_MAX);
@@ -186,7 +193,8 @@ impl Node {
             term: entry.term.0,
             batch: batch_of(entry),
         });
-        Ok(StepResponse { log: Some(LogSegment { entries: entries.collect() }), ..StepResponse::default() })
+        let log = Some(LogSegment { entries: entries.collect() });
+        Ok(StepResponse { log, applied: applied.0, ..StepResponse::default() })
     }
 }
 

@@ -2,11 +2,14 @@
 //!
 //! # Layout
 //! - `export`, `import`: the steps of a backup and of a restore; `transfers`: those in progress
+//! - `scheduled`: runs the node's schedule; `deletion`: lets archivers finish with a machine that is deleted
 //! - `recover`: makes a cluster of one node from a data directory
 
+mod deletion;
 mod export;
 mod import;
 pub mod recover;
+mod scheduled;
 pub(in crate::node) mod transfers;
 
 use std::time::Duration;
@@ -15,7 +18,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::backup::messages::{ExportRequest, ImportRequest, Piece, StepResponse};
-use crate::backup::{BackupEndpoint, ExportStep, ImportStep, Repository, Schedule, ScheduleEvent};
+use crate::backup::{BackupEndpoint, ExportStep, ImportStep};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, GroupId, Index, NodeId, ReplicaId, Term};
 use crate::machine::batch::Batch;
@@ -72,43 +75,6 @@ fn step_response(result: RpcResult) -> Result<StepResponse, Error> {
     match result {
         RpcResult::Step(response) => Ok(*response),
         _ => Err(Fault::new("another node sent an unexpected answer").into()),
-    }
-}
-
-impl Node {
-    /// Takes backups until the node stops. Failures show in the log, the metrics and the health checks.
-    pub fn schedule_backups(&self, repository: Repository, schedule: Schedule) {
-        self.inner.context.metrics.health.backup_interval.set(schedule.every.as_secs() as i64);
-        let node = self.clone();
-        let task = self.spawn(async move {
-            schedule.run(&node, &repository, node.id().0, &|event| node.record_backup(event)).await;
-        });
-        self.inner.tasks.lock().push(task);
-    }
-
-    fn record_backup(&self, event: ScheduleEvent) {
-        let metrics = &self.inner.context.metrics.health;
-        let (backup, error) = match event {
-            ScheduleEvent::StandingBy => (None, None),
-            ScheduleEvent::Resumed(backup) => (Some(backup), None),
-            ScheduleEvent::Saved(summary) => {
-                tracing::info!(
-                    id = summary.manifest.id(),
-                    added_bytes = summary.added_bytes,
-                    "took a backup"
-                );
-                (Some(&summary.manifest), None)
-            }
-            ScheduleEvent::Failed(why) => {
-                tracing::error!(%why, "a backup failed; retrying");
-                metrics.backup_failures.inc();
-                (None, Some(why.to_string()))
-            }
-        };
-        *metrics.backup_error.lock() = error;
-        if let Some(backup) = backup {
-            metrics.backup_last_success.set((backup.time_ms / 1_000) as i64);
-        }
     }
 }
 

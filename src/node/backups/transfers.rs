@@ -23,7 +23,8 @@ pub const PIECES_MAX: usize = 4;
 
 /// Connects a transfer to the thread that does its work. The thread ends when this is dropped.
 pub enum Pipe {
-    Export(mpsc::Receiver<Result<StepResponse, Error>>),
+    /// With the archiver whose holds on the logs last as long as the transfer, if there is one.
+    Export(mpsc::Receiver<Result<StepResponse, Error>>, Option<u64>),
     /// An empty piece marks the end of the data.
     Import(mpsc::Sender<Bytes>, oneshot::Receiver<Result<(), Error>>),
 }

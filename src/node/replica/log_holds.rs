@@ -1,4 +1,4 @@
-//! Keeps entries in the log until a backup has archived them. A hold ends unless it is renewed.
+//! Keeps entries in the log until every archiver has them. A hold ends unless it is renewed.
 
 use std::collections::HashMap;
 
@@ -9,9 +9,22 @@ use crate::time::Clock;
 
 /// How long a hold lasts.
 const HOLD_MS: u64 = 300_000;
+/// An archiver counts as running for this long after it has read the log.
+const RUNNING_MS: u64 = 30_000;
+/// The most holds on one log. Another one replaces the hold that would end first.
+const HOLDS_MAX: usize = 32;
 
-/// For each group, the last index that may be truncated, and the monotonic time at which the hold ends.
-type Holds = HashMap<GroupId, (Index, u64)>;
+/// An archiver's hold on a log. The times are monotonic.
+struct Hold {
+    archiver: u64,
+    /// The last index that may be truncated.
+    index: Index,
+    end_ms: u64,
+    /// Until when the archiver counts as running.
+    running_ms: u64,
+}
+
+type Holds = HashMap<GroupId, Vec<Hold>>;
 
 /// The holds on the logs of a node.
 pub struct LogHolds {
@@ -24,35 +37,78 @@ impl LogHolds {
         LogHolds { clock, holds: Mutex::default() }
     }
 
-    /// Holds the entries after `index`, unless earlier ones are held already.
-    pub fn begin(&self, group: GroupId, index: Index) {
-        self.live().entry(group).or_insert((index, self.end_ms()));
+    /// Holds the entries after `index`, unless the archiver holds earlier ones already.
+    pub fn begin(&self, group: GroupId, archiver: u64, index: Index) {
+        let mut all = self.live();
+        let holds = all.entry(group).or_default();
+        if !holds.iter().any(|hold| hold.archiver == archiver) {
+            add(holds, Hold { archiver, index, end_ms: self.now_ms() + HOLD_MS, running_ms: 0 });
+        }
     }
 
-    /// Holds only the entries after `index`.
-    pub fn advance(&self, group: GroupId, index: Index) {
-        self.holds.lock().insert(group, (index, self.end_ms()));
+    /// Moves the archiver's hold to the entries after `index`.
+    pub fn advance(&self, group: GroupId, archiver: u64, index: Index, is_standby: bool) {
+        let (mut all, now_ms) = (self.holds.lock(), self.now_ms());
+        let running_ms = if is_standby { 0 } else { now_ms + RUNNING_MS };
+        let holds = all.entry(group).or_default();
+        holds.retain(|hold| hold.archiver != archiver);
+        add(holds, Hold { archiver, index, end_ms: now_ms + HOLD_MS, running_ms });
     }
 
-    /// Renews all holds: the first backup must end before its log is archived.
-    pub fn renew_all(&self) {
-        let end_ms = self.end_ms();
-        self.live().values_mut().for_each(|hold| hold.1 = end_ms);
+    /// Renews the holds of an archiver: its first backup must end before its log is archived.
+    pub fn renew(&self, archiver: u64) {
+        let (mut all, end_ms) = (self.live(), self.now_ms() + HOLD_MS);
+        let own = all.values_mut().flatten().filter(|hold| hold.archiver == archiver);
+        own.for_each(|hold| hold.end_ms = end_ms);
     }
 
     /// The last index of the group that may be truncated, if it has a hold.
     pub fn limit(&self, group: GroupId) -> Option<Index> {
-        let hold = self.holds.lock().get(&group).copied();
-        hold.filter(|(_, end_ms)| *end_ms > self.clock.now().monotonic_ms).map(|(index, _)| index)
+        self.least(group, |hold| hold.end_ms)
+    }
+
+    /// The last index that all running archivers of the group have, if there are any.
+    pub fn archived(&self, group: GroupId) -> Option<Index> {
+        self.least(group, |hold| hold.running_ms)
+    }
+
+    /// The least index of the group's holds whose `end_ms` has not passed.
+    fn least(&self, group: GroupId, end_ms: fn(&Hold) -> u64) -> Option<Index> {
+        let (all, now_ms) = (self.holds.lock(), self.now_ms());
+        all.get(&group)?.iter().filter(|hold| end_ms(hold) > now_ms).map(|hold| hold.index).min()
     }
 
     fn live(&self) -> MutexGuard<'_, Holds> {
-        let (mut holds, now_ms) = (self.holds.lock(), self.clock.now().monotonic_ms);
-        holds.retain(|_, (_, end_ms)| *end_ms > now_ms);
-        holds
+        let (mut all, now_ms) = (self.holds.lock(), self.now_ms());
+        all.values_mut().for_each(|holds| holds.retain(|hold| hold.end_ms > now_ms));
+        all.retain(|_, holds| !holds.is_empty());
+        all
     }
 
-    fn end_ms(&self) -> u64 {
-        self.clock.now().monotonic_ms + HOLD_MS
+    fn now_ms(&self) -> u64 {
+        self.clock.now().monotonic_ms
+    }
+}
+
+fn add(holds: &mut Vec<Hold>, hold: Hold) {
+    holds.sort_by_key(|hold| std::cmp::Reverse(hold.end_ms));
+    holds.truncate(HOLDS_MAX - 1);
+    holds.push(hold);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_slowest_archiver_holds_the_log_and_only_running_ones_are_awaited() {
+        let (holds, group) = (LogHolds::new(Clock::start()), GroupId(1));
+        holds.advance(group, 1, Index(10), false);
+        holds.advance(group, 2, Index(20), false);
+        holds.begin(group, 1, Index(30));
+        assert_eq!((holds.limit(group), holds.archived(group)), (Some(Index(10)), Some(Index(10))));
+        holds.advance(group, 1, Index(15), true);
+        assert_eq!((holds.limit(group), holds.archived(group)), (Some(Index(15)), Some(Index(20))));
+        assert_eq!(holds.limit(GroupId(2)), None);
     }
 }

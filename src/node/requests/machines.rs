@@ -232,6 +232,7 @@ impl Node {
     /// Deletes a machine with all its state.
     pub async fn delete_machine(&self, name: &str) -> Result<(), Error> {
         let group = self.find(name).await?.record.group();
+        self.await_archive(group).await;
         self.remove(group).await
     }
 

@@ -10,19 +10,6 @@ use crate::faults::value;
 use crate::process::{component, directory};
 use crate::users;
 
-/// All files below a directory, the largest last.
-fn files(root: &str) -> Vec<String> {
-    let found = run_with(Command::new("find").args([root, "-type", "f"]), b"");
-    let mut files: Vec<String> = found.text().lines().map(str::to_owned).collect();
-    files.sort_by_cached_key(|file| fs::metadata(file).map_or(0, |file| file.len()));
-    files
-}
-
-/// The manifests of the backups in a directory.
-fn manifests(location: &str) -> Vec<String> {
-    files(location).into_iter().filter(|file| file.ends_with(".manifest")).collect()
-}
-
 /// Puts a value of 1.2 MB that does not compress.
 fn put_large(node: &Node, number: usize) -> Vec<u8> {
     let large: Vec<u8> = (0..20).flat_map(|part| value(20 * number + part)).collect();
@@ -249,11 +236,13 @@ fn a_node_keeps_its_last_backups_and_reports_failures() {
         seen.extend(manifests.clone());
         seen.len() >= 4 && manifests.len() == 2
     });
-    let damaged = format!("{location}/backups/damaged.manifest");
-    fs::write(&damaged, "").unwrap();
-    wait_until("the failure shows", || node.run(["doctor"]).text().contains(&damaged));
+    let lock = format!("{location}/locks/write");
+    wait_until("a file blocks the lock", || {
+        fs::remove_dir(&lock).and_then(|()| fs::write(&lock, "")).is_ok()
+    });
+    wait_until("the failure shows", || node.run(["doctor"]).text().contains(&lock));
     assert!(metric(&node, "backup_failures_total") > 0);
-    fs::remove_file(&damaged).unwrap();
+    fs::remove_file(&lock).unwrap();
     wait_until("backups continue", || node.page("/readyz?verbose").1.contains("[+]backup ok"));
 }
 
@@ -286,15 +275,78 @@ fn another_node_takes_over_the_backups_of_one_that_was_killed() {
 }
 
 #[test]
+fn a_location_with_several_clusters_needs_a_choice_and_backups_can_be_deleted() {
+    let root = directory();
+    let location = path(root.path(), "backups");
+    let back_up = |node: &Node| node.run(["backup", &location, "--json"]).json();
+    let lost = with_counter(root.path(), "a", &[]);
+    let first = back_up(&lost);
+    lost.run(["apply", "sum", "7"]).ok();
+    let ours = back_up(&lost)["cluster"].as_str().unwrap().to_owned();
+    drop(lost);
+    let empty = start(root.path(), "b", &["--bootstrap", "--no-machine", "--backup", &location]);
+    wait_until("the empty cluster takes a backup", || manifests(&location).len() == 3);
+    let theirs = listed(&location)["backups"][2]["cluster"].as_str().unwrap().to_owned();
+
+    let new = path(root.path(), "c");
+    offline(&["restore", &location, "--data-dir", &new]).failed(1, &["--cluster", &ours, &theirs]);
+    assert!(!Path::new(&new).exists());
+    empty.run(["restore", &location, "--machine", "sum"]).failed(1, &["--cluster"]);
+    empty.run(["restore", &location, "--cluster", "1"]).failed(1, &["no backup of the cluster", &ours]);
+    assert_eq!(restored_sum(&empty, &location, &["--id", first["id"].as_str().unwrap()]), "0");
+    assert!(empty.run(["restore", &location, "--cluster", &ours]).ok().contains(&ours));
+    assert_eq!(empty.run(["apply", "sum", "0"]).ok(), "7");
+
+    let delete = |options: &[&str]| offline(&[&["backup", &location], options].concat());
+    delete(&["--delete-cluster", &theirs]).failed(1, &["nothing was deleted", "--yes"]);
+    delete(&["--delete-cluster", &theirs, "--yes"]).failed(1, &["a schedule that runs"]);
+    stop(empty);
+    delete(&["--delete-cluster", &theirs, "--yes"]).ok();
+    delete(&["--delete", "../x", "--yes"]).failed(1, &["no such backup"]);
+    let before = files(&location).len();
+    delete(&["--delete", first["id"].as_str().unwrap(), "--yes"]).ok();
+    assert_eq!(files(&location).len(), before - 2, "its manifest, and the chunk of its state");
+    delete(&["--verify"]).ok();
+    assert!(offline(&["restore", &location, "--data-dir", &new]).ok().contains(&ours));
+}
+
+#[test]
+fn pruning_waits_for_a_running_restore() {
+    let root = directory();
+    let (location, source) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));
+    let target = start(root.path(), "b", &["--bootstrap", "--no-machine"]);
+    source.run(["apply", "sum", "1"]).ok();
+    let id = source.run(["backup", &location, "--json"]).json()["id"].as_str().unwrap().to_owned();
+    target.signal(Signal::STOP);
+    let restore =
+        Background::start(&mut target.command(["restore", &location, "--id", &id, "--timeout", "2m"]));
+    wait_until("the restore reads", || files(&location).iter().any(|file| file.ends_with(".reader")));
+    source.run(["apply", "sum", "1"]).ok();
+    let backup = source.run(["backup", &location, "--keep", "1"]);
+    assert!(backup.code == 0 && backup.stderr.contains("old backups are deleted later"), "{backup:?}");
+    offline(&["backup", &location, "--delete", &id, "--yes"]).failed(1, &["is reading"]);
+    target.signal(Signal::CONT);
+    restore.succeeds();
+    assert_eq!(target.run(["apply", "sum", "0"]).ok(), "1");
+    source.run(["backup", &location, "--keep", "1"]).ok();
+    assert_eq!(manifests(&location).len(), 1);
+}
+
+#[test]
+fn a_restored_node_starts_with_auto_tls() {
+    let root = directory();
+    let (location, data) = (path(root.path(), "backups"), path(root.path(), "b"));
+    let node = with_counter(root.path(), "a", &[]);
+    node.run(["apply", "sum", "3"]).ok();
+    node.run(["backup", &location]).ok();
+    offline(&["restore", &location, "--data-dir", &data, "--name", "b"]).ok();
+    let restored = start(root.path(), "b", &["--auto-tls"]);
+    assert_eq!(restored.run(["apply", "sum", "0", "--ca", &format!("{data}/tls/ca.pem")]).ok(), "3");
+}
+
+#[test]
 #[ignore = "needs minio in PATH: make test-s3"]
 fn backups_go_to_s3_and_come_back() {
-    /// Ends the server with the test.
-    struct Server(std::process::Child);
-    impl Drop for Server {
-        fn drop(&mut self) {
-            self.0.kill().and_then(|()| self.0.wait()).unwrap();
-        }
-    }
     let (root, address) = (directory(), free_address());
     fs::create_dir_all(root.path().join("s3/bucket")).unwrap();
     let mut minio = Command::new("minio");
@@ -311,7 +363,7 @@ fn backups_go_to_s3_and_come_back() {
         &address,
         &path(root.path(), "s3"),
     ]);
-    let _server = Server(minio.spawn().unwrap());
+    let _server = Background::start(&mut minio);
     let node = start(root.path(), "a", &["--bootstrap"]);
     let run = |secret: &str, arguments: &[&str]| {
         let (mut command, url) = (node.command(arguments), format!("http://{address}"));

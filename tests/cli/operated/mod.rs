@@ -2,19 +2,22 @@
 //! checks.
 
 mod addresses;
+mod archive;
 mod backups;
+mod damaged_backups;
 mod full_disk;
 mod health;
+mod locations;
 mod recovery;
 mod supervised;
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::process::{Done, Node, program, run_with};
+use crate::process::{Done, Node, component, program, run_with};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -90,4 +93,66 @@ fn metric(node: &Node, name: &str) -> u64 {
     let (page, prefix) = (node.page("/metrics").1, format!("statehouse_{name} "));
     let value = page.lines().find_map(|line| line.strip_prefix(&prefix));
     value.unwrap_or_else(|| panic!("there is no metric {name}")).parse().unwrap()
+}
+
+/// All files below a directory, the largest last.
+fn files(root: &str) -> Vec<String> {
+    let found = run_with(Command::new("find").args([root, "-type", "f"]), b"");
+    let mut files: Vec<String> = found.text().lines().map(str::to_owned).collect();
+    files.sort_by_cached_key(|file| std::fs::metadata(file).map_or(0, |file| file.len()));
+    files
+}
+
+/// The manifests of the backups in a directory.
+fn manifests(location: &str) -> Vec<String> {
+    files(location).into_iter().filter(|file| file.ends_with(".manifest")).collect()
+}
+
+/// Starts a new cluster whose only machine is the counter `sum`.
+fn with_counter(root: &Path, name: &str, arguments: &[&str]) -> Node {
+    let node = start(root, name, &[&["--bootstrap", "--no-machine"], arguments].concat());
+    node.run(["machine", "create", "sum", "--module", &component("counter")]).ok();
+    node
+}
+
+/// Restores `sum` beside itself with these options, and returns its value.
+#[track_caller]
+fn restored_sum(node: &Node, location: &str, options: &[&str]) -> String {
+    let restore = [&["restore", location, "--machine", "sum", "--as", "copy"], options].concat();
+    run_with(&mut node.command(restore), b"").ok();
+    let value = node.run(["apply", "copy", "0"]).ok().to_owned();
+    node.run(["machine", "delete", "copy", "--yes"]).ok();
+    value
+}
+
+/// What `backup --list` shows.
+fn listed(location: &str) -> serde_json::Value {
+    offline(&["backup", location, "--list", "--json"]).json()
+}
+
+/// A command that runs in the background, and is killed with the test.
+struct Background(Child);
+
+impl Background {
+    fn start(command: &mut Command) -> Background {
+        Background(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+    }
+
+    fn signal(&self, signal: Signal) {
+        rustix::process::kill_process(rustix::process::Pid::from_child(&self.0), signal).unwrap();
+    }
+
+    /// Waits for the end of the command, which must succeed.
+    #[track_caller]
+    fn succeeds(mut self) {
+        assert!(crate::process::wait(&mut self.0).success());
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // The process may have ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
