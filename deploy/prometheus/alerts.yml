@@ -88,6 +88,13 @@ groups:
           summary: "The certificate of {{ $labels.instance }} is valid for less than 14 days."
           description: Replace its files. The node reloads them.
 
+      - alert: StatehouseTaskDied
+        expr: statehouse_dead_tasks > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A background task of {{ $labels.instance }} has died."
+          description: See the node's log, and restart it.
+
       - alert: StatehouseBackupFailed
         expr: increase(statehouse_backup_failures_total[1h]) > 0
         labels: {severity: warning}
@@ -104,7 +111,33 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has had no backup for two intervals."
-          description: Check the destination, and the log of the catalog's leader.
+          description: Check the destination, and run statehouse doctor.
+
+      - alert: StatehouseBackupDamaged
+        expr: statehouse_backup_damaged_objects > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged or missing objects in the backups."
+          description: Run statehouse backup LOCATION --verify, and check the storage.
+
+      # A node finds a gap right after its start, so the counter may never have been scraped as 0.
+      - alert: StatehouseArchiveGap
+        expr: |
+          increase(statehouse_backup_archive_gaps_total[1h]) > 0
+          or (statehouse_backup_archive_gaps_total > 0 unless statehouse_backup_archive_gaps_total offset 1h)
+        labels: {severity: warning}
+        annotations:
+          summary: "The log that {{ $labels.instance }} archives got a gap in the last hour."
+          description: statehouse backup LOCATION --list shows the times that can be restored.
+
+      # Only the node that archives reports it.
+      - alert: StatehouseArchiveBehind
+        expr: time() - max by (job) (statehouse_backup_archived_timestamp_seconds > 0) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archived log of {{ $labels.job }} is more than five minutes behind."
+          description: Check the destination, and run statehouse doctor.
 
       - alert: StatehouseClientErrors
         expr: |

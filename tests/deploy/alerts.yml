@@ -161,6 +161,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'statehouse_dead_tasks{job="statehouse", instance="a"}', values: "0x4 1x9"}
+    alert_rule_test:
+      - {alertname: StatehouseTaskDied, eval_time: 4m, exp_alerts: []}
+      - alertname: StatehouseTaskDied
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse, instance: a}
+            exp_annotations:
+              summary: A background task of a has died.
+              description: See the node's log, and restart it.
+
+  - interval: 1m
+    input_series:
       - {series: 'statehouse_backup_failures_total{job="statehouse", instance="a"}', values: "0x4 1x60"}
       - {series: 'statehouse_backup_failures_total{job="statehouse", instance="b"}', values: "3x60"}
     alert_rule_test:
@@ -189,7 +202,55 @@ tests:
           - exp_labels: {severity: critical, job: statehouse}
             exp_annotations:
               summary: statehouse has had no backup for two intervals.
-              description: Check the destination, and the log of the catalog's leader.
+              description: Check the destination, and run statehouse doctor.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_backup_damaged_objects{job="statehouse", instance="a"}', values: "0x4 2x9 0x9"}
+    alert_rule_test:
+      - {alertname: StatehouseBackupDamaged, eval_time: 4m, exp_alerts: []}
+      - alertname: StatehouseBackupDamaged
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse, instance: a}
+            exp_annotations:
+              summary: a has found damaged or missing objects in the backups.
+              description: Run statehouse backup LOCATION --verify, and check the storage.
+      - {alertname: StatehouseBackupDamaged, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_backup_archive_gaps_total{job="statehouse", instance="a"}', values: "0x69 1x80"}
+      - {series: 'statehouse_backup_archive_gaps_total{job="statehouse", instance="b"}', values: "_x70 1x80"}
+    alert_rule_test:
+      - {alertname: StatehouseArchiveGap, eval_time: 65m, exp_alerts: []}
+      - alertname: StatehouseArchiveGap
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a}
+            exp_annotations:
+              summary: The log that a archives got a gap in the last hour.
+              description: statehouse backup LOCATION --list shows the times that can be restored.
+          - exp_labels: {severity: warning, job: statehouse, instance: b}
+            exp_annotations:
+              summary: The log that b archives got a gap in the last hour.
+              description: statehouse backup LOCATION --list shows the times that can be restored.
+      - {alertname: StatehouseArchiveGap, eval_time: 140m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_backup_archived_timestamp_seconds{job="statehouse", instance="a"}', values: "0+60x10 600x60"}
+      - {series: 'statehouse_backup_archived_timestamp_seconds{job="statehouse", instance="b"}', values: "0x10 660+60x19 1800x40"}
+      - {series: 'statehouse_backup_archived_timestamp_seconds{job="statehouse-unarchived"}', values: "0x70"}
+    alert_rule_test:
+      - {alertname: StatehouseArchiveBehind, eval_time: 35m, exp_alerts: []}
+      - alertname: StatehouseArchiveBehind
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse}
+            exp_annotations:
+              summary: The archived log of statehouse is more than five minutes behind.
+              description: Check the destination, and run statehouse doctor.
 
   - interval: 1m
     input_series:
