@@ -7,6 +7,9 @@ envSecret: environment
 config: |
   [backup]
   to = "s3://bucket/prefix"
+serviceAccountName: backups
+restore: {from: "s3://bucket/prefix", cluster: "0123456789012345", to: "2026-12-24T18:30:00Z"}
+startupSeconds: 7200
 listenHost: "[::]"
 ports: {etcd: 2379}
 spread: false

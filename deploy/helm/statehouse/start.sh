@@ -3,8 +3,14 @@
 #
 # An empty volume does not mean a new cluster: pod 0 may have lost its disk. Nor does silence: the other pods
 # may be down. So pods with an empty volume listen on WAITING_PORT, and pod 0 begins a cluster only when every
-# other pod does.
+# other pod does. With RESTORE_FROM, it begins that cluster from a backup.
 set -eu
+
+# Keeps the node stopped, so that an operator can run `statehouse recover` in the pod.
+pause=${DATA_DIR%/*}/pause
+[ ! -e "$pause" ] || echo "the node starts when $pause is deleted" >&2
+trap 'exit 0' TERM INT
+while [ -e "$pause" ]; do sleep 1; done
 
 others='' addresses=''
 for ordinal in $(seq 0 $((REPLICAS - 1))); do
@@ -36,5 +42,18 @@ if [ ! -e "$DATA_DIR/identity" ]; then
     done
     kill -KILL "$listener"
     wait "$listener" 2>/dev/null || true
+    trap 'exit 0' TERM INT
+fi
+
+if [ "$option" = --bootstrap ] && [ -n "${RESTORE_FROM:-}" ]; then
+    # Beside the data directory, so that a restore that fails leaves the volume empty, and is repeated.
+    rm -rf "$DATA_DIR.restoring"
+    statehouse restore "$RESTORE_FROM" --data-dir="$DATA_DIR.restoring" --name="$POD_NAME" \
+        ${RESTORE_CLUSTER:+"--cluster=$RESTORE_CLUSTER"} ${RESTORE_ID:+"--id=$RESTORE_ID"} \
+        ${RESTORE_TO:+"--to=$RESTORE_TO"}
+    [ ! -e "$DATA_DIR" ] || rmdir "$DATA_DIR"
+    mv "$DATA_DIR.restoring" "$DATA_DIR"
+    sync
+    option=''
 fi
 exec "$@" ${option:+"$option"}

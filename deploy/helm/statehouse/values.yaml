@@ -25,6 +25,19 @@ tlsSecret: ""
 envSecret: ""
 # The configuration file (`statehouse serve --print-config`). Leave out `bootstrap` and `join`.
 config: ""
+# An existing service account, such as one with a role for the bucket of the backups.
+serviceAccountName: ""
+
+# Begins a new cluster from a backup instead of empty. Has no effect unless all volumes are empty.
+restore:
+  # s3://BUCKET/PREFIX
+  from: ""
+  # The options of `statehouse restore`, in quotes. `cluster` is needed if the location has several.
+  cluster: ""
+  id: ""
+  to: ""
+# How long a pod may take to start. This includes a restore, and a pause for a recovery.
+startupSeconds: 1800
 
 # Use "[::]" with IPv6.
 listenHost: 0.0.0.0

@@ -20,6 +20,9 @@ spec:
         checksum/config: {{ .Values.config | sha256sum | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
@@ -72,6 +75,17 @@ spec:
             - {name: LISTEN_HOST, value: "{{ .Values.listenHost }}"}
             - {name: CLIENT_PORT, value: "{{ .Values.ports.client }}"}
             - {name: WAITING_PORT, value: "{{ .Values.ports.waiting }}"}
+            {{- range $name, $value := .Values.restore }}
+            {{- if not (has $name (list "from" "cluster" "id" "to")) }}
+            {{- fail (printf "restore.%s is unknown: use from, cluster, id or to" $name) }}
+            {{- else if and $value (not (kindIs "string" $value)) }}
+            {{- fail (printf "restore.%s was read as a number: put it in quotes, or use --set-string" $name) }}
+            {{- else if and $value (not $.Values.restore.from) }}
+            {{- fail (printf "restore.%s needs restore.from" $name) }}
+            {{- else if $value }}
+            - {name: RESTORE_{{ upper $name }}, value: {{ quote $value }}}
+            {{- end }}
+            {{- end }}
             # For `kubectl exec`.
             - {name: STATEHOUSE_ENDPOINTS, value: "$(POD_NAME).$(DOMAIN):$(CLIENT_PORT)"}
             {{- if .Values.tlsSecret }}
@@ -91,7 +105,7 @@ spec:
             httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
             periodSeconds: 5
             timeoutSeconds: 5
-            failureThreshold: 360
+            failureThreshold: {{ div .Values.startupSeconds 5 | max 1 }}
           livenessProbe:
             httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
             timeoutSeconds: 5
