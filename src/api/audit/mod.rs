@@ -159,8 +159,8 @@ impl AuditLog {
     }
 
     /// Counts a line about a client that is not a user. Returns whether it may be written.
-    fn has_room_for_stranger(&self) -> bool {
-        let (now_ns, [second, hour]) = (self.clock.elapsed_ns(), &self.strangers);
+    fn has_room_for_stranger(&self, now_ns: u64) -> bool {
+        let [second, hour] = &self.strangers;
         // With a clock that is 3,600 times slower, a rate counts by the hour.
         second.take(STRANGERS_A_SECOND, now_ns) && hour.take(STRANGERS_AN_HOUR, now_ns / 3_600)
     }
@@ -191,7 +191,7 @@ impl Entry {
             Code::ResourceExhausted => self.is_stranger || self.user.is_none(),
             _ => self.is_stranger,
         };
-        if is_limited && !self.log.has_room_for_stranger() {
+        if is_limited && !self.log.has_room_for_stranger(self.log.clock.elapsed_ns()) {
             self.log.skipped.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -477,6 +477,15 @@ mod tests {
         let skipped: u64 = lines.iter().filter_map(|line| line["skipped"].as_u64()).sum();
         assert!(lines.len() < 60, "{} lines", lines.len());
         assert_eq!(skipped + lines.len() as u64, 1_020);
+    }
+
+    #[test]
+    fn a_day_of_failed_requests_writes_a_thousand_lines_an_hour() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = log(&directory, false, false);
+        let seconds = 0..24 * 3_600_u64;
+        let written = seconds.filter(|second| log.has_room_for_stranger(second * 1_000_000_000)).count();
+        assert!((24_000..=25_000).contains(&written), "{written} lines");
     }
 
     #[test]

@@ -11,6 +11,8 @@ use statehouse::node::types::{KeySpan, WatchSpec, Watched};
 use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;
 use statehouse::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use statehouse::proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use statehouse::proto::etcd::v3lockpb::lock_client::LockClient;
+use statehouse::proto::etcd::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::time::timeout;
 use tonic::{Code, Request, Streaming};
 
@@ -21,14 +23,19 @@ fn put() -> Vec<u8> {
     PutRequest { key: "a".into(), ..PutRequest::default() }.to_envelope()
 }
 
+fn with_token<M>(message: M, token: Option<&str>) -> Request<M> {
+    let mut request = Request::new(message);
+    if let Some(token) = token {
+        request.metadata_mut().insert("token", token.parse().unwrap());
+    }
+    request
+}
+
 /// Watches the key `b` through etcd's API, and waits until the watch has begun.
 async fn etcd_watch(node: &Node, token: Option<&str>) -> Streaming<WatchResponse> {
     let create = WatchCreateRequest { key: "b".into(), ..WatchCreateRequest::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
-    if let Some(token) = token {
-        request.metadata_mut().insert("token", token.parse().unwrap());
-    }
+    let request = with_token(stream::iter([create]).chain(stream::pending()), token);
     let opened = WatchClient::new(channel(&node.etcd[0]).await).watch(request).await;
     let mut responses = opened.unwrap().into_inner();
     let created = responses.message().await.unwrap().unwrap();
@@ -109,4 +116,27 @@ async fn a_client_with_a_password_works_before_and_after_users_are_enabled() {
     let mut same_password = node.command(["user", "password", "root"]);
     run_with(same_password.env("STATEHOUSE_TOKEN", &root), PASSWORD.as_bytes()).ok();
     write_and_watch().await;
+}
+
+#[tokio::test]
+async fn a_waiter_whose_token_has_ended_leaves_the_queue_of_a_lock() {
+    let directory = directory();
+    let node = serve(&directory);
+    let root = enable(&node);
+    let ann = add(&node, &root, "ann", &[&["read", "write", "--prefix", "l/"]]);
+    let client = Client::new([&node.client]).unwrap().with_token(&root).unwrap();
+    let mut locks = LockClient::new(channel(&node.etcd[0]).await);
+    let lock = async |token: &str| {
+        let lease = client.grant_lease("kv", Duration::from_hours(1), None).await.unwrap() as i64;
+        with_token(LockRequest { name: "l".into(), lease }, Some(token))
+    };
+    let key = locks.lock(lock(&root).await).await.unwrap().into_inner().key;
+    let mut queue = client.watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();
+    let (mut waiter, request) = (locks.clone(), lock(&ann).await);
+    let waiting = tokio::spawn(async move { waiter.lock(request).await });
+    timeout(TIMEOUT, queue.next()).await.expect("the waiter enters the queue").unwrap();
+    run_as(&node, &root, &["token", "revoke", "ann"]).ok();
+    locks.unlock(with_token(UnlockRequest { key }, Some(&root))).await.unwrap();
+    assert_eq!(waiting.await.unwrap().unwrap_err().code(), Code::Unauthenticated);
+    timeout(TIMEOUT, locks.lock(lock(&root).await)).await.expect("the lock is free").unwrap();
 }
