@@ -2,6 +2,7 @@
 
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,9 +12,9 @@ use statehouse::proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use statehouse::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
-use tonic::Request;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::transport::Channel;
+use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -76,6 +77,81 @@ async fn a_node_that_says_it_is_ready_answers_clients_of_etcd() {
     for _ in 0..2 {
         ready_means_ready(directory.path()).await;
     }
+}
+
+/// The command that begins a cluster, or opens its first node again, on addresses that are known in advance.
+fn founder(data: &Path, addresses: &[(&str, &str)]) -> Command {
+    let mut command = program();
+    command.args(["serve", "--json", "--bootstrap", "--peer", "127.0.0.1:0", "--data-dir"]).arg(data);
+    command.args(addresses.iter().flat_map(|(option, address)| [option, address]));
+    command
+}
+
+fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < PATIENCE, "timed out: {what}");
+        thread::sleep(Duration::from_millis(2));
+    }
+}
+
+#[test]
+fn no_node_of_a_new_cluster_is_ready_before_the_first_machine() {
+    let directory = directory();
+    let (client, http) = (free_address(), free_address());
+    let mut first = founder(&directory.path().join("a"), &[("--client", &client), ("--http", &http)]);
+    let mut second = program();
+    second.args(["serve", "--json", "--name", "b", "--join", &client, "--client", "127.0.0.1:0"]);
+    second.args(["--peer", "127.0.0.1:0", "--data-dir"]).arg(directory.path().join("b"));
+    let put = |address: &str| run_with(program().args(["kv", "put", "a", "1", "--endpoints", address]), b"");
+    thread::scope(|scope| {
+        let first = scope.spawn(|| Node::start(&mut first));
+        let second = scope.spawn(|| {
+            let node = Node::start(&mut second);
+            put(&node.client).ok();
+            node
+        });
+        wait_until("the port is open", || TcpStream::connect(&http).is_ok());
+        let early = put(&client);
+        assert!(!early.stderr.contains("no machine is called"), "{early:?}");
+        wait_until("the node is ready", || page(&http, "/readyz").0 == 200);
+        put(&client).ok();
+        let _nodes = (second.join().expect("the second node serves"), first.join());
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarting_node_holds_requests_of_etcd_and_then_says_that_it_is_starting() {
+    let directory = directory();
+    let (client, etcd) = (free_address(), free_address());
+    let mut first = founder(&directory.path().join("a"), &[("--client", &client), ("--etcd", &etcd)]);
+    let mut second = program();
+    second.args(["serve", "--json", "--name", "b", "--join", &client, "--client", "127.0.0.1:0"]);
+    second.args(["--peer", &free_address(), "--data-dir"]).arg(directory.path().join("b"));
+    let (a, b) = (Node::start(&mut first), Node::start(&mut second));
+    wait_until("both nodes vote", || {
+        a.run(["machine", "show", "kv", "--json"]).text().contains("\"follower\"")
+    });
+    b.kill();
+    wait_until("the majority is lost", || a.run(["doctor"]).text().contains("no majority: "));
+    a.kill();
+
+    // Without the second node, the first one cannot finish its start.
+    let starting = thread::spawn(move || Node::start(&mut first));
+    wait_until("the port is open", || TcpStream::connect(&etcd).is_ok());
+    let channel = channel(&etcd).await;
+    let (mut kv, mut maintenance) = (KvClient::new(channel.clone()), MaintenanceClient::new(channel));
+    let begun = Instant::now();
+    let read = kv.range(RangeRequest { key: "a".into(), ..RangeRequest::default() });
+    let (read, status) = tokio::join!(read, maintenance.status(pb::StatusRequest {}));
+    let waited = begun.elapsed();
+    let listed = run_with(program().args(["machine", "list", "--endpoints", &client]), b"");
+    let _nodes = (Node::start(&mut second), starting.join().expect("the node starts"));
+    assert!(waited >= Duration::from_secs(7), "{waited:?}");
+    for error in [read.unwrap_err(), status.unwrap_err()] {
+        assert!(error.code() == Code::Unavailable && error.message().contains("is starting"), "{error:?}");
+    }
+    listed.failed(1, &["is starting"]);
 }
 
 /// Starts a node on addresses that are known in advance, and sends requests as soon as it reports that it is

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use futures_util::stream::{self, Stream};
 use futures_util::{FutureExt, StreamExt};
+use statehouse::NodeConfig;
+use statehouse::api::Server;
 use statehouse::client::Client;
+use statehouse::config::{Limits, Listen};
 use statehouse::error::Error;
 use statehouse::node::types::Consistency;
 use statehouse::proto::etcd::etcdserverpb as pb;
@@ -19,6 +22,8 @@ use statehouse::proto::etcd::v3lockpb as lock;
 use statehouse::proto::etcd::v3lockpb::lock_client::LockClient;
 use statehouse::proto::v1;
 use statehouse::proto::v1::watches_client::WatchesClient;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 use tonic_health::pb::HealthCheckRequest;
@@ -152,4 +157,23 @@ async fn no_stream_ends_as_if_it_were_complete_when_the_node_stops() {
     let (code, log) = node.end();
     assert_eq!(code, Some(0), "{log}");
     assert!(!log.contains("requests are still under way"), "a stream delayed the shutdown:\n{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_are_closed_at_the_deadline_and_not_when_the_process_ends() {
+    let directory = directory();
+    let config = NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "a") };
+    let node = statehouse::Node::open(config).await.expect("a node");
+    let listen = Listen { client: "127.0.0.1:0".into(), ..Listen::default() };
+    let server = Server::bind(&listen).await.expect("a port");
+    let mut stream = TcpStream::connect(server.addresses().client).await.expect("a connection");
+    let running = server.start(node.clone(), Limits::default()).expect("a server");
+    // The beginning of HTTP/2, from a client that never confirms a graceful end.
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.expect("sent");
+    stream.read_u8().await.expect("the server's settings");
+    running.stop_within(Duration::from_millis(500)).await;
+    // Sooner than the keepalive would close it.
+    let closed = tokio::time::timeout(Duration::from_secs(15), stream.read_to_end(&mut Vec::new())).await;
+    assert!(closed.is_ok(), "the connection is still open");
+    node.shutdown().await;
 }

@@ -1,11 +1,34 @@
 //! TLS: nodes with certificates, clients that use them or not, and certificates that are replaced.
 
-use std::path::Path;
+mod example;
+mod files;
+mod peers;
+
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::authorities::Authority;
 use crate::process::{Done, Node, directory, program, run_with};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+#[track_caller]
+fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// The command that serves the node `name` from a directory of that name in `root`.
+fn serving(root: &Path, name: &str) -> Command {
+    let mut command = program();
+    command.args(["serve", "--json", "--no-machine", "--name", name, "--data-dir"]).arg(root.join(name));
+    command.args(["--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+    command
+}
 
 /// Runs a command of the program against the address with these options.
 fn run_at(address: &str, options: &[&str], arguments: &[&str]) -> Done {
