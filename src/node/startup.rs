@@ -77,7 +77,7 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
     let module_cache = Arc::new(open_module_cache(&config, &directory)?);
     let mut found = StartupState::of(logs, opened, &state, &snapshots)?;
 
-    let (clock, raft_loop) = (Clock::start(), RaftHandle::default());
+    let (clock, raft_loop, registry) = (Clock::start(), RaftHandle::default(), Arc::new(Registry::default()));
     let (ready, ready_receiver) = channel::new();
     let (background_tasks, queued_tasks) = BackgroundTasks::new();
     let (failure, log_reader, metrics) = (watch::Sender::new(None), log_db.reader(), Metrics::default());
@@ -105,7 +105,6 @@ pub fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
         failure,
         interrupted: AtomicBool::new(false),
     });
-    let registry = Arc::new(Registry::default());
     let (threads, removal) = start_threads(&config, &directory, &context, &registry, ready_receiver, log)?;
     let OpenCatalog { catalog, catalog_changes, rules_changes, catalog_replica, foreseen } =
         open_catalog(&context, &directory, &mut found)?;
