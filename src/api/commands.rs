@@ -85,6 +85,9 @@ async fn apply(
 ) -> Result<(Applied, Option<String>), Error> {
     let machine = machine?;
     caller.check_command(&node, &machine, &command).await?;
+    if numbered.is_some() {
+        caller.check_session(&node, &machine)?;
+    }
     caller.count_command(&node)?;
     let (span, within) = trace.map(|trace| trace.request("command", &machine)).unzip();
     let applied = node.apply_explained(&machine, command, numbered.map(Into::into), within).await;

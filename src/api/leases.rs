@@ -87,7 +87,7 @@ impl Leases for LeasesService {
     ) -> Result<Response<v1::RevokeLeaseResponse>, Status> {
         let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
         let v1::RevokeLeaseRequest { machine, id } = request.into_inner();
-        caller.check_lease(node, Right::Write, &machine, id).await.map_err(refused)?;
+        caller.check_revoke(node, &machine, id).await.map_err(refused)?;
         node.revoke_lease(&machine, id).await.map_err(refused)?;
         Ok(Response::new(v1::RevokeLeaseResponse {}))
     }
@@ -104,6 +104,32 @@ impl Leases for LeasesService {
         let v1::ListLeasesRequest { machine, after, limit } = request.into_inner();
         caller.check_all_leases(node, &machine)?;
         Ok(Response::new(node.leases(&machine, after, limit).await.map_err(refused)?))
+    }
+}
+
+impl Caller {
+    /// Checks that the user may end a lease or a session. The session of another user needs the right `lease`.
+    ///
+    /// # Errors
+    /// `Denied`; `NotFound` if there is no lease to decide by: one that is granted next must not be ended.
+    pub(super) async fn check_revoke(&self, node: &Node, machine: &str, id: u64) -> Result<(), Error> {
+        if self.check(node, Right::Lease, machine).is_ok() {
+            return Ok(());
+        }
+        self.check_seen(node, machine)?;
+        self.check_owner(machine, &node.lease(machine, id).await?)?;
+        self.check_lease(node, Right::Write, machine, id).await
+    }
+
+    /// Checks that a lease is not the session of another user.
+    pub(super) fn check_owner(&self, machine: &str, lease: &LeaseInfo) -> Result<(), Error> {
+        if lease.owner.is_empty() || self.name() == Some(&lease.owner) {
+            return Ok(());
+        }
+        Err(Error::Denied(format!(
+            "session {} of {machine:?} belongs to another user: this needs the right `lease`",
+            lease.id
+        )))
     }
 }
 

@@ -44,6 +44,7 @@ impl Sessions for SessionsService {
         let caller = Caller::of(request.extensions());
         let v1::CloseSessionRequest { machine, session } = request.into_inner();
         caller.check_session(&self.context.node, &machine)?;
+        caller.check_revoke(&self.context.node, &machine, session).await.map_err(refused)?;
         self.context.node.close_session(&machine, session).await.map_err(refused)?;
         Ok(Response::new(v1::CloseSessionResponse {}))
     }

@@ -174,6 +174,9 @@ fn show(lease: &LeaseInfo) -> anyhow::Result<()> {
     output::line(format_args!("ttl        {}", seconds(lease.ttl_ms)))?;
     output::line(format_args!("remaining  {}", seconds(lease.remaining_ms)))?;
     output::line(format_args!("kind       {}", kind(lease)))?;
+    if !lease.owner.is_empty() {
+        output::line(format_args!("owner      {}", output::printable(lease.owner.as_bytes())))?;
+    }
     for key in &lease.keys {
         output::line(format_args!("key        {}", output::printable(key)))?;
     }
@@ -212,6 +215,9 @@ fn lease_json(lease: &LeaseInfo, with_keys: bool) -> Value {
         "remaining_ms": lease.remaining_ms,
         "kind": kind(lease),
     });
+    if !lease.owner.is_empty() {
+        value["owner"] = json!(lease.owner);
+    }
     if with_keys {
         value["keys"] = lease.keys.iter().map(|key| bytes_json(key)).collect();
         value["more_keys"] = json!(lease.more_keys);

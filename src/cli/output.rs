@@ -207,6 +207,7 @@ fn host_code(code: HostCode) -> (&'static str, &'static str) {
         HostCode::StateFull => ("state-full", "the machine's state has reached its limit `state_bytes_max`"),
         HostCode::TooManyUserLeases => ("too-many-user-leases", "the user has reached the limit on leases"),
         HostCode::UserStateFull => ("user-state-full", "the user has reached the limit on bytes of state"),
+        HostCode::ForeignSession => ("foreign-session", "the session belongs to another user"),
     }
 }
 

@@ -23,7 +23,7 @@ use super::settings::Settings;
 use super::state_size::{self, StateSize};
 use super::view::{Table, View};
 use crate::error::Fault;
-use crate::id::{Digest, Index, LogTime, Revision};
+use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision};
 use crate::machine::call::{CallState, LogLine};
 use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::plan::{BatchPlan, Overrun};
@@ -216,6 +216,8 @@ pub(super) struct BatchRun<'a> {
     index: Index,
     pub(super) time_ms: u64,
     pub(super) term_began_ms: u64,
+    /// The cluster version whose rules apply.
+    pub(super) version: ClusterVersion,
     module: Option<Digest>,
     /// Whether the batch has one operation.
     is_alone: bool,
@@ -249,6 +251,7 @@ impl<'a> BatchRun<'a> {
             index,
             time_ms,
             term_began_ms: term_began.0,
+            version: ClusterVersion(batch.version),
             module: head.module,
             is_alone: batch.operations.len() == 1,
             revision: head.revision,
@@ -332,6 +335,9 @@ impl<'a> BatchRun<'a> {
     fn numbered(&mut self, operation: &Operation, numbered: &SequenceInfo) -> Result<OutcomeAt, Abort<'a>> {
         if !self.lives(numbered.session)? {
             return Ok(self.here(Outcome::Host(HostCode::UnknownSession)));
+        }
+        if !self.admit(numbered.session, &operation.user)? {
+            return Ok(self.here(Outcome::Host(HostCode::ForeignSession)));
         }
         let settings = self.settings;
         match session::turn(self.host_rows().0, numbered, &settings)? {

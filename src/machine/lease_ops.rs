@@ -10,6 +10,7 @@ use super::lease::{self, Lease};
 use super::outcome::{HostCode, Outcome};
 use super::session;
 use crate::error::Fault;
+use crate::id::ClusterVersion;
 
 impl<'a> BatchRun<'a> {
     /// Grants a lease or a session to a client. For an id of 0 the host assigns one that it never assigned
@@ -34,7 +35,17 @@ impl<'a> BatchRun<'a> {
             }
         };
         self.frame().charge_lease(id)?;
+        if is_session {
+            let user = self.frame().user().unwrap_or_default().to_owned();
+            self.admit(id, &user)?;
+        }
         Ok(granted(id))
+    }
+
+    /// Returns whether `user` may use a session, and makes the user the owner of one that has none.
+    pub(super) fn admit(&mut self, session: u64, user: &str) -> Result<bool, Fault> {
+        let may_claim = self.version >= ClusterVersion::OWNERS;
+        session::admit(self.host_rows().0, session, user, may_claim)
     }
 
     /// Grants a lease under the requested id, if no lease has it.

@@ -63,15 +63,18 @@ pub enum HostCode {
     TooManyUserLeases = 13,
     /// The command would grow the user's part of the machine's state over the user's limit.
     UserStateFull = 14,
+    /// The session belongs to another user. The command is not applied.
+    ForeignSession = 15,
 }
 
 impl HostCode {
     /// The code with this number; `None` if this version does not know it.
     pub fn read(number: u32) -> Option<HostCode> {
-        HostCode::ALL.into_iter().find(|&code| code as u32 == number)
+        HostCode::ALL.into_iter().chain([HostCode::ForeignSession]).find(|&code| code as u32 == number)
     }
 
-    /// All codes, in the order of their numbers.
+    /// The codes up to [`UserStateFull`](HostCode::UserStateFull), in the order of their numbers. Later codes
+    /// are not added, because the length is part of the type: use [`read`](HostCode::read) to find all.
     pub const ALL: [HostCode; 14] = [
         HostCode::Trapped,
         HostCode::Exhausted,

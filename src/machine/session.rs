@@ -4,12 +4,16 @@
 //!
 //! | row | meaning |
 //! | --- | --- |
-//! | `s` id | the session: the last number that its client has acknowledged |
+//! | `s` id | the session: its owner, and the last number that its client has acknowledged |
 //! | `o` id number | the first outcome of a numbered command |
 //!
 //! A session is a lease with numbered commands: it has the lease's id, and ends with it, as do its rows.
 //! Numbers start at 1. The window begins at the first number that is not acknowledged; the commands in it may
 //! arrive in any order. Outcomes below the window are deleted, and commands above it are rejected.
+//!
+//! A session belongs to the user who opened it: another user could take its next number, or read its
+//! outcomes. A session that was opened without a user, or before cluster version 7, belongs to the first user
+//! who sends a command in it.
 //!
 //! The method is that of RIFL (Lee, Park, Kejriwal, Matsushita, Ousterhout: Implementing Linearizability at
 //! Large Scale and Low Latency, SOSP 2015), with the records in the replicated state.
@@ -22,15 +26,18 @@ use super::batch::SequenceInfo;
 use super::outcome::{HostCode, OutcomeAt, OutcomeRow};
 use super::overlay::Overlay;
 use super::settings::{SESSION_WINDOW_MAX, Settings};
-use super::view::{Direction, Span, Table};
+use super::view::{Direction, Span, Table, View};
 use crate::error::{Fault, REPAIR};
 
 /// The stored form of a session.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-struct SessionState {
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct SessionState {
     /// The last acknowledged number. Outcomes up to it are deleted.
     #[prost(uint64, tag = "1")]
-    acknowledged: u64,
+    pub acknowledged: u64,
+    /// The user that it belongs to; empty if there is none.
+    #[prost(string, tag = "2")]
+    pub owner: String,
 }
 
 /// The decision on a numbered command.
@@ -47,6 +54,30 @@ pub enum DedupDecision {
 /// Opens the session of a new lease.
 pub fn open(overlay: &mut Overlay, id: u64) {
     overlay.put(Table::Leases, session_key(id), Some(SessionState::default().encode_to_vec().into()));
+}
+
+/// Returns whether `user` may use the session `id`. With `may_claim`, a session without an owner becomes the
+/// user's. Operations without a user may use any session: the cluster has no users then.
+pub(super) fn admit(overlay: &mut Overlay, id: u64, user: &str, may_claim: bool) -> Result<bool, Fault> {
+    if user.is_empty() {
+        return Ok(true);
+    }
+    let Some(row) = overlay.get(Table::Leases, &session_key(id))? else { return Ok(true) };
+    let mut session = SessionState::decode(row).map_err(|_| damaged())?;
+    if !session.owner.is_empty() {
+        return Ok(session.owner == user);
+    }
+    if may_claim {
+        session.owner = user.to_owned();
+        overlay.put(Table::Leases, session_key(id), Some(session.encode_to_vec().into()));
+    }
+    Ok(true)
+}
+
+/// The owner of the session `id` in a view; empty if there is none.
+pub(crate) fn owner_in(view: &dyn View, id: u64) -> Result<String, Fault> {
+    let row = view.get(Table::Leases, &session_key(id))?.unwrap_or_default();
+    Ok(SessionState::decode(row.as_slice()).map_err(|_| damaged())?.owner)
 }
 
 /// Records what the client has acknowledged, and decides on its command. The session's lease must be live.

@@ -450,6 +450,9 @@ pub struct LeaseInfo {
     /// Whether there are more keys.
     #[prost(bool, tag = "7")]
     pub more_keys: bool,
+    /// The user that the session belongs to; empty if there is none, and for other leases.
+    #[prost(string, tag = "8")]
+    pub owner: String,
 }
 
 /// A page of a machine's leases. Nodes also send it to each other: keep the tags.

@@ -42,6 +42,7 @@ impl From<HostCode> for v1::HostCode {
             HostCode::StateFull => v1::HostCode::StateFull,
             HostCode::TooManyUserLeases => v1::HostCode::TooManyUserLeases,
             HostCode::UserStateFull => v1::HostCode::UserStateFull,
+            HostCode::ForeignSession => v1::HostCode::ForeignSession,
         }
     }
 }
@@ -62,6 +63,7 @@ fn host_code(code: i32) -> Result<HostCode, Error> {
         Ok(v1::HostCode::StateFull) => Ok(HostCode::StateFull),
         Ok(v1::HostCode::TooManyUserLeases) => Ok(HostCode::TooManyUserLeases),
         Ok(v1::HostCode::UserStateFull) => Ok(HostCode::UserStateFull),
+        Ok(v1::HostCode::ForeignSession) => Ok(HostCode::ForeignSession),
         Ok(v1::HostCode::Unspecified) | Err(_) => Err(unexpected_response(format_args!("host code {code}"))),
     }
 }
@@ -429,7 +431,7 @@ mod tests {
 
     #[test]
     fn every_outcome_of_a_command_crosses_the_wire() {
-        let mut outcomes: Vec<Outcome> = HostCode::ALL.into_iter().map(Outcome::Host).collect();
+        let mut outcomes: Vec<Outcome> = (1..).map_while(HostCode::read).map(Outcome::Host).collect();
         outcomes.push(Outcome::Ok(Bytes::from_static(b"answer")));
         outcomes.push(Outcome::Ok(Bytes::new()));
         outcomes.push(Outcome::Refused(Refusal { code: 7, message: "no".into() }));

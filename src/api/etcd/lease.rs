@@ -78,10 +78,10 @@ impl Lease for LeaseService {
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
         let caller = Caller::of(request.extensions());
         let id = request.into_inner().id as u64;
-        caller
-            .check_lease(self.0.node(), Right::Write, &self.0.machine, id)
-            .await
-            .map_err(|why| status::of(&why))?;
+        caller.check_revoke(self.0.node(), &self.0.machine, id).await.map_err(|why| match why {
+            Error::NotFound(_) => status::LEASE_NOT_FOUND.into(),
+            why => status::of(&why),
+        })?;
         let revoked = self.0.node().revoke_lease_at(&self.0.machine, id).await;
         let revision = revoked.map_err(|why| match why {
             Error::NotFound(_) => status::LEASE_NOT_FOUND.into(),

@@ -36,6 +36,7 @@ scripts! {
     lease_ends
     client_leases
     sessions
+    session_owners
     limits
     reads
     clock

@@ -6,6 +6,7 @@
 //! | `new resident whimsical` | a machine whose guest may differ after a rebuild |
 //! | `batch TIME` | applies the lines below as one batch: commands, or host operations that begin with `!` |
 //! | `term TIME` | like `batch`, as the first batch of a new leader's term |
+//! | `version NUMBER` | sets the cluster version of the following batches; 0 at first |
 //! | `query ACTIONS` | runs a query on the state after the last batch |
 //! | `state` | prints all rows |
 //! | `save` | resident: takes a snapshot and drops the log that it covers |
@@ -38,6 +39,7 @@ use crate::machine::lease::{Lease, LeaseCounts};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
 use crate::machine::quota::{Owned, Quota};
 use crate::machine::resident::{Halt, History, Reader, Resident, Saved, Sink};
+use crate::machine::session::SessionState;
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
 use crate::machine::stored::Stored;
@@ -108,6 +110,10 @@ fn directive(world: &mut Option<World>, line: &str, input: &[&str]) -> String {
         "batch" | "term" => {
             world.batch(rest.parse().expect("a batch is given its time"), input, name == "term")
         }
+        "version" => {
+            world.version = rest.parse().expect("a version is a number");
+            String::new()
+        }
         "query" => world.query(rest),
         "state" => world.state(),
         "save" => world.save(),
@@ -161,6 +167,7 @@ struct World {
     /// A resident machine's instance and reader.
     resident: Option<(Resident, Reader)>,
     is_whimsical: bool,
+    version: u64,
     /// Batches that wait for a decision on an input of the first of them.
     stalled: VecDeque<(Index, Batch)>,
 }
@@ -171,6 +178,7 @@ impl World {
         World {
             resident: kind.starts_with("resident").then(|| live(&guest)),
             is_whimsical: kind.ends_with("whimsical"),
+            version: 0,
             stored: Stored::new(Box::new(guest.clone())),
             guest,
             head: AppliedState::default(),
@@ -182,7 +190,7 @@ impl World {
 
     fn batch(&mut self, time_ms: u64, input: &[&str], begins_term: bool) -> String {
         let operations = input.iter().map(|line| operation(line.trim())).collect();
-        let batch = Batch { time_ms, operations, begins_term, ..Batch::default() };
+        let batch = Batch { time_ms, operations, begins_term, version: self.version };
         let waiting = self.stalled.back().map_or(self.head.index, |(index, _)| *index);
         let index = waiting.next();
         self.log.batches.push((index, batch.clone()));
@@ -548,7 +556,11 @@ fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
             format!("{whose} {} for {ttl_ms} ends at {deadline_ms}", number(1))
         }
         (b'l', None) => format!("lease {} gone", number(1)),
-        (b's', Some(value)) => format!("session {} acknowledged {}", number(1), value.get(1).unwrap_or(&0)),
+        (b's', Some(value)) => {
+            let SessionState { acknowledged, owner } = prost::Message::decode(value).expect("a session's row");
+            let owner = if owner.is_empty() { owner } else { format!(" of {owner}") };
+            format!("session {}{owner} acknowledged {acknowledged}", number(1))
+        }
         (b's', None) => format!("session {} gone", number(1)),
         (b'o', Some(value)) => {
             let OutcomeAt { index, outcome, .. } = OutcomeRow::read(value).expect("an outcome's row");

@@ -24,6 +24,7 @@ use crate::id::{ClusterVersion, Revision};
 use crate::machine::batch::{Act, Grant, Operation};
 use crate::machine::lease::{self, CHOSEN_ID_MAX, Lease, TTL_MS_MAX};
 use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::session;
 use crate::node::replica::machine::{Machine, NotOpen};
 use crate::node::rpc::{LeaseQuery, RpcMethod};
 use crate::node::types::{Consistency, LeaseInfo, LeasePage};
@@ -227,7 +228,7 @@ impl Node {
 
 fn one(read_state: &ReadState, id: u64, keys_after: Option<&[u8]>, now_ms: u64) -> Result<LeasePage, Fault> {
     let Some(lease) = lease::find_in(&*read_state.view, id)? else { return Ok(LeasePage::default()) };
-    let mut info = info(read_state, id, &lease, now_ms);
+    let mut info = info(read_state, id, &lease, now_ms)?;
     let mut bytes = 0;
     for key in lease::attached_in(&*read_state.view, id, keys_after, KEYS_SHOWN_MAX + 1)? {
         bytes += key.len();
@@ -248,14 +249,14 @@ fn some(read_state: &ReadState, after: u64, limit: u32, now_ms: u64) -> Result<L
     let mut leases = Vec::with_capacity(ids.len());
     for id in ids {
         if let Some(lease) = lease::find_in(&*read_state.view, id)? {
-            leases.push(info(read_state, id, &lease, now_ms));
+            leases.push(info(read_state, id, &lease, now_ms)?);
         }
     }
     Ok(LeasePage { leases, more })
 }
 
-fn info(read_state: &ReadState, id: u64, lease: &Lease, now_ms: u64) -> LeaseInfo {
-    LeaseInfo {
+fn info(read_state: &ReadState, id: u64, lease: &Lease, now_ms: u64) -> Result<LeaseInfo, Fault> {
+    Ok(LeaseInfo {
         id,
         ttl_ms: lease.ttl_ms,
         remaining_ms: lease.end_ms(read_state.head.term_began.0).saturating_sub(now_ms),
@@ -263,7 +264,8 @@ fn info(read_state: &ReadState, id: u64, lease: &Lease, now_ms: u64) -> LeaseInf
         is_session: lease.is_session,
         keys: Vec::new(),
         more_keys: false,
-    }
+        owner: if lease.is_session { session::owner_in(&*read_state.view, id)? } else { String::new() },
+    })
 }
 
 /// Checks that a time to live is within the limits.

@@ -45,15 +45,29 @@ impl Node {
     /// Closes a session: its stored outcomes are deleted, and no command in it is applied from now on.
     ///
     /// # Errors
-    /// `NotFound` if it has ended already; otherwise see [`apply`](Node::apply).
+    /// `NotFound` if it has ended already, or is a lease but no session; otherwise see [`apply`](Node::apply).
     pub async fn close_session(&self, machine: &str, session: u64) -> Result<(), Error> {
         let found = self.find_ready(machine).await?;
+        let ended = || {
+            Error::NotFound(format!(
+                "the machine {machine:?} has no session {session}: it has ended, or never existed"
+            ))
+        };
+        match self.lease(machine, session).await {
+            Ok(lease) if lease.is_session => {}
+            Ok(_) => {
+                return Err(Error::NotFound(format!(
+                    "lease {session} of {machine:?} is no session: `statehouse lease revoke` ends it, and \
+                     deletes its keys"
+                )));
+            }
+            Err(Error::NotFound(_)) => return Err(ended()),
+            Err(why) => return Err(why),
+        }
         let applied = self.propose(found.record.group(), Act::Revoke(session).into()).await?;
         match applied.outcome {
             Outcome::Ok(_) => Ok(()),
-            Outcome::Host(HostCode::UnknownLease) => Err(Error::NotFound(format!(
-                "the machine {machine:?} has no session {session}: it has ended, or never existed"
-            ))),
+            Outcome::Host(HostCode::UnknownLease) => Err(ended()),
             outcome => Err(unexpected("closing a session", &outcome)),
         }
     }
@@ -63,7 +77,8 @@ impl Node {
     /// the outcome is unknown.
     ///
     /// # Errors
-    /// `SessionExpired`, `NumberPassed`, `NumberAhead`; otherwise see [`apply`](Node::apply).
+    /// `SessionExpired`, `NumberPassed`, `NumberAhead`; `Denied` for the session of another user;
+    /// otherwise see [`apply`](Node::apply).
     pub async fn apply_numbered(
         &self,
         machine: &str,
@@ -129,6 +144,10 @@ fn told(code: HostCode, machine: &str, numbered: Option<&SequenceInfo>, limits: 
              applied now. Whether it was applied before is unknown, as for all its commands without an \
              outcome: check the machine's state, and open a new session"
         )),
+        HostCode::ForeignSession => Error::Denied(format!(
+            "session {session} of {machine:?} belongs to another user, so command {number} was not applied: \
+             open a session of your own"
+        )),
         HostCode::NumberPassed => Error::NumberPassed(format!(
             "the outcome of command {number} of session {session} was acknowledged and is no longer stored; \
              the command is not applied again: use a higher number"
@@ -180,6 +199,7 @@ mod tests {
         let error = |code| told(code, "kv", Some(&numbered), &limits).map(|error| error.to_string());
         for (code, words) in [
             (HostCode::UnknownSession, ["session 7", "command 300"]),
+            (HostCode::ForeignSession, ["session 7", "another user"]),
             (HostCode::NumberPassed, ["session 7", "command 300"]),
             (HostCode::NumberAhead, ["command 300", " 13 "]),
             (HostCode::TooManySessions, [" 11 ", "sessions_max"]),
