@@ -12,10 +12,14 @@
 //!
 //! Deadlines are log time: only the timestamps of batches end a lease. A renewal moves the deadline but not
 //! the `d` row, because most leases are renewed many times before that row is due; the row then moves to the
-//! lease's end. A client's lease does not end before a third of its time to live has passed in the current
-//! leader's term, because nobody could renew it while there was no leader. That costs nothing at the start of
-//! a term: the end is computed, and no row changes. A machine's own leases are timers, which are never
-//! renewed: they end at their deadline.
+//! lease's end. A machine's own leases are timers, which are never renewed: they end at their deadline.
+//!
+//! A client's lease does not end before its time to live has passed in the current leader's term, because
+//! nobody could renew it while there was no leader. That costs nothing at the start of a term: the end is
+//! computed, and no row changes. When the `d` row is due, the extension becomes the deadline and is counted.
+//! After three extensions without a renewal there are no more, so that repeated elections cannot keep an
+//! abandoned lease. A lease from before cluster version 7 gets a third of its time, until its row is next
+//! written.
 //!
 //! Promises: a lease that was granted or renewed is live until its end, and so are its attachments; a lease
 //! that has reached its end is never revived.
@@ -37,7 +41,11 @@ pub const CHOSEN_ID_MAX: u64 = i64::MAX as u64;
 /// The longest time to live that a client may ask for: a hundred years of 365 days, in milliseconds.
 pub const TTL_MS_MAX: u64 = 100 * 365 * 24 * 60 * 60 * 1_000;
 
-/// In a new leader's term, a client's lease lives for at least its time to live divided by this.
+/// How often new leaders extend a client's lease between two renewals.
+pub(super) const EXTENSIONS_MAX: u32 = 3;
+
+/// In a new leader's term, a lease from before cluster version 7 lives for at least its time to live divided
+/// by this.
 const GRACE_PART: u64 = 3;
 
 /// One lease.
@@ -58,22 +66,39 @@ pub struct Lease {
     /// Whether it is a session.
     #[prost(bool, tag = "5")]
     pub is_session: bool,
+    /// How many more times a new leader gives it its full time to live. `None` before cluster version 7.
+    #[prost(uint32, optional, tag = "6")]
+    pub extensions_left: Option<u32>,
 }
 
 impl Lease {
     /// A lease of `ttl_ms` from `now_ms` on.
     pub fn granted(now_ms: u64, ttl_ms: u64) -> Lease {
         let deadline_ms = now_ms.saturating_add(ttl_ms);
-        Lease { ttl_ms, deadline_ms, due_ms: deadline_ms, of_machine: false, is_session: false }
+        Lease { ttl_ms, deadline_ms, due_ms: deadline_ms, ..Lease::default() }
     }
 
     /// The log time at which it ends, unless it is renewed or another leader's term begins. The current one
     /// began at `term_began_ms`.
     pub fn end_ms(&self, term_began_ms: u64) -> u64 {
-        if self.of_machine {
-            return self.deadline_ms;
+        let grace_ms = match self.extensions_left {
+            _ if self.of_machine => return self.deadline_ms,
+            Some(0) => return self.deadline_ms,
+            Some(_) => self.ttl_ms,
+            None => self.ttl_ms / GRACE_PART,
+        };
+        self.deadline_ms.max(term_began_ms.saturating_add(grace_ms))
+    }
+
+    /// The lease with the extension of the current term as its deadline, and counted.
+    pub(super) fn extended(self, term_began_ms: u64) -> Lease {
+        let deadline_ms = self.end_ms(term_began_ms);
+        match self.extensions_left {
+            Some(left) if deadline_ms > self.deadline_ms => {
+                Lease { deadline_ms, extensions_left: Some(left - 1), ..self }
+            }
+            _ => self,
         }
-        self.deadline_ms.max(term_began_ms.saturating_add(self.ttl_ms / GRACE_PART))
     }
 
     /// Whether it can still be used. A machine's own lease is live until its end arrives as an input: it is
@@ -130,9 +155,15 @@ pub fn insert_as(overlay: &mut Overlay, tally: &mut LeaseCounts, id: u64, lease:
 
 /// Renews a live lease: its time to live starts again at `now_ms`.
 pub fn renew(overlay: &mut Overlay, id: u64, lease: &Lease, now_ms: u64) {
-    let deadline_ms = now_ms.saturating_add(lease.ttl_ms);
-    if deadline_ms > lease.deadline_ms {
-        write(overlay, id, &Lease { deadline_ms, ..*lease });
+    renew_with(overlay, id, lease, now_ms, lease.extensions_left);
+}
+
+/// Renews a live lease, and sets how often it may be extended.
+pub(super) fn renew_with(overlay: &mut Overlay, id: u64, lease: &Lease, now_ms: u64, extensions: Option<u32>) {
+    let deadline_ms = lease.deadline_ms.max(now_ms.saturating_add(lease.ttl_ms));
+    let renewed = Lease { deadline_ms, extensions_left: extensions, ..*lease };
+    if renewed != *lease {
+        write(overlay, id, &renewed);
     }
 }
 
@@ -334,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_term_leaves_a_client_a_third_and_a_timer_nothing() {
+    fn a_new_term_leaves_a_lease_of_an_earlier_version_a_third_and_a_timer_nothing() {
         let lease = Lease::granted(100, 30);
         assert_eq!((lease.end_ms(0), lease.end_ms(119), lease.end_ms(121)), (130, 130, 131));
         assert_eq!(Lease { of_machine: true, ..lease }.end_ms(500), 130);

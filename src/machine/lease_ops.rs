@@ -22,7 +22,7 @@ impl<'a> BatchRun<'a> {
         if let Some(code) = self.refuse_grant(grant, is_session)? {
             return Ok(Outcome::Host(code));
         }
-        let lease = Lease { is_session, ..Lease::granted(self.time_ms, grant.ttl_ms) };
+        let lease = Lease { is_session, ..self.new_lease(grant) };
         let (overlay, tally) = self.host_rows();
         let id = match grant.id {
             0 => lease::insert(overlay, tally, lease)?,
@@ -56,7 +56,7 @@ impl<'a> BatchRun<'a> {
         if let Some(code) = self.refuse_grant(grant, false)? {
             return Ok(Outcome::Host(code));
         }
-        let lease = Lease::granted(self.time_ms, grant.ttl_ms);
+        let lease = self.new_lease(grant);
         let (overlay, tally) = self.host_rows();
         if lease::find(overlay, grant.id)?.is_some() {
             return Ok(Outcome::Host(HostCode::LeaseInUse));
@@ -64,6 +64,15 @@ impl<'a> BatchRun<'a> {
         lease::insert_as(overlay, tally, grant.id, lease);
         self.frame().charge_lease(grant.id)?;
         Ok(granted(grant.id))
+    }
+
+    fn new_lease(&self, grant: &Grant) -> Lease {
+        Lease { extensions_left: self.extensions(), ..Lease::granted(self.time_ms, grant.ttl_ms) }
+    }
+
+    /// The extensions of a lease that this batch grants or renews. Earlier versions count none.
+    fn extensions(&self) -> Option<u32> {
+        (self.version >= ClusterVersion::OWNERS).then_some(lease::EXTENSIONS_MAX)
     }
 
     /// The reason to refuse this grant under any id.
@@ -90,7 +99,8 @@ impl<'a> BatchRun<'a> {
         for &id in &renew.leases {
             let lease = self.clients(id)?;
             if let Some(lease) = &lease {
-                lease::renew(self.host_rows().0, id, lease, now_ms);
+                let extensions = self.extensions().or(lease.extensions_left);
+                lease::renew_with(self.host_rows().0, id, lease, now_ms, extensions);
             }
             ttls_ms.push(lease.map_or(0, |lease| lease.ttl_ms));
         }
@@ -108,6 +118,7 @@ impl<'a> BatchRun<'a> {
     /// others, reschedules the check for expiry.
     pub(super) fn expire(&mut self, expire: &Expire) -> Result<Outcome, Abort<'a>> {
         let (now_ms, term_began_ms) = (self.time_ms, self.term_began_ms);
+        let extensions = self.extensions();
         let mut ended = Vec::new();
         for &id in &expire.leases {
             let (overlay, _) = self.host_rows();
@@ -116,7 +127,9 @@ impl<'a> BatchRun<'a> {
             if end_ms <= now_ms {
                 ended.push((end_ms, id));
             } else if end_ms > lease.due_ms && lease.due_ms <= now_ms {
-                lease::put_off(overlay, id, &lease, end_ms);
+                let extensions_left = lease.extensions_left.or(extensions);
+                let lease = Lease { extensions_left, ..lease }.extended(term_began_ms);
+                lease::put_off(overlay, id, &lease, lease.end_ms(term_began_ms));
             }
         }
         ended.sort_unstable();

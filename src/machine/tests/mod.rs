@@ -35,6 +35,7 @@ scripts! {
     leases
     lease_ends
     client_leases
+    lease_extensions
     sessions
     session_owners
     limits

@@ -553,7 +553,8 @@ fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
             let lease: Lease = prost::Message::decode(value).expect("a lease's row");
             let Lease { ttl_ms, deadline_ms, .. } = lease;
             let whose = if lease.of_machine { "timer" } else { "lease" };
-            format!("{whose} {} for {ttl_ms} ends at {deadline_ms}", number(1))
+            let left = lease.extensions_left.map(|left| format!(", {left} extensions left")).unwrap_or_default();
+            format!("{whose} {} for {ttl_ms} ends at {deadline_ms}{left}", number(1))
         }
         (b'l', None) => format!("lease {} gone", number(1)),
         (b's', Some(value)) => {

@@ -7,6 +7,8 @@ pub(super) enum Mistake {
     ApplyAgain,
     /// A new leader does not give clients time to renew their leases.
     ForgetTerm,
+    /// The user of an operation is ignored.
+    ForgetUser,
     /// The leader does not check for expired leases.
     ForgetExpiry,
     /// A watcher that moves skips a revision.

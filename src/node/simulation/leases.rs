@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::Done;
-use crate::id::Term;
+use crate::id::{ClusterVersion, Term};
 use crate::machine::batch::{Act, Grant, Operation, Renew, RenewOutcome};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::raft::simulation::Rng;
@@ -24,6 +24,9 @@ const ROUNDED_MS: u64 = 3;
 
 /// The largest clock drift in the raft simulation, in percent.
 const DRIFT_PERCENT_MAX: u64 = 50;
+
+/// How often new leaders extend a lease that is not renewed.
+const EXTENSIONS: u32 = 3;
 
 /// Clients that grant, renew and revoke leases, and attach keys to them.
 #[derive(Default)]
@@ -92,9 +95,25 @@ struct Held {
     ttl_ms: u64,
     /// On the log's clock.
     deadline_ms: u64,
-    /// The term in which it was last granted or renewed, and the simulated time at which that was requested.
+    /// When the leader next checks it, on the log's clock.
+    due_ms: u64,
+    /// `None` for a lease from before cluster version 7.
+    extensions_left: Option<u32>,
+    /// The term in which it was last granted, renewed or extended, and the simulated time at which that was
+    /// requested or the term began.
     term: Term,
     since_ms: u64,
+}
+
+impl Held {
+    /// The time that a new leader leaves it, if any.
+    fn grace_ms(&self) -> Option<u64> {
+        match self.extensions_left {
+            None => Some(self.ttl_ms / 3),
+            Some(0) => None,
+            Some(_) => Some(self.ttl_ms),
+        }
+    }
 }
 
 /// Model of when leases may end.
@@ -112,6 +131,7 @@ pub(super) struct LeaseModel {
     ended: u64,
     revoked: u64,
     given_longer: u64,
+    last_extensions: u64,
 }
 
 impl LeaseModel {
@@ -144,13 +164,15 @@ impl LeaseModel {
     fn follow(&mut self, operation: &Operation, outcome: &Outcome, done: &Done, now_ms: u64) {
         let (time_ms, term) = (done.time.0, done.term);
         let since_ms = asked_ms(operation);
+        let extensions_left = extensions(done);
         match (&operation.act, outcome) {
             (
                 Some(Act::Grant(grant) | Act::GrantAs(grant) | Act::OpenSession(grant)),
                 Outcome::Ok(answer),
             ) => {
                 let id = Operation::granted(answer).expect("the answer to a grant is an id");
-                let held = Held { ttl_ms: grant.ttl_ms, deadline_ms: time_ms + grant.ttl_ms, term, since_ms };
+                let (ttl_ms, deadline_ms) = (grant.ttl_ms, time_ms + grant.ttl_ms);
+                let held = Held { ttl_ms, deadline_ms, due_ms: deadline_ms, extensions_left, term, since_ms };
                 // The same entry may end a lease and grant one with its id.
                 if let Some(former) = self.leases.insert(id, held) {
                     assert!(self.end_ms(&former) <= time_ms, "lease {id} is granted twice");
@@ -165,7 +187,8 @@ impl LeaseModel {
                     let lives = self.lives(*id, time_ms);
                     assert_eq!(ttl_ms > 0, lives, "lease {id} is renewed only if it is live");
                     if let Some(held) = self.leases.get_mut(id).filter(|_| lives) {
-                        *held = Held { deadline_ms: time_ms + held.ttl_ms, term, since_ms, ..*held };
+                        let deadline_ms = time_ms + held.ttl_ms;
+                        *held = Held { deadline_ms, extensions_left, term, since_ms, ..*held };
                         self.renewed += 1;
                     }
                 }
@@ -178,12 +201,27 @@ impl LeaseModel {
                     self.revoked += 1;
                 }
             }
+            (Some(Act::Expire(expire)), _) => expire.leases.iter().for_each(|id| self.put_off(*id, done)),
             _ => {}
         }
     }
 
+    /// Follows the check of a lease that is due but lives on: an extension is counted then.
+    fn put_off(&mut self, id: u64, done: &Done) {
+        let is_put_off = |held: &&Held| held.due_ms <= done.time.0 && self.end_ms(held) > done.time.0;
+        let Some(mut held) = self.leases.get(&id).filter(is_put_off).copied() else { return };
+        held.extensions_left = held.extensions_left.or(extensions(done));
+        held.due_ms = self.end_ms(&held);
+        if let Some(left) = held.extensions_left.filter(|_| held.due_ms > held.deadline_ms) {
+            let (term, since_ms) = (done.term, self.led_since_ms[&done.term]);
+            held = Held { deadline_ms: held.due_ms, extensions_left: Some(left - 1), term, since_ms, ..held };
+            self.last_extensions += u64::from(left == 1);
+        }
+        self.leases.insert(id, held);
+    }
+
     fn end_ms(&self, held: &Held) -> u64 {
-        held.deadline_ms.max(self.term_began_ms + held.ttl_ms / 3)
+        held.deadline_ms.max(held.grace_ms().map_or(0, |grace_ms| self.term_began_ms + grace_ms))
     }
 
     fn lives(&self, id: u64, time_ms: u64) -> bool {
@@ -200,8 +238,8 @@ impl LeaseModel {
         };
         let whole = passed(held.since_ms, held.ttl_ms);
         let led_since_ms = self.led_since_ms.get(&done.term).filter(|_| done.term != held.term);
-        let third = led_since_ms.is_some_and(|since_ms| passed(*since_ms, held.ttl_ms / 3));
-        assert!(whole || third, "lease {id} ends too early for its holder: {held:?}, now {now_ms}");
+        let grace = led_since_ms.is_some_and(|since_ms| passed(*since_ms, held.grace_ms().unwrap_or(0)));
+        assert!(whole || grace, "lease {id} ends too early for its holder: {held:?}, now {now_ms}");
     }
 
     /// Checks that leases end in time, once the faults have stopped.
@@ -220,15 +258,21 @@ impl LeaseModel {
         }
     }
 
-    pub(super) fn counts(&self) -> [(&'static str, u64); 5] {
+    pub(super) fn counts(&self) -> [(&'static str, u64); 6] {
         [
             ("lease granted", self.granted),
             ("lease renewed", self.renewed),
             ("lease ended", self.ended),
             ("lease revoked", self.revoked),
             ("lease extended by a new leader", self.given_longer),
+            ("lease extended for the last time", self.last_extensions),
         ]
     }
+}
+
+/// The extensions of a lease that an entry grants or renews.
+fn extensions(done: &Done) -> Option<u32> {
+    (done.version >= ClusterVersion::OWNERS).then_some(EXTENSIONS)
 }
 
 /// When an operation was requested, in simulated time.

@@ -162,6 +162,7 @@ fn mistakes_are_noticed() {
     let cases = [
         (Mistake::ApplyAgain, "is applied twice"),
         (Mistake::ForgetTerm, "ends too early"),
+        (Mistake::ForgetUser, "a stranger's command"),
         (Mistake::ForgetExpiry, "outlives its end"),
         (Mistake::SkipOnMove, "misses something"),
         (Mistake::RepeatOnMove, "sees it again"),

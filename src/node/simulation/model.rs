@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bug::Mistake;
-use crate::id::{Digest, Index, LogTime, Revision, Term};
+use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision, Term};
 use crate::machine::apply;
 use crate::machine::batch::{Act, AppliedState, Batch, Expire, Operation};
 use crate::machine::event::{self, Event};
@@ -20,6 +20,9 @@ use crate::storage::entry::{Entry, EntryKind};
 
 /// Limit on the leases that one operation ends. Small, so that many operations are needed.
 const EXPIRE_MAX: usize = 6;
+
+/// The cluster's version rises at this index, so that the rules of both versions meet.
+const UPGRADE_INDEX: Index = Index(60);
 
 /// The machine's state after the last committed entry.
 pub(super) struct Truth {
@@ -45,6 +48,7 @@ pub(super) struct Done<'t> {
     pub(super) term: Term,
     pub(super) time: LogTime,
     pub(super) begins_term: bool,
+    pub(super) version: ClusterVersion,
     /// The workload's operations, with their outcomes.
     pub(super) operations: Vec<(Operation, OutcomeAt)>,
     pub(super) events: &'t [Event],
@@ -77,6 +81,8 @@ impl Truth {
             return None;
         }
         let mut batch = Batch::read(entry.data.clone()).expect("a committed batch can be decoded");
+        let version = if entry.index < UPGRADE_INDEX { ClusterVersion::BACKUPS } else { ClusterVersion::OWNERS };
+        batch.version = version.0;
         let begins_term = batch.begins_term;
         batch.begins_term &= mistake != Some(Mistake::ForgetTerm);
         // Operations without a trace are not for this machine.
@@ -86,6 +92,9 @@ impl Truth {
             if !operation.trace.is_empty() {
                 if mistake == Some(Mistake::ApplyAgain) {
                     operation.numbered = None;
+                }
+                if mistake == Some(Mistake::ForgetUser) {
+                    operation.user.clear();
                 }
                 places.push(place);
                 own.push(operation);
@@ -117,6 +126,7 @@ impl Truth {
             term: entry.term,
             time: self.head.time,
             begins_term,
+            version,
             operations: batch.operations.into_iter().zip(applied.outcomes).collect(),
             events: &self.events[first..],
             leases: lease::ids_after(&self.rows, 0, usize::MAX).expect("memory has no faults"),

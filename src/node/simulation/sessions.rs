@@ -1,9 +1,10 @@
 //! Clients with sessions. Each has several numbered commands in flight, and sends them again, to any node,
-//! until it knows the outcome.
+//! until it knows the outcome. Another user tries to take their numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::Done;
+use crate::id::ClusterVersion;
 use crate::machine::batch::{Act, Grant, Operation, Renew, SequenceInfo};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::raft::simulation::Rng;
@@ -20,6 +21,11 @@ const RENEW_MS: u64 = 1_000;
 /// A command without an answer is sent again after this time.
 const PATIENCE_MS: u64 = 600;
 
+/// The user of the clients.
+const OWNER: &str = "owner";
+/// The command that another user sends in their sessions.
+const FOREIGN_COMMAND: &str = "answer stranger";
+
 /// The clients of one group.
 #[derive(Default)]
 pub(super) struct Callers {
@@ -28,6 +34,9 @@ pub(super) struct Callers {
     wishes: BTreeMap<Token, (usize, u64, u64)>,
     /// Applied commands, by session and number.
     applied: BTreeSet<(u64, u64)>,
+    /// The sessions that were opened with an owner.
+    owned: BTreeSet<u64>,
+    foreign: u64,
     acknowledged: u64,
     sent_again: u64,
     told_again: u64,
@@ -76,7 +85,14 @@ impl Callers {
     ) {
         let caller = &mut self.callers[number];
         let session = caller.session;
+        if self.owned.contains(&session) && rng.one_in(20) {
+            let acknowledged = caller.last_number;
+            let numbered = SequenceInfo { session, number: acknowledged + 1, acknowledged };
+            let operation = Operation::numbered(FOREIGN_COMMAND.into(), numbered);
+            wishes.push(Wish { token: token(), operation: Operation { user: "stranger".into(), ..operation } });
+        }
         let mut wish = |command: u64, operation: Operation| {
+            let operation = Operation { user: OWNER.into(), ..operation };
             let token = token();
             self.wishes.insert(token, (number, session, command));
             wishes.push(Wish { token, operation });
@@ -117,6 +133,19 @@ impl Callers {
 
     /// Checks the effects of an entry against the guarantees for sessions.
     pub(super) fn see(&mut self, done: &Done) {
+        for (operation, first) in &done.operations {
+            match (&operation.act, &first.outcome) {
+                (Some(Act::OpenSession(_)), Outcome::Ok(answer)) if done.version >= ClusterVersion::OWNERS => {
+                    self.owned.extend(Operation::granted(answer));
+                }
+                (Some(Act::Command(command)), outcome) if command == FOREIGN_COMMAND => match outcome {
+                    Outcome::Host(HostCode::ForeignSession) => self.foreign += 1,
+                    Outcome::Host(HostCode::UnknownSession) => {}
+                    other => panic!("a stranger's command ends with {other:?}"),
+                },
+                _ => {}
+            }
+        }
         let again = |(operation, first): &&(Operation, OutcomeAt)| {
             operation.numbered.is_some() && first.index != done.index
         };
@@ -171,8 +200,9 @@ impl Callers {
         self.callers.iter().all(|caller| caller.open.is_empty() && caller.opening.is_none())
     }
 
-    pub(super) fn counts(&self) -> [(&'static str, u64); 4] {
+    pub(super) fn counts(&self) -> [(&'static str, u64); 5] {
         [
+            ("command of a stranger refused", self.foreign),
             ("command acknowledged", self.acknowledged),
             ("command sent again", self.sent_again),
             ("first outcome returned again", self.told_again),
