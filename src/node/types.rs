@@ -122,7 +122,7 @@ pub struct ModuleInfo {
     pub bytes: u64,
     /// Its world.
     pub world: World,
-    /// The label that it was pushed with, for people: a file name.
+    /// The label that it was pushed with; `builtin:kv` for that module of any release, and for no other.
     pub label: String,
     /// When it was pushed.
     pub pushed: LogTime,

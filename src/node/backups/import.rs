@@ -116,7 +116,7 @@ impl Node {
             data.take(bytes + 1).read_to_end(&mut component).map(|_| component)
         };
         let component = background::run("restore", read).await?.map_err(malformed)?;
-        self.push_module(Push { digest, label: module.label, bytes: component.into() }).await.map(drop)
+        self.add_module(Push { digest, label: module.label, bytes: component.into() }).await.map(drop)
     }
 
     async fn import_machine(self, request: RestoreMachine, data: PieceReader) -> Result<(), Error> {

@@ -1,53 +1,37 @@
 //! Uploads modules to the cluster, and finds them.
 //!
 //! # Layout
+//! - `builtin`: recognizes `builtin:kv`
 //! - `cache`: checks, stores, compiles and loads modules; `components`: the modules of one machine
 //! - `replication`: copies modules to a majority before the catalog names them, and fetches missing ones
 
+mod builtin;
 pub(in crate::node) mod cache;
 pub(in crate::node) mod components;
 pub(in crate::node) mod replication;
 
-use std::sync::LazyLock;
-
 use bytes::Bytes;
 
+pub(in crate::node) use self::builtin::{is_builtin_kv, is_kv, outdated_machines};
 use super::Node;
-use crate::catalog::{Catalog, Change, MachineRecord, ModuleRecord};
+use crate::catalog::{Change, ModuleRecord};
 use crate::error::Error;
-use crate::id::{Digest, LogTime};
+use crate::id::{ClusterVersion, Digest, LogTime};
 use crate::node::background;
 use crate::node::types::{ModuleInfo, Push, World};
-
-/// The component of `builtin:kv`.
-const BUILTIN_KV: &[u8] = include_bytes!("../../../embedded/kv.component.wasm");
-
-/// The label of its modules, of all releases.
-const BUILTIN_KV_LABEL: &str = "builtin:kv";
-
-/// Whether `module` is the `builtin:kv` of this release.
-pub(in crate::node) fn is_builtin_kv(module: Digest) -> bool {
-    static PRESENT: LazyLock<Digest> = LazyLock::new(|| Digest::of(BUILTIN_KV));
-    module == *PRESENT
-}
-
-/// The names of machines of `builtin:kv` that run the component of another release.
-pub(in crate::node) fn outdated_machines(catalog: &Catalog) -> Vec<String> {
-    let is_outdated = |machine: &MachineRecord| {
-        let module = machine.module().ok().filter(|&module| !is_builtin_kv(module));
-        let record = module.and_then(|module| catalog.modules.get(&module));
-        record.is_some_and(|record| record.label == BUILTIN_KV_LABEL)
-    };
-    let outdated = catalog.machines.values().filter(|machine| is_outdated(machine));
-    outdated.map(|machine| machine.name.clone()).collect()
-}
 
 /// Modules.
 impl Node {
     /// Uploads a module: checks it, stores it on a majority of the nodes, compiles it and adds it to the
     /// catalog. The digest in the answer is that of the component. It differs from the given one if a core
-    /// module was sent.
+    /// module was sent. Labels that begin with `builtin:` are reserved.
     pub async fn push_module(&self, push: Push) -> Result<ModuleInfo, Error> {
+        builtin::check_label(&push.label, push.digest)?;
+        self.add_module(push).await
+    }
+
+    /// Uploads a module under any label, which a backup of an earlier release may have.
+    pub(in crate::node) async fn add_module(&self, push: Push) -> Result<ModuleInfo, Error> {
         self.check_alive()?;
         self.check_disks()?;
         let (inner, label) = (self.inner.clone(), push.label);
@@ -56,12 +40,15 @@ impl Node {
         self.check_version(taken.needed_version, "modules that import `identity`").await?;
         self.replicate_module(taken.digest).await?;
         self.wait_compiled(taken.digest).await;
+        // Nodes of earlier releases would drop the kind from the record.
+        let has_kind = self.inner.catalog.load().version() >= ClusterVersion::OWNERS;
         let record = ModuleRecord {
             digest: taken.digest.0.to_vec(),
             bytes: taken.bytes,
             resident: taken.world == World::Resident,
             label,
             pushed_ms: 0,
+            is_kv: has_kind && builtin::is_known_kv(taken.digest),
         };
         self.change_catalog(Change::RegisterModule(record)).await?;
         self.catch_up().await?;
@@ -73,11 +60,11 @@ impl Node {
         if name != "kv" {
             return Err(Error::NotFound(format!("no built-in module is called {name:?}; there is `kv`")));
         }
-        let digest = Digest::of(BUILTIN_KV);
+        let digest = Digest::of(builtin::KV);
         if self.inner.catalog.load().modules.contains_key(&digest) {
             return Ok(digest);
         }
-        let push = Push { digest, label: BUILTIN_KV_LABEL.into(), bytes: Bytes::from_static(BUILTIN_KV) };
+        let push = Push { digest, label: builtin::KV_LABEL.into(), bytes: Bytes::from_static(builtin::KV) };
         Ok(self.push_module(push).await?.digest)
     }
 
@@ -85,8 +72,7 @@ impl Node {
     pub fn is_kv(&self, machine: &str) -> bool {
         let catalog = self.inner.catalog.load();
         let module = catalog.machines.get(machine).and_then(|machine| machine.module().ok());
-        let module = module.and_then(|module| catalog.modules.get(&module));
-        module.is_some_and(|module| module.label == BUILTIN_KV_LABEL)
+        module.is_some_and(|module| is_kv(&catalog, module))
     }
 
     /// All modules, by digest.
@@ -130,7 +116,7 @@ impl Node {
             digest,
             bytes: record.bytes,
             world: if record.resident { World::Resident } else { World::Stored },
-            label: record.label.clone(),
+            label: builtin::label(digest, record),
             pushed: LogTime(record.pushed_ms),
             compiled: self.inner.module_cache.is_compiled(digest),
         }

@@ -225,7 +225,7 @@ impl Node {
     /// Refuses a watch that begins before the machine's last compaction, as reads of such revisions are
     /// refused. The state of the nearest replica decides, as in etcd.
     async fn check_not_compacted(&self, machine: &Machine, from: Revision) -> Result<(), Error> {
-        if self.module_label(machine).as_deref() != Some(KEEPS_HISTORY) {
+        if !self.keeps_history(machine) {
             return Ok(());
         }
         let name = &machine.record.name;
@@ -240,21 +240,19 @@ impl Node {
         if from < first { Err(Error::Compacted { asked: from, first }) } else { Ok(()) }
     }
 
-    fn module_label(&self, machine: &Machine) -> Option<String> {
-        let catalog = self.inner.catalog.load();
-        catalog.modules.get(&machine.module).map(|module| module.label.clone())
+    fn keeps_history(&self, machine: &Machine) -> bool {
+        super::modules::is_kv(&self.inner.catalog.load(), machine.module)
     }
 
     fn check_keeps_history(&self, machine: &Machine) -> Result<(), Error> {
-        let label = self.module_label(machine);
-        if label.as_deref() == Some(KEEPS_HISTORY) {
+        if self.keeps_history(machine) {
             return Ok(());
         }
         Err(Error::Invalid(format!(
             "previous values are available for machines of {KEEPS_HISTORY} only, and {:?} runs {}: watch it \
              without them",
             machine.record.name,
-            label.unwrap_or_else(|| machine.module.to_string())
+            self.module(machine.module).map_or_else(|_| machine.module.to_string(), |module| module.label)
         )))
     }
 
