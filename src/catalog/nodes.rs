@@ -184,7 +184,7 @@ pub(super) fn recover(store: &mut Store, survivor: &Survivor) -> Result<Bytes, C
     for digest in &survivor.lost_modules {
         store.frame.delete(keys::key(keys::MODULES, digest))?;
     }
-    store.raise_version(ClusterVersion::BACKUPS)?;
+    store.raise_version(ClusterVersion::OWNERS)?;
     Ok(Bytes::new())
 }
 

@@ -28,12 +28,6 @@ use crate::machine::call::{CallState, LogLine};
 use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::plan::{BatchPlan, Overrun};
 
-/// A fork skips at least this many revisions and lease ids, whatever the clocks say.
-const FORK_GAP_MIN: u64 = 1_000_000_000;
-/// It skips this many more for each millisecond since the last batch, which is more than a machine can use.
-/// So a second restore of a backup also skips the revisions of the first.
-const FORK_GAP_PER_MS: u64 = 1_000;
-
 /// The rows for this many operations are prefetched together. Many more would not stay in the processor's
 /// caches.
 const PREFETCHED_OPERATIONS: usize = 32;
@@ -212,7 +206,7 @@ pub(super) fn done() -> Outcome {
 
 /// A batch being applied.
 pub(super) struct BatchRun<'a> {
-    before: AppliedState,
+    pub(super) before: AppliedState,
     index: Index,
     pub(super) time_ms: u64,
     pub(super) term_began_ms: u64,
@@ -221,7 +215,7 @@ pub(super) struct BatchRun<'a> {
     module: Option<Digest>,
     /// Whether the batch has one operation.
     is_alone: bool,
-    revision: Revision,
+    pub(super) revision: Revision,
     pub(super) history_first: Revision,
     pub(super) settings: Settings,
     /// The offset of the next input.
@@ -383,6 +377,7 @@ impl<'a> BatchRun<'a> {
             Act::Trim(first) => Ok(self.trim(Revision(*first))),
             Act::Upgrade(upgrade) => self.upgrade(module, upgrade),
             Act::Fork(()) => self.fork(),
+            Act::Compact(modules) => self.compact(module, modules),
             Act::Create(_) | Act::Verdict(_) | Act::Beacon(_) => {
                 unreachable!("these are handled before, because they need no machine")
             }
@@ -459,18 +454,9 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Discards the events before `first`. Each replica deletes their rows afterwards.
-    fn trim(&mut self, first: Revision) -> Outcome {
+    pub(super) fn trim(&mut self, first: Revision) -> Outcome {
         self.history_first = self.history_first.max(first.min(self.revision.next()));
         done()
-    }
-
-    /// Applies [`Act::Fork`].
-    fn fork(&mut self) -> Result<Outcome, Abort<'a>> {
-        self.end_sessions()?;
-        let gap = FORK_GAP_MIN + (self.time_ms - self.before.time.0) * FORK_GAP_PER_MS;
-        self.host_rows().1.last += gap;
-        self.revision = Revision(self.revision.0 + gap);
-        Ok(self.trim(self.revision.next()))
     }
 
     /// The writes so far and the lease counters, for the host's own operations.

@@ -33,7 +33,7 @@ pub struct Batch {
 #[derive(Clone, PartialEq, Message)]
 pub struct Operation {
     /// The kind. `None` means that a newer version wrote it; the outcome is `HostCode::Invalid`.
-    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17")]
+    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 19")]
     pub act: Option<Act>,
     /// For a command in a session: its sequence number, which makes it safe to retry.
     #[prost(message, optional, tag = "14")]
@@ -97,6 +97,18 @@ pub enum Act {
     /// lost history may have used. From [`ClusterVersion::BACKUPS`] on.
     #[prost(message, tag = "17")]
     Fork(()),
+    /// Follows a fork: compacts a machine of `builtin:kv` at its present revision, so that it refuses reads of
+    /// the skipped revisions. Does nothing to other machines. From [`ClusterVersion::OWNERS`] on.
+    #[prost(message, tag = "19")]
+    Compact(KvModules),
+}
+
+/// The modules that are `builtin:kv`, of any release.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct KvModules {
+    /// The sha256 of each component.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub digests: Vec<Vec<u8>>,
 }
 
 /// The session and the sequence number of a command.
@@ -233,10 +245,17 @@ impl Batch {
         Batch { time_ms, operations, ..Batch::default() }
     }
 
-    /// The batch that follows the last entry of a restored or recovered machine: see [`Act::Fork`].
+    /// The batch that follows the last entry of a restored or recovered machine, under the rules of
+    /// [`ClusterVersion::BACKUPS`]: see [`Act::Fork`].
     pub fn fork(time_ms: u64) -> Batch {
         let operations = vec![Act::Fork(()).into()];
         Batch { time_ms, operations, begins_term: true, version: ClusterVersion::BACKUPS.0 }
+    }
+
+    /// The same under the rules of [`ClusterVersion::OWNERS`].
+    pub(crate) fn compacting_fork(time_ms: u64, modules: KvModules) -> Batch {
+        let operations = vec![Act::Fork(()).into(), Act::Compact(modules).into()];
+        Batch { time_ms, operations, begins_term: true, version: ClusterVersion::OWNERS.0 }
     }
 
     /// Whether replicas agree in the log on inputs that run out of fuel or stack. In clusters with nodes of

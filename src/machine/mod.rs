@@ -6,7 +6,8 @@
 //!
 //! # Layout
 //! - [`batch`]: the content of a Raft entry, and the applied state of a machine after it
-//! - [`apply`]: applies one batch; `lease_ops` has the lease operations of clients and the clock
+//! - [`apply`]: applies one batch; `lease_ops` has the lease operations of clients and the clock, `fork`
+//!   those that follow a restore
 //! - [`stored`], [`resident`]: apply batches to machines of each world, in the component that each batch
 //!   needs
 //! - [`verdicts`]: how replicas agree on inputs that run out of fuel or stack; [`plan`]: what they decided
@@ -26,6 +27,7 @@ pub mod call;
 pub mod chain;
 pub mod event;
 pub mod failed_inputs;
+mod fork;
 pub mod guest;
 pub mod lease;
 mod lease_ops;

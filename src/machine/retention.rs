@@ -7,6 +7,8 @@
 //!
 //! Must never be used to decide anything at apply time: the result depends on the caller's clock.
 
+use std::ops::ControlFlow;
+
 use super::batch::AppliedState;
 use super::event::{self, RowHead};
 use super::view::View;
@@ -69,16 +71,19 @@ pub fn look(view: &dyn View, head: &AppliedState, now_ms: u64) -> Result<Found, 
     Ok(Found::Cut(cut))
 }
 
-/// The first row with events that are kept. Each revision has events, so a row ends where the next begins.
+/// The first row with events that are kept.
 fn first_row(view: &dyn View, head: &AppliedState) -> Result<Option<RowHead>, Fault> {
     let first = head.history_first;
     if first > head.revision {
         return Ok(None);
     }
-    match event::row_holding(view, first)? {
-        Some(row) => Ok(Some(row)),
-        None => event::row_after(view, first),
-    }
+    // The revision of a fork has no events: the row before it is not kept.
+    let mut kept = None;
+    event::visit_from(view, first, &mut |event| {
+        kept = Some(event.revision);
+        ControlFlow::Break(())
+    })?;
+    kept.map_or(Ok(None), |kept| event::row_holding(view, kept))
 }
 
 /// Whether all of a row can be discarded.

@@ -209,6 +209,7 @@ impl Explanation {
                 Some(Act::Configure(_)) => "configure",
                 Some(Act::Trim(_)) => "trim",
                 Some(Act::Fork(())) => "fork",
+                Some(Act::Compact(_)) => "compact",
                 Some(Act::Upgrade(_)) => "upgrade",
                 None => "unknown",
             };

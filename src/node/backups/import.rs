@@ -24,16 +24,17 @@ use crate::backup::messages::{
 use crate::backup::rows::END_OF_ROWS;
 use crate::catalog::{Change, MachineRecord, ReplicaRecord};
 use crate::error::Error;
-use crate::id::{Digest, GroupId, Index, Term};
-use crate::machine::batch::AppliedState;
+use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
+use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::view::Table;
+use crate::node::modules::kv_modules;
 use crate::node::replica::machine::{NotOpen, memory_bytes_max};
 use crate::node::replica::registry::Registry;
 use crate::node::types::{Push, World};
 use crate::node::{Node, background};
 use crate::storage::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
 use crate::storage::snapshot::{self, Header, Kind};
-use crate::time;
+use crate::time::{self, Clock};
 
 /// The term of a restored state. No entry has a lower one.
 const FIRST_TERM: Term = Term(1);
@@ -156,7 +157,7 @@ impl Node {
             node.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
             let mut log = receive_log(head.index, &mut data)?;
             node.install_state(&header)?;
-            node.write_log(take_over(group, &mut log, replica, !request.keep_history))?;
+            node.write_log(take_over(group, &mut log, replica, (!request.keep_history).then(|| node.fork())))?;
             Ok::<_, Error>(log)
         };
         let restored =
@@ -166,6 +167,15 @@ impl Node {
             self.discard_restore(group).await;
         }
         restored
+    }
+
+    /// The batch that marks the fork of a restored machine, under the rules that all nodes support.
+    fn fork(&self) -> Batch {
+        let (catalog, now_ms) = (self.inner.catalog.load(), Clock::start().now().wall_ms);
+        match catalog.version() >= ClusterVersion::OWNERS {
+            true => Batch::compacting_fork(now_ms, kv_modules(&catalog)),
+            false => Batch::fork(now_ms),
+        }
     }
 
     /// Writes a received state to a snapshot file. Blocks.

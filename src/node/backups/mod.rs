@@ -25,7 +25,6 @@ use crate::machine::batch::Batch;
 use crate::node::Node;
 use crate::node::rpc::{RpcMethod, RpcResult};
 use crate::storage::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
-use crate::time::Clock;
 
 /// Timeout for a step on another node, which may have to install a large state.
 const STEP_PATIENCE: Duration = Duration::from_secs(3_600);
@@ -84,15 +83,15 @@ fn batch_of(entry: &Entry) -> Bytes {
 }
 
 /// Turns a log into that of a group whose only voter is `replica`, and in which all entries are committed.
-/// Appends one entry in a new term, which with `fork` tells clients that history may have forked. Returns the
+/// Appends one entry in a new term, with the batch `fork` if history may have forked. Returns the
 /// write that stores the result.
-fn take_over(group: GroupId, log: &mut GroupLog, replica: ReplicaId, fork: bool) -> LogWrite {
+fn take_over(group: GroupId, log: &mut GroupLog, replica: ReplicaId, fork: Option<Batch>) -> LogWrite {
     for entry in &mut log.entries {
         (entry.data, entry.kind) = (batch_of(entry), EntryKind::Batch);
     }
     let (last, last_term) = log.entries.last().map_or(log.start, |entry| (entry.index, entry.term));
     let (index, term) = (last.next(), Term(last_term.max(log.hard_state.term).0 + 1));
-    let data = if fork { Batch::fork(Clock::start().now().wall_ms).encode_to_vec() } else { Vec::new() };
+    let data = fork.map(|fork| fork.encode_to_vec()).unwrap_or_default();
     log.entries.push(Entry { index, term, kind: EntryKind::Batch, data: data.into() });
     log.hard_state = HardState { term, vote: 0, commit: index };
     log.membership = (Index(0), Membership { voters: vec![replica.0], ..Membership::default() });

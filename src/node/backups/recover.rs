@@ -13,10 +13,11 @@ use super::take_over;
 use crate::catalog::{Catalog, Change, FOUNDER, MachineRecord, Survivor};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, GroupId, Index, LogTime, NodeId, ReplicaId};
-use crate::machine::batch::{AppliedState, Batch};
+use crate::machine::batch::{AppliedState, Batch, KvModules};
 use crate::machine::view::Table;
 use crate::node::cluster::uncommitted_catalog::{foreseen, replay};
 use crate::node::cluster::version::check_supported;
+use crate::node::modules::kv_modules;
 use crate::node::replica::open::StartupState;
 use crate::storage::directory::Directory;
 use crate::storage::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
@@ -24,7 +25,7 @@ use crate::storage::log::{LogDb, LogThread};
 use crate::storage::modules::Modules;
 use crate::storage::snapshot::{Header, Kind, Snapshots};
 use crate::storage::state::{StateDb, StateSizes};
-use crate::time;
+use crate::time::{self, Clock};
 
 /// A data directory that was examined, and is locked until it is recovered or this is dropped.
 pub struct Recovery {
@@ -37,6 +38,7 @@ pub struct Recovery {
     /// The machines that will be deleted, each with the reason.
     pub lost_machines: Vec<(String, &'static str)>,
     survivor: Survivor,
+    kv_modules: KvModules,
     found: StartupState,
     log: LogDb,
     state: StateDb,
@@ -104,6 +106,7 @@ impl Recovery {
             machines,
             lost_machines,
             survivor: Survivor { node: node.0, groups, lost_modules },
+            kv_modules: kv_modules(&catalog),
             found,
             log,
             state,
@@ -117,8 +120,9 @@ impl Recovery {
         self.directory.mark_unfinished("its recovery was interrupted: run `statehouse recover` again")?;
         self.directory.begin_new_cluster(time::seed(), FOUNDER.0)?;
         let mut writes = vec![self.stage_catalog()?];
+        let fork = Batch::compacting_fork(Clock::start().now().wall_ms, self.kv_modules);
         for SurvivingMachine { group, replica, .. } in self.machines {
-            writes.push(take_over(group, &mut self.found.take(group).0, replica, true));
+            writes.push(take_over(group, &mut self.found.take(group).0, replica, Some(fork.clone())));
         }
         let log = LogThread::start(self.log, drop, drop)?;
         log.queue().write(writes)?;
@@ -157,7 +161,7 @@ impl Recovery {
             group,
             &mut GroupLog { start: (index, term), entries: Vec::new(), ..log },
             FOUNDER,
-            false,
+            None,
         ))
     }
 }

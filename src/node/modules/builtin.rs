@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use crate::catalog::{Catalog, MachineRecord, ModuleRecord};
 use crate::error::Error;
 use crate::id::Digest;
+use crate::machine::batch::KvModules;
 
 /// The component of `builtin:kv`.
 pub(super) const KV: &[u8] = include_bytes!("../../../embedded/kv.component.wasm");
@@ -41,6 +42,12 @@ pub(super) fn is_known_kv(module: Digest) -> bool {
 /// Whether `module` is the `builtin:kv` of any release.
 pub(in crate::node) fn is_kv(catalog: &Catalog, module: Digest) -> bool {
     is_known_kv(module) || catalog.modules.get(&module).is_some_and(|record| record.is_kv)
+}
+
+/// The modules of a catalog that are `builtin:kv`.
+pub(in crate::node) fn kv_modules(catalog: &Catalog) -> KvModules {
+    let modules = catalog.modules.keys().filter(|module| is_kv(catalog, **module));
+    KvModules { digests: modules.map(|module| module.0.to_vec()).collect() }
 }
 
 /// The names of machines of `builtin:kv` that run the component of another release.

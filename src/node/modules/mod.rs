@@ -12,7 +12,7 @@ pub(in crate::node) mod replication;
 
 use bytes::Bytes;
 
-pub(in crate::node) use self::builtin::{is_builtin_kv, is_kv, outdated_machines};
+pub(in crate::node) use self::builtin::{is_builtin_kv, is_kv, kv_modules, outdated_machines};
 use super::Node;
 use crate::catalog::{Change, ModuleRecord};
 use crate::error::Error;
