@@ -108,7 +108,8 @@ impl Leases for LeasesService {
 }
 
 impl Caller {
-    /// Checks that the user may end a lease or a session. The session of another user needs the right `lease`.
+    /// Checks that the user may end a lease or a session. The session of another user needs the right
+    /// `lease`.
     ///
     /// # Errors
     /// `Denied`; `NotFound` if there is no lease to decide by: one that is granted next must not be ended.

@@ -97,8 +97,8 @@ pub enum Act {
     /// lost history may have used. From [`ClusterVersion::BACKUPS`] on.
     #[prost(message, tag = "17")]
     Fork(()),
-    /// Follows a fork: compacts a machine of `builtin:kv` at its present revision, so that it refuses reads of
-    /// the skipped revisions. Does nothing to other machines. From [`ClusterVersion::OWNERS`] on.
+    /// Follows a fork: compacts a machine of `builtin:kv` at its present revision, so that it refuses reads
+    /// of the skipped revisions. Does nothing to other machines. From [`ClusterVersion::OWNERS`] on.
     #[prost(message, tag = "19")]
     Compact(KvModules),
 }

@@ -1,5 +1,5 @@
-//! The fork of a restored or recovered machine: skips the revisions and lease ids that its lost history may have
-//! used.
+//! The fork of a restored or recovered machine: skips the revisions and lease ids that its lost history may
+//! have used.
 //!
 //! A backup knows nothing of the forks that came after it, so only the clock can order them. A fork therefore
 //! continues at a number that the time alone decides, and that grows faster than a machine can count.

@@ -159,7 +159,13 @@ pub fn renew(overlay: &mut Overlay, id: u64, lease: &Lease, now_ms: u64) {
 }
 
 /// Renews a live lease, and sets how often it may be extended.
-pub(super) fn renew_with(overlay: &mut Overlay, id: u64, lease: &Lease, now_ms: u64, extensions: Option<u32>) {
+pub(super) fn renew_with(
+    overlay: &mut Overlay,
+    id: u64,
+    lease: &Lease,
+    now_ms: u64,
+    extensions: Option<u32>,
+) {
     let deadline_ms = lease.deadline_ms.max(now_ms.saturating_add(lease.ttl_ms));
     let renewed = Lease { deadline_ms, extensions_left: extensions, ..*lease };
     if renewed != *lease {

@@ -553,12 +553,14 @@ fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
             let lease: Lease = prost::Message::decode(value).expect("a lease's row");
             let Lease { ttl_ms, deadline_ms, .. } = lease;
             let whose = if lease.of_machine { "timer" } else { "lease" };
-            let left = lease.extensions_left.map(|left| format!(", {left} extensions left")).unwrap_or_default();
+            let left =
+                lease.extensions_left.map(|left| format!(", {left} extensions left")).unwrap_or_default();
             format!("{whose} {} for {ttl_ms} ends at {deadline_ms}{left}", number(1))
         }
         (b'l', None) => format!("lease {} gone", number(1)),
         (b's', Some(value)) => {
-            let SessionState { acknowledged, owner } = prost::Message::decode(value).expect("a session's row");
+            let SessionState { acknowledged, owner } =
+                prost::Message::decode(value).expect("a session's row");
             let owner = if owner.is_empty() { owner } else { format!(" of {owner}") };
             format!("session {}{owner} acknowledged {acknowledged}", number(1))
         }

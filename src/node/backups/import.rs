@@ -157,7 +157,12 @@ impl Node {
             node.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
             let mut log = receive_log(head.index, &mut data)?;
             node.install_state(&header)?;
-            node.write_log(take_over(group, &mut log, replica, (!request.keep_history).then(|| node.fork())))?;
+            node.write_log(take_over(
+                group,
+                &mut log,
+                replica,
+                (!request.keep_history).then(|| node.fork()),
+            ))?;
             Ok::<_, Error>(log)
         };
         let restored =
@@ -251,12 +256,14 @@ impl Node {
         machine.serving()?.replica.wait_applied(last).await
     }
 
-    /// Runs a restore into this new node. If it does not succeed, the data directory cannot be served.
+    /// Runs a restore into this new node. If it does not succeed, the data directory cannot be served. Leases
+    /// do not expire until the node is opened again, because their holders cannot renew them before.
     pub(crate) async fn all_or_nothing<T>(
         &self,
         restore: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         self.inner.directory.mark_unfinished("its restore did not finish: empty it, and restore again")?;
+        self.pause_expiry();
         let restored = restore.await?;
         self.inner.directory.mark_finished()?;
         Ok(restored)
@@ -392,5 +399,38 @@ impl<R: Read> Read for Hashing<R> {
         let read = self.0.read(into)?;
         self.1.update(&into[..read]);
         Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::config::NodeConfig;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn leases_expire_only_after_the_restore_into_a_new_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = || NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "test") };
+        let node = Node::open(config()).await.unwrap();
+        let restore = async {
+            node.create_machine("kv", node.builtin("kv").await?, Bytes::new()).await?;
+            let lease = node.grant_lease("kv", 1, 0).await?;
+            // Later machines load: long enough for many checks for expiry.
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            Ok(lease)
+        };
+        let lease = node.all_or_nothing(restore).await.unwrap();
+        node.lease("kv", lease).await.expect("the lease is kept");
+        node.shutdown().await;
+        drop(node);
+
+        let node = Node::open(config()).await.unwrap();
+        let expiry = async {
+            while !matches!(node.lease("kv", lease).await, Err(Error::NotFound(_))) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), expiry).await.expect("the lease expires");
+        node.shutdown().await;
     }
 }

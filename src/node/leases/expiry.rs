@@ -11,6 +11,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -73,11 +74,16 @@ impl Node {
         }
     }
 
+    /// Ends no more leases until the node is opened again. Its next term then extends them.
+    pub(in crate::node) fn pause_expiry(&self) {
+        self.inner.is_expiry_paused.store(true, Ordering::Release);
+    }
+
     /// Starts to end the due leases of a machine, unless that is already in progress.
     fn end_leases_of(&self, machine: &Arc<Machine>, known: &Known) {
         let group = machine.record.group();
         let looked = *known.lock().entry(group).or_default();
-        if looked.busy {
+        if looked.busy || self.inner.is_expiry_paused.load(Ordering::Acquire) {
             return;
         }
         let due = match self.due_leases(machine, looked.none_before_ms) {

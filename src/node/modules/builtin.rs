@@ -65,8 +65,8 @@ pub(super) fn check_label(label: &str, module: Digest) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Invalid(format!(
-        "the label {label:?} begins with {RESERVED:?}, which is reserved for built-in modules: rename the file, \
-         or give another label"
+        "the label {label:?} begins with {RESERVED:?}, which is reserved for built-in modules: rename the \
+         file, or give another label"
     )))
 }
 
@@ -86,7 +86,8 @@ pub(super) fn label(module: Digest, record: &ModuleRecord) -> String {
 mod tests {
     use super::*;
 
-    const FIRST_RELEASE: &[u8] = include_bytes!("../../../tests/fixtures/kv-of-the-first-release.component.wasm");
+    const FIRST_RELEASE: &[u8] =
+        include_bytes!("../../../tests/fixtures/kv-of-the-first-release.component.wasm");
 
     #[test]
     fn the_kind_of_a_module_does_not_depend_on_its_label() {

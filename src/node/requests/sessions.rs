@@ -45,7 +45,8 @@ impl Node {
     /// Closes a session: its stored outcomes are deleted, and no command in it is applied from now on.
     ///
     /// # Errors
-    /// `NotFound` if it has ended already, or is a lease but no session; otherwise see [`apply`](Node::apply).
+    /// `NotFound` if it has ended already, or is a lease but no session; otherwise see
+    /// [`apply`](Node::apply).
     pub async fn close_session(&self, machine: &str, session: u64) -> Result<(), Error> {
         let found = self.find_ready(machine).await?;
         let ended = || {

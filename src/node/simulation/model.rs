@@ -81,7 +81,8 @@ impl Truth {
             return None;
         }
         let mut batch = Batch::read(entry.data.clone()).expect("a committed batch can be decoded");
-        let version = if entry.index < UPGRADE_INDEX { ClusterVersion::BACKUPS } else { ClusterVersion::OWNERS };
+        let version =
+            if entry.index < UPGRADE_INDEX { ClusterVersion::BACKUPS } else { ClusterVersion::OWNERS };
         batch.version = version.0;
         let begins_term = batch.begins_term;
         batch.begins_term &= mistake != Some(Mistake::ForgetTerm);

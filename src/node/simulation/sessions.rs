@@ -89,7 +89,8 @@ impl Callers {
             let acknowledged = caller.last_number;
             let numbered = SequenceInfo { session, number: acknowledged + 1, acknowledged };
             let operation = Operation::numbered(FOREIGN_COMMAND.into(), numbered);
-            wishes.push(Wish { token: token(), operation: Operation { user: "stranger".into(), ..operation } });
+            wishes
+                .push(Wish { token: token(), operation: Operation { user: "stranger".into(), ..operation } });
         }
         let mut wish = |command: u64, operation: Operation| {
             let operation = Operation { user: OWNER.into(), ..operation };
@@ -135,7 +136,9 @@ impl Callers {
     pub(super) fn see(&mut self, done: &Done) {
         for (operation, first) in &done.operations {
             match (&operation.act, &first.outcome) {
-                (Some(Act::OpenSession(_)), Outcome::Ok(answer)) if done.version >= ClusterVersion::OWNERS => {
+                (Some(Act::OpenSession(_)), Outcome::Ok(answer))
+                    if done.version >= ClusterVersion::OWNERS =>
+                {
                     self.owned.extend(Operation::granted(answer));
                 }
                 (Some(Act::Command(command)), outcome) if command == FOREIGN_COMMAND => match outcome {
