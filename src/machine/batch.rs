@@ -12,6 +12,8 @@ use crate::error::{Fault, REPAIR};
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision, StateHash};
 
 /// One Raft entry of a machine's group. The leader fixes it; it is never split or merged afterwards.
+///
+/// Tag 15 is taken by the wall clock's offset (`time::WallOffset`), which machines must not see.
 #[derive(Clone, PartialEq, Message)]
 pub struct Batch {
     /// The leader's timestamp: milliseconds since the Unix epoch, never below the last batch's.

@@ -1,6 +1,9 @@
 //! Sessions, through the command line and the client library: a command is applied once, however often it is
 //! sent.
 
+mod forks;
+mod owners;
+
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;

@@ -1,0 +1,90 @@
+//! One user against another: sessions, leases and the labels of modules.
+
+use statehouse::kv::Call;
+use statehouse::kv::messages::{PutRequest, RangeRequest};
+
+use crate::process::{Done, Node, component, directory};
+use crate::users::{add, enable, run_as};
+
+/// A node with `kv`, and the tokens of `root`, of `ann` and of `bob`. Each of the two may write a prefix, and
+/// `bob` may also query.
+fn node_with_users(directory: &tempfile::TempDir) -> (Node, [String; 3]) {
+    let node = Node::serve(directory.path(), &[]);
+    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let root = enable(&node);
+    let ann = add(&node, &root, "ann", &[&["read", "write", "--prefix", "ann/"]]);
+    let bob = add(&node, &root, "bob", &[&["write", "--prefix", "bob/"], &["query", "--machine", "kv"]]);
+    (node, [root, ann, bob])
+}
+
+fn send(node: &Node, token: &str, command: &[u8], session: &str, number: &str) -> Done {
+    let command = hex::encode(command);
+    run_as(node, token, &["apply", "kv", &command, "--hex", "--session", session, "--number", number])
+}
+
+#[test]
+fn a_session_belongs_to_its_user_also_after_a_restart() {
+    let directory = directory();
+    let (node, [root, ann, bob]) = node_with_users(&directory);
+    let reader = add(&node, &root, "reader", &[&["query", "--machine", "kv"]]);
+    let session = run_as(&node, &ann, &["session", "open", "--ttl", "1h"]).ok().to_owned();
+    assert_eq!(run_as(&node, &bob, &["lease", "list", "--json"]).json()[0]["owner"], "ann");
+    let harmless = RangeRequest { key: b"x".into(), ..RangeRequest::default() }.to_envelope();
+    let put = PutRequest { key: b"ann/a".into(), value: b"1".into(), ..PutRequest::default() }.to_envelope();
+
+    send(&node, &reader, &harmless, &session, "1").failed(1, &["\"reader\"", "sessions"]);
+    send(&node, &bob, &harmless, &session, "1").failed(1, &["belongs to another user"]);
+    let first = send(&node, &ann, &put, &session, "1").ok().to_owned();
+    assert_eq!(run_as(&node, &ann, &["kv", "get", "ann/a"]).ok(), "1");
+
+    node.kill();
+    let node = Node::serve(directory.path(), &[]);
+    for stranger in [&bob, &root] {
+        send(&node, stranger, &harmless, &session, "1").failed(1, &["belongs to another user"]);
+    }
+    assert_eq!(send(&node, &ann, &put, &session, "1").ok(), first);
+}
+
+#[test]
+fn only_its_user_or_the_right_lease_ends_a_session() {
+    let directory = directory();
+    let (node, [root, ann, bob]) = node_with_users(&directory);
+    let commander = add(&node, &root, "commander", &[&["command", "--machine", "kv"]]);
+    let operator = add(&node, &root, "operator", &[&["lease", "--machine", "kv"]]);
+    let open = || run_as(&node, &ann, &["session", "open", "--ttl", "1h"]).ok().to_owned();
+    let (session, other) = (open(), open());
+    for stranger in [&bob, &commander] {
+        for end in [["session", "close", &session], ["lease", "revoke", &session]] {
+            run_as(&node, stranger, &end).failed(1, &["belongs to another user"]);
+        }
+    }
+    run_as(&node, &ann, &["lease", "renew", &session]).ok();
+    run_as(&node, &ann, &["session", "close", &session]).ok();
+    run_as(&node, &operator, &["lease", "revoke", &other]).ok();
+}
+
+#[test]
+fn closing_a_session_ends_no_other_lease() {
+    let directory = directory();
+    let (node, [_, ann, bob]) = node_with_users(&directory);
+    let lease = run_as(&node, &ann, &["lease", "grant", "--ttl", "1h"]).ok().to_owned();
+    run_as(&node, &ann, &["kv", "put", "ann/a", "1", "--lease", &lease]).ok();
+    run_as(&node, &bob, &["session", "close", &lease]).failed(1, &["write these keys"]);
+    run_as(&node, &ann, &["session", "close", &lease]).failed(1, &["is no session", "lease revoke"]);
+    assert_eq!(run_as(&node, &ann, &["kv", "get", "ann/a"]).ok(), "1");
+}
+
+#[test]
+fn a_label_does_not_decide_whether_rights_on_keys_apply() {
+    let (directory, files) = (directory(), directory());
+    let forged = files.path().join("builtin:kv");
+    std::fs::copy(component("notes"), &forged).unwrap();
+    let node = Node::serve(directory.path(), &[]);
+    node.run(["module", "push", forged.to_str().unwrap()]).failed(1, &["\"builtin:kv\"", "reserved"]);
+
+    // The first upload of the real component has another label.
+    assert_eq!(node.run(["module", "push", &component("kv"), "--json"]).json()["label"], "builtin:kv");
+    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let ann = add(&node, &enable(&node), "ann", &[&["write", "--prefix", "ann/"]]);
+    run_as(&node, &ann, &["kv", "put", "ann/a", "1"]).ok();
+}
