@@ -280,7 +280,8 @@ impl Caller {
     }
 
     /// Checks that the user may see (`Read`) or renew and revoke (`Write`) a lease. Without a right on all
-    /// leases, the user needs that right on every key that is attached to it.
+    /// leases, the user needs that right on every key that is attached to it, and it must not be the session
+    /// of another user.
     pub async fn check_lease(
         &self,
         node: &Node,
@@ -304,8 +305,14 @@ impl Caller {
         }
         match node.lease_with_all_keys(machine, lease).await {
             Ok(lease) => {
+                self.check_owner(machine, &lease)?;
                 let keys = lease.keys.iter().map(|key| Keys::named(key, b""));
-                Ok(self.check_keys(node, right, machine, keys)?)
+                self.check_keys(node, right, machine, keys)?;
+                // Any user has the right on all keys of a lease that has none.
+                match right {
+                    Right::Read => Ok(self.check_seen(node, machine)?),
+                    _ => Ok(self.check_grant(node, machine)?),
+                }
             }
             // The service answers that there is none.
             Err(Error::NotFound(_)) => Ok(self.check_seen(node, machine)?),

@@ -58,6 +58,8 @@ fn only_its_user_or_the_right_lease_ends_a_session() {
             run_as(&node, stranger, &end).failed(1, &["belongs to another user"]);
         }
     }
+    // With a key of another user attached, its owner could not renew it any more.
+    run_as(&node, &bob, &["kv", "put", "bob/a", "1", "--lease", &session]).failed(1, &["another user"]);
     run_as(&node, &ann, &["lease", "renew", &session]).ok();
     run_as(&node, &ann, &["session", "close", &session]).ok();
     run_as(&node, &operator, &["lease", "revoke", &other]).ok();
@@ -72,6 +74,21 @@ fn closing_a_session_ends_no_other_lease() {
     run_as(&node, &bob, &["session", "close", &lease]).failed(1, &["write these keys"]);
     run_as(&node, &ann, &["session", "close", &lease]).failed(1, &["is no session", "lease revoke"]);
     assert_eq!(run_as(&node, &ann, &["kv", "get", "ann/a"]).ok(), "1");
+}
+
+#[test]
+fn a_lease_without_keys_is_not_open_to_every_user() {
+    let directory = directory();
+    let (node, [root, ann, _]) = node_with_users(&directory);
+    let reader = add(&node, &root, "reader", &[&["query", "--machine", "kv"]]);
+    let outsider = add(&node, &root, "outsider", &[&["command", "--machine", "other"]]);
+    let lease = run_as(&node, &ann, &["lease", "grant", "--ttl", "1h"]).ok().to_owned();
+    for (stranger, action) in
+        [(&reader, "revoke"), (&reader, "renew"), (&outsider, "revoke"), (&outsider, "show")]
+    {
+        run_as(&node, stranger, &["lease", action, &lease]).failed(1, &["has no role"]);
+    }
+    run_as(&node, &ann, &["lease", "revoke", &lease]).ok();
 }
 
 #[test]
