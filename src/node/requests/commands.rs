@@ -337,6 +337,9 @@ impl Node {
     /// Finds a machine by name in this node's registry.
     pub(in crate::node) fn find_local(&self, name: &str) -> Result<Arc<Machine>, Error> {
         self.inner.registry.get(name).ok_or_else(|| {
+            if let Err(starting) = self.check_started() {
+                return starting;
+            }
             let module = if name == "kv" { "builtin:kv" } else { "MODULE" };
             Error::NotFound(format!(
                 "no machine is called {name:?}: `statehouse machine create {name} --module {module}` creates \
