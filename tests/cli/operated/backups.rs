@@ -145,7 +145,7 @@ fn the_rows_of_a_stored_machine_move_as_json_lines() {
     let root = directory();
     let node = start(root.path(), "a", &["--bootstrap", "--no-machine"]);
     node.run(["machine", "create", "notes", "--module", &component("notes"), "--init", "milk=2"]).ok();
-    let mut lines = node.run(["machine", "export", "notes"]).ok().to_owned();
+    let mut lines = node.run(["machine", "export", "notes", "--no-trailer"]).ok().to_owned();
     assert_eq!(lines.lines().nth(1), Some(r#"{"key":"milk","value":"2"}"#));
     // More than one piece of a transfer.
     for number in 10..40 {
@@ -157,7 +157,13 @@ fn the_rows_of_a_stored_machine_move_as_json_lines() {
     import(&lines.replace("milk", "tea")).failed(2, &["line 3", "sort the rows"]);
     import(&format!("\u{feff}{}\r\n", lines.replace('\n', "\r\n"))).ok();
     import(&lines).failed(1, &["there is a machine \"copy\" already"]);
-    assert!(node.run(["machine", "export", "copy"]).ok().lines().skip(1).eq(lines.lines().skip(1)));
+    assert!(
+        node.run(["machine", "export", "copy", "--no-trailer"])
+            .ok()
+            .lines()
+            .skip(1)
+            .eq(lines.lines().skip(1))
+    );
     node.run(["apply", "copy", "tea=1"]).ok();
     assert_eq!(node.run(["query", "copy", "milk"]).ok(), "2");
 }
