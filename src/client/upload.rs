@@ -32,23 +32,13 @@ impl Client {
         bytes: Bytes,
         progress: impl FnMut(u64) + Send + 'static,
     ) -> Result<ModuleInfo, Error> {
-        self.log_in().await?;
         let progress = Arc::new(Mutex::new(progress));
         let digest = Digest::of(&bytes);
-        let mut failures = Failures::default();
-        for (_, peer) in self.nodes.in_turn() {
+        let messages = || {
             let progress = progress.clone();
-            let report = move |sent| (*progress.lock())(sent);
-            let parts = stream::iter(parts(label, digest, bytes.clone(), report));
-            let mut request = Request::new(parts);
-            request.set_timeout(UPLOAD_TIMEOUT);
-            match ModulesClient::new(self.connection(peer)).push(request).await {
-                Ok(module) => return module.into_inner().try_into(),
-                // Uploading the same bytes again does no harm.
-                Err(status) => failures.add(RetryPolicy::Always, peer.error(&status))?,
-            }
-        }
-        Err(failures.end())
+            parts(label, digest, bytes.clone(), move |sent| (*progress.lock())(sent))
+        };
+        self.with_login(|| self.upload(&messages)).await?.try_into()
     }
 
     /// Asks whether a node accepts a module of this size, without sending the module.
@@ -56,16 +46,27 @@ impl Client {
     /// # Errors
     /// `TooLarge` names the limit.
     pub(crate) async fn check_module_size(&self, total_bytes: u64) -> Result<(), Error> {
-        self.log_in().await?;
+        let messages = || std::iter::once(header("", Digest::of(b""), total_bytes));
+        match self.with_login(|| self.upload(&messages)).await {
+            // A node checks the size in the header before it finds that the bytes are missing.
+            Ok(_) | Err(Error::Invalid(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sends the messages of an upload to one node after another, until one answers.
+    async fn upload<M>(&self, messages: &(impl Fn() -> M + Sync)) -> Result<v1::Module, Error>
+    where
+        M: Iterator<Item = v1::PushModuleRequest> + Send + 'static,
+    {
         let mut failures = Failures::default();
         for (_, peer) in self.nodes.in_turn() {
-            let mut request = Request::new(stream::iter([header("", Digest::of(b""), total_bytes)]));
+            let mut request = Request::new(stream::iter(messages()));
             request.set_timeout(UPLOAD_TIMEOUT);
-            let pushed = ModulesClient::new(self.connection(peer)).push(request).await;
-            match pushed.map_err(|status| peer.error(&status)) {
-                // A node checks the size in the header before it finds that the bytes are missing.
-                Ok(_) | Err(Error::Invalid(_)) => return Ok(()),
-                Err(error) => failures.add(RetryPolicy::Always, error)?,
+            match ModulesClient::new(self.connection(peer)).push(request).await {
+                Ok(module) => return Ok(module.into_inner()),
+                // Uploading the same bytes again does no harm.
+                Err(status) => failures.add(RetryPolicy::Always, peer.error(&status))?,
             }
         }
         Err(failures.end())
@@ -79,12 +80,12 @@ fn header(label: &str, digest: Digest, total_bytes: u64) -> v1::PushModuleReques
 }
 
 /// The messages of an upload. Each is created when it is needed, and `report` is called then.
-fn parts(
+fn parts<R: FnMut(u64) + Send + 'static>(
     label: &str,
     digest: Digest,
     bytes: Bytes,
-    report: impl FnMut(u64) + Send + 'static,
-) -> impl Iterator<Item = v1::PushModuleRequest> + Send + 'static {
+    report: R,
+) -> impl Iterator<Item = v1::PushModuleRequest> + Send + use<R> {
     let mut report = report;
     let header = header(label, digest, bytes.len() as u64);
     let chunks = (0..bytes.len()).step_by(CHUNK_BYTES).map(move |from| {
