@@ -209,8 +209,12 @@ pub async fn start(
             create_first_machine(&node, name).await?;
         }
         node.set_creating_first_machine(false);
-        running.ready().await;
-        anyhow::Ok(())
+        tokio::select! {
+            biased;
+            // A failed node never catches up.
+            fault = node.failed() => Err(stopped_by(fault)),
+            () = running.ready() => Ok(()),
+        }
     };
     let served = tokio::select! {
         served = serves => served,
@@ -305,8 +309,12 @@ impl Service {
                 tracing::info!("stopped");
                 Ok(ExitCode::SUCCESS)
             }
-            Some(fault) => Err(anyhow::Error::new(Error::Fault(fault))
-                .context("the node stopped after a fault; everything it acknowledged is on disk")),
+            Some(fault) => Err(stopped_by(fault)),
         }
     }
+}
+
+fn stopped_by(fault: Fault) -> anyhow::Error {
+    anyhow::Error::new(Error::Fault(fault))
+        .context("the node stopped after a fault; everything it acknowledged is on disk")
 }
