@@ -13,6 +13,7 @@
 
 mod answer;
 #[path = "../../src/tls/testing.rs"]
+#[expect(dead_code, reason = "the tests of the command line use more of it")]
 mod authorities;
 mod calls;
 #[path = "../lockstep/chance.rs"]
