@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `g` id | the owner of a lease |
 //! | `r` key | the owner of a row of `Table::Store` |
-//! | `u` name | the [`Owned`] of a user |
+//! | `u` name | the `Owned` of a user |
 //! | `t` | the sum of all `u` rows |
 //!
 //! A row belongs to the user who wrote its value. A value that an input moves to another key keeps its owner,

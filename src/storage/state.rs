@@ -16,7 +16,7 @@
 //! - `view`: reads a machine's rows; `row_cache`: caches them; `generation`: their key prefixes
 //!
 //! # Keys
-//! The prefix of the machine's current [`Generation`] (8 bytes), then the table's own key.
+//! The prefix of the machine's current `Generation` (8 bytes), then the table's own key.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

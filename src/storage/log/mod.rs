@@ -6,9 +6,9 @@
 //! durable, nor start with a log that lost one.
 //!
 //! # Layout
-//! - [`row`]: keys, and values with checksums
-//! - [`watermark`]: the watermark, which records how far the log was acknowledged
-//! - [`thread`]: the single writer
+//! - `row`: keys, and values with checksums
+//! - `watermark`: the watermark, which records how far the log was acknowledged
+//! - `thread`: the single writer
 
 mod row;
 #[doc(hidden)]

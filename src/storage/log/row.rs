@@ -137,7 +137,7 @@ struct HardStateRow {
     commit: u64,
 }
 
-/// The stored form of [`Own::Membership`]: a group's members as of an index. Snapshots contain it, too.
+/// The stored form of `Own::Membership`: a group's members as of an index. Snapshots contain it, too.
 #[derive(Clone, PartialEq, Message)]
 pub struct MembershipRow {
     #[prost(uint64, tag = "1")]
