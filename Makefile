@@ -70,12 +70,12 @@ test-crate: prepare ## package the crate, build the package in an empty folder, 
 	.ci/crate
 
 .PHONY: test-upgrade
-test-upgrade: prepare ## upgrade a running cluster of each release node by node, and go back, under load
-	set -e; for release in $(RELEASES); do tests/released/build $$release "$$CARGO_TARGET_DIR/released"; done
+test-upgrade: $(RELEASES:%=test-upgrade-%) ## upgrade a running cluster of each release node by node, and go back, under load
+
+test-upgrade-%: prepare
+	tests/released/build $* "$$CARGO_TARGET_DIR/released"
 	$(TESTED_BUILD)
-	set -e; for release in $(RELEASES); do \
-		tests/released/upgrade "$$CARGO_TARGET_DIR/released/$$release" "$$CARGO_TARGET_DIR/release/statehouse"; \
-	done
+	tests/released/upgrade "$$CARGO_TARGET_DIR/released/$*" "$$CARGO_TARGET_DIR/release/statehouse"
 
 .PHONY: test-compatible
 test-compatible: ## compare the library's public items with those of each release
