@@ -367,7 +367,8 @@ pub fn running_commands(server: &Server) {
     watch.says("PUT\nw/a\n1\nPUT\nw/a\n1\nw/a\n2\n");
     side.run(&["del", "w/a"], "").ok();
     watch.says("DELETE\nw/a\n2\nw/a\n\n");
-    watch.interrupt();
+    // It has no handler for SIGINT, which the background jobs of a shell ignore.
+    drop(watch);
 
     let elected = Running::start(&side, &["elect", "e", "one"]);
     let other = Running::start(&side, &["elect", "-l", "e"]);
