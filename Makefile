@@ -1,7 +1,7 @@
 # Commands for development. `make` alone lists them. Each target installs missing tools, or prints what to
 # install.
 
-# One directory and one profile for all targets, so that RocksDB and wasmtime are compiled once.
+# One directory for all targets, so that they share the compiled dependencies.
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 # Where rustup puts cargo, for shells that were opened before it was installed.
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -20,8 +20,7 @@ BUILT := $(CARGO_TARGET_DIR)$(if $(CROSS),/aarch64-unknown-linux-gnu)/release/st
 # The commits of the releases, each with a folder in tests/released.
 RELEASES := fc179f2 0bf8cdc
 
-# CI sets TEST_FLAGS to compile the tests faster.
-CARGO_TEST := cargo test --release --locked $(TEST_FLAGS)
+CARGO_TEST := cargo test --locked
 # Builds the program with the dependencies' features that tests add, so that `make test` has done it already.
 TESTED_BUILD := $(CARGO_TEST) --test cli --no-run
 
@@ -30,8 +29,9 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: build ## start three nodes, upload a machine, kill and restart the leader, compare the replicas
-	@tests/demo.sh "$$CARGO_TARGET_DIR/release/statehouse"
+demo: prepare ## start three nodes, upload a machine, kill and restart the leader, compare the replicas
+	cargo build --locked
+	@tests/demo.sh "$$CARGO_TARGET_DIR/debug/statehouse"
 
 .PHONY: test
 test: prepare ## run the tests that need no other servers, clients or languages than Rust and C
@@ -75,7 +75,7 @@ test-upgrade: $(RELEASES:%=test-upgrade-%) ## upgrade a running cluster of each 
 test-upgrade-%: prepare
 	tests/released/build $* "$$CARGO_TARGET_DIR/released"
 	$(TESTED_BUILD)
-	tests/released/upgrade "$$CARGO_TARGET_DIR/released/$*" "$$CARGO_TARGET_DIR/release/statehouse"
+	tests/released/upgrade "$$CARGO_TARGET_DIR/released/$*" "$$CARGO_TARGET_DIR/debug/statehouse"
 
 .PHONY: test-compatible
 test-compatible: ## compare the library's public items with those of each release
@@ -98,7 +98,7 @@ test-disks: prepare ## fill small and large disks, and free them by deleting (as
 .PHONY: test-console
 test-console: prepare ## drive the console in headless Chromium
 	$(TESTED_BUILD)
-	tests/console/run "$$CARGO_TARGET_DIR/release/statehouse"
+	tests/console/run "$$CARGO_TARGET_DIR/debug/statehouse"
 
 .PHONY: test-deploy
 test-deploy: ## check the alerts, the dashboard, the systemd unit and the Helm chart, without a build
@@ -126,14 +126,14 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 	@.ci/prepare lint
 	cargo fmt --check
 	cargo fmt --check --manifest-path guests/Cargo.toml --all
-	cargo clippy --release --locked --all-targets -- -D warnings
+	cargo clippy --locked --all-targets -- -D warnings
 	$(TOOLS)/bin/cargo-deny --locked check --hide-inclusion-graph bans licenses sources
 	shellcheck .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/released/build
 	$(TOOLS)/ruff/bin/ruff check --no-cache tests/released/make tests/released/upgrade
 
 .PHONY: doc
 doc: prepare ## build the library's documentation, and fail on broken links
-	RUSTDOCFLAGS='-D warnings' cargo doc --release --locked --no-deps --lib
+	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --lib
 
 .PHONY: fmt
 fmt: ## format the code, and wrap long comments and messages
