@@ -75,6 +75,7 @@ pub mod config;
 pub mod error;
 mod fd_limit;
 pub mod id;
+mod interface;
 mod json;
 #[path = "../embedded/kv/mod.rs"]
 pub mod kv;

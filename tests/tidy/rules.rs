@@ -22,6 +22,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("id", &[]),
     ("address", &[]),
     ("json", &[]),
+    ("interface", &["json"]),
+    ("sdk", &["interface"]),
     ("limit", &[]),
     ("error", &["id"]),
     ("time", &[]),
