@@ -3,11 +3,11 @@
 # SIGKILL while the others continue, restarts it, and checks that all three are equal. Prints every command
 # before it runs it, and fails if an answer is not the expected one.
 #
-#   tests/demo.sh [STATEHOUSE]        the binary; target/release/statehouse by default
+#   tests/demo.sh [STATEHOUSE]        the binary; target/debug/statehouse by default
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-binary=$(realpath "${1:-target/release/statehouse}")
+binary=$(realpath "${1:-target/debug/statehouse}")
 place=$(mktemp -d)
 declare -A process=() client=() peer=()
 

@@ -5,7 +5,7 @@
 //!
 //! installs etcd and the clients, and runs all tests. A seed determines the stream of requests:
 //!
-//!     ETCD_SEED=7 ETCD_REQUESTS=20000 cargo test --release --test etcd -- --ignored answers_as_etcd
+//!     ETCD_SEED=7 ETCD_REQUESTS=20000 cargo test --test etcd -- --ignored answers_as_etcd
 //!
 //! Tests that need programs from outside the repository are ignored unless `--ignored` is given.
 

@@ -2,7 +2,7 @@
 //! killed, stopped, cut off, restarted and damaged. Checks that client histories are linearizable, that
 //! watchers received exactly the events in the history, and that only its holder wrote under a lock.
 //!
-//!     CLUSTER_CYCLES=1000 CLUSTER_SEED=7 cargo test --release --test lockstep cycles
+//!     CLUSTER_CYCLES=1000 CLUSTER_SEED=7 cargo test --test lockstep cycles
 //!
 //! runs more cycles than `make test` does. The seed determines the sequence of faults; the timing of the
 //! processes is up to the operating system.
@@ -69,7 +69,7 @@ async fn cycles_of_faults_lose_nothing_and_every_history_is_linearizable() {
     let cycles = from_environment("CLUSTER_CYCLES").unwrap_or(CYCLES);
     let seed = from_environment("CLUSTER_SEED").unwrap_or_else(|| statehouse::time::seed() % 1_000_000);
     eprintln!(
-        "to repeat this: CLUSTER_CYCLES={cycles} CLUSTER_SEED={seed} cargo test --release --test lockstep \
+        "to repeat this: CLUSTER_CYCLES={cycles} CLUSTER_SEED={seed} cargo test --test lockstep \
          cycles"
     );
     let mut chance = Chance::new(seed);

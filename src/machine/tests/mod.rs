@@ -1,6 +1,6 @@
 //! Tests of `machine` as a whole: scripts with their expected output, and properties.
 //!
-//! The scripts are in `tests/scripts/`. `UPDATE=1 cargo test --release machine::tests` rewrites their
+//! The scripts are in `tests/scripts/`. `UPDATE=1 cargo test machine::tests` rewrites their
 //! expected output: review the difference before you commit it.
 
 pub(crate) mod guest;

@@ -79,7 +79,7 @@ pub(crate) struct Repeat(pub(crate) u64);
 impl Drop for Repeat {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("repeat with: SIMULATION_SEED={} cargo test --release --lib simulation", self.0);
+            eprintln!("repeat with: SIMULATION_SEED={} cargo test --lib simulation", self.0);
         }
     }
 }
