@@ -1,6 +1,9 @@
 //! The functions, events and types of an interface, as plain data.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
+
+use super::{list, quote};
 
 /// The interface of a typed machine. All names are as in WIT, without `%`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +23,34 @@ pub(crate) struct Interface {
     pub event: Option<Arc<Definition>>,
 }
 
+impl Interface {
+    /// Returns all commands, then all queries.
+    pub(crate) fn functions(&self) -> impl Iterator<Item = (FunctionKind, &Function)> {
+        let commands = self.commands.iter().map(|function| (FunctionKind::Command, function));
+        commands.chain(self.queries.iter().map(|function| (FunctionKind::Query, function)))
+    }
+
+    /// Finds a command or query. The error lists those that exist.
+    pub(crate) fn function(&self, name: &str) -> Result<(FunctionKind, &Function), String> {
+        self.functions().find(|(_, function)| function.name == name).ok_or_else(|| {
+            let names = |functions: &[Function]| list(functions.iter().map(|function| &function.name));
+            format!(
+                "unknown function {} (commands: {}; queries: {})",
+                quote(name),
+                names(&self.commands),
+                names(&self.queries)
+            )
+        })
+    }
+}
+
+/// Whether a function goes through the log, or only reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FunctionKind {
+    Command,
+    Query,
+}
+
 /// A command, query or hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Function {
@@ -32,6 +63,13 @@ pub(crate) struct Function {
     pub error: Option<Type>,
     /// Whether the function returns a `result`.
     pub is_fallible: bool,
+}
+
+impl Function {
+    /// Returns the types of the parameters, the answer and the error.
+    pub(super) fn types(&self) -> impl Iterator<Item = &Type> {
+        self.parameters.iter().map(|parameter| &parameter.ty).chain(&self.answer).chain(&self.error)
+    }
 }
 
 /// The type of a value.
@@ -63,12 +101,66 @@ pub(crate) enum Type {
     Named(Arc<Definition>),
 }
 
+impl Type {
+    /// Returns the values of an integer type; `None` for other types.
+    pub(crate) fn integer_range(&self) -> Option<RangeInclusive<i128>> {
+        Some(match self {
+            Type::U8 => 0..=u8::MAX.into(),
+            Type::U16 => 0..=u16::MAX.into(),
+            Type::U32 => 0..=u32::MAX.into(),
+            Type::U64 => 0..=u64::MAX.into(),
+            Type::S8 => i8::MIN.into()..=i8::MAX.into(),
+            Type::S16 => i16::MIN.into()..=i16::MAX.into(),
+            Type::S32 => i32::MIN.into()..=i32::MAX.into(),
+            Type::S64 => i64::MIN.into()..=i64::MAX.into(),
+            _ => return None,
+        })
+    }
+
+    /// Returns the types between this type's angle brackets.
+    pub(super) fn arguments(&self) -> Vec<&Type> {
+        match self {
+            Type::List(inner) | Type::Option(inner) => vec![inner],
+            Type::Tuple(types) => types.iter().collect(),
+            Type::Map(key, value) => vec![key, value],
+            Type::Result(ok, err) => ok.as_deref().into_iter().chain(err.as_deref()).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Appends the named types that occur in this type's WIT to `names`.
+    pub(super) fn collect_names<'a>(&'a self, names: &mut Vec<&'a str>) {
+        match self {
+            Type::Named(definition) => names.push(&definition.name),
+            _ => self.arguments().into_iter().for_each(|inner| inner.collect_names(names)),
+        }
+    }
+}
+
 /// A named type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Definition {
     pub name: String,
     pub docs: String,
     pub kind: DefinitionKind,
+}
+
+impl Definition {
+    /// Returns the types of the fields or cases.
+    pub(super) fn types(&self) -> Vec<&Type> {
+        match &self.kind {
+            DefinitionKind::Record(fields) => fields.iter().map(|field| &field.ty).collect(),
+            DefinitionKind::Variant(cases) => cases.iter().filter_map(|case| case.ty.as_ref()).collect(),
+            DefinitionKind::Enum(_) | DefinitionKind::Flags(_) => Vec::new(),
+        }
+    }
+
+    /// Whether a field or case refers to the named type `name`.
+    pub(super) fn refers_to(&self, name: &str) -> bool {
+        let mut names = Vec::new();
+        self.types().into_iter().for_each(|ty| ty.collect_names(&mut names));
+        names.contains(&name)
+    }
 }
 
 /// The members of a named type. Those of enums and flags have no values.
@@ -80,7 +172,7 @@ pub(crate) enum DefinitionKind {
     Flags(Vec<Case>),
 }
 
-/// A field of a record, or a parameter.
+/// A field of a record, or a parameter. WIT keeps no comments of parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Field {
     pub name: String,

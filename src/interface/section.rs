@@ -1,0 +1,79 @@
+//! The custom section `statehouse:interface`, which holds a component's interface as WIT in UTF-8.
+//!
+//! Only a section of the outermost component counts, so the parts of a composed component may have their own.
+
+use std::ops::Range;
+
+use super::Interface;
+
+/// The name of the section.
+pub(crate) const NAME: &str = "statehouse:interface";
+
+/// The length of the magic number and the version, which precede the sections.
+const HEADER_BYTES: usize = 8;
+
+/// The id of custom sections.
+const CUSTOM: u8 = 0;
+
+/// Reads the interface of a component. `None` if it has none.
+pub(crate) fn read(component: &[u8]) -> Result<Option<Interface>, String> {
+    let mut sections = interface_sections(component);
+    let Some((_, content)) = sections.next() else { return Ok(None) };
+    if sections.next().is_some() {
+        return Err("there is more than one".into());
+    }
+    let text = std::str::from_utf8(content).ok().filter(|text| !text.starts_with('\0'));
+    Interface::parse(text.ok_or("it must hold WIT as text in UTF-8")?).map(Some)
+}
+
+/// Returns the component with `interface` instead of any that it has.
+pub(crate) fn write(component: &[u8], interface: &Interface) -> Vec<u8> {
+    let (mut written, mut copied) = (Vec::with_capacity(component.len()), 0);
+    for (range, _) in interface_sections(component) {
+        written.extend_from_slice(&component[copied..range.start]);
+        copied = range.end;
+    }
+    written.extend_from_slice(&component[copied..]);
+    append(&mut written, interface.to_stored_wit().as_bytes());
+    written
+}
+
+/// Appends the section, without checking its content.
+pub(crate) fn append(component: &mut Vec<u8>, content: &[u8]) {
+    component.push(CUSTOM);
+    let mut size = 1 + NAME.len() + content.len();
+    while size >= 0x80 {
+        component.push(size as u8 | 0x80);
+        size >>= 7;
+    }
+    component.extend([size as u8, NAME.len() as u8]);
+    component.extend_from_slice(NAME.as_bytes());
+    component.extend_from_slice(content);
+}
+
+/// Returns the position and content of each section called [`NAME`]. Stops at a malformed section, which
+/// validation reports.
+fn interface_sections(component: &[u8]) -> impl Iterator<Item = (Range<usize>, &[u8])> {
+    let mut start = HEADER_BYTES;
+    std::iter::from_fn(move || {
+        loop {
+            let (id, rest) = component.get(start..)?.split_first()?;
+            let (body, rest) = split_sized(rest)?;
+            let range = start..component.len() - rest.len();
+            start = range.end;
+            if *id == CUSTOM
+                && let Some((name, content)) = split_sized(body)
+                && name == NAME.as_bytes()
+            {
+                return Some((range, content));
+            }
+        }
+    })
+}
+
+/// Splits off bytes that are preceded by their number in LEB128.
+fn split_sized(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let digits = 1 + bytes.iter().take(5).position(|byte| byte & 0x80 == 0)?;
+    let size = bytes[..digits].iter().rev().fold(0u64, |size, byte| size << 7 | u64::from(byte & 0x7f));
+    bytes[digits..].split_at_checked(usize::try_from(size).ok()?)
+}
