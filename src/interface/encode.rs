@@ -26,7 +26,11 @@ impl Function {
     pub(crate) fn canonical_arguments(&self, json: &[u8]) -> Result<String, String> {
         let text = match std::str::from_utf8(json) {
             Ok(text) if !text.bytes().take(2).any(|byte| byte == 0) => text.trim_start_matches('\u{feff}'),
-            _ => return Err("the arguments must be JSON in UTF-8, but are binary or in another encoding".into()),
+            _ => {
+                return Err(
+                    "the arguments must be JSON in UTF-8, but are binary or in another encoding".into()
+                );
+            }
         };
         let text = if text.trim_ascii().is_empty() { "{}" } else { text };
         transcode(text, |encoder| {
@@ -39,8 +43,8 @@ impl Function {
         .map_err(Mismatch::into_message)
     }
 
-    /// Like [`encode_arguments`](Self::encode_arguments), for pairs of a name and a word, as in a query string.
-    /// Strings, characters, base64 and cases without a value have no quotes; all else is JSON.
+    /// Like [`encode_arguments`](Self::encode_arguments), for pairs of a name and a word, as in a query
+    /// string. Strings, characters, base64 and cases without a value have no quotes; all else is JSON.
     pub(crate) fn encode_words<N: AsRef<str>, W: AsRef<str>>(
         &self,
         words: impl IntoIterator<Item = (N, W)>,
@@ -64,12 +68,15 @@ impl Function {
         let (mut pairs, mut positional) = (Vec::new(), Vec::new());
         for word in words.iter().map(AsRef::as_ref) {
             match word.split_once('=') {
-                Some(pair) if self.parameters.iter().any(|parameter| parameter.name == pair.0) => pairs.push(pair),
+                Some(pair) if self.parameters.iter().any(|parameter| parameter.name == pair.0) => {
+                    pairs.push(pair)
+                }
                 _ => positional.push(word),
             }
         }
         let is_named = |parameter: &&Field| pairs.iter().any(|(name, _)| *name == parameter.name);
-        let remaining: Vec<&Field> = self.parameters.iter().filter(|parameter| !is_named(parameter)).collect();
+        let remaining: Vec<&Field> =
+            self.parameters.iter().filter(|parameter| !is_named(parameter)).collect();
         // Among named arguments, a word of this form is more likely a misspelt name than a value.
         if !pairs.is_empty()
             && let Some(name) = positional.iter().find_map(|word| misspelt_name(word))
@@ -267,7 +274,9 @@ impl<'a> Encoder<'a> {
         let shown = |key: &str| format!("{:?}", &key[..key.floor_char_boundary(QUOTED_BYTES_MAX)]);
         while let Some(key) = self.next_key(entries.len())? {
             if *key_type != Type::String && !is_integer_of(key_type, &key) {
-                return Err(format!("expected a key of type {}, found {}", expected(key_type), shown(&key)).into());
+                return Err(
+                    format!("expected a key of type {}, found {}", expected(key_type), shown(&key)).into()
+                );
             }
             let value_start = self.output.len() - start;
             self.value(value_type).map_err(|mismatch| mismatch.inside(&format!("[{}]", shown(&key))))?;
@@ -300,8 +309,11 @@ impl<'a> Encoder<'a> {
         while self.has_next(count, b']')? {
             let found = self.input;
             let name = self.input.string()?;
-            let Some(index) = flags.iter().position(|flag| Some(flag.name.as_str()) == name.as_deref()) else {
-                return Err(format!("expected a flag ({}), found {}", case_names(flags), found.found()).into());
+            let Some(index) = flags.iter().position(|flag| Some(flag.name.as_str()) == name.as_deref())
+            else {
+                return Err(
+                    format!("expected a flag ({}), found {}", case_names(flags), found.found()).into()
+                );
             };
             if std::mem::replace(&mut are_set[index], true) {
                 return Err(format!("duplicate flag `{}`", flags[index].name).into());
@@ -320,7 +332,9 @@ impl<'a> Encoder<'a> {
         let name = if has_value { self.next_key(0)? } else { self.input.string()? };
         let Some(name) = name else { return Ok(false) };
         let Some(case) = cases.iter().find(|case| case.name == name) else {
-            return Err(format!("unknown case {} of {ty} (cases: {})", quote(&name), case_names(cases)).into());
+            return Err(
+                format!("unknown case {} of {ty} (cases: {})", quote(&name), case_names(cases)).into()
+            );
         };
         match (&case.ty, has_value) {
             (Some(value), true) => self.only_entry(&name, Some(value)),
@@ -348,7 +362,11 @@ impl<'a> Encoder<'a> {
         match ty {
             Some(ty) => self.value(ty).map_err(|mismatch| mismatch.inside(name))?,
             None if self.input.eat_null() => self.output.push_str("null"),
-            None => return Err(Mismatch::from(format!("expected null, found {}", self.input.found())).inside(name)),
+            None => {
+                return Err(
+                    Mismatch::from(format!("expected null, found {}", self.input.found())).inside(name)
+                );
+            }
         }
         self.output.push('}');
         Ok(!self.has_next(1, b'}')?)
@@ -414,7 +432,9 @@ fn expected(ty: &Type) -> String {
         Type::Named(definition) => match &definition.kind {
             DefinitionKind::Record(fields) => format!("an object; fields: {}", names(fields)),
             DefinitionKind::Flags(flags) => format!("an array; flags: {}", case_names(flags)),
-            DefinitionKind::Variant(cases) | DefinitionKind::Enum(cases) => format!("one of {}", case_names(cases)),
+            DefinitionKind::Variant(cases) | DefinitionKind::Enum(cases) => {
+                format!("one of {}", case_names(cases))
+            }
         },
         _ => match ty.integer_range() {
             Some(range) => format!("an integer from {} to {}", range.start(), range.end()),
@@ -426,8 +446,10 @@ fn expected(ty: &Type) -> String {
 
 /// Whether `text` is the canonical decimal form of a value of the integer type `ty`.
 fn is_integer_of(ty: &Type, text: &str) -> bool {
-    let is_canonical = text == "0" || text.strip_prefix('-').unwrap_or(text).starts_with(|c| matches!(c, '1'..='9'));
-    is_canonical && ty.integer_range().zip(text.parse().ok()).is_some_and(|(range, value)| range.contains(&value))
+    let is_canonical =
+        text == "0" || text.strip_prefix('-').unwrap_or(text).starts_with(|c| matches!(c, '1'..='9'));
+    is_canonical
+        && ty.integer_range().zip(text.parse().ok()).is_some_and(|(range, value)| range.contains(&value))
 }
 
 /// Rounds a number to the float type `ty`, and formats it as ECMAScript does. `None` if it overflows.

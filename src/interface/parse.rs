@@ -82,7 +82,8 @@ fn read(text: &str) -> Result<Interface, Flaw> {
         return Err(flaw(Span::default(), message));
     }
     if let Some((_, world)) = package.worlds.iter().next() {
-        let message = format!("the world {} is no part of a machine's interface: remove it", quote(&world.name));
+        let message =
+            format!("the world {} is no part of a machine's interface: remove it", quote(&world.name));
         return Err(flaw(world.span, message));
     }
     let interface = Converter::new(package).interface()?;
@@ -94,14 +95,15 @@ fn read(text: &str) -> Result<Interface, Flaw> {
 
 fn syntax_error(text: &str, error: &wit::ParseError) -> Flaw {
     let mut message = shorten(&error.to_string().replace('\n', "; "), MESSAGE_BYTES_MAX);
-    if message.contains("found keyword") && message.contains("identifier") {
+    if message.contains("found keyword") {
         message.push_str(" (write `%` before a keyword to use it as a name)");
     } else if message.contains("depends on itself") {
         message.push_str(" (WIT has no recursive types: refer to the inner value by a key)");
     } else if message.contains("invalid map key type") {
         message = "the keys of a map must be `string` or an integer type, such as `u64`".into();
     } else if message.contains("no `package` header") {
-        message = "the interface has no package: begin it with a line such as `package local:machine;`".into();
+        message =
+            "the interface has no package: begin it with a line such as `package local:machine;`".into();
     } else if text.contains('\0') {
         message.push_str(" (is the text in UTF-16? Save it as UTF-8)");
     }
@@ -220,7 +222,12 @@ impl<'a> Converter<'a> {
                 let message = format!("unknown interface {}: use {}", quote(name), INTERFACES.join(", "));
                 return Err(flaw(source.span, message));
             }
-            check_members(name, "functions", source.span, source.functions.values().map(|f| (&f.name, f.span)))?;
+            check_members(
+                name,
+                "functions",
+                source.span,
+                source.functions.values().map(|f| (&f.name, f.span)),
+            )?;
             for function in source.functions.values() {
                 if name != "hooks" && !callable.insert(function.name.to_ascii_lowercase()) {
                     let message = format!("`{}` is both a command and a query: rename one", function.name);
@@ -271,7 +278,8 @@ impl<'a> Converter<'a> {
     fn members(&mut self, name: &str, source: &wit::TypeDef) -> Result<Option<DefinitionKind>, Flaw> {
         let case = |name: &String, text: &wit::Docs, ty| Case { name: name.clone(), docs: docs(text), ty };
         let mut member_type = |ty: wit::Type, member: &str, span: Span| {
-            self.convert(ty, 2).map_err(|why| flaw(span, format!("{}: {why}", quote(&format!("{name}.{member}")))))
+            self.convert(ty, 2)
+                .map_err(|why| flaw(span, format!("{}: {why}", quote(&format!("{name}.{member}")))))
         };
         Ok(Some(match &source.kind {
             TypeDefKind::Record(wit::Record { fields }) => {
@@ -296,7 +304,8 @@ impl<'a> Converter<'a> {
             }
             TypeDefKind::Flags(wit::Flags { flags }) => {
                 if !(1..=FLAGS_MAX).contains(&flags.len()) {
-                    let message = format!("{} has {} flags, but must have 1 to {FLAGS_MAX}", quote(name), flags.len());
+                    let message =
+                        format!("{} has {} flags, but must have 1 to {FLAGS_MAX}", quote(name), flags.len());
                     return Err(flaw(source.span, message));
                 }
                 check_members(name, "flags", source.span, flags.iter().map(|f| (&f.name, f.span)))?;
@@ -309,7 +318,10 @@ impl<'a> Converter<'a> {
     fn function(&mut self, source: &wit::Function) -> Result<Function, Flaw> {
         let name = &source.name;
         if source.kind.is_async() {
-            return Err(flaw(source.span, format!("`{name}` is `async`, but machines never wait: remove the word")));
+            return Err(flaw(
+                source.span,
+                format!("`{name}` is `async`, but machines never wait: remove the word"),
+            ));
         }
         check_members(name, "parameters", source.span, source.params.iter().map(|p| (&p.name, p.span)))?;
         let mut parameters = Vec::new();
@@ -383,11 +395,11 @@ impl<'a> Converter<'a> {
                 item => Type::List(Box::new(item)),
             }),
             TypeDefKind::Option(some) => match inner(some)? {
-                Type::Option(_) => {
-                    Err("`option<option<T>>` has no JSON form, since both kinds of none would be null: use a \
+                Type::Option(_) => Err(
+                    "`option<option<T>>` has no JSON form, since both kinds of none would be null: use a \
                          variant"
-                        .into())
-                }
+                        .into(),
+                ),
                 some => Ok(Type::Option(Box::new(some))),
             },
             TypeDefKind::Tuple(wit::Tuple { types }) if (1..=COUNT_MAX).contains(&types.len()) => {
@@ -409,7 +421,9 @@ impl<'a> Converter<'a> {
             TypeDefKind::FixedLengthList(..) => {
                 Err("lists of a fixed length are not supported: use `list<T>` or a tuple".into())
             }
-            TypeDefKind::Stream(_) => Err("a `stream` cannot be written to the log: use a list, or events".into()),
+            TypeDefKind::Stream(_) => {
+                Err("a `stream` cannot be written to the log: use a list, or events".into())
+            }
             other => Err(format!("a `{}` cannot be written to the log: use a plain value", other.as_str())),
         }
     }
@@ -453,7 +467,8 @@ fn place(interface: &mut Interface, owner: &str, function: Function) -> Result<(
 
 fn check_name(name: &str, span: Span) -> Result<(), Flaw> {
     if name.len() > NAME_BYTES_MAX {
-        let message = format!("the name {} has {} bytes, the limit is {NAME_BYTES_MAX}", quote(name), name.len());
+        let message =
+            format!("the name {} has {} bytes, the limit is {NAME_BYTES_MAX}", quote(name), name.len());
         return Err(flaw(span, message));
     }
     Ok(())

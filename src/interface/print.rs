@@ -52,7 +52,8 @@ struct Printer {
 
 impl Printer {
     fn package(mut self, interface: &Interface) -> String {
-        let (name, version) = interface.package.split_at(interface.package.find('@').unwrap_or(interface.package.len()));
+        let (name, version) =
+            interface.package.split_at(interface.package.find('@').unwrap_or(interface.package.len()));
         let name: Vec<String> = name.split(':').map(|part| self.name(part)).collect();
         let mut text = format!("{}package {}{version};\n", comment(&interface.docs, ""), name.join(":"));
         let mut add = |name: &str, body: String| {
@@ -72,7 +73,8 @@ impl Printer {
         for (name, functions) in groups {
             let used = used_names(functions.iter().flat_map(|function| function.types()));
             self.renamed = local_names(&used, &functions);
-            let (of_events, of_types): (Vec<&str>, Vec<&str>) = used.iter().partition(|name| is_in_events(name));
+            let (of_events, of_types): (Vec<&str>, Vec<&str>) =
+                used.iter().partition(|name| is_in_events(name));
             let mut body = self.imports("types", &of_types) + &self.imports("events", &of_events);
             for function in functions {
                 body.push_str(&format!("{}  {};\n", comment(&function.docs, "  "), self.signature(function)));
@@ -103,13 +105,20 @@ impl Printer {
 
     fn definition(&self, definition: &Definition) -> String {
         let cases = |cases: &[Case]| -> Vec<(String, String)> {
-            let value = |case: &Case| case.ty.as_ref().map(|ty| format!("({})", self.ty(ty))).unwrap_or_default();
-            cases.iter().map(|case| (comment(&case.docs, "    "), self.name(&case.name) + &value(case))).collect()
+            let value =
+                |case: &Case| case.ty.as_ref().map(|ty| format!("({})", self.ty(ty))).unwrap_or_default();
+            cases
+                .iter()
+                .map(|case| (comment(&case.docs, "    "), self.name(&case.name) + &value(case)))
+                .collect()
         };
         let (keyword, members) = match &definition.kind {
             DefinitionKind::Record(fields) => {
                 let fields = fields.iter().map(|field| {
-                    (comment(&field.docs, "    "), format!("{}: {}", self.name(&field.name), self.ty(&field.ty)))
+                    (
+                        comment(&field.docs, "    "),
+                        format!("{}: {}", self.name(&field.name), self.ty(&field.ty)),
+                    )
                 });
                 ("record", fields.collect())
             }
@@ -121,16 +130,20 @@ impl Printer {
         let plain: Vec<&str> = members.iter().map(|(_, member)| member.as_str()).collect();
         let mut text = format!("{head} {{ {} }}\n", plain.join(", "));
         if text.len() > LINE_BYTES_MAX || members.iter().any(|(comment, _)| !comment.is_empty()) {
-            let lines: String = members.iter().map(|(comment, member)| format!("{comment}    {member},\n")).collect();
+            let lines: String =
+                members.iter().map(|(comment, member)| format!("{comment}    {member},\n")).collect();
             text = format!("{head} {{\n{lines}  }}\n");
         }
         comment(&definition.docs, "  ") + &text
     }
 
     fn signature(&self, function: &Function) -> String {
-        let parameters = function.parameters.iter().map(|p| format!("{}: {}", self.name(&p.name), self.ty(&p.ty)));
+        let parameters =
+            function.parameters.iter().map(|p| format!("{}: {}", self.name(&p.name), self.ty(&p.ty)));
         let result = match &function.answer {
-            answer if function.is_fallible => format!(" -> {}", self.result(answer.as_ref(), function.error.as_ref())),
+            answer if function.is_fallible => {
+                format!(" -> {}", self.result(answer.as_ref(), function.error.as_ref()))
+            }
             Some(answer) => format!(" -> {}", self.ty(answer)),
             None => String::new(),
         };
@@ -162,7 +175,9 @@ impl Printer {
             Type::Tuple(_) => generic("tuple"),
             Type::Map(..) => generic("map"),
             Type::Result(ok, err) => self.result(ok.as_deref(), err.as_deref()),
-            Type::Named(definition) => self.name(self.renamed.get(&definition.name).unwrap_or(&definition.name)),
+            Type::Named(definition) => {
+                self.name(self.renamed.get(&definition.name).unwrap_or(&definition.name))
+            }
         }
     }
 
@@ -194,7 +209,8 @@ fn used_names<'a>(types: impl IntoIterator<Item = &'a Type>) -> Vec<&'a str> {
 /// both.
 fn local_names(used: &[&str], functions: &[&Function]) -> HashMap<String, String> {
     let mut taken: HashSet<String> = used.iter().map(|name| name.to_string()).collect();
-    let clashes: Vec<&String> = functions.iter().map(|f| &f.name).filter(|name| !taken.insert(name.to_string())).collect();
+    let clashes: Vec<&String> =
+        functions.iter().map(|f| &f.name).filter(|name| !taken.insert(name.to_string())).collect();
     let rename = |name: &String| {
         let mut local = format!("{name}-type");
         while !taken.insert(local.clone()) {
@@ -206,5 +222,7 @@ fn local_names(used: &[&str], functions: &[&Function]) -> HashMap<String, String
 }
 
 fn comment(docs: &str, indentation: &str) -> String {
-    docs.lines().map(|line| format!("{indentation}///{}{line}\n", if line.is_empty() { "" } else { " " })).collect()
+    docs.lines()
+        .map(|line| format!("{indentation}///{}{line}\n", if line.is_empty() { "" } else { " " }))
+        .collect()
 }

@@ -57,7 +57,8 @@ impl<'a> Scanner<'a> {
         if self.peek() != Some(b'"') {
             return Ok(None);
         }
-        let length = string_length(self.rest.as_bytes()).ok_or("invalid JSON: a string has no closing quote")?;
+        let length =
+            string_length(self.rest.as_bytes()).ok_or("invalid JSON: a string has no closing quote")?;
         let (token, rest) = self.rest.split_at(length);
         self.rest = rest;
         if !token.bytes().any(|byte| byte == b'\\' || byte < b' ') {

@@ -33,7 +33,10 @@ fn the_shared_examples_are_encoded_or_refused() {
     let (echo, cases) = (Interface::parse(ECHO).unwrap(), serde_json::from_str::<Value>(CASES).unwrap());
     let encode = |case: &Value| {
         let (_, function) = echo.function(case["function"].as_str().unwrap()).unwrap();
-        text(function.encode_arguments(format!("{{\"value\":{}}}", case["input"].as_str().unwrap()).as_bytes()))
+        text(
+            function
+                .encode_arguments(format!("{{\"value\":{}}}", case["input"].as_str().unwrap()).as_bytes()),
+        )
     };
     for case in cases["valid"].as_array().unwrap() {
         let arguments = match case["output"].as_str().unwrap() {
@@ -56,7 +59,10 @@ fn the_model_has_the_functions_hooks_event_and_comments() {
     assert_eq!((seats.package.as_str(), seats.docs.as_str()), ("example:seats", "Sells numbered seats."));
     let (kind, hold) = seats.function("hold").unwrap();
     assert_eq!((kind, &hold.answer, hold.is_fallible), (FunctionKind::Command, &None, true));
-    assert_eq!(hold.to_string(), "hold: func(seat: u32, customer: string, seconds: u32) -> result<_, failure>");
+    assert_eq!(
+        hold.to_string(),
+        "hold: func(seat: u32, customer: string, seconds: u32) -> result<_, failure>"
+    );
     assert_eq!(seats.function("bookings").unwrap().0, FunctionKind::Query);
     assert_eq!(
         seats.function("init").unwrap_err(),
@@ -104,7 +110,10 @@ fn an_interface_without_a_json_form_is_refused_by_name() {
         ("interface types { record r { from: u8 } }", "write `%` before a keyword"),
         ("interface types { f: func(); }", "move the function `f` from `types`"),
         ("interface commands { f: func(); } interface queries { f: func(); }", "`f` is both a command and"),
-        ("interface commands { enum e { x } } interface queries { enum e { x } }", "two types are called `e`"),
+        (
+            "interface commands { enum e { x } } interface queries { enum e { x } }",
+            "two types are called `e`",
+        ),
         ("interface command { f: func(); }", "unknown interface `command`: use types, commands,"),
         ("interface hooks { start: func(); }", "unknown hook `start`"),
         ("interface hooks { init: func() -> u8; }", "the hook `init` cannot answer"),
@@ -126,7 +135,10 @@ fn an_interface_without_a_json_form_is_refused_by_name() {
 fn limits_stop_interfaces_that_would_take_long_or_overflow_the_stack() {
     let repeat = |count: usize, item: &dyn Fn(usize) -> String| (1..=count).map(item).collect::<String>();
     let chain = |count, item: &dyn Fn(usize) -> String| {
-        parse(&format!("interface commands {{ type t0 = u8; {} f: func(x: t{count}); }}", repeat(count, item)))
+        parse(&format!(
+            "interface commands {{ type t0 = u8; {} f: func(x: t{count}); }}",
+            repeat(count, item)
+        ))
     };
     let commands = |body: String| parse(&format!("interface commands {{ {body} }}"));
     let nested = |n: usize| format!("record t{n} {{ x: t{} }}", n - 1);
@@ -140,7 +152,7 @@ fn limits_stop_interfaces_that_would_take_long_or_overflow_the_stack() {
         (chain(30, &|n| format!("type t{n} = tuple<t{0}, t{0}>;", n - 1)), "aliases are replaced"),
         (commands(format!("f: func(x: {});", "list<".repeat(50_000))), "line 2"),
         (commands(format!("f: func({});", repeat(25_000, &|n| format!("p{n}:u8,")))), "1000 parameters"),
-        (commands(repeat(1_001, &|n| format!("f{n}: func();"))), "1001 functions, the limit is 1000"),
+        (commands(repeat(1_001, &|n| format!("x{n}: func();"))), "1001 functions, the limit is 1000"),
         (commands(repeat(1_001, &|n| format!("enum e{n} {{ x }}"))), "more than 1000 types"),
         (commands(format!("flags f {{ {} }}", repeat(33, &|n| format!("x{n},")))), "33 flags"),
         (commands(format!("{}: func();", "x".repeat(101))), "101 bytes, the limit is 100"),
@@ -170,7 +182,10 @@ fn messages_name_the_path_the_type_and_the_value() {
         (r#"{"items":[]"#, "invalid JSON: expected `,` or `}`, found the end of the text"),
         (r#"{"items":[]} x"#, "invalid JSON: expected the end of the text, found x"),
         ("{\0}\0", "the arguments must be JSON in UTF-8, but are binary or in another encoding"),
-        (&format!("{{\"items\":{}", "[".repeat(1 << 20)), "the JSON is nested more than 64 levels deep, the limit"),
+        (
+            &format!("{{\"items\":{}", "[".repeat(1 << 20)),
+            "the JSON is nested more than 64 levels deep, the limit",
+        ),
     ] {
         assert_eq!(function.encode_arguments(json.as_bytes()).unwrap_err(), expected);
     }
@@ -208,7 +223,10 @@ fn words_are_bare_text_or_json_by_position_or_name() {
     for (words, expected) in [
         (&["x"][..], "missing argument `b` of type s64"),
         (&["x", "1,\"c\":\"point\""], "b: invalid JSON: expected the end of the text"),
-        (&["x", "ten"], "b: expected s64 (an integer from -9223372036854775808 to 9223372036854775807), found ten"),
+        (
+            &["x", "ten"],
+            "b: expected s64 (an integer from -9223372036854775808 to 9223372036854775807), found ten",
+        ),
         (&["a=x", "a=y"], "duplicate argument `a`"),
         (&["aa=x", "b=1"], "unknown argument `aa`"),
         (&["x", "1", "point", "", "more"], "too many arguments: `more` is left over"),

@@ -37,7 +37,7 @@ pub struct New {
 impl New {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         check_name(&self.name)?;
-        let project = Project { name: self.name, language: self.lang, world: self.world };
+        let project = Project { name: self.name, language: self.lang, world: self.world, typed: false };
         let directory = PathBuf::from(&project.name);
         let files = write(&directory, &project)?;
         if global.json {
@@ -75,7 +75,7 @@ fn files_of(project: &Project) -> Vec<(String, String)> {
     let filled = |text: &str| text.replace(NAME, &project.name).replace(WORLD, project.world.name());
     let templates = templates::of(project.language, project.world);
     let mut files: Vec<_> = templates.iter().map(|(path, text)| (path.to_string(), filled(text))).collect();
-    let Project { name, language, world } = project;
+    let Project { name, language, world, .. } = project;
     let what = format!(
         "# Settings of `statehouse module build`.\nname = \"{name}\"\nlanguage = \"{}\"\nworld = \"{}\"\n",
         language.name(),
@@ -99,6 +99,7 @@ mod tests {
                 name: "tally".into(),
                 language: *language,
                 world: *world,
+                typed: false,
             })
         })
     }
@@ -127,7 +128,7 @@ mod tests {
 
     /// The text of a file of a stored project.
     fn file(language: Language, name: &str) -> String {
-        let project = Project { name: "tally".into(), language, world: ProjectWorld::Stored };
+        let project = Project { name: "tally".into(), language, world: ProjectWorld::Stored, typed: false };
         let files = files_of(&project);
         files.into_iter().find(|(path, _)| path == name).unwrap_or_else(|| panic!("no {name}")).1
     }

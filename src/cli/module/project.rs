@@ -105,6 +105,9 @@ pub struct Project {
     pub name: String,
     pub language: Language,
     pub world: ProjectWorld,
+    /// Whether the component describes its interface when asked, as the typed libraries do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub typed: bool,
 }
 
 impl Project {
@@ -157,7 +160,7 @@ impl Project {
         let resident = directory.join("gen/resident.h").is_file()
             || directory.join("gen/statehouse_machine_snapshot_stream").is_dir();
         let world = if resident { ProjectWorld::Resident } else { ProjectWorld::Stored };
-        Ok(Project { name, language, world })
+        Ok(Project { name, language, world, typed: false })
     }
 }
 

@@ -133,7 +133,7 @@ mod tests {
     }
 
     fn project(language: Language) -> Project {
-        Project { name: "tally".into(), language, world: ProjectWorld::Stored }
+        Project { name: "tally".into(), language, world: ProjectWorld::Stored, typed: false }
     }
 
     #[test]

@@ -140,7 +140,7 @@ mod tests {
     const NOTES: &[u8] = include_bytes!("../../../../guests/notes/notes.component.wasm");
 
     fn told(bytes: &[u8], world: ProjectWorld) -> String {
-        let project = Project { name: "tally".into(), language: Language::Rust, world };
+        let project = Project { name: "tally".into(), language: Language::Rust, world, typed: false };
         let origin = |import: Import| format!("; {} is asked for here", import.module);
         check(bytes, &project, origin).unwrap_err().to_string()
     }

@@ -185,6 +185,7 @@ mod tests {
                 name: "x".into(),
                 language,
                 world: crate::cli::module::project::ProjectWorld::Stored,
+                typed: false,
             };
             tell(Import { module, function }, directory.path(), &project)
         };
