@@ -8,6 +8,7 @@ import inspect
 import os
 import pkgutil
 import random
+import sys
 import traceback
 
 from componentize_py_types import Err
@@ -50,6 +51,10 @@ for interface in pkgutil.iter_modules(imports.__path__):
             setattr(module, name, takes_bytes(member))
 
 import machine  # noqa: E402: it may import functions from the modules that were just changed
+
+# A typed machine has only functions. Its library dispatches to them.
+if "statehouse" in sys.modules and not hasattr(machine, "Behavior"):
+    machine.Behavior = importlib.import_module("statehouse.component").behavior_of(machine)
 
 
 def described(error):
