@@ -6,13 +6,13 @@
 package main
 
 import (
+	"example.com/machine-name/gen/statehouse_machine_types"
 	witRuntime "example.com/machine-name/gen/wit/runtime"
 	witTypes "example.com/machine-name/gen/wit/types"
-	"runtime"
-	"unsafe"
 	export_statehouse_machine_behavior "example.com/machine-name/machine"
 	export_statehouse_machine_snapshot "example.com/machine-name/machine"
-	"example.com/machine-name/gen/statehouse_machine_types"
+	"runtime"
+	"unsafe"
 )
 
 var staticPinner = runtime.Pinner{}

@@ -6,12 +6,12 @@
 package main
 
 import (
+	"example.com/machine-name/gen/statehouse_machine_types"
 	witRuntime "example.com/machine-name/gen/wit/runtime"
 	witTypes "example.com/machine-name/gen/wit/types"
+	export_statehouse_machine_behavior "example.com/machine-name/machine"
 	"runtime"
 	"unsafe"
-	export_statehouse_machine_behavior "example.com/machine-name/machine"
-	"example.com/machine-name/gen/statehouse_machine_types"
 )
 
 var staticPinner = runtime.Pinner{}

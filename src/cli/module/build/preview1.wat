@@ -45,9 +45,17 @@
   (export "args_get" (func $nothing))
   (export "environ_get" (func $nothing))
 
+  ;; A component must not call the host while it allocates memory for the host, but Go's garbage collector reads the
+  ;; clock. Go's bindings pause the clock meanwhile, and get the time that was last read. The published adapter has a
+  ;; function of the same name.
+  (global $paused (mut i32) (i32.const 0))
+  (global $time (mut i64) (i64.const 1))
+  (func (export "adapter_monotonic_clock_set_paused") (param i32) (global.set $paused (local.get 0)))
+
   ;; The host has only the clock of the log, which counts from 1970 in every interface.
   (func (export "clock_time_get") (param i32 i64 i32) (result i32)
-    (i64.store align=1 (local.get 2) (call $now))
+    (if (i32.eqz (global.get $paused)) (then (global.set $time (call $now))))
+    (i64.store align=1 (local.get 2) (global.get $time))
     (i32.const 0))
 
   (func (export "random_get") (param $to i32) (param $bytes i32) (result i32)

@@ -39,5 +39,12 @@ func realloc(old unsafe.Pointer, oldSize, align, size uintptr) unsafe.Pointer {
 	if old != nil || oldSize != 0 {
 		panic("the host does not resize what it was given")
 	}
-	return Allocate(&arguments, size, align)
+	// An allocation can start the garbage collector, which reads the clock, and calling the host from here would trap.
+	pauseClock(true)
+	memory := Allocate(&arguments, size, align)
+	pauseClock(false)
+	return memory
 }
+
+//go:wasmimport wasi_snapshot_preview1 adapter_monotonic_clock_set_paused
+func pauseClock(paused bool)
