@@ -21,7 +21,7 @@ cd "$here"
 target=wasm32-unknown-unknown
 wasi=wasm32-wasip2
 reference=$(cat reference-toolchain.txt)
-guests="kv counter notes limiter queue orders"
+guests="kv counter notes limiter queue orders bank plain-bank"
 bad="globals hash-order stack"
 bad_of_wasi="clock randomness"
 check=no
@@ -34,7 +34,7 @@ for argument in "$@"; do
     case $argument in
         --check) check=yes ;;
         --prepare) prepare=yes ;;
-        kv | counter | notes | limiter | queue | orders) guests=$argument bad='' bad_of_wasi='' ;;
+        kv | counter | notes | limiter | queue | orders | bank | plain-bank) guests=$argument bad='' bad_of_wasi='' ;;
         bad) guests='' ;;
         */*)
             own=$(cd "$called_in" && cd "$argument" && pwd) || exit 2
@@ -128,7 +128,9 @@ build() {
     compile statehouse-bad- "$bad_of_wasi" --target "$wasi"
     unset CARGO_ENCODED_RUSTFLAGS
     for guest in $guests; do
-        to_component "$guest" "$1/$guest.component.wasm"
+        interface=$guest/interface.wit
+        [ -f "$interface" ] || interface=
+        to_component "$(echo "$guest" | tr - _)" "$1/$guest.component.wasm" "$interface"
     done
     for guest in $bad; do
         to_component "bad_$(echo "$guest" | tr - _)" "$1/$guest.component.wasm"
@@ -139,9 +141,10 @@ build() {
     done
 }
 
-# Makes a component, in the file $2, of the core module statehouse_$1.
+# Makes a component, in the file $2, of the core module statehouse_$1, with the interface in the file $3, if given.
 to_component() {
-    "$cargo" run --locked --quiet -p componentize -- "$CARGO_TARGET_DIR/$target/release/statehouse_$1.wasm" "$2"
+    "$cargo" run --locked --quiet -p componentize -- \
+        "$CARGO_TARGET_DIR/$target/release/statehouse_$1.wasm" "$2" ${3:+"$3"}
 }
 
 # Where the component of the guest $1 is committed.

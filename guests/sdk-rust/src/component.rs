@@ -1,9 +1,9 @@
-//! The real host: the imports and exports of a component, generated from the contract, and what lies between
-//! them and this crate's traits. Only the macros use it.
+//! Connects this crate's traits to a component's imports and exports, which are generated from the contract.
+//! Only the macros use this module.
 //!
-//! The worlds are generated in parts, because a crate can hold the exports of an interface only once. Which
-//! of them a component is of follows from the parts that it uses: imports that it does not call are left out
-//! of it.
+//! The worlds are generated in parts, because a crate can export an interface only once. The parts that a
+//! component uses determine its world: the linker removes every import that the component's code does not
+//! call.
 
 use std::io::{self, Read, Write};
 use std::marker::PhantomData;
@@ -15,7 +15,7 @@ use crate::host::{EventKind, Host, LeaseFailure, LogLevel, Map};
 use crate::machine::{Answer, LeaseEnd, Refusal, Resident, Stored, Upgrade};
 use crate::{Change, Store, View};
 
-/// What both worlds have.
+/// The interfaces of both worlds.
 #[allow(missing_docs, reason = "generated")]
 pub mod both {
     wit_bindgen::generate!({
@@ -33,7 +33,7 @@ pub mod both {
     });
 }
 
-/// What stored components have besides.
+/// The additional import of stored components.
 mod stored {
     wit_bindgen::generate!({
         path: "wit",
@@ -44,7 +44,7 @@ mod stored {
     });
 }
 
-/// What resident components have besides.
+/// The additional interfaces of resident components.
 #[allow(missing_docs, reason = "generated")]
 pub mod resident {
     wit_bindgen::generate!({
@@ -62,7 +62,7 @@ pub mod resident {
     });
 }
 
-/// What machines have that ask for the user.
+/// The import of machines that ask for the user.
 mod identity {
     wit_bindgen::generate!({
         path: "wit",
@@ -73,8 +73,8 @@ mod identity {
     });
 }
 
-/// What machines have that draw random numbers. The whole interface: the C library of WASI describes it, too,
-/// and the two must agree.
+/// The import of machines that draw random numbers. It lists the whole interface, because WASI's C library
+/// also declares it, and the two must agree.
 mod random {
     wit_bindgen::generate!({
         inline: "package statehouse:rust;
@@ -90,18 +90,18 @@ mod random {
     });
 }
 
-/// 8 random bytes, made for the input at hand.
+/// Returns 8 random bytes, derived from the current input.
 pub fn random_u64() -> u64 {
     random::wasi::random::random::get_random_u64()
 }
 
-/// The user of the input or query at hand. Not a method of [`Host`]: every component would import it then,
+/// The user of the current input or query. Not a method of [`Host`]: every component would then import it,
 /// and only clusters of version 5 and later have it.
 pub fn user() -> Option<String> {
     identity::statehouse::machine::identity::user()
 }
 
-/// Where the crate `getrandom` gets its bytes from, which `uuid`, `rand` and many others ask.
+/// Supplies bytes to the crate `getrandom`, which `uuid`, `rand` and many others use.
 ///
 /// # Safety
 /// `to` has room for `len` bytes, as `getrandom` promises.
@@ -110,16 +110,16 @@ pub fn user() -> Option<String> {
 unsafe extern "Rust" fn __getrandom_v03_custom(to: *mut u8, len: usize) -> Result<(), getrandom::Error> {
     for at in (0..len).step_by(8) {
         let bytes = random_u64().to_le_bytes();
-        // SAFETY: up to the end of the room, and never over it.
+        // SAFETY: the copy ends within the `len` bytes.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), to.add(at), bytes.len().min(len - at)) };
     }
     Ok(())
 }
 
-/// The most that a line of the log may have.
+/// The contract's limit on a line of the log.
 const LOG_LINE_BYTES_MAX: usize = 4 << 10;
 
-/// Has panics logged with their messages: this target's standard library prints nothing.
+/// Logs the messages of panics, because this target's standard library prints nothing.
 fn log_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -259,11 +259,11 @@ impl<M: Stored> behavior::Guest for StoredComponent<M> {
     }
 }
 
-/// Where a resident machine's state is: the macro makes it, because it cannot be generic.
+/// Holds a resident machine's state. The macro implements it, because a static cannot be generic.
 pub trait ResidentSlot {
     /// The machine.
     type Machine: Resident;
-    /// Gives access to its state; none before it was first used.
+    /// Gives access to the state, which is `None` before its first use.
     fn with<T>(use_it: impl FnOnce(&mut Option<Self::Machine>) -> T) -> T;
 }
 
@@ -308,7 +308,7 @@ impl<S: ResidentSlot> resident::exports::statehouse::machine::snapshot::Guest fo
     }
 }
 
-/// Bytes of a snapshot that cross at once.
+/// Size of the chunks in which a snapshot is written and read.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The import that only resident components have.

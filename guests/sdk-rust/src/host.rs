@@ -1,27 +1,27 @@
-//! What a machine asks of its host, as traits: a component implements them by its imports, a test by
+//! The host's services, as traits. A component implements them with its imports, and a test with
 //! [`TestHost`](crate::TestHost).
 //!
-//! The map is a trait of its own, because a resident component must not even name it.
+//! The map is a separate trait, because a resident component must not import it.
 
-/// What happened to a key that watchers see.
+/// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// It has a value now.
+    /// The key has a new value.
     Put,
-    /// It is gone.
+    /// The key was deleted.
     Delete,
 }
 
-/// Why the host did not do something with a lease.
+/// The reason why an operation on a lease failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseFailure {
-    /// There is no such lease, or there is none any more.
+    /// The lease has ended, or never existed.
     UnknownLease,
-    /// The machine holds as many leases, or attached keys, as it is allowed to.
+    /// The machine has reached its limit on leases or attached keys.
     TooMany,
 }
 
-/// How much a line of the log matters.
+/// The severity of a line in the node's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names say it")]
 pub enum LogLevel {
@@ -31,7 +31,7 @@ pub enum LogLevel {
     Error,
 }
 
-/// What both worlds have.
+/// The services of both worlds.
 pub trait Host {
     fn emit(&self, kind: EventKind, key: &[u8], value: &[u8]);
     fn grant(&self, ttl_ms: u64) -> Result<u64, LeaseFailure>;

@@ -1,7 +1,7 @@
-//! Typed commands, answers and rows by serde, as JSON.
+//! Encodes commands, answers and rows as JSON with serde, for machines that dispatch commands themselves.
 //!
-//! JSON is read by every client and every language. Derive `Serialize` on structs and enums, and keep maps in
-//! a `BTreeMap`: the bytes are then the same on every replica.
+//! Derive `Serialize` on structs and enums, and use `BTreeMap` for maps, so that the bytes are the same on
+//! every replica. For a machine that describes its own interface, use the feature `typed` instead.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -11,7 +11,7 @@ use crate::{Answer, Refusal, Value};
 /// Reads a command or a request.
 ///
 /// # Errors
-/// A refusal with `code` that says what is wrong and where.
+/// A refusal with `code` that names the mistake and its position.
 pub fn read<T: DeserializeOwned>(bytes: &[u8], code: u32) -> Result<T, Refusal> {
     serde_json::from_slice(bytes)
         .map_err(|error| Refusal::new(code, format!("this is not understood: {error}")))
@@ -20,10 +20,10 @@ pub fn read<T: DeserializeOwned>(bytes: &[u8], code: u32) -> Result<T, Refusal> 
 /// Writes an answer.
 ///
 /// # Errors
-/// None: the signature is that of a machine's methods.
+/// Never fails. It returns an `Answer`, so that a machine's method can end with it.
 ///
 /// # Panics
-/// If the type cannot be written as JSON, as maps with keys that are no text: a mistake of its author.
+/// If the type cannot be written as JSON, such as a map whose keys are structs.
 pub fn answer<T: Serialize>(value: &T) -> Answer {
     Ok(bytes(value))
 }

@@ -1,15 +1,17 @@
 //! Write a machine for Statehouse in Rust, and test it without a cluster.
 //!
-//! A machine is a type with one of two traits: [`Stored`] keeps its state in the host's ordered map, the
-//! usual choice; [`Resident`] keeps it in its own memory and saves it itself. The macros [`stored!`] and
-//! [`resident!`] make a component of it. Everything else here is what a machine may ask of its host: its
-//! place in the log ([`Change`], [`View`]), the map ([`Store`], and [`Table`] for typed rows), events and
-//! leases.
+//! Most machines use the module `typed`, behind the feature of that name: their commands and queries are
+//! plain functions. The rest of this page is about machines that handle bytes themselves.
+//!
+//! Such a machine implements one of two traits: [`Stored`] keeps its state in the host's ordered map, the
+//! usual choice; [`Resident`] keeps it in its own memory and writes its own snapshots. The macros [`stored!`]
+//! and [`resident!`] export it as a component. [`Change`] and [`View`] provide the time, the user, events and
+//! leases; [`Store`] and [`Table`] provide the map.
 //!
 //! ```
 //! use statehouse_guest::{Answer, Change, Refusal, Store, Stored, TestHost, View};
 //!
-//! /// Names, and what was said about them.
+//! /// Stores notes by name.
 //! struct Notes;
 //!
 //! impl Stored for Notes {
@@ -35,18 +37,15 @@
 //! ```
 //!
 //! # Promises
-//! What a machine can reach through this crate is the same on every replica. Compiled for another target than
-//! WebAssembly there is only [`TestHost`], which keeps the contract's rules: a refused input leaves no trace,
-//! leases end in order, limits are limits.
-//!
-//! Never: a clock, chance, or anything that a replica could see differently.
+//! Everything that a machine gets from this crate is the same on every replica, including the time and random
+//! numbers. On other targets than WebAssembly, machines run in a [`TestHost`], which follows the contract: it
+//! undoes refused inputs, ends leases in order, and enforces the limits.
 //!
 //! # Layout
-//! - `machine`: the traits, and what goes in and out of a machine
-//! - `place`: where an input or a query stands, with events, leases and log; `store`: the map; `table`: typed
-//!   rows
-//! - `host`: what is asked of a host; `testing`: one for tests; `component`: the real one, in a component
-//! - `json`: typed commands by serde, with the feature of that name
+//! - `machine`: the traits, with their inputs and answers
+//! - `place`: the context of an input or a query; `store`: the map; `table`: rows in a binary encoding
+//! - `host`: the host's services; `testing` implements them for tests, and `component` with imports
+//! - `json`: JSON with serde; `typed`: typed machines; each needs the feature of its name
 
 #[cfg(target_family = "wasm")]
 #[doc(hidden)]
@@ -60,6 +59,8 @@ mod store;
 mod table;
 #[cfg(not(target_family = "wasm"))]
 mod testing;
+#[cfg(feature = "typed")]
+pub mod typed;
 
 pub use self::host::{EventKind, LeaseFailure, LogLevel};
 pub use self::machine::{Answer, LeaseEnd, Refusal, Resident, Stored, Upgrade};
@@ -69,7 +70,7 @@ pub use self::table::{Key, Rows, Table, Value};
 #[cfg(not(target_family = "wasm"))]
 pub use self::testing::{Ended, Event, Snapshot, TestHost};
 
-/// Makes a component of a machine: `stored!(Type);`, once in the crate. Does nothing on other targets.
+/// Exports a stored machine as the component: `stored!(Type);`, once in a crate. Only affects WebAssembly.
 #[macro_export]
 macro_rules! stored {
     ($machine:ty) => {
@@ -86,7 +87,8 @@ macro_rules! stored {
     };
 }
 
-/// Makes a component of a machine: `resident!(Type);`, once in the crate. Does nothing on other targets.
+/// Exports a resident machine as the component: `resident!(Type);`, once in a crate. Only affects
+/// WebAssembly.
 #[macro_export]
 macro_rules! resident {
     ($machine:ty) => {

@@ -1,30 +1,30 @@
-//! The two kinds of machine, and what goes in and out of one.
+//! The two kinds of machine, with their inputs and answers.
 //!
-//! A machine is a function of its state and its inputs. It gets one method for each kind of input, and
-//! answers or refuses. Refuse rather than panic: a panic traps, and tells the client nothing.
+//! A machine is a function of its state and its inputs. It has one method for each kind of input, which
+//! answers or refuses. Prefer a refusal to a panic: a panic is slower, and gives the client no code.
 
 use std::fmt;
 use std::io::{Read, Write};
 
 use crate::{Change, Store, View};
 
-/// What an input or a query is answered: bytes, or why not.
+/// The result of an input or a query: bytes for the client, or a refusal.
 pub type Answer = Result<Vec<u8>, Refusal>;
 
-/// A no, with a reason for the client. The input changed nothing.
+/// Rejects an input or a query, with a reason for the client. The input changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The machine's own code, never 0: that counts as a trap.
+    /// A code that the machine chooses. Never 0, which counts as a trap.
     pub code: u32,
-    /// For people; at most 4 KiB.
+    /// An explanation of at most 4 KiB.
     pub message: String,
 }
 
 impl Refusal {
-    /// A refusal.
+    /// Creates a refusal.
     ///
     /// # Panics
-    /// If the code is 0, which the contract keeps for uncaught exceptions.
+    /// If the code is 0, which the contract reserves for uncaught exceptions.
     pub fn new(code: u32, message: impl Into<String>) -> Refusal {
         assert!(code != 0, "a refusal's code is never 0: the host would take it for a trap");
         Refusal { code, message: message.into() }
@@ -39,90 +39,90 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// A lease that has ended, by time or because a client revoked it.
+/// A lease that has expired, or that a client has revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseEnd {
     /// Its id, which is never used again.
     pub lease: u64,
-    /// The keys that were attached to it, in order. They are names: the host did nothing to the store.
+    /// The keys that were attached to it, in order. The host does not delete them from the store.
     pub keys: Vec<Vec<u8>>,
 }
 
-/// The machine now runs this component in place of another.
+/// An upgrade of the machine from another component to this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
-    /// The sha256 of the former component, in hexadecimal.
+    /// The sha256 of the previous component, in hexadecimal.
     pub previous: String,
-    /// What the operator gave for the migration.
+    /// The operator's argument for the migration.
     pub argument: Vec<u8>,
 }
 
 /// A machine whose state is in the host's ordered map. Each batch of inputs runs in a fresh instance, so
 /// nothing may be kept in globals; that is why no method has a `self`.
 pub trait Stored {
-    /// The machine is created, with its creator's configuration. After a refusal there is no machine.
+    /// Initializes the machine from its configuration. A refusal cancels the creation.
     fn created(change: &Change, store: &mut Store, configuration: &[u8]) -> Answer {
         let _ = (change, store, configuration);
         Ok(Vec::new())
     }
 
-    /// A client's command.
+    /// Applies a client's command.
     fn command(change: &Change, store: &mut Store, command: &[u8]) -> Answer;
 
-    /// A lease of this machine has ended. A refusal undoes what is done here, not the end of the lease.
+    /// Handles the end of a lease. A refusal undoes this method's changes, but the lease stays ended.
     fn lease_ended(change: &Change, store: &mut Store, ended: &LeaseEnd) -> Answer {
         let _ = (change, store, ended);
         Ok(Vec::new())
     }
 
-    /// This component takes over. A refusal cancels the upgrade.
+    /// Migrates the state of the previous component. A refusal cancels the upgrade.
     fn upgraded(change: &Change, store: &mut Store, upgrade: &Upgrade) -> Answer {
         let _ = (change, store, upgrade);
         Ok(Vec::new())
     }
 
-    /// An answer from the state, which stays as it is.
+    /// Answers a query without changing the state.
     fn query(view: &View, store: &Store, request: &[u8]) -> Answer;
 }
 
-/// A machine that keeps its state in its own memory. It begins as its `Default`. A method that refuses must
-/// not have changed anything: only the machine itself can see to that ([`TestHost`](crate::TestHost) checks
-/// it).
+/// A machine that keeps its state in its own memory. It starts from its `Default`. The host cannot undo
+/// changes to memory, so a method that refuses must not have made any; [`TestHost`](crate::TestHost) checks
+/// this.
 pub trait Resident: Default {
-    /// The machine is created, with its creator's configuration. After a refusal there is no machine.
+    /// Initializes the machine from its configuration. A refusal cancels the creation.
     fn created(&mut self, change: &Change, configuration: &[u8]) -> Answer {
         let _ = (change, configuration);
         Ok(Vec::new())
     }
 
-    /// A client's command.
+    /// Applies a client's command.
     fn command(&mut self, change: &Change, command: &[u8]) -> Answer;
 
-    /// A lease of this machine has ended.
+    /// Handles the end of a lease.
     fn lease_ended(&mut self, change: &Change, ended: &LeaseEnd) -> Answer {
         let _ = (change, ended);
         Ok(Vec::new())
     }
 
-    /// This component takes over; what the former one saved was restored before. A refusal cancels the
-    /// upgrade.
+    /// Migrates the state, which has been restored from the previous component's snapshot. A refusal cancels
+    /// the upgrade.
     fn upgraded(&mut self, change: &Change, upgrade: &Upgrade) -> Answer {
         let _ = (change, upgrade);
         Ok(Vec::new())
     }
 
-    /// An answer from the state, which stays as it is.
+    /// Answers a query without changing the state.
     fn query(&self, view: &View, request: &[u8]) -> Answer;
 
-    /// Writes the whole state, in the same bytes for the same state.
+    /// Writes the whole state. Equal states must give equal bytes.
     ///
     /// # Errors
-    /// Why it cannot be saved: the former snapshot stays.
+    /// The reason for a failure. The host then keeps the previous snapshot.
     fn save(&self, snapshot: &mut dyn Write) -> Result<(), String>;
 
-    /// Reads what [`save`](Resident::save) wrote.
+    /// Reads a snapshot that [`save`](Resident::save) wrote.
     ///
     /// # Errors
-    /// Why it cannot be read: the replica halts this machine.
+    /// The reason for a failure. The replica then halts this machine.
     fn restore(snapshot: &mut dyn Read) -> Result<Self, String>;
 }

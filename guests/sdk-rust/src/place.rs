@@ -1,5 +1,5 @@
-//! Where an input or a query stands in the machine's history, and what can be done there: emit events, grant
-//! leases, log. The only clock is the log's.
+//! The context of an input or a query: its position in the machine's log, the time, the user, and access to
+//! events, leases and the node's log.
 
 #[cfg(target_family = "wasm")]
 use crate::component::{random_u64, user};
@@ -7,7 +7,7 @@ use crate::host::{EventKind, Host, LeaseFailure, LogLevel};
 #[cfg(not(target_family = "wasm"))]
 use crate::testing::{random_u64, user};
 
-/// One input at its place in the log. The same on every replica.
+/// The context of an input. It is the same on every replica.
 pub struct Change<'a> {
     pub(crate) host: &'a dyn Host,
     pub(crate) index: u64,
@@ -43,7 +43,7 @@ impl Change<'_> {
         user()
     }
 
-    /// Random bytes: made by the host for this input, and the same on every replica. Not for secrets.
+    /// Random bytes, derived from this input, and the same on every replica. Not for secrets.
     ///
     /// In a test they are the same each time.
     pub fn random<const N: usize>(&self) -> [u8; N] {
@@ -59,20 +59,20 @@ impl Change<'_> {
         self.host.emit(EventKind::Put, key, value);
     }
 
-    /// Tells watchers that `key` is gone.
+    /// Tells watchers that `key` was deleted.
     pub fn deleted(&self, key: &[u8]) {
         self.host.emit(EventKind::Delete, key, &[]);
     }
 
-    /// Grants a lease of the machine's own, for `ttl_ms` milliseconds from now; answers its id.
+    /// Starts a lease that expires in `ttl_ms` milliseconds, and returns its id.
     ///
     /// # Errors
-    /// `TooMany` if the machine holds as many leases as it may.
+    /// `TooMany` if the machine has reached its limit on leases.
     pub fn grant(&self, ttl_ms: u64) -> Result<u64, LeaseFailure> {
         self.host.grant(ttl_ms)
     }
 
-    /// Ends a lease and drops its attachments, without a `lease_ended`.
+    /// Ends a lease and detaches its keys, without calling `lease_ended`.
     ///
     /// # Errors
     /// `UnknownLease`.
@@ -80,7 +80,7 @@ impl Change<'_> {
         self.host.revoke(lease)
     }
 
-    /// Ties a key to a lease, and away from the one it was tied to: `lease_ended` will name it.
+    /// Attaches a key to a lease, and detaches it from any other. `lease_ended` will receive the key.
     ///
     /// # Errors
     /// `UnknownLease`, or `TooMany`.
@@ -88,7 +88,7 @@ impl Change<'_> {
         self.host.attach(lease, key)
     }
 
-    /// Unties a key.
+    /// Detaches a key from its lease, if it has one.
     pub fn detach(&self, key: &[u8]) {
         self.host.detach(key);
     }
@@ -101,13 +101,13 @@ impl Change<'_> {
         self.host.remaining(lease)
     }
 
-    /// A line in the log of the node, for people. Never replicated.
+    /// Writes a line to the node's log. It is not replicated.
     pub fn log(&self, level: LogLevel, message: &str) {
         self.host.log(level, message);
     }
 }
 
-/// What a query reads: the state after the batch at `index`.
+/// The context of a query, which reads the state after the batch at `index`.
 pub struct View<'a> {
     pub(crate) host: &'a dyn Host,
     pub(crate) index: u64,
@@ -116,22 +116,22 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
-    /// Position in the log of the last batch that is seen.
+    /// Position in the log of the last batch that the query sees.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// The clock that expiry is judged by: milliseconds since the Unix epoch, at least the batch's own.
+    /// The time by which leases expire, in milliseconds since the Unix epoch. Never before the batch's time.
     pub fn time_ms(&self) -> u64 {
         self.time_ms
     }
 
-    /// Of the last input that emitted events; 1 before the first.
+    /// The revision of the last input that emitted events; 1 before the first.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The user that asks. None if the cluster has no users.
+    /// The user that sent the query. None if the cluster has no users.
     pub fn user(&self) -> Option<String> {
         user()
     }
@@ -144,7 +144,7 @@ impl View<'_> {
         self.host.remaining(lease)
     }
 
-    /// A line in the log of the node, for people.
+    /// Writes a line to the node's log.
     pub fn log(&self, level: LogLevel, message: &str) {
         self.host.log(level, message);
     }

@@ -1,7 +1,7 @@
-//! Typed rows in the store: a [`Table`] is a prefix, a type of key and a type of value.
+//! Rows in a binary encoding: a [`Table`] has a prefix, a key type and a value type.
 //!
-//! Keys are written so that the order of their bytes is the order of their values; a scan then gives rows in
-//! the order one would expect. Two tables must not have prefixes of which one begins with the other.
+//! Keys are encoded so that their bytes sort like their values, so a scan returns rows in the order of their
+//! keys. The prefix of one table must not begin with the prefix of another.
 
 use std::marker::PhantomData;
 
@@ -11,19 +11,19 @@ use crate::store::{Store, after_prefix};
 pub trait Key: Sized {
     /// Appends the bytes.
     fn write(&self, to: &mut Vec<u8>);
-    /// Takes the key from the front of `bytes`; none if it is not one.
+    /// Removes a key from the front of `bytes`; `None` if they do not begin with one.
     fn read(bytes: &mut &[u8]) -> Option<Self>;
 }
 
 /// A value of a table.
 pub trait Value: Sized {
-    /// Its bytes.
+    /// Encodes the value.
     fn to_bytes(&self) -> Vec<u8>;
-    /// The value; none if these are not its bytes.
+    /// Decodes a value; `None` if the bytes are invalid.
     fn from_bytes(bytes: &[u8]) -> Option<Self>;
 }
 
-/// Rows of one kind, by their prefix.
+/// The rows of the store that share a prefix.
 pub struct Table<K, V> {
     prefix: &'static [u8],
     rows: PhantomData<fn(K) -> V>,
@@ -33,20 +33,20 @@ pub struct Table<K, V> {
 pub type Rows<K, V> = Vec<(K, V)>;
 
 impl<K: Key, V: Value> Table<K, V> {
-    /// The table whose rows' keys begin with `prefix`.
+    /// Declares a table whose keys begin with `prefix`.
     pub const fn new(prefix: &'static [u8]) -> Table<K, V> {
         assert!(!prefix.is_empty(), "a table needs a prefix");
         Table { prefix, rows: PhantomData }
     }
 
-    /// The key of a row as it is in the store, for events and leases.
+    /// Encodes a key as in the store, for use in events and leases.
     pub fn key(&self, key: &K) -> Vec<u8> {
         let mut bytes = self.prefix.to_vec();
         key.write(&mut bytes);
         bytes
     }
 
-    /// The key of a row of this table; none if it is not one.
+    /// Decodes a key of the store; `None` if it does not belong to this table.
     pub fn parse(&self, key: &[u8]) -> Option<K> {
         let mut rest = key.strip_prefix(self.prefix)?;
         K::read(&mut rest).filter(|_| rest.is_empty())
@@ -55,17 +55,17 @@ impl<K: Key, V: Value> Table<K, V> {
     /// The row's value.
     ///
     /// # Panics
-    /// If what is stored is not a value of this table: better to trap than to compute with it.
+    /// If the stored bytes are not a valid value.
     pub fn get(&self, store: &Store, key: &K) -> Option<V> {
         store.get(&self.key(key)).map(|bytes| self.value(&bytes))
     }
 
-    /// Keeps a row.
+    /// Inserts or replaces a row.
     pub fn set(&self, store: &mut Store, key: &K, value: &V) {
         store.set(&self.key(key), &value.to_bytes());
     }
 
-    /// Forgets a row.
+    /// Deletes a row, if it exists.
     pub fn delete(&self, store: &mut Store, key: &K) {
         store.delete(&self.key(key));
     }
@@ -73,15 +73,15 @@ impl<K: Key, V: Value> Table<K, V> {
     /// The first rows: at most `limit` (0: as many as one scan gives, about 1 MiB).
     ///
     /// # Panics
-    /// If a stored row is not of this table.
+    /// If a stored row has an invalid key or value.
     pub fn first(&self, store: &Store, limit: u32) -> Rows<K, V> {
         self.rows(store.scan(self.prefix, after_prefix(self.prefix).as_deref(), limit))
     }
 
-    /// The last rows, the last one first.
+    /// The last rows, in reverse order.
     ///
     /// # Panics
-    /// If a stored row is not of this table.
+    /// If a stored row has an invalid key or value.
     pub fn last(&self, store: &Store, limit: u32) -> Rows<K, V> {
         self.rows(store.scan_back(self.prefix, after_prefix(self.prefix).as_deref(), limit))
     }
@@ -89,7 +89,7 @@ impl<K: Key, V: Value> Table<K, V> {
     /// The rows from `key` on.
     ///
     /// # Panics
-    /// If a stored row is not of this table.
+    /// If a stored row has an invalid key or value.
     pub fn from(&self, store: &Store, key: &K, limit: u32) -> Rows<K, V> {
         self.rows(store.scan(&self.key(key), after_prefix(self.prefix).as_deref(), limit))
     }
@@ -135,7 +135,7 @@ macro_rules! whole_numbers {
 
 whole_numbers!(u8, u16, u32, u64, u128);
 
-/// The sign is turned round, so that negative numbers come first.
+/// The sign bit is flipped, so that negative numbers come first.
 impl Key for i64 {
     fn write(&self, to: &mut Vec<u8>) {
         (self.cast_unsigned() ^ (1 << 63)).write(to);
@@ -156,8 +156,8 @@ impl Value for i64 {
     }
 }
 
-/// Bytes end with `00 00`, and a zero among them is written `00 01`: so keys of different lengths are in
-/// order, and something may follow.
+/// Bytes end with `00 00`, and a zero among them is written as `00 01`. Keys of different lengths thus sort
+/// correctly, and another element of a tuple can follow.
 impl Key for Vec<u8> {
     fn write(&self, to: &mut Vec<u8>) {
         for byte in self {
@@ -218,7 +218,7 @@ impl Value for String {
     }
 }
 
-/// Nothing: for tables that are sets.
+/// The empty value, for tables that are sets.
 impl Value for () {
     fn to_bytes(&self) -> Vec<u8> {
         Vec::new()
@@ -252,7 +252,7 @@ impl<A: Key, B: Key, C: Key> Key for (A, B, C) {
     }
 }
 
-/// The only row of a table of one.
+/// The key of a table with a single row.
 impl Key for () {
     fn write(&self, _: &mut Vec<u8>) {}
 

@@ -1,4 +1,4 @@
-//! Both kinds of machine behind one trait, so that a test host need not know which it has.
+//! Both kinds of machine behind one trait, so that the test host treats them alike.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -8,7 +8,7 @@ use crate::host::Map;
 use crate::machine::{Answer, LeaseEnd, Resident, Stored, Upgrade};
 use crate::{Change, Store, View};
 
-/// What changes a machine.
+/// An input of a machine.
 pub enum Input<'a> {
     Created(&'a [u8]),
     Command(&'a [u8]),
@@ -30,7 +30,7 @@ impl fmt::Display for Input<'_> {
 pub trait Guest {
     fn apply(&mut self, change: &Change, map: &dyn Map, input: &Input) -> Answer;
     fn query(&self, view: &View, map: &dyn Map, request: &[u8]) -> Answer;
-    /// What the machine keeps in its own memory: nothing, of a stored one.
+    /// A snapshot of the machine's memory; empty for a stored machine.
     fn save(&self) -> Vec<u8>;
     fn restore(&mut self, memory: &[u8]);
 }

@@ -1,9 +1,8 @@
 //! A host for tests: one machine in this process, with no cluster and no WebAssembly.
 //!
-//! Time stands still until [`TestHost::advance`] moves it, and leases end then as they would: by deadline,
-//! then id, each as an input of its own. Going over a limit of the contract panics, as it would trap. Every
-//! change of a resident machine is checked against the rule that only the machine itself can keep: what
-//! refuses changes nothing.
+//! Time stands still until [`TestHost::advance`] moves it. Leases then end as in a cluster: by deadline, then
+//! by id, each as a separate input. Exceeding a limit of the contract panics, where a node would trap. The
+//! host also panics if a resident machine changes its memory and then refuses the input.
 
 mod guest;
 mod script;
@@ -18,12 +17,12 @@ use crate::host::EventKind;
 use crate::machine::{Answer, LeaseEnd, Refusal, Resident, Stored, Upgrade};
 use crate::{Change, View};
 
-/// Where the log's clock of a test begins: 14 November 2023.
+/// The time at which a test begins: 14 November 2023.
 const START_MS: u64 = 1_700_000_000_000;
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 const REFUSAL_BYTES_MAX: usize = 4 << 10;
 
-/// The next of a sequence that is the same in each thread (SplitMix64).
+/// The next number of a sequence that is the same in each thread (SplitMix64).
 pub(crate) fn random_u64() -> u64 {
     thread_local!(static DRAWN: Cell<u64> = const { Cell::new(0) });
     let drawn = DRAWN.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -35,12 +34,12 @@ pub(crate) fn random_u64() -> u64 {
 
 thread_local!(static USER: RefCell<Option<String>> = const { RefCell::new(None) });
 
-/// The user of the call at hand.
+/// The user of the current call.
 pub(crate) fn user() -> Option<String> {
     USER.with_borrow(Option::clone)
 }
 
-/// A machine and its host.
+/// Runs one machine in a test.
 pub struct TestHost {
     guest: Box<dyn Guest>,
     host: Simulated,
@@ -48,16 +47,16 @@ pub struct TestHost {
     user: Option<String>,
 }
 
-/// A lease that ended, and what the machine made of it.
+/// A lease that ended, with the machine's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
     /// The lease, with the keys that were attached.
     pub end: LeaseEnd,
-    /// What the machine answered.
+    /// The result of the machine's `lease_ended`.
     pub answer: Answer,
 }
 
-/// A machine as it was once: its state, and all that the host keeps of it.
+/// A copy of a machine's state, with its events, leases and clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     state: State,
@@ -68,26 +67,33 @@ impl TestHost {
     /// Creates a stored machine.
     ///
     /// # Errors
-    /// Its refusal: then there is no machine.
+    /// The machine's refusal of the configuration.
     pub fn stored<M: Stored + 'static>(configuration: &[u8]) -> Result<TestHost, Refusal> {
-        TestHost::create(Box::new(StoredGuest::<M>::new()), configuration)
+        TestHost::stored_as::<M>(None, configuration)
+    }
+
+    pub(crate) fn stored_as<M: Stored + 'static>(
+        user: Option<&str>,
+        configuration: &[u8],
+    ) -> Result<TestHost, Refusal> {
+        TestHost::create(Box::new(StoredGuest::<M>::new()), user, configuration)
     }
 
     /// Creates a resident machine.
     ///
     /// # Errors
-    /// Its refusal: then there is no machine.
+    /// The machine's refusal of the configuration.
     pub fn resident<M: Resident + 'static>(configuration: &[u8]) -> Result<TestHost, Refusal> {
-        TestHost::create(Box::new(ResidentGuest::<M>::new()), configuration)
+        TestHost::create(Box::new(ResidentGuest::<M>::new()), None, configuration)
     }
 
-    fn create(guest: Box<dyn Guest>, configuration: &[u8]) -> Result<TestHost, Refusal> {
-        let mut host = TestHost { guest, host: Simulated::new(START_MS), user: None };
+    fn create(guest: Box<dyn Guest>, user: Option<&str>, configuration: &[u8]) -> Result<TestHost, Refusal> {
+        let mut host = TestHost { guest, host: Simulated::new(START_MS), user: user.map(str::to_owned) };
         host.input(&Input::Created(configuration))?;
         Ok(host)
     }
 
-    /// Sends the next commands, queries and upgrades as this user, or as nobody.
+    /// Sends the next commands, queries and upgrades as this user, or without a user.
     pub fn set_user(&mut self, user: Option<&str>) {
         self.user = user.map(str::to_owned);
     }
@@ -100,13 +106,13 @@ impl TestHost {
         self.input(&Input::Command(command))
     }
 
-    /// Asks the machine.
+    /// Sends a query.
     ///
     /// # Errors
     /// The machine's refusal.
     ///
     /// # Panics
-    /// If a resident machine changed while it answered, which it could only do by a cell.
+    /// If a resident machine changes its state during the query, for example through a `Cell`.
     pub fn query(&self, request: &[u8]) -> Answer {
         USER.set(self.user.clone());
         let before = self.guest.save();
@@ -118,8 +124,7 @@ impl TestHost {
         answer
     }
 
-    /// Moves the log's clock on, and ends the leases whose time is over. Answers what became of them, in
-    /// order.
+    /// Advances the clock, and ends the leases that expire. Returns them in order.
     pub fn advance(&mut self, ms: u64) -> Vec<Ended> {
         let until = self.time_ms() + ms;
         self.host.set_time(until);
@@ -130,39 +135,38 @@ impl TestHost {
         ended
     }
 
-    /// A client grants a lease. The machine may attach keys to it.
+    /// Grants a lease as a client would. The machine may attach keys to it.
     pub fn grant(&mut self, ttl_ms: u64) -> u64 {
         self.host.grant_lease(ttl_ms)
     }
 
-    /// A client renews a lease: it has its whole time again. Whether there is such a lease.
+    /// Renews a lease for its full time, as a client would. Returns whether the lease exists.
     pub fn renew(&mut self, lease: u64) -> bool {
         self.host.renew(lease)
     }
 
-    /// A client revokes a lease, which the machine is told as if its time were over; none if there is no such
-    /// lease.
+    /// Revokes a lease as a client would, which calls `lease_ended`. `None` if there is no such lease.
     pub fn revoke(&mut self, lease: u64) -> Option<Ended> {
         let end = LeaseEnd { lease, keys: self.host.end(lease)? };
         let answer = self.input(&Input::LeaseEnded(&end));
         Some(Ended { end, answer })
     }
 
-    /// Hands the machine over to another stored component.
+    /// Upgrades the machine to another stored component.
     ///
     /// # Errors
-    /// Its refusal: then the machine stays with the former one.
+    /// The new component's refusal. The machine then keeps the previous component.
     pub fn upgrade_stored<M: Stored + 'static>(&mut self, argument: &[u8]) -> Answer {
         self.upgrade(Box::new(StoredGuest::<M>::new()), argument)
     }
 
-    /// Hands the machine over to another resident component, which restores what the former one saves.
+    /// Upgrades the machine to another resident component, which restores the previous one's snapshot.
     ///
     /// # Errors
-    /// Its refusal: then the machine stays with the former one.
+    /// The new component's refusal. The machine then keeps the previous component.
     ///
     /// # Panics
-    /// If it cannot read what was saved.
+    /// If the new component cannot read the snapshot.
     pub fn upgrade_resident<M: Resident + 'static>(&mut self, argument: &[u8]) -> Answer {
         let mut next = ResidentGuest::<M>::new();
         next.restore(&self.guest.save());
@@ -179,10 +183,10 @@ impl TestHost {
         answer
     }
 
-    /// Takes a snapshot, and sees whether the machine goes on from it as it is.
+    /// Takes a snapshot, and checks that the machine can restore it.
     ///
     /// # Panics
-    /// If what a resident machine restores is not what it saved.
+    /// If a resident machine restores another state than it saved.
     pub fn snapshot(&mut self) -> Snapshot {
         let snapshot = Snapshot { state: self.host.state(), memory: self.guest.save() };
         self.guest.restore(&snapshot.memory);
@@ -190,7 +194,7 @@ impl TestHost {
         snapshot
     }
 
-    /// Goes back to a snapshot.
+    /// Returns to a snapshot.
     pub fn restore(&mut self, snapshot: &Snapshot) {
         self.guest.restore(&snapshot.memory);
         self.host.set_state(snapshot.state.clone());
@@ -211,7 +215,7 @@ impl TestHost {
         self.host.state().events
     }
 
-    /// The leases that live, and the keys attached to each.
+    /// The current leases, and the keys attached to each.
     pub fn leases(&self) -> Vec<LeaseEnd> {
         self.host.leases()
     }
@@ -241,6 +245,25 @@ impl TestHost {
             self.host.finish();
         }
         answer
+    }
+}
+
+#[cfg(feature = "typed")]
+impl TestHost {
+    /// Copies the state and the user to a host of the stored machine `M`.
+    pub(crate) fn copy_stored<M: Stored + 'static>(&self) -> TestHost {
+        let (guest, host) = (Box::new(StoredGuest::<M>::new()), Simulated::new(START_MS));
+        let mut copy = TestHost { guest, host, user: self.user.clone() };
+        copy.restore(&Snapshot { state: self.host.state(), memory: self.guest.save() });
+        copy
+    }
+
+    /// Runs `read` in place of a query.
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&View, &crate::Store) -> T) -> T {
+        USER.set(self.user.clone());
+        let (index, time_ms, revision) = self.host.place();
+        let view = View { host: &self.host, index, time_ms, revision };
+        self.host.reading(|| read(&view, &crate::Store { map: &self.host }))
     }
 }
 

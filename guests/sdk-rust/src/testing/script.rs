@@ -1,16 +1,16 @@
-//! Scripts of commands with what the machine is to say: the form that `statehouse module run` reads, so that
-//! one file tells a machine's behaviour in its own tests, in memory and on a cluster.
+//! Plays scripts of commands with expected answers. `statehouse module run` reads the same format, so one
+//! file can test a machine natively, as a component and on a cluster.
 
 use super::{EventKind, TestHost};
 use crate::Answer;
 
 impl TestHost {
     /// Plays a script: `apply TEXT`, `query TEXT` (either with `--hex`), `user [NAME]`, `advance TIME`,
-    /// `grant TIME`, `revoke ID`, `events [REVISION]`. `!` before a line says that it is to be refused, `!3`
-    /// with which code, and `= TEXT` lines behind it what it is to say.
+    /// `grant TIME`, `revoke ID`, `events [REVISION]`. `!` before a line expects a refusal, and `!3` one
+    /// with code 3. Lines of the form `= TEXT` give the expected output of the line before them.
     ///
     /// # Panics
-    /// At the first line that does not come out so, with its number.
+    /// At the first line with another result. The message has its number.
     pub fn play(&mut self, script: &str) {
         let mut said: Option<Vec<String>> = None;
         for (number, line) in script.lines().map(str::trim).enumerate() {
@@ -28,7 +28,7 @@ impl TestHost {
         }
     }
 
-    /// What a line says.
+    /// Runs a line, and returns its output.
     fn line(&mut self, line: &str) -> Result<Vec<String>, String> {
         let (refused, line) = match line.strip_prefix('!').map(str::trim_start) {
             None => (None, line),
@@ -72,7 +72,7 @@ impl TestHost {
     }
 }
 
-/// The answer, or what a refusal says, if that is what is to come.
+/// The answer, or the text of an expected refusal. Fails if the script expects another outcome.
 fn expected(answer: Answer, refused: Option<Option<u32>>) -> Result<Result<Vec<u8>, String>, String> {
     match (answer, refused) {
         (Ok(answer), None) => Ok(Ok(answer)),
@@ -85,7 +85,7 @@ fn expected(answer: Answer, refused: Option<Option<u32>>) -> Result<Result<Vec<u
     }
 }
 
-/// Text, or the bytes of hexadecimal digits, and which of them it is.
+/// Parses text or hexadecimal digits. Also returns whether they were hexadecimal.
 fn bytes(rest: &str) -> Result<(Vec<u8>, bool), String> {
     let Some(digits) = rest.strip_prefix("--hex ") else { return Ok((rest.as_bytes().to_vec(), false)) };
     let digits: String = digits.split_whitespace().collect();
@@ -106,14 +106,14 @@ fn milliseconds(text: &str) -> Result<u64, String> {
     ms.ok_or_else(|| format!("{text:?} is not a time: write it as 500ms, 10s, 5m, 2h or 30d"))
 }
 
-/// As `module run` says it: the columns are parted by a space.
+/// Formats an event as `module run` does, with a space between the columns.
 fn shown(event: &super::Event) -> String {
     let kind = if event.kind == EventKind::Put { "put" } else { "delete" };
     let value = if event.kind == EventKind::Put { printable(&event.value) } else { String::new() };
     format!("{} {kind} {} {value}", event.revision, printable(&event.key)).trim_end().to_owned()
 }
 
-/// Bytes as one line of text: control characters and what is not text are escaped.
+/// Bytes as one line of text: control characters and invalid UTF-8 are escaped.
 fn printable(bytes: &[u8]) -> String {
     let mut line = String::new();
     for chunk in bytes.utf8_chunks() {

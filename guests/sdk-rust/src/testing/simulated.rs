@@ -1,4 +1,4 @@
-//! What the host keeps of a machine, in memory: the map, leases, events; with the contract's limits.
+//! Keeps a machine's map, leases and events in memory, and enforces the contract's limits.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,10 +17,10 @@ const GET_MANY_BYTES_MAX: usize = 4 << 20;
 const SCAN_BYTES: usize = 1 << 20;
 const LOG_LINES_MAX: usize = 64;
 const LOG_LINE_BYTES_MAX: usize = 4 << 10;
-/// What the host allows a machine that has no setting of its own.
+/// The default of a machine's limit on leases.
 const LEASES_MAX: usize = 1_000_000;
 
-/// What watchers see.
+/// An event, as watchers receive it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names say it")]
 pub struct Event {
@@ -48,7 +48,7 @@ pub struct State {
     revision: u64,
 }
 
-/// What one call has used.
+/// The resources that one call has used.
 #[derive(Default)]
 struct Usage {
     write_bytes: usize,
@@ -64,7 +64,7 @@ pub struct Simulated {
     reads_only: Cell<bool>,
 }
 
-/// Panics over a limit of the contract, where a machine would trap.
+/// Panics if a limit of the contract is exceeded, where a machine would trap.
 pub fn check(what: &str, is: usize, max: usize) {
     assert!(is <= max, "{what}: {is}, the contract allows {max}; the host would trap");
 }
@@ -152,7 +152,7 @@ impl Simulated {
         due.min_by_key(|(id, lease)| (lease.deadline_ms, **id)).map(|(id, _)| *id)
     }
 
-    /// Removes a lease, and answers the keys that were attached to it.
+    /// Removes a lease, and returns the keys that were attached to it.
     pub fn end(&self, lease: u64) -> Option<Vec<Vec<u8>>> {
         let mut state = self.state.borrow_mut();
         state.leases.remove(&lease)?;
@@ -262,7 +262,7 @@ impl Host for Simulated {
     }
 }
 
-/// The bounds of a span; none if nothing can be in it.
+/// The bounds of a span; `None` if the span is empty.
 fn bounds(start: &[u8], end: Option<&[u8]>) -> Option<(Bound<Vec<u8>>, Bound<Vec<u8>>)> {
     check("bytes of a span's start", start.len(), KEY_BYTES_MAX + 1);
     check("bytes of a span's end", end.map_or(0, <[u8]>::len), KEY_BYTES_MAX + 1);

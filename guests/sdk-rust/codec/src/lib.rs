@@ -1,0 +1,60 @@
+//! The JSON encoding of Statehouse's typed machines, shared by machines and their clients.
+//!
+//! ```
+//! use statehouse_codec::{Mode, Type, decode, encode};
+//!
+//! #[derive(Debug, PartialEq, Type)]
+//! struct Account {
+//!     balance: u64,
+//!     nick_name: Option<String>,
+//! }
+//!
+//! let account = Account { balance: 5, nick_name: None };
+//! assert_eq!(encode(&account), r#"{"balance":"5"}"#);
+//! assert_eq!(decode(br#"{"balance": 5}"#, Mode::Strict), Ok(account));
+//!
+//! let error = decode::<Account>(br#"{"balance": -1}"#, Mode::Strict).unwrap_err();
+//! assert_eq!(error.to_string(), "balance: expected u64, found -1");
+//! ```
+//!
+//! Equal values have equal bytes, in every language. Values are read and written in one pass, without an
+//! intermediate tree.
+
+mod base64;
+mod read;
+mod shape;
+#[doc(hidden)]
+pub mod value;
+mod write;
+
+pub use statehouse_macros::Type;
+
+pub use self::read::{Error, Mode, Reader, UnknownCase};
+pub use self::shape::{Definition, Kind, Member, Shape};
+pub use self::value::{MapKey, Type, Variant};
+pub use self::write::{Object, write_flags};
+
+/// Writes a value as JSON.
+pub fn encode<T: Type>(value: &T) -> String {
+    let mut json = String::with_capacity(64);
+    value.write(&mut json);
+    json
+}
+
+/// Reads a value from JSON.
+///
+/// # Errors
+/// The first mistake, with its path, the expected type and the value that was found.
+pub fn decode<T: Type>(json: &[u8], mode: Mode) -> Result<T, Error> {
+    let mut reader = Reader::new(json, mode)?;
+    let value = T::read(&mut reader)?;
+    reader.finish()?;
+    Ok(value)
+}
+
+/// Writes a command or a query: `{"NAME":{ARGUMENTS}}`.
+pub fn encode_call(name: &str, arguments: impl FnOnce(&mut Object)) -> String {
+    let mut json = String::with_capacity(128);
+    Object::write(&mut json, |call| Object::write(call.key(name), arguments));
+    json
+}

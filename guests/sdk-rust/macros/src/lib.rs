@@ -1,0 +1,44 @@
+//! The macros of Statehouse's typed machines. Use them through `statehouse-guest` or `statehouse-codec`.
+
+mod derive;
+mod machine;
+mod members;
+
+use proc_macro::TokenStream;
+use quote::quote;
+use syn::{DeriveInput, parse_macro_input};
+
+/// Makes a struct a record, and an enum a variant. Names become kebab-case, and doc comments become part of
+/// the interface. A struct with one unnamed field is encoded as that field.
+///
+/// - `#[wit(name = "other-name")]` renames a type, a field or a case.
+/// - `#[wit(flags)]` makes a struct of `bool` fields a set of flags.
+/// - `#[wit(unknown)]` on a variant with an `UnknownCase` collects the cases of newer versions.
+#[proc_macro_derive(Type, attributes(wit))]
+pub fn derive_type(input: TokenStream) -> TokenStream {
+    let input = parse_macro_input!(input as DeriveInput);
+    derive::expand(&input, &quote!(::statehouse_codec)).unwrap_or_else(syn::Error::into_compile_error).into()
+}
+
+/// Makes a struct a record, and an enum a variant. Names become kebab-case, and doc comments become part of
+/// the interface. A struct with one unnamed field is encoded as that field.
+///
+/// - `#[wit(name = "other-name")]` renames a type, a field or a case.
+/// - `#[wit(flags)]` makes a struct of `bool` fields a set of flags.
+// The same derive for crates that reach the codec only through `statehouse-guest`.
+#[proc_macro_derive(GuestType, attributes(wit))]
+pub fn derive_guest_type(input: TokenStream) -> TokenStream {
+    let input = parse_macro_input!(input as DeriveInput);
+    let codec = quote!(::statehouse_guest::typed::codec);
+    derive::expand(&input, &codec).unwrap_or_else(syn::Error::into_compile_error).into()
+}
+
+/// Makes a module a machine. Mark its functions with `#[command]`, `#[query]`, `#[init]`, `#[upgrade]` or
+/// `#[lease_ended]`.
+///
+/// Adds two types to the module: `Machine`, which the component exports, and `TestHost`, which has a method
+/// for each command and query. `#[machine(package = "example:bank")]` names the interface's package.
+#[proc_macro_attribute]
+pub fn machine(options: TokenStream, module: TokenStream) -> TokenStream {
+    machine::expand(options.into(), module.into()).unwrap_or_else(syn::Error::into_compile_error).into()
+}

@@ -1,0 +1,461 @@
+//! Expands `#[machine]`: adds the interface, the dispatch and a test host to a module.
+
+use proc_macro2::{Span, TokenStream};
+use quote::{ToTokens, format_ident, quote, quote_spanned};
+use syn::parse::Parser;
+use syn::spanned::Spanned;
+use syn::{
+    Error, FnArg, GenericArgument, Item, ItemFn, ItemMod, LitStr, Pat, PathArguments, Result, ReturnType,
+    Signature, Type, parse_quote,
+};
+
+use crate::members::{Field, Label, Passing, Record, check_unique, docs, is_name};
+
+/// The purposes of a machine's functions.
+#[derive(Clone, Copy, PartialEq)]
+enum Role {
+    Command,
+    Query,
+    Init,
+    Upgrade,
+    LeaseEnded,
+}
+
+const ATTRIBUTES: [(&str, Role); 5] = [
+    ("command", Role::Command),
+    ("query", Role::Query),
+    ("init", Role::Init),
+    ("upgrade", Role::Upgrade),
+    ("lease_ended", Role::LeaseEnded),
+];
+
+/// The methods of every test host. A function with such a name gets a method with a trailing `_`.
+const TEST_METHODS: [&str; 6] = ["new", "create", "upgrade_from", "events", "keyed_events", "view"];
+
+/// A function with one of the attributes.
+struct Function {
+    role: Role,
+    label: Label,
+    /// The `E` of `&Context<E>`.
+    event: Option<Type>,
+    parameters: Record,
+    /// The parameters' types as declared.
+    declared: Vec<Type>,
+    result: Type,
+}
+
+fn codec() -> TokenStream {
+    quote!(::statehouse_guest::typed::codec)
+}
+
+fn runtime() -> TokenStream {
+    quote!(::statehouse_guest::typed::runtime)
+}
+
+pub fn expand(options: TokenStream, module: TokenStream) -> Result<TokenStream> {
+    const USAGE: &str = "`#[machine]` belongs on a module with a body: `#[machine] mod bank { .. }`";
+    let package = package(options)?;
+    let Item::Mod(mut module @ ItemMod { content: Some(_), .. }) = syn::parse2(module)? else {
+        return Err(Error::new(Span::call_site(), USAGE));
+    };
+    let docs = docs(&module.attrs);
+    let (_, items) = module.content.as_mut().expect("the pattern checks it");
+    let (mut functions, mut errors) = (Vec::new(), Vec::new());
+    for item in items.iter_mut() {
+        let Item::Fn(item) = item else { continue };
+        match Function::take(item) {
+            Ok(function) => functions.extend(function),
+            Err(error) => errors.push(error),
+        }
+    }
+    errors.extend(check(&functions).err());
+    // The functions stay in any case, so that the compiler and editors go on checking them.
+    items.push(Item::Verbatim(if errors.is_empty() {
+        let parts = [interface(&package, &docs, &functions), dispatch(&functions), test_host(&functions)];
+        parts.into_iter().collect()
+    } else {
+        errors.iter().map(Error::to_compile_error).collect()
+    }));
+    Ok(module.into_token_stream())
+}
+
+fn package(options: TokenStream) -> Result<String> {
+    let mut package = "local:machine".to_owned();
+    let parser = syn::meta::parser(|option| {
+        if !option.path.is_ident("package") {
+            return Err(option.error("expected `package = \"namespace:name\"`"));
+        }
+        let text: LitStr = option.value()?.parse()?;
+        package = text.value();
+        match package.split_once(':') {
+            Some((namespace, name)) if is_name(namespace) && is_name(name) => Ok(()),
+            _ => Err(Error::new(text.span(), "expected two names in kebab-case, such as \"example:bank\"")),
+        }
+    });
+    parser.parse2(options)?;
+    Ok(package)
+}
+
+fn check(functions: &[Function]) -> Result<()> {
+    let callable = functions.iter().filter(|function| matches!(function.role, Role::Command | Role::Query));
+    check_unique(callable.map(|function| &function.label))?;
+    for (attribute, role) in &ATTRIBUTES[2..] {
+        if let Some(second) = with_role(functions, *role).nth(1) {
+            let message = format!("a machine can have only one `#[{attribute}]` function");
+            return Err(Error::new(second.label.ident.span(), message));
+        }
+    }
+    Ok(())
+}
+
+fn with_role(functions: &[Function], role: Role) -> impl Iterator<Item = &Function> {
+    functions.iter().filter(move |function| function.role == role)
+}
+
+/// The machine's type of events. Using it for every context lets the compiler check that they agree.
+fn event_type(functions: &[Function]) -> TokenStream {
+    let declared = functions.iter().find_map(|function| function.event.as_ref());
+    declared.map_or(quote!(::statehouse_guest::typed::NoEvents), ToTokens::to_token_stream)
+}
+
+impl Function {
+    /// Reads a function, and removes this macro's attributes from it. `None` if it has no role.
+    fn take(item: &mut ItemFn) -> Result<Option<Function>> {
+        let role_of = |attribute: &syn::Attribute| {
+            ATTRIBUTES.into_iter().find(|(name, _)| attribute.path().is_ident(name)).map(|(_, role)| role)
+        };
+        let original = item.clone();
+        let marks: Vec<_> = original.attrs.iter().filter(|attribute| role_of(attribute).is_some()).collect();
+        let Some(role) = marks.first().and_then(|mark| role_of(mark)) else { return Ok(None) };
+        item.attrs.retain(|attribute| role_of(attribute).is_none() && !attribute.path().is_ident("wit"));
+        for input in &mut item.sig.inputs {
+            if let FnArg::Typed(input) = input {
+                input.attrs.retain(|attribute| !attribute.path().is_ident("wit"));
+            }
+        }
+        if let Some(second) = marks.get(1) {
+            return Err(Error::new_spanned(second, "a function can have only one of these attributes"));
+        }
+        marks[0].meta.require_path_only()?;
+        Function::new(role, Label::new(&original.sig.ident, &original.attrs, None)?, &original.sig).map(Some)
+    }
+
+    fn new(role: Role, label: Label, signature: &Signature) -> Result<Function> {
+        if let Some(keyword) = signature.asyncness {
+            return Err(Error::new(keyword.span, "a machine never waits: remove `async`"));
+        } else if !signature.generics.params.is_empty() {
+            return Err(Error::new_spanned(&signature.generics, "a machine's functions cannot be generic"));
+        }
+        let event = context_event(role, signature)?;
+        if role == Role::LeaseEnded && signature.inputs.len() != 2 {
+            let message = "expected the parameters `(ctx: &Context, lease: EndedLease)`";
+            return Err(Error::new(signature.paren_token.span.join(), message));
+        }
+        let inputs = signature.inputs.iter().skip(1).filter(|_| role != Role::LeaseEnded);
+        let (fields, declared) = inputs.map(parameter).collect::<Result<_>>()?;
+        let result = match &signature.output {
+            ReturnType::Default => parse_quote!(()),
+            ReturnType::Type(_, ty) => (**ty).clone(),
+        };
+        Ok(Function { role, label, event, parameters: Record::new(fields, &codec())?, declared, result })
+    }
+
+    /// An expression for the function's description.
+    fn description(&self) -> TokenStream {
+        let (codec, runtime, result) = (codec(), runtime(), &self.result);
+        let (docs, parameters) = (&self.label.docs, self.parameters.members());
+        let name = match self.role {
+            Role::Init => "init",
+            Role::Upgrade => "upgrade",
+            _ => &self.label.name,
+        };
+        quote! {
+            #runtime::Function {
+                name: #name,
+                docs: #docs,
+                parameters: #parameters,
+                result: <#result as #codec::Type>::SHAPE,
+            }
+        }
+    }
+
+    /// An expression that calls the function and returns its `Answer`.
+    fn call(&self, event: &TokenStream, arguments: &TokenStream) -> TokenStream {
+        let (runtime, ident, result) = (runtime(), &self.label.ident, &self.result);
+        let context = match (self.role, &self.event) {
+            (Role::Query, _) => quote!(#runtime::view(view, store)),
+            (_, Some(_)) => quote!(#runtime::context::<#event>(change, store)),
+            (_, None) => quote!(#runtime::context::<::statehouse_guest::typed::NoEvents>(change, store)),
+        };
+        let context = quote_spanned!(self.event.as_ref().map_or(ident.span(), Spanned::span)=> &#context);
+        let is_hook = !matches!(self.role, Role::Command | Role::Query);
+        let answer = if is_hook { quote!(hook_answer) } else { quote!(answer) };
+        quote!(#runtime::#answer::<#result>(&self::#ident(#context, #arguments)))
+    }
+
+    /// A block that reads the arguments from `call`, and calls the function.
+    fn read_and_call(&self, event: &TokenStream) -> TokenStream {
+        let variables = self.parameters.variables();
+        let read = self.parameters.read(&quote!(&"an object of arguments"), &quote!(members));
+        let arguments = self.parameters.fields.iter().zip(&variables).map(|(field, variable)| {
+            if field.passing == Passing::Owned { quote!(#variable) } else { quote!(&#variable) }
+        });
+        let call = self.call(event, &quote!(#(#arguments),*));
+        quote!({
+            let (#(#variables,)*) = call.arguments(|reader, members| {
+                #read
+                ::core::result::Result::Ok((#(#variables,)*))
+            })?;
+            #call
+        })
+    }
+
+    /// The parameters for a method of the test host, and the closure that writes them.
+    fn test_parameters(&self) -> (TokenStream, TokenStream) {
+        let (fields, declared) = (&self.parameters.fields, &self.declared);
+        let idents = fields.iter().map(|field| &field.label.ident);
+        let references =
+            fields.iter().map(
+                |Field { label: Label { ident, .. }, passing, .. }| {
+                    if *passing == Passing::Owned { quote!(&#ident) } else { quote!(#ident) }
+                },
+            );
+        (quote!(#(#idents: #declared),*), self.parameters.write(references))
+    }
+}
+
+/// Checks the first parameter, and returns the `E` of `&Context<E>`.
+fn context_event(role: Role, signature: &Signature) -> Result<Option<Type>> {
+    let (expected, message) = match role {
+        Role::Query => ("View", "the first parameter of a query must be `&View`: a query cannot write"),
+        _ => ("Context", "the first parameter must be `&Context`, or `&Context<Event>` to emit events"),
+    };
+    let first = signature.inputs.first();
+    if let Some(FnArg::Typed(first)) = first
+        && let Type::Reference(reference) = ungrouped(&first.ty)
+        && reference.mutability.is_none()
+        && let Type::Path(path) = ungrouped(&reference.elem)
+        && let Some(last) = path.path.segments.last().filter(|last| last.ident == expected)
+    {
+        let PathArguments::AngleBracketed(generics) = &last.arguments else { return Ok(None) };
+        return Ok(generics.args.iter().find_map(|argument| match argument {
+            GenericArgument::Type(event) => Some(event.clone()),
+            _ => None,
+        }));
+    }
+    Err(first.map_or(Error::new(signature.ident.span(), message), |first| Error::new_spanned(first, message)))
+}
+
+/// Removes the invisible group around a type that a `macro_rules!` macro has passed on.
+fn ungrouped(ty: &Type) -> &Type {
+    match ty {
+        Type::Group(group) => ungrouped(&group.elem),
+        ty => ty,
+    }
+}
+
+/// Reads a parameter. Also returns its type as declared.
+fn parameter(input: &FnArg) -> Result<(Field, Type)> {
+    let unnamed =
+        || Error::new_spanned(input, "this parameter needs a plain name, which callers use in JSON");
+    let FnArg::Typed(input) = input else { return Err(unnamed()) };
+    let Pat::Ident(pattern) = &*input.pat else { return Err(unnamed()) };
+    let (ty, passing) = match ungrouped(&input.ty) {
+        Type::Reference(reference) if reference.mutability.is_some() => {
+            return Err(Error::new_spanned(reference, "take this argument by value or by `&`"));
+        }
+        Type::Reference(reference) => match ungrouped(&reference.elem) {
+            Type::Path(path) if path.path.is_ident("str") => {
+                (parse_quote!(::std::string::String), Passing::Text)
+            }
+            Type::Slice(syn::TypeSlice { elem, .. }) => {
+                (parse_quote!(::std::vec::Vec<#elem>), Passing::Slice)
+            }
+            ty => (ty.clone(), Passing::Reference),
+        },
+        ty => (ty.clone(), Passing::Owned),
+    };
+    Ok((Field { label: Label::new(&pattern.ident, &input.attrs, None)?, ty, passing }, (*input.ty).clone()))
+}
+
+/// Defines `Machine` and its description.
+fn interface(package: &str, docs: &TokenStream, functions: &[Function]) -> TokenStream {
+    let (codec, runtime, event) = (codec(), runtime(), event_type(functions));
+    let [commands, queries, init, upgrade] = [Role::Command, Role::Query, Role::Init, Role::Upgrade]
+        .map(|role| with_role(functions, role).map(Function::description).collect::<Vec<_>>());
+    quote! {
+        /// The machine that the component exports.
+        pub struct Machine;
+
+        impl Machine {
+            const INTERFACE: &'static #runtime::Interface = &#runtime::Interface {
+                package: #package,
+                docs: #docs,
+                commands: &[#(#commands),*],
+                queries: &[#(#queries),*],
+                hooks: &[#(#init,)* #(#upgrade,)*],
+                event: <#event as #codec::Type>::SHAPE,
+            };
+
+            /// The machine's interface, as WIT.
+            #[allow(dead_code, reason = "only tests need it")]
+            pub fn interface() -> ::std::string::String {
+                Self::INTERFACE.to_wit()
+            }
+        }
+
+        ::statehouse_guest::stored!(Machine);
+    }
+}
+
+/// Implements `Stored`.
+fn dispatch(functions: &[Function]) -> TokenStream {
+    let (guest, runtime, event) = (quote!(::statehouse_guest), runtime(), event_type(functions));
+    let [commands, queries] = [Role::Command, Role::Query].map(|role| {
+        let arms = with_role(functions, role).enumerate().map(|(index, function)| {
+            let block = function.read_and_call(&event);
+            quote!(#index => #block)
+        });
+        quote!(match index { #(#arms)* _ => ::core::unreachable!() })
+    });
+    let [init, upgrade] = [Role::Init, Role::Upgrade].map(|role| match with_role(functions, role).next() {
+        Some(function) => function.read_and_call(&event),
+        None => quote!(call.without_hook()),
+    });
+    let lease_ended = with_role(functions, Role::LeaseEnded).map(|f| f.call(&event, &quote!(ended.into())));
+    let context = quote!(change: &#guest::Change<'_>, store: &mut #guest::Store<'_>);
+    quote! {
+        #[automatically_derived]
+        impl #guest::Stored for Machine {
+            fn created(#context, configuration: &[u8]) -> #guest::Answer {
+                let call = Self::INTERFACE.hook("init", configuration)?;
+                #init
+            }
+
+            fn upgraded(#context, upgrade: &#guest::Upgrade) -> #guest::Answer {
+                let call = Self::INTERFACE.hook("upgrade", &upgrade.argument)?;
+                #upgrade
+            }
+
+            fn command(#context, command: &[u8]) -> #guest::Answer {
+                let (index, call) = Self::INTERFACE.command(command)?;
+                #commands
+            }
+
+            fn query(view: &#guest::View<'_>, store: &#guest::Store<'_>, query: &[u8]) -> #guest::Answer {
+                if query == #runtime::DESCRIBE {
+                    return ::core::result::Result::Ok(Self::INTERFACE.to_wit().into_bytes());
+                }
+                let (index, call) = Self::INTERFACE.query(query)?;
+                #queries
+            }
+
+            #(fn lease_ended(#context, ended: &#guest::LeaseEnd) -> #guest::Answer { #lease_ended })*
+        }
+    }
+}
+
+/// The method of the test host for a command or query.
+fn test_method(function: &Function) -> Option<TokenStream> {
+    let (receiver, send) = match function.role {
+        Role::Command => (quote!(&mut self), quote!(test_command)),
+        Role::Query => (quote!(&self), quote!(test_query)),
+        _ => return None,
+    };
+    let Function { label: Label { ident, name, .. }, result, .. } = function;
+    let is_taken = TEST_METHODS.iter().any(|method| ident == method);
+    let method = if is_taken { format_ident!("{ident}_") } else { ident.clone() };
+    let (runtime, (parameters, write)) = (runtime(), function.test_parameters());
+    let (docs, borrow) = (format!("Calls `{name}`."), (function.role == Role::Command).then(|| quote!(mut)));
+    Some(quote! {
+        #[doc = #docs]
+        pub fn #method(#receiver, #parameters) -> #result {
+            #runtime::#send::<#result>(&#borrow self.0, #name, #write)
+        }
+    })
+}
+
+/// The constructors of the test host.
+fn test_constructors(functions: &[Function]) -> TokenStream {
+    let runtime = runtime();
+    let [(init, write_init, init_error), (upgrade, write_upgrade, upgrade_error)] =
+        [Role::Init, Role::Upgrade].map(|role| match with_role(functions, role).next() {
+            Some(hook @ Function { result, .. }) => {
+                let (parameters, write) = hook.test_parameters();
+                (parameters, write, quote!(<#result as #runtime::HookResult>::Error))
+            }
+            None => (quote!(), quote!(|_| ()), quote!(())),
+        });
+    quote! {
+        /// Creates the machine. Panics if its hook returns an error.
+        pub fn new(#init) -> Self {
+            Self(#runtime::test_new::<Machine>(Machine::INTERFACE, #write_init))
+        }
+
+        /// Creates the machine as a user, and returns the error of its hook.
+        pub fn create(
+            __user: ::core::option::Option<&str>,
+            #init
+        ) -> ::core::result::Result<Self, #init_error> {
+            #runtime::test_create::<Machine, _>(Machine::INTERFACE, __user, #write_init).map(Self)
+        }
+
+        /// Upgrades a copy of another stored machine to this one, and returns the error of its hook.
+        pub fn upgrade_from(
+            __previous: &::statehouse_guest::TestHost,
+            #upgrade
+        ) -> ::core::result::Result<Self, #upgrade_error> {
+            #runtime::test_upgrade::<Machine, _>(Machine::INTERFACE, __previous, #write_upgrade).map(Self)
+        }
+    }
+}
+
+/// Defines `TestHost`.
+fn test_host(functions: &[Function]) -> TokenStream {
+    let (runtime, event, inner) = (runtime(), event_type(functions), quote!(::statehouse_guest::TestHost));
+    let (constructors, methods) = (test_constructors(functions), functions.iter().filter_map(test_method));
+    quote! {
+        /// Runs the machine in a test. Calls pass through JSON, as in a cluster.
+        #[cfg(not(target_family = "wasm"))]
+        #[allow(dead_code, reason = "tests may not use it")]
+        pub struct TestHost(#inner);
+
+        #[cfg(not(target_family = "wasm"))]
+        #[allow(dead_code, private_interfaces, clippy::all, reason = "mirrors the machine's functions")]
+        impl TestHost {
+            #constructors
+            #(#methods)*
+
+            /// All events so far, in order.
+            pub fn events(&self) -> ::std::vec::Vec<#event> {
+                self.keyed_events().into_iter().map(|(_, event)| event).collect()
+            }
+
+            /// All events so far, with their keys.
+            pub fn keyed_events(&self) -> ::std::vec::Vec<(::std::string::String, #event)> {
+                #runtime::test_events(&self.0)
+            }
+
+            /// Reads tables as a query does: `bank.view(|view| ACCOUNTS.get(view, "ann"))`.
+            pub fn view<T>(&self, read: impl FnOnce(&::statehouse_guest::typed::View<'_>) -> T) -> T {
+                #runtime::test_view(&self.0, read)
+            }
+        }
+
+        #[cfg(not(target_family = "wasm"))]
+        impl ::core::ops::Deref for TestHost {
+            type Target = #inner;
+
+            fn deref(&self) -> &Self::Target {
+                &self.0
+            }
+        }
+
+        #[cfg(not(target_family = "wasm"))]
+        impl ::core::ops::DerefMut for TestHost {
+            fn deref_mut(&mut self) -> &mut Self::Target {
+                &mut self.0
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The first parameter of a machine's functions: access to tables, time, user, events and leases.
+
+use std::cell::Cell;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::time::Duration;
+
+use statehouse_codec::{Error, Reader, Shape, Type, Variant};
+
+use crate::host::Map;
+use crate::{Change, LeaseEnd, LeaseFailure, LogLevel, Store};
+
+/// Enough for most keys and rows.
+const BUFFER_BYTES: usize = 128;
+
+/// Read access to the machine. Queries receive it, and a [`Context`] dereferences to it.
+pub struct View<'a> {
+    place: crate::View<'a>,
+    pub(super) map: &'a dyn Map,
+    /// Buffers that are reused, to save allocations.
+    key: Cell<Vec<u8>>,
+    json: Cell<String>,
+}
+
+impl<'a> View<'a> {
+    pub(super) fn new(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
+        View { place: crate::View { ..*view }, map: store.map, key: Cell::default(), json: Cell::default() }
+    }
+
+    /// The log's clock, in milliseconds since the Unix epoch. It stands still during a call.
+    pub fn time_ms(&self) -> u64 {
+        self.place.time_ms()
+    }
+
+    /// The user that made the call. `None` if the cluster has no users, and when a lease ends.
+    pub fn user(&self) -> Option<String> {
+        self.place.user()
+    }
+
+    /// The position of the current batch in the machine's log.
+    pub fn index(&self) -> u64 {
+        self.place.index()
+    }
+
+    /// The revision of the last earlier call that emitted events; 1 before the first.
+    pub fn revision(&self) -> u64 {
+        self.place.revision()
+    }
+
+    /// The time that a lease has left; `None` if it has ended or never existed.
+    pub fn remaining(&self, lease: u64) -> Option<Duration> {
+        self.place.remaining_ms(lease).ok().map(Duration::from_millis)
+    }
+
+    /// Writes a line to the node's log.
+    pub fn log(&self, level: LogLevel, message: &str) {
+        self.place.log(level, message);
+    }
+
+    /// Calls `then` with the bytes that `write` produces.
+    pub(super) fn with_key<T>(&self, write: impl FnOnce(&mut Vec<u8>), then: impl FnOnce(&[u8]) -> T) -> T {
+        let mut key = self.key.take();
+        key.clear();
+        key.reserve(BUFFER_BYTES);
+        write(&mut key);
+        let result = then(&key);
+        self.key.set(key);
+        result
+    }
+
+    /// Calls `then` with the JSON of a value.
+    pub(super) fn with_json(&self, value: &impl Type, then: impl FnOnce(&[u8])) {
+        let mut json = self.json.take();
+        json.clear();
+        json.reserve(BUFFER_BYTES);
+        value.write(&mut json);
+        then(json.as_bytes());
+        self.json.set(json);
+    }
+}
+
+/// Write access to the machine, for commands and hooks. `E` is the machine's enum of events.
+///
+/// If the function returns an error or panics, its writes, events and changes to leases are undone.
+pub struct Context<'a, E = NoEvents> {
+    view: View<'a>,
+    change: Change<'a>,
+    events: PhantomData<fn(E)>,
+}
+
+impl<'a, E> Deref for Context<'a, E> {
+    type Target = View<'a>;
+
+    fn deref(&self) -> &View<'a> {
+        &self.view
+    }
+}
+
+impl<'a, E> Context<'a, E> {
+    pub(super) fn new(change: &Change<'a>, store: &Store<'a>) -> Context<'a, E> {
+        let Change { host, index, time_ms, revision, .. } = *change;
+        let view = View::new(&crate::View { host, index, time_ms, revision: revision - 1 }, store);
+        Context { view, change: Change { ..*change }, events: PhantomData }
+    }
+
+    /// Random bytes that are the same on every replica. Not for secrets.
+    pub fn random<const N: usize>(&self) -> [u8; N] {
+        self.change.random()
+    }
+
+    /// Starts a lease, and returns its id. When it expires, the `#[lease_ended]` function is called.
+    ///
+    /// # Errors
+    /// `TooMany` if the machine has reached its limit on leases.
+    pub fn grant(&self, ttl: Duration) -> Result<u64, LeaseFailure> {
+        self.change.grant(u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
+    }
+
+    /// Ends a lease without calling the `#[lease_ended]` function.
+    ///
+    /// # Errors
+    /// `UnknownLease`.
+    pub fn revoke(&self, lease: u64) -> Result<(), LeaseFailure> {
+        self.change.revoke(lease)
+    }
+
+    /// Attaches a key to a lease, and detaches it from any other. The key must not be empty.
+    ///
+    /// # Errors
+    /// `UnknownLease`, or `TooMany`.
+    pub fn attach(&self, lease: u64, key: &str) -> Result<(), LeaseFailure> {
+        self.change.attach(lease, key.as_bytes())
+    }
+
+    /// Detaches a key from its lease, if it has one.
+    pub fn detach(&self, key: &str) {
+        self.change.detach(key.as_bytes());
+    }
+
+    /// The store as bytes, for example to migrate the rows of a machine without types.
+    pub fn store(&self) -> Store<'a> {
+        Store { map: self.view.map }
+    }
+}
+
+impl<E: Variant> Context<'_, E> {
+    /// Sends an event to watchers, with the name of its case as key.
+    pub fn emit(&self, event: E) {
+        self.emit_keyed("", event);
+    }
+
+    /// Sends an event with a key, by which watchers select events. An empty key means the name of the case.
+    pub fn emit_keyed(&self, key: &str, event: E) {
+        let key = if key.is_empty() { event.case_name() } else { key };
+        self.with_json(&event, |json| self.change.put(key.as_bytes(), json));
+    }
+}
+
+/// The event type of a plain `Context`. To emit events, take a `&Context<Event>` with an enum of your own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoEvents {}
+
+impl Type for NoEvents {
+    const SHAPE: Shape = Shape::Unit;
+
+    fn write(&self, _: &mut String) {}
+
+    fn read(reader: &mut Reader) -> Result<NoEvents, Error> {
+        Err(reader.expected(&"no event"))
+    }
+}
+
+impl Variant for NoEvents {
+    fn case_name(&self) -> &str {
+        match *self {}
+    }
+}
+
+/// A lease that has expired, or that a client has revoked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EndedLease {
+    /// The lease's id, which is never used again.
+    pub id: u64,
+    /// The keys that were attached to it, in order. If an earlier version without types attached bytes that
+    /// are not UTF-8, they appear as U+FFFD.
+    pub keys: Vec<String>,
+}
+
+impl From<&LeaseEnd> for EndedLease {
+    fn from(end: &LeaseEnd) -> EndedLease {
+        let keys = end.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned());
+        EndedLease { id: end.lease, keys: keys.collect() }
+    }
+}

@@ -1,0 +1,22 @@
+//! Typed machines: commands and queries are plain functions, and the library encodes, dispatches and
+//! describes them. Needs the feature `typed`.
+//!
+#![doc = include_str!("../../README.md")]
+
+mod context;
+mod interface;
+mod key;
+#[doc(hidden)]
+pub mod runtime;
+mod table;
+#[cfg(not(target_family = "wasm"))]
+mod testing;
+
+/// The JSON encoding, for use outside of calls and tables.
+pub use statehouse_codec as codec;
+pub use statehouse_codec::value::Type;
+pub use statehouse_macros::{GuestType as Type, machine};
+
+pub use self::context::{Context, EndedLease, NoEvents, View};
+pub use self::key::{AsKey, Key, Prefix};
+pub use self::table::{Rows, Table};

@@ -1,0 +1,148 @@
+//! The functions that the code of `#[machine]` calls. They are not a stable interface.
+
+use statehouse_codec::{Error, Member, Mode, Reader, Type, Variant};
+
+pub use super::interface::{Function, Interface};
+#[cfg(not(target_family = "wasm"))]
+pub use super::testing::{
+    test_command, test_create, test_events, test_new, test_query, test_upgrade, test_view,
+};
+use super::{Context, View};
+use crate::{Answer, Change, Refusal, Store};
+
+/// The query that is answered with the interface.
+pub const DESCRIBE: &[u8] = br#"{"$describe":{}}"#;
+
+/// The code of a refusal whose message is the JSON of a function's error.
+pub(super) const TYPED_ERROR: u32 = 1;
+/// The code of a refusal for bad arguments or an unknown function.
+const BAD_CALL: u32 = 2;
+/// The contract's limit on the message of a refusal.
+const MESSAGE_BYTES_MAX: usize = 4 << 10;
+/// A message quotes at most this much of an unknown name.
+const NAME_BYTES_MAX: usize = 100;
+
+/// A call whose function is known, and whose arguments come next.
+pub struct Call<'a> {
+    name: &'static str,
+    parameters: &'static [Member],
+    reader: Reader<'a>,
+    /// Hooks get their arguments without the function's name around them.
+    is_hook: bool,
+}
+
+impl Interface {
+    /// Finds the function of a command, and returns its index.
+    pub fn command<'a>(&self, json: &'a [u8]) -> Result<(usize, Call<'a>), Refusal> {
+        self.find(self.commands, "command", json)
+    }
+
+    /// Finds the function of a query, and returns its index.
+    pub fn query<'a>(&self, json: &'a [u8]) -> Result<(usize, Call<'a>), Refusal> {
+        self.find(self.queries, "query", json)
+    }
+
+    /// Begins to read the arguments of a hook.
+    pub fn hook<'a>(&self, name: &'static str, json: &'a [u8]) -> Result<Call<'a>, Refusal> {
+        let parameters = self.hooks.iter().find(|hook| hook.name == name).map(|hook| hook.parameters);
+        let reader = Reader::new(if json.is_empty() { b"{}" } else { json }, Mode::Strict);
+        let reader = reader.map_err(|error| bad_call(format!("{name}: {error}")))?;
+        Ok(Call { name, parameters: parameters.unwrap_or_default(), reader, is_hook: true })
+    }
+
+    fn find<'a>(&self, among: &[Function], kind: &str, json: &'a [u8]) -> Result<(usize, Call<'a>), Refusal> {
+        let malformed = |error: Error| bad_call(error.to_string());
+        let mut reader = Reader::new(json, Mode::Strict).map_err(malformed)?;
+        let name = reader.begin_call().map_err(malformed)?;
+        let index = among.iter().position(|function| function.name == name);
+        let index = index.ok_or_else(|| self.unknown(kind, &name))?;
+        let Function { name, parameters, .. } = among[index];
+        Ok((index, Call { name, parameters, reader, is_hook: false }))
+    }
+
+    #[cold]
+    fn unknown(&self, kind: &str, name: &str) -> Refusal {
+        let [commands, queries] = [self.commands, self.queries].map(|functions| {
+            let names: Vec<&str> = functions.iter().map(|function| function.name).collect();
+            if names.is_empty() { "none".into() } else { names.join(", ") }
+        });
+        let name = name[..name.floor_char_boundary(NAME_BYTES_MAX)].as_bytes().escape_ascii();
+        bad_call(format!("unknown {kind} \"{name}\" (commands: {commands}; queries: {queries})"))
+    }
+}
+
+impl<'a> Call<'a> {
+    /// Reads the arguments with `read`, and checks that nothing follows them.
+    #[inline]
+    pub fn arguments<T>(
+        mut self,
+        read: impl FnOnce(&mut Reader<'a>, &'static [Member]) -> Result<T, Error>,
+    ) -> Result<T, Refusal> {
+        let arguments = read(&mut self.reader, self.parameters).map_err(|error| self.refusal(&error))?;
+        let end = if self.is_hook { self.reader.finish() } else { self.reader.finish_call() };
+        end.map(|()| arguments).map_err(|error| self.refusal(&error))
+    }
+
+    /// Answers for a hook that the machine does not have: it takes no arguments.
+    pub fn without_hook(self) -> Answer {
+        self.arguments(|reader, none| reader.record(&"no arguments", none, &mut |_, _| Ok(())))?;
+        answer(&())
+    }
+
+    #[cold]
+    fn refusal(&self, error: &Error) -> Refusal {
+        bad_call(format!("{}: {error}", self.name))
+    }
+}
+
+#[cold]
+fn bad_call(mut message: String) -> Refusal {
+    if message.len() > MESSAGE_BYTES_MAX {
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX - "...".len()));
+        message.push_str("...");
+    }
+    Refusal::new(BAD_CALL, message)
+}
+
+/// The first argument of a command or hook.
+pub fn context<'a, E: Variant>(change: &Change<'a>, store: &Store<'a>) -> Context<'a, E> {
+    Context::new(change, store)
+}
+
+/// The first argument of a query.
+pub fn view<'a>(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
+    View::new(view, store)
+}
+
+/// Encodes a function's result. An `Err` becomes a refusal, which undoes the function's changes.
+pub fn answer<R: Type>(result: &R) -> Answer {
+    result.to_outcome().map(String::into_bytes).map_err(typed_error)
+}
+
+fn typed_error(json: String) -> Refusal {
+    assert!(
+        json.len() <= MESSAGE_BYTES_MAX,
+        "the function's error has {} bytes of JSON, the limit is {MESSAGE_BYTES_MAX}: return a smaller one",
+        json.len()
+    );
+    Refusal::new(TYPED_ERROR, json)
+}
+
+/// Encodes a hook's result.
+pub fn hook_answer<R: HookResult>(result: &R) -> Answer {
+    answer(result)
+}
+
+/// The types that a hook may return.
+#[diagnostic::on_unimplemented(message = "a hook must return nothing or `Result<(), E>`, not `{Self}`")]
+pub trait HookResult: Type {
+    type Error: Type;
+}
+
+impl HookResult for () {
+    type Error = ();
+}
+
+impl<E: Type> HookResult for Result<(), E> {
+    type Error = E;
+}

@@ -1,0 +1,206 @@
+//! Ordered tables. A row is stored under the table's name, a zero byte and its key; its value is JSON.
+
+use std::borrow::Borrow;
+use std::collections::VecDeque;
+use std::marker::PhantomData;
+
+use statehouse_codec::{Mode, Type, decode};
+
+use super::{AsKey, Context, Key, Prefix, View};
+use crate::{Pair, after_prefix};
+
+/// Rows in an iterator's first page. Pages then double, so that stopping early wastes little.
+const FIRST_PAGE_ROWS: u32 = 16;
+const PAGE_ROWS_MAX: u32 = 1_024;
+
+/// An ordered table with keys of type `K` and values of type `V`. Declare it as a constant.
+///
+/// Reading panics if a stored row does not have these types: convert such rows in an `#[upgrade]` function.
+/// Unknown fields are ignored, and a missing field is `None` if it is optional.
+pub struct Table<K, V> {
+    name: &'static str,
+    rows: PhantomData<fn(K) -> V>,
+}
+
+impl<K: Key, V: Type> Table<K, V> {
+    /// Declares a table. Its name identifies its rows, also after an upgrade.
+    pub const fn new(name: &'static str) -> Table<K, V> {
+        assert!(!name.is_empty(), "a table needs a name");
+        let mut at = 0;
+        while at < name.len() {
+            assert!(name.as_bytes()[at] != 0, "a table's name must not contain a zero byte");
+            at += 1;
+        }
+        Table { name, rows: PhantomData }
+    }
+
+    /// The value of a row.
+    pub fn get(&self, view: &View, key: impl AsKey<K>) -> Option<V> {
+        self.with_key(view, key, |key| view.map.get(key).map(|json| self.value(key, &json)))
+    }
+
+    /// Whether a row exists.
+    pub fn contains(&self, view: &View, key: impl AsKey<K>) -> bool {
+        self.with_key(view, key, |key| view.map.get(key).is_some())
+    }
+
+    /// Inserts or replaces a row.
+    pub fn set<E>(&self, ctx: &Context<E>, key: impl AsKey<K>, value: impl Borrow<V>) {
+        self.with_key(ctx, key, |key| ctx.with_json(value.borrow(), |json| ctx.map.set(key, json)));
+    }
+
+    /// Deletes a row, if it exists.
+    pub fn delete<E>(&self, ctx: &Context<E>, key: impl AsKey<K>) {
+        self.with_key(ctx, key, |key| ctx.map.delete(key));
+    }
+
+    /// Iterates over the rows in the order of their keys. Narrow the iterator with its methods, and reverse
+    /// it with `rev`.
+    pub fn iter<'a>(&self, view: &'a View) -> Rows<'a, K, V> {
+        let name = self.name.as_bytes();
+        Rows {
+            table: Table { ..*self },
+            view,
+            start: [name, &[0]].concat(),
+            end: [name, &[1]].concat(),
+            front: VecDeque::new(),
+            back: VecDeque::new(),
+            page_rows: FIRST_PAGE_ROWS,
+        }
+    }
+
+    /// Up to `limit` rows after a key, or from the first row on. Pass the last key to get the next page.
+    pub fn page(&self, view: &View, after: Option<K>, limit: u32) -> Vec<(K, V)> {
+        let rows = Rows { page_rows: limit.clamp(1, PAGE_ROWS_MAX), ..self.iter(view) };
+        let rows = if let Some(key) = after { rows.after(key) } else { rows };
+        rows.take(limit as usize).collect()
+    }
+
+    fn with_key<T>(&self, view: &View, key: impl AsKey<K>, then: impl FnOnce(&[u8]) -> T) -> T {
+        let write = |to: &mut Vec<u8>| {
+            to.extend_from_slice(self.name.as_bytes());
+            to.push(0);
+            key.write_key(to);
+        };
+        view.with_key(write, then)
+    }
+
+    fn value(&self, key: &[u8], json: &[u8]) -> V {
+        decode(json, Mode::Lenient).unwrap_or_else(|error| unreadable(self.name, key, "value", &error))
+    }
+
+    fn row(&self, (stored, json): Pair) -> (K, V) {
+        let mut rest = &stored[self.name.len() + 1..];
+        match K::read_key(&mut rest) {
+            Some(key) if rest.is_empty() => (key, self.value(&stored, &json)),
+            _ => unreadable(self.name, &stored, "key", &"it has another type"),
+        }
+    }
+}
+
+#[cold]
+fn unreadable(table: &str, key: &[u8], part: &str, reason: &dyn std::fmt::Display) -> ! {
+    let key = key[table.len() + 1..].escape_ascii();
+    panic!("cannot read a {part} of the table {table:?}: {reason} (the key's bytes are \"{key}\")");
+}
+
+/// An iterator over the rows of a table, which fetches them page by page.
+///
+/// The table may be changed meanwhile, but the iterator may miss changes to rows that it has not reached.
+/// Bounds refer to the order of the keys, also when iterating in reverse.
+#[must_use = "an iterator reads nothing until it is used"]
+pub struct Rows<'a, K, V> {
+    table: Table<K, V>,
+    view: &'a View<'a>,
+    /// The span of keys that has not been fetched.
+    start: Vec<u8>,
+    end: Vec<u8>,
+    /// Fetched rows before and after that span, in ascending order.
+    front: VecDeque<Pair>,
+    back: VecDeque<Pair>,
+    page_rows: u32,
+}
+
+impl<K: Key, V: Type> Rows<'_, K, V> {
+    /// Keeps the rows from this key on.
+    pub fn start(self, key: impl AsKey<K>) -> Self {
+        let start = self.table.with_key(self.view, key, <[u8]>::to_vec);
+        self.narrow(Some(start), None)
+    }
+
+    /// Keeps the rows after this key.
+    pub fn after(self, key: impl AsKey<K>) -> Self {
+        let start = self.table.with_key(self.view, key, successor);
+        self.narrow(Some(start), None)
+    }
+
+    /// Keeps the rows before this key.
+    pub fn end(self, key: impl AsKey<K>) -> Self {
+        let end = self.table.with_key(self.view, key, <[u8]>::to_vec);
+        self.narrow(None, Some(end))
+    }
+
+    /// Keeps the rows whose tuple key begins with one value, or with a shorter tuple.
+    pub fn prefix<const N: usize>(self, prefix: impl Prefix<K, N>) -> Self {
+        let mut start = [self.table.name.as_bytes(), &[0]].concat();
+        prefix.write_prefix(&mut start);
+        let end = after_prefix(&start);
+        self.narrow(Some(start), end)
+    }
+
+    fn narrow(mut self, start: Option<Vec<u8>>, end: Option<Vec<u8>>) -> Self {
+        let is_inside = |(key, _): &Pair| {
+            start.as_ref().is_none_or(|start| key >= start) && end.as_ref().is_none_or(|end| key < end)
+        };
+        self.front.retain(is_inside);
+        self.back.retain(is_inside);
+        self.start = start.filter(|start| *start > self.start).unwrap_or(self.start);
+        self.end = end.filter(|end| *end < self.end).unwrap_or(self.end);
+        self
+    }
+
+    /// Fetches a page from one end of the span. A short page may be due to its size in bytes, so only an
+    /// empty one ends the span.
+    fn fetch(&mut self, backward: bool) -> Vec<Pair> {
+        if self.start >= self.end {
+            return Vec::new();
+        }
+        let page = self.view.map.scan(&self.start, Some(&self.end), self.page_rows, backward);
+        self.page_rows = PAGE_ROWS_MAX.min(self.page_rows * 2);
+        match page.last() {
+            Some((key, _)) if backward => self.end.clone_from(key),
+            Some((key, _)) => self.start = successor(key),
+            None => self.end.clear(),
+        }
+        page
+    }
+}
+
+/// The smallest key after `key`.
+fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+impl<K: Key, V: Type> Iterator for Rows<'_, K, V> {
+    type Item = (K, V);
+
+    fn next(&mut self) -> Option<(K, V)> {
+        if self.front.is_empty() {
+            self.front = self.fetch(false).into();
+        }
+        self.front.pop_front().or_else(|| self.back.pop_front()).map(|pair| self.table.row(pair))
+    }
+
+    fn last(mut self) -> Option<(K, V)> {
+        self.next_back()
+    }
+}
+
+impl<K: Key, V: Type> DoubleEndedIterator for Rows<'_, K, V> {
+    fn next_back(&mut self) -> Option<(K, V)> {
+        if self.back.is_empty() {
+            self.back = self.fetch(true).into_iter().rev().collect();
+        }
+        self.back.pop_back().or_else(|| self.front.pop_back()).map(|pair| self.table.row(pair))
+    }
+}
