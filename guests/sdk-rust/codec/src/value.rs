@@ -273,8 +273,11 @@ impl<T: Type, E: Type> Type for Result<T, E> {
             "ok" if has_value => T::read(reader).map(Ok),
             "err" if has_value => E::read(reader).map(Err),
             _ => {
-                return Err(start.expected(&format_args!(r#"{} as {{"ok":..}} or \
-                    {{"err":..}}"#, Self::SHAPE)));
+                return Err(start.expected(&format_args!(
+                    r#"{} as {{"ok":..}} or \
+                    {{"err":..}}"#,
+                    Self::SHAPE
+                )));
             }
         };
         let result = result.map_err(|error| error.in_field(&name))?;
