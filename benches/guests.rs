@@ -4,6 +4,8 @@
 //! `cargo bench --profile release --bench guests -- [NAME...]`: `kv` or languages, by default all. Languages
 //! whose tools are missing are skipped with a message; `tests/guests/install` installs the tools. Each
 //! machine has its own node, a separate process on this computer.
+//!
+//! The name `typed` compares a transfer in `guests/bank` with the same transfer in plain bytes, in memory.
 
 #[path = "process/mod.rs"]
 mod process;
@@ -38,6 +40,11 @@ const LOADED: Duration = Duration::from_secs(4);
 const MACHINES: usize = 20;
 /// Timeout for requests to the node; longer than the compilation of any component.
 const PATIENCE: Duration = Duration::from_secs(300);
+
+/// The number of pairs of batches in which a typed transfer is compared with a plain one.
+const PAIRS: usize = 2_000;
+/// The number of accounts between which money is transferred.
+const ACCOUNTS: usize = 1_000;
 
 /// A machine to measure.
 struct Subject {
@@ -100,24 +107,74 @@ fn path() -> std::ffi::OsString {
         .expect("no directory contains a colon")
 }
 
-/// Measures one input of a batch in memory, without a node. Returns microseconds.
-fn in_memory_us(subject: &Subject) -> f64 {
-    let inspected = Inspected::of(&subject.component, &Compiler::InProcess).expect("the component is valid");
+/// Creates a machine in memory, without a node.
+fn in_memory(component: &Bytes, configuration: &'static str) -> Host {
+    let inspected = Inspected::of(component, &Compiler::InProcess).expect("the component is valid");
     let engine = engine(Codegen::Optimised).expect("an engine");
     let module = inspected.load(&engine, &Compiler::InProcess).expect("the component loads");
     let mut host = Host::of_module(&module, inspected.digest, START_MS);
-    host.create(subject.configuration.into()).expect("the machine is created");
-    let mut took_us = Vec::new();
-    for batch in 0..BATCHES {
-        let numbers = (batch * BATCH) as u64..;
-        let commands = numbers.take(BATCH).map(|number| Operation::command((subject.command)(number)));
-        let commands: Vec<Operation> = commands.collect();
-        let begun = Instant::now();
-        let done = host.submit(commands).expect("the batch is applied");
-        took_us.push(begun.elapsed().as_secs_f64() * 1e6 / BATCH as f64);
-        assert!(done.outcomes.iter().all(|at| matches!(at.outcome, Outcome::Ok(_))), "{done:?}");
+    host.create(configuration.into()).expect("the machine is created");
+    host
+}
+
+/// Applies the batch with a number. Returns the microseconds for each of its commands.
+fn batch_us(host: &mut Host, batch: usize, command: impl Fn(usize) -> Bytes) -> f64 {
+    let commands: Vec<Operation> =
+        (batch * BATCH..).take(BATCH).map(command).map(Operation::command).collect();
+    let begun = Instant::now();
+    let done = host.submit(commands).expect("the batch is applied");
+    let took_us = begun.elapsed().as_secs_f64() * 1e6 / BATCH as f64;
+    assert!(done.outcomes.iter().all(|at| matches!(at.outcome, Outcome::Ok(_))), "{done:?}");
+    took_us
+}
+
+/// Measures one input of a batch in memory. Returns microseconds.
+fn in_memory_us(subject: &Subject) -> f64 {
+    let mut host = in_memory(&subject.component, subject.configuration);
+    let command = |number| (subject.command)(number as u64);
+    median((0..BATCHES).map(|batch| batch_us(&mut host, batch, command)).collect())
+}
+
+/// A transfer of `guests/bank`, or a deposit if the source is empty.
+fn typed_command(source: &str, target: &str, amount: i64) -> Bytes {
+    if source.is_empty() {
+        return format!(r#"{{"deposit":{{"account":"{target}","amount":"{amount}"}}}}"#).into();
     }
-    median(took_us)
+    format!(r#"{{"transfer":{{"source":"{source}","target":"{target}","amount":"{amount}"}}}}"#).into()
+}
+
+/// The same command for `guests/plain-bank`.
+fn plain_command(source: &str, target: &str, amount: i64) -> Bytes {
+    [&amount.to_be_bytes()[..], &[source.len() as u8], source.as_bytes(), target.as_bytes()].concat().into()
+}
+
+/// Runs batches of typed and plain transfers in turn, so that changes in the computer's speed affect both.
+fn compare_transfers() {
+    let account = |number: usize| format!("user{:04}", number % ACCOUNTS);
+    let components: [&[u8]; 2] = [
+        include_bytes!("../guests/bank/bank.component.wasm"),
+        include_bytes!("../guests/plain-bank/plain-bank.component.wasm"),
+    ];
+    let mut hosts = components.map(|component| in_memory(&Bytes::from_static(component), ""));
+    let commands = [typed_command, plain_command];
+    for (host, command) in hosts.iter_mut().zip(commands) {
+        for batch in 0..ACCOUNTS / BATCH {
+            batch_us(host, batch, |number| command("", &account(number), 1_000_000));
+        }
+    }
+    let mut took_us = [Vec::new(), Vec::new()];
+    for pair in 0..PAIRS {
+        for side in [pair % 2, 1 - pair % 2] {
+            let transfer = |number| commands[side](&account(number), &account(number * 7 + 1), 30);
+            took_us[side].push(batch_us(&mut hosts[side], pair, transfer));
+        }
+    }
+    let extra_us = median(took_us[0].iter().zip(&took_us[1]).map(|(typed, plain)| typed - plain).collect());
+    let [typed_us, plain_us] = took_us.map(median);
+    println!(
+        "transfer   typed {typed_us:.2} us, plain bytes {plain_us:.2} us | {extra_us:.2} us more, as the \
+         median of {PAIRS} pairs of batches of {BATCH}"
+    );
 }
 
 fn median(mut numbers: Vec<f64>) -> f64 {
@@ -225,6 +282,9 @@ async fn main() {
     let wanted: Vec<String> =
         std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
     let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name);
+    if is_wanted("typed") {
+        compare_transfers();
+    }
     if is_wanted("kv") {
         measure(&kv()).await;
     }

@@ -262,8 +262,10 @@ impl Host for Simulated {
     }
 }
 
+type KeyBound = Bound<Vec<u8>>;
+
 /// The bounds of a span; `None` if the span is empty.
-fn bounds(start: &[u8], end: Option<&[u8]>) -> Option<(Bound<Vec<u8>>, Bound<Vec<u8>>)> {
+fn bounds(start: &[u8], end: Option<&[u8]>) -> Option<(KeyBound, KeyBound)> {
     check("bytes of a span's start", start.len(), KEY_BYTES_MAX + 1);
     check("bytes of a span's end", end.map_or(0, <[u8]>::len), KEY_BYTES_MAX + 1);
     if end.is_some_and(|end| end <= start) {

@@ -66,7 +66,7 @@ impl Interface {
             let names: Vec<&str> = functions.iter().map(|function| function.name).collect();
             if names.is_empty() { "none".into() } else { names.join(", ") }
         });
-        let name = name[..name.floor_char_boundary(NAME_BYTES_MAX)].as_bytes().escape_ascii();
+        let name = name.as_bytes()[..name.len().min(NAME_BYTES_MAX)].escape_ascii();
         bad_call(format!("unknown {kind} \"{name}\" (commands: {commands}; queries: {queries})"))
     }
 }
