@@ -1,0 +1,8 @@
+"""Calls machines over HTTP, with failover, exactly-once commands, leases and watches that resume."""
+
+from .calls import Client, Consistency, TypedClient
+from .lease import Lease
+from .transport import CallError
+from .watch import Notification, Watch
+
+__all__ = ["CallError", "Client", "Consistency", "Lease", "Notification", "TypedClient", "Watch"]

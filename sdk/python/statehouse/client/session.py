@@ -1,0 +1,145 @@
+"""Exactly-once commands: numbers them in a session, which is opened, renewed and replaced as needed."""
+
+import contextlib
+import dataclasses
+import threading
+import time
+
+from .transport import Call, CallError, Exchange, Request, Response, Transport
+
+RENEWALS = 3
+"""Within one time to live."""
+
+
+class Session:
+    """The numbers of one session."""
+
+    def __init__(self, opened: Response) -> None:
+        self.id = opened.member("id", int)
+        self.renewed_at = opened.sent_at
+        self.has_ended = False
+        self.renewal_lock = threading.Lock()
+        self._window = opened.member("window", int)
+        self._last = 0
+        self._in_flight: dict[int, None] = {}
+        self._changed = threading.Condition()
+
+    def acknowledged(self) -> int:
+        """The number up to which all commands have ended."""
+        with self._changed:
+            return next(iter(self._in_flight), self._last + 1) - 1
+
+    def take_number(self, call: Call) -> int:
+        with self._changed:
+            if not self._changed.wait_for(
+                lambda: self._last - self.acknowledged() < self._window, call.left()
+            ):
+                detail = f"the session's window of {self._window} commands stayed full"
+                raise CallError("DEADLINE_EXCEEDED", detail, retry=True)
+            self._last += 1
+            self._in_flight[self._last] = None
+            return self._last
+
+    def release(self, number: int) -> None:
+        with self._changed:
+            del self._in_flight[number]
+            self._changed.notify_all()
+
+
+class Commands:
+    """Sends the commands of one client."""
+
+    def __init__(self, transport: Transport, path: str, ttl_seconds: float) -> None:
+        self._transport = transport
+        self._path = path
+        self._ttl_seconds = ttl_seconds
+        self._session: Session | None = None
+        self._lock = threading.Lock()
+
+    def send(self, request: Request, call: Call) -> Response:
+        """Sends a command until it has an outcome. An error tells whether any attempt may have applied it."""
+        try:
+            if "Idempotency-Key" in request.headers:
+                return self._transport.retry(call, lambda: self._attempt(request, call))
+            return self._send_in_session(request, call)
+        except CallError as error:
+            # The machine's refusal is the one outcome of all attempts.
+            error.may_have_applied = call.in_doubt and error.reason != "REFUSED"
+            raise
+
+    def close(self, call: Call) -> None:
+        """Closes the session if a node answers. Otherwise it expires."""
+        session, self._session = self._session, None
+        if session and not session.has_ended:
+            with contextlib.suppress(CallError):
+                self._transport.request(Request("DELETE", f"{self._path}/-/sessions/{session.id}"), call)
+
+    def _attempt(self, request: Request, call: Call) -> Response:
+        try:
+            return self._transport.attempt(request, call, Exchange.read)
+        except CallError as error:
+            call.in_doubt |= error.may_have_applied
+            raise
+
+    def _send_in_session(self, request: Request, call: Call) -> Response:
+        while True:
+            session = self._open(call)
+            try:
+                return self._send_numbered(session, request, call)
+            except CallError as error:
+                if error.reason != "SESSION_EXPIRED":
+                    raise
+                session.has_ended = True
+                # A new session would not recognize a command that was applied in this one.
+                if call.in_doubt or not call.left():
+                    raise
+
+    def _open(self, call: Call) -> Session:
+        with call.holding(self._lock, "opening the session"):
+            if self._session is None or self._session.has_ended:
+                # A retry may open a second session, which expires by itself.
+                body = b'{"ttl-ms":"%d"}' % max(1, round(self._ttl_seconds * 1000))
+                request = Request("POST", f"{self._path}/-/sessions", body)
+                self._session = Session(self._transport.request(request, call))
+            return self._session
+
+    def _send_numbered(self, session: Session, request: Request, call: Call) -> Response:
+        def attempt() -> Response:
+            self._renew(session, call)
+            if session.has_ended:
+                raise CallError("SESSION_EXPIRED", f"the session {session.id} has ended")
+            if not call.left():
+                raise CallError(
+                    "DEADLINE_EXCEEDED", "the time was over before the command was sent", retry=True
+                )
+            headers = {
+                **request.headers,
+                "Statehouse-Session": str(session.id),
+                "Statehouse-Number": str(number),
+                "Statehouse-Acknowledged": str(session.acknowledged()),
+            }
+            try:
+                return self._attempt(dataclasses.replace(request, headers=headers), call)
+            except CallError as error:
+                # An operator has narrowed the window. It moves on as earlier commands end.
+                error.retry |= error.reason == "NUMBER_AHEAD"
+                raise
+
+        number = session.take_number(call)
+        try:
+            return self._transport.retry(call, attempt)
+        finally:
+            session.release(number)
+
+    def _renew(self, session: Session, call: Call) -> None:
+        """Renews a session that is due. After a failure, the next attempt of any command tries again."""
+        is_due = time.monotonic() - session.renewed_at > self._ttl_seconds / RENEWALS
+        if not is_due or not session.renewal_lock.acquire(blocking=False):
+            return
+        try:
+            request = Request("POST", f"{self._path}/-/leases/{session.id}/renew")
+            session.renewed_at = self._transport.attempt(request, call, Exchange.read).sent_at
+        except CallError as error:
+            session.has_ended |= error.reason == "NOT_FOUND"
+        finally:
+            session.renewal_lock.release()

@@ -1,0 +1,232 @@
+"""Derives codecs and WIT names from type hints. Raises `DeclarationError`."""
+
+import dataclasses
+import enum
+import re
+import types
+import typing
+from collections.abc import Callable, Iterable, Sequence
+from typing import Annotated, Any, Union
+
+from .codec import (
+    NOTHING,
+    STRING,
+    BoolCodec,
+    BytesCodec,
+    CaseCodec,
+    CharCodec,
+    Codec,
+    EnumCodec,
+    Field,
+    FlagsCodec,
+    FloatCodec,
+    IntegerCodec,
+    ListCodec,
+    MapCodec,
+    OptionCodec,
+    RecordCodec,
+    ResultCodec,
+    StringCodec,
+    TupleCodec,
+    VariantCodec,
+)
+from .values import Case, DeclarationError, Err, Ok, Scalar, UnknownCase, Variant
+
+FLAGS_MAX = 32
+
+_SCALARS: dict[str, Codec] = {
+    **{f"{sign}{bits}": IntegerCodec(f"{sign}{bits}") for sign in "us" for bits in (8, 16, 32, 64)},
+    "f32": FloatCodec("f32"),
+    "char": CharCodec(),
+}
+_BUILTINS: dict[type, Codec] = {
+    bool: BoolCodec(),
+    int: _SCALARS["s64"],
+    float: FloatCodec("f64"),
+    str: STRING,
+    bytes: BytesCodec(),
+}
+_NAME = re.compile(r"(?![0-9])([a-z0-9]+|[A-Z0-9]+)(-([a-z0-9]+|[A-Z0-9]+))*")
+_WORD_START = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
+
+_named: dict[type, Codec] = {}
+
+
+def check_name(name: str, place: str) -> str:
+    """Returns the name if WIT allows it."""
+    if not _NAME.fullmatch(name):
+        raise DeclarationError(
+            f"{place}: `{name}` is not a WIT name: use words of ASCII letters in one case and digits, "
+            "beginning with a letter, as in `unit_price`"
+        )
+    return name
+
+
+def member_name(identifier: str, place: str) -> str:
+    """The WIT name of a function, parameter or field: `from_` is `from`, `unit_price` is `unit-price`."""
+    return check_name(identifier.rstrip("_").replace("_", "-"), place)
+
+
+def class_name(cls: type) -> str:
+    """The WIT name of a class: `TooLittle` is `too-little`."""
+    derived = _WORD_START.sub("-", cls.__name__.strip("_")).lower().replace("_", "-")
+    return check_name(vars(cls).get("__wit_names__", {}).get("", derived), cls.__name__)
+
+
+def check_unique(names: Iterable[str], place: str) -> None:
+    """Refuses names that WIT does not tell apart."""
+    seen = set()
+    for name in names:
+        if name.lower() in seen:
+            raise DeclarationError(f"{place}: the name `{name}` is used twice: rename one")
+        seen.add(name.lower())
+
+
+def hints_of(owner: Callable[..., object]) -> dict[str, Any]:
+    """The evaluated type hints of a function or class."""
+    try:
+        return typing.get_type_hints(owner, include_extras=True)
+    except (NameError, AttributeError, SyntaxError, TypeError) as error:
+        raise DeclarationError(f"{owner.__name__}: cannot evaluate a type hint: {error}") from None
+
+
+def codec_of(hint: Any, place: str, enclosing: tuple[type, ...] = ()) -> Codec:
+    """The codec for a type hint. `place` names the declaration in errors."""
+    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if origin is Annotated:
+        scalar = next((note for note in arguments[1:] if isinstance(note, Scalar)), None)
+        return _SCALARS[scalar.wit] if scalar else codec_of(arguments[0], place, enclosing)
+    if origin in (Union, types.UnionType):
+        return _union(hint, place, enclosing)
+    if origin in (list, tuple, dict) and arguments and ... not in arguments:
+        return _container(origin, [codec_of(part, place, enclosing) for part in arguments], place)
+    if isinstance(hint, typing.NewType):
+        return codec_of(hint.__supertype__, place, enclosing)
+    if type(hint).__name__ == "TypeAliasType":  # The statement `type` of Python 3.12.
+        _check_finite(hint, place, enclosing)
+        return codec_of(hint.__value__, place, (*enclosing, hint))
+    if isinstance(hint, type) and hint in _BUILTINS:
+        return _BUILTINS[hint]
+    if isinstance(hint, type) and (dataclasses.is_dataclass(hint) or issubclass(hint, enum.Enum)):
+        if hint not in _named:
+            _check_finite(hint, place, enclosing)
+            _named[hint] = _class(hint, place, (*enclosing, hint))
+        return _named[hint]
+    raise DeclarationError(
+        f"{place}: WIT has no type for {hint!r}: use bool, int, float, str, bytes, a width such as U32, "
+        "list[T], tuple[A, B], dict[K, V], T | None, Result[T, E], a dataclass, an Enum, a Flag or a Variant"
+    )
+
+
+def optional_codec_of(hint: Any, place: str, enclosing: tuple[type, ...] = ()) -> Codec:
+    """The same where `None` stands for no value."""
+    return NOTHING if hint in (None, types.NoneType) else codec_of(hint, place, enclosing)
+
+
+def _check_finite(hint: Any, place: str, enclosing: tuple[type, ...]) -> None:
+    if hint in enclosing:
+        raise DeclarationError(
+            f"{place}: {hint.__name__} contains itself, and WIT has no recursive types: refer to it by a key"
+        )
+
+
+def _container(origin: object, parts: Sequence[Codec], place: str) -> Codec:
+    if origin is tuple:
+        return TupleCodec(parts)
+    if origin is list and len(parts) == 1:
+        if parts[0].wit == "u8":
+            raise DeclarationError(f"{place}: write `bytes` instead of `list[U8]`")
+        return ListCodec(parts[0])
+    if origin is dict and len(parts) == 2 and isinstance(parts[0], (StringCodec, IntegerCodec)):
+        return MapCodec(parts[0], parts[1])
+    raise DeclarationError(f"{place}: write list[T], or dict[K, V] with keys that are strings or integers")
+
+
+def _union(hint: Any, place: str, enclosing: tuple[type, ...]) -> Codec:
+    members = [member for member in typing.get_args(hint) if member is not types.NoneType]
+    sides = {typing.get_origin(member): typing.get_args(member) for member in members}
+    if len(members) == 1:
+        codec = codec_of(members[0], place, enclosing)
+    elif len(members) == 2 and set(sides) == {Ok, Err}:
+        codec = ResultCodec(*(optional_codec_of(sides[side][0], place, enclosing) for side in (Ok, Err)))
+    else:
+        raise DeclarationError(f"{place}: WIT has no unions such as {hint!r}: declare a Variant")
+    is_optional = len(members) < len(typing.get_args(hint))
+    return OptionCodec(codec) if is_optional and not isinstance(codec, OptionCodec) else codec
+
+
+def _class(cls: type, place: str, enclosing: tuple[type, ...]) -> Codec:
+    if issubclass(cls, enum.Enum):
+        return _enum(cls)
+    if Variant in cls.__bases__:
+        if _fields(cls, enclosing):
+            raise DeclarationError(f"{cls.__name__}: a variant has no fields: move them to its cases")
+        return variant_of(class_name(cls), cls, leaves(cls), enclosing)
+    if issubclass(cls, Case):
+        raise DeclarationError(f"{place}: {cls.__name__} is a case, not a type: use a Variant or a dataclass")
+    return RecordCodec(class_name(cls), cls, _fields(cls, enclosing))
+
+
+def _enum(cls: type[enum.Enum]) -> Codec:
+    renamed = vars(cls).get("__wit_names__", {})
+    names = [
+        check_name(renamed.get(member.name, member.name.lower().rstrip("_").replace("_", "-")), cls.__name__)
+        for member in cls
+    ]
+    check_unique(names, cls.__name__)
+    if not names:
+        raise DeclarationError(f"{cls.__name__}: an enum needs at least one member")
+    members = dict(zip(names, cls, strict=True))
+    if not issubclass(cls, enum.Flag):
+        return EnumCodec(class_name(cls), cls, members)
+    if len(names) > FLAGS_MAX:
+        raise DeclarationError(
+            f"{cls.__name__} has {len(names)} flags, and the limit is {FLAGS_MAX}: split it"
+        )
+    return FlagsCodec(class_name(cls), cls, members)
+
+
+def _fields(cls: Any, enclosing: tuple[type, ...]) -> list[Field]:
+    hints, fields = hints_of(cls), []
+    if any(isinstance(hint, dataclasses.InitVar) for hint in hints.values()):
+        raise DeclarationError(f"{cls.__name__}: an InitVar cannot be encoded: make it a field")
+    for field in dataclasses.fields(cls):
+        place = f"{cls.__name__}.{field.name}"
+        if not field.init:
+            raise DeclarationError(f"{place}: a field with init=False cannot be decoded: make it a property")
+        if issubclass(cls, BaseException) and hasattr(BaseException, field.name):
+            raise DeclarationError(f"{place}: exceptions use this name: write `{field.name}_`")
+        has_default = not (field.default is field.default_factory is dataclasses.MISSING)
+        codec = codec_of(hints[field.name], place, enclosing)
+        fields.append(Field(member_name(field.name, place), field.name, codec, has_default))
+    check_unique((field.name for field in fields), cls.__name__)
+    return fields
+
+
+def leaves(cls: type) -> list[type]:
+    """The descendants of a class that have no subclasses, in the order of their definition."""
+    children: list[type] = cls.__subclasses__()
+    found = [
+        leaf for child in children if not issubclass(child, UnknownCase) for leaf in leaves(child) or [child]
+    ]
+    return list(dict.fromkeys(found))
+
+
+def case_of(cls: type, enclosing: tuple[type, ...] = ()) -> CaseCodec:
+    """The codec of a case. Its value is its only field, or a record of its fields."""
+    name, fields = class_name(cls), _fields(cls, enclosing)
+    if len(fields) == 1:
+        return CaseCodec(name, cls, fields[0].codec, fields[0].attribute)
+    return CaseCodec(name, cls, RecordCodec(name, cls, fields) if fields else NOTHING, None)
+
+
+def variant_of(
+    name: str, cls: type | None, cases: Sequence[type], enclosing: tuple[type, ...] = ()
+) -> VariantCodec:
+    """The codec of a variant with these cases."""
+    place = cls.__name__ if cls else name
+    if not cases:
+        raise DeclarationError(f"{place}: a variant needs at least one case: declare a subclass")
+    codecs = [case_of(case, enclosing) for case in cases]
+    check_unique((case.name for case in codecs), place)
+    return VariantCodec(name, cls, codecs)

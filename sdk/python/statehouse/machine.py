@@ -1,0 +1,303 @@
+"""The decorators that declare a machine's functions, and the dispatch of inputs to them."""
+
+import inspect
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from types import ModuleType
+from typing import Any, Final, TypeVar, overload
+
+from .codec import NOTHING, STRICT, Field, Fields, OptionCodec, ResultCodec, VariantCodec
+from .context import Context
+from .hints import check_unique, codec_of, hints_of, leaves, member_name, optional_codec_of, variant_of
+from .syntax import DEPTH_MAX, Json, parse, show
+from .table import Table
+from .values import DeclarationError, Event, MismatchError, Refusal
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+TYPED_ERROR: Final = 1
+BAD_REQUEST: Final = 2
+REFUSAL_BYTES_MAX: Final = 4 << 10
+DESCRIBE: Final = b'{"$describe":{}}'
+
+_PACKAGE = re.compile(r"[a-z][a-z0-9]*(-[a-z0-9]+)*:[a-z][a-z0-9]*(-[a-z0-9]+)*(@[0-9]+\.[0-9]+\.[0-9]+)?")
+
+
+class RefusedError(Exception):
+    """A refusal as the host receives it."""
+
+    def __init__(self, code: int, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+        self.message = message
+
+
+@dataclass(frozen=True, eq=False)
+class Declaration:
+    """The mark of a decorator on a function."""
+
+    kind: str
+    refuses: bool | None
+    place: str
+
+
+declared: list[Declaration] = []
+
+
+def declaration_of(value: object) -> Declaration | None:
+    """Returns the mark of a decorated function."""
+    return vars(value).get("__statehouse__") if inspect.isfunction(value) else None
+
+
+class Decorator:
+    """Declares a function of the machine. The function remains callable from other functions."""
+
+    def __init__(self, kind: str) -> None:
+        self._kind = kind
+
+    @overload
+    def __call__(self, function: F, /) -> F: ...
+    @overload
+    def __call__(self, /, *, refuses: bool) -> Callable[[F], F]: ...
+    def __call__(self, function: Any = None, /, *, refuses: bool | None = None) -> Any:
+        """`refuses` tells whether the function may raise a `Refusal`. By default only commands may."""
+        if function is None:
+            return lambda function: self._mark(function, refuses)
+        return self._mark(function, refuses)
+
+    def _mark(self, function: Any, refuses: bool | None) -> Any:
+        if not inspect.isfunction(function):
+            raise DeclarationError(f"@{self._kind} takes a function, not {function!r:.60}")
+        place = f"{function.__module__}.{function.__qualname__}"
+        if other := declaration_of(function):
+            raise DeclarationError(f"{place} has both @{other.kind} and @{self._kind}: choose one")
+        declared.append(Declaration(self._kind, refuses, place))
+        vars(function)["__statehouse__"] = declared[-1]
+        return function
+
+
+command: Final = Decorator("command")
+"""Declares a function that may change the state. An exception rolls its changes back."""
+query: Final = Decorator("query")
+"""Declares a function that only reads."""
+on_create: Final = Decorator("on_create")
+"""Declares the function that runs when the machine is created. Its parameters are the configuration."""
+on_upgrade: Final = Decorator("on_upgrade")
+"""Declares the function that runs when this module replaces another. Its parameters are the argument."""
+on_lease_end: Final = Decorator("on_lease_end")
+"""Declares the function `(lease: int, keys: list[str])` that runs when a lease expires or is ended."""
+
+
+class Function:
+    """A declared function with its codecs."""
+
+    def __init__(
+        self, body: Callable[..., Any], declaration: Declaration, failure: VariantCodec | None
+    ) -> None:
+        place = body.__name__
+        self.body = body
+        self.kind = declaration.kind
+        self.name = member_name(place, place) if self.kind in ("command", "query") else place
+        inner = inspect.unwrap(body)
+        if inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner):
+            raise DeclarationError(f"{place}: a machine never waits: remove `async`")
+        if inspect.isgeneratorfunction(inner):
+            raise DeclarationError(f"{place}: return a list instead of using `yield`")
+        if declaration.refuses and failure is None:
+            raise DeclarationError(f"{place} has refuses=True, but the machine has no subclass of Refusal")
+        refuses = self.kind == "command" if declaration.refuses is None else declaration.refuses
+        self.failure = failure if refuses else None
+
+        hints, parameters = hints_of(body), list(inspect.signature(body).parameters.values())
+        first = parameters[0].name if parameters else ""
+        self.takes_context = hints[first] is Context if first in hints else first == "ctx"
+        self.signature = inspect.Signature(parameters[self.takes_context :])
+        fields = [_parameter(place, parameter, hints) for parameter in self.signature.parameters.values()]
+        check_unique((field.name for field in fields), place)
+        self.parameters = Fields(fields, "argument")
+        self._defaulted = [field.attribute for field in fields if field.has_default]
+
+        if "return" not in hints:
+            raise DeclarationError(f"{place} has no type hint for its answer: add one, or `-> None`")
+        self.answer = optional_codec_of(hints["return"], f"the answer of {place}")
+        if isinstance(self.answer, ResultCodec):
+            raise DeclarationError(f"{place} returns a Result: return the value, and raise a Refusal")
+        if self.answer is not NOTHING and self.kind not in ("command", "query"):
+            raise DeclarationError(f"{place}: an @{self.kind} function has no answer: write `-> None`")
+
+    def call(self, context: Context, arguments: Json) -> bytes:
+        """Decodes the arguments, runs the function and encodes its answer."""
+        try:
+            values = self.parameters.read(arguments, STRICT)
+        except MismatchError as error:
+            raise _bad_request(f"{self.name}: {error}") from None
+        for attribute in self._defaulted:
+            if values[attribute] is None:
+                del values[attribute]
+        return self.run(context, values)
+
+    def run(self, context: Context, values: Mapping[str, object]) -> bytes:
+        """Runs the function and encodes its answer."""
+        try:
+            answer = self.body(context, **values) if self.takes_context else self.body(**values)
+        except Refusal as refusal:
+            raise self._refused(refusal) from refusal
+        try:
+            return self.answer.write(answer).encode()
+        except MismatchError as error:
+            raise error.inside(f"the answer of {self.name}") from None
+
+    def _refused(self, refusal: Refusal) -> Exception:
+        raised = f"{self.body.__name__} raised {type(refusal).__name__}"
+        if self.failure is None or type(refusal) not in self.failure.by_class:
+            return TypeError(
+                f"{raised}, which its interface does not declare: write @{self.kind}(refuses=True), "
+                "and define or import the class in machine.py"
+            )
+        message = self.failure.write(refusal)
+        if (size := len(message.encode())) > REFUSAL_BYTES_MAX:
+            return ValueError(
+                f"{raised} with {size} bytes of JSON; the limit is {REFUSAL_BYTES_MAX}: shorten it"
+            )
+        return RefusedError(TYPED_ERROR, message)
+
+
+def _parameter(function: str, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Field:
+    place = f"the parameter `{parameter.name}` of {function}"
+    if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+        raise DeclarationError(f"{place}: arguments are passed by name: remove `*`, `**` or `/`")
+    if parameter.name not in hints:
+        raise DeclarationError(f"{place} has no type hint: add one")
+    if hints[parameter.name] is Context:
+        raise DeclarationError(f"{place}: the Context must be the first parameter")
+    codec, has_default = codec_of(hints[parameter.name], place), parameter.default is not parameter.empty
+    if has_default:
+        if isinstance(codec, OptionCodec) and parameter.default is not None:
+            raise DeclarationError(
+                f"{place}: None and a missing argument are the same: make None the default"
+            )
+        try:
+            codec.write(parameter.default)
+        except MismatchError as error:
+            raise DeclarationError(f"the default of {place}: {error}") from None
+        codec = codec if isinstance(codec, OptionCodec) else OptionCodec(codec)
+    return Field(member_name(parameter.name, place), parameter.name, codec, has_default)
+
+
+def _bad_request(message: str) -> RefusedError:
+    return RefusedError(BAD_REQUEST, message.encode()[:REFUSAL_BYTES_MAX].decode(errors="ignore"))
+
+
+def _parse(data: bytes, depth_max: int) -> Json:
+    try:
+        return parse(data, depth_max)
+    except MismatchError as error:
+        raise _bad_request(str(error)) from None
+
+
+def _variant(name: str, base: type, members: Sequence[object]) -> VariantCodec | None:
+    known = set(leaves(base))
+    cases = [member for member in members if isinstance(member, type) and member in known]
+    return variant_of(name, None, cases) if cases else None
+
+
+class Machine:
+    """The functions, refusals and events that a module defines or imports by name.
+
+    The methods for inputs raise `RefusedError`. Any other exception is a crash.
+    """
+
+    def __init__(self, module: ModuleType) -> None:
+        self.module = module
+        self.package = getattr(module, "WIT_PACKAGE", "local:machine")
+        if not isinstance(self.package, str) or not _PACKAGE.fullmatch(self.package):
+            raise DeclarationError(f'WIT_PACKAGE is {self.package!r}: write a name such as "example:bank"')
+        members = list({id(member): member for member in vars(module).values()}.values())
+        self.failure = _variant("failure", Refusal, members)
+        self.event = _variant("event", Event, members)
+        self.functions = [
+            Function(member, declaration, self.failure)
+            for member in members
+            if (declaration := declaration_of(member))
+        ]
+        called = [function for function in self.functions if function.kind in ("command", "query")]
+        if not called:
+            raise DeclarationError(f"{module.__name__} has no function with @command or @query")
+        check_unique((function.name for function in called), module.__name__)
+        self.commands = {function.name: function for function in called if function.kind == "command"}
+        self.queries = {function.name: function for function in called if function.kind == "query"}
+        self.on_create = self._hook("on_create")
+        self.on_upgrade = self._hook("on_upgrade")
+        self.on_lease_end = self._hook("on_lease_end")
+        if hook := self.on_lease_end:
+            types = [field.codec.wit for field in hook.parameters.fields]
+            if types not in (["s64", "list<string>"], ["u64", "list<string>"]):
+                raise DeclarationError(f"{hook.name}: @on_lease_end needs `lease: int, keys: list[str]`")
+        for member in members:
+            if isinstance(member, Table):
+                member.prepare()
+
+    def _hook(self, kind: str) -> Function | None:
+        found = [function for function in self.functions if function.kind == kind]
+        if len(found) > 1:
+            raise DeclarationError(f"{found[0].name} and {found[1].name} both have @{kind}: keep one")
+        return found[0] if found else None
+
+    def check_complete(self) -> None:
+        """Refuses declarations of this process that the module does not name, as they would be lost."""
+        members = list(vars(self.module).values())
+        named = {*map(declaration_of, members), *(member for member in members if isinstance(member, type))}
+        lost = [declaration.place for declaration in declared if declaration not in named]
+        classes = leaves(Refusal) + leaves(Event)
+        lost += [f"{cls.__module__}.{cls.__qualname__}" for cls in classes if cls not in named]
+        if lost:
+            raise DeclarationError(
+                f"{lost[0]} is not part of the machine: import it by name in machine.py, "
+                "and give nothing else there the same name"
+            )
+
+    def apply(self, context: Context, request: bytes) -> bytes:
+        """Runs a command."""
+        return self._dispatch(context, request, self.commands, "command")
+
+    def query(self, context: Context, request: bytes) -> bytes:
+        """Runs a query."""
+        return self._dispatch(context, request, self.queries, "query")
+
+    def _dispatch(self, context: Context, request: bytes, functions: dict[str, Function], kind: str) -> bytes:
+        found = _parse(request, DEPTH_MAX + 1)
+        if type(found) is not tuple or len(found) != 1:
+            raise _bad_request(f'expected {{"FUNCTION":{{ARGUMENTS}}}}, found {show(found)}')
+        name, arguments = found[0]
+        if name not in functions:
+            commands, queries = (", ".join(names) or "none" for names in (self.commands, self.queries))
+            raise _bad_request(f"unknown {kind} {show(name)}; commands: {commands}; queries: {queries}")
+        return functions[name].call(context, arguments)
+
+    def created(self, context: Context, configuration: bytes) -> bytes:
+        """Runs the `@on_create` function."""
+        return _call_hook(self.on_create, "on_create", context, configuration)
+
+    def upgraded(self, context: Context, previous: str, argument: bytes) -> bytes:
+        """Runs the `@on_upgrade` function."""
+        context.previous_module = previous
+        return _call_hook(self.on_upgrade, "on_upgrade", context, argument)
+
+    def lease_ended(self, context: Context, lease: int, keys: Sequence[bytes]) -> bytes:
+        """Runs the `@on_lease_end` function."""
+        if self.on_lease_end is None:
+            return b"null"
+        first, second = self.on_lease_end.parameters.fields
+        # A former module without types may have attached any bytes.
+        texts = [key.decode(errors="surrogateescape") for key in keys]
+        return self.on_lease_end.run(context, {first.attribute: lease, second.attribute: texts})
+
+
+def _call_hook(hook: Function | None, kind: str, context: Context, data: bytes) -> bytes:
+    arguments = _parse(data or b"{}", DEPTH_MAX)
+    if hook:
+        return hook.call(context, arguments)
+    if arguments != ():
+        raise _bad_request(f"the machine has no @{kind} function to take arguments, found {show(arguments)}")
+    return b"null"

@@ -1,0 +1,244 @@
+"""Typed, ordered tables in the machine's store."""
+
+from collections.abc import Iterator
+from functools import cached_property
+from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
+from weakref import WeakSet
+
+from .codec import STORED, BoolCodec, BytesCodec, Codec, IntegerCodec, StringCodec, TupleCodec
+from .context import imports
+from .hints import codec_of
+from .values import DeclarationError, MismatchError
+
+K = TypeVar("K")
+V = TypeVar("V")
+D = TypeVar("D")
+
+# A loop that ends early reads little, and a long one makes few calls.
+_FIRST_SCAN_ROWS = 16
+_SCAN_ROWS_MAX = 1024
+
+declared: "WeakSet[Table[Any, Any]]" = WeakSet()
+
+
+def encode_key(codec: Codec, key: Any) -> bytes:
+    """Encodes a key so that the bytes sort as the keys do."""
+    if isinstance(codec, StringCodec):
+        return codec.check(key).encode().replace(b"\0", b"\0\xff") + b"\0\1"
+    if isinstance(codec, IntegerCodec):
+        return (codec.check(key) + (1 << 63 if codec.min else 0)).to_bytes(8)
+    if isinstance(codec, BytesCodec):
+        return codec.check(key).replace(b"\0", b"\0\xff") + b"\0\1"
+    if isinstance(codec, BoolCodec) and isinstance(key, bool):
+        return bytes([key])
+    if isinstance(codec, TupleCodec) and isinstance(key, tuple) and len(key) == len(codec.parts):
+        return b"".join(map(encode_key, codec.parts, key))
+    raise codec.bad_value(key)
+
+
+def _decode_key(codec: Codec, data: bytes, start: int) -> tuple[Any, int]:
+    """Returns the key that begins at `start`, and its end."""
+    if isinstance(codec, IntegerCodec):
+        return int.from_bytes(data[start : start + 8]) - (1 << 63 if codec.min else 0), start + 8
+    if isinstance(codec, BoolCodec):
+        return data[start : start + 1] == b"\1", start + 1
+    if isinstance(codec, TupleCodec):
+        parts = []
+        for part in codec.parts:
+            value, start = _decode_key(part, data, start)
+            parts.append(value)
+        return tuple(parts), start
+    end = data.index(b"\0\1", start)
+    raw = data[start:end].replace(b"\0\xff", b"\0")
+    return raw.decode() if isinstance(codec, StringCodec) else raw, end + 2
+
+
+def _is_key(codec: Codec) -> bool:
+    if isinstance(codec, TupleCodec):
+        return all(map(_is_key, codec.parts))
+    return isinstance(codec, (StringCodec, IntegerCodec, BytesCodec, BoolCodec))
+
+
+def _end_of(prefix: bytes) -> bytes:
+    """The first key after all keys with this prefix."""
+    kept = prefix.rstrip(b"\xff")
+    return kept[:-1] + bytes([kept[-1] + 1])
+
+
+class Span(TypedDict, Generic[K], total=False):
+    """Selects the rows of an iteration. The bounds mean the same in both directions."""
+
+    start: K | None
+    """Only this key and greater ones."""
+    after: K | None
+    """Only greater keys."""
+    end: K | None
+    """Only smaller keys."""
+    prefix: tuple[object, ...]
+    """Only tuple keys that begin with these parts."""
+    reverse: bool
+    limit: int | None
+
+
+class Table(Generic[K, V]):
+    """A persistent dictionary, sorted by key.
+
+    Reading returns a copy: after changing a value, assign it to its key again.
+    """
+
+    def __init__(self, name: str, *, key: type[K], value: type[V]) -> None:
+        if not isinstance(name, str) or not name or not name.isprintable():
+            raise DeclarationError(f"{name!r} is not a name for a table: use printable text")
+        self.name = name
+        self._prefix = name.encode() + b"\0"
+        self._key_hint = key
+        self._value_hint = value
+        declared.add(self)
+
+    # The codecs are derived late, because the cases of a variant may be declared after the table.
+    @cached_property
+    def _key(self) -> Codec:
+        place = f"the key of the table `{self.name}`"
+        codec = codec_of(self._key_hint, place)
+        if not _is_key(codec):
+            raise DeclarationError(
+                f"{place}: {codec.expected()} has no order: use integers, str, bytes, bool or a tuple of them"
+            )
+        return codec
+
+    @cached_property
+    def _value(self) -> Codec:
+        return codec_of(self._value_hint, f"the value of the table `{self.name}`")
+
+    def prepare(self) -> tuple[Codec, Codec]:
+        """Checks the table's types. The build calls this, so that no command has to."""
+        return self._key, self._value
+
+    def _store_key(self, key: object) -> bytes:
+        try:
+            return self._prefix + encode_key(self._key, key)
+        except MismatchError as error:
+            raise error.inside(f"a key of the table `{self.name}`") from None
+
+    def _read(self, key: object, row: bytes) -> V:
+        try:
+            value: V = self._value.decode(row, STORED)
+        except MismatchError as error:
+            raise error.inside(f"{self.name}[{key!r:.60}]") from None
+        return value
+
+    def _read_key(self, stored: bytes) -> K:
+        try:
+            key: K
+            key, end = _decode_key(self._key, stored, len(self._prefix))
+            if end == len(stored):
+                return key
+        except ValueError:
+            pass
+        raise MismatchError(
+            f"the table `{self.name}` has a key that is no {self._key.expected()}: {stored!r:.80}"
+        )
+
+    @overload
+    def get(self, key: K) -> V | None: ...
+    @overload
+    def get(self, key: K, default: D) -> V | D: ...
+    def get(self, key: K, default: object = None) -> object:
+        """Returns the value of a key, or the default if there is none."""
+        row = imports().get(self._store_key(key))
+        return default if row is None else self._read(key, row)
+
+    def __getitem__(self, key: K) -> V:
+        row = imports().get(self._store_key(key))
+        if row is None:
+            raise KeyError(key)
+        return self._read(key, row)
+
+    def __setitem__(self, key: K, value: V) -> None:
+        try:
+            row = self._value.write(value).encode()
+        except MismatchError as error:
+            raise error.inside(f"{self.name}[{key!r:.60}]") from None
+        imports().set(self._store_key(key), row)
+
+    def __contains__(self, key: K) -> bool:
+        return imports().get(self._store_key(key)) is not None
+
+    def __delitem__(self, key: K) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self.delete(key)
+
+    def __iter__(self) -> Iterator[K]:
+        return self.keys()
+
+    def __bool__(self) -> bool:
+        return any(self._scan({"limit": 1}))
+
+    def delete(self, key: K) -> None:
+        """Deletes a key, if it exists."""
+        imports().delete(self._store_key(key))
+
+    def clear(self) -> None:
+        """Deletes all rows. Their keys count towards the limit on a command's writes."""
+        imports().delete_span(self._prefix, _end_of(self._prefix))
+
+    def items(self, **span: Unpack[Span[K]]) -> Iterator[tuple[K, V]]:
+        """Iterates over rows in the order of their keys. Changes to rows ahead may or may not be seen."""
+        for stored, row in self._scan(span):
+            key = self._read_key(stored)
+            yield key, self._read(key, row)
+
+    def keys(self, **span: Unpack[Span[K]]) -> Iterator[K]:
+        """Iterates over the keys of `items`."""
+        return (self._read_key(stored) for stored, _ in self._scan(span))
+
+    def values(self, **span: Unpack[Span[K]]) -> Iterator[V]:
+        """Iterates over the values of `items`."""
+        return (value for _, value in self.items(**span))
+
+    def page(self, after: K | None, limit: int) -> list[tuple[K, V]]:
+        """Returns up to `limit` rows after a key, or from the first row. A shorter page is the last."""
+        return list(self.items(after=after, limit=limit))
+
+    def _bounds(self, span: Span[K]) -> tuple[bytes, bytes]:
+        if unknown := sorted(span.keys() - Span.__optional_keys__):
+            raise TypeError(
+                f"unknown argument `{unknown[0]}`: use start, after, end, prefix, reverse or limit"
+            )
+        low, prefix = self._prefix, span.get("prefix", ())
+        if not isinstance(prefix, tuple) or len(prefix) > len(self._key.parts):
+            raise TypeError(
+                f"the prefix {prefix!r:.60} is not a tuple of first parts of {self._key.expected()}"
+            )
+        low += b"".join(map(encode_key, self._key.parts, prefix))
+        high = _end_of(low)
+        if (start := span.get("start")) is not None:
+            low = max(low, self._store_key(start))
+        if (after := span.get("after")) is not None:
+            low = max(low, self._store_key(after) + b"\0")
+        if (end := span.get("end")) is not None:
+            high = min(high, self._store_key(end))
+        return low, high
+
+    def _scan(self, span: Span[K]) -> Iterator[tuple[bytes, bytes]]:
+        low, high = self._bounds(span)
+        reverse, left = bool(span.get("reverse")), span.get("limit")
+        if left is not None and left < 0:
+            raise ValueError(f"the limit {left} is negative")
+        count = _FIRST_SCAN_ROWS if left is None else left
+        while low < high and left != 0:
+            count = min(count, _SCAN_ROWS_MAX)
+            # A short scan is not the last: the host also limits its bytes.
+            rows = imports().scan(low, high, count, reverse)
+            if not rows:
+                return
+            yield from rows
+            if reverse:
+                high = rows[-1][0]
+            else:
+                low = rows[-1][0] + b"\0"
+            if left is None:
+                count *= 4
+            else:
+                count = left = left - len(rows)

@@ -1,0 +1,435 @@
+"""The client against mock nodes that share one state and fail on request."""
+
+import json
+import os
+import socket
+import ssl
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from statehouse import U32, MismatchError, Refusal, UnknownCase, Variant
+from statehouse.client import CallError, Client, TypedClient
+
+Fault = Callable[["Handler"], None]
+
+
+class Failure(Variant, Refusal):
+    pass
+
+
+class TooMuch(Failure):
+    value: int
+
+
+class Event(Variant):
+    pass
+
+
+class Added(Event):
+    value: U32
+
+
+class Counter(TypedClient[Event]):
+    _default_machine = "counter"
+    _event_type = Event
+
+    def add(self, step: U32, *, key: str | None = None, timeout: float | None = None) -> int:
+        return self._command(Counter.add, [step], Failure, key, timeout)
+
+    def total(self, *, min_index: int = 0) -> int:
+        return self._query(Counter.total, [], None, "local", min_index, 0.3)
+
+
+class Cluster:
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.servers: list[ThreadingHTTPServer] = []
+        self.urls: list[str] = []
+        self.total = 0
+        self.window = 256
+        self.last_lease = 0
+        self.leases: set[int] = set()
+        self.outcomes: dict[object, int] = {}
+        self.token: str | None = None
+        self.faults: dict[str, list[Fault]] = {}
+        """By the last part of the path: replacements for the next requests."""
+        self.requests: list[tuple[str, Any]] = []
+        self.connections: list[socket.socket] = []
+        self.stopped = threading.Event()
+
+    def start(self, tls: ssl.SSLContext | None = None) -> str:
+        server = ThreadingHTTPServer(("127.0.0.1", 0), type("Handler", (Handler,), {"cluster": self}))
+        server.socket.listen(64)
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        self.servers.append(server)
+        return f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
+
+    def sent(self, name: str) -> list[Any]:
+        return [headers for path, headers in self.requests if path.partition("?")[0].endswith(f"/{name}")]
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    cluster: Cluster
+
+    def setup(self) -> None:
+        super().setup()
+        self.cluster.connections.append(self.connection)
+
+    def log_message(self, format: str, *args: Any) -> None:
+        pass
+
+    def do_POST(self) -> None:
+        self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.name = self.path.partition("?")[0].rpartition("/")[2]
+        with self.cluster.lock:
+            self.cluster.requests.append((self.path, self.headers))
+            faults = self.cluster.faults.get(self.name)
+            fault = faults.pop(0) if faults else None
+        if fault:
+            fault(self)
+        else:
+            self.reply(*self.outcome())
+
+    do_GET = do_DELETE = do_POST
+
+    def outcome(self) -> tuple[int, object]:
+        cluster, headers = self.cluster, self.headers
+        with cluster.lock:
+            if self.name == "login":
+                is_right = json.loads(self.body)["password"] == "right"
+                return (200, {"token": cluster.token}) if is_right else problem("UNAUTHENTICATED")
+            if cluster.token and headers["Authorization"] != f"Bearer {cluster.token}":
+                return problem("UNAUTHENTICATED")
+            if self.name in ("sessions", "leases"):
+                cluster.last_lease += 1
+                cluster.leases.add(cluster.last_lease)
+                return 200, {"id": str(cluster.last_lease), "window": str(cluster.window)}
+            if self.name == "renew":
+                return (200, {}) if int(self.path.split("/")[-2]) in cluster.leases else problem("NOT_FOUND")
+            if self.command == "DELETE":
+                cluster.leases.discard(int(self.name))
+                return 204, None
+            return self.add() if self.name == "add" else (200, str(cluster.total))
+
+    def add(self) -> tuple[int, object]:
+        cluster, key = self.cluster, self.headers["Idempotency-Key"]
+        if key is None:
+            session, number, acknowledged = (
+                int(self.headers[f"Statehouse-{name}"]) for name in ("Session", "Number", "Acknowledged")
+            )
+            if session not in cluster.leases:
+                return problem("SESSION_EXPIRED", applied="unknown")
+            if not acknowledged < number <= acknowledged + cluster.window:
+                return problem("INVALID")
+            key = f"{session} {number}"
+        if key not in cluster.outcomes:
+            cluster.total += json.loads(self.body)["step"]
+            cluster.outcomes[key] = cluster.total
+        return 200, str(cluster.outcomes[key])
+
+    def reply(self, status: int, value: object) -> None:
+        body = b"" if status == 204 else json.dumps(value).encode()
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.send_header("Statehouse-Index", str(len(self.cluster.outcomes)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+def problem(reason: str, applied: str = "no", retry: bool = False, **more: object) -> tuple[int, object]:
+    return 400, {"reason": reason, "detail": "mock", "applied": applied, "retry": retry, **more}
+
+
+def fail(reason: str, applied: str = "no", retry: bool = False, **more: object) -> Fault:
+    return lambda handler: handler.reply(*problem(reason, applied, retry, **more))
+
+
+def lose_answer(handler: Handler) -> None:
+    handler.outcome()
+    handler.close_connection = True
+
+
+def cut_answer(handler: Handler) -> None:
+    lose_answer(handler)
+    handler.wfile.write(b'HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"9')
+
+
+def hang(handler: Handler) -> None:
+    lose_answer(handler)
+    handler.cluster.stopped.wait(10)
+
+
+def proxy_error(handler: Handler) -> None:
+    handler.outcome()
+    handler.reply(502, "<html>")
+
+
+def stream(*blocks: str, hangs: bool = False) -> Fault:
+    def send(handler: Handler) -> None:
+        head = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
+        chunks = "".join(f"{len(block):x}\r\n{block}\r\n" for block in blocks)
+        handler.wfile.write((head + chunks).encode())
+        handler.close_connection = True
+        if hangs:
+            handler.cluster.stopped.wait(10)
+
+    return send
+
+
+def ready(revision: int) -> str:
+    return f"event: ready\nid: {revision}.0\ndata: {{}}\n\n"
+
+
+def event(revision: int, **members: object) -> str:
+    data = {"revision": str(revision), "index": "1", "time-ms": "5", "kind": "put", "key": "k"}
+    return f"id: {revision + 1}.0\ndata: {json.dumps(data | (members or {'event': {'added': revision}}))}\n\n"
+
+
+def ending(reason: str, retry: bool = False) -> str:
+    return f"event: problem\ndata: {json.dumps(problem(reason, retry=retry)[1])}\n\n"
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    cluster = Cluster()
+    cluster.urls = [cluster.start(), cluster.start()]
+    yield cluster
+    cluster.stopped.set()
+    for server in cluster.servers:
+        server.shutdown()
+        server.server_close()
+
+
+@pytest.fixture
+def counter(cluster: Cluster) -> Iterator[Counter]:
+    with Counter(cluster.urls, timeout=10) as counter:
+        yield counter
+
+
+def test_calls_share_a_connection_and_a_session_until_the_client_is_closed(cluster: Cluster) -> None:
+    with Counter(",".join(cluster.urls)) as counter:
+        assert [counter.add(1), counter.add(2), counter.total(min_index=counter.last_index)] == [1, 3, 3]
+        assert cluster.requests[-1][0] == "/v1/machines/counter/total?_consistency=local&_min_index=2"
+        assert [headers["Statehouse-Acknowledged"] for headers in cluster.sent("add")] == ["0", "1"]
+    assert (len(cluster.connections), cluster.last_lease, cluster.leases) == (1, 1, set())
+    with pytest.raises(ValueError, match="closed"):
+        counter.add(1)
+
+
+@pytest.mark.parametrize("key", [None, "4711"])
+@pytest.mark.parametrize(
+    "fault", [lose_answer, cut_answer, hang, proxy_error, fail("UNAVAILABLE", retry=True)]
+)
+def test_a_command_is_applied_once_after_a_failover(cluster: Cluster, fault: Fault, key: str | None) -> None:
+    cluster.faults["add"] = [fault]
+    with Counter(cluster.urls, attempt_timeout=0.5) as counter:
+        assert (counter.add(5, key=key), cluster.total) == (5, 5)
+    first, second = cluster.sent("add")[:2]
+    assert first["Host"] != second["Host"]
+
+
+def test_a_node_that_is_down_leaves_no_doubt(cluster: Cluster) -> None:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        down = f"127.0.0.1:{unused.getsockname()[1]}"
+        with Counter([down, cluster.urls[0]]) as counter:
+            assert counter.add(1) == 1
+        with Counter(down, timeout=0.1) as counter, pytest.raises(CallError) as error:
+            counter.add(1, key="a")
+    assert (error.value.reason, error.value.may_have_applied) == ("UNAVAILABLE", False)
+
+
+def test_a_connection_that_the_node_closed_is_not_used(cluster: Cluster, counter: Counter) -> None:
+    counter.add(1)
+    cluster.connections[0].shutdown(socket.SHUT_RDWR)
+    cluster.faults["add"] = [fail("PERMISSION_DENIED")]
+    with pytest.raises(CallError) as error:
+        counter.add(1)
+    assert not error.value.may_have_applied
+
+
+def test_doubt_covers_all_attempts_but_not_queries(cluster: Cluster, counter: Counter) -> None:
+    cluster.faults = {"add": [lose_answer, fail("PERMISSION_DENIED")], "total": [hang]}
+    with pytest.raises(CallError, match=r"PERMISSION_DENIED.*may have been applied"):
+        counter.add(1)
+    with pytest.raises(CallError, match="DEADLINE_EXCEEDED") as error:
+        counter.total()
+    assert not error.value.may_have_applied
+
+
+def test_an_expired_session_is_replaced_only_without_doubt(cluster: Cluster, counter: Counter) -> None:
+    def lose_answer_and_session(handler: Handler) -> None:
+        lose_answer(handler)
+        cluster.leases.clear()
+
+    counter.add(1)
+    cluster.leases.clear()
+    assert counter.add(1) == 2
+    cluster.faults["add"] = [lose_answer_and_session]
+    with pytest.raises(CallError, match=r"SESSION_EXPIRED.*may have been applied"):
+        counter.add(1)
+    assert counter.add(1) == 4
+
+
+def test_the_session_is_renewed_between_retries(cluster: Cluster) -> None:
+    cluster.faults["add"] = [fail("UNAVAILABLE", retry=True)] * 5
+    with Counter(cluster.urls, session_ttl=0.06) as counter:
+        assert counter.add(1) == 1
+    assert cluster.sent("renew")
+
+
+def test_threads_stay_within_the_window(cluster: Cluster, counter: Counter) -> None:
+    cluster.window = 3
+    cluster.faults["add"] = [lose_answer] * 10
+    with ThreadPoolExecutor(8) as pool:
+        assert sorted(pool.map(counter.add, [1] * 100)) == list(range(1, 101))
+    assert cluster.last_lease == 1
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_process_has_its_own_session(cluster: Cluster, counter: Counter) -> None:
+    counter.add(1)
+    if (child := os.fork()) == 0:
+        try:
+            counter.add(10)
+            counter.close()
+        finally:
+            os._exit(0)
+    os.waitpid(child, 0)
+    assert counter.add(100) == 111
+
+
+def test_typed_errors_are_raised_as_their_classes(cluster: Cluster, counter: Counter) -> None:
+    cluster.faults["add"] = [
+        fail("REFUSED", code=1, error={"too-much": "9007199254740993"}),
+        fail("REFUSED", code=1, error="newer"),
+        lose_answer,
+        fail("REFUSED", code=7),
+    ]
+    with pytest.raises(TooMuch) as known:
+        counter.add(1)
+    assert known.value.value == 2**53 + 1
+    with pytest.raises(Failure) as unknown:
+        counter.add(1)
+    assert isinstance(unknown.value, UnknownCase)
+    with pytest.raises(CallError) as other:
+        counter.add(1)
+    assert (other.value.problem["code"], other.value.may_have_applied) == (7, False)
+
+
+def test_bad_arguments_and_options_send_nothing(cluster: Cluster, counter: Counter) -> None:
+    with pytest.raises(MismatchError, match="step: expected u32"):
+        counter.add(-1)
+    for key in ("", "a\r\nb", " a", "é" * 128):
+        with pytest.raises(ValueError, match="no idempotency key"):
+            counter.add(1, key=key)
+    options: list[dict[str, Any]] = [{"timeout": 0}, {"user": "ann"}, {"token": "a\n"}, {"machine": ""}]
+    for given in options:
+        with pytest.raises(ValueError):
+            Counter(cluster.urls, **given)
+    assert cluster.requests == []
+
+
+def test_the_client_logs_in_again_but_not_with_a_wrong_password(cluster: Cluster) -> None:
+    with Counter(cluster.urls, user="ann", password="right") as counter:
+        for cluster.token in ("first", "second"):
+            counter.add(1)
+    with Counter(cluster.urls, user="ann", password="wrong") as counter, pytest.raises(CallError) as error:
+        counter.add(1)
+    assert (error.value.reason, cluster.total, len(cluster.sent("login"))) == ("UNAUTHENTICATED", 2, 3)
+
+
+def test_a_password_does_no_harm_in_a_cluster_without_users(cluster: Cluster) -> None:
+    cluster.faults["login"] = [fail("FAILED_PRECONDITION")]
+    with Counter(cluster.urls, user="ann", password="right") as counter:
+        assert counter.add(1) == 1
+
+
+def test_tls_needs_a_trusted_certificate(cluster: Cluster, tmp_path: Path) -> None:
+    create = (
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out certificate "
+        "-subj /CN=test -addext subjectAltName=IP:127.0.0.1"
+    )
+    subprocess.run(create.split(), cwd=tmp_path, check=True, capture_output=True)
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(tmp_path / "certificate", tmp_path / "key")
+    url = cluster.start(server)
+    with Counter(url, tls=ssl.create_default_context(cafile=tmp_path / "certificate")) as counter:
+        assert [counter.add(1), counter.add(1)] == [1, 2]
+    assert len(cluster.connections) == 1
+    with Counter(url) as counter, pytest.raises(CallError, match="UNTRUSTED"):
+        counter.add(1)
+
+
+def test_a_lease_is_renewed_and_reports_its_end(cluster: Cluster, counter: Counter) -> None:
+    errors: list[CallError] = []
+    reported = threading.Event()
+    cluster.faults["renew"] = [lose_answer, lambda handler: handler.reply(200, {}), fail("NOT_FOUND")]
+    lease = counter.lease(0.9, on_lost=lambda error: (errors.append(error), reported.set()))  # type: ignore[func-returns-value]
+    assert reported.wait(10)
+    assert lease.lost.is_set()
+    assert [error.reason for error in errors] == ["NOT_FOUND"]
+
+
+def test_a_lease_is_lost_when_no_node_answers_in_its_time(cluster: Cluster, counter: Counter) -> None:
+    cluster.faults["renew"] = [hang] * 10
+    began = time.monotonic()
+    assert counter.lease(0.3).lost.wait(3)
+    assert time.monotonic() - began >= 0.3
+
+
+def test_closing_revokes_leases(cluster: Cluster, counter: Counter) -> None:
+    lease = counter.lease(60)
+    counter.close()
+    assert (cluster.leases, lease.lost.is_set()) == (set(), False)
+
+
+def test_a_watch_resumes_after_a_cut_silence_and_a_passing_problem(
+    cluster: Cluster, counter: Counter
+) -> None:
+    cluster.faults["events"] = [
+        stream(ready(2)),
+        stream(ready(2), event(2), event(3)[:-1]),
+        stream(ready(3), event(3), ": beat\n\n", "id: 7.0\n\n", hangs=True),
+        fail("UNAVAILABLE", retry=True),
+        stream(ready(7), ending("UNAVAILABLE", retry=True)),
+        stream(ready(7), ending("UNAUTHENTICATED")),
+        stream(ready(7), event(7), ending("COMPACTED")),
+    ]
+    watch = counter.watch(prefix="a b&", from_revision=2, silence=0.3)
+    assert [next(watch).event for _ in range(3)] == [Added(2), Added(3), Added(7)]
+    with pytest.raises(CallError, match="COMPACTED"):
+        next(watch)
+    assert cluster.requests[0][0].endswith("/-/events?prefix=a%20b%26&from=2")
+    positions = [headers["Last-Event-ID"] for headers in cluster.sent("events")]
+    assert positions == [None, "2.0", "3.0", "7.0", "7.0", "7.0", "7.0"]
+
+
+def test_another_thread_ends_a_watch(cluster: Cluster, counter: Counter) -> None:
+    cluster.faults["events"] = [stream(ready(2), event(2), hangs=True)]
+    watch = counter.watch()
+    threading.Timer(0.1, counter.close).start()
+    began = time.monotonic()
+    assert len(list(watch)) <= 1
+    assert time.monotonic() - began < 5
+
+
+def test_events_of_other_modules_do_not_end_a_watch(cluster: Cluster, counter: Counter) -> None:
+    events = stream(ready(2), event(2, event="newer"), event(3, value="AP8="), hangs=True)
+    cluster.faults["events"] = [events, events]
+    with counter.watch() as typed:
+        assert [vars(next(typed).event) for _ in range(2)] == [{"name": "newer"}, {"name": ""}]
+    with Client(cluster.urls, "counter") as client, client.watch() as plain:
+        assert [next(plain).event for _ in range(2)] == ["newer", b"\0\xff"]

@@ -1,0 +1,25 @@
+"""Tries to buy every seat, and prints all sales: `seller.py ADDRESSES MACHINE CUSTOMER SEATS`."""
+
+import itertools
+import json
+import random
+import sys
+
+from seats import Seats, Sold, Taken
+
+addresses, machine, customer = sys.argv[1:4]
+count = int(sys.argv[4])
+
+with Seats(addresses, machine) as hall, hall.watch(from_revision=1) as watch:
+    print("ready", flush=True)
+    sys.stdin.readline()
+    for seat in random.Random(customer).sample(range(1, count + 1), count):
+        try:
+            hall.buy(seat, customer)
+        except Taken:
+            continue
+        print("won", seat, flush=True)
+    sold = (each.event.value for each in watch if isinstance(each.event, Sold))
+    print(
+        "events", json.dumps([[booking.seat, booking.customer] for booking in itertools.islice(sold, count)])
+    )
