@@ -1,0 +1,87 @@
+// Package host connects the library to the bindings of machine.wit.
+package host
+
+import (
+	events "example.com/machine-name/gen/statehouse_machine_events"
+	identity "example.com/machine-name/gen/statehouse_machine_identity"
+	leases "example.com/machine-name/gen/statehouse_machine_leases"
+	log "example.com/machine-name/gen/statehouse_machine_log"
+	store "example.com/machine-name/gen/statehouse_machine_store"
+	types "example.com/machine-name/gen/statehouse_machine_types"
+	witTypes "example.com/machine-name/gen/wit/types"
+
+	"statehouse.invalid/sdk/guest"
+)
+
+// Answer is the result of an export.
+type Answer = witTypes.Result[[]byte, types.Refusal]
+
+// Apply changes the state by one input.
+func Apply(at types.Context, given types.Input) Answer {
+	input := guest.Input{Index: at.Index, TimeMs: at.Time, Revision: at.Revision}
+	switch given.Tag() {
+	case types.Input_Command:
+		input.Kind, input.Bytes = guest.InputCommand, given.Command()
+	case types.Input_Created:
+		input.Kind, input.Bytes = guest.InputCreated, given.Created()
+	case types.Input_Upgraded:
+		upgrade := given.Upgraded()
+		input.Kind, input.Bytes, input.Previous = guest.InputUpgraded, upgrade.Argument, upgrade.Previous
+	case types.Input_LeaseEnded:
+		end := given.LeaseEnded()
+		input.Kind, input.Lease, input.Keys = guest.InputLeaseEnded, end.Lease, end.Keys
+	}
+	return handle(input)
+}
+
+// Query answers from the state.
+func Query(at types.View, request []byte) Answer {
+	return handle(guest.Input{Kind: guest.InputQuery, Index: at.Index, TimeMs: at.Time, Revision: at.Revision, Bytes: request})
+}
+
+func handle(input guest.Input) Answer {
+	answer, refusal := guest.Handle(imports{}, input)
+	if refusal != nil {
+		return witTypes.Err[[]byte](types.Refusal(*refusal))
+	}
+	return witTypes.Ok[[]byte, types.Refusal](answer)
+}
+
+// imports implements guest.Host.
+type imports struct{}
+
+func (imports) Set(key, value []byte)              { store.Set(key, value) }
+func (imports) Delete(key []byte)                  { store.Delete(key) }
+func (imports) Emit(key, value []byte)             { events.Emit(events.Kind_Put, key, value) }
+func (imports) Revoke(id uint64) bool              { return leases.Revoke(id).IsOk() }
+func (imports) Attach(id uint64, key []byte) bool  { return leases.Attach(id, key).IsOk() }
+func (imports) Detach(key []byte)                  { leases.Detach(key) }
+func (imports) Grant(ttlMs uint64) (uint64, bool)  { return number(leases.Grant(ttlMs)) }
+func (imports) Remaining(id uint64) (uint64, bool) { return number(leases.Remaining(id)) }
+func (imports) Log(message string)                 { log.Write(log.Level_Info, message) }
+
+func (imports) Get(key []byte) ([]byte, bool) {
+	value := store.Get(key)
+	return value.SomeOr(nil), value.IsSome()
+}
+
+func (imports) Scan(start, end []byte, limit uint32, backward bool) []guest.Pair {
+	found := store.Scan(start, witTypes.Some(end), limit, backward)
+	pairs := make([]guest.Pair, len(found))
+	for at, pair := range found {
+		pairs[at] = guest.Pair(pair)
+	}
+	return pairs
+}
+
+func (imports) User() (string, bool) {
+	name := identity.User()
+	return name.SomeOr(""), name.IsSome()
+}
+
+func number(result witTypes.Result[uint64, leases.Failure]) (uint64, bool) {
+	if result.IsErr() {
+		return 0, false
+	}
+	return result.Ok(), true
+}

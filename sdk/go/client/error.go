@@ -1,0 +1,131 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+)
+
+// The reasons of errors that programs often act on. docs/errors.md of Statehouse lists all that nodes send.
+const (
+	ReasonRefused          = "REFUSED"
+	ReasonInvalid          = "INVALID"
+	ReasonNotFound         = "NOT_FOUND"
+	ReasonGuestFailed      = "GUEST_FAILED"
+	ReasonKeyReused        = "KEY_REUSED"
+	ReasonCompacted        = "COMPACTED"
+	ReasonSessionExpired   = "SESSION_EXPIRED"
+	ReasonUnauthenticated  = "UNAUTHENTICATED"
+	ReasonPermissionDenied = "PERMISSION_DENIED"
+	ReasonUnavailable      = "UNAVAILABLE"
+	ReasonDeadlineExceeded = "DEADLINE_EXCEEDED"
+
+	// ReasonCanceled means that the call's context was canceled, or that the client was closed.
+	ReasonCanceled = "CANCELED"
+	// ReasonBadResponse means that a response does not come from a node, or does not fit the client's types.
+	ReasonBadResponse = "BAD_RESPONSE"
+)
+
+// typedErrorCode is the code of a refusal that is a typed error.
+const typedErrorCode = 1
+
+// ErrClosed is the cause of errors after [Client.Close].
+var ErrClosed = errors.New("the client is closed")
+
+// Error is the error of every call.
+type Error struct {
+	// Reason is the kind of error, for programs. Detail is for people.
+	Reason, Detail string
+	// MayBeApplied reports whether any attempt may have applied the command. If it is false, nothing has changed.
+	MayBeApplied bool
+	// Code is the machine's own code, if the machine refused.
+	Code uint32
+	// FirstRevision is the first revision that is kept, if the reason is [ReasonCompacted].
+	FirstRevision uint64
+
+	// retry reports whether the same request may succeed later or at another node.
+	retry bool
+	// value is the JSON of a typed error.
+	value []byte
+	cause error
+}
+
+func (e *Error) Error() string {
+	text := "statehouse: " + e.Reason + ": " + e.Detail
+	if e.MayBeApplied {
+		text += " (the command may have been applied)"
+	}
+	return text
+}
+
+// Unwrap returns the error of the context or of the network, if there is one.
+func (e *Error) Unwrap() error { return e.cause }
+
+// isOutcome reports whether the error is the machine's own verdict, which every repetition of a command also gets.
+func (e *Error) isOutcome() bool { return e.Code != 0 || e.Reason == ReasonGuestFailed }
+
+// orNil keeps a nil pointer from becoming an error.
+func (e *Error) orNil() error {
+	if e == nil {
+		return nil
+	}
+	return e
+}
+
+// Refusal is the typed error of a function. The machine has not changed.
+type Refusal[E any] struct {
+	Value E
+	Err   *Error
+}
+
+func (r *Refusal[E]) Error() string { return r.Err.Error() }
+
+// Unwrap returns the refusal as an [*Error].
+func (r *Refusal[E]) Unwrap() error { return r.Err }
+
+// ended returns the error of a call whose context has ended. last is the error of its last attempt, or nil.
+func ended(ctx context.Context, last *Error) *Error {
+	cause := context.Cause(ctx)
+	failed := &Error{Reason: ReasonCanceled, Detail: cause.Error(), cause: errors.Join(ctx.Err(), cause)}
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		failed.Reason = ReasonDeadlineExceeded
+	}
+	if last != nil {
+		failed.Detail += "; last error: " + last.Detail
+	}
+	return failed
+}
+
+// parseProblem reads application/problem+json. It returns nil for anything else.
+func parseProblem(body []byte) *Error {
+	var problem struct {
+		Reason, Detail, Applied string
+		Retry                   bool
+		Code                    uint32
+		Error                   json.RawMessage
+		FirstRevision           json.Number `json:"first-revision"`
+	}
+	if json.Unmarshal(body, &problem) != nil || problem.Reason == "" || problem.Applied == "" {
+		return nil
+	}
+	first, _ := strconv.ParseUint(problem.FirstRevision.String(), 10, 64)
+	return &Error{
+		Reason: problem.Reason, Detail: problem.Detail, MayBeApplied: problem.Applied != "no", Code: problem.Code,
+		FirstRevision: first, retry: problem.Retry, value: problem.Error,
+	}
+}
+
+// responseError returns the error of a response that is not a success.
+func responseError(address string, status int, body []byte) *Error {
+	if failed := parseProblem(body); failed != nil {
+		return failed
+	}
+	// A proxy may have passed the request on before it failed.
+	isPassing := status >= http.StatusInternalServerError
+	detail := fmt.Sprintf("%s answered with status %d and %.100q: is it the HTTP address of a node?", address, status, body)
+	retry := isPassing || status == http.StatusTooManyRequests
+	return &Error{Reason: ReasonBadResponse, Detail: detail, MayBeApplied: isPassing, retry: retry}
+}

@@ -1,0 +1,232 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptrace"
+	"sync/atomic"
+	"time"
+
+	"statehouse.invalid/sdk/wit"
+)
+
+const (
+	backoffFirst = 10 * time.Millisecond
+	backoffMax   = time.Second
+	// responseBytesMax limits an answer or an event. A machine's values have at most 4 MiB, or 4/3 of it in base64.
+	responseBytesMax = 8 << 20
+	loginPath        = "/v1/login"
+)
+
+type request struct {
+	method, path string
+	header       http.Header
+	body         []byte
+	isBytes      bool
+	// isCommand reports whether the caller needs to know if the request was carried out.
+	isCommand bool
+	// timeout shortens the timeout of an attempt, unless it is 0.
+	timeout time.Duration
+}
+
+type response struct {
+	header http.Header
+	body   []byte
+}
+
+// retry makes attempts until one succeeds, one fails for good, or the context ends. It tells each attempt whether an
+// earlier one may have applied the command. Every request of this client is safe to repeat.
+func retry(ctx context.Context, attempt func(inDoubt bool) *Error) *Error {
+	var last *Error
+	inDoubt := false
+	for backoff := backoffFirst; ctx.Err() == nil; backoff = min(2*backoff, backoffMax) {
+		failed := attempt(inDoubt)
+		if failed == nil {
+			return nil
+		}
+		inDoubt = !failed.isOutcome() && (inDoubt || failed.MayBeApplied)
+		if !failed.retry {
+			failed.MayBeApplied = inDoubt
+			return failed
+		}
+		// An attempt that the context cut short says less than the one before.
+		if last == nil || ctx.Err() == nil {
+			last = failed
+		}
+		select {
+		case <-time.After(backoff/2 + rand.N(backoff/2)):
+		case <-ctx.Done():
+		}
+	}
+	failed := ended(ctx, last)
+	failed.MayBeApplied = inDoubt
+	return failed
+}
+
+// send sends a request until it has an answer.
+func (c *Client) send(ctx context.Context, request request) (answer response, failed *Error) {
+	failed = retry(ctx, func(bool) (failed *Error) {
+		answer, failed = c.attempt(ctx, request)
+		return failed
+	})
+	return answer, failed
+}
+
+// attempt sends a request to one node, and reads the answer.
+func (c *Client) attempt(ctx context.Context, request request) (answer response, failed *Error) {
+	timeout := c.config.AttemptTimeout
+	if request.timeout > 0 {
+		timeout = min(timeout, request.timeout)
+	}
+	failed = c.atNode(ctx, request, func(address, token string) *Error {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		opened, failed := c.start(ctx, address, token, request)
+		if failed != nil {
+			return failed
+		}
+		answer.header = opened.Header
+		answer.body, failed = readBody(address, opened)
+		return failed
+	})
+	return answer, failed
+}
+
+// atNode calls f with the node in use and a token. After an error that may pass, the next node is in use.
+func (c *Client) atNode(ctx context.Context, request request, f func(address, token string) *Error) *Error {
+	var sent token
+	if request.path != loginPath {
+		var failed *Error
+		if sent, failed = c.token(ctx, token{}); failed != nil {
+			return failed
+		}
+	}
+	node := c.node.Load()
+	address := c.config.Addresses[node%uint64(len(c.config.Addresses))]
+	failed := f(address, sent.text)
+	if failed != nil && failed.Reason == ReasonUnauthenticated && sent.login > 0 {
+		if sent, failed = c.token(ctx, sent); failed == nil {
+			failed = f(address, sent.text)
+		}
+	}
+	if failed != nil {
+		failed.MayBeApplied = failed.MayBeApplied && request.isCommand
+		// A node that used up the whole deadline is also left, or every later call would wait for it too.
+		if failed.retry && !errors.Is(ctx.Err(), context.Canceled) {
+			c.node.CompareAndSwap(node, node+1)
+		}
+	}
+	return failed
+}
+
+// start sends a request, and returns the response of a success with its body unread.
+func (c *Client) start(ctx context.Context, address, token string, request request) (*http.Response, *Error) {
+	var connections atomic.Int32
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GotConn: func(httptrace.GotConnInfo) { connections.Add(1) },
+	})
+	sent, err := http.NewRequestWithContext(ctx, request.method, address+request.path, bytes.NewReader(request.body))
+	if err != nil {
+		return nil, &Error{Reason: ReasonInvalid, Detail: err.Error(), cause: err}
+	}
+	maps.Copy(sent.Header, request.header)
+	if request.isBytes {
+		sent.Header.Set("Content-Type", "application/octet-stream")
+	} else if request.method == http.MethodPost {
+		sent.Header.Set("Content-Type", "application/json")
+	}
+	if token != "" {
+		sent.Header.Set("Authorization", "Bearer "+token)
+	}
+	opened, err := c.http.Do(sent)
+	if err != nil {
+		failed := networkError(address, err)
+		failed.MayBeApplied = connections.Load() > 0
+		// With one address, no other node can do better.
+		var untrusted *tls.CertificateVerificationError
+		failed.retry = len(c.config.Addresses) > 1 || !errors.As(err, &untrusted)
+		return nil, failed
+	}
+	if opened.StatusCode/100 == 2 {
+		return opened, nil
+	}
+	body, failed := readBody(address, opened)
+	if failed != nil {
+		return nil, failed
+	}
+	failed = responseError(address, opened.StatusCode, body)
+	// When a connection breaks, net/http repeats a request that has an idempotency key.
+	failed.MayBeApplied = failed.MayBeApplied || connections.Load() > 1
+	return nil, failed
+}
+
+func readBody(address string, opened *http.Response) ([]byte, *Error) {
+	defer opened.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(opened.Body, responseBytesMax+1))
+	if err != nil {
+		return nil, networkError(address, err)
+	}
+	if len(body) > responseBytesMax {
+		detail := fmt.Sprintf("the response of %s has more than %d bytes", address, responseBytesMax)
+		return nil, &Error{Reason: ReasonBadResponse, Detail: detail, MayBeApplied: true}
+	}
+	return body, nil
+}
+
+func networkError(address string, err error) *Error {
+	detail := fmt.Sprintf("no answer from %s: %v", address, err)
+	return &Error{Reason: ReasonUnavailable, Detail: detail, MayBeApplied: true, retry: true, cause: err}
+}
+
+// exchange makes one attempt at a request of the node's own API, and reads the answer into target.
+func (c *Client) exchange(ctx context.Context, request request, arguments []wit.Argument, target any) *Error {
+	var err error
+	if request.body, err = wit.MarshalArguments(arguments); err != nil {
+		return &Error{Reason: ReasonInvalid, Detail: err.Error()}
+	}
+	request.method = http.MethodPost
+	answer, failed := c.attempt(ctx, request)
+	if failed != nil {
+		return failed
+	}
+	if err := wit.Unmarshal(answer.body, target, wit.Lenient); err != nil {
+		return &Error{Reason: ReasonBadResponse, Detail: "the answer to " + request.path + ": " + err.Error()}
+	}
+	return nil
+}
+
+// token is a user's token.
+type token struct {
+	text string
+	// login counts the client's logins. It is 0 for the token of the settings.
+	login uint64
+}
+
+// token returns the token to send. It logs in if there is none yet, or only the one that a node has rejected.
+func (c *Client) token(ctx context.Context, rejected token) (valid token, failed *Error) {
+	if c.config.User == "" {
+		return token{text: c.config.Token}, nil
+	}
+	failed = c.login.with(ctx, func(current *token) *Error {
+		if current.login == rejected.login {
+			var answer struct{ Token string }
+			arguments := []wit.Argument{{Name: "user", Value: c.config.User}, {Name: "password", Value: c.config.Password}}
+			// A cluster without users refuses logins, and needs no token.
+			failed := c.exchange(ctx, request{path: loginPath}, arguments, &answer)
+			if failed != nil && failed.Reason != "FAILED_PRECONDITION" {
+				return failed
+			}
+			*current = token{answer.Token, current.login + 1}
+		}
+		valid = *current
+		return nil
+	})
+	return valid, failed
+}

@@ -1,0 +1,265 @@
+package client
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// WatchOptions selects events. The zero value selects all future events.
+type WatchOptions struct {
+	// Key or Prefix selects events by their key.
+	Key, Prefix string
+	// From is the first revision. 1 is the beginning of the history, and 0 is now.
+	From uint64
+}
+
+// Event is an event of a machine.
+type Event[E any] struct {
+	Position
+	Time time.Time
+	Key  string
+	// Value is the typed event. An event that has no type leaves it zero, and has Bytes instead.
+	Value E
+	Bytes []byte
+	// Deleted marks a deletion. Typed machines emit none.
+	Deleted bool
+}
+
+// Watcher delivers events in order, without gaps or duplicates. When its node fails or falls silent, it resumes at
+// another, for as long as its context lasts. Only Close may be called by several goroutines.
+type Watcher[E any] struct {
+	client *Client
+	path   string
+	ctx    context.Context
+	cancel context.CancelFunc
+	// id is the place of the next event.
+	id     string
+	stream *stream
+	failed *Error
+}
+
+// Watch starts a watch, and returns when a node has accepted it. It lasts until the context ends or the watcher is
+// closed. E is the machine's type of events, or wit.None. Generated clients call it.
+func Watch[E any](ctx context.Context, c *Client, options WatchOptions) (*Watcher[E], error) {
+	parameters := url.Values{}
+	if options.Key != "" {
+		parameters.Set("key", options.Key)
+	}
+	if options.Prefix != "" {
+		parameters.Set("prefix", options.Prefix)
+	}
+	if options.From > 0 {
+		parameters.Set("from", strconv.FormatUint(options.From, 10))
+	}
+	w := &Watcher[E]{client: c, path: withParameters(c.path("-/events"), parameters)}
+	w.ctx, w.cancel = c.whileOpen(ctx)
+	opening, cancel := context.WithTimeout(w.ctx, c.config.Timeout)
+	defer cancel()
+	if failed := retry(opening, func(bool) *Error { return w.connect(opening) }); failed != nil {
+		w.cancel()
+		return nil, failed
+	}
+	return w, nil
+}
+
+// Close ends the watch.
+func (w *Watcher[E]) Close() { w.cancel() }
+
+// All iterates over the events. An error is the last item. Leaving the loop closes the watcher.
+func (w *Watcher[E]) All() iter.Seq2[Event[E], error] {
+	return func(yield func(Event[E], error) bool) {
+		defer w.Close()
+		for {
+			if event, err := w.Next(); !yield(event, err) || err != nil {
+				return
+			}
+		}
+	}
+}
+
+// Next waits for the next event. An error ends the watch.
+func (w *Watcher[E]) Next() (event Event[E], _ error) {
+	if w.failed == nil {
+		w.failed = retry(w.ctx, func(bool) (failed *Error) {
+			if w.stream == nil {
+				if failed = w.connect(w.ctx); failed != nil {
+					return failed
+				}
+			}
+			event, failed = w.receive()
+			return failed
+		})
+	}
+	if w.failed != nil {
+		w.failed.MayBeApplied = false
+		w.cancel()
+		return Event[E]{}, w.failed
+	}
+	return event, nil
+}
+
+// connect makes one attempt to open a stream. The context limits only that.
+func (w *Watcher[E]) connect(opening context.Context) *Error {
+	request := request{method: http.MethodGet, path: w.path, header: http.Header{"Accept": {"text/event-stream"}}}
+	if w.id != "" {
+		request.header.Set("Last-Event-ID", w.id)
+	}
+	c := w.client
+	return c.atNode(opening, request, func(address, token string) *Error {
+		ctx, cancel := context.WithCancel(w.ctx)
+		opening, stop := context.WithTimeout(opening, c.config.AttemptTimeout)
+		defer stop()
+		defer context.AfterFunc(opening, cancel)()
+		opened, failed := c.start(ctx, address, token, request)
+		if failed != nil {
+			cancel()
+			return failed
+		}
+		s := newStream(address, opened.Body, cancel, c.config.WatchSilence)
+		s.node = c.node.Load()
+		var ready message
+		if strings.HasPrefix(opened.Header.Get("Content-Type"), "text/event-stream") {
+			ready, failed = s.read()
+		}
+		if failed == nil && (ready.kind != "ready" || ready.id == "") {
+			failed = &Error{Reason: ReasonBadResponse, Detail: address + " did not begin a stream of events"}
+		}
+		if failed != nil {
+			s.close()
+			return failed
+		}
+		w.stream, w.id = s, ready.id
+		return nil
+	})
+}
+
+// receive reads the stream up to the next event.
+func (w *Watcher[E]) receive() (Event[E], *Error) {
+	for {
+		message, failed := w.stream.read()
+		if failed != nil {
+			if failed.retry && w.ctx.Err() == nil {
+				w.client.node.CompareAndSwap(w.stream.node, w.stream.node+1)
+			}
+			// The next attempt logs in again.
+			failed.retry = failed.retry || failed.Reason == ReasonUnauthenticated && w.client.config.User != ""
+			w.stream.close()
+			w.stream = nil
+			return Event[E]{}, failed
+		}
+		if message.id != "" {
+			w.id = message.id
+		}
+		if message.kind == "" && message.data != nil {
+			event, err := parseEvent[E](message.data)
+			if err != nil {
+				return event, &Error{Reason: ReasonBadResponse, Detail: "an event does not fit this client: " + err.Error()}
+			}
+			return event, nil
+		}
+	}
+}
+
+func parseEvent[E any](data []byte) (event Event[E], err error) {
+	var sent struct {
+		Revision  uint64 `json:",string"`
+		Index     uint64 `json:",string"`
+		TimeMs    int64  `json:"time-ms,string"`
+		Kind, Key string
+		KeyBytes  []byte `json:"key-base64"`
+		Event     json.RawMessage
+		Value     []byte
+	}
+	if err := json.Unmarshal(data, &sent); err != nil {
+		return event, err
+	}
+	event = Event[E]{
+		Position: Position{sent.Index, sent.Revision}, Time: time.UnixMilli(sent.TimeMs).UTC(),
+		Key: sent.Key + string(sent.KeyBytes), Bytes: sent.Value, Deleted: sent.Kind == "delete",
+	}
+	if _, isNone := any(event.Value).(struct{}); isNone && sent.Event != nil {
+		event.Bytes = sent.Event
+	} else if sent.Event != nil {
+		err = unmarshal(sent.Event, &event.Value)
+	}
+	return event, err
+}
+
+// stream reads the server-sent events of one connection.
+type stream struct {
+	address string
+	// node is the client's count of failovers when the stream began.
+	node    uint64
+	body    io.ReadCloser
+	lines   *bufio.Scanner
+	cancel  context.CancelFunc
+	silence time.Duration
+}
+
+type message struct {
+	kind, id string
+	data     []byte
+}
+
+func newStream(address string, body io.ReadCloser, cancel context.CancelFunc, silence time.Duration) *stream {
+	s := &stream{address: address, body: body, cancel: cancel, silence: silence}
+	s.lines = bufio.NewScanner(s)
+	s.lines.Buffer(nil, responseBytesMax)
+	return s
+}
+
+// Read ends the connection if the node stays silent. The time that the program spends between reads does not count.
+func (s *stream) Read(to []byte) (int, error) {
+	timer := time.AfterFunc(s.silence, s.cancel)
+	count, err := s.body.Read(to)
+	if !timer.Stop() {
+		err = fmt.Errorf("silent for %v", s.silence)
+	}
+	return count, err
+}
+
+func (s *stream) close() {
+	s.cancel()
+	s.body.Close()
+}
+
+// read returns the next complete message, or the problem that ends the stream.
+func (s *stream) read() (m message, _ *Error) {
+	for len(m.data) <= responseBytesMax && s.lines.Scan() {
+		line := s.lines.Bytes()
+		name, value, _ := bytes.Cut(line, []byte(":"))
+		value = bytes.TrimPrefix(value, []byte(" "))
+		switch {
+		case string(name) == "event":
+			m.kind = string(value)
+		case string(name) == "id":
+			m.id = string(value)
+		case string(name) == "data":
+			m.data = append(append(m.data, value...), '\n')
+		case len(line) == 0 && m.kind == "problem":
+			return m, responseError(s.address, http.StatusOK, m.data)
+		case len(line) == 0 && (m.id != "" || m.data != nil):
+			return m, nil
+		}
+	}
+	err := s.lines.Err()
+	if errors.Is(err, bufio.ErrTooLong) || len(m.data) > responseBytesMax {
+		detail := fmt.Sprintf("an event of %s has more than %d bytes", s.address, responseBytesMax)
+		return m, &Error{Reason: ReasonBadResponse, Detail: detail}
+	}
+	if err == nil {
+		err = io.ErrUnexpectedEOF
+	}
+	return m, networkError(s.address, err)
+}

@@ -1,0 +1,3 @@
+module statehouse.invalid/sdk
+
+go 1.24

@@ -1,0 +1,107 @@
+package guest
+
+import (
+	"errors"
+	"math"
+	"reflect"
+	"time"
+
+	"statehouse.invalid/sdk/wit"
+)
+
+// View is the state that a query reads.
+type View struct {
+	host  Host
+	input Input
+	// writes counts the changes of tables, so that iterators notice them.
+	writes int
+}
+
+// Context is the state that a command or hook reads and changes.
+type Context struct {
+	View
+}
+
+// Reader is a [*View] or a [*Context].
+type Reader interface {
+	view() *View
+}
+
+func (v *View) view() *View { return v }
+
+// Time returns the log's clock, which is the same on every replica and stands still during an input.
+func (v *View) Time() time.Time { return time.UnixMilli(int64(v.input.TimeMs)).UTC() }
+
+// Index returns the position in the machine's log.
+func (v *View) Index() uint64 { return v.input.Index }
+
+// Revision returns the revision that a command's events will have. In a query it is that of the latest events.
+func (v *View) Revision() uint64 { return v.input.Revision }
+
+// User returns the sender of the input. There is none in a cluster without users, and when a lease ends.
+func (v *View) User() (name string, ok bool) { return v.host.User() }
+
+// Log writes a line of at most 4 KiB to the node's log. An input can write 64 lines.
+func (v *View) Log(message string) { v.host.Log(message) }
+
+// PreviousModule returns the digest of the module that an upgrade replaces. Outside that hook it is empty.
+func (c *Context) PreviousModule() string { return c.input.Previous }
+
+// Lease is the id of a lease: a client's, or a timer of the machine.
+type Lease uint64
+
+// ErrTooManyLeases means that the machine or the user has reached the limit on leases.
+var ErrTooManyLeases = errors.New("the machine or the user has reached the limit on leases")
+
+// Grant starts a lease that ends after ttl, rounded up to milliseconds, and attaches the keys to it. The function of
+// [OnLeaseEnd] gets them when it ends. The only error is [ErrTooManyLeases].
+func (c *Context) Grant(ttl time.Duration, keys ...string) (Lease, error) {
+	ms := max(ttl, 0).Milliseconds()
+	if ttl%time.Millisecond > 0 {
+		ms++
+	}
+	id, ok := c.host.Grant(uint64(ms))
+	if !ok {
+		return 0, ErrTooManyLeases
+	}
+	for _, key := range keys {
+		c.Attach(Lease(id), key)
+	}
+	return Lease(id), nil
+}
+
+// Revoke ends a lease without calling the function of [OnLeaseEnd], and reports whether the lease existed.
+func (c *Context) Revoke(lease Lease) bool { return c.host.Revoke(uint64(lease)) }
+
+// Attach moves a key to a lease, and reports whether the lease exists. The key must not be empty.
+func (c *Context) Attach(lease Lease, key string) bool {
+	return c.host.Attach(uint64(lease), []byte(key))
+}
+
+// Detach takes a key from its lease, if it has one.
+func (c *Context) Detach(key string) { c.host.Detach([]byte(key)) }
+
+// Remaining returns the time until a lease ends, if the lease exists.
+func (v *View) Remaining(lease Lease) (left time.Duration, ok bool) {
+	ms, ok := v.host.Remaining(uint64(lease))
+	return time.Duration(min(ms, uint64(math.MaxInt64/time.Millisecond))) * time.Millisecond, ok
+}
+
+// Events emits the machine's events. E is a variant or an enum, and has the name `event` in the interface.
+type Events[E any] struct{}
+
+// NewEvents declares the type of the machine's events.
+func NewEvents[E any]() Events[E] {
+	machine.events = append(machine.events, reflect.TypeFor[E]())
+	return Events[E]{}
+}
+
+// Emit sends an event to watchers, which select events by key or prefix. An empty key stands for the case's name.
+func (Events[E]) Emit(ctx *Context, key string, event E) {
+	value := reflect.ValueOf(&event).Elem()
+	json := must(wit.Append(nil, "event", value))
+	if key == "" {
+		key = must(wit.CaseOf(value))
+	}
+	ctx.host.Emit([]byte(key), json)
+}

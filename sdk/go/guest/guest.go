@@ -1,0 +1,225 @@
+// Package guest turns plain functions into a typed Statehouse machine.
+//
+//	var accounts = guest.NewTable[string, int64]("accounts")
+//
+//	func init() {
+//		guest.Query("balance(account)", balance, "Answers the balance of an account.")
+//	}
+//
+//	func balance(view *guest.View, account string) int64 {
+//		balance, _ := accounts.Get(view, account)
+//		return balance
+//	}
+//
+// A function takes a [*Context] (a query takes a [*View]) and then its arguments, of the types of package wit. It
+// returns one of these:
+//
+//	nothing
+//	an answer
+//	a *F, where F embeds wit.Failure
+//	an answer and a pointer to an error of any type
+//
+// An error that is not nil refuses the input and undoes its writes, events and leases. So does a panic, which is a crash.
+//
+// Declare everything in init functions or package variables, and keep no state there: each batch of inputs runs in a
+// fresh instance. For the same reason a declaration only takes a note. `statehouse module build` and the test host
+// check all of them; an input prepares only the function that it calls.
+package guest
+
+import (
+	"errors"
+	"reflect"
+	"strconv"
+	"strings"
+	"sync"
+
+	"statehouse.invalid/sdk/wit"
+)
+
+// machine holds the declarations of the program's one machine.
+var machine declarations
+
+type declarations struct {
+	name, doc string
+	functions []*function
+	leaseEnds []func(ctx *Context, lease Lease, keys []string)
+	tables    []declaredTable
+	events    []reflect.Type
+}
+
+// Package names and describes the machine's interface. The default name is local:machine.
+func Package(name, doc string) { machine.name, machine.doc = name, doc }
+
+// Command declares a function that can change the machine. The signature names the command and its parameters, such as
+// "transfer(source, target, amount)".
+func Command(signature string, f any, doc string) { declare(roleCommand, signature, f, doc) }
+
+// Query declares a function that reads the machine. The signature is like that of a [Command].
+func Query(signature string, f any, doc string) { declare(roleQuery, signature, f, doc) }
+
+// Hook declares a function for the machine's creation, with a signature such as "init(seats)", or for an upgrade to
+// this module, such as "upgrade()". If it returns an error, the machine is not created or not upgraded.
+func Hook(signature string, f any, doc string) { declare(roleHook, signature, f, doc) }
+
+// OnLeaseEnd declares the function for a lease that expired or that a client revoked. It gets the keys that were
+// attached, in order. Leases of clients, and sessions, also end here, usually without keys.
+func OnLeaseEnd(f func(ctx *Context, lease Lease, keys []string)) {
+	machine.leaseEnds = append(machine.leaseEnds, f)
+}
+
+type role string
+
+const (
+	roleCommand role = "command"
+	roleQuery   role = "query"
+	roleHook    role = "hook"
+)
+
+// function is a command, a query or a hook.
+type function struct {
+	role      role
+	signature string
+	handler   reflect.Value
+
+	prepared sync.Once
+	// The name and the description are set by the declaration, the rest by prepare.
+	wit.Function
+	parameters []wit.Parameter
+	hasAnswer  bool
+	err        error
+}
+
+func declare(role role, signature string, handler any, doc string) {
+	name, _, _ := strings.Cut(signature, "(")
+	f := &function{role: role, signature: signature, handler: reflect.ValueOf(handler)}
+	f.Name, f.Doc = strings.TrimSpace(name), doc
+	machine.functions = append(machine.functions, f)
+}
+
+func find(role role, name string) *function {
+	for _, f := range machine.functions {
+		if f.role == role && f.Name == name {
+			return f
+		}
+	}
+	return nil
+}
+
+// prepare checks the declaration and plans the function's calls, once.
+func (f *function) prepare() error {
+	f.prepared.Do(func() {
+		err := f.prepareParameters()
+		if err == nil {
+			err = f.prepareResults()
+		}
+		if err != nil {
+			f.err = errors.New(string(f.role) + " " + f.Name + ": " + err.Error())
+		}
+	})
+	return f.err
+}
+
+func (f *function) prepareParameters() error {
+	if err := wit.CheckName(f.Name); err != nil {
+		return err
+	}
+	if f.role == roleHook && f.Name != "init" && f.Name != "upgrade" {
+		return errors.New("the hooks are init and upgrade")
+	}
+	_, list, _ := strings.Cut(f.signature, "(")
+	list, closed := strings.CutSuffix(strings.TrimSpace(list), ")")
+	if !closed {
+		return errors.New("write the signature like " + f.Name + "(account, amount) or " + f.Name + "()")
+	}
+	var names []string
+	if strings.TrimSpace(list) != "" {
+		names = strings.Split(list, ",")
+	}
+	if f.handler.Kind() != reflect.Func || f.handler.IsNil() || f.handler.Type().IsVariadic() {
+		return errors.New("declare it with a function that has a fixed number of parameters")
+	}
+	t, first := f.handler.Type(), reflect.TypeFor[*Context]()
+	if f.role == roleQuery {
+		first = reflect.TypeFor[*View]()
+	}
+	if t.NumIn() == 0 || t.In(0) != first {
+		return errors.New("the function's first parameter must be a " + first.String())
+	}
+	if t.NumIn()-1 != len(names) {
+		return errors.New("the signature names " + strconv.Itoa(len(names)) + " parameters, but the function has " +
+			strconv.Itoa(t.NumIn()-1) + " after the " + first.String())
+	}
+	for at, name := range names {
+		f.parameters = append(f.parameters, wit.Parameter{Name: strings.TrimSpace(name), Type: t.In(at + 1)})
+	}
+	var err error
+	f.Parameters, err = wit.NewParameters(f.parameters)
+	return err
+}
+
+func (f *function) prepareResults() error {
+	t := f.handler.Type()
+	count := t.NumOut()
+	if count > 0 {
+		last := t.Out(count - 1)
+		isPointer := last.Kind() == reflect.Pointer
+		if count > 2 || count == 2 && !isPointer || last == reflect.TypeFor[error]() {
+			return errors.New("return an answer, an error such as *Failure, or both; the interface needs the " +
+				"error's type, so it cannot be the type error")
+		}
+		if count == 2 || isPointer && wit.IsFailure(last.Elem()) {
+			f.Error = last.Elem()
+			count--
+		}
+	}
+	f.Answer, f.hasAnswer = reflect.TypeFor[wit.None](), count == 1
+	if f.hasAnswer {
+		f.Answer = t.Out(0)
+	}
+	if f.role == roleHook && f.Answer != reflect.TypeFor[wit.None]() {
+		return errors.New("a hook has no answer: return nothing, or a *Failure that embeds wit.Failure")
+	}
+	return nil
+}
+
+// Describe checks all declarations, and returns the machine's interface as WIT.
+func Describe() (string, error) {
+	described := wit.Interface{Package: machine.name, Doc: machine.doc}
+	if described.Package == "" {
+		described.Package = "local:machine"
+	}
+	lists := map[role]*[]wit.Function{
+		roleCommand: &described.Commands, roleQuery: &described.Queries, roleHook: &described.Hooks,
+	}
+	problems := checkTables()
+	for at, f := range machine.functions {
+		for _, earlier := range machine.functions[:at] {
+			if earlier.Name == f.Name && (earlier.role == roleHook) == (f.role == roleHook) {
+				problems = append(problems, errors.New(string(f.role)+" "+f.Name+": the name is declared twice"))
+			}
+		}
+		if err := f.prepare(); err != nil {
+			problems = append(problems, err)
+		} else {
+			*lists[f.role] = append(*lists[f.role], f.Function)
+		}
+	}
+	if len(machine.leaseEnds) > 1 {
+		problems = append(problems, errors.New("OnLeaseEnd is called twice: handle all leases in one function"))
+	}
+	if len(machine.events) > 1 {
+		problems = append(problems, errors.New("NewEvents is called twice: make all events cases of one variant"))
+	} else if len(machine.events) == 1 {
+		described.Event = machine.events[0]
+	}
+	text, err := described.Text()
+	return text, errors.Join(append(problems, err)...)
+}
+
+// must crashes the input if there is an error, which is a mistake of the machine.
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err.Error())
+	}
+	return value
+}

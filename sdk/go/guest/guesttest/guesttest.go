@@ -1,0 +1,305 @@
+// Package guesttest runs the program's machine in `go test`, with a clock that the test advances.
+//
+//	host := guesttest.New(t)
+//	host.Command("deposit", "ann", 100).Want(100)
+//	host.Command("deposit", "ann", -1).WantFailure(Failure{BadAmount: wit.Some[int64](-1)})
+//
+// Arguments, answers, rows and events pass through their JSON, and the limits of machine.wit hold, except those on fuel
+// and memory. Values are converted to the declared types like constants: see wit.Convert. time.Now is the computer's
+// clock here, so read the time from the context.
+package guesttest
+
+import (
+	"fmt"
+	"reflect"
+	"runtime/debug"
+	"testing"
+	"time"
+
+	"statehouse.invalid/sdk/guest"
+	"statehouse.invalid/sdk/wit"
+)
+
+// Start is the time at which every test begins.
+var Start = time.Date(2030, time.January, 1, 0, 0, 0, 0, time.UTC)
+
+// Host holds one machine. Tests can run in parallel, each with its own host.
+type Host struct {
+	// User sends the following inputs. It is empty in a cluster without users.
+	User string
+	// LeasesMax is the machine's limit on leases.
+	LeasesMax int
+
+	t      testing.TB
+	state  state
+	index  uint64
+	timeMs uint64
+}
+
+// New creates the machine, with the arguments of its hook init. Mistakes in declarations end the test.
+func New(t testing.TB, arguments ...any) *Host {
+	t.Helper()
+	host := NewEmpty(t)
+	host.Create(arguments...).Want(nil)
+	return host
+}
+
+// NewEmpty returns a host before the machine's creation, for tests of [Host.Create].
+func NewEmpty(t testing.TB) *Host {
+	t.Helper()
+	if _, err := guest.Describe(); err != nil {
+		t.Fatalf("the machine's declarations have mistakes:\n%v", err)
+	}
+	return &Host{LeasesMax: 1_000_000, t: t, state: newState(), timeMs: uint64(Start.UnixMilli())}
+}
+
+// Create calls the hook init.
+func (h *Host) Create(arguments ...any) Outcome {
+	h.t.Helper()
+	return h.call(guest.Input{Kind: guest.InputCreated}, "init", arguments)
+}
+
+// Upgrade calls the hook upgrade, as if this module replaced the one with the digest previous.
+func (h *Host) Upgrade(previous string, arguments ...any) Outcome {
+	h.t.Helper()
+	return h.call(guest.Input{Kind: guest.InputUpgraded, Previous: previous}, "upgrade", arguments)
+}
+
+// Command applies a command. Bad arguments and crashes end the test.
+func (h *Host) Command(name string, arguments ...any) Outcome {
+	h.t.Helper()
+	return h.call(guest.Input{Kind: guest.InputCommand}, name, arguments)
+}
+
+// Query runs a query. Bad arguments and crashes end the test.
+func (h *Host) Query(name string, arguments ...any) Outcome {
+	h.t.Helper()
+	return h.call(guest.Input{Kind: guest.InputQuery}, name, arguments)
+}
+
+func (h *Host) call(input guest.Input, name string, arguments []any) Outcome {
+	h.t.Helper()
+	isHook := input.Kind == guest.InputCreated || input.Kind == guest.InputUpgraded
+	parameters, answer, failure, err := guest.Signature(input.Kind, name)
+	if err != nil && isHook && len(arguments) == 0 {
+		answer, err = reflect.TypeFor[wit.None](), nil
+	}
+	if err == nil {
+		input.Bytes, err = marshal(parameters, arguments)
+	}
+	if err != nil {
+		h.t.Fatalf("%s: %v", name, err)
+	}
+	if !isHook {
+		input.Bytes = fmt.Appendf(nil, `{"%s":%s}`, name, input.Bytes)
+	}
+	json, err := h.Send(input)
+	if refusal, ok := err.(*guest.Refusal); ok && refusal.Code == guest.CodeFailure {
+		return Outcome{refusal.Message, true, h.t, name, answer, failure}
+	} else if err != nil {
+		h.t.Fatalf("%s: %v", name, err)
+	}
+	return Outcome{string(json), false, h.t, name, answer, failure}
+}
+
+func marshal(parameters []wit.Parameter, arguments []any) ([]byte, error) {
+	if len(arguments) != len(parameters) {
+		return nil, fmt.Errorf("expected %d arguments, found %d", len(parameters), len(arguments))
+	}
+	named := make([]wit.Argument, len(parameters))
+	for at, parameter := range parameters {
+		value, err := wit.Convert(arguments[at], parameter.Type)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", parameter.Name, err)
+		}
+		named[at] = wit.Argument{Name: parameter.Name, Value: value.Interface()}
+	}
+	return wit.MarshalArguments(named)
+}
+
+// Crash is a panic of the machine, or a call that a node would end with a trap.
+type Crash struct {
+	Reason, Stack string
+}
+
+func (c *Crash) Error() string { return "the machine crashed: " + c.Reason + "\n" + c.Stack }
+
+// Send gives the machine the bytes of an input, for tests of bad arguments and crashes. The host sets the index, the
+// time and the revision. An error is a [*guest.Refusal] or a [*Crash], and the input has been undone.
+func (h *Host) Send(input guest.Input) (answer []byte, err error) {
+	err = h.run(input, func(call *call, input guest.Input) error {
+		var refusal *guest.Refusal
+		if answer, refusal = guest.Handle(call, input); refusal != nil {
+			return refusal
+		}
+		limit("bytes of an answer", len(answer), valueBytesMax)
+		return nil
+	})
+	return answer, err
+}
+
+// Run calls a function as if it were a command, to fill or inspect tables.
+func (h *Host) Run(f func(ctx *guest.Context)) {
+	h.t.Helper()
+	err := h.run(guest.Input{}, func(call *call, input guest.Input) error {
+		f(guest.NewContext(call, input))
+		return nil
+	})
+	if err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// run runs one input, and undoes it if it fails.
+func (h *Host) run(input guest.Input, f func(*call, guest.Input) error) (err error) {
+	call := &call{state: &h.state, host: h, kind: input.Kind}
+	input.Revision = h.state.revision
+	if input.Kind != guest.InputQuery {
+		h.index++
+		input.Revision++
+	}
+	input.Index, input.TimeMs = h.index, h.timeMs
+	defer func() {
+		if reason := recover(); reason != nil {
+			err = &Crash{fmt.Sprint(reason), string(debug.Stack())}
+		}
+		call.finish(err == nil)
+	}()
+	return f(call, input)
+}
+
+// Time returns the log's clock.
+func (h *Host) Time() time.Time { return time.UnixMilli(int64(h.timeMs)).UTC() }
+
+// Advance moves the clock forward. Leases end on the way, each at its deadline.
+func (h *Host) Advance(by time.Duration) {
+	h.t.Helper()
+	if by < 0 {
+		h.t.Fatalf("the clock cannot go back by %v", -by)
+	}
+	until := h.timeMs + uint64(by.Milliseconds())
+	for id, ok := h.state.due(until); ok; id, ok = h.state.due(until) {
+		h.timeMs = max(h.timeMs, h.state.leases[id].deadlineMs)
+		h.endLease(id)
+	}
+	h.timeMs = until
+}
+
+// Grant starts a lease, as a client does.
+func (h *Host) Grant(ttl time.Duration) guest.Lease {
+	h.state.lastLease++
+	ms := uint64(ttl.Milliseconds())
+	h.state.leases[h.state.lastLease] = lease{ttlMs: ms, deadlineMs: h.timeMs + ms, ofClient: true}
+	return guest.Lease(h.state.lastLease)
+}
+
+// Renew gives a client's lease its full time again, and reports whether there is such a lease.
+func (h *Host) Renew(id guest.Lease) bool {
+	lease := h.state.leases[uint64(id)]
+	if lease.ofClient {
+		lease.deadlineMs = h.timeMs + lease.ttlMs
+		h.state.leases[uint64(id)] = lease
+	}
+	return lease.ofClient
+}
+
+// Revoke ends a client's lease, and reports whether there was such a lease.
+func (h *Host) Revoke(id guest.Lease) bool {
+	h.t.Helper()
+	ofClient := h.state.leases[uint64(id)].ofClient
+	if ofClient {
+		h.endLease(uint64(id))
+	}
+	return ofClient
+}
+
+func (h *Host) endLease(id uint64) {
+	h.t.Helper()
+	// The lease stays gone even if the machine's function crashes.
+	keys := (&call{state: &h.state}).removeLease(id)
+	if _, err := h.Send(guest.Input{Kind: guest.InputLeaseEnded, Lease: id, Keys: keys}); err != nil {
+		h.t.Fatalf("the end of lease %d: %v", id, err)
+	}
+}
+
+// Event is an event that the machine emitted.
+type Event[E any] struct {
+	Revision uint64
+	Key      string
+	Value    E
+}
+
+// Events returns all events so far. E is the type of guest.NewEvents.
+func Events[E any](h *Host) []Event[E] {
+	h.t.Helper()
+	events := make([]Event[E], len(h.state.events))
+	for at, event := range h.state.events {
+		events[at].Revision, events[at].Key = event.Revision, event.Key
+		if err := wit.Unmarshal(event.Value, &events[at].Value, wit.Strict); err != nil {
+			h.t.Fatalf("event %d: %v", at, err)
+		}
+	}
+	return events
+}
+
+// Outcome is the answer or the typed error of a function.
+type Outcome struct {
+	// JSON is the error if Failed is true, and otherwise the answer.
+	JSON   string
+	Failed bool
+
+	t               testing.TB
+	function        string
+	answer, failure reflect.Type
+}
+
+// Want ends the test unless the function gave this answer. Nil stands for no answer, and for an empty option.
+func (o Outcome) Want(answer any) {
+	o.t.Helper()
+	o.want(false, answer, o.answer)
+}
+
+// WantFailure ends the test unless the function refused with this error.
+func (o Outcome) WantFailure(failure any) {
+	o.t.Helper()
+	if o.failure == nil {
+		o.t.Fatalf("%s returns no error", o.function)
+	}
+	o.want(true, failure, o.failure)
+}
+
+func (o Outcome) want(failed bool, wanted any, t reflect.Type) {
+	o.t.Helper()
+	if wanted == nil && t == reflect.TypeFor[wit.None]() {
+		wanted = wit.None{}
+	}
+	var json []byte
+	value, err := wit.Convert(wanted, t)
+	if err == nil {
+		json, err = wit.Append(nil, "value", value)
+	}
+	if err != nil {
+		o.t.Fatalf("%s: the wanted value is invalid: %v", o.function, err)
+	}
+	if want := (Outcome{JSON: string(json), Failed: failed}); o.String() != want.String() {
+		o.t.Fatalf("%s: got %v, want %v", o.function, o, want)
+	}
+}
+
+// Answer reads the answer into the variable that target points to. It ends the test if the function refused.
+func (o Outcome) Answer(target any) {
+	o.t.Helper()
+	if o.Failed {
+		o.t.Fatalf("%s: got %v, want an answer", o.function, o)
+	}
+	if err := wit.Unmarshal([]byte(o.JSON), target, wit.Strict); err != nil {
+		o.t.Fatalf("%s: %v", o.function, err)
+	}
+}
+
+func (o Outcome) String() string {
+	if o.Failed {
+		return "the error " + o.JSON
+	}
+	return "the answer " + o.JSON
+}

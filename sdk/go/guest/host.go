@@ -1,0 +1,211 @@
+package guest
+
+// This file is for the bindings of a project and for the test host. Machines do not use it.
+
+import (
+	"errors"
+	"reflect"
+	"strconv"
+	"strings"
+
+	"statehouse.invalid/sdk/wit"
+)
+
+// Host has the imports of machine.wit that the library uses.
+type Host interface {
+	Get(key []byte) (value []byte, ok bool)
+	Set(key, value []byte)
+	Delete(key []byte)
+	Scan(start, end []byte, limit uint32, backward bool) []Pair
+	Emit(key, value []byte)
+	Grant(ttlMs uint64) (lease uint64, ok bool)
+	Revoke(lease uint64) bool
+	Attach(lease uint64, key []byte) bool
+	Detach(key []byte)
+	Remaining(lease uint64) (ms uint64, ok bool)
+	User() (name string, ok bool)
+	Log(message string)
+}
+
+// Pair is a key and a value of the host's store.
+type Pair struct {
+	Key, Value []byte
+}
+
+// InputKind says why the host calls the machine.
+type InputKind uint8
+
+// The kinds of inputs.
+const (
+	InputCommand InputKind = iota
+	InputQuery
+	InputCreated
+	InputUpgraded
+	InputLeaseEnded
+)
+
+// Input is one call of the machine by the host.
+type Input struct {
+	Kind                    InputKind
+	Index, TimeMs, Revision uint64
+	// Bytes is the command, the query, or the arguments of a hook.
+	Bytes []byte
+	// Previous is the module that an upgrade replaces.
+	Previous string
+	// Lease has ended, with these Keys.
+	Lease uint64
+	Keys  [][]byte
+}
+
+// The codes of refusals.
+const (
+	// CodeFailure is a function's typed error. The message is its JSON.
+	CodeFailure = 1
+	// CodeInvalid is an unknown function or bad arguments. The message is text.
+	CodeInvalid = 2
+)
+
+// messageBytesMax is the host's limit on the message of a refusal.
+const messageBytesMax = 4 << 10
+
+// describeQuery asks for the machine's interface.
+const describeQuery = `{"$describe":{}}`
+
+// Refusal tells the host to undo an input.
+type Refusal struct {
+	Code    uint32
+	Message string
+}
+
+func (r *Refusal) Error() string {
+	return "refused with code " + strconv.Itoa(int(r.Code)) + ": " + r.Message
+}
+
+func invalid(message string) *Refusal {
+	if len(message) > messageBytesMax {
+		message = strings.ToValidUTF8(message[:messageBytesMax-3], "") + "..."
+	}
+	return &Refusal{CodeInvalid, message}
+}
+
+// NewContext returns the context of an input.
+func NewContext(host Host, input Input) *Context { return &Context{View{host: host, input: input}} }
+
+// Handle runs the function that an input asks for.
+func Handle(host Host, input Input) (answer []byte, refusal *Refusal) {
+	ctx := NewContext(host, input)
+	switch input.Kind {
+	case InputCreated:
+		return callHook(ctx, "init")
+	case InputUpgraded:
+		return callHook(ctx, "upgrade")
+	case InputLeaseEnded:
+		keys := make([]string, len(input.Keys))
+		for at, key := range input.Keys {
+			keys[at] = string(key)
+		}
+		for _, f := range machine.leaseEnds {
+			f(ctx, Lease(input.Lease), keys)
+		}
+		return nil, nil
+	case InputQuery:
+		if string(input.Bytes) != describeQuery {
+			return dispatch(ctx, roleQuery)
+		}
+		text, err := Describe()
+		if err != nil {
+			return nil, invalid(err.Error())
+		}
+		return []byte(text), nil
+	default:
+		return dispatch(ctx, roleCommand)
+	}
+}
+
+func dispatch(ctx *Context, role role) ([]byte, *Refusal) {
+	name, arguments, ok := wit.SplitCall(ctx.input.Bytes)
+	if !ok {
+		return nil, invalid("a " + string(role) + ` is JSON of the form {"NAME":{ARGUMENTS}}; ` + known(role))
+	}
+	f := find(role, name)
+	if f == nil {
+		return nil, invalid(unknown(role, name))
+	}
+	return f.call(ctx, arguments)
+}
+
+func unknown(role role, name string) string {
+	return "unknown " + string(role) + " " + strconv.Quote(name[:min(len(name), 60)]) + "; " + known(role)
+}
+
+func known(role role) string {
+	var names []string
+	for _, f := range machine.functions {
+		if f.role == role {
+			names = append(names, f.Name)
+		}
+	}
+	if len(names) == 0 {
+		return "the machine has no " + string(role)
+	}
+	return "the machine has: " + strings.Join(names, ", ")
+}
+
+func callHook(ctx *Context, name string) ([]byte, *Refusal) {
+	arguments := ctx.input.Bytes
+	if len(arguments) == 0 {
+		arguments = []byte("{}")
+	}
+	if f := find(roleHook, name); f != nil {
+		return f.call(ctx, arguments)
+	}
+	if _, err := must(wit.NewParameters(nil)).Unmarshal(arguments); err != nil {
+		return nil, invalid("the machine has no hook " + name + ", so it takes no arguments: " + err.Error())
+	}
+	return []byte("null"), nil
+}
+
+func (f *function) call(ctx *Context, arguments []byte) ([]byte, *Refusal) {
+	if err := f.prepare(); err != nil {
+		panic(err.Error())
+	}
+	values, err := f.Parameters.Unmarshal(arguments)
+	if err != nil {
+		return nil, invalid(err.Error())
+	}
+	first := reflect.ValueOf(ctx)
+	if f.role == roleQuery {
+		first = reflect.ValueOf(&ctx.View)
+	}
+	results := f.handler.Call(append([]reflect.Value{first}, values...))
+	if f.Error != nil && !results[len(results)-1].IsNil() {
+		json := must(wit.Append(nil, "error", results[len(results)-1].Elem()))
+		if len(json) > messageBytesMax {
+			panic("the error of " + f.Name + " has " + strconv.Itoa(len(json)) + " bytes of JSON, and the limit is " +
+				strconv.Itoa(messageBytesMax) + ": return less")
+		}
+		return nil, &Refusal{CodeFailure, string(json)}
+	}
+	if !f.hasAnswer {
+		return []byte("null"), nil
+	}
+	return must(wit.Append(nil, "answer", results[0])), nil
+}
+
+// Signature returns the parameters, the answer's type and the error's type of the function that an input calls. The
+// name is that of a command or query, or init or upgrade.
+func Signature(kind InputKind, name string) (parameters []wit.Parameter, answer, failure reflect.Type, err error) {
+	role := roleHook
+	switch kind {
+	case InputCommand:
+		role = roleCommand
+	case InputQuery:
+		role = roleQuery
+	}
+	f := find(role, name)
+	if f == nil {
+		return nil, nil, nil, errors.New(unknown(role, name))
+	}
+	err = f.prepare()
+	return f.parameters, f.Answer, f.Error, err
+}

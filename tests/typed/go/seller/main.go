@@ -1,0 +1,63 @@
+// Seller tries to buy every seat, and prints the sales that it watched.
+//
+//	seller ADDRESSES MACHINE CUSTOMER SEATS
+package main
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"os"
+	"strconv"
+	"strings"
+
+	"statehouse.invalid/sdk/client"
+	"statehouse.invalid/sdk/machines/seats"
+)
+
+func main() {
+	if len(os.Args) != 5 {
+		log.Fatal("usage: seller ADDRESSES MACHINE CUSTOMER SEATS")
+	}
+	ctx, customer := context.Background(), os.Args[3]
+	count := must(strconv.Atoi(os.Args[4]))
+	hall := must(seats.New(client.Config{Addresses: strings.Split(os.Args[1], ","), Machine: os.Args[2]}))
+	defer hall.Close()
+
+	watcher := must(hall.Watch(ctx, client.WatchOptions{From: 1}))
+	watched := make(chan [][]any)
+	go func() {
+		sales := [][]any{}
+		for len(sales) < count {
+			if sold := must(watcher.Next()).Value.Sold; sold != nil {
+				sales = append(sales, []any{sold.Seat, sold.Customer})
+			}
+		}
+		watched <- sales
+	}()
+	fmt.Println("ready")
+	bufio.NewScanner(os.Stdin).Scan()
+
+	for _, seat := range rand.New(rand.NewChaCha8(sha256.Sum256([]byte(customer)))).Perm(count) {
+		_, err := hall.Buy(ctx, uint32(seat+1), customer)
+		var refusal *client.Refusal[seats.Failure]
+		if err == nil {
+			fmt.Println("won", seat+1)
+		} else if !errors.As(err, &refusal) || refusal.Value.Taken == nil {
+			log.Fatal(err)
+		}
+	}
+	fmt.Printf("events %s\n", must(json.Marshal(<-watched)))
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return value
+}
