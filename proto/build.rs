@@ -55,7 +55,7 @@ fn main() -> Done {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     set_rocksdb_run_path();
     statehouse(&out)?;
-    etcd(&out.join("etcd"))
+    if cfg!(feature = "server") { etcd(&out.join("etcd")) } else { Ok(()) }
 }
 
 /// Lets the programs find a prebuilt RocksDB library (see `.ci/rocksdb`) without `LD_LIBRARY_PATH`.
@@ -74,7 +74,7 @@ fn statehouse(out: &Path) -> Done {
     // Payloads are slices of the network buffer that they arrived in: they reach the log without a copy.
     let mut generator = tonic_prost_build::configure().bytes(".").btree_map(".statehouse.backup");
     for message in SHARED {
-        let (wire, own) = (format!(".statehouse.v1.{message}"), format!("crate::node::request::{message}"));
+        let (wire, own) = (format!(".statehouse.v1.{message}"), format!("crate::node::types::{message}"));
         generator = generator.extern_path(wire, own);
     }
     for (message, own) in OF_ACCESS {

@@ -39,6 +39,10 @@
 //! This node has no sockets. [`api::Server`] serves a node over the network, as the program `statehouse`
 //! does; see the example in [`client`].
 //!
+//! # Features
+//! `server`, on by default, contains nodes and the command line. A program that only uses [`Client`] sets
+//! `default-features = false`, and then compiles neither RocksDB nor wasmtime.
+//!
 //! # Layout
 //! Dependencies point one way; `tests/tidy/rules.rs` lists the allowed ones.
 //! - `id`, `error`, `time`, `channel`, `priority`, `fd_limit`: identifiers, errors, clocks, channels between
@@ -62,45 +66,88 @@
 //! - `config`, `proto`, `api`, `client`: settings, protobuf messages, the network services and their client
 //! - `cli`: the command line, one file for each command
 
+// The modules that a client shares with nodes have items that only nodes use.
+#![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
+
 pub mod access;
 mod address;
-pub mod api;
-pub mod backup;
-pub mod bbolt;
-pub mod catalog;
-pub mod channel;
-pub mod cli;
 pub mod client;
-pub mod config;
 pub mod error;
-mod fd_limit;
 pub mod id;
-mod interface;
-mod json;
 #[path = "../embedded/kv/mod.rs"]
 pub mod kv;
-mod limit;
 pub mod machine;
-mod native_kv;
-pub mod net;
-pub mod node;
-mod priority;
 pub mod proto;
-pub mod raft;
-pub mod storage;
 mod thread_safe;
 pub mod time;
 pub mod tls;
 pub mod trace;
+
+#[cfg(feature = "server")]
+pub mod api;
+#[cfg(feature = "server")]
+pub mod backup;
+#[cfg(feature = "server")]
+pub mod bbolt;
+#[cfg(feature = "server")]
+pub mod catalog;
+#[cfg(feature = "server")]
+pub mod channel;
+#[cfg(feature = "server")]
+pub mod cli;
+#[cfg(feature = "server")]
+pub mod config;
+#[cfg(feature = "server")]
+mod fd_limit;
+#[cfg(feature = "server")]
+mod interface;
+#[cfg(feature = "server")]
+mod json;
+#[cfg(feature = "server")]
+mod limit;
+#[cfg(feature = "server")]
+mod native_kv;
+#[cfg(feature = "server")]
+pub mod net;
+#[cfg(feature = "server")]
+pub mod node;
+#[cfg(feature = "server")]
+mod priority;
+#[cfg(feature = "server")]
+pub mod raft;
+#[cfg(feature = "server")]
+pub mod storage;
+#[cfg(feature = "server")]
 pub mod trial;
+#[cfg(feature = "server")]
 mod wakeup;
+#[cfg(feature = "server")]
 pub mod wasm;
+#[cfg(feature = "server")]
 pub mod watch;
 
+// Of these three modules, a client needs only the types of requests and responses.
+#[cfg(not(feature = "server"))]
+mod backup {
+    pub mod messages;
+}
+/// The requests and responses of a node. The node itself needs the feature `server`.
+#[cfg(not(feature = "server"))]
+pub mod node {
+    mod divergence;
+    pub mod types;
+}
+#[cfg(not(feature = "server"))]
+mod watch {
+    mod filter;
+    pub use self::filter::{KeySpan, Selection};
+}
+
 // The former names of modules, for programs that use them.
+#[cfg(feature = "server")]
 #[doc(hidden)]
 pub use crate::channel as inbox;
 
 pub use client::Client;
-pub use node::Node;
-pub use node::config::NodeConfig;
+#[cfg(feature = "server")]
+pub use node::{Node, config::NodeConfig};

@@ -12,6 +12,7 @@
 //! - `password`: hashes passwords; `token`: signs tokens
 
 mod keys;
+#[cfg(feature = "server")]
 mod password;
 mod record;
 mod rules;
@@ -21,6 +22,7 @@ mod token;
 mod tests;
 
 pub use self::keys::{End, Keys};
+#[cfg(feature = "server")]
 pub use self::password::{
     PASSWORD_BYTES_MAX, PASSWORD_CHARS_MIN, check_password, hash_password, is_password,
 };

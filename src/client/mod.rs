@@ -47,6 +47,7 @@
 //! # }
 //! ```
 
+#[cfg(feature = "server")]
 mod backups;
 mod credentials;
 mod leader_cache;

@@ -5,6 +5,7 @@
 //! services, `client` calls them.
 
 pub mod convert;
+#[cfg(feature = "server")]
 pub mod etcd;
 mod explain;
 mod members;

@@ -11,6 +11,7 @@
 //! - `verifier`: checks the other end's certificate; `revocation`: revocation lists
 //! - `auto`: makes the certificates of a cluster; `reason`: describes errors of the TLS library
 
+#[cfg(feature = "server")]
 mod auto;
 mod client;
 mod contents;
@@ -29,6 +30,7 @@ mod tests;
 
 use std::path::PathBuf;
 
+#[cfg(feature = "server")]
 pub use self::auto::AutoTls;
 pub use self::client::{ClientStream, Rejection, TlsClient, server_name};
 pub(crate) use self::files::{KEY_AS_PATH, is_key_text};
