@@ -90,6 +90,19 @@ impl Error {
         let error = WITH_MESSAGE.into_iter().find(|error| is_kind(error(String::new()).kind()))?;
         Some(error(message.to_owned()))
     }
+
+    /// Whether a command that ended with this error may have been applied. Otherwise it certainly was not.
+    pub fn may_have_been_applied(&self) -> bool {
+        matches!(
+            self,
+            Error::Unknown(_)
+                | Error::DeadlineExceeded(_)
+                | Error::SessionExpired(_)
+                | Error::NumberPassed(_)
+                | Error::Damaged(_)
+                | Error::Fault(_)
+        )
+    }
 }
 
 /// The error type of the library. Each variant calls for a different reaction of the caller.

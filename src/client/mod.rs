@@ -6,6 +6,9 @@
 //! retried, and ends with [`Error::Unknown`], unless it belongs to a [`Session`], which makes retries safe.
 //! Reads are retried in both cases.
 //!
+//! [`Client::kv`] returns a handle for a key-value machine, and [`Client::auto_session`] sends commands to
+//! any machine exactly once.
+//!
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -50,10 +53,12 @@
 #[cfg(feature = "server")]
 mod backups;
 mod credentials;
+mod kv;
 mod leader_cache;
 mod lease_keep_alive;
 mod leases;
 mod members;
+mod patient;
 mod peer;
 mod session;
 mod stream;
@@ -73,11 +78,13 @@ use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
 use self::credentials::{Connection, Credentials};
+pub use self::kv::{Kv, KvPages, KvWatch, LockGuard};
+pub(crate) use self::kv::{KvError, LOCK_TTL_MS, LockTicket, revision_of, span};
 use self::leader_cache::Leaders;
 pub use self::lease_keep_alive::KeptLease;
 pub use self::leases::{KeepAliveAnswers, KeepAliveSender};
 pub(crate) use self::peer::{Dialer, Peer};
-pub use self::session::{Session, SessionOptions};
+pub use self::session::{AutoSession, Session, SessionOptions};
 pub use self::stream::{ApplyAnswers, ApplySender, QueryAnswers, QuerySender};
 pub use self::watch::ClientWatch;
 use crate::error::Error;

@@ -1,7 +1,8 @@
 //! Exactly-once commands: a [`Session`] sends each command until it is answered, and the machine applies it
 //! once. The underlying calls are for programs that number their commands themselves.
 
-mod retry;
+mod auto;
+pub(super) mod retry;
 mod sequence;
 
 use std::fmt;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
+pub use self::auto::AutoSession;
 use super::{Client, RetryPolicy};
 use crate::client::session::retry::Retry;
 use crate::client::session::sequence::Numbers;
@@ -24,6 +26,9 @@ use crate::proto::v1::sessions_client::SessionsClient;
 
 /// Renewals of a session within one time to live.
 const RENEWALS: u32 = 3;
+
+/// An outcome, with the reason if the host ended the command.
+type Explained = (Applied, Option<String>);
 
 /// Options of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,9 +147,18 @@ impl Client {
     /// sessions as it may; `Unavailable` if no node opened it within `patience`. Must be called within a
     /// tokio runtime.
     pub async fn session(&self, machine: &str, options: SessionOptions) -> Result<Session, Error> {
+        self.session_within(machine, options, options.patience).await
+    }
+
+    /// Opens a session within `patience`.
+    async fn session_within(
+        &self,
+        machine: &str,
+        options: SessionOptions,
+        patience: Duration,
+    ) -> Result<Session, Error> {
         let client = if self.leaders.is_some() { self.clone() } else { self.clone().with_leader_hints() };
-        let (what, mut tries) =
-            (format!("opening a session of {machine:?}"), Retry::within(options.patience));
+        let (what, mut tries) = (format!("opening a session of {machine:?}"), Retry::within(patience));
         let opened = loop {
             let opening = client.clone().with_timeout(tries.next());
             match opening.open_session(machine, options.ttl).await {
@@ -193,8 +207,13 @@ impl Session {
         command: impl Into<Bytes>,
         patience: Duration,
     ) -> Result<Applied, Error> {
-        let (inner, command, mut tries) = (&self.inner, command.into(), Retry::within(patience));
-        let number = tokio::time::timeout(patience, inner.numbers.next()).await;
+        Ok(self.apply_retrying(command.into(), &mut Retry::within(patience)).await?.0)
+    }
+
+    /// Sends a command for as long as `tries` allows.
+    async fn apply_retrying(&self, command: Bytes, tries: &mut Retry) -> Result<Explained, Error> {
+        let (inner, patience) = (&self.inner, tries.patience());
+        let number = tokio::time::timeout(tries.left(), inner.numbers.next()).await;
         let number = number.map_err(|_| inner.no_room(patience))?.map_err(|_| inner.ended())?;
         let what = format!("command {} of session {}", number.number, inner.id);
         loop {
@@ -255,10 +274,10 @@ impl fmt::Debug for Session {
 
 impl Inner {
     /// Sends a command once, and acknowledges the outcomes that have arrived by now.
-    async fn send(&self, number: u64, command: Bytes, patience: Duration) -> Result<Applied, Error> {
+    async fn send(&self, number: u64, command: Bytes, patience: Duration) -> Result<Explained, Error> {
         let numbered = SequenceInfo { session: self.id, number, acknowledged: self.numbers.acknowledged() };
         let client = self.client.clone().with_timeout(patience);
-        let sent = client.apply_numbered(&self.machine, command, numbered).await;
+        let sent = client.apply_explained(&self.machine, command, Some(numbered)).await;
         if matches!(sent, Err(Error::SessionExpired(_))) {
             self.numbers.end();
         }

@@ -24,6 +24,7 @@ mod imported;
 mod interfaces;
 mod kept;
 mod killed;
+mod kv_handle;
 mod languages;
 mod large;
 mod leases;

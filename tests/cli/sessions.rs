@@ -118,13 +118,13 @@ fn a_session_that_has_ended_is_an_error_of_its_own_and_nothing_is_applied_again(
 }
 
 /// A TCP proxy between clients and a node, which can drop the node's answers.
-struct Between {
-    address: String,
+pub struct Between {
+    pub address: String,
     mute: Arc<AtomicBool>,
 }
 
 impl Between {
-    fn start(node: &str) -> Between {
+    pub fn start(node: &str) -> Between {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
         let (node, mute) = (node.to_owned(), Arc::new(AtomicBool::new(false)));
@@ -142,7 +142,7 @@ impl Between {
         Between { address, mute }
     }
 
-    fn mute(&self, mute: bool) {
+    pub fn mute(&self, mute: bool) {
         self.mute.store(mute, Ordering::SeqCst);
     }
 }

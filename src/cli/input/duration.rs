@@ -28,7 +28,7 @@ pub fn lease_ttl_ms(text: &str) -> Result<u64, String> {
 /// suffice to renew the lock.
 pub fn lock_ttl_ms(text: &str) -> Result<u64, String> {
     match milliseconds(text)? {
-        ms if (500..=86_400_000).contains(&ms) => Ok(ms),
+        ms if crate::client::LOCK_TTL_MS.contains(&ms) => Ok(ms),
         _ => Err(format!("a time to live of {text} for a lock: it may be 500ms to 1d")),
     }
 }

@@ -9,13 +9,12 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use super::parts::Parts;
-use super::{progress, revision_of, span};
+use super::{describe, progress};
 use crate::cli::input::export_lines::{HEADER_FIELD, trailer};
 use crate::cli::{Global, lease_id, output};
+use crate::client::{Kv, KvPages, span};
 use crate::json::bytes_json;
 use crate::kv::messages::{KeyValue, RangeRequest};
-use crate::node::types::Consistency;
 
 pub const HELP: &str = r#"Prints a line such as {"key":"colour","value":"green"} for each key, in key order.
 Bytes that are not UTF-8 are written as {"hex":"00ff"}. `kv import` reads these lines.
@@ -42,42 +41,33 @@ impl KvExport {
     pub async fn run(self, global: &Global, machine: &str) -> anyhow::Result<()> {
         let (key, range_end) = span(self.prefix.unwrap_or_default().into_vec(), true);
         let revision = self.rev.unwrap_or_default();
-        let mut rest = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
+        let range = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
         // Before anything can fail: an empty output would import as an empty store.
         if !self.no_trailer {
             output::json(&json!({ HEADER_FIELD: "kv" }))?;
         }
-        let client = global.client()?;
-        let mut parts = Parts::of(&client, machine);
-        let (mut page, min_index) = parts.page(&rest, i64::MAX, Consistency::Linearizable).await?;
-        if self.rev.is_none() {
-            rest.revision = revision_of(page.header.as_ref());
-            rest.live_only = true;
-        }
+        let mut pages = KvPages::new(&Kv::without_retries(&global.client()?, machine), range);
+        let mut page = pages.read().await.map_err(describe)?;
         // On a terminal, progress would be drawn between the keys.
         let progress =
             if std::io::stdout().is_terminal() { ProgressBar::hidden() } else { progress("exported")? };
         let mut keys = 0;
-        while let Some(last) = page.kvs.last() {
-            output::line(page.kvs.iter().map(line).collect::<Vec<_>>().join("\n"))?;
-            keys += page.kvs.len() as u64;
+        while let Some(pairs) = page {
+            output::line(pairs.iter().map(line).collect::<Vec<_>>().join("\n"))?;
+            keys += pairs.len() as u64;
             progress.set_position(keys);
-            if !page.more {
-                break;
-            }
-            rest.key = [&last.key[..], &[0]].concat();
-            let next = parts.page(&rest, i64::MAX, Consistency::Local { min_index }).await;
-            (page, _) =
+            let next = pages.read().await.map_err(describe);
+            page =
                 next.with_context(|| format!("the export is incomplete after {keys} keys (run it again)"))?;
         }
         drop(progress);
-        let trailer = trailer(keys, rest.revision.unsigned_abs());
+        let trailer = trailer(keys, pages.revision().unsigned_abs());
         if !self.no_trailer {
             output::json(&trailer)?;
         }
         match global.json {
             true => output::tell(trailer),
-            false => output::tell(format_args!("keys exported at revision {}: {keys}", rest.revision)),
+            false => output::tell(format_args!("keys exported at revision {}: {keys}", pages.revision())),
         }
         Ok(())
     }

@@ -3,7 +3,6 @@
 mod export;
 mod import;
 mod lock;
-mod parts;
 mod txn;
 
 use std::ffi::OsString;
@@ -12,18 +11,18 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use crate::json::bytes_json;
 use crate::kv::Call;
 use crate::kv::messages::{
-    CompactionRequest, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader,
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, RangeRequest,
+    RangeResponse,
 };
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
-use self::parts::Parts;
 use super::query::Freshness;
 use super::{AlreadyPrinted, Global, duration, lease_id, output, payload};
 use crate::cli::ExitCode;
-use crate::machine::outcome::Outcome;
-use crate::node::types::Applied;
+use crate::client::{self, KvError, revision_of, span};
 
 /// Use a machine of the module `builtin:kv`: a key-value store with revisions, like etcd
 #[derive(Debug, Args)]
@@ -181,23 +180,21 @@ impl Store<'_> {
         }
     }
 
-    /// Sends a request through the log.
-    async fn apply<C: Call>(&self, request: &C) -> anyhow::Result<C::Answer> {
-        let applied = self.global.client()?.apply(&self.machine, request.to_envelope()).await?;
-        self.answer::<C>(&applied)
+    fn kv(&self) -> anyhow::Result<client::Kv> {
+        Ok(client::Kv::without_retries(&self.global.client()?, &self.machine))
     }
 
-    fn answer<C: Call>(&self, applied: &Applied) -> anyhow::Result<C::Answer> {
-        self.check(&applied.outcome, || {
-            output::outcome(&applied.outcome, (applied.index, applied.revision), true, false)
-        })?;
-        Ok(C::answer(output::answer(&applied.outcome)?)?)
+    /// Sends a request through the log.
+    async fn apply<C: Call>(&self, request: &C) -> anyhow::Result<C::Answer> {
+        self.checked(self.kv()?.apply(request).await)
     }
 
     /// With `--json`, prints a refusal as data, like `apply` and `query`.
-    fn check(&self, outcome: &Outcome, show: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let refused = !matches!(outcome, Outcome::Ok(_));
-        if self.global.json && refused { show() } else { Ok(()) }
+    fn checked<T>(&self, answer: Result<T, KvError>) -> anyhow::Result<T> {
+        if let (true, Err(KvError::Refused(applied))) = (self.global.json, &answer) {
+            output::outcome(&applied.outcome, (applied.index, applied.revision), true, false)?;
+        }
+        answer.map_err(describe)
     }
 
     async fn put(&self, put: Put) -> anyhow::Result<()> {
@@ -222,16 +219,10 @@ impl Store<'_> {
     async fn delete(&self, key: Vec<u8>, prefix: bool) -> anyhow::Result<()> {
         let (key, range_end) = span(key, prefix);
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        let client = self.global.client()?;
-        let applied = client.apply(&self.machine, request.to_envelope()).await?;
-        let (answer, parts) = match prefix && parts::asks_for_parts(&applied.outcome) {
-            true => {
-                if !self.global.json {
-                    output::tell("too many keys for one command: deleting in parts, each of them atomic");
-                }
-                Parts::of(&client, &self.machine).delete(request).await?
-            }
-            false => (self.answer::<DeleteRangeRequest>(&applied)?, 1),
+        let kv = self.kv()?;
+        let (answer, parts) = match kv.apply(&request).await {
+            Err(why) if prefix && why.asks_for_parts() => self.delete_in_parts(&kv, request).await?,
+            answer => (self.checked(answer)?, 1),
         };
         let revision = revision_of(answer.header.as_ref());
         if self.global.json {
@@ -244,6 +235,26 @@ impl Store<'_> {
             output::line(answer.deleted)?;
         }
         Ok(())
+    }
+
+    /// Deletes a range with several commands, and shows the progress. Also returns the number of parts.
+    async fn delete_in_parts(
+        &self,
+        kv: &client::Kv,
+        request: DeleteRangeRequest,
+    ) -> anyhow::Result<(DeleteRangeResponse, u64)> {
+        if !self.global.json {
+            output::tell("too many keys for one command: deleting in parts, each of them atomic");
+        }
+        let (progress, mut parts) = (progress("deleted")?, 0);
+        let count = |keys| {
+            parts += 1;
+            progress.inc(keys);
+        };
+        let whole = kv.delete_in_parts(request, count).await.map_err(describe).with_context(|| {
+            format!("stopped after deleting {} keys (repeat the command for the rest)", progress.position())
+        })?;
+        Ok((whole, parts))
     }
 
     async fn get(&self, get: Get) -> anyhow::Result<()> {
@@ -259,15 +270,12 @@ impl Store<'_> {
             count_only: get.count,
             ..RangeRequest::default()
         };
-        let client = self.global.client()?;
-        let answered = client.query(&self.machine, request.to_envelope(), consistency).await?;
-        let outcome = answered.outcome.into();
-        let found = if get.prefix && parts::asks_for_parts(&outcome) {
-            Parts::of(&client, &self.machine).range(request, consistency).await?
-        } else {
-            let at = (answered.index, answered.revision);
-            self.check(&outcome, || output::outcome(&outcome, at, true, false))?;
-            RangeRequest::answer(output::answer(&outcome)?)?
+        let kv = self.kv()?.with_consistency(consistency);
+        let found = match kv.query(&request, consistency).await {
+            Err(why) if get.prefix && why.asks_for_parts() => {
+                kv.range_in_pages(request).await.map_err(describe)?
+            }
+            answer => self.checked(answer)?.0,
         };
         if get.count {
             let (revision, count) = (revision_of(found.header.as_ref()), found.count);
@@ -294,6 +302,14 @@ impl Store<'_> {
     }
 }
 
+/// Converts a failure to the error that the command prints.
+fn describe(error: KvError) -> anyhow::Error {
+    match error {
+        KvError::Failed(error) => error.into(),
+        KvError::Refused(applied) => output::answer(&applied.outcome).expect_err("a refusal has no answer"),
+    }
+}
+
 fn show_lines(found: &RangeResponse, keys_only: bool) -> anyhow::Result<()> {
     for pair in &found.kvs {
         let key = output::printable(&pair.key);
@@ -315,10 +331,6 @@ fn show_lines(found: &RangeResponse, keys_only: bool) -> anyhow::Result<()> {
 fn progress(verb: &'static str) -> anyhow::Result<ProgressBar> {
     let style = ProgressStyle::with_template("{spinner} {elapsed} {human_pos} keys {msg}")?;
     Ok(ProgressBar::new_spinner().with_style(style).with_message(verb).with_finish(ProgressFinish::AndClear))
-}
-
-fn revision_of(header: Option<&ResponseHeader>) -> i64 {
-    header.map(|header| header.revision).unwrap_or_default()
 }
 
 fn pair_json(pair: &KeyValue) -> Value {
@@ -347,36 +359,4 @@ fn range_json(found: &RangeResponse, keys_only: bool) -> Value {
         "more": found.more,
         "kvs": found.kvs.iter().map(pair).collect::<Vec<_>>(),
     })
-}
-
-/// Returns the key and the end of a range: a single key with an empty end, or all keys with a prefix.
-fn span(key: impl Into<Vec<u8>>, prefix: bool) -> (Vec<u8>, Vec<u8>) {
-    let key = key.into();
-    if !prefix {
-        return (key, Vec::new());
-    }
-    let mut end = key.clone();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            break;
-        }
-    }
-    // Two empty values would be a missing key. In etcd, one zero byte is the first key, or no end.
-    let or_zero = |bytes: Vec<u8>| if bytes.is_empty() { vec![0] } else { bytes };
-    (or_zero(key), or_zero(end))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_prefix_ends_before_the_first_key_without_it() {
-        assert_eq!(span("ab", false), (b"ab".to_vec(), vec![]));
-        assert_eq!(span("ab", true), (b"ab".to_vec(), b"ac".to_vec()));
-        assert_eq!(span([b'a', 0xff], true), (vec![b'a', 0xff], b"b".to_vec()));
-        assert_eq!(span([0xff, 0xff], true), (vec![0xff, 0xff], vec![0]));
-        assert_eq!(span("", true), (vec![0], vec![0]));
-    }
 }

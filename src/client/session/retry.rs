@@ -53,6 +53,16 @@ impl Retry {
         Retry { clock: Clock::start(), patience, failed: 0, doubt: None }
     }
 
+    /// The time limit of all attempts together.
+    pub fn patience(&self) -> Duration {
+        self.patience
+    }
+
+    /// Whether a failed attempt may have been carried out.
+    pub fn is_in_doubt(&self) -> bool {
+        self.doubt.is_some()
+    }
+
     /// The remaining time.
     pub fn left(&self) -> Duration {
         self.patience.saturating_sub(Duration::from_nanos(self.clock.elapsed_ns()))
