@@ -1,0 +1,300 @@
+// The library for clients, in Node and in browsers. `statehouse client generate` adds a machine's functions.
+
+import { Signature, t as types } from "./codec.js";
+import { Connection, Problem, checkMs, jsonOf } from "./connection.js";
+import { CodecError, Refusal, StatehouseError } from "./errors.js";
+import { JsonObject, fromUtf8, parse, show } from "./json.js";
+import { Lease, remove } from "./lease.js";
+import { Sessions } from "./session.js";
+import { watch } from "./watch.js";
+
+export { CodecError, Lease, Refusal, Signature, StatehouseError };
+
+/** @import { AnyType, CaseOf, Fields, Names, RecordOf, Type, VariantOf } from "./codec.js" */
+/** @import { Answer, Request } from "./connection.js" */
+
+/**
+ * The TypeScript type of a type's values: `Infer<typeof Booking>`.
+ * @template S
+ * @typedef {import("./codec.js").Infer<S>} Infer
+ */
+
+/**
+ * The arguments of a signature.
+ * @template {{args: unknown}} S
+ * @typedef {Infer<S["args"]>} Args
+ */
+
+/** @typedef {import("./watch.js").WatchOptions} WatchOptions */
+
+/**
+ * @template E
+ * @typedef {import("./watch.js").Watched<E>} Watched
+ */
+
+/**
+ * @typedef {object} MachineOptions
+ * @property {string | undefined} [machine] The machine's name. A generated client has a default.
+ * @property {number | undefined} [sessionTtlMs] How long an unused session lives (60 seconds).
+ */
+
+/** @typedef {import("./connection.js").ConnectionOptions & MachineOptions} ClientOptions */
+
+/**
+ * @typedef {object} CallOptions
+ * @property {AbortSignal | undefined} [signal]
+ * @property {number | undefined} [timeoutMs] The limit of the call with all its attempts.
+ */
+
+/**
+ * With `idempotencyKey`, a command is applied once even if another process sends it again.
+ * @typedef {CallOptions & {idempotencyKey?: string | undefined}} CommandOptions
+ */
+
+/**
+ * A local query waits until its node has applied `minIndex`, such as the client's `lastIndex`.
+ * @typedef {CallOptions & {consistency?: "linearizable" | "lease" | "local" | undefined,
+ *   minIndex?: bigint | undefined}} QueryOptions
+ */
+
+/** How long `close` tries to end the session and the leases, which otherwise expire. */
+const CLOSE_TIMEOUT_MS = 2000;
+const TYPED_ERROR = 1;
+
+/**
+ * The types. In a client, every variant and enum also has the case `$unknown`, for a newer machine's cases.
+ * @type {Omit<typeof types, "variant" | "enum"> & {
+ *   variant<F extends Fields>(name: string, cases: F, description?: string):
+ *     Type<VariantOf<F> | {tag: "$unknown", name: string}, CaseOf<F>>,
+ *   enum<const N extends string>(name: string, cases: Names<N>, description?: string): Type<N | "$unknown">,
+ * }}
+ */
+export const t = types;
+
+/**
+ * Converts a refusal to the function's typed error, if it is one.
+ * @param {unknown} error
+ * @param {AnyType | undefined} type
+ */
+function typedError(error, type) {
+  if (!type || !(error instanceof Problem) || error.reason !== "REFUSED") return error;
+  if (Number(error.details["code"]) !== TYPED_ERROR) return error;
+  try {
+    const problem = parse(error.text, 1);
+    const data = type.read((problem instanceof JsonObject && problem.members.get("error")) ?? null, "answer");
+    return new Refusal(type.wit(), data, error.message, {
+      status: Number(error.status),
+      details: error.details,
+    });
+  } catch (cause) {
+    if (!(cause instanceof CodecError)) throw cause;
+    const message = `${error.message}, which is no ${type.wit()} (${cause.message}); generate the client again`;
+    return new Problem("REFUSED", message, false, { status: error.status, details: error.details, cause });
+  }
+}
+
+/**
+ * Calls one machine. It tries all nodes until a call's time is over, and applies each command exactly once.
+ * @template [E=undefined]
+ */
+export class Client {
+  #connection;
+  #sessions;
+  #path;
+  #event;
+  #lastIndex = 0n;
+  /** @type {Set<Lease>} */
+  #leases = new Set();
+  /** @type {Promise<unknown> | undefined} */
+  #closing;
+
+  /**
+   * Connects at the first call.
+   * @param {ClientOptions} options
+   * @param {Type<E, any>} [event] The type of the machine's events.
+   */
+  constructor(options, event) {
+    const { machine, sessionTtlMs = 60_000 } = options;
+    if (typeof machine !== "string" || !/^[a-z0-9][a-z0-9._-]*$/.test(machine)) {
+      throw new TypeError(`machine: ${show(machine)} is not a name of a-z, 0-9, "-", "_" and "."`);
+    }
+    this.#connection = new Connection(options);
+    this.#path = `/v1/machines/${machine}`;
+    this.#sessions = new Sessions(this.#connection, this.#path, checkMs(sessionTtlMs, "sessionTtlMs"));
+    this.#event = event;
+  }
+
+  /** The highest log index of any answer so far. */
+  get lastIndex() {
+    return this.#lastIndex;
+  }
+
+  /**
+   * @template {Fields} F
+   * @template R
+   * @param {Signature<F, R>} signature
+   * @param {RecordOf<F>} args
+   * @param {CommandOptions} [options]
+   * @returns {Promise<R>}
+   */
+  async sendCommand(signature, args, options = {}) {
+    const body = signature.args.encode(args, signature.name);
+    return decodeAnswer(
+      signature,
+      await this.#command(signature.name, body, options, signature.throws),
+      "unknown",
+    );
+  }
+
+  /**
+   * @template {Fields} F
+   * @template R
+   * @param {Signature<F, R>} signature
+   * @param {RecordOf<F>} args
+   * @param {QueryOptions} [options]
+   * @returns {Promise<R>}
+   */
+  async sendQuery(signature, args, options = {}) {
+    const body = signature.args.encode(args, signature.name);
+    return decodeAnswer(signature, await this.#query(signature.name, body, options, signature.throws), "no");
+  }
+
+  /**
+   * Sends a command to any machine, also one without types.
+   * @param {Uint8Array} command
+   * @param {CommandOptions} [options]
+   */
+  applyBytes(command, options = {}) {
+    return this.#command("-/apply", command, options);
+  }
+
+  /**
+   * Sends a query to any machine, also one without types.
+   * @param {Uint8Array} query
+   * @param {QueryOptions} [options]
+   */
+  queryBytes(query, options = {}) {
+    return this.#query("-/query", query, options);
+  }
+
+  /**
+   * Starts a watch: `for await (const { event } of await client.watch())`. It resumes at any node, without
+   * gaps or duplicates, until the loop ends, the signal aborts or the client is closed.
+   * @param {WatchOptions} [options]
+   * @returns {Promise<AsyncGenerator<Watched<E>, void, undefined>>}
+   */
+  watch(options = {}) {
+    return watch(this.#connection, this.#path, this.#event, options);
+  }
+
+  /**
+   * Grants a lease, and renews it in the background.
+   * @param {number} ttlMs
+   * @param {CallOptions} [options]
+   */
+  async grantLease(ttlMs, options = {}) {
+    const connection = this.#connection;
+    /** @type {Request} */
+    const request = {
+      method: "POST",
+      path: `${this.#path}/-/leases`,
+      body: `{"ttl-ms":"${checkMs(ttlMs, "ttlMs")}"}`,
+    };
+    // After a lost answer there may be a second lease, which expires by itself.
+    return await connection.call(options, (attempts) =>
+      connection.retry(attempts, async () => {
+        const sentAt = performance.now();
+        const { id } = jsonOf((await connection.send(attempts, request)).bytes);
+        attempts.signal.throwIfAborted();
+        const lease = new Lease(connection, this.#path, { id: BigInt(id), ttlMs, sentAt });
+        this.#leases.add(lease);
+        lease.signal.addEventListener("abort", () => this.#leases.delete(lease));
+        return lease;
+      }),
+    );
+  }
+
+  /** Cancels calls and watches, and ends the session and the leases. They expire if no node answers. */
+  async close() {
+    this.#connection.close();
+    const options = { timeoutMs: CLOSE_TIMEOUT_MS };
+    const request = this.#sessions.closeRequest();
+    this.#closing ??= Promise.allSettled([
+      request && remove(this.#connection, request, options),
+      ...Array.from(this.#leases, (lease) => lease.revoke(options)),
+    ]);
+    await this.#closing;
+  }
+
+  /**
+   * @param {string} name
+   * @param {string | Uint8Array} body
+   * @param {CommandOptions} options
+   * @param {AnyType} [throws]
+   */
+  async #command(name, body, options, throws) {
+    const connection = this.#connection;
+    const key = options.idempotencyKey;
+    if (key !== undefined && !(typeof key === "string" && /^[!-~]([ -~]{0,253}[!-~])?$/.test(key))) {
+      throw new TypeError(`idempotencyKey: ${show(key)} is not 1 to 255 printable ASCII characters`);
+    }
+    /** @type {Request} */
+    const request = { method: "POST", path: `${this.#path}/${name}`, body };
+    return await this.#call(options, throws, (attempts) => {
+      if (key === undefined) return this.#sessions.send(attempts, request);
+      const keyed = { ...request, headers: { "Idempotency-Key": key } };
+      return connection.retry(attempts, () => connection.send(attempts, keyed, true));
+    });
+  }
+
+  /**
+   * @param {string} name
+   * @param {string | Uint8Array} body
+   * @param {QueryOptions} options
+   * @param {AnyType} [throws]
+   */
+  #query(name, body, options, throws) {
+    const connection = this.#connection;
+    const query = new URLSearchParams();
+    if (options.consistency !== undefined) query.set("_consistency", options.consistency);
+    if (options.minIndex !== undefined) query.set("_min_index", String(options.minIndex));
+    /** @type {Request} */
+    const request = { method: "POST", path: `${this.#path}/${name}?${query}`.replace(/\?$/, ""), body };
+    return this.#call(options, throws, (attempts) =>
+      connection.retry(attempts, () => connection.send(attempts, request)),
+    );
+  }
+
+  /**
+   * @param {CallOptions} options
+   * @param {AnyType | undefined} throws
+   * @param {(attempts: import("./connection.js").Attempts) => Promise<Answer>} send
+   */
+  async #call(options, throws, send) {
+    const { headers, bytes } = await this.#connection.call(options, (attempts) =>
+      send(attempts).catch((error) => Promise.reject(typedError(error, throws))),
+    );
+    const index = BigInt(headers.get("Statehouse-Index") ?? 0);
+    if (index > this.#lastIndex) this.#lastIndex = index;
+    return bytes;
+  }
+}
+
+/**
+ * @template R
+ * @param {Signature<any, R>} signature
+ * @param {Uint8Array} bytes
+ * @param {"no" | "unknown"} applied
+ * @returns {R}
+ */
+function decodeAnswer({ name, returns }, bytes, applied) {
+  try {
+    return returns.decode(fromUtf8(bytes), "answer", `${name}: answer`);
+  } catch (cause) {
+    if (!(cause instanceof CodecError)) throw cause;
+    throw new StatehouseError("BAD_RESPONSE", `${cause.message}; generate the client again`, {
+      applied,
+      cause,
+    });
+  }
+}

@@ -1,0 +1,841 @@
+// Types as values: each one reads and writes its JSON, and knows its WIT. Machines and clients share them.
+
+import { CodecError, Refusal, within } from "./errors.js";
+import {
+  JsonNumber,
+  JsonObject,
+  formatF32,
+  fromBase64,
+  parse,
+  parseF32,
+  show,
+  toBinary,
+  toUtf8,
+} from "./json.js";
+
+/** @import { Json } from "./json.js" */
+
+/** @typedef {Type<any, any>} AnyType */
+/** @typedef {Record<string, AnyType>} Fields */
+
+/**
+ * The TypeScript type of a type's values: `Infer<typeof Booking>`.
+ * @template S
+ * @typedef {S extends Type<infer T, any> ? T : never} Infer
+ */
+
+/**
+ * The values of a record. Options may be left out.
+ * @template F
+ * @typedef {Flat<
+ *   {-readonly [K in keyof F as undefined extends Infer<F[K]> ? never : K]: Infer<F[K]>} &
+ *   {-readonly [K in keyof F as undefined extends Infer<F[K]> ? K : never]?: Infer<F[K]>}>} RecordOf
+ */
+
+/**
+ * @template T
+ * @typedef {{[K in keyof T]: T[K]} & {}} Flat
+ */
+
+/**
+ * The values of a variant.
+ * @template F
+ * @typedef {{
+ *   [K in keyof F]: [Infer<F[K]>] extends [void] ? {tag: K} : {tag: K, value: Infer<F[K]>}
+ * }[keyof F]} VariantOf
+ */
+
+/**
+ * A case of a variant as the arguments of a function.
+ * @template F
+ * @typedef {{
+ *   [K in keyof F]: [Infer<F[K]>] extends [void] ? [tag: K] : [tag: K, value: Infer<F[K]>]
+ * }[keyof F]} CaseOf
+ */
+
+/**
+ * The names of an enum or of flags: a list, or an object with a description for each.
+ * @template {string} N
+ * @typedef {readonly N[] | Record<N, string>} Names
+ */
+
+/** @typedef {{key: string, name: string, type: AnyType}} Member `key` is JavaScript's name, `name` WIT's. */
+
+/**
+ * @typedef {object} Definition A named type.
+ * @property {string} kind
+ * @property {string} name
+ * @property {string} description
+ * @property {Member[]} members
+ * @property {number} order
+ */
+
+/**
+ * `strict` refuses unknown fields, flags and cases. `row` ignores unknown fields and flags. `answer` also
+ * reads an unknown case as `$unknown`.
+ * @typedef {"strict" | "row" | "answer"} Mode
+ */
+
+/**
+ * @template T
+ * @typedef {object} Parts
+ * @property {string} kind
+ * @property {(json: Json, mode: Mode) => T} read
+ * @property {(value: unknown) => string} write
+ * @property {AnyType[]} [children]
+ * @property {Definition | undefined} [definition]
+ * @property {string} [description]
+ */
+
+const WIT_NAME = /^(?:[a-z][a-z0-9]*|[A-Z][A-Z0-9]*)(?:-(?:[a-z0-9]+|[A-Z0-9]+))*$/;
+const INTEGER = /^(?:0|-?[1-9]\d{0,19})$/;
+const FLAGS_MAX = 32;
+/** The tag of a case that a newer machine added. */
+const UNKNOWN = "$unknown";
+
+let definitions = 0;
+
+/**
+ * A type of WIT, with the values `T`.
+ * @template T
+ * @template {unknown[]} [A=[data: T]]
+ */
+export class Type {
+  /** @param {Parts<T>} parts */
+  constructor(parts) {
+    this.kind = parts.kind;
+    this.read = parts.read;
+    this.write = parts.write;
+    this.children = parts.children ?? [];
+    this.definition = parts.definition;
+    this.description = parts.description ?? "";
+  }
+
+  /**
+   * Returns the same type with a description, for a field, a case or a parameter.
+   * @param {string} description
+   * @returns {Type<T, A>}
+   */
+  describe(description) {
+    return new Type({ ...this, description });
+  }
+
+  /**
+   * Returns a value's JSON.
+   * @param {T} value
+   * @param {string} [path] The value's name in errors.
+   */
+  encode(value, path = "value") {
+    return writeAt(path, this, value);
+  }
+
+  /**
+   * Returns the value of JSON.
+   * @param {string} text
+   * @param {Mode} [mode]
+   * @param {string} [path] The value's name in errors.
+   * @returns {T}
+   */
+  decode(text, mode = "strict", path = "value") {
+    try {
+      return this.read(parse(text), mode);
+    } catch (error) {
+      throw within(path, error);
+    }
+  }
+
+  /**
+   * Returns an error for a command or query to throw. For a variant it takes the tag and the value.
+   * @param {A} args
+   * @returns {Refusal<T>}
+   */
+  refusal(...args) {
+    const data = /** @type {T} */ (this.kind === "variant" ? caseOf(args[0], args[1]) : args[0]);
+    return new Refusal(this.wit(), data, this.encode(data, "error"));
+  }
+
+  /**
+   * Whether an error is a refusal of this type.
+   * @param {unknown} error
+   * @returns {error is Refusal<T>}
+   */
+  isRefusal(error) {
+    return error instanceof Refusal && error.type === this.wit();
+  }
+
+  /**
+   * Returns the type as WIT writes it.
+   * @param {(name: string) => string} [spell] Returns the identifier of a named type.
+   * @returns {string}
+   */
+  wit(spell = (name) => name) {
+    if (this.definition) return spell(this.definition.name);
+    if (this.kind === "bytes") return "list<u8>";
+    const children = this.children.map((child) => child.wit(spell));
+    while (children.at(-1) === "_") children.pop();
+    return children.length === 0 ? this.kind : `${this.kind}<${children.join(", ")}>`;
+  }
+}
+
+/**
+ * @param {unknown} tag
+ * @param {unknown} value
+ */
+function caseOf(tag, value) {
+  return value === undefined ? { tag } : { tag, value };
+}
+
+/**
+ * @param {string | number} step
+ * @param {AnyType} type
+ * @param {Json} json
+ * @param {Mode} mode
+ */
+function readAt(step, type, json, mode) {
+  try {
+    return type.read(json, mode);
+  } catch (error) {
+    throw within(typeof step === "number" ? `[${step}]` : `.${step}`, error);
+  }
+}
+
+/**
+ * @param {string | number} step
+ * @param {AnyType} type
+ * @param {unknown} value
+ * @returns {string}
+ */
+function writeAt(step, type, value) {
+  try {
+    return type.write(value);
+  } catch (error) {
+    throw within(typeof step === "number" ? `[${step}]` : `.${step}`, error);
+  }
+}
+
+/**
+ * @param {string} expected
+ * @param {unknown} found
+ */
+function mismatch(expected, found) {
+  return new CodecError(`expected ${expected}, found ${show(found)}`);
+}
+
+/**
+ * @param {string} noun
+ * @param {unknown} found
+ * @param {Map<unknown, Member>} known
+ */
+function unknown(noun, found, known) {
+  const names = known.size === 0 ? "there are none" : `expected one of ${[...known.keys()].join(", ")}`;
+  return new CodecError(`unknown ${noun} ${show(found)}: ${names}`);
+}
+
+/**
+ * Returns the members of a JSON object.
+ * @param {Json} json
+ * @param {string} expected
+ */
+function membersOf(json, expected) {
+  if (!(json instanceof JsonObject)) throw mismatch(expected, json);
+  if (json.duplicate !== undefined) throw new CodecError(`duplicate key ${show(json.duplicate)}`);
+  return json.members;
+}
+
+/**
+ * @param {unknown} value
+ * @returns {value is Record<string, unknown>}
+ */
+export function isObject(value) {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
+}
+
+/**
+ * Converts `camelCase` to WIT's `kebab-case`. A name with a hyphen or a first capital is taken as it is.
+ * @param {unknown} key
+ * @param {string} place
+ */
+export function witName(key, place) {
+  const isCamel = typeof key === "string" && /^[a-z][a-zA-Z0-9]*$/.test(key);
+  const name = isCamel
+    ? key
+        .replace(/([a-z0-9])([A-Z])/g, "$1-$2")
+        .replace(/([A-Z])([A-Z][a-z])/g, "$1-$2")
+        .toLowerCase()
+    : key;
+  if (typeof name === "string" && WIT_NAME.test(name)) return name;
+  throw new TypeError(`${place}: ${show(key)} cannot be a name: write it like nickName or "nick-name"`);
+}
+
+/**
+ * Checks a type in a declaration.
+ * @param {unknown} type
+ * @param {string} place
+ * @param {boolean} [mayBeNone]
+ * @returns {AnyType}
+ */
+export function checkType(type, place, mayBeNone = false) {
+  if (!(type instanceof Type)) {
+    throw new TypeError(`${place}: expected a type such as t.string, found ${show(type)}`);
+  }
+  if (type.kind === "_" && !mayBeNone) throw new TypeError(`${place}: t.none has no value: use t.option`);
+  return type;
+}
+
+/**
+ * @param {unknown} fields
+ * @param {string} place
+ * @param {boolean} [mayBeNone]
+ * @returns {Member[]}
+ */
+function checkMembers(fields, place, mayBeNone) {
+  if (!isObject(fields) || fields instanceof Type) {
+    const found = fields instanceof Type ? "a type" : show(fields);
+    throw new TypeError(`${place}: expected an object such as { name: t.string }, found ${found}`);
+  }
+  const names = new Set();
+  return Object.entries(fields).map(([key, type]) => {
+    const name = witName(key, place);
+    if (names.has(name.toLowerCase())) throw new TypeError(`${place}: duplicate name ${name}`);
+    names.add(name.toLowerCase());
+    return { key, name, type: checkType(type, `${place}: ${key}`, mayBeNone) };
+  });
+}
+
+/**
+ * @param {string} kind
+ * @param {string} name
+ * @param {unknown} fields
+ * @param {string} [description]
+ * @returns {Definition}
+ */
+function define(kind, name, fields, description = "") {
+  const wit = witName(name, `t.${kind}`);
+  const members = checkMembers(fields, `${kind} ${wit}`, kind !== "record");
+  if (members.length === 0 && kind !== "record") {
+    throw new TypeError(`${kind} ${wit} is empty: WIT needs at least one member`);
+  }
+  return { kind, name: wit, description, members, order: definitions++ };
+}
+
+/**
+ * @param {string} kind
+ * @param {string} name
+ * @param {Names<string>} names
+ * @param {string} [description]
+ */
+function defineNames(kind, name, names, description) {
+  const pairs = Array.isArray(names) ? names.map((key) => [key, ""]) : Object.entries(names ?? {});
+  const twice = pairs.find(([key], at) => pairs.findIndex(([other]) => other === key) !== at);
+  if (twice) throw new TypeError(`${kind} ${name}: duplicate name ${twice[0]}`);
+  const fields = Object.fromEntries(pairs.map(([key, text]) => [key, none.describe(text)]));
+  return define(kind, name, fields, description);
+}
+
+/** @param {Member[]} members */
+function index(members) {
+  /** @type {Map<unknown, Member>} */
+  const byKey = new Map(members.map((member) => [member.key, member]));
+  /** @type {Map<unknown, Member>} */
+  const byName = new Map(members.map((member) => [member.name, member]));
+  return { byKey, byName };
+}
+
+/**
+ * The type of an absent value: a case without one, or an error without details.
+ * @type {Type<void, []>}
+ */
+const none = new Type({
+  kind: "_",
+  read(json, mode) {
+    if (json !== null && mode !== "answer") throw mismatch("null", json);
+  },
+  write(value) {
+    if (value !== undefined && value !== null) throw mismatch("no value, since none is declared", value);
+    return "null";
+  },
+});
+
+/**
+ * A type whose values are the same in JavaScript and in JSON.
+ * @template T
+ * @param {string} kind
+ * @param {(value: unknown) => value is T} accepts
+ * @returns {Type<T>}
+ */
+function plain(kind, accepts) {
+  /** @param {unknown} value */
+  const read = (value) => {
+    if (accepts(value)) return value;
+    const isBroken = typeof value === "string" && !isText(value);
+    throw mismatch(isBroken ? `${kind} without lone surrogates` : kind, value);
+  };
+  return new Type({ kind, read, write: (value) => JSON.stringify(read(value)) });
+}
+
+/**
+ * @param {unknown} value
+ * @returns {value is string}
+ */
+function isText(value) {
+  return typeof value === "string" && /** @type {any} */ (value).isWellFormed();
+}
+
+/**
+ * @param {unknown} value
+ * @returns {value is string}
+ */
+function isChar(value) {
+  return isText(value) && value.length <= 2 && Array.from(value).length === 1;
+}
+
+/**
+ * @param {string} kind
+ * @param {number} min
+ * @param {number} max
+ * @returns {Type<number>}
+ */
+function integer(kind, min, max) {
+  const expected = `${kind} (${min} to ${max})`;
+  return new Type({
+    kind,
+    read(json) {
+      const value = json instanceof JsonNumber && INTEGER.test(json.text) ? Number(json.text) : NaN;
+      if (value >= min && value <= max) return value;
+      throw mismatch(expected, json);
+    },
+    write(value) {
+      if (typeof value === "number" && Number.isInteger(value) && value >= min && value <= max) {
+        return String(value);
+      }
+      throw mismatch(expected, value);
+    },
+  });
+}
+
+/**
+ * @param {string} kind
+ * @param {bigint} min
+ * @param {bigint} max
+ * @returns {Type<bigint>}
+ */
+function bigInteger(kind, min, max) {
+  const expected = `${kind} (${min} to ${max})`;
+  return new Type({
+    kind,
+    read(json) {
+      const text = json instanceof JsonNumber ? json.text : json;
+      const value = typeof text === "string" && INTEGER.test(text) ? BigInt(text) : undefined;
+      if (value !== undefined && value >= min && value <= max) return value;
+      throw mismatch(expected, json);
+    },
+    write(value) {
+      const isExact = typeof value === "bigint" || (typeof value === "number" && Number.isSafeInteger(value));
+      if (isExact && value >= min && value <= max) return `"${value}"`;
+      throw mismatch(`${expected} as a bigint`, value);
+    },
+  });
+}
+
+/**
+ * @param {string} kind
+ * @param {(text: string) => number} fromText
+ * @param {(value: number) => number} round
+ * @param {(value: number) => string} format
+ * @returns {Type<number>}
+ */
+function float(kind, fromText, round, format) {
+  return new Type({
+    kind,
+    read(json) {
+      if (json === "NaN" || json === "Infinity" || json === "-Infinity") return Number(json);
+      if (!(json instanceof JsonNumber)) throw mismatch(kind, json);
+      const value = fromText(json.text);
+      if (!Number.isFinite(value)) throw mismatch(`a number within the range of ${kind}`, json);
+      return value;
+    },
+    write(value) {
+      if (typeof value !== "number") throw mismatch(kind, value);
+      if (!Number.isFinite(value)) return `"${value}"`;
+      const rounded = round(value);
+      if (!Number.isFinite(rounded)) throw mismatch(`a number within the range of ${kind}`, value);
+      if (rounded === 0) return Object.is(rounded, -0) ? "-0.0" : "0";
+      return format(rounded);
+    },
+  });
+}
+
+/** @type {Type<Uint8Array>} */
+const bytes = new Type({
+  kind: "bytes",
+  read(json) {
+    const value = typeof json === "string" ? fromBase64(json) : undefined;
+    if (value === undefined) throw mismatch("list<u8> as padded base64", json);
+    return value;
+  },
+  write(value) {
+    if (!(value instanceof Uint8Array)) throw mismatch("list<u8> as a Uint8Array", value);
+    return `"${btoa(toBinary(value))}"`;
+  },
+});
+
+/**
+ * An array.
+ * @template T
+ * @param {Type<T, any>} item
+ * @returns {Type<T[]>}
+ */
+function list(item) {
+  if (checkType(item, "t.list").kind === "u8") throw new TypeError("t.list(t.u8): use t.bytes");
+  const expected = `list<${item.wit()}>`;
+  return new Type({
+    kind: "list",
+    children: [item],
+    read(json, mode) {
+      if (!Array.isArray(json)) throw mismatch(expected, json);
+      return json.map((each, at) => readAt(at, item, each, mode));
+    },
+    write(value) {
+      if (!Array.isArray(value)) throw mismatch(expected, value);
+      return `[${Array.from(value, (each, at) => writeAt(at, item, each)).join(",")}]`;
+    },
+  });
+}
+
+/**
+ * A value or `undefined`.
+ * @template T
+ * @param {Type<T, any>} some
+ * @returns {Type<T | undefined>}
+ */
+function option(some) {
+  if (checkType(some, "t.option").kind === "option") {
+    throw new TypeError(`t.option of ${some.wit()}: JSON has only one null, so use a variant`);
+  }
+  return new Type({
+    kind: "option",
+    children: [some],
+    read: (json, mode) => (json === null ? undefined : some.read(json, mode)),
+    write: (value) => (value === undefined || value === null ? "null" : some.write(value)),
+  });
+}
+
+/**
+ * An array with a type for each position.
+ * @template {AnyType[]} S
+ * @param {S} items
+ * @returns {Type<{[K in keyof S]: Infer<S[K]>}>}
+ */
+function tuple(...items) {
+  if (items.length === 0) throw new TypeError("t.tuple is empty: WIT needs at least one member");
+  const expected = `tuple<${items.map((item) => checkType(item, "t.tuple").wit()).join(", ")}>`;
+  return new Type({
+    kind: "tuple",
+    children: items,
+    read(json, mode) {
+      if (!Array.isArray(json) || json.length !== items.length) throw mismatch(expected, json);
+      return /** @type {any} */ (items.map((item, at) => readAt(at, item, json[at] ?? null, mode)));
+    },
+    write(value) {
+      if (!Array.isArray(value) || value.length !== items.length) throw mismatch(expected, value);
+      return `[${items.map((item, at) => writeAt(at, item, value[at])).join(",")}]`;
+    },
+  });
+}
+
+/**
+ * A `Map` whose keys are strings or integers.
+ * @template {string | number | bigint} K
+ * @template V
+ * @param {Type<K, any>} keys
+ * @param {Type<V, any>} values
+ * @returns {Type<Map<K, V>>}
+ */
+function map(keys, values) {
+  const expected = `map<${checkType(keys, "t.map").wit()}, ${checkType(values, "t.map").wit()}>`;
+  if (!/^(string|[us]\d+)$/.test(keys.kind)) throw new TypeError(`${expected}: keys are strings or integers`);
+  return new Type({
+    kind: "map",
+    children: [keys, values],
+    read(json, mode) {
+      const result = new Map();
+      for (const [key, value] of membersOf(json, expected)) {
+        try {
+          const keyJson = keys.kind === "string" ? key : new JsonNumber(key);
+          result.set(keys.read(keyJson, mode), values.read(value, mode));
+        } catch (error) {
+          throw within(`[${show(key)}]`, error);
+        }
+      }
+      return result;
+    },
+    write(value) {
+      if (!(value instanceof Map)) throw mismatch(`${expected} as a Map`, value);
+      /** @type {Map<string, string>} */
+      const members = new Map();
+      for (const [key, each] of value) {
+        try {
+          keys.write(key);
+          const order = toBinary(toUtf8(String(key)));
+          if (members.has(order)) throw new CodecError("duplicate key");
+          members.set(order, `${JSON.stringify(String(key))}:${values.write(each)}`);
+        } catch (error) {
+          throw within(`[${show(key)}]`, error);
+        }
+      }
+      return `{${[...members.keys()]
+        .sort()
+        .map((order) => members.get(order))
+        .join(",")}}`;
+    },
+  });
+}
+
+/**
+ * The codec of records and of arguments.
+ * @param {Member[]} members
+ * @param {string} expected
+ * @param {string} noun
+ * @returns {Pick<Parts<any>, "read" | "write">}
+ */
+function objectCodec(members, expected, noun) {
+  const { byKey, byName } = index(members);
+  return {
+    read(json, mode) {
+      const found = membersOf(json, expected);
+      if (mode === "strict") {
+        for (const name of found.keys()) if (!byName.has(name)) throw unknown(noun, name, byName);
+      }
+      /** @type {Record<string, unknown>} */
+      const result = {};
+      for (const { key, name, type } of members) {
+        const member = found.get(name);
+        if (member === undefined && type.kind !== "option") {
+          throw new CodecError(`missing ${noun}: expected ${type.wit()}`, `.${name}`);
+        }
+        const value = readAt(name, type, member ?? null, mode);
+        // An absent `constructor` must hide the one that every object inherits.
+        if (value !== undefined || key in result) result[key] = value;
+      }
+      return result;
+    },
+    write(value) {
+      if (!isObject(value)) throw mismatch(expected, value);
+      for (const key of Object.keys(value)) if (!byKey.has(key)) throw unknown(noun, key, byKey);
+      let text = "";
+      for (const { key, name, type } of members) {
+        const isInherited = key in Object.prototype && !Object.hasOwn(value, key);
+        const json = writeAt(key, type, isInherited ? undefined : value[key]);
+        if (json !== "null") text += `,"${name}":${json}`;
+      }
+      return `{${text.slice(1)}}`;
+    },
+  };
+}
+
+/**
+ * An object with fixed fields.
+ * @template {Fields} F
+ * @param {string} name
+ * @param {F} fields
+ * @param {string} [description]
+ * @returns {Type<RecordOf<F>>}
+ */
+function record(name, fields, description) {
+  const definition = define("record", name, fields, description);
+  const codec = objectCodec(definition.members, `record ${definition.name}`, "field");
+  return new Type({ kind: "record", definition, ...codec });
+}
+
+/**
+ * The codec of variants and of results.
+ * @param {Member[]} members
+ * @param {string} expected
+ * @param {boolean} isResult A result is an object even without a value, and never gains cases.
+ * @returns {Pick<Parts<any>, "read" | "write">}
+ */
+function caseCodec(members, expected, isResult) {
+  const { byKey, byName } = index(members);
+  return {
+    read(json, mode) {
+      const isBare = typeof json === "string";
+      const [first, second] = isBare ? [/** @type {const} */ ([json, null])] : membersOf(json, expected);
+      if (!first || second) throw mismatch(`${expected} with one case`, json);
+      const [name, payload] = first;
+      const member = byName.get(name);
+      if (!member && mode === "answer" && !isResult) return { tag: UNKNOWN, name };
+      if (!member) throw unknown("case", name, byName);
+      if (isBare !== (member.type.kind === "_" && !isResult)) {
+        throw mismatch(isBare ? `{"${name}": ${member.type.wit()}}` : `"${name}" without a value`, json);
+      }
+      return caseOf(member.key, readAt(name, member.type, payload, mode));
+    },
+    write(value) {
+      if (!isObject(value)) throw mismatch(`${expected} as { tag, value }`, value);
+      const member = byKey.get(value["tag"]);
+      if (!member) throw unknown("tag", value["tag"], byKey);
+      const json = writeAt(member.key, member.type, value["value"]);
+      return member.type.kind === "_" && !isResult ? `"${member.name}"` : `{"${member.name}":${json}}`;
+    },
+  };
+}
+
+/**
+ * One of several cases, as `{ tag, value }`. A case without a value has the type `t.none`.
+ * @template {Fields} F
+ * @param {string} name
+ * @param {F} cases
+ * @param {string} [description]
+ * @returns {Type<VariantOf<F>, CaseOf<F>>}
+ */
+function variant(name, cases, description) {
+  const definition = define("variant", name, cases, description);
+  const codec = caseCodec(definition.members, `variant ${definition.name}`, false);
+  return new Type({ kind: "variant", definition, ...codec });
+}
+
+/**
+ * `{ tag: "ok", value }` or `{ tag: "err", value }`, inside another type. Either side may be `t.none`.
+ * @template {AnyType} O
+ * @template {AnyType} E
+ * @param {O} ok
+ * @param {E} err
+ * @returns {Type<VariantOf<{ok: O, err: E}>>}
+ */
+function result(ok, err) {
+  const members = checkMembers({ ok, err }, "t.result", true);
+  return new Type({ kind: "result", children: [ok, err], ...caseCodec(members, "result", true) });
+}
+
+/**
+ * One of several names, as a string.
+ * @template {string} const N
+ * @param {string} name
+ * @param {Names<N>} cases
+ * @param {string} [description]
+ * @returns {Type<N>}
+ */
+function enumeration(name, cases, description) {
+  const definition = defineNames("enum", name, cases, description);
+  const { byKey, byName } = index(definition.members);
+  const codec = caseCodec(definition.members, `enum ${definition.name}`, false);
+  return new Type({
+    kind: "enum",
+    definition,
+    read: (json, mode) => byName.get(json)?.key ?? codec.read(json, mode).tag,
+    write(value) {
+      const member = byKey.get(value);
+      if (!member) throw unknown("case", value, byKey);
+      return `"${member.name}"`;
+    },
+  });
+}
+
+/**
+ * A `Set` of names, out of at most 32.
+ * @template {string} const N
+ * @param {string} name
+ * @param {Names<N>} names
+ * @param {string} [description]
+ * @returns {Type<Set<N>>}
+ */
+function flags(name, names, description) {
+  const definition = defineNames("flags", name, names, description);
+  const { members } = definition;
+  if (members.length > FLAGS_MAX) {
+    throw new TypeError(`flags ${name} has ${members.length} names, and WIT allows ${FLAGS_MAX}`);
+  }
+  const { byKey, byName } = index(members);
+  return new Type({
+    kind: "flags",
+    definition,
+    read(json, mode) {
+      if (!Array.isArray(json)) throw mismatch(`flags ${definition.name}`, json);
+      const set = new Set();
+      for (const each of json) {
+        const member = byName.get(each);
+        if (!member && (mode === "strict" || typeof each !== "string")) throw unknown("flag", each, byName);
+        if (member && set.has(member.key)) throw new CodecError(`duplicate flag ${show(each)}`);
+        if (member) set.add(member.key);
+      }
+      return set;
+    },
+    write(value) {
+      if (!(value instanceof Set)) throw mismatch(`flags ${definition.name} as a Set`, value);
+      for (const key of value) if (!byKey.has(key)) throw unknown("flag", key, byKey);
+      return JSON.stringify(members.filter((member) => value.has(member.key)).map((member) => member.name));
+    },
+  });
+}
+
+/** The types. */
+export const t = {
+  none,
+  bool: plain("bool", (value) => typeof value === "boolean"),
+  u8: integer("u8", 0, 2 ** 8 - 1),
+  u16: integer("u16", 0, 2 ** 16 - 1),
+  u32: integer("u32", 0, 2 ** 32 - 1),
+  u64: bigInteger("u64", 0n, 2n ** 64n - 1n),
+  s8: integer("s8", -(2 ** 7), 2 ** 7 - 1),
+  s16: integer("s16", -(2 ** 15), 2 ** 15 - 1),
+  s32: integer("s32", -(2 ** 31), 2 ** 31 - 1),
+  s64: bigInteger("s64", -(2n ** 63n), 2n ** 63n - 1n),
+  f32: float("f32", parseF32, Math.fround, formatF32),
+  f64: float("f64", Number, Number, String),
+  char: plain("char", isChar),
+  string: plain("string", isText),
+  bytes,
+  list,
+  option,
+  tuple,
+  map,
+  result,
+  record,
+  variant,
+  enum: enumeration,
+  flags,
+};
+
+/**
+ * @template {Fields} F
+ * @template R
+ * @typedef {object} SignatureOptions
+ * @property {string} [description]
+ * @property {F} [args] The parameters, by name.
+ * @property {Type<R, any>} [returns] The type of the answer.
+ * @property {AnyType} [throws] The type of the refusals.
+ */
+
+/**
+ * The name and the types of a command, a query or a hook.
+ * @template {Fields} [F={}]
+ * @template [R=void]
+ */
+export class Signature {
+  /**
+   * @param {string} name
+   * @param {SignatureOptions<F, R>} options
+   */
+  constructor(name, options) {
+    this.name = witName(name, "a function");
+    if (!isObject(options))
+      throw new TypeError(`${name}: expected { args, returns }, found ${show(options)}`);
+    const known = ["description", "args", "returns", "throws"];
+    for (const [key, value] of Object.entries(options)) {
+      const problem = !known.includes(key) ? "is unknown" : value === undefined ? "is undefined" : undefined;
+      if (problem) throw new TypeError(`${name}: \`${key}\` ${problem}; the options are ${known.join(", ")}`);
+    }
+    this.description = options.description ?? "";
+    this.parameters = checkMembers(options.args ?? {}, `${name}: args`);
+    const codec = objectCodec(this.parameters, "an object of arguments", "argument");
+    /** @type {Type<RecordOf<F>>} */
+    this.args = new Type({ kind: "arguments", ...codec });
+    /** @type {Type<R, any>} */
+    this.returns = checkType(options.returns ?? none, `${name}: returns`, true);
+    this.throws =
+      options.throws === undefined ? undefined : checkType(options.throws, `${name}: throws`, true);
+    if (this.returns.kind === "result" && !this.throws) {
+      throw new TypeError(`${name}: returns a result: declare its sides as \`returns\` and \`throws\``);
+    }
+  }
+}

@@ -1,0 +1,367 @@
+// Sends HTTP requests to the nodes of a cluster: failover, backoff, deadlines and logins.
+
+import { Scope, Timeout, sleep, until } from "./abort.js";
+import { StatehouseError } from "./errors.js";
+import { show } from "./json.js";
+
+/**
+ * @typedef {object} ConnectionOptions
+ * @property {string | readonly string[]} addresses The nodes' HTTP addresses, as a list or with commas.
+ * @property {string | undefined} [token]
+ * @property {string | undefined} [user] With `password`. The client logs in again when its token ends.
+ * @property {string | undefined} [password]
+ * @property {number | undefined} [timeoutMs] The limit of a call with all its attempts (30 seconds).
+ * @property {number | undefined} [attemptTimeoutMs] The limit of one attempt (6 seconds).
+ * @property {Fetch | undefined} [fetch] Replaces the global `fetch`, as `tlsFetch` of `node.js` does.
+ */
+
+/**
+ * @typedef {(url: string, init: {method: string, headers: Headers, body?: any, signal: AbortSignal,
+ *   redirect: "manual"}) => Promise<Response>} Fetch
+ */
+
+/**
+ * @typedef {object} Request
+ * @property {"GET" | "POST" | "DELETE"} method
+ * @property {string} path
+ * @property {string | Uint8Array} [body] A string is JSON.
+ * @property {Record<string, string>} [headers]
+ * @property {number} [attemptTimeoutMs]
+ */
+
+/** @typedef {{headers: Headers, bytes: Uint8Array}} Answer */
+
+const LOGIN = "/v1/login";
+const PAUSE_MS_MIN = 25;
+const PAUSE_MS_MAX = 1000;
+/** Logins in a row for one call, after a node has rejected the token. */
+const LOGINS_MAX = 2;
+/** Node's codes for a connection that was never established. Browsers do not tell. */
+const NOT_SENT = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$|CERT|^UNABLE_TO_VERIFY/;
+/** These errors are the stored outcome of a command, so they also settle its earlier attempts. */
+const OUTCOMES = ["REFUSED", "GUEST_FAILED"];
+
+/** A failed attempt. */
+export class Problem extends StatehouseError {
+  /**
+   * @param {string} reason
+   * @param {string} message
+   * @param {boolean} mayRetry
+   * @param {ConstructorParameters<typeof StatehouseError>[2]} [options]
+   */
+  constructor(reason, message, mayRetry, options) {
+    super(reason, message, options);
+    this.mayRetry = mayRetry;
+    /** The response, from which a typed error is read exactly. */
+    this.text = "";
+  }
+}
+
+/**
+ * Reads a node's problem, or whatever a proxy sent instead.
+ * @param {string} text
+ * @param {number} status
+ */
+export function problemOf(text, status) {
+  let details;
+  try {
+    details = JSON.parse(text);
+  } catch {
+    details = undefined;
+  }
+  if (typeof details?.reason !== "string") {
+    const isPassing = status >= 500 || status === 408 || status === 429;
+    const message = `HTTP status ${status} with ${show(text)}: is this the HTTP address of a node?`;
+    const applied = status >= 500 ? "unknown" : "no";
+    return new Problem(isPassing ? "UNAVAILABLE" : "BAD_RESPONSE", message, isPassing, { status, applied });
+  }
+  const { reason, detail } = details;
+  // The node cannot know about earlier attempts, but this one it has not applied.
+  const applied = details.applied === "no" || reason === "SESSION_EXPIRED" ? "no" : "unknown";
+  // The window of a session advances when earlier commands end.
+  const mayRetry = details.retry === true || reason === "NUMBER_AHEAD";
+  const options = {
+    applied: /** @type {"no" | "unknown"} */ (applied),
+    status: details.status ?? status,
+    details,
+  };
+  return Object.assign(new Problem(reason, String(detail ?? reason), mayRetry, options), { text });
+}
+
+/**
+ * Describes a failure of the network.
+ * @param {any} error
+ * @param {string} address
+ */
+export function networkProblem(error, address) {
+  const root = error?.cause ?? error;
+  const applied = NOT_SENT.test(root?.code ?? "") ? "no" : "unknown";
+  return new Problem("UNAVAILABLE", `${address}: ${root?.message || root?.code}`, true, {
+    applied,
+    cause: error,
+  });
+}
+
+/**
+ * @param {unknown} ms
+ * @param {string} name
+ */
+export function checkMs(ms, name) {
+  if (typeof ms === "number" && ms >= 1 && (Number.isSafeInteger(ms) || ms === Infinity)) return ms;
+  throw new TypeError(`${name}: expected whole milliseconds above 0, found ${show(ms)}`);
+}
+
+/** @param {string} address */
+function baseUrl(address) {
+  const text = address.includes("://") ? address : `http://${address}`;
+  if (!/^https?:\/\/[^/?#@]+(\/[^?#]*)?$/.test(text) || !URL.canParse(text)) {
+    throw new TypeError(`${show(address)} is not an address like http://localhost:7072`);
+  }
+  return text.replace(/\/+$/, "");
+}
+
+/** The attempts of one call, and what they have shown. */
+export class Attempts {
+  /** Whether an attempt may have been applied. Only commands set it. */
+  isInDoubt = false;
+  failures = 0;
+  logins = 0;
+  /** @type {Problem | undefined} */
+  last;
+
+  /** @param {AbortSignal} signal */
+  constructor(signal) {
+    this.signal = signal;
+  }
+}
+
+/** The nodes of a cluster, and the credentials for them. */
+export class Connection {
+  #closing = new AbortController();
+  /** Aborts when the client is closed. */
+  closed = this.#closing.signal;
+  #addresses;
+  #current = 0;
+  #fetch;
+  #credentials;
+  /** @type {Promise<string | undefined> | undefined} */
+  #token;
+
+  /** @param {ConnectionOptions} options */
+  constructor({ addresses, token, user, password, timeoutMs = 30_000, attemptTimeoutMs = 6000, fetch }) {
+    const list = typeof addresses === "string" ? addresses.split(",") : addresses;
+    if (!list?.length)
+      throw new TypeError('addresses: expected at least one, like ["http://localhost:7072"]');
+    if ((user === undefined) !== (password === undefined) || (token !== undefined && user !== undefined)) {
+      throw new TypeError("give either `token`, or `user` and `password`");
+    }
+    this.#addresses = list.map((address) => baseUrl(address.trim()));
+    this.#fetch = fetch;
+    this.#credentials = user === undefined ? undefined : JSON.stringify({ user, password });
+    this.#token = user === undefined ? Promise.resolve(token) : undefined;
+    this.timeoutMs = checkMs(timeoutMs, "timeoutMs");
+    this.attemptTimeoutMs = checkMs(attemptTimeoutMs, "attemptTimeoutMs");
+  }
+
+  close() {
+    this.#closing.abort(new Error("the client is closed"));
+  }
+
+  /**
+   * Runs a call within its time, and converts its failure to the error that users see.
+   * @template T
+   * @param {{signal?: AbortSignal | undefined, timeoutMs?: number | undefined}} options
+   * @param {(attempts: Attempts) => Promise<T>} run
+   * @param {boolean} [outlivesClose]
+   */
+  async call({ signal, timeoutMs = this.timeoutMs }, run, outlivesClose = false) {
+    checkMs(timeoutMs, "timeoutMs");
+    const scope = new Scope(signal, outlivesClose ? undefined : this.closed).limit(timeoutMs);
+    const attempts = new Attempts(scope.signal);
+    try {
+      scope.signal.throwIfAborted();
+      return await run(attempts);
+    } catch (error) {
+      throw finalError(error, attempts);
+    } finally {
+      scope.release();
+    }
+  }
+
+  /**
+   * Repeats an attempt until it succeeds, its failure is final, or the signal aborts.
+   * @template T
+   * @param {Attempts} attempts
+   * @param {() => Promise<T>} attempt
+   */
+  async retry(attempts, attempt) {
+    for (;;) {
+      attempts.signal.throwIfAborted();
+      try {
+        return await attempt();
+      } catch (error) {
+        await this.backOff(attempts, error);
+      }
+    }
+  }
+
+  /**
+   * Waits before the next attempt, or throws the error if there is to be none. Each node is tried once
+   * before the first pause.
+   * @param {Attempts} attempts
+   * @param {unknown} error
+   */
+  async backOff(attempts, error) {
+    if (!(error instanceof Problem && error.mayRetry)) throw error;
+    attempts.last = error;
+    const rounds = ++attempts.failures / this.#addresses.length;
+    if (!Number.isInteger(rounds)) return;
+    const pause = Math.min(PAUSE_MS_MIN * 2 ** (rounds - 1), PAUSE_MS_MAX);
+    await sleep(pause * (0.5 + Math.random() / 2), attempts.signal);
+  }
+
+  /**
+   * Sends a request that is safe to repeat, and returns the JSON of its answer.
+   * @param {Attempts} attempts
+   * @param {Request} request
+   * @returns {Promise<any>}
+   */
+  async json(attempts, request) {
+    const { bytes } = await this.retry(attempts, () => this.send(attempts, request));
+    return jsonOf(bytes);
+  }
+
+  /**
+   * Sends a request once.
+   * @param {Attempts} attempts
+   * @param {Request} request
+   * @param {boolean} [isCommand]
+   * @returns {Promise<Answer>}
+   */
+  async send(attempts, request, isCommand = false) {
+    const exchange = await this.prepare(attempts, request);
+    try {
+      const response = await exchange.open();
+      return { headers: response.headers, bytes: new Uint8Array(await response.arrayBuffer()) };
+    } catch (error) {
+      const problem = exchange.failed(error);
+      if (isCommand && problem.applied === "unknown") attempts.isInDoubt = true;
+      if (isCommand && OUTCOMES.includes(problem.reason)) attempts.isInDoubt = false;
+      attempts.signal.throwIfAborted();
+      throw problem;
+    } finally {
+      exchange.scope.release();
+    }
+  }
+
+  /**
+   * Logs in if necessary, and prepares one attempt at the current node.
+   * @param {Attempts} attempts
+   * @param {Request} request
+   */
+  async prepare(attempts, { method, path, body, headers: own, attemptTimeoutMs = Infinity }) {
+    if (path !== LOGIN) this.#token ??= this.#logIn();
+    const login = path === LOGIN ? undefined : this.#token;
+    const token = await until(Promise.resolve(login), attempts.signal);
+    const headers = new Headers(own);
+    if (token !== undefined) headers.set("Authorization", `Bearer ${token}`);
+    if (body !== undefined) {
+      headers.set("Content-Type", typeof body === "string" ? "application/json" : "application/octet-stream");
+    }
+    const node = this.#current;
+    const address = /** @type {string} */ (this.#addresses[node]);
+    const scope = new Scope(attempts.signal).limit(Math.min(attemptTimeoutMs, this.attemptTimeoutMs));
+    /** @type {Fetch} */
+    const send = this.#fetch ?? fetch;
+    return {
+      scope,
+      open: async () => {
+        const response = await send(address + path, {
+          method,
+          headers,
+          body,
+          signal: scope.signal,
+          redirect: "manual",
+        });
+        if (!response.ok) throw problemOf(await response.text(), response.status);
+        return response;
+      },
+      /** @param {unknown} error */
+      failed: (error) => {
+        const cause = scope.signal.aborted ? scope.signal.reason : error;
+        const problem = error instanceof Problem ? error : networkProblem(cause, address);
+        const isCancelled = scope.signal.aborted && !(cause instanceof Timeout);
+        // Concurrent calls that fail at one node must not skip the next.
+        if (problem.mayRetry && !isCancelled && this.#current === node) {
+          this.#current = (node + 1) % this.#addresses.length;
+        }
+        if (problem.reason === "UNAUTHENTICATED" && login && this.#credentials !== undefined) {
+          if (this.#token === login) this.#token = undefined;
+          problem.mayRetry = attempts.logins++ < LOGINS_MAX;
+        }
+        return problem;
+      },
+    };
+  }
+
+  /**
+   * Makes one attempt that several calls wait for, so that none of them can cancel it.
+   * @param {Request} request
+   */
+  async sendShared(request) {
+    return jsonOf((await this.send(new Attempts(this.closed), request)).bytes);
+  }
+
+  /** @returns {Promise<string | undefined>} */
+  async #logIn() {
+    try {
+      return (await this.sendShared({ method: "POST", path: LOGIN, body: String(this.#credentials) })).token;
+    } catch (error) {
+      // The cluster has no users.
+      if (error instanceof Problem && error.reason === "FAILED_PRECONDITION") return undefined;
+      this.#token = undefined;
+      throw error;
+    }
+  }
+}
+
+/** @param {Uint8Array} bytes */
+export function jsonOf(bytes) {
+  const text = new TextDecoder().decode(bytes);
+  try {
+    return text === "" ? undefined : JSON.parse(text);
+  } catch {
+    throw new Problem(
+      "BAD_RESPONSE",
+      `the answer ${show(text)} is not JSON: is this the address of a node?`,
+      false,
+    );
+  }
+}
+
+/**
+ * Returns the error of a call. Its `applied` is about all attempts.
+ * @param {unknown} error
+ * @param {Attempts} attempts
+ */
+export function finalError(error, { isInDoubt, last, signal }) {
+  const applied = isInDoubt ? "unknown" : "no";
+  const doubt = isInDoubt ? "; the command may have been applied" : "";
+  if (error instanceof Problem) {
+    const { reason, message, status, details, cause } = error;
+    return new StatehouseError(reason, message + doubt, { applied, status, details, cause });
+  }
+  if (!signal.aborted || error !== signal.reason) return error;
+  if (!(error instanceof Timeout)) {
+    const why = error instanceof Error ? error.message : show(error);
+    return new StatehouseError("CANCELLED", `the call was cancelled: ${why}${doubt}`, {
+      applied,
+      cause: error,
+    });
+  }
+  const message = `${error.message}${last ? ` (${last.message})` : ""}${doubt}`;
+  return new StatehouseError(isInDoubt ? "DEADLINE_EXCEEDED" : "UNAVAILABLE", message, {
+    applied,
+    cause: last,
+  });
+}

@@ -1,0 +1,407 @@
+// Turns the exports of a machine's module into the `behavior` of `wit/machine.wit`.
+
+import { during, reading, writing } from "./call.js";
+import { Signature, isObject, t } from "./codec.js";
+import { CodecError, Refusal } from "./errors.js";
+import { JsonObject, fromUtf8, parse, show, toUtf8 } from "./json.js";
+import { toWit } from "./wit.js";
+
+/** @import { Host } from "./call.js" */
+/** @import { AnyType } from "./codec.js" */
+/** @import { AnySignature } from "./wit.js" */
+
+/** @typedef {{index: bigint, time: bigint, revision: bigint}} Position */
+/**
+ * @typedef {{tag: "created" | "command", val: Uint8Array}
+ *   | {tag: "lease-ended", val: {lease: bigint, keys: Uint8Array[]}}
+ *   | {tag: "upgraded", val: {previous: string, argument: Uint8Array}}} Input
+ */
+/** @typedef {"command" | "query" | "init" | "upgrade" | "leaseEnded" | "events" | "metadata"} Kind */
+/** @typedef {{kind: Kind, options: any, run: any, order: number}} Declaration */
+/** @typedef {{signature: AnySignature, run: (args: unknown, context: unknown) => unknown}} Handler */
+
+export const TYPED_ERROR = 1;
+export const BAD_ARGUMENTS = 2;
+const MESSAGE_BYTES_MAX = 4096;
+const DESCRIBE = '{"$describe":{}}';
+const PACKAGE = /^[a-z][a-z0-9]*(-[a-z0-9]+)*:[a-z][a-z0-9]*(-[a-z0-9]+)*(@\d+\.\d+\.\d+[\w.+-]*)?$/;
+
+/**
+ * All declarations, by the value that a module exports.
+ * @type {Map<unknown, Declaration>}
+ */
+export const declarations = new Map();
+
+/** A refusal as the host takes it. */
+export class Rejection {
+  /**
+   * @param {number} code
+   * @param {string} message
+   */
+  constructor(code, message) {
+    this.code = code;
+    this.message = message;
+  }
+}
+
+/** A lease that cannot be granted, or that has ended. */
+export class LeaseError extends Error {
+  /**
+   * @param {"unknown-lease" | "too-many"} reason
+   * @param {string} message
+   */
+  constructor(reason, message) {
+    super(message);
+    this.name = "LeaseError";
+    this.reason = reason;
+  }
+}
+
+/**
+ * Calls the host, and returns `undefined` if it reports a failure of the interface `leases`.
+ * @template T
+ * @param {() => T} call
+ */
+function unlessFailed(call) {
+  try {
+    return { value: call() };
+  } catch (error) {
+    const payload = isObject(error) ? error["payload"] : undefined;
+    if (payload === "unknown-lease" || payload === "too-many") return undefined;
+    throw error;
+  }
+}
+
+/**
+ * @param {bigint | number} value
+ * @param {string} name
+ */
+function u64(value, name) {
+  t.u64.encode(/** @type {bigint} */ (value), name);
+  return BigInt(value);
+}
+
+/**
+ * Converts the key of a lease or an event to bytes.
+ * @param {string} key
+ */
+export function keyBytes(key) {
+  t.string.encode(key, "key");
+  return toUtf8(key);
+}
+
+const leases = {
+  /**
+   * Grants a lease that ends after this time. Throws a `LeaseError` if the machine has too many.
+   * @param {number | bigint} ttlMs
+   */
+  grant(ttlMs) {
+    const granted = unlessFailed(() => writing("leases.grant").host.leases.grant(u64(ttlMs, "ttlMs")));
+    if (!granted) throw new LeaseError("too-many", "the machine has reached its limit on leases");
+    return granted.value;
+  },
+
+  /**
+   * Ends a lease without calling the hook. Returns false if it had already ended.
+   * @param {bigint} lease
+   */
+  revoke(lease) {
+    return unlessFailed(() => writing("leases.revoke").host.leases.revoke(u64(lease, "lease"))) !== undefined;
+  },
+
+  /**
+   * Attaches a key to a lease, and detaches it from any other. Throws a `LeaseError` if the lease has ended.
+   * @param {bigint} lease
+   * @param {string} key
+   */
+  attach(lease, key) {
+    const { host } = writing("leases.attach");
+    if (!unlessFailed(() => host.leases.attach(u64(lease, "lease"), keyBytes(key)))) {
+      throw new LeaseError("unknown-lease", `lease ${lease} does not exist, or has ended`);
+    }
+  },
+
+  /** @param {string} key */
+  detach(key) {
+    writing("leases.detach").host.leases.detach(keyBytes(key));
+  },
+
+  /**
+   * Returns the milliseconds that a lease has left, or `undefined` if it has ended.
+   * @param {bigint} lease
+   */
+  remaining(lease) {
+    const left = unlessFailed(() => reading("leases.remaining").host.leases.remaining(u64(lease, "lease")));
+    return left && Number(left.value);
+  },
+};
+
+/** The circumstances of a command or a hook. They are the same on every replica. */
+export class Context {
+  /** @param {Position} position */
+  constructor(position) {
+    /** The log's clock, in milliseconds since the Unix epoch. */
+    this.time = Number(position.time);
+    /** The position in the machine's log. */
+    this.index = position.index;
+    /** The revision of this command's events; in a query, that of the last events. */
+    this.revision = position.revision;
+    this.leases = leases;
+  }
+
+  /** The caller, if the cluster has users. */
+  get user() {
+    return reading("user").host.identity.user() ?? undefined;
+  }
+}
+
+/** @param {unknown} error */
+function badArguments(error) {
+  if (!(error instanceof CodecError)) return error;
+  const bytes = toUtf8(error.message);
+  if (bytes.length <= MESSAGE_BYTES_MAX) return new Rejection(BAD_ARGUMENTS, error.message);
+  let end = MESSAGE_BYTES_MAX - 3;
+  while (((bytes[end] ?? 0) & 0xc0) === 0x80) end--;
+  return new Rejection(BAD_ARGUMENTS, `${fromUtf8(bytes.subarray(0, end))}...`);
+}
+
+/**
+ * Converts an exception of the machine's code to a typed error if it is a declared one, or else to a crash.
+ * @param {unknown} error
+ * @param {AnySignature} signature
+ */
+function failure(error, { name, throws }) {
+  if (!(error instanceof Refusal)) {
+    // The component's entry would pass these on as refusals.
+    const isLikeRefusal = isObject(error) && (typeof error["code"] === "number" || "payload" in error);
+    return isLikeRefusal ? new Error(`${name} threw ${error["message"]}`, { cause: error }) : error;
+  }
+  if (error.type !== throws?.wit()) {
+    const declared = throws ? `declares \`throws\` as ${throws.wit()}` : "declares no `throws`";
+    return new TypeError(`${name} refused with the ${error.type} ${error.message}, but ${declared}`);
+  }
+  const size = toUtf8(error.message).length;
+  if (size <= MESSAGE_BYTES_MAX) return new Rejection(TYPED_ERROR, error.message);
+  return new RangeError(`${name}: its error has ${size} bytes, and the limit is ${MESSAGE_BYTES_MAX}`);
+}
+
+/**
+ * @param {string} name
+ * @param {Declaration} declaration
+ * @returns {Handler}
+ */
+function handlerOf(name, { options, run }) {
+  const signature = new Signature(name, options);
+  if (typeof run !== "function") throw new TypeError(`${name}: expected a function, found ${show(run)}`);
+  if (run[Symbol.toStringTag] === "AsyncFunction") {
+    throw new TypeError(`${name}: a machine never waits, so remove \`async\``);
+  }
+  return { signature, run };
+}
+
+/** A machine's declarations, checked and ready to be called. */
+export class Machine {
+  /** @type {Map<string, Handler>} */
+  commands = new Map();
+  /** @type {Map<string, Handler>} */
+  queries = new Map();
+  /** @type {Map<Kind, Handler>} */
+  hooks = new Map();
+  /**
+   * The commands and queries, by their exported values.
+   * @type {Map<unknown, Handler>}
+   */
+  exported = new Map();
+  /**
+   * The names of the exports that a machine has only one of.
+   * @type {Map<Kind, string>}
+   */
+  singles = new Map();
+  /** @type {AnyType | undefined} */
+  event;
+  metadata = { package: "local:machine", description: "" };
+
+  /** @param {object} module */
+  constructor(module) {
+    const found = Object.entries(module).flatMap(([key, value]) => {
+      const declaration = declarations.get(value);
+      return declaration ? [{ key, value, declaration }] : [];
+    });
+    found.sort((a, b) => a.declaration.order - b.declaration.order);
+    for (const { key, value, declaration } of found) {
+      if (declaration.kind === "command" || declaration.kind === "query") this.#add(key, value, declaration);
+      else this.#addSingle(key, declaration);
+    }
+    if (this.exported.size === 0) {
+      throw new TypeError(
+        "the machine exports no command or query: write `export const name = command(...)`",
+      );
+    }
+    const signatures = (/** @type {Map<string, Handler>} */ handlers) =>
+      Array.from(handlers.values(), (handler) => handler.signature);
+    this.wit = toWit({
+      ...this.metadata,
+      commands: signatures(this.commands),
+      queries: signatures(this.queries),
+      hooks: signatures(this.hooks).filter(({ name }) => name !== "lease-ended"),
+      event: this.event,
+    });
+  }
+
+  /**
+   * @param {string} key
+   * @param {unknown} value
+   * @param {Declaration} declaration
+   */
+  #add(key, value, declaration) {
+    if (key === "default") throw new TypeError(`a ${declaration.kind} is the default export: give it a name`);
+    const handler = handlerOf(key, declaration);
+    const { name } = handler.signature;
+    const names = [...this.commands.keys(), ...this.queries.keys()];
+    if (names.some((other) => other.toLowerCase() === name.toLowerCase())) {
+      throw new TypeError(`${key}: another export is also named ${name} in WIT: rename one`);
+    }
+    (declaration.kind === "command" ? this.commands : this.queries).set(name, handler);
+    this.exported.set(value, handler);
+  }
+
+  /**
+   * @param {string} key
+   * @param {Declaration} declaration
+   */
+  #addSingle(key, declaration) {
+    const { kind, options } = declaration;
+    const other = this.singles.get(kind);
+    if (other) throw new TypeError(`${other} and ${key} both declare ${kind}: a machine has only one`);
+    this.singles.set(kind, key);
+    if (kind === "events") {
+      this.event = options;
+    } else if (kind === "metadata") {
+      const wrong = Object.keys(options).find((name) => !Object.hasOwn(this.metadata, name));
+      if (wrong) throw new TypeError(`${key}: \`${wrong}\` is unknown; the options are package, description`);
+      Object.assign(this.metadata, options);
+      if (!PACKAGE.test(this.metadata.package)) {
+        throw new TypeError(`${key}: ${show(this.metadata.package)} is not a package like example:bank`);
+      }
+    } else {
+      const handler = handlerOf(kind, declaration);
+      if (handler.signature.returns !== t.none) throw new TypeError(`${key}: a hook has no \`returns\``);
+      this.hooks.set(kind, handler);
+    }
+  }
+
+  /**
+   * Applies an input, and returns the answer. Throws a `Rejection`, or anything else to crash.
+   * @param {Host} host
+   * @param {Position} position
+   * @param {Input} input
+   */
+  apply(host, position, input) {
+    const context = new Context(position);
+    return during({ host, event: this.event, isQuery: false }, () => {
+      switch (input.tag) {
+        case "command":
+          return this.#dispatch("command", input.val, context);
+        case "created":
+          return this.#hook("init", input.val, context);
+        case "upgraded":
+          return this.#hook(
+            "upgrade",
+            input.val.argument,
+            Object.assign(context, { previous: input.val.previous }),
+          );
+        case "lease-ended": {
+          const handler = this.hooks.get("leaseEnded");
+          if (handler) run(handler, { lease: input.val.lease, keys: input.val.keys.map(fromUtf8) }, context);
+          return "";
+        }
+      }
+    });
+  }
+
+  /**
+   * @param {Host} host
+   * @param {Position} position
+   * @param {Uint8Array} request
+   */
+  query(host, position, request) {
+    if (request.length === DESCRIBE.length && request.every((byte, at) => byte === DESCRIBE.charCodeAt(at))) {
+      return this.wit;
+    }
+    const call = { host, event: this.event, isQuery: true };
+    return during(call, () => this.#dispatch("query", request, new Context(position)));
+  }
+
+  /**
+   * @param {"command" | "query"} kind
+   * @param {Uint8Array} request
+   * @param {Context} context
+   */
+  #dispatch(kind, request, context) {
+    let handler, args;
+    try {
+      const json = parse(fromUtf8(request), 1);
+      const [first, second] = json instanceof JsonObject && json.duplicate === undefined ? json.members : [];
+      if (!first || second)
+        throw new CodecError(`expected {"NAME":{ARGUMENTS}} with one name, found ${show(json)}`);
+      handler = this.#find(kind, first[0]);
+      args = handler.signature.args.read(first[1], "strict");
+    } catch (error) {
+      throw badArguments(error);
+    }
+    return run(handler, args, context);
+  }
+
+  /**
+   * @param {"command" | "query"} kind
+   * @param {string} name
+   */
+  #find(kind, name) {
+    const handler = (kind === "command" ? this.commands : this.queries).get(name);
+    if (handler) return handler;
+    const [commands, queries] = [this.commands, this.queries].map(
+      (all) => [...all.keys()].join(", ") || "none",
+    );
+    throw new CodecError(`unknown ${kind} ${show(name)}; commands: ${commands}; queries: ${queries}`);
+  }
+
+  /**
+   * @param {"init" | "upgrade"} kind
+   * @param {Uint8Array} bytes
+   * @param {Context} context
+   */
+  #hook(kind, bytes, context) {
+    const handler = this.hooks.get(kind);
+    let args;
+    try {
+      const json = parse(bytes.length === 0 ? "{}" : fromUtf8(bytes));
+      if (!handler && !(json instanceof JsonObject && json.members.size === 0)) {
+        throw new CodecError(
+          `the machine has no hook ${kind}, so it takes no arguments; found ${show(json)}`,
+        );
+      }
+      args = handler?.signature.args.read(json, "strict");
+    } catch (error) {
+      throw badArguments(error);
+    }
+    return handler ? run(handler, args, context) : "null";
+  }
+}
+
+/**
+ * Calls the machine's code, and returns the JSON of its answer.
+ * @param {Handler} handler
+ * @param {unknown} args
+ * @param {Context} context
+ */
+function run({ signature, run: body }, args, context) {
+  let answer;
+  try {
+    answer = body(args, context);
+  } catch (error) {
+    throw failure(error, signature);
+  }
+  if (answer instanceof Promise)
+    throw new TypeError(`${signature.name} returned a promise: a machine never waits`);
+  return signature.returns.encode(answer, `${signature.name}: answer`);
+}

@@ -1,0 +1,67 @@
+// The errors of machines, the test host and clients.
+
+/** A call that failed. */
+export class StatehouseError extends Error {
+  /**
+   * @param {string} reason
+   * @param {string} message
+   * @param {{applied?: "no" | "unknown", status?: number | undefined, details?: Record<string, unknown>,
+   *   cause?: unknown}} [options]
+   */
+  constructor(reason, message, options = {}) {
+    super(message, options.cause === undefined ? {} : { cause: options.cause });
+    this.name = "StatehouseError";
+    /** The kind of error, such as `REFUSED`, `INVALID` or `UNAVAILABLE`. */
+    this.reason = reason;
+    /** Whether any attempt at the command may have been applied. */
+    this.applied = options.applied ?? "no";
+    /** The HTTP status, if a node answered. */
+    this.status = options.status;
+    /** The members of the node's problem, such as `code` or `first-revision`. */
+    this.details = options.details ?? {};
+  }
+}
+
+/**
+ * A typed error of a machine. The command changed nothing.
+ * @template [T=unknown]
+ */
+export class Refusal extends StatehouseError {
+  /**
+   * @param {string} type
+   * @param {T} data
+   * @param {string} json
+   * @param {{status?: number, details?: Record<string, unknown>}} [options]
+   */
+  constructor(type, data, json, options) {
+    super("REFUSED", json, options);
+    this.name = "Refusal";
+    /** The error's type, as in WIT. */
+    this.type = type;
+    /** The error's value. */
+    this.data = data;
+  }
+}
+
+/** A value that does not fit its type, or text that is not JSON. */
+export class CodecError extends TypeError {
+  /**
+   * @param {string} problem
+   * @param {string} [path]
+   */
+  constructor(problem, path = "") {
+    super(path === "" ? problem : `${path.replace(/^\./, "")}: ${problem}`);
+    this.name = "CodecError";
+    this.problem = problem;
+    this.path = path;
+  }
+}
+
+/**
+ * Prepends a step to the path of a `CodecError`. Returns other errors unchanged.
+ * @param {string} step
+ * @param {unknown} error
+ */
+export function within(step, error) {
+  return error instanceof CodecError ? new CodecError(error.problem, step + error.path) : error;
+}

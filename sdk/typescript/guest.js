@@ -1,0 +1,182 @@
+// The library for machines. A machine is a module that exports its commands, queries, hooks and events.
+
+import { writing } from "./call.js";
+import { t } from "./codec.js";
+import { Machine, declarations, keyBytes } from "./dispatch.js";
+import { toUtf8 } from "./json.js";
+import { Table } from "./table.js";
+
+export { t };
+export { LeaseError } from "./dispatch.js";
+export { Refusal } from "./errors.js";
+
+/** @import { Host } from "./call.js" */
+/** @import { AnyType, Fields, RecordOf, SignatureOptions, Type, VariantOf } from "./codec.js" */
+/** @import { Input, Kind, Position } from "./dispatch.js" */
+
+/**
+ * The TypeScript type of a type's values: `Infer<typeof Booking>`.
+ * @template S
+ * @typedef {import("./codec.js").Infer<S>} Infer
+ */
+
+/** @typedef {import("./dispatch.js").Context} Context */
+/** @typedef {Omit<Context, "leases"> & {leases: Pick<Context["leases"], "remaining">}} QueryContext */
+
+/**
+ * A command or a query. Other functions of the machine can call its `run`.
+ * @template A
+ * @template R
+ * @template [C=Context]
+ * @typedef {{readonly run: (args: A, context: C) => R}} MachineFunction
+ */
+
+/**
+ * @template {Fields} F
+ * @typedef {Omit<SignatureOptions<F, void>, "returns">} HookOptions
+ */
+
+/**
+ * Emits an event. Watchers select events by `key`, which is the case's name if it is absent or empty.
+ * @template F
+ * @typedef {((...args: {[K in keyof F]: [Infer<F[K]>] extends [void]
+ *     ? [tag: K, value?: undefined, key?: string]
+ *     : [tag: K, value: Infer<F[K]>, key?: string]}[keyof F]) => void)
+ *   & {readonly type: Type<VariantOf<F>>}} Emit
+ */
+
+/**
+ * @template {object} T
+ * @param {Kind} kind
+ * @param {T} exported
+ * @param {unknown} options
+ * @param {unknown} [run]
+ */
+function declare(kind, exported, options, run) {
+  declarations.set(exported, { kind, options, run, order: declarations.size });
+  return exported;
+}
+
+/**
+ * Declares a table.
+ * @template K
+ * @template V
+ * @param {string} name
+ * @param {Type<K, any>} key An integer, bool, string, bytes, or a tuple of those.
+ * @param {Type<V, any>} value
+ * @returns {Table<K, V>}
+ */
+export function table(name, key, value) {
+  return new Table(name, key, value);
+}
+
+/**
+ * Declares a command, which has the name of its export. If it throws, its changes are undone.
+ * @template {Fields} [F={}]
+ * @template [R=void]
+ * @param {SignatureOptions<F, R>} options
+ * @param {NoInfer<(args: RecordOf<F>, context: Context) => R>} run
+ * @returns {MachineFunction<RecordOf<F>, R>}
+ */
+export function command(options, run) {
+  return declare("command", { run }, options, run);
+}
+
+/**
+ * Declares a query, which has the name of its export and cannot change the machine.
+ * @template {Fields} [F={}]
+ * @template [R=void]
+ * @param {SignatureOptions<F, R>} options
+ * @param {NoInfer<(args: RecordOf<F>, context: QueryContext) => R>} run
+ * @returns {MachineFunction<RecordOf<F>, R, QueryContext>}
+ */
+export function query(options, run) {
+  return declare("query", { run }, options, run);
+}
+
+/**
+ * Declares the hook that creates the machine. Its arguments are the machine's configuration.
+ * @template {Fields} [F={}]
+ * @param {HookOptions<F>} options
+ * @param {(args: RecordOf<F>, context: Context) => void} run
+ * @returns {{readonly init: (args: RecordOf<F>, context: Context) => void}}
+ */
+export function onInit(options, run) {
+  return declare("init", { init: run }, options, run);
+}
+
+/**
+ * Declares the hook that runs when this module replaces the one with the digest `context.previous`.
+ * @template {Fields} [F={}]
+ * @param {HookOptions<F>} options
+ * @param {(args: RecordOf<F>, context: Context & {previous: string}) => void} run
+ * @returns {{readonly upgrade: (args: RecordOf<F>, context: Context & {previous: string}) => void}}
+ */
+export function onUpgrade(options, run) {
+  return declare("upgrade", { upgrade: run }, options, run);
+}
+
+/**
+ * Declares the hook that runs when a lease has expired, or a client has revoked it. The leases and sessions of
+ * clients also end here, usually without keys.
+ * @param {(ended: {lease: bigint, keys: string[]}, context: Context) => void} run
+ */
+export function onLeaseEnded(run) {
+  return declare("leaseEnded", { leaseEnded: run }, {}, run);
+}
+
+/**
+ * Declares the machine's events, and returns the function that emits them. Export that function.
+ * @template {Fields} F
+ * @param {F} cases
+ * @param {string} [description]
+ * @returns {Emit<F>}
+ */
+export function events(cases, description) {
+  /** @type {AnyType} */
+  const type = t.variant("event", cases, description);
+  /** @type {Map<string, any>} */
+  const names = new Map(type.definition?.members.map(({ key, name }) => [key, name]));
+  /** @type {(tag: any, value?: unknown, key?: string) => void} */
+  const emit = (tag, value, key) => {
+    const call = writing("emit");
+    if (call.event !== type) throw new TypeError("the machine must export the result of `events`");
+    const json = type.encode({ tag, value }, "event");
+    call.host.events.emit(
+      "put",
+      keyBytes(key === undefined || key === "" ? names.get(tag) : key),
+      toUtf8(json),
+    );
+  };
+  return declare("events", Object.assign(emit, { type }), type);
+}
+
+/**
+ * Declares the machine's description, and the name of its package in WIT (`local:machine` by default).
+ * @param {{package?: string, description?: string}} options
+ */
+export function metadata(options) {
+  return declare("metadata", { ...options }, options);
+}
+
+/**
+ * Returns the `behavior` of a component. `statehouse module build` calls it, and so reports mistakes.
+ * @param {object} module
+ * @param {Host} host
+ */
+export function connect(module, host) {
+  const machine = new Machine(module);
+  for (const { kind } of declarations.values()) {
+    if (kind !== "command" && kind !== "query" && !machine.singles.has(kind)) {
+      throw new TypeError(
+        `the machine declares ${kind} but does not export it: write \`export const\` before it`,
+      );
+    }
+  }
+  return {
+    /** @type {(position: Position, input: Input) => string} */
+    apply: (position, input) => machine.apply(host, position, input),
+    /** @type {(position: Position, request: Uint8Array) => string} */
+    query: (position, request) => machine.query(host, position, request),
+  };
+}

@@ -1,0 +1,181 @@
+// Makes commands exactly-once: numbers them in a session, so that the machine recognizes a repeated one.
+
+import { until } from "./abort.js";
+import { Problem } from "./connection.js";
+
+/** @import { Attempts, Connection, Request } from "./connection.js" */
+
+/** A session is renewed when it is used after this part of its time to live. */
+const RENEWAL_PART = 1 / 3;
+
+/** One session, with the numbers of its commands in flight. */
+class Session {
+  hasEnded = false;
+  /** @type {Promise<void> | undefined} */
+  renewal;
+  #next = 1;
+  /**
+   * In ascending order.
+   * @type {Set<number>}
+   */
+  #inFlight = new Set();
+  /**
+   * Calls that wait for room in the window, in order.
+   * @type {Set<(number: number) => void>}
+   */
+  #waiting = new Set();
+
+  /**
+   * @param {string} id
+   * @param {number} window
+   * @param {number} renewedAt
+   */
+  constructor(id, window, renewedAt) {
+    this.id = id;
+    this.window = window;
+    this.renewedAt = renewedAt;
+  }
+
+  /** All commands up to this number have ended. */
+  get acknowledged() {
+    const [lowest = this.#next] = this.#inFlight;
+    return lowest - 1;
+  }
+
+  /**
+   * Waits for the next number that the window allows.
+   * @param {AbortSignal} signal
+   */
+  async acquire(signal) {
+    /** @type {(number: number) => void} */
+    let waiter;
+    /** @type {Promise<number>} */
+    const granted = new Promise((resolve) => {
+      waiter = resolve;
+      this.#waiting.add(waiter);
+    });
+    this.#admit();
+    return await until(granted, signal).catch((error) => {
+      this.#waiting.delete(waiter);
+      granted.then((number) => this.release(number));
+      throw error;
+    });
+  }
+
+  /** @param {number} number */
+  release(number) {
+    this.#inFlight.delete(number);
+    this.#admit();
+  }
+
+  #admit() {
+    for (const waiter of this.#waiting) {
+      if (this.#next > this.acknowledged + this.window) return;
+      this.#waiting.delete(waiter);
+      this.#inFlight.add(this.#next);
+      waiter(this.#next++);
+    }
+  }
+}
+
+/** Opens a session at the first command, renews it, and replaces it when it has expired. */
+export class Sessions {
+  #connection;
+  #path;
+  #ttlMs;
+  /** @type {Session | undefined} */
+  #current;
+  /** @type {Promise<Session> | undefined} */
+  #opening;
+
+  /**
+   * @param {Connection} connection
+   * @param {string} path The machine's path.
+   * @param {number} ttlMs
+   */
+  constructor(connection, path, ttlMs) {
+    this.#connection = connection;
+    this.#path = path;
+    this.#ttlMs = ttlMs;
+  }
+
+  /**
+   * Sends a command until it has its outcome.
+   * @param {Attempts} attempts
+   * @param {Request} request
+   */
+  async send(attempts, request) {
+    const connection = this.#connection;
+    for (;;) {
+      const session = await connection.retry(attempts, () => until(this.#open(), attempts.signal));
+      const number = await session.acquire(attempts.signal);
+      try {
+        return await connection.retry(attempts, async () => {
+          await until(this.#renewIfDue(session), attempts.signal);
+          const headers = {
+            "Statehouse-Session": session.id,
+            "Statehouse-Number": String(number),
+            "Statehouse-Acknowledged": String(session.acknowledged),
+          };
+          return await connection.send(attempts, { ...request, headers }, true);
+        });
+      } catch (error) {
+        if (!(error instanceof Problem && error.reason === "SESSION_EXPIRED")) throw error;
+        session.hasEnded = true;
+        // Another session would not recognize the command.
+        if (attempts.isInDoubt) throw error;
+        await connection.backOff(attempts, Object.assign(error, { mayRetry: true }));
+      } finally {
+        session.release(number);
+      }
+    }
+  }
+
+  /** The request that closes the session, if there is one. */
+  closeRequest() {
+    const session = this.#current;
+    if (!session || session.hasEnded) return undefined;
+    return /** @type {Request} */ ({ method: "DELETE", path: `${this.#path}/-/sessions/${session.id}` });
+  }
+
+  async #open() {
+    if (this.#current && !this.#current.hasEnded) return this.#current;
+    const sentAt = Date.now();
+    const body = `{"ttl-ms":"${this.#ttlMs}"}`;
+    // After a lost answer there may be a second session, which expires by itself.
+    this.#opening ??= this.#connection
+      .sendShared({ method: "POST", path: `${this.#path}/-/sessions`, body })
+      .then(({ id, window }) => (this.#current = new Session(id, Number(window), sentAt)))
+      .finally(() => (this.#opening = undefined));
+    return await this.#opening;
+  }
+
+  /** @param {Session} session */
+  async #renewIfDue(session) {
+    const sentAt = Date.now();
+    if (!session.hasEnded && Math.abs(sentAt - session.renewedAt) >= this.#ttlMs * RENEWAL_PART) {
+      session.renewal ??= this.#renew(session, sentAt);
+      await session.renewal;
+    }
+    if (session.hasEnded) throw new Problem("SESSION_EXPIRED", `session ${session.id} has ended`, false);
+  }
+
+  /**
+   * @param {Session} session
+   * @param {number} sentAt
+   */
+  async #renew(session, sentAt) {
+    try {
+      await this.#connection.sendShared({
+        method: "POST",
+        path: `${this.#path}/-/leases/${session.id}/renew`,
+      });
+      session.renewedAt = sentAt;
+    } catch (error) {
+      if (!(error instanceof Problem && error.reason === "NOT_FOUND")) throw error;
+      session.hasEnded = true;
+    } finally {
+      session.renewal = undefined;
+    }
+  }
+}

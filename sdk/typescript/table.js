@@ -1,0 +1,293 @@
+// Ordered tables in the host's store. Keys and rows have the same bytes in the libraries of all languages.
+
+import { reading, writing } from "./call.js";
+import { checkType, t } from "./codec.js";
+import { CodecError, within } from "./errors.js";
+import { fromBinary, fromUtf8, show, toBinary, toUtf8 } from "./json.js";
+
+/** @import { AnyType, Type } from "./codec.js" */
+
+/**
+ * The first members of a tuple.
+ * @template K
+ * @typedef {K extends [...infer Start, unknown] ? K | Prefix<Start> : never} Prefix
+ */
+
+/**
+ * @template K
+ * @typedef {object} Range
+ * @property {K | undefined} [start] The lowest key.
+ * @property {K | undefined} [end] The key above the highest one.
+ * @property {K | undefined} [after] Continues after this key, in the order of the iteration.
+ * @property {Prefix<K> | undefined} [prefix] The first members of a tuple key.
+ * @property {boolean | undefined} [reverse] Begins with the highest key.
+ */
+
+const RANGE_OPTIONS = ["start", "end", "after", "prefix", "reverse"];
+/** Rows of the first scan of an iteration, and of any scan. */
+const SCAN_ROWS_FIRST = 16;
+const SCAN_ROWS_MAX = 1024;
+
+const word = new DataView(new ArrayBuffer(8));
+const wordBytes = new Uint8Array(word.buffer);
+
+/**
+ * @param {AnyType} type
+ * @returns {boolean}
+ */
+function isKeyType(type) {
+  if (type.kind === "tuple") return type.children.every(isKeyType);
+  return /^(bool|string|bytes|[us]\d+)$/.test(type.kind);
+}
+
+/**
+ * Encodes a valid key, or the first members of a tuple, as a string of bytes in the order of the values.
+ * @param {AnyType} type
+ * @param {any} key
+ * @returns {string}
+ */
+function encodeKey({ kind, children }, key) {
+  if (kind === "tuple") {
+    return children
+      .slice(0, key.length)
+      .map((child, at) => encodeKey(child, key[at]))
+      .join("");
+  }
+  if (kind === "bool") return key ? "\x01" : "\0";
+  if (kind === "string" || kind === "bytes") {
+    return `${toBinary(kind === "string" ? toUtf8(key) : key).replaceAll("\0", "\0\xff")}\0\x01`;
+  }
+  word.setBigUint64(0, kind[0] === "s" ? BigInt(key) + 2n ** 63n : BigInt(key));
+  return toBinary(wordBytes);
+}
+
+/**
+ * Decodes the key at the start of `input.rest`, and removes it.
+ * @param {AnyType} type
+ * @param {{rest: string}} input
+ * @returns {unknown}
+ */
+function decodeKey({ kind, children }, input) {
+  if (kind === "tuple") return children.map((child) => decodeKey(child, input));
+  const isDelimited = kind === "string" || kind === "bytes";
+  const length = isDelimited ? input.rest.indexOf("\0\x01") : kind === "bool" ? 1 : 8;
+  if (length < 0 || length > input.rest.length) throw new CodecError(`a stored key is not a ${kind}`);
+  const binary = input.rest.slice(0, length);
+  input.rest = input.rest.slice(isDelimited ? length + 2 : length);
+  if (kind === "bool") return binary !== "\0";
+  if (isDelimited) {
+    const bytes = fromBinary(binary.replaceAll("\0\xff", "\0"));
+    return kind === "string" ? fromUtf8(bytes) : bytes;
+  }
+  wordBytes.set(fromBinary(binary));
+  const value = word.getBigUint64(0) - (kind[0] === "s" ? 2n ** 63n : 0n);
+  return kind.endsWith("64") ? value : Number(value);
+}
+
+/**
+ * Returns the lowest string of bytes above all that have this prefix.
+ * @param {string} prefix
+ */
+function above(prefix) {
+  let last = prefix.length - 1;
+  while (prefix[last] === "\xff") last--;
+  return prefix.slice(0, last) + String.fromCharCode(prefix.charCodeAt(last) + 1);
+}
+
+/**
+ * An ordered map in the machine's state. Values are copies: change a row with `set`.
+ * @template K
+ * @template V
+ */
+export class Table {
+  #label;
+  #prefix;
+  #keys;
+  #values;
+  /** Counts writes, so that an iteration notices when its scanned rows are stale. */
+  #writes = 0;
+
+  /**
+   * @param {string} name
+   * @param {Type<K, any>} keys
+   * @param {Type<V, any>} values
+   */
+  constructor(name, keys, values) {
+    if (typeof name !== "string" || name === "" || name.includes("\0")) {
+      throw new TypeError(`${show(name)} cannot name a table: use a text without U+0000`);
+    }
+    this.#label = `table ${name}`;
+    this.#prefix = `${toBinary(toUtf8(name))}\0`;
+    this.#keys = checkType(keys, `${this.#label}: key`);
+    this.#values = checkType(values, `${this.#label}: value`);
+    if (!isKeyType(keys)) {
+      const allowed = "an integer, bool, string, bytes, or a tuple of those";
+      throw new TypeError(`${this.#label}: ${keys.wit()} cannot be a key: use ${allowed}`);
+    }
+  }
+
+  /**
+   * @param {K} key
+   * @returns {V | undefined}
+   */
+  get(key) {
+    const row = reading(this.#label).host.store.get(fromBinary(this.#encode(key)));
+    return row === undefined ? undefined : this.#decodeRow(row);
+  }
+
+  /** @param {K} key */
+  has(key) {
+    return reading(this.#label).host.store.get(fromBinary(this.#encode(key))) !== undefined;
+  }
+
+  /**
+   * @param {K} key
+   * @param {V} value
+   */
+  set(key, value) {
+    const row = toUtf8(this.#values.encode(value, `${this.#label}: value`));
+    this.#writable().set(fromBinary(this.#encode(key)), row);
+  }
+
+  /** @param {K} key */
+  delete(key) {
+    this.#writable().delete(fromBinary(this.#encode(key)));
+  }
+
+  /**
+   * Deletes all rows, or those of a range.
+   * @param {Range<K>} [range]
+   */
+  clear(range = {}) {
+    const store = this.#writable();
+    const [start, end] = this.#span(range);
+    if (start < end) store.deleteSpan(fromBinary(start), fromBinary(end));
+  }
+
+  /**
+   * Iterates over the rows in the order of their keys. The loop may change the table, and sees its changes.
+   * @param {Range<K>} [range]
+   * @returns {Generator<[K, V], void, undefined>}
+   */
+  *entries(range = {}) {
+    for (const [key, row] of this.#scan(range)) yield [this.#decodeKey(key), this.#decodeRow(row)];
+  }
+
+  /**
+   * @param {Range<K>} [range]
+   * @returns {Generator<K, void, undefined>}
+   */
+  *keys(range = {}) {
+    for (const [key] of this.#scan(range)) yield this.#decodeKey(key);
+  }
+
+  /**
+   * @param {Range<K>} [range]
+   * @returns {Generator<V, void, undefined>}
+   */
+  *values(range = {}) {
+    for (const [, row] of this.#scan(range)) yield this.#decodeRow(row);
+  }
+
+  [Symbol.iterator]() {
+    return this.entries();
+  }
+
+  /**
+   * Returns up to `limit` rows after a key, or from the first row on. The last key leads to the next page.
+   * @param {K | undefined} after
+   * @param {number} limit
+   * @param {Omit<Range<K>, "after">} [range]
+   * @returns {[K, V][]}
+   */
+  page(after, limit, range = {}) {
+    t.u32.encode(limit, `${this.#label}: limit`);
+    /** @type {[K, V][]} */
+    const rows = [];
+    if (limit === 0) return rows;
+    for (const [key, row] of this.#scan({ ...range, after }, Math.min(limit, SCAN_ROWS_MAX))) {
+      if (rows.push([this.#decodeKey(key), this.#decodeRow(row)]) === limit) break;
+    }
+    return rows;
+  }
+
+  #writable() {
+    this.#writes++;
+    return writing(this.#label).host.store;
+  }
+
+  /**
+   * @param {unknown} key
+   * @param {AnyType} type
+   */
+  #encode(key, type = this.#keys) {
+    type.encode(key, `${this.#label}: key`);
+    return this.#prefix + encodeKey(type, key);
+  }
+
+  /** @param {string} key */
+  #decodeKey(key) {
+    const input = { rest: key.slice(this.#prefix.length) };
+    try {
+      const value = decodeKey(this.#keys, input);
+      if (input.rest !== "") throw new CodecError(`a stored key is not a ${this.#keys.wit()}`);
+      return /** @type {K} */ (value);
+    } catch (error) {
+      throw within(this.#label, error);
+    }
+  }
+
+  /**
+   * @param {Uint8Array} row
+   * @returns {V}
+   */
+  #decodeRow(row) {
+    return this.#values.decode(fromUtf8(row), "row", `${this.#label}: row`);
+  }
+
+  /**
+   * @param {Range<K>} range
+   * @returns {[string, string]}
+   */
+  #span(range) {
+    const wrong = Object.keys(range).find((key) => !RANGE_OPTIONS.includes(key));
+    if (wrong) throw new TypeError(`${this.#label}: a range has ${RANGE_OPTIONS.join(", ")}, not ${wrong}`);
+    const prefix = range.prefix === undefined ? this.#prefix : this.#encodePrefix(range.prefix);
+    const [starts, ends] = [[prefix], [above(prefix)]];
+    if (range.start !== undefined) starts.push(this.#encode(range.start));
+    if (range.end !== undefined) ends.push(this.#encode(range.end));
+    if (range.after !== undefined && range.reverse) ends.push(this.#encode(range.after));
+    if (range.after !== undefined && !range.reverse) starts.push(`${this.#encode(range.after)}\0`);
+    return /** @type {[string, string]} */ ([starts.sort().at(-1), ends.sort()[0]]);
+  }
+
+  /** @param {unknown} prefix */
+  #encodePrefix(prefix) {
+    if (this.#keys.kind !== "tuple" || !Array.isArray(prefix) || prefix.length === 0) {
+      throw new TypeError(`${this.#label}: a prefix is an array with the first members of a tuple key`);
+    }
+    return this.#encode(prefix, t.tuple(...this.#keys.children.slice(0, prefix.length)));
+  }
+
+  /**
+   * @param {Range<K>} range
+   * @returns {Generator<[string, Uint8Array], void, undefined>}
+   */
+  *#scan(range, limit = SCAN_ROWS_FIRST) {
+    let [start, end] = this.#span(range);
+    const reverse = Boolean(range.reverse);
+    while (start < end) {
+      const pairs = reading(this.#label).host.store.scan(fromBinary(start), fromBinary(end), limit, reverse);
+      if (pairs.length === 0) return;
+      const writes = this.#writes;
+      for (const pair of pairs) {
+        const key = toBinary(pair.key);
+        if (reverse) end = key;
+        else start = `${key}\0`;
+        yield [key, pair.value];
+        if (this.#writes !== writes) break;
+      }
+      limit = this.#writes === writes ? Math.min(2 * limit, SCAN_ROWS_MAX) : 1;
+    }
+  }
+}

@@ -1,0 +1,322 @@
+// The client against mock nodes on loopback, which lose answers, hang and expire sessions on request.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { once } from "node:events";
+import http from "node:http";
+import https from "node:https";
+import { text } from "node:stream/consumers";
+import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { Client, Signature, t } from "../client.js";
+import { tlsFetch } from "../node.js";
+
+const Failure = t.variant("failure", { tooLittle: t.u64 });
+const Event = t.variant("event", { added: t.u32 });
+const ADD = new Signature("add", { args: { amount: t.u32 }, returns: t.u32, throws: Failure });
+const SUM = new Signature("sum", { returns: t.u32 });
+
+const problem = (reason, more) => ({
+  status: 503,
+  reason,
+  detail: reason,
+  applied: "no",
+  retry: false,
+  ...more,
+});
+const event = (n) =>
+  `id: ${n + 1}.0\ndata: {"revision":"${n}","index":"1","time-ms":"5","kind":"put","key":"ä","event":{"added":${n}}}\n\n`;
+const READY = "event: ready\nid: 1.0\ndata: {}\n\n";
+
+/**
+ * Starts two nodes and a client. `intercept` sees each request first, and returns `undefined` for the usual
+ * answer, a problem, "drop", "hang", or the chunks of an event stream.
+ */
+async function cluster(context, intercept, options = {}, createServer = http.createServer) {
+  const requests = [];
+  let sessions = 0;
+  const usual = ({ path }) => {
+    if (path === "-/sessions") return { id: String(++sessions), window: "4" };
+    return path === "-/leases" ? { id: "7" } : path.endsWith("renew") ? { "ttl-ms": "1" } : 42;
+  };
+  const listener = (node) => async (incoming, response) => {
+    const { method, headers } = incoming;
+    const path = incoming.url.replace(/^\/v1\/(machines\/m\/)?/, "");
+    const numbered = ["session", "number", "acknowledged"]
+      .map((name) => headers[`statehouse-${name}`])
+      .join(" ");
+    const request = { node, method, path, headers, numbered, body: await text(incoming) };
+    request.count = requests.filter((other) => other.path === path).length + 1;
+    requests.push(request);
+    const answer = (await intercept(request)) ?? usual(request);
+    if (answer === "drop") return incoming.socket.destroy();
+    if (answer === "hang") return;
+    if (!Array.isArray(answer)) {
+      return response
+        .writeHead(answer.status ?? 200, { "Statehouse-Index": "9" })
+        .end(JSON.stringify(answer));
+    }
+    response.writeHead(200, { "Content-Type": "text/event-stream" });
+    for (const chunk of answer) {
+      if (chunk === "drop") incoming.socket.destroy();
+      else response.write(chunk);
+      await sleep(10);
+    }
+  };
+  const servers = [0, 1].map((node) => createServer(listener(node)).listen(0, "127.0.0.1"));
+  await Promise.all(servers.map((server) => once(server, "listening")));
+  const scheme = createServer === http.createServer ? "" : "https://";
+  const addresses = servers.map((server) => `${scheme}127.0.0.1:${server.address().port}`);
+  const client = new Client({ addresses, machine: "m", ...options }, Event);
+  const stop = (server) => server.close().closeAllConnections();
+  context.after(() => client.close().then(() => servers.forEach(stop)));
+  const sent = (path, field = "numbered") =>
+    requests.filter((each) => each.path === path).map((each) => each[field]);
+  const add = (callOptions) => client.sendCommand(ADD, { amount: 1 }, callOptions);
+  return { client, addresses, requests, sent, add, stop: (node) => stop(servers[node]) };
+}
+
+/** Answers the requests for one path in this order, and later ones as usual. */
+const script =
+  (path, ...answers) =>
+  (request) =>
+    request.path === path ? answers[request.count - 1] : undefined;
+
+describe("commands", { timeout: 60_000 }, () => {
+  test("a command keeps its number through lost answers, silence and overload", async (context) => {
+    const answers = ["drop", "hang", problem("OVERLOADED", { retry: true }), { status: 502 }];
+    const { client, add, sent, requests } = await cluster(context, script("add", ...answers), {
+      attemptTimeoutMs: 1500,
+    });
+    assert.deepEqual([await add(), await add(), client.lastIndex], [42, 42, 9n]);
+    assert.deepEqual(sent("add"), [...Array(5).fill("1 1 0"), "1 2 1"]);
+    assert.deepEqual(sent("add", "node"), [0, 1, 0, 1, 0, 0]);
+    await client.close();
+    assert.deepEqual([requests.at(-1).method, requests.at(-1).path], ["DELETE", "-/sessions/1"]);
+    await assert.rejects(add(), { reason: "CANCELLED", applied: "no", message: /closed/ });
+  });
+
+  test("concurrent commands share a session and stay within its window", async (context) => {
+    const { add, sent } = await cluster(context, ({ numbered }) =>
+      numbered === "1 1 0" ? sleep(200) : undefined,
+    );
+    await Promise.all(Array.from({ length: 30 }, () => add()));
+    const numbered = sent("add").map((each) => each.split(" ").map(Number));
+    assert.equal(new Set(numbered.map(([, number]) => number)).size, 30);
+    for (const [session, number, done] of numbered)
+      assert.ok(session === 1 && number > done && number <= done + 4);
+  });
+
+  test("an expired session is replaced only if nothing is in doubt", async (context) => {
+    const expired = problem("SESSION_EXPIRED", { applied: "unknown" });
+    const { add, sent } = await cluster(context, script("add", expired, undefined, "drop", expired));
+    assert.equal(await add(), 42);
+    await assert.rejects(add(), { reason: "SESSION_EXPIRED", applied: "unknown" });
+    assert.equal(await add(), 42);
+    assert.deepEqual(sent("add"), ["1 1 0", "2 1 0", "2 2 1", "2 2 1", "3 1 0"]);
+  });
+
+  test("a session is renewed between retries, and replaced after it was idle", async (context) => {
+    const slow = ({ count }) => (count === 1 ? sleep(120, "drop") : undefined);
+    let hasExpired = false;
+    const intercept = (request) =>
+      request.path === "add"
+        ? slow(request)
+        : hasExpired && request.path.includes("1/renew")
+          ? problem("NOT_FOUND")
+          : undefined;
+    const { add, sent, requests } = await cluster(context, intercept, { sessionTtlMs: 300 });
+    await add();
+    assert.deepEqual(
+      requests.slice(-3).map(({ path }) => path),
+      ["add", "-/leases/1/renew", "add"],
+    );
+    hasExpired = true;
+    await sleep(120);
+    await add();
+    assert.equal(sent("add").at(-1), "2 1 0");
+  });
+
+  test("an error tells about all attempts", async (context) => {
+    const busy = problem("OVERLOADED", { retry: true });
+    const refusal = problem("REFUSED", { code: 1, error: { "too-little": "9007199254740993" } });
+    let answers;
+    const { add } = await cluster(context, ({ path }) =>
+      path === "add" ? (answers.shift() ?? busy) : undefined,
+    );
+    const fails = (next, expected, options) => {
+      answers = next;
+      return assert.rejects(add(options), expected);
+    };
+    await fails(["drop", problem("PERMISSION_DENIED")], { reason: "PERMISSION_DENIED", applied: "unknown" });
+    await fails(["drop", refusal], { applied: "no", data: { tag: "tooLittle", value: 9007199254740993n } });
+    await fails([refusal], (error) => Failure.isRefusal(error));
+    await fails(["text"], { reason: "BAD_RESPONSE", applied: "unknown" });
+    await fails(["drop"], { reason: "DEADLINE_EXCEEDED", applied: "unknown" }, { timeoutMs: 500 });
+    await fails(["hang"], { reason: "CANCELLED", applied: "unknown" }, { signal: AbortSignal.timeout(300) });
+    await fails([], { reason: "CANCELLED", applied: "no" }, { signal: AbortSignal.abort() });
+  });
+
+  test("a command that reached no node was not applied", async (context) => {
+    const { add, stop } = await cluster(context, () => {});
+    for (const node of [0, 1]) stop(node);
+    await assert.rejects(add({ timeoutMs: 500 }), {
+      reason: "UNAVAILABLE",
+      message: /ECONNREFUSED/,
+      applied: "no",
+    });
+  });
+
+  test("a key replaces the session, and queries need neither", async (context) => {
+    const { client, add, requests, stop } = await cluster(
+      context,
+      script("add", problem("X", { retry: true })),
+    );
+    stop(0);
+    await add({ idempotencyKey: "order 7" });
+    await client.sendQuery(SUM, {}, { consistency: "local", minIndex: client.lastIndex });
+    const expected = [
+      ["add", "order 7"],
+      ["add", "order 7"],
+      ["sum?_consistency=local&_min_index=9", undefined],
+    ];
+    assert.deepEqual(
+      requests.map(({ path, headers }) => [path, headers["idempotency-key"]]),
+      expected,
+    );
+    await assert.rejects(add({ idempotencyKey: "k".repeat(256) }), /1 to 255/);
+    await assert.rejects(client.sendCommand(ADD, { amount: -1 }), /add\.amount: expected u32/);
+  });
+});
+
+describe("connections", { timeout: 60_000 }, () => {
+  test("the client logs in once for all calls, and again when its token ends", async (context) => {
+    let [valid, password] = [1, "secret"];
+    const intercept = ({ path, count, headers, body }) => {
+      if (path === "login")
+        return JSON.parse(body).password === password ? { token: `t${count}` } : problem("UNAUTHENTICATED");
+      return headers.authorization === `Bearer t${valid}` ? undefined : problem("UNAUTHENTICATED");
+    };
+    const { add, sent } = await cluster(context, intercept, { user: "ann", password });
+    await Promise.all([add(), add(), add()]);
+    valid = 2;
+    await Promise.all([add(), add(), add()]);
+    assert.equal(sent("login").length, 2);
+    [valid, password] = [3, "changed"];
+    await assert.rejects(add(), { reason: "UNAUTHENTICATED", applied: "no" });
+  });
+
+  test("a cluster without users needs no login", async (context) => {
+    const { add } = await cluster(context, script("login", problem("FAILED_PRECONDITION")), {
+      user: "a",
+      password: "b",
+    });
+    assert.equal(await add(), 42);
+  });
+
+  test("TLS uses the given authority and certificate", async (context) => {
+    const options =
+      "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
+    const pem = execFileSync("openssl", `req -x509 ${options} -keyout -`.split(" "), { stdio: "pipe" });
+    const tls = { ca: pem, cert: pem, key: pem };
+    const createServer = (listener) => https.createServer({ ...tls, requestCert: true }, listener);
+    const intercept = script("-/events", [READY, event(1)]);
+    const { client, add, addresses } = await cluster(
+      context,
+      intercept,
+      { fetch: tlsFetch(tls) },
+      createServer,
+    );
+    assert.equal(await add(), 42);
+    assert.equal((await (await client.watch()).next()).value.revision, 1n);
+    const stranger = new Client({ addresses, machine: "m", timeoutMs: 1500 });
+    await assert.rejects(stranger.sendQuery(SUM, {}), /self.signed certificate/);
+  });
+
+  test("wrong options are refused by name", () => {
+    const refused = (options, message) =>
+      assert.throws(() => new Client({ addresses: "a", machine: "m", ...options }), message);
+    refused({ addresses: [] }, /addresses/);
+    refused({ addresses: "ftp://a" }, /ftp:.* is not an address/);
+    refused({ machine: "../x" }, /machine/);
+    refused({ user: "ann" }, /password/);
+    refused({ timeoutMs: 0 }, /timeoutMs/);
+  });
+});
+
+describe("leases", { timeout: 60_000 }, () => {
+  test("a lease is renewed past a silent node until a node says that it has ended", async (context) => {
+    const { client, sent } = await cluster(
+      context,
+      script("-/leases/7/renew", "hang", undefined, problem("NOT_FOUND")),
+    );
+    const lease = await client.grantLease(2400);
+    await once(lease.signal, "abort");
+    assert.deepEqual([lease.id, lease.signal.reason.reason], [7n, "NOT_FOUND"]);
+    assert.deepEqual(sent("-/leases/7/renew", "node"), [0, 1, 1]);
+  });
+
+  test("a lease is lost when no renewal succeeds, and closing revokes the others", async (context) => {
+    const { client, sent } = await cluster(context, ({ path }) =>
+      path.endsWith("renew") ? "hang" : undefined,
+    );
+    const [short, long] = [await client.grantLease(300), await client.grantLease(2 ** 40)];
+    await once(short.signal, "abort");
+    assert.deepEqual([short.signal.reason.reason, long.signal.aborted], ["UNAVAILABLE", false]);
+    await client.close();
+    assert.deepEqual([long.signal.reason.reason, sent("-/leases/7", "method")], ["CANCELLED", ["DELETE"]]);
+  });
+});
+
+describe("watches", { timeout: 60_000 }, () => {
+  test("a watch resumes after its last whole event, a problem and silence", async (context) => {
+    const path = "-/events?prefix=a%20%26&from=1";
+    const bytes = Buffer.from(event(2).replaceAll("\n", "\r\n"));
+    const middle = bytes.indexOf("ä") + 1;
+    const failure = (more) => `event: problem\ndata: ${JSON.stringify(problem("COMPACTED", more))}\n\n`;
+    const streams = [
+      [READY, event(1), event(2).slice(0, -1), "drop"],
+      [bytes.subarray(0, middle), bytes.subarray(middle), ": alive\n\nid: 5.0\n\n"],
+      [event(5), failure({ retry: true })],
+      [event(6).replace("added", "new"), failure({ "first-revision": "9" })],
+    ];
+    const { client, sent } = await cluster(context, script(path, ...streams));
+    const seen = [];
+    const read = async () => {
+      for await (const { key, event } of await client.watch({ prefix: "a &", from: 1n, silenceMs: 1000 })) {
+        seen.push(`${key} ${event.value ?? event.tag}`);
+      }
+    };
+    await assert.rejects(
+      read,
+      ({ reason, details }) => reason === "COMPACTED" && details["first-revision"] === "9",
+    );
+    assert.deepEqual(seen, ["ä 1", "ä 2", "ä 5", "ä $unknown"]);
+    assert.deepEqual(
+      sent(path, "headers").map((each) => each["last-event-id"]),
+      [undefined, "2.0", "5.0", "6.0"],
+    );
+  });
+
+  test("a slow reader is no silence, and a signal ends the iteration", async (context) => {
+    const { client, sent } = await cluster(
+      context,
+      script("-/events", [READY + event(1), event(2) + event(3)]),
+    );
+    const controller = new AbortController();
+    const seen = [];
+    for await (const { revision } of await client.watch({ signal: controller.signal, silenceMs: 300 })) {
+      if (seen.push(revision) === 2) controller.abort();
+      await sleep(400);
+    }
+    assert.deepEqual([seen, sent("-/events").length], [[1n, 2n], 1]);
+  });
+
+  test("a watch that cannot start says why", async (context) => {
+    const { client } = await cluster(context, script("-/events", problem("NOT_FOUND"), "<html>", "hang"));
+    await assert.rejects(client.watch(), { reason: "NOT_FOUND" });
+    await assert.rejects(client.watch(), { reason: "BAD_RESPONSE" });
+    await assert.rejects(client.watch({ timeoutMs: 100 }), { reason: "UNAVAILABLE" });
+  });
+});

@@ -1,0 +1,62 @@
+// Checked by tsc and never run: types are inferred exactly, and mistakes do not compile.
+
+import { Client, t as open, Signature } from "../client.js";
+import { command, events, type Infer, onInit, query, t, table } from "../guest.js";
+import { TestHost } from "../testing.js";
+
+type Equal<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
+declare function same<A, B>(proof: Equal<A, B>): void;
+
+const Colour = t.enum("colour", ["red", "darkGreen"]);
+const Rights = t.flags("rights", { read: "Allows queries." });
+const Account = t.record("account", { balance: t.u64.describe("Cents."), colour: t.option(Colour) });
+const Failure = t.variant("failure", { closed: t.none, tooLittle: t.u64 });
+const Pairs = t.map(t.u8, t.tuple(t.bytes, t.result(t.none, t.string)));
+
+same<Infer<typeof Account>, { balance: bigint; colour?: "red" | "darkGreen" | undefined }>(true);
+same<Infer<typeof Rights>, Set<"read">>(true);
+same<Infer<typeof Failure>, { tag: "closed" } | { tag: "tooLittle"; value: bigint }>(true);
+same<Infer<typeof Pairs>, Map<number, [Uint8Array, { tag: "ok" } | { tag: "err"; value: string }]>>(true);
+
+const accounts = table("accounts", t.tuple(t.string, t.u32), Account);
+const emit = events({ opened: Account, closed: t.none });
+const init = onInit({ args: { size: t.u8 } }, () => {});
+const colour = query({ returns: Colour }, () => "red");
+query({ returns: Failure }, () => ({ tag: "closed" }));
+const pay = command({ args: { amount: t.u64 }, returns: t.u64, throws: Failure }, ({ amount }, context) => {
+  same<typeof amount, bigint>(true);
+  emit("closed");
+  accounts.page(undefined, 1, { prefix: ["a"] });
+  // @ts-expect-error
+  accounts.keys({ prefix: [1] });
+  // @ts-expect-error
+  emit("opened", { balance: 1 });
+  // @ts-expect-error
+  if (colour.run({}, context) === "red") throw Failure.refusal("tooLittle");
+  return context.leases.grant(1);
+});
+// @ts-expect-error
+command({ returns: t.u64 }, () => 1);
+// @ts-expect-error
+query({}, (_, context) => void context.leases.grant(1));
+
+const host = new TestHost({ pay, colour, emit, init }, { init: { size: 1 } });
+same<(typeof host.events)[0]["event"], { tag: "opened"; value: Infer<typeof Account> } | { tag: "closed" }>(
+  true,
+);
+host.call(colour) satisfies "red" | "darkGreen";
+// @ts-expect-error
+host.call(pay);
+// @ts-expect-error
+new TestHost({ pay, init }, { init: { size: "1" } });
+
+const client = new Client({ addresses: [], machine: "m" }, open.enum("event", ["a"]));
+for await (const { event } of await client.watch()) same<typeof event, "a" | "$unknown">(true);
+try {
+  const answer = await client.sendCommand(new Signature("a", { args: { a: t.u8 }, returns: t.s64 }), {
+    a: 1,
+  });
+  same<typeof answer, bigint>(true);
+} catch (error) {
+  if (Failure.isRefusal(error) && error.data.tag === "tooLittle") same<typeof error.data.value, bigint>(true);
+}

@@ -1,0 +1,491 @@
+// A host in memory, for tests. Calls pass through the same codec and dispatch as in a node.
+
+import { during } from "./call.js";
+import { BAD_ARGUMENTS, Machine, Rejection } from "./dispatch.js";
+import { Refusal, StatehouseError } from "./errors.js";
+import { fromBinary, fromUtf8, show, toBinary, toUtf8 } from "./json.js";
+
+export { Refusal, StatehouseError };
+
+/** @import { Host, HostLeases, Store } from "./call.js" */
+/** @import { Type } from "./codec.js" */
+/** @import { Input } from "./dispatch.js" */
+/** @import { MachineFunction } from "./guest.js" */
+/** @import { AnySignature } from "./wit.js" */
+
+/**
+ * The arguments of a module's hook.
+ * @template M
+ * @template {string} H
+ * @typedef {{
+ *   [K in keyof M]: M[K] extends Record<H, (args: infer A, context: any) => void> ? A : never
+ * }[keyof M]} HookArgs
+ */
+
+/**
+ * The events of a module.
+ * @template M
+ * @typedef {{[K in keyof M]: M[K] extends Function & {type: Type<infer E, any>} ? E : never}[keyof M]} EventOf
+ */
+
+/** @typedef {{ttlMs: bigint, deadline: bigint, isOfMachine: boolean}} Lease */
+
+// The limits of `wit/machine.wit`, and a node's default for commands.
+const KEY_BYTES_MAX = 64 << 10;
+const VALUE_BYTES_MAX = 4 << 20;
+const WRITE_BYTES_MAX = 16 << 20;
+const EVENTS_MAX = 10_000;
+const LEASE_CHANGES_MAX = 10_000;
+const SCAN_BYTES = 1 << 20;
+const COMMAND_BYTES_MAX = 2 << 20;
+
+/** The state that a node keeps of a machine. A failed call is undone. */
+class State {
+  /** @type {Map<string, Uint8Array>} */
+  rows = new Map();
+  /**
+   * The keys of the rows in order, until one is added or deleted.
+   * @type {string[] | undefined}
+   */
+  sorted;
+  /** @type {Map<bigint, Lease>} */
+  leases = new Map();
+  /** @type {Map<string, bigint>} */
+  attached = new Map();
+  lastLease = 0n;
+  index = 0n;
+  revision = 1n;
+  time = 0n;
+  leasesMax = 0;
+
+  /** @param {bigint} lease */
+  keysOf(lease) {
+    return [...this.attached]
+      .filter(([, to]) => to === lease)
+      .map(([key]) => key)
+      .sort();
+  }
+}
+
+/** One input or query: the host's imports, with their limits. */
+class Call {
+  /** @type {{key: Uint8Array, value: Uint8Array}[]} */
+  emitted = [];
+  /**
+   * The limit that was exceeded. The machine cannot catch a trap.
+   * @type {Error | undefined}
+   */
+  trap;
+  /** @type {(() => void)[]} */
+  #undo = [];
+  #writeBytes = 0;
+  #leaseChanges = 0;
+  #state;
+
+  /**
+   * @param {State} state
+   * @param {string | undefined} user
+   */
+  constructor(state, user) {
+    const { lastLease } = state;
+    this.#state = state;
+    this.#undo.push(() => Object.assign(state, { lastLease, sorted: undefined }));
+    /** @type {Host} */
+    this.host = {
+      store: this.#store(),
+      leases: this.#leases(),
+      identity: { user: () => user },
+      events: {
+        emit: (_kind, key, value) => {
+          this.#write(key, value);
+          this.check("events of one input", this.emitted.push({ key, value }), EVENTS_MAX);
+        },
+      },
+    };
+  }
+
+  rollBack() {
+    for (const undo of this.#undo.reverse()) undo();
+  }
+
+  /**
+   * @param {string} subject
+   * @param {number} amount
+   * @param {number} max
+   */
+  check(subject, amount, max) {
+    if (amount > max) this.#fail(`${subject}: ${amount}, and the limit is ${max}`);
+  }
+
+  /** @param {string} message */
+  #fail(message) {
+    this.trap ??= new RangeError(message);
+    throw this.trap;
+  }
+
+  /** @param {Uint8Array} key */
+  #key(key) {
+    if (key.length === 0) this.#fail("a key is empty, and must have at least 1 byte");
+    this.check("bytes of a key", key.length, KEY_BYTES_MAX);
+    return toBinary(key);
+  }
+
+  /**
+   * @param {Uint8Array} key
+   * @param {Uint8Array} [value]
+   */
+  #write(key, value = new Uint8Array()) {
+    this.#writeBytes += key.length + value.length;
+    this.check("bytes of a value", value.length, VALUE_BYTES_MAX);
+    this.check("bytes written by one input", this.#writeBytes, WRITE_BYTES_MAX);
+    return this.#key(key);
+  }
+
+  /**
+   * Sets or deletes an entry, and remembers how to undo that.
+   * @template K, V
+   * @param {Map<K, V>} map
+   * @param {K} key
+   * @param {V} [value]
+   */
+  #change(map, key, value) {
+    const put = (/** @type {V | undefined} */ next) =>
+      next === undefined ? map.delete(key) : map.set(key, next);
+    const former = map.get(key);
+    if ((former === undefined) !== (value === undefined)) this.#state.sorted = undefined;
+    this.#undo.push(() => put(former));
+    put(value);
+  }
+
+  /** @returns {Store} */
+  #store() {
+    const state = this.#state;
+    /** @type {(start: Uint8Array, end: Uint8Array) => string[]} */
+    const span = (start, end) => {
+      this.check("bytes of a bound", Math.max(start.length, end.length), KEY_BYTES_MAX + 1);
+      const [low, high] = [toBinary(start), toBinary(end)];
+      state.sorted ??= [...state.rows.keys()].sort();
+      return state.sorted.filter((key) => key >= low && key < high);
+    };
+    return {
+      get: (key) => state.rows.get(this.#key(key)),
+      set: (key, value) => this.#change(state.rows, this.#write(key, value), value),
+      delete: (key) => this.#change(state.rows, this.#write(key)),
+      deleteSpan: (start, end) => {
+        for (const key of span(start, end)) this.#change(state.rows, this.#write(fromBinary(key)));
+      },
+      scan: (start, end, limit, backward) => {
+        const pairs = [];
+        let bytes = 0;
+        for (const key of backward ? span(start, end).reverse() : span(start, end)) {
+          const value = /** @type {Uint8Array} */ (state.rows.get(key));
+          bytes += key.length + value.length;
+          if (pairs.push({ key: fromBinary(key), value }) === limit || bytes >= SCAN_BYTES) break;
+        }
+        return pairs;
+      },
+    };
+  }
+
+  /** @returns {HostLeases} */
+  #leases() {
+    const state = this.#state;
+    const count = () => this.check("lease changes of one input", ++this.#leaseChanges, LEASE_CHANGES_MAX);
+    const failure = (/** @type {string} */ payload) => Object.assign(new Error(payload), { payload });
+    const find = (/** @type {bigint} */ id) => {
+      const lease = state.leases.get(id);
+      if (!lease || lease.deadline <= state.time) throw failure("unknown-lease");
+      return lease;
+    };
+    return {
+      grant: (ttlMs) => {
+        count();
+        if (state.leases.size >= state.leasesMax) throw failure("too-many");
+        this.#change(state.leases, ++state.lastLease, {
+          ttlMs,
+          deadline: state.time + ttlMs,
+          isOfMachine: true,
+        });
+        return state.lastLease;
+      },
+      revoke: (lease) => {
+        count();
+        find(lease);
+        for (const key of state.keysOf(lease)) this.#change(state.attached, this.#write(fromBinary(key)));
+        this.#change(state.leases, lease);
+      },
+      attach: (lease, key) => {
+        count();
+        find(lease);
+        this.#change(state.attached, this.#key(key), lease);
+      },
+      detach: (key) => {
+        count();
+        this.#change(state.attached, this.#key(key));
+      },
+      remaining: (lease) => find(lease).deadline - state.time,
+    };
+  }
+}
+
+/**
+ * Runs a function while `Date` shows this time, as it does in a node.
+ * @template T
+ * @param {number} time
+ * @param {() => T} run
+ */
+function withClock(time, run) {
+  const real = Date;
+  globalThis.Date = new Proxy(real, {
+    get: (target, name) => (name === "now" ? () => time : Reflect.get(target, name)),
+    construct: (target, args, derived) => Reflect.construct(target, args.length > 0 ? args : [time], derived),
+    apply: () => new real(time).toString(),
+  });
+  try {
+    return run();
+  } finally {
+    globalThis.Date = real;
+  }
+}
+
+/**
+ * Converts a failure to the error that a client gets.
+ * @param {unknown} error
+ * @param {AnySignature | undefined} signature
+ */
+function clientError(error, signature) {
+  if (!(error instanceof Rejection)) {
+    const message = `the machine crashed: ${error instanceof Error ? error.message : show(error)}`;
+    return new StatehouseError("GUEST_FAILED", message, { cause: error });
+  }
+  const { code, message } = error;
+  const type = signature?.throws;
+  if (code === BAD_ARGUMENTS) return new StatehouseError("INVALID", message, { details: { code } });
+  if (!type) return new StatehouseError("REFUSED", message, { details: { code } });
+  return new Refusal(type.wit(), type.decode(message), message, { details: { code } });
+}
+
+/**
+ * A machine in memory, with a clock that stands still until the test advances it.
+ * @template {object} M
+ */
+export class TestHost {
+  /**
+   * All events so far.
+   * @type {{revision: bigint, key: string, event: EventOf<M>}[]}
+   */
+  events = [];
+  /**
+   * The user of the following calls.
+   * @type {string | undefined}
+   */
+  user;
+  #machine;
+  #state = new State();
+
+  /**
+   * Creates the machine.
+   * @param {M} module The machine's exports: `import * as module from "./machine.js"`.
+   * @param {{init?: HookArgs<M, "init">, user?: string, time?: number, leasesMax?: number}} [options]
+   */
+  constructor(module, options = {}) {
+    this.#machine = new Machine(module);
+    this.#state.time = BigInt(options.time ?? Date.UTC(2030, 0));
+    this.#state.leasesMax = options.leasesMax ?? 1_000_000;
+    this.user = options.user;
+    const { signature, bytes } = hookArguments(this.#machine, "init", options.init);
+    this.#apply({ tag: "created", val: bytes }, signature);
+  }
+
+  /** The clock, in milliseconds since the Unix epoch. */
+  get time() {
+    return Number(this.#state.time);
+  }
+
+  /** The machine's interface, as WIT. */
+  get wit() {
+    return this.queryJson('{"$describe":{}}');
+  }
+
+  /**
+   * Calls a command or a query, and returns its answer. Throws as a client does.
+   * @template A, R
+   * @param {MachineFunction<A, R, any>} exported
+   * @param {{} extends A ? [args?: NoInfer<A>] : [args: NoInfer<A>]} args
+   * @returns {R}
+   */
+  call(exported, ...args) {
+    const signature = this.#machine.exported.get(exported)?.signature;
+    if (!signature) throw new TypeError("call takes a command or a query that the machine exports");
+    const request = `{"${signature.name}":${signature.args.encode(args[0] ?? {}, signature.name)}}`;
+    const isQuery = this.#machine.queries.has(signature.name);
+    return signature.returns.decode(this.#send(isQuery, request, signature));
+  }
+
+  /**
+   * Applies a command as it stands in the log, `{"NAME":{ARGUMENTS}}`, and returns the JSON of the answer.
+   * @param {string | Uint8Array} command
+   */
+  applyJson(command) {
+    return this.#send(false, command);
+  }
+
+  /**
+   * The same for a query.
+   * @param {string | Uint8Array} query
+   */
+  queryJson(query) {
+    return this.#send(true, query);
+  }
+
+  /**
+   * Runs a function that reads tables, as a query does.
+   * @template T
+   * @param {() => T} read
+   */
+  read(read) {
+    return during({ host: new Call(this.#state, this.user).host, event: undefined, isQuery: true }, read);
+  }
+
+  /** Returns the rows of the store as bytes, in order. */
+  rows() {
+    const rows = [...this.#state.rows].sort(([a], [b]) => (a < b ? -1 : 1));
+    return rows.map(([key, value]) => ({ key: fromBinary(key), value }));
+  }
+
+  /**
+   * Advances the clock, and ends each lease at its deadline. Throws if the hook crashes.
+   * @param {number} ms
+   */
+  advance(ms) {
+    if (!Number.isSafeInteger(ms) || ms < 0)
+      throw new RangeError(`cannot advance the clock by ${show(ms)} ms`);
+    const state = this.#state;
+    const end = state.time + BigInt(ms);
+    for (;;) {
+      let next;
+      for (const [id, { deadline }] of state.leases) {
+        const isEarlier = !next || deadline < next.deadline || (deadline === next.deadline && id < next.id);
+        if (deadline <= end && isEarlier) next = { id, deadline };
+      }
+      state.time = next?.deadline ?? end;
+      if (!next) return;
+      this.#endLease(next.id);
+    }
+  }
+
+  /**
+   * Grants a lease as a client does, and returns its id.
+   * @param {number} ttlMs
+   */
+  grantLease(ttlMs) {
+    const state = this.#state;
+    const lease = { ttlMs: BigInt(ttlMs), deadline: state.time + BigInt(ttlMs), isOfMachine: false };
+    state.leases.set(++state.lastLease, lease);
+    return state.lastLease;
+  }
+
+  /** @param {bigint} id */
+  renewLease(id) {
+    const lease = this.#clientLease(id);
+    lease.deadline = this.#state.time + lease.ttlMs;
+  }
+
+  /** @param {bigint} id */
+  revokeLease(id) {
+    this.#clientLease(id);
+    this.#endLease(id);
+  }
+
+  /**
+   * Replaces the machine's module, unless the new one's hook fails. Returns this host, with the new types.
+   * @template {object} N
+   * @param {N} module
+   * @param {HookArgs<N, "upgrade">} [args]
+   * @returns {TestHost<N>}
+   */
+  upgrade(module, args) {
+    const machine = new Machine(module);
+    const { signature, bytes } = hookArguments(machine, "upgrade", args);
+    this.#apply({ tag: "upgraded", val: { previous: "0".repeat(64), argument: bytes } }, signature, machine);
+    this.#machine = machine;
+    return /** @type {any} */ (this);
+  }
+
+  /** @param {bigint} id */
+  #clientLease(id) {
+    const lease = this.#state.leases.get(id);
+    if (lease && !lease.isOfMachine) return lease;
+    throw new StatehouseError("NOT_FOUND", `lease ${id} has ended, or is the machine's own`);
+  }
+
+  /** @param {bigint} lease */
+  #endLease(lease) {
+    const keys = this.#state.keysOf(lease);
+    for (const key of keys) this.#state.attached.delete(key);
+    this.#state.leases.delete(lease);
+    this.#apply({ tag: "lease-ended", val: { lease, keys: keys.map(fromBinary) } });
+  }
+
+  /**
+   * @param {boolean} isQuery
+   * @param {string | Uint8Array} request
+   * @param {AnySignature} [signature]
+   */
+  #send(isQuery, request, signature) {
+    const bytes = typeof request === "string" ? toUtf8(request) : request;
+    if (bytes.length > COMMAND_BYTES_MAX) {
+      const message = `the request has ${bytes.length} bytes, and the default limit is ${COMMAND_BYTES_MAX}`;
+      throw new StatehouseError("TOO_LARGE", message);
+    }
+    if (!isQuery) return this.#apply({ tag: "command", val: bytes }, signature);
+    const call = new Call(this.#state, this.user);
+    return this.#run(call, signature, () => this.#machine.query(call.host, this.#state, bytes));
+  }
+
+  /**
+   * @param {Input} input
+   * @param {AnySignature} [signature]
+   */
+  #apply(input, signature, machine = this.#machine) {
+    const state = this.#state;
+    const call = new Call(state, input.tag === "lease-ended" ? undefined : this.user);
+    const position = { index: ++state.index, time: state.time, revision: state.revision + 1n };
+    const answer = this.#run(call, signature, () => machine.apply(call.host, position, input));
+    for (const { key, value } of call.emitted) {
+      state.revision = position.revision;
+      const event = machine.event?.decode(fromUtf8(value));
+      this.events.push({ revision: state.revision, key: fromUtf8(key), event });
+    }
+    return answer;
+  }
+
+  /**
+   * @param {Call} call
+   * @param {AnySignature | undefined} signature
+   * @param {() => string} run
+   */
+  #run(call, signature, run) {
+    try {
+      const answer = withClock(this.time, run);
+      call.check("bytes of an answer", toUtf8(answer).length, VALUE_BYTES_MAX);
+      if (call.trap) throw call.trap;
+      return answer;
+    } catch (error) {
+      call.rollBack();
+      throw clientError(call.trap ?? error, signature);
+    }
+  }
+}
+
+/**
+ * @param {Machine} machine
+ * @param {"init" | "upgrade"} kind
+ * @param {any} args
+ */
+function hookArguments(machine, kind, args) {
+  const signature = machine.hooks.get(kind)?.signature;
+  if (!signature && args !== undefined)
+    throw new TypeError(`the machine has no hook ${kind} to take arguments`);
+  return { signature, bytes: toUtf8(signature?.args.encode(args ?? {}, kind) ?? "") };
+}
