@@ -3,7 +3,7 @@
 import { Signature, t as types } from "./codec.js";
 import { Connection, Problem, checkMs, jsonOf } from "./connection.js";
 import { CodecError, Refusal, StatehouseError } from "./errors.js";
-import { JsonObject, fromUtf8, parse, show } from "./json.js";
+import { fromUtf8, isJsonObject, parse, show } from "./json.js";
 import { Lease, remove } from "./lease.js";
 import { Sessions } from "./session.js";
 import { watch } from "./watch.js";
@@ -81,7 +81,7 @@ function typedError(error, type) {
   if (Number(error.details["code"]) !== TYPED_ERROR) return error;
   try {
     const problem = parse(error.text, 1);
-    const data = type.read((problem instanceof JsonObject && problem.members.get("error")) ?? null, "answer");
+    const data = type.read((isJsonObject(problem) ? problem["error"] : null) ?? null, "answer");
     return new Refusal(type.wit(), data, error.message, {
       status: Number(error.status),
       details: error.details,

@@ -1,16 +1,21 @@
 // Types as values: each one reads and writes its JSON, and knows its WIT. Machines and clients share them.
+//
+// A component interprets this code, and pays for each call and each step of an iterator with fuel. So the loops
+// over lists and fields use indexes.
 
 import { CodecError, Refusal, within } from "./errors.js";
 import {
   JsonNumber,
-  JsonObject,
+  DUPLICATE,
+  isJsonObject,
+  numberOf,
   formatF32,
   fromBase64,
   parse,
   parseF32,
   show,
   toBinary,
-  toUtf8,
+  textToBinary,
 } from "./json.js";
 
 /** @import { Json } from "./json.js" */
@@ -232,14 +237,14 @@ function unknown(noun, found, known) {
 }
 
 /**
- * Returns the members of a JSON object.
+ * Checks that JSON is an object without duplicate keys.
  * @param {Json} json
  * @param {string} expected
  */
-function membersOf(json, expected) {
-  if (!(json instanceof JsonObject)) throw mismatch(expected, json);
-  if (json.duplicate !== undefined) throw new CodecError(`duplicate key ${show(json.duplicate)}`);
-  return json.members;
+function objectOf(json, expected) {
+  if (!isJsonObject(json)) throw mismatch(expected, json);
+  if (json[DUPLICATE] !== undefined) throw new CodecError(`duplicate key ${show(json[DUPLICATE])}`);
+  return json;
 }
 
 /**
@@ -389,6 +394,11 @@ function isChar(value) {
   return isText(value) && value.length <= 2 && Array.from(value).length === 1;
 }
 
+/** @param {Json} json */
+function numberText(json) {
+  return typeof json === "number" ? `${json}` : json instanceof JsonNumber ? json.text : undefined;
+}
+
 /**
  * @param {string} kind
  * @param {number} min
@@ -400,14 +410,11 @@ function integer(kind, min, max) {
   return new Type({
     kind,
     read(json) {
-      const value = json instanceof JsonNumber && INTEGER.test(json.text) ? Number(json.text) : NaN;
-      if (value >= min && value <= max) return value;
+      if (typeof json === "number" && json % 1 === 0 && json >= min && json <= max) return json;
       throw mismatch(expected, json);
     },
     write(value) {
-      if (typeof value === "number" && Number.isInteger(value) && value >= min && value <= max) {
-        return String(value);
-      }
+      if (typeof value === "number" && value % 1 === 0 && value >= min && value <= max) return `${value}`;
       throw mismatch(expected, value);
     },
   });
@@ -424,8 +431,8 @@ function bigInteger(kind, min, max) {
   return new Type({
     kind,
     read(json) {
-      const text = json instanceof JsonNumber ? json.text : json;
-      const value = typeof text === "string" && INTEGER.test(text) ? BigInt(text) : undefined;
+      const text = typeof json === "string" ? json : numberText(json);
+      const value = text !== undefined && INTEGER.test(text) ? BigInt(text) : undefined;
       if (value !== undefined && value >= min && value <= max) return value;
       throw mismatch(expected, json);
     },
@@ -449,8 +456,9 @@ function float(kind, fromText, round, format) {
     kind,
     read(json) {
       if (json === "NaN" || json === "Infinity" || json === "-Infinity") return Number(json);
-      if (!(json instanceof JsonNumber)) throw mismatch(kind, json);
-      const value = fromText(json.text);
+      const text = numberText(json);
+      if (text === undefined) throw mismatch(kind, json);
+      const value = fromText(text);
       if (!Number.isFinite(value)) throw mismatch(`a number within the range of ${kind}`, json);
       return value;
     },
@@ -493,11 +501,29 @@ function list(item) {
     children: [item],
     read(json, mode) {
       if (!Array.isArray(json)) throw mismatch(expected, json);
-      return json.map((each, at) => readAt(at, item, each, mode));
+      const { read } = item;
+      const { length } = json;
+      const items = [];
+      let at = 0;
+      try {
+        for (; at < length; at++) items[at] = read(json[at], mode);
+      } catch (error) {
+        throw within(`[${at}]`, error);
+      }
+      return items;
     },
     write(value) {
       if (!Array.isArray(value)) throw mismatch(expected, value);
-      return `[${Array.from(value, (each, at) => writeAt(at, item, each)).join(",")}]`;
+      const { write } = item;
+      const { length } = value;
+      const items = [];
+      let at = 0;
+      try {
+        for (; at < length; at++) items[at] = write(value[at]);
+      } catch (error) {
+        throw within(`[${at}]`, error);
+      }
+      return `[${items.join(",")}]`;
     },
   });
 }
@@ -559,9 +585,9 @@ function map(keys, values) {
     children: [keys, values],
     read(json, mode) {
       const result = new Map();
-      for (const [key, value] of membersOf(json, expected)) {
+      for (const [key, value] of Object.entries(objectOf(json, expected))) {
         try {
-          const keyJson = keys.kind === "string" ? key : new JsonNumber(key);
+          const keyJson = keys.kind === "string" ? key : numberOf(key);
           result.set(keys.read(keyJson, mode), values.read(value, mode));
         } catch (error) {
           throw within(`[${show(key)}]`, error);
@@ -576,7 +602,7 @@ function map(keys, values) {
       for (const [key, each] of value) {
         try {
           keys.write(key);
-          const order = toBinary(toUtf8(String(key)));
+          const order = textToBinary(String(key));
           if (members.has(order)) throw new CodecError("duplicate key");
           members.set(order, `${JSON.stringify(String(key))}:${values.write(each)}`);
         } catch (error) {
@@ -600,35 +626,52 @@ function map(keys, values) {
  */
 function objectCodec(members, expected, noun) {
   const { byKey, byName } = index(members);
+  const fields = members.map(({ key, name, type }) => {
+    // Such as `constructor`, which every object seems to have.
+    const isInherited = key in Object.prototype;
+    return { key, name, type, isInherited, read: type.read, write: type.write, label: `"${name}":` };
+  });
+  const { length } = fields;
+  /** @type {(object: object, known: Map<unknown, Member>) => void} */
+  const refuseUnknown = (object, known) => {
+    const keys = Object.keys(object);
+    for (let at = 0; at < keys.length; at++) if (!known.has(keys[at])) throw unknown(noun, keys[at], known);
+  };
   return {
     read(json, mode) {
-      const found = membersOf(json, expected);
-      if (mode === "strict") {
-        for (const name of found.keys()) if (!byName.has(name)) throw unknown(noun, name, byName);
-      }
+      const object = objectOf(json, expected);
+      if (mode === "strict") refuseUnknown(object, byName);
       /** @type {Record<string, unknown>} */
       const result = {};
-      for (const { key, name, type } of members) {
-        const member = found.get(name);
-        if (member === undefined && type.kind !== "option") {
-          throw new CodecError(`missing ${noun}: expected ${type.wit()}`, `.${name}`);
+      for (let at = 0; at < length; at++) {
+        const { key, name, type, isInherited, read } = /** @type {(typeof fields)[0]} */ (fields[at]);
+        const member = isInherited && !Object.hasOwn(object, name) ? undefined : object[name];
+        try {
+          if (member === undefined && type.kind !== "option") {
+            throw new CodecError(`missing ${noun}: expected ${type.wit()}`);
+          }
+          const value = read(member ?? null, mode);
+          if (value !== undefined || isInherited) result[key] = value;
+        } catch (error) {
+          throw within(`.${name}`, error);
         }
-        const value = readAt(name, type, member ?? null, mode);
-        // An absent `constructor` must hide the one that every object inherits.
-        if (value !== undefined || key in result) result[key] = value;
       }
       return result;
     },
     write(value) {
       if (!isObject(value)) throw mismatch(expected, value);
-      for (const key of Object.keys(value)) if (!byKey.has(key)) throw unknown(noun, key, byKey);
+      refuseUnknown(value, byKey);
       let text = "";
-      for (const { key, name, type } of members) {
-        const isInherited = key in Object.prototype && !Object.hasOwn(value, key);
-        const json = writeAt(key, type, isInherited ? undefined : value[key]);
-        if (json !== "null") text += `,"${name}":${json}`;
+      for (let at = 0; at < length; at++) {
+        const { key, isInherited, write, label } = /** @type {(typeof fields)[0]} */ (fields[at]);
+        try {
+          const json = write(isInherited && !Object.hasOwn(value, key) ? undefined : value[key]);
+          if (json !== "null") text += (text === "" ? "" : ",") + label + json;
+        } catch (error) {
+          throw within(`.${key}`, error);
+        }
       }
-      return `{${text.slice(1)}}`;
+      return `{${text}}`;
     },
   };
 }
@@ -659,9 +702,11 @@ function caseCodec(members, expected, isResult) {
   return {
     read(json, mode) {
       const isBare = typeof json === "string";
-      const [first, second] = isBare ? [/** @type {const} */ ([json, null])] : membersOf(json, expected);
-      if (!first || second) throw mismatch(`${expected} with one case`, json);
-      const [name, payload] = first;
+      const object = isBare ? undefined : objectOf(json, expected);
+      const names = object ? Object.keys(object) : [String(json)];
+      const name = names[0];
+      if (name === undefined || names.length > 1) throw mismatch(`${expected} with one case`, json);
+      const payload = object ? object[name] : null;
       const member = byName.get(name);
       if (!member && mode === "answer" && !isResult) return { tag: UNKNOWN, name };
       if (!member) throw unknown("case", name, byName);

@@ -3,7 +3,7 @@
 import { during, reading, writing } from "./call.js";
 import { Signature, isObject, t } from "./codec.js";
 import { CodecError, Refusal } from "./errors.js";
-import { JsonObject, fromUtf8, parse, show, toUtf8 } from "./json.js";
+import { DUPLICATE, fromUtf8, isJsonObject, parse, show, toUtf8 } from "./json.js";
 import { toWit } from "./wit.js";
 
 /** @import { Host } from "./call.js" */
@@ -341,11 +341,14 @@ export class Machine {
     let handler, args;
     try {
       const json = parse(fromUtf8(request), 1);
-      const [first, second] = json instanceof JsonObject && json.duplicate === undefined ? json.members : [];
-      if (!first || second)
+      const object = isJsonObject(json) && json[DUPLICATE] === undefined ? json : {};
+      const names = Object.keys(object);
+      const name = names[0];
+      if (name === undefined || names.length > 1) {
         throw new CodecError(`expected {"NAME":{ARGUMENTS}} with one name, found ${show(json)}`);
-      handler = this.#find(kind, first[0]);
-      args = handler.signature.args.read(first[1], "strict");
+      }
+      handler = this.#find(kind, name);
+      args = handler.signature.args.read(object[name], "strict");
     } catch (error) {
       throw badArguments(error);
     }
@@ -375,7 +378,7 @@ export class Machine {
     let args;
     try {
       const json = parse(bytes.length === 0 ? "{}" : fromUtf8(bytes));
-      if (!handler && !(json instanceof JsonObject && json.members.size === 0)) {
+      if (!handler && !(isJsonObject(json) && Object.keys(json).length === 0)) {
         throw new CodecError(
           `the machine has no hook ${kind}, so it takes no arguments; found ${show(json)}`,
         );

@@ -4,11 +4,18 @@
 import { CodecError } from "./errors.js";
 
 /**
- * The items of an array are also `Json`, but a type in JSDoc cannot refer to itself.
- * @typedef {null | boolean | string | JsonNumber | JsonObject | any[]} Json
+ * A `number` was written as `String` writes it, and any other number is a `JsonNumber`. The members of arrays
+ * and objects are also `Json`, but a type in JSDoc cannot refer to itself.
+ * @typedef {null | boolean | string | number | JsonNumber | JsonObject | any[]} Json
  */
 
+/** @typedef {{[key: string]: any, [DUPLICATE]?: string}} JsonObject */
+
+/** The property of an object with the first key that occurs twice. */
+export const DUPLICATE = Symbol("duplicate");
+
 const DEPTH_MAX = 64;
+const DEEPEST_LINE = `\n${"\t".repeat(DEPTH_MAX)}`;
 const SHOWN_CHARS_MAX = 60;
 const NUMBER = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;
 /** @type {[string, Json][]} */
@@ -29,15 +36,21 @@ export class JsonNumber {
   }
 }
 
-/** An object, with its members in the order of the text. */
-export class JsonObject {
-  /** @type {Map<string, Json>} */
-  members = new Map();
-  /**
-   * The first key that occurs twice.
-   * @type {string | undefined}
-   */
-  duplicate;
+/**
+ * @param {Json} json
+ * @returns {json is JsonObject}
+ */
+export function isJsonObject(json) {
+  return typeof json === "object" && json !== null && !Array.isArray(json) && !(json instanceof JsonNumber);
+}
+
+/**
+ * Returns the number of a text, as the parser does.
+ * @param {string} text
+ */
+export function numberOf(text) {
+  const value = Number(text);
+  return Number.isFinite(value) && String(value) === text ? value : new JsonNumber(text);
 }
 
 class Parser {
@@ -85,7 +98,7 @@ class Parser {
     if (NUMBER.test(this.text)) {
       const start = this.at;
       this.at = NUMBER.lastIndex;
-      return new JsonNumber(this.text.slice(start, this.at));
+      return numberOf(this.text.slice(start, this.at));
     }
     const word = WORDS.find(([text]) => this.text.startsWith(text, this.at));
     if (!word) throw this.unexpected("a value");
@@ -124,14 +137,15 @@ class Parser {
 
   /** @param {number} depth */
   object(depth) {
-    const object = new JsonObject();
+    /** @type {JsonObject} */
+    const object = Object.create(null);
     if (this.accept("}")) return object;
     do {
       if (this.peek() !== '"') throw this.unexpected("a key");
       const key = this.string();
       if (!this.accept(":")) throw this.unexpected("`:`");
-      if (object.members.has(key)) object.duplicate ??= key;
-      object.members.set(key, this.value(depth));
+      if (key in object) object[DUPLICATE] ??= key;
+      object[key] = this.value(depth);
     } while (this.accept(","));
     if (!this.accept("}")) throw this.unexpected("`,` or `}`");
     return object;
@@ -142,8 +156,19 @@ class Parser {
  * Parses JSON of at most 64 levels.
  * @param {string} text
  * @param {number} [envelopes] Outer levels that do not count.
+ * @returns {Json}
  */
 export function parse(text, envelopes = 0) {
+  // A component interprets JavaScript, so the engine's parser takes far less fuel. It has lost nothing if
+  // writing its result gives the same text, as it does for nearly all JSON of nodes and machines.
+  try {
+    const json = JSON.parse(text);
+    const isShallow =
+      text.length <= 2 * DEPTH_MAX || !JSON.stringify(json, null, "\t").includes(DEEPEST_LINE);
+    if (isShallow && JSON.stringify(json) === text) return json;
+  } catch {
+    // The parser below says what is wrong.
+  }
   const parser = new Parser(text);
   const json = parser.value(-envelopes);
   if (parser.peek() !== undefined) throw parser.unexpected("the end");
@@ -165,8 +190,8 @@ export function show(value) {
   if (typeof value === "function") return "a function";
   if (typeof value !== "object" || value === null) return String(value);
   if (Array.isArray(value)) return `an array of length ${value.length}`;
-  if (value instanceof JsonObject) return `an object with ${value.members.size} members`;
-  return "an object";
+  const count = Object.keys(value).length;
+  return count > 1 ? `an object with ${count} members` : "an object";
 }
 
 /** @param {string} text */
@@ -195,8 +220,19 @@ export function toBinary(bytes) {
   return binary;
 }
 
+/**
+ * Returns the UTF-8 of a text, with one character for each byte.
+ * @param {string} text
+ */
+export function textToBinary(text) {
+  const bytes = encoder.encode(text);
+  return bytes.length === text.length ? text : toBinary(bytes);
+}
+
 /** @param {string} binary */
 export function fromBinary(binary) {
+  const ascii = encoder.encode(binary);
+  if (ascii.length === binary.length) return ascii;
   const bytes = new Uint8Array(binary.length);
   for (let at = 0; at < binary.length; at++) bytes[at] = binary.charCodeAt(at);
   return bytes;

@@ -3,7 +3,7 @@
 import { reading, writing } from "./call.js";
 import { checkType, t } from "./codec.js";
 import { CodecError, within } from "./errors.js";
-import { fromBinary, fromUtf8, show, toBinary, toUtf8 } from "./json.js";
+import { fromBinary, fromUtf8, show, textToBinary, toBinary, toUtf8 } from "./json.js";
 
 /** @import { AnyType, Type } from "./codec.js" */
 
@@ -55,7 +55,7 @@ function encodeKey({ kind, children }, key) {
   }
   if (kind === "bool") return key ? "\x01" : "\0";
   if (kind === "string" || kind === "bytes") {
-    return `${toBinary(kind === "string" ? toUtf8(key) : key).replaceAll("\0", "\0\xff")}\0\x01`;
+    return `${(kind === "string" ? textToBinary(key) : toBinary(key)).replaceAll("\0", "\0\xff")}\0\x01`;
   }
   word.setBigUint64(0, kind[0] === "s" ? BigInt(key) + 2n ** 63n : BigInt(key));
   return toBinary(wordBytes);
@@ -117,7 +117,7 @@ export class Table {
       throw new TypeError(`${show(name)} cannot name a table: use a text without U+0000`);
     }
     this.#label = `table ${name}`;
-    this.#prefix = `${toBinary(toUtf8(name))}\0`;
+    this.#prefix = `${textToBinary(name)}\0`;
     this.#keys = checkType(keys, `${this.#label}: key`);
     this.#values = checkType(values, `${this.#label}: value`);
     if (!isKeyType(keys)) {

@@ -4,7 +4,7 @@ import { Scope } from "./abort.js";
 import { t } from "./codec.js";
 import { Attempts, Problem, checkMs, finalError, problemOf } from "./connection.js";
 import { CodecError, within } from "./errors.js";
-import { JsonObject, parse } from "./json.js";
+import { isJsonObject, parse } from "./json.js";
 
 /** @import { Type } from "./codec.js" */
 /** @import { Connection } from "./connection.js" */
@@ -83,7 +83,7 @@ function decode(data, type) {
     const json = parse(data, 1);
     const { revision, index, timeMs, kind, key, keyBase64: keyBytes, value } = Envelope.read(json, "answer");
     // An event without a type, from an earlier module, is an unknown case.
-    const typed = json instanceof JsonObject ? json.members.get("event") : undefined;
+    const typed = isJsonObject(json) ? json["event"] : undefined;
     const event = /** @type {E} */ (type?.read(typed ?? "", "answer"));
     const text = key ?? new TextDecoder().decode(keyBytes);
     return { event, key: text, revision, index, time: Number(timeMs), kind, keyBytes, value };

@@ -112,6 +112,8 @@ struct Generator<'a> {
     class: String,
     /// The identifiers of the named types, by their names in WIT.
     types: HashMap<&'a str, String>,
+    /// The same for the commands and queries.
+    methods: HashMap<&'a str, String>,
 }
 
 impl<'a> Generator<'a> {
@@ -121,7 +123,11 @@ impl<'a> Generator<'a> {
         let class = identifiers.take(format!("{start}{}Client", machine.to_upper_camel_case()));
         let names = interface.types.iter().map(|definition| definition.name.as_str());
         let types = names.map(|name| (name, identifiers.take(name.to_upper_camel_case()))).collect();
-        Generator { interface, machine, class, types }
+        let mut identifiers = Identifiers::without(RESERVED_METHODS);
+        let functions = interface.commands.iter().chain(&interface.queries);
+        let names = functions.map(|function| function.name.as_str());
+        let methods = names.map(|name| (name, identifiers.take(key(name)))).collect();
+        Generator { interface, machine, class, types, methods }
     }
 
     fn module(&self) -> String {
@@ -195,7 +201,8 @@ impl<'a> Generator<'a> {
     fn signatures(&self, identifier: &str, functions: &[Function]) -> String {
         let mut text = format!("export const {identifier} = {{\n");
         for Function { name, parameters, answer, error, is_fallible, .. } in functions {
-            text += &format!("  {}: new statehouse.Signature(\"{name}\", {{\n", property(&key(name)));
+            let method = property(&self.methods[name.as_str()]);
+            text += &format!("  {method}: new statehouse.Signature(\"{name}\", {{\n");
             let parameter = |field: &Field| format!("{}: \
                 {}", property(&key(&field.name)), self.expression(&field.ty));
             if !parameters.is_empty() {
@@ -214,7 +221,7 @@ impl<'a> Generator<'a> {
     }
 
     fn class(&self) -> String {
-        let Generator { interface, machine, class, types } = self;
+        let Generator { interface, machine, class, types, .. } = self;
         let event = interface.event.as_ref().map(|event| types[event.name.as_str()].as_str());
         let values = event.map_or("undefined".to_owned(), |event| format!("statehouse.Infer<typeof \
             {event}>"));
@@ -224,19 +231,15 @@ impl<'a> Generator<'a> {
         text += "  /** @param {statehouse.ClientOptions} options */\n  constructor(options) {\n";
         text += &format!("    super({{ ...options, machine: options.machine ?? \"{machine}\" \
             }}{argument});\n  }}\n");
-        let mut methods = Identifiers::without(RESERVED_METHODS);
         let kinds = [("commands", "Command", &interface.commands), ("queries", "Query", &interface.queries)];
         for (signatures, kind, functions) in kinds {
-            for function in functions {
-                let identifier = methods.take(key(&function.name));
-                text += &self.method(function, &identifier, signatures, kind);
-            }
+            text.extend(functions.iter().map(|function| self.method(function, signatures, kind)));
         }
         text + "}\n"
     }
 
-    fn method(&self, function: &Function, identifier: &str, signatures: &str, kind: &str) -> String {
-        let key = key(&function.name);
+    fn method(&self, function: &Function, signatures: &str, kind: &str) -> String {
+        let key = &self.methods[function.name.as_str()];
         let access = if key.contains('-') { format!("[\"{key}\"]") } else { format!(".{key}") };
         let mut tags = vec![format!("@param {{statehouse.{kind}Options}} [options]")];
         let (mut parameters, mut args) = ("options", "{}");
@@ -251,7 +254,7 @@ impl<'a> Generator<'a> {
             "\n{}  {}({parameters}) {{\n    return this.send{kind}({signatures}{access}, {args}, options);\n \
               }}\n",
             comment("  ", &function.docs, &tags),
-            property(identifier),
+            property(key),
         )
     }
 }
@@ -303,8 +306,8 @@ mod tests {
     #[test]
     fn every_import_of_a_copy_of_the_library_is_in_that_copy() {
         for files in [TS_PROJECT, JS_PROJECT, CLIENT_LIBRARY] {
-            let sources = files.iter().filter(|(path, _)| path.starts_with("statehouse/") && path.ends_with(".js"));
-            for (path, text) in sources {
+            let is_source = |path: &str| path.starts_with("statehouse/") && path.ends_with(".js");
+            for (path, text) in files.iter().filter(|(path, _)| is_source(path)) {
                 for rest in text.split("} from \"./").skip(1) {
                     let wanted = format!("statehouse/{}", rest.split('"').next().unwrap());
                     assert!(files.iter().any(|(path, _)| *path == wanted), "{path} needs {wanted}");

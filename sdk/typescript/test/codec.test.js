@@ -32,7 +32,9 @@ test("text that is not JSON is refused with its position", () => {
   const texts = ["", "[1,]", "[1 2]", "01", '{"a"}', "{a:1}", '"a', '"\\x"', '"\n"', "nul", "1 1", "-", "1."];
   for (const text of texts) assert.throws(() => t.u8.decode(text), /not JSON: .* at character \d/, text);
   assert.throws(() => t.u8.decode("\ufeff1"), /byte order mark/);
-  assert.throws(() => t.u8.decode("[".repeat(100_000)), /more than 64 levels/);
+  for (const depth of [65, 100_000]) {
+    assert.throws(() => t.u8.decode("[".repeat(depth) + "]".repeat(depth)), /more than 64 levels/);
+  }
   assert.throws(() => t.u8.decode("[".repeat(64) + "]".repeat(64)), /expected u8/);
   assert.equal(t.string.decode('"a\\\\"'), "a\\");
 });
@@ -96,4 +98,21 @@ test("types that WIT or JSON cannot express are refused by name", () => {
   assert.throws(() => t.option(t.option(t.u8)), /use a variant/);
   assert.throws(() => t.list(t.u8), /t.bytes/);
   assert.throws(() => t.map(t.bool, t.u8), /strings or integers/);
+});
+
+test("both parsers give the same values and errors", () => {
+  const Odd = t.record("odd", { constructor: t.option(t.u64), counts: t.option(t.map(t.s8, t.f32)) });
+  const outcome = (text) => {
+    try {
+      return Odd.decode(text);
+    } catch (error) {
+      return error.message;
+    }
+  };
+  const numbers = ["1", "1.5", "1e+21", "9007199254740992", "-1"];
+  const texts = ["{}", '{"__proto__":1}', '{"counts":{"1":0.1,"-1":2}}', '{"counts":{"NaN":1}}'];
+  for (const text of [...texts, ...numbers.map((number) => `{"constructor":${number}}`)]) {
+    // White space leads to the library's own parser.
+    assert.deepEqual(outcome(text), outcome(` ${text}`), text);
+  }
 });
