@@ -46,7 +46,7 @@ const SERVED_RAW: [&str; 2] = ["KV", "Watch"];
 /// Services that have gained methods since a release. Their server traits have defaults, so that
 /// implementations written for that release still compile. Not for services that stream responses: tonic's
 /// defaults change the signatures of those methods.
-const EXTENDED: [&str; 1] = ["Members"];
+const EXTENDED: [&str; 2] = ["Machines", "Members"];
 
 type Done = Result<(), Box<dyn error::Error>>;
 

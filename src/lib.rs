@@ -51,6 +51,7 @@
 //! - `address`, `json`: parsers for network addresses and JSON from outside; `limit`: limits on what is in
 //!   use
 //! - `tls`: certificates, keys and authorities; `access`: users, roles and tokens
+//! - `interface`: the functions and types of typed machines, and the JSON of their values
 //! - `machine`: applies committed batches, the core of the host; pure
 //! - `storage`: data on disk; `wasm`: running components; neither depends on the other
 //! - `trial`: an in-memory host for one machine, to try out a component
@@ -64,6 +65,7 @@
 //!   runs it without its component
 //! - `bbolt`: the file format of etcd's snapshots
 //! - `config`, `proto`, `api`, `client`: settings, protobuf messages, the network services and their client
+//! - `sdk`: the files of typed projects and generated clients
 //! - `cli`: the command line, one file for each command
 
 // The modules that a client shares with nodes have items that only nodes use.
@@ -115,6 +117,8 @@ pub mod node;
 mod priority;
 #[cfg(feature = "server")]
 pub mod raft;
+#[cfg(feature = "server")]
+mod sdk;
 #[cfg(feature = "server")]
 pub mod storage;
 #[cfg(feature = "server")]

@@ -80,6 +80,23 @@ impl Machines for MachinesService {
         Ok(Response::new(machine.into()))
     }
 
+    async fn describe(
+        &self,
+        request: Request<v1::DescribeMachineRequest>,
+    ) -> Result<Response<v1::DescribeMachineResponse>, Status> {
+        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+        let v1::DescribeMachineRequest { name, local, module } = request.into_inner();
+        let interface = if module.is_empty() {
+            caller.check_seen(node, &name)?;
+            if local { node.interface(&name).await } else { node.confirmed_interface(&name).await }
+        } else {
+            caller.check(node, Right::Manage, &name)?;
+            node.module_interface(super::parse_digest(&module).map_err(refused)?).await
+        };
+        let wit = interface.map_err(refused)?.map(|interface| interface.to_wit()).unwrap_or_default();
+        Ok(Response::new(v1::DescribeMachineResponse { wit }))
+    }
+
     async fn verify(
         &self,
         request: Request<v1::VerifyMachineRequest>,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::input::confirmation::confirm;
 use super::settings::{self, Assignment};
-use super::{AlreadyPrinted, Global, Usage, explain, machine_rows, module, output, payload};
+use super::{AlreadyPrinted, Global, Usage, explain, machine_rows, module, output, payload, typed};
 use crate::catalog::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use crate::client::Client;
 use crate::config::ETCD_MACHINE;
@@ -45,7 +45,8 @@ pub enum Machine {
         /// The module to run: its digest, a file to push first, or `builtin:kv`
         #[arg(long, value_name = "DIGEST|FILE|builtin:kv")]
         module: String,
-        /// The configuration that the guest receives at its creation
+        /// The configuration that the guest receives at its creation; for a typed machine, the arguments of
+        /// `init` as a JSON object or as NAME=VALUE words
         #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
         init: Option<OsString>,
         /// Number of replicas; reached once the cluster has as many nodes
@@ -90,7 +91,8 @@ pub enum Machine {
         /// The module to run: its digest, a file to push first, or `builtin:kv`
         #[arg(long, value_name = "DIGEST|FILE|builtin:kv")]
         module: String,
-        /// An argument for the new component, such as instructions for a migration
+        /// An argument for the new component, such as instructions for a migration; for a typed machine, the
+        /// arguments of `upgrade` as a JSON object or as NAME=VALUE words
         #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
         argument: Option<OsString>,
     },
@@ -102,6 +104,13 @@ pub enum Machine {
     /// Show one machine
     #[command(after_help = "Examples:\n  statehouse machine show notes")]
     Show {
+        /// Name of the machine
+        name: String,
+    },
+    /// Show the functions and types of a typed machine, in WIT
+    #[command(after_help = "Examples:\n  statehouse machine describe bank\n  \
+            statehouse machine describe bank --json | jq -r '.commands[].name'")]
+    Describe {
         /// Name of the machine
         name: String,
     },
@@ -182,6 +191,9 @@ impl Machine {
             Machine::Create { name, module, init, replicas, set } => {
                 let configuration = payload::read(init.as_deref().unwrap_or_default(), false)?;
                 let module = resolve(&client, &module).await?;
+                let init =
+                    typed::module_interface(&client, &name, &module).await?.and_then(|found| found.init);
+                let configuration = typed::hook_input(init.as_ref(), "--init", configuration)?;
                 let wanted = Wanted { name, module, configuration, replicas, set };
                 show(global, &wanted.create(&client).await?, &Names::of(&client).await?)
             }
@@ -192,6 +204,9 @@ impl Machine {
             Machine::Upgrade { name, module, argument } => {
                 let argument = payload::read(argument.as_deref().unwrap_or_default(), false)?;
                 let module = resolve(&client, &module).await?;
+                let hook =
+                    typed::module_interface(&client, &name, &module).await?.and_then(|found| found.upgrade);
+                let argument = typed::hook_input(hook.as_ref(), "--argument", argument)?;
                 let (machine, answer) = client.upgrade_machine(&name, &module, argument).await?;
                 show_upgraded(global, &machine, &answer)
             }
@@ -201,6 +216,7 @@ impl Machine {
                 let replicas = client.replicas(&name).await?;
                 show_whole(global, &machine, &replicas, &Names::of(&client).await?)
             }
+            Machine::Describe { name } => describe(global, &client, &name).await,
             Machine::Verify { name } => {
                 verify(global, &client.verify_machine(&name).await?, &Names::of(&client).await?)
             }
@@ -279,6 +295,16 @@ impl Wanted {
         let asked = client.query(&self.name, nothing.to_envelope(), Consistency::Linearizable).await?;
         Ok(asked.revision == Revision::FIRST)
     }
+}
+
+async fn describe(global: &Global, client: &Client, name: &str) -> anyhow::Result<()> {
+    let interface = typed::interface(client, name, false).await?;
+    if !global.json {
+        return Ok(output::line(interface.to_wit().trim_end())?);
+    }
+    let mut described = interface.to_json();
+    described["wit"] = json!(interface.to_wit());
+    Ok(output::json(&described)?)
 }
 
 fn show_upgraded(global: &Global, machine: &MachineInfo, answer: &[u8]) -> anyhow::Result<()> {

@@ -8,8 +8,8 @@
 //! - `serve`, `dev`: run a node; `soak`: runs a cluster under churn; `lifecycle`: starts and stops nodes for
 //!   all three
 //! - `auth`, `user`, `role`: users, their roles and their tokens
-//! - `module`, `machine`, `member`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`, `doctor`:
-//!   send requests to a node
+//! - `module`, `machine`, `member`, `call`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`,
+//!   `doctor`: send requests to a node; `typed`: reads calls of typed machines and prints their answers
 //! - `backup`, `restore`, `recover`: save a cluster and bring it back; `import_etcd`: imports keys from etcd
 //! - `completions`, `man`, `compile_module`: for shells, for packages, and for a node's own use
 //! - `input`: parses arguments and files; `output`: formats results; `telemetry`: sets up the log and traces
@@ -21,6 +21,7 @@ mod apply;
 mod audit;
 mod auth;
 mod backup;
+mod call;
 mod client_urls;
 mod compile_module;
 mod completions;
@@ -28,6 +29,7 @@ mod dev;
 mod doctor;
 mod exit;
 mod explain;
+mod generate;
 mod import_etcd;
 mod input;
 mod kv;
@@ -54,6 +56,7 @@ mod soak;
 mod status;
 mod telemetry;
 mod tls;
+mod typed;
 mod user;
 mod watch;
 
@@ -199,8 +202,11 @@ enum Command {
     Machine(machine::Machine),
     #[command(subcommand)]
     Member(member::Member),
+    Call(call::CallCommand),
     Apply(apply::Apply),
     Query(query::Query),
+    #[command(subcommand)]
+    Client(generate::ClientCommand),
     Kv(kv::Kv),
     #[command(subcommand)]
     Session(session::SessionCommand),
@@ -226,6 +232,8 @@ enum Command {
     Man(man::Man),
     #[command(hide = true)]
     CompileModule(compile_module::CompileModule),
+    #[command(hide = true)]
+    CompleteNames(completions::CompleteNames),
 }
 
 /// An argument that can be parsed but is wrong. The command exits with 2.
@@ -348,8 +356,11 @@ impl Command {
             Command::Module(command) => command.run(global).await?,
             Command::Machine(command) => command.run(global).await?,
             Command::Member(command) => command.run(global).await?,
+            Command::CompleteNames(command) => return command.run().await,
+            Command::Call(command) => command.run(global).await?,
             Command::Apply(command) => command.run(global).await?,
             Command::Query(command) => command.run(global).await?,
+            Command::Client(command) => command.run(global).await?,
             Command::Kv(command) => return command.run(global).await,
             Command::Lease(command) => command.run(global).await?,
             Command::Session(command) => command.run(global).await?,

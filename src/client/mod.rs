@@ -53,6 +53,7 @@
 #[cfg(feature = "server")]
 mod backups;
 mod credentials;
+mod interface;
 mod kv;
 mod leader_cache;
 mod lease_keep_alive;

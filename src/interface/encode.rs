@@ -49,6 +49,13 @@ impl Function {
         &self,
         words: impl IntoIterator<Item = (N, W)>,
     ) -> Result<Vec<u8>, String> {
+        self.canonical_words(words).map(|arguments| self.call(&arguments))
+    }
+
+    fn canonical_words<N: AsRef<str>, W: AsRef<str>>(
+        &self,
+        words: impl IntoIterator<Item = (N, W)>,
+    ) -> Result<String, String> {
         let mut object = String::from("{");
         for (name, word) in words {
             let name = name.as_ref();
@@ -59,12 +66,17 @@ impl Function {
             object.push_str(&format!("{}\"{name}\":{value}", if object.len() > 1 { "," } else { "" }));
         }
         object.push('}');
-        self.encode_arguments(object.as_bytes())
+        self.canonical_arguments(object.as_bytes())
     }
 
     /// Like [`encode_words`](Self::encode_words), for a command line. A word is `NAME=VALUE` if `NAME` is a
     /// parameter. The other words fill the remaining parameters in order.
     pub(crate) fn encode_command_line(&self, words: &[impl AsRef<str>]) -> Result<Vec<u8>, String> {
+        self.canonical_command_line(words).map(|arguments| self.call(&arguments))
+    }
+
+    /// Checks the words of a command line, and returns the canonical object of arguments.
+    pub(crate) fn canonical_command_line(&self, words: &[impl AsRef<str>]) -> Result<String, String> {
         let (mut pairs, mut positional) = (Vec::new(), Vec::new());
         for word in words.iter().map(AsRef::as_ref) {
             match word.split_once('=') {
@@ -88,7 +100,7 @@ impl Function {
             return Err(format!("too many arguments: {} is left over (parameters: {names})", quote(extra)));
         }
         pairs.extend(remaining.iter().map(|parameter| parameter.name.as_str()).zip(positional));
-        self.encode_words(pairs)
+        self.canonical_words(pairs)
     }
 
     fn call(&self, arguments: &str) -> Vec<u8> {

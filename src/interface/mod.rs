@@ -6,23 +6,26 @@
 //!
 //! # Layout
 //! - `model`: an interface as plain data
-//! - `parse`: reads and checks WIT; `print`: writes it
+//! - `parse`: reads and checks WIT; `print`: writes it; `summary`: describes an interface as JSON
 //! - `section`: the custom section that carries an interface in a component
 //! - `encode`: checks JSON against types, and writes its canonical form; `scan`: the tokens of JSON
+//! - `sample`: generates arguments
 
 mod encode;
 mod model;
 mod parse;
 mod print;
+mod sample;
 mod scan;
 pub(crate) mod section;
+mod summary;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::model::{
     Case, Definition, DefinitionKind, Field, Function, FunctionKind, Interface, Type,
 };
-pub(crate) use self::parse::TEXT_BYTES_MAX;
+pub(crate) use self::sample::Sampler;
 
 /// The query that a guest library answers with the WIT of its machine.
 pub(crate) const DESCRIBE_QUERY: &[u8] = br#"{"$describe":{}}"#;

@@ -11,7 +11,7 @@ use wit_parser::{self as wit, Span, TypeDefKind, TypeId, UnresolvedPackage};
 use super::{Case, Definition, DefinitionKind, Field, Function, Interface, Type, quote, shorten};
 
 /// Maximum size of an interface's text, both as given and as stored in a component.
-pub(crate) const TEXT_BYTES_MAX: usize = 256 << 10;
+pub(super) const TEXT_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum length of a name.
 const NAME_BYTES_MAX: usize = 100;

@@ -7,10 +7,13 @@ use std::ops::Range;
 use super::Interface;
 
 /// The name of the section.
-pub(crate) const NAME: &str = "statehouse:interface";
+const NAME: &str = "statehouse:interface";
 
 /// The length of the magic number and the version, which precede the sections.
 const HEADER_BYTES: usize = 8;
+
+/// The end of a core module's header.
+const CORE_VERSION: &[u8] = &[1, 0, 0, 0];
 
 /// The id of custom sections.
 const CUSTOM: u8 = 0;
@@ -19,6 +22,9 @@ const CUSTOM: u8 = 0;
 pub(crate) fn read(component: &[u8]) -> Result<Option<Interface>, String> {
     let mut sections = interface_sections(component);
     let Some((_, content)) = sections.next() else { return Ok(None) };
+    if component.get(4..HEADER_BYTES) == Some(CORE_VERSION) {
+        return Err("it is in a core module, but only a component can have it".into());
+    }
     if sections.next().is_some() {
         return Err("there is more than one".into());
     }
@@ -39,7 +45,7 @@ pub(crate) fn write(component: &[u8], interface: &Interface) -> Vec<u8> {
 }
 
 /// Appends the section, without checking its content.
-pub(crate) fn append(component: &mut Vec<u8>, content: &[u8]) {
+pub(super) fn append(component: &mut Vec<u8>, content: &[u8]) {
     component.push(CUSTOM);
     let mut size = 1 + NAME.len() + content.len();
     while size >= 0x80 {

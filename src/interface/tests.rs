@@ -1,7 +1,10 @@
 //! Tests of interfaces: the shared examples, refusals and limits.
 
+mod properties;
+
 use serde_json::Value;
 
+use super::parse::TEXT_BYTES_MAX;
 use super::*;
 
 const ECHO: &str = include_str!("../../tests/typed/examples/interface.wit");

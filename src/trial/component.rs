@@ -7,6 +7,7 @@ use std::io::Write;
 
 use crate::error::{Error, Fault};
 use crate::id::Digest;
+use crate::interface::Interface;
 use crate::machine::guest::World;
 use crate::wasm::{
     self, Codegen, Compiler, Engine, EngineSettings, Limits, LoadError, LoadedComponent, Look, Rejected,
@@ -61,9 +62,16 @@ impl Inspected {
             Rejected::NotInspected(_) => Error::Fault(Fault::new(why.to_string())),
             why => Error::Invalid(why.to_string()),
         })?;
-        let Look { inspected: wasm::Inspected { component, world, imports, exports, .. }, rejected } = look;
+        let Look { inspected: wasm::Inspected { component, world, imports, exports, .. }, mut rejected } =
+            look;
+        rejected.extend(wasm::validate::interface(bytes).err());
         let component = component.into_owned();
         Ok((Inspected { digest: Digest::of(&component), component, world, imports, exports }, rejected))
+    }
+
+    /// Returns the component's interface, if it has one.
+    pub(crate) fn interface(&self) -> Result<Option<Interface>, Rejected> {
+        wasm::validate::interface(&self.component)
     }
 
     /// Compiles the component for `engine`, loads it and creates one instance.

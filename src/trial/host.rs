@@ -13,7 +13,7 @@ use crate::error::{Error, Fault};
 use crate::id::{Digest, Index, Revision};
 use crate::machine::apply::{Applied, Note};
 use crate::machine::batch::{Act, AppliedState, Batch, Expire, Operation};
-use crate::machine::call::CallState;
+use crate::machine::call::{CallState, LogLine};
 use crate::machine::event::{self, Event};
 use crate::machine::failed_inputs;
 use crate::machine::guest::{Components, Ending, Guest, QueryView, Unready, World};
@@ -219,16 +219,30 @@ impl Host {
 
     /// Runs a query and returns how the call ended. A stored machine sees `index` as the applied index.
     pub(super) fn ask(&mut self, index: u64, request: &[u8]) -> Result<Ending, Error> {
+        Ok(self.ask_with_log(index, request)?.0)
+    }
+
+    /// Like [`ask`](Host::ask), with the lines that a stored machine logged.
+    pub(crate) fn ask_with_log(
+        &mut self,
+        index: u64,
+        request: &[u8],
+    ) -> Result<(Ending, Vec<LogLine>), Error> {
         Ok(match &mut self.behavior {
             Behavior::Stored(_) => {
                 let seen = QueryView { index, time: self.now_ms, revision: self.head.revision.0 };
                 let frame = CallState::for_query(self.rows.clone(), seen, &self.head).with_user(&self.user);
-                self.queries.query(frame, seen, request, Budget::new(QUERY_FUEL, QUERY_TIME)).1
+                let (mut frame, ending) =
+                    self.queries.query(frame, seen, request, Budget::new(QUERY_FUEL, QUERY_TIME));
+                (ending, frame.take_log_lines())
             }
             Behavior::Resident(pair) => {
                 let past = Past { journal: &self.journal, rows: &self.rows };
                 let request = (self.user.as_str(), request);
-                pair.1.query_for(&past, self.head.index, self.now_ms, request).map_err(halted)?.1
+                (
+                    pair.1.query_for(&past, self.head.index, self.now_ms, request).map_err(halted)?.1,
+                    Vec::new(),
+                )
             }
         })
     }

@@ -8,6 +8,7 @@ mod authorities;
 mod calls;
 mod checked;
 mod console;
+mod described;
 mod etcd;
 mod etcd_reached;
 mod etcd_stopping;

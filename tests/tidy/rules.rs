@@ -41,9 +41,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Runs that machine with the code of its component.
     ("native_kv", &["id", "error", "kv", "time", "machine"]),
     ("storage", &["id", "error", "time", "channel", "priority", "config", "machine"]),
-    ("wasm", &["id", "limit", "error", "time", "config", "machine"]),
+    ("wasm", &["id", "interface", "limit", "error", "time", "config", "machine"]),
     // Runs a single machine in memory, without disks, sockets or the log. Only the command line uses it.
-    ("trial", &["id", "json", "error", "time", "machine", "wasm"]),
+    ("trial", &["id", "json", "interface", "error", "time", "machine", "wasm"]),
     ("raft", &["id", "error", "time", "machine", "storage::entry"]),
     (
         "net",
@@ -82,6 +82,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kv",
             "config",
             "machine",
+            "interface",
             "native_kv",
             "storage",
             "wasm",
@@ -144,6 +145,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "wasm::Compiler",
             "wasm::describe",
             "trial",
+            "sdk",
+            "interface",
             "catalog",
             "node",
             "api",

@@ -58,7 +58,11 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
     (
         "statehouse.v1.Machines",
         &[
-            (Need::OfMachine, &["Configure", "Upgrade", "Delete"], &["List", "Get", "Verify", "Replicas"]),
+            (
+                Need::OfMachine,
+                &["Configure", "Upgrade", "Delete"],
+                &["List", "Get", "Describe", "Verify", "Replicas"],
+            ),
             (Need::NewMachine, &["Create"], &[]),
             (ADMINISTER, &["Reseed"], &["Explain"]),
         ],

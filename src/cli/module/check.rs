@@ -4,13 +4,16 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use anyhow::Context;
+use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
 
 use super::super::input::text;
-use super::super::{AlreadyPrinted, Global, Usage, output, payload};
+use super::super::{AlreadyPrinted, Global, Usage, output, payload, typed};
 use super::run::compiler;
+use crate::interface::{FunctionKind, Interface, Sampler};
 use crate::trial::Inspected;
+use crate::trial::check::generate::{Rng, make_typed};
 use crate::trial::check::{Certificate, Comparison, Spread, Tally, TestAction, certify, generate};
 use crate::wasm::describe;
 use crate::wasm::validate::Rejected;
@@ -34,6 +37,8 @@ const COUNT_MAX: u64 = 100_000;
         With --count, more commands are generated from those of the file or, without a file, from words in \
         the component's data. The summary shows how many inputs were accepted: a certificate says little if \
         most are refused.\n\n\
+        For a typed machine, commands, queries and a missing configuration are generated from its types, and \
+        the file can have lines such as `call transfer A B 30`.\n\n\
         Examples:\n  \
         statehouse module check notes.component.wasm --commands examples.txt --count 5000\n  \
         statehouse module check notes.component.wasm --commands exactly-these.txt\n  \
@@ -62,6 +67,7 @@ struct Inputs {
     examples: usize,
     made: usize,
     words: usize,
+    is_typed: bool,
     seed: u64,
 }
 
@@ -73,7 +79,9 @@ impl Check {
         if !rejected.is_empty() {
             return refuse(global, &inspected, &rejected);
         }
-        let inputs = self.inputs(&inspected)?;
+        let interface = inspected.interface()?;
+        let configuration = self.configuration(interface.as_ref(), configuration)?;
+        let inputs = self.inputs(&inspected, interface.as_ref())?;
         let waiting = super::waiting("compiling it twice, and running the commands")?;
         let certificate = certify(&inspected, &compiler, configuration, &inputs.deeds, self.seed);
         waiting.finish_and_clear();
@@ -88,8 +96,25 @@ impl Check {
         if certificate.holds() { Ok(()) } else { Err(AlreadyPrinted.into()) }
     }
 
-    fn inputs(&self, inspected: &Inspected) -> anyhow::Result<Inputs> {
-        let examples = match &self.commands {
+    /// Checks the configuration of a typed machine, or generates one if it is needed and was not given.
+    fn configuration(&self, interface: Option<&Interface>, given: Bytes) -> anyhow::Result<Bytes> {
+        let init = interface.and_then(|interface| interface.init.as_ref());
+        match (typed::hook_input(init, "--init", given), init) {
+            (Err(_), Some(init)) if self.argument.is_none() => {
+                let mut chance = Rng::of(self.seed);
+                let generated = Sampler::new(|end| chance.below(end)).without_extremes().arguments(init);
+                let generated = init.canonical_arguments(generated.as_bytes()).map_err(anyhow::Error::msg)?;
+                output::tell(format_args!(
+                    "creating the machine with {generated}; --init sets another value"
+                ));
+                Ok(generated.into())
+            }
+            (checked, _) => Ok(checked?),
+        }
+    }
+
+    fn inputs(&self, inspected: &Inspected, interface: Option<&Interface>) -> anyhow::Result<Inputs> {
+        let mut examples = match &self.commands {
             None => Vec::new(),
             Some(file) => {
                 let name = file.display().to_string();
@@ -103,15 +128,36 @@ impl Check {
         if self.commands.is_some() && examples.is_empty() {
             return Err(Usage("the file of commands has none: write one command on each line".into()).into());
         }
+        if let Some(interface) = interface {
+            examples.iter_mut().try_for_each(|example| encode_call(interface, example))?;
+        }
         let made = match (self.count, &self.commands) {
             (Some(count), _) => usize::try_from(count)?,
             (None, Some(_)) => 0,
             (None, None) => COUNT_DEFAULT,
         };
         let words = if made > 0 { describe::words(&inspected.component) } else { Vec::new() };
-        let deeds = generate(&examples, &words, self.seed, made);
-        Ok(Inputs { deeds, examples: examples.len(), made, words: words.len(), seed: self.seed })
+        let mut deeds = generate(&examples, &words, self.seed, made);
+        if let Some(interface) = interface {
+            make_typed(&mut deeds[examples.len()..], interface, self.seed);
+        }
+        let is_typed = interface.is_some();
+        Ok(Inputs { deeds, examples: examples.len(), made, words: words.len(), is_typed, seed: self.seed })
     }
+}
+
+/// Replaces an example of the form `call FUNCTION ARGUMENTS` with that command or query.
+fn encode_call(interface: &Interface, example: &mut TestAction) -> Result<(), Usage> {
+    let TestAction::Command(line) = example else { return Ok(()) };
+    let Some(call) = std::str::from_utf8(line).ok().and_then(|line| line.strip_prefix("call ")) else {
+        return Ok(());
+    };
+    let read = typed::read_call(interface, call.trim());
+    *example = match read.map_err(|why| Usage(format!("the line {:?}: {why}", format!("call {call}"))))? {
+        (FunctionKind::Command, _, bytes) => TestAction::Command(bytes.into()),
+        (FunctionKind::Query, _, bytes) => TestAction::Query(bytes.into()),
+    };
+    Ok(())
 }
 
 /// Prints a component that nodes would reject, with every reason. Does not run it.
@@ -186,7 +232,8 @@ fn show_component(inspected: &Inspected, rejected: &[Rejected]) -> anyhow::Resul
 
 fn show_certificate(inputs: &Inputs, certificate: &Certificate) -> anyhow::Result<()> {
     let Inputs { examples, made, words, seed, .. } = inputs;
-    let from = format!("{made} made up from seed {seed}, with {words} words of the component");
+    let source = if inputs.is_typed { "the types".into() } else { format!("{words} words") };
+    let from = format!("{made} made up from seed {seed}, with {source} of the component");
     output::line(format_args!("lines     {examples} given, {from}"))?;
     let Tally { inputs, accepted, refused, trapped, exhausted, lease_ends, events, .. } = certificate.tally;
     output::line(format_args!(

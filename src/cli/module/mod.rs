@@ -4,12 +4,14 @@
 //! - `new`: writes a project from `templates`; `build`: builds its component; `project`: reads its language
 //!   and world
 //! - `run`: runs a component in memory; `check`: tests whether it is deterministic
-//! - `file`: reads a module's file
+//! - `interface`: puts an interface into a component
+//! - `file`: reads and writes a module's file
 //! - here: uploads, lists and shows the modules of a cluster
 
 mod build;
 mod check;
 mod file;
+mod interface;
 mod new;
 mod project;
 mod run;
@@ -23,6 +25,7 @@ use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
+pub(super) use self::interface::read_interface;
 use super::{Global, output};
 use crate::client::Client;
 use crate::id::Digest;
@@ -42,6 +45,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(200);
 pub enum Module {
     New(new::New),
     Build(build::Build),
+    Embed(interface::Embed),
     Run(run::Run),
     Check(check::Check),
     /// Upload a component, or a core module that carries component metadata; prints its digest
@@ -71,6 +75,7 @@ impl Module {
         match self {
             Module::New(command) => command.run(global)?,
             Module::Build(command) => command.run(global)?,
+            Module::Embed(command) => command.run(global)?,
             Module::Push { file } => {
                 let module = push(&global.client()?, &file).await?;
                 if global.json {

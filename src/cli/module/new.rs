@@ -1,7 +1,7 @@
 //! `statehouse module new`: writes a small project that builds with one command.
 //!
-//! The projects are the counters of `guests/templates`, which are built and tested unchanged. Nothing is
-//! downloaded, and existing files are never overwritten.
+//! The projects are the counters and typed banks of `guests/templates`, which are built and tested unchanged.
+//! Nothing is downloaded, and existing files are never overwritten.
 
 use std::path::{Path, PathBuf};
 
@@ -11,15 +11,17 @@ use serde_json::json;
 
 use super::project::{FILE, Language, Project, ProjectWorld, check_name};
 use super::templates;
-use crate::cli::{Global, output};
+use crate::cli::{Global, Usage, output};
+use crate::sdk::Sdk;
 
 /// Placeholders in templates, for the project's name and for its world.
 const NAME: &str = "machine-name";
 const WORLD: &str = "machine-world";
 
-/// Write a new project: a counter with tests, ready to build
+/// Write a new project with tests, ready to build: a counter, or with --typed a bank
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
+        statehouse module new bank --lang python --typed\n  \
         statehouse module new rate-limiter --lang rust\n  \
         statehouse module new tally --lang python --world resident\n  \
         statehouse module build rate-limiter")]
@@ -32,12 +34,15 @@ pub struct New {
     /// Where the machine keeps its state
     #[arg(long, default_value = "stored")]
     world: ProjectWorld,
+    /// Write a machine of plain, typed functions, for `statehouse call`, HTTP and generated clients
+    #[arg(long)]
+    typed: bool,
 }
 
 impl New {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         check_name(&self.name)?;
-        let project = Project { name: self.name, language: self.lang, world: self.world, typed: false };
+        let project = Project { name: self.name, language: self.lang, world: self.world, typed: self.typed };
         let directory = PathBuf::from(&project.name);
         let files = write(&directory, &project)?;
         if global.json {
@@ -53,6 +58,7 @@ impl New {
 
 /// Writes a project into a new directory, and returns the paths of its files.
 fn write(directory: &Path, project: &Project) -> anyhow::Result<Vec<String>> {
+    let texts = files_of(project)?;
     if let Err(error) = std::fs::create_dir(directory) {
         if error.kind() == std::io::ErrorKind::AlreadyExists {
             bail!("{} already exists: choose another name, or remove it", directory.display());
@@ -60,7 +66,7 @@ fn write(directory: &Path, project: &Project) -> anyhow::Result<Vec<String>> {
         return Err(error).with_context(|| format!("cannot create {}", directory.display()));
     }
     let mut files = Vec::new();
-    for (path, text) in files_of(project) {
+    for (path, text) in texts {
         let file = directory.join(&path);
         let parent = file.parent().unwrap_or(directory);
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
@@ -71,20 +77,43 @@ fn write(directory: &Path, project: &Project) -> anyhow::Result<Vec<String>> {
 }
 
 /// The paths and texts of a project's files.
-fn files_of(project: &Project) -> Vec<(String, String)> {
-    let filled = |text: &str| text.replace(NAME, &project.name).replace(WORLD, project.world.name());
-    let templates = templates::of(project.language, project.world);
+fn files_of(project: &Project) -> Result<Vec<(String, String)>, Usage> {
+    let Project { name, language, world, typed } = project;
+    let readme = templates::readme(*language);
+    let templates = match typed {
+        true => sdk_of(project)?.project(),
+        false => [templates::of(*language, *world), vec![("README.md", readme.as_str())]].concat(),
+    };
+    let filled = |text: &str| text.replace(NAME, name).replace(WORLD, world.name());
     let mut files: Vec<_> = templates.iter().map(|(path, text)| (path.to_string(), filled(text))).collect();
-    let Project { name, language, world, .. } = project;
-    let what = format!(
-        "# Settings of `statehouse module build`.\nname = \"{name}\"\nlanguage = \"{}\"\nworld = \"{}\"\n",
+    let settings = format!(
+        "# Settings of `statehouse module build`.\nname = \"{name}\"\nlanguage = \"{}\"\nworld = \"{}\"\n{}",
         language.name(),
-        world.name()
+        world.name(),
+        if *typed { "typed = true\n" } else { "" }
     );
-    files.push((FILE.to_string(), what));
-    files.push(("README.md".to_string(), filled(&templates::readme(project.language))));
+    files.push((FILE.to_string(), settings));
     files.sort();
-    files
+    Ok(files)
+}
+
+/// The library of a typed project.
+fn sdk_of(project: &Project) -> Result<Sdk, Usage> {
+    if project.world != ProjectWorld::Stored {
+        return Err(Usage("a typed project keeps its state in tables: leave out --world resident".into()));
+    }
+    match project.language {
+        Language::Rust => Ok(Sdk::Rust),
+        Language::Go => Ok(Sdk::Go),
+        Language::Js => Ok(Sdk::Js),
+        Language::Ts => Ok(Sdk::Ts),
+        Language::Python => Ok(Sdk::Python),
+        Language::C | Language::Zig => Err(Usage(format!(
+            "there is no typed library for {}: use --lang rust, go, js, ts or python, or leave out --typed \
+             and describe the machine in a file interface.wit",
+            project.language.title()
+        ))),
+    }
 }
 
 #[cfg(test)]
@@ -107,7 +136,7 @@ mod tests {
     #[test]
     fn every_project_is_complete_and_of_its_world() {
         for project in all() {
-            let files = files_of(&project);
+            let files = files_of(&project).unwrap();
             let has = |end: &str| files.iter().any(|(path, _)| path.ends_with(end));
             for end in ["README.md", ".gitignore", "scenario.txt", "wit/machine.wit", FILE] {
                 assert!(has(end), "{project:?} has no {end}");
@@ -126,10 +155,30 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_typed_project_is_complete_or_refused_before_anything_is_written() {
+        let parent = tempfile::tempdir().unwrap();
+        for (number, project) in all().map(|project| Project { typed: true, ..project }).enumerate() {
+            let directory = parent.path().join(number.to_string());
+            let has_library = !matches!(project.language, Language::C | Language::Zig);
+            if !has_library || project.world == ProjectWorld::Resident {
+                let error = write(&directory, &project).unwrap_err().to_string();
+                assert!(error.contains("leave out") && !directory.exists(), "{project:?}: {error}");
+                continue;
+            }
+            let paths = write(&directory, &project).unwrap();
+            assert_eq!(Project::of(&directory).unwrap(), project);
+            assert!(paths.windows(2).all(|pair| pair[0] != pair[1]), "{project:?} has a file twice");
+            for path in ["README.md", ".gitignore", "scenario.txt"] {
+                assert!(directory.join(path).is_file(), "{project:?} has no {path}");
+            }
+        }
+    }
+
     /// The text of a file of a stored project.
     fn file(language: Language, name: &str) -> String {
         let project = Project { name: "tally".into(), language, world: ProjectWorld::Stored, typed: false };
-        let files = files_of(&project);
+        let files = files_of(&project).unwrap();
         files.into_iter().find(|(path, _)| path == name).unwrap_or_else(|| panic!("no {name}")).1
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::interfaces::InterfaceCache;
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest};
 use crate::node::types::World;
@@ -25,9 +26,11 @@ pub struct ModuleCache {
     compiling: Mutex<()>,
     /// Modules that failed to compile since the start, and why. Pushing a module again clears its error.
     failed: Mutex<HashMap<Digest, Error>>,
+    /// The interfaces of modules.
+    pub(super) interfaces: InterfaceCache,
 }
 
-thread_safe!(ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed);
+thread_safe!(ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces);
 
 /// A module that was stored.
 pub struct StoredModule {
@@ -52,6 +55,7 @@ impl ModuleCache {
             loaded: Mutex::default(),
             compiling: Mutex::default(),
             failed: Mutex::default(),
+            interfaces: InterfaceCache::default(),
         }
     }
 

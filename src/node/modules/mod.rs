@@ -3,11 +3,13 @@
 //! # Layout
 //! - `builtin`: recognizes `builtin:kv`
 //! - `cache`: checks, stores, compiles and loads modules; `components`: the modules of one machine
+//! - `interfaces`: the interfaces of typed machines
 //! - `replication`: copies modules to a majority before the catalog names them, and fetches missing ones
 
 mod builtin;
 pub(in crate::node) mod cache;
 pub(in crate::node) mod components;
+mod interfaces;
 pub(in crate::node) mod replication;
 
 use bytes::Bytes;
@@ -19,6 +21,7 @@ use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, LogTime};
 use crate::node::background;
 use crate::node::types::{ModuleInfo, Push, World};
+use crate::wasm::validate;
 
 /// Modules.
 impl Node {
@@ -27,10 +30,14 @@ impl Node {
     /// module was sent. Labels that begin with `builtin:` are reserved.
     pub async fn push_module(&self, push: Push) -> Result<ModuleInfo, Error> {
         builtin::check_label(&push.label, push.digest)?;
+        let bytes = push.bytes.clone();
+        let interface =
+            background::blocking("checking an interface", move || validate::interface(&bytes)).await?;
+        interface.map_err(|why| Error::Invalid(why.to_string()))?;
         self.add_module(push).await
     }
 
-    /// Uploads a module under any label, which a backup of an earlier release may have.
+    /// Uploads a module with any label and interface, which a backup of an earlier release may have.
     pub(in crate::node) async fn add_module(&self, push: Push) -> Result<ModuleInfo, Error> {
         self.check_alive()?;
         self.check_disks()?;

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::interface::{Interface, Sampler};
 use crate::trial::check::action::TestAction;
 
 /// Maximum number of commands kept for mutation.
@@ -14,6 +15,9 @@ const POOL_MAX: usize = 256;
 
 /// Maximum length of a generated command.
 const COMMAND_BYTES_MAX: usize = 4_096;
+
+/// Maximum length of a call that is generated from types.
+const CALL_BYTES_MAX: usize = 64 << 10;
 
 /// Numbers that often expose mistakes.
 const NUMBERS: [&str; 10] =
@@ -87,6 +91,29 @@ pub fn generate(examples: &[TestAction], words: &[Vec<u8>], seed: u64, count: us
         maker.keep(command, &mut chance);
     }
     deeds
+}
+
+/// Replaces nine in ten of the commands and queries with calls that are generated from the types of
+/// `interface`. The rest stay, to test how the machine refuses them.
+pub(crate) fn make_typed(actions: &mut [TestAction], interface: &Interface, seed: u64) {
+    let (mut chance, mut values) = (Rng::of(seed ^ 0x7479_7065_6400), Rng::of(seed ^ 0x7661_6c75_6500));
+    let mut sampler = Sampler::new(|end| values.below(end));
+    for action in actions {
+        let (bytes, functions) = match action {
+            TestAction::Command(bytes) => (bytes, &interface.commands),
+            TestAction::Query(bytes) => (bytes, &interface.queries),
+            _ => continue,
+        };
+        if functions.is_empty() || chance.one_in(10) {
+            continue;
+        }
+        let function = sampler.choose(functions);
+        let call = function.encode_arguments(sampler.arguments(function).as_bytes());
+        let call = call.expect("generated arguments fit their types");
+        if call.len() <= CALL_BYTES_MAX {
+            *bytes = call.into();
+        }
+    }
 }
 
 struct Maker<'a> {

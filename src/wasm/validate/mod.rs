@@ -22,6 +22,7 @@ use std::borrow::Cow;
 
 use super::compile::{CompileError, Compiler};
 use crate::id::ClusterVersion;
+use crate::interface::{Interface, section};
 use crate::machine::guest::World;
 
 /// Stack for the parser's recursion over nested types, which [`Bounds`] limits.
@@ -102,6 +103,12 @@ pub fn look<'a>(bytes: &'a [u8], limits: &Limits, compiler: &Compiler) -> Result
             .map_err(|e| Rejected::NotInspected(format!("cannot start a thread: {e}")))?;
         inspector.join().unwrap_or_else(|_| Err(Rejected::Unreadable("the parser panicked".into())))
     })
+}
+
+/// Reads the interface of a module, if it has one. This is no part of [`inspect`], because modules that
+/// earlier releases accepted must stay valid whatever their custom sections contain.
+pub(crate) fn interface(module: &[u8]) -> Result<Option<Interface>, Rejected> {
+    section::read(module).map_err(Rejected::Interface)
 }
 
 fn look_here<'a>(bytes: &'a [u8], limits: &Limits, compiler: &Compiler) -> Result<Look<'a>, Rejected> {

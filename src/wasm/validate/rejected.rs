@@ -117,6 +117,12 @@ pub enum Rejected {
         "the module cannot be read: {0}; is it damaged or cut short? Compare its sha256 with the original's"
     )]
     Unreadable(String),
+    /// The custom section with the machine's interface is invalid.
+    #[error(
+        "the section statehouse:interface is invalid: {0}; `statehouse module build` and `statehouse module \
+         embed` write a valid one"
+    )]
+    Interface(String),
 }
 
 impl Rejected {

@@ -23,8 +23,9 @@ use self::origin::Import;
 use super::project::{Project, ProjectWorld};
 use crate::cli::{Global, output};
 use crate::id::Digest;
+use crate::interface::{Interface, section};
 use crate::wasm::compile::Compiler;
-use crate::wasm::validate::{Limits, Rejected, inspect};
+use crate::wasm::validate::{self, Limits, Rejected, inspect};
 
 /// The output of a language's tools.
 pub enum Built {
@@ -53,9 +54,9 @@ impl Build {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let mut project = Project::of(&self.directory)?;
         project.world = self.world.unwrap_or(project.world);
-        let bytes = build(&self.directory, &project)?;
+        let (bytes, interface) = build(&self.directory, &project)?;
         let file = self.directory.join(format!("{}.component.wasm", project.name));
-        write(&file, &bytes)?;
+        super::file::write(&file, &bytes)?;
         let digest = Digest::of(&bytes);
         if global.json {
             let told = json!({
@@ -64,6 +65,7 @@ impl Build {
                 "bytes": bytes.len(),
                 "language": project.language.name(),
                 "world": project.world.name(),
+                "interface": interface.as_ref().map(|interface| &interface.package),
             });
             return Ok(output::json(&told)?);
         }
@@ -71,23 +73,34 @@ impl Build {
         output::line(format_args!("digest  {digest}"))?;
         output::line(format_args!("bytes   {}", bytes.len()))?;
         output::line(format_args!("world   {}", project.world.name()))?;
+        if let Some(interface) = &interface {
+            let names: Vec<&str> =
+                interface.functions().map(|(_, function)| function.name.as_str()).collect();
+            output::line(format_args!("typed   {}", names.join(", ")))?;
+        }
         Ok(())
     }
 }
 
-/// Builds a project's component and checks that nodes would accept it.
-fn build(directory: &Path, project: &Project) -> anyhow::Result<Vec<u8>> {
+/// Builds a project's component, adds its interface if it has one, and checks that nodes would accept it.
+fn build(directory: &Path, project: &Project) -> anyhow::Result<(Vec<u8>, Option<Interface>)> {
     // The tools run in the project's folder, where a path relative to the current one would be wrong.
     let directory =
         directory.canonicalize().with_context(|| format!("cannot enter {}", directory.display()))?;
-    let bytes = match toolchain::run(&directory, project)? {
+    let supplied = super::interface::supplied(&directory, project)?;
+    let mut bytes = match toolchain::run(&directory, project)? {
         Built::Component(file) => read(&file)?,
         Built::Core(file) => {
             component::of(&read(&file)?, project, |import| origin::tell(import, &directory, project))?
         }
     };
     check(&bytes, project, |import| origin::tell(import, &directory, project))?;
-    Ok(bytes)
+    let interface = if project.typed { Some(super::interface::ask(&bytes)?) } else { supplied };
+    if let Some(interface) = &interface {
+        bytes = section::write(&bytes, interface);
+    }
+    let interface = validate::interface(&bytes)?;
+    Ok((bytes, interface))
 }
 
 /// Runs the checks of an upload, and compares the component's world with the project's.
@@ -123,13 +136,6 @@ fn check(bytes: &[u8], project: &Project, origin: impl Fn(Import) -> String) -> 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
     std::fs::read(file)
         .with_context(|| format!("the tools succeeded, but their output {} cannot be read", file.display()))
-}
-
-/// Replaces the file atomically, so that an incomplete component is never uploaded.
-fn write(file: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-    let unfinished = file.with_extension("wasm.unfinished");
-    std::fs::write(&unfinished, bytes).with_context(|| format!("cannot write {}", unfinished.display()))?;
-    std::fs::rename(&unfinished, file).with_context(|| format!("cannot write {}", file.display()))
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::super::super::{Usage, duration, output, payload};
+use super::super::super::{Usage, duration, output, payload, typed};
 use super::{Next, Prompt};
 use crate::id::{Index, LogTime, Revision};
+use crate::interface::{BAD_CALL_CODE, FunctionKind};
 use crate::json::bytes_json;
 use crate::machine::apply::Note;
 use crate::machine::batch::{Act, Grant, Operation, Renew, RenewOutcome};
@@ -18,6 +19,7 @@ use crate::machine::view::Table;
 use crate::trial::{Done, LeaseLine};
 
 const HELP: &str = "\
+call FUNCTION [VALUE|NAME=VALUE]...\n\
 apply [--hex] TEXT|@FILE   query [--hex] TEXT|@FILE   user [NAME]      advance TIME\n\
 grant TIME [ID]            renew ID                   revoke ID        leases\n\
 events [REVISION]          watch [PREFIX]             unwatch          state [PREFIX]\n\
@@ -27,6 +29,7 @@ impl Prompt {
     /// Runs a command.
     pub(super) fn command(&mut self, word: &str, rest: &str) -> anyhow::Result<Next> {
         match word {
+            "call" => self.call(rest)?,
             "apply" => self.apply(rest)?,
             "query" => self.query(rest)?,
             "user" => self.user(rest)?,
@@ -71,6 +74,37 @@ impl Prompt {
         }
         // The next answer must begin on a new line.
         Ok(output::answer_line(output::answer(outcome)?)?)
+    }
+
+    fn call(&mut self, rest: &str) -> anyhow::Result<()> {
+        let no_types = || Usage("this component has no interface: use `apply` and `query`".into());
+        let interface = self.interface.clone().ok_or_else(no_types)?;
+        let (kind, function, request) = typed::read_call(&interface, rest).map_err(|why| {
+            // The machine would refuse the call with this code.
+            self.refused = Some(BAD_CALL_CODE);
+            anyhow::Error::msg(why)
+        })?;
+        let (outcome, at) = match kind {
+            FunctionKind::Command => {
+                let done = self.host.apply(request.into())?;
+                self.tell(&done)?;
+                let last = done.last();
+                (last.outcome.clone(), (last.index, last.revision))
+            }
+            FunctionKind::Query => {
+                let answered = self.host.query(&request)?;
+                (answered.outcome.into(), (answered.index, answered.revision))
+            }
+        };
+        match output::answer(&outcome).map(|answer| typed::answer_text(function, answer)) {
+            Ok(Some(text)) => String::from_utf8_lossy(&text).split('\n').for_each(|line| self.said.say(line)),
+            Ok(None) => {}
+            Err(why) => self.failure = Some(why.to_string()),
+        }
+        if let Outcome::Refused(refusal) = &outcome {
+            self.refused = Some(refusal.code);
+        }
+        typed::print_outcome(function, &outcome, None, at, self.json)
     }
 
     fn apply(&mut self, rest: &str) -> anyhow::Result<()> {

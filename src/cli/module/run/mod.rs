@@ -14,13 +14,15 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{BufRead, IsTerminal, Write};
 use std::path::PathBuf;
+use std::rc::Rc;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
 
 use super::super::input::text;
-use super::super::{Global, Usage, output, payload};
+use super::super::{Global, Usage, output, payload, typed};
+use crate::interface::Interface;
 use crate::trial::script::{Ending, Line, Said};
 use crate::trial::{Host, Inspected, START_MS, Snapshot, engine};
 use crate::wasm::compile::CompileLimits;
@@ -28,6 +30,7 @@ use crate::wasm::{Codegen, Compiler};
 
 const HELP: &str = "\
 Commands, at the prompt or on standard input:
+  call FUNCTION [ARGUMENTS]    call a typed machine, with arguments as for `statehouse call`
   apply [--hex] TEXT|@FILE     send a command; the rest of the line is its text
   query [--hex] TEXT|@FILE     send a query
   user [NAME]                  send what follows as this user; without a name, as nobody
@@ -77,11 +80,15 @@ impl Run {
         let configuration = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
         let compiler = compiler()?;
         let inspected = Inspected::of(&super::file::read(&self.file)?, &compiler)?;
+        let interface = inspected.interface()?;
+        let init = interface.as_ref().and_then(|interface| interface.init.as_ref());
+        let configuration = typed::hook_input(init, "--init", configuration)?;
         let waiting = super::waiting("compiling")?;
         let module = inspected.load(&engine(Codegen::Optimised)?, &compiler);
         waiting.finish_and_clear();
         let module = module?;
         let mut session = Prompt::begin(Host::of_module(&module, inspected.digest, START_MS), global.json);
+        session.interface = interface.map(Rc::new);
         session.create(configuration)?;
         if std::io::stdin().is_terminal() {
             let name = self.file.display();
@@ -96,6 +103,7 @@ impl Run {
 /// A machine in memory, with the state of its prompt.
 struct Prompt {
     host: Host,
+    interface: Option<Rc<Interface>>,
     json: bool,
     /// The prefix of keys whose events are shown as they are emitted.
     watched: Option<Vec<u8>>,
@@ -118,7 +126,7 @@ enum Next {
 impl Prompt {
     fn begin(host: Host, json: bool) -> Prompt {
         let (snapshots, said) = (BTreeMap::new(), Said::default());
-        Prompt { host, json, watched: None, snapshots, said, failure: None, refused: None }
+        Prompt { host, interface: None, json, watched: None, snapshots, said, failure: None, refused: None }
     }
 
     fn create(&mut self, configuration: Bytes) -> anyhow::Result<()> {

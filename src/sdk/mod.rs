@@ -1,0 +1,53 @@
+//! The source files that users receive for each language: typed projects, and generated clients.
+//!
+//! The libraries are not published, so both contain a copy. Their sources are in `sdk` and `guests`, which
+//! `embedded` links to.
+
+mod go;
+mod python;
+mod rust;
+mod typescript;
+
+use clap::ValueEnum;
+
+use crate::interface::Interface;
+
+/// The path of a file in its project, and its text.
+pub(crate) type File = (&'static str, &'static str);
+
+/// A language with libraries for typed machines and their clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Sdk {
+    Rust,
+    Go,
+    #[value(alias = "javascript")]
+    Js,
+    #[value(alias = "typescript")]
+    Ts,
+    Python,
+}
+
+impl Sdk {
+    /// The files of a new typed project, with placeholders for its name.
+    pub(crate) fn project(self) -> Vec<File> {
+        let files = match self {
+            Sdk::Rust => rust::PROJECT,
+            Sdk::Go => go::PROJECT,
+            Sdk::Js => typescript::JS_PROJECT,
+            Sdk::Ts => typescript::TS_PROJECT,
+            Sdk::Python => python::PROJECT,
+        };
+        let scenario = ("scenario.txt", include_str!("../../embedded/templates/typed/scenario.txt"));
+        [files, &[scenario]].concat()
+    }
+
+    /// The paths and texts of the files of a client for the machine `name`.
+    pub(crate) fn client(self, interface: &Interface, name: &str) -> Vec<(String, String)> {
+        match self {
+            Sdk::Rust => rust::client(interface, name),
+            Sdk::Go => go::client(interface, name),
+            Sdk::Js | Sdk::Ts => typescript::client(interface, name),
+            Sdk::Python => python::client(interface, name),
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Machines that describe themselves: interfaces in components, at uploads, through upgrades and in the
+//! shell.
+//!
+//! These tests give interfaces to `guests/notes`. It knows nothing of types, so it shows the bytes that it
+//! gets.
+
+use std::process::Command;
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::process::{Done, Node, component, directory, program, run_with};
+use super::users::{add, enable, join, run_as};
+
+const FIRST: &str = "\
+/// Keeps notes.
+package example:notes;
+
+interface commands {
+  /// Keeps a note.
+  keep: func(size: u64, text: string);
+}
+
+interface queries {
+  find: func(name: string) -> string;
+}
+
+interface hooks {
+  init: func(size: u64, text: string);
+}";
+
+const SECOND: &str = "\
+package example:notes;
+
+interface hooks {
+  upgrade: func(loudly: bool);
+}";
+
+fn file(directory: &TempDir, name: &str, bytes: &[u8]) -> String {
+    let path = directory.path().join(name);
+    std::fs::write(&path, bytes).unwrap();
+    path.to_str().unwrap().to_owned()
+}
+
+fn embed(input: &str, interface: &str, out: &str) -> Done {
+    run_with(program().args(["module", "embed", input, "--interface", interface, "--out", out]), b"")
+}
+
+/// Writes `guests/notes` with an interface to the file `name`, and returns its path.
+fn notes_with(directory: &TempDir, name: &str, wit: &str) -> String {
+    let out = directory.path().join(name).to_str().unwrap().to_owned();
+    embed(&component("notes"), &file(directory, "interface.wit", wit.as_bytes()), &out).ok();
+    out
+}
+
+/// Starts a node with the machine `notes`, which has the interface [`FIRST`]. Also returns the module's file.
+fn node_with_notes(directory: &TempDir) -> (Node, String) {
+    let node = Node::serve(&directory.path().join("data"), &[]);
+    let first = notes_with(directory, "first.wasm", FIRST);
+    node.run(["machine", "create", "notes", "--module", &first, "--replicas", "1", "--init", "1 x=y"]).ok();
+    (node, first)
+}
+
+#[test]
+fn an_interface_is_embedded_from_a_file_of_any_editor() {
+    let directory = directory();
+    let first = notes_with(&directory, "first.wasm", FIRST);
+    let second = notes_with(&directory, "second.wasm", SECOND);
+    let saved = file(&directory, "saved.wit", format!("\u{feff}{}", FIRST.replace('\n', "\r\n")).as_bytes());
+    embed(&second, &saved, &second).ok();
+    assert!(std::fs::read(&first).unwrap() == std::fs::read(&second).unwrap(), "it replaces the former one");
+
+    let utf16: Vec<u8> = "\u{feff}package a:b;".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    embed(&first, &file(&directory, "wide.wit", &utf16), &second).failed(2, &["wide.wit", "UTF-16"]);
+    let streams = file(&directory, "bad.wit", FIRST.replace("-> string", "-> stream<u8>").as_bytes());
+    embed(&first, &streams, &second).failed(2, &["bad.wit: line 10", "`find`", "`stream`"]);
+    embed(&saved, &saved, &second).failed(1, &["saved.wit", "not a WebAssembly component"]);
+}
+
+#[test]
+fn an_invalid_section_is_refused_at_the_upload() {
+    let directory = directory();
+    let node = Node::serve(&directory.path().join("data"), &[]);
+    let with_section = |content: &[u8]| {
+        let body = [b"\x14statehouse:interface", content].concat();
+        let size = [body.len() as u8 | 0x80, (body.len() >> 7) as u8 | 0x80, (body.len() >> 14) as u8];
+        let notes = std::fs::read(component("notes")).unwrap();
+        file(&directory, "bad.wasm", &[&notes[..], &[0], &size, &body].concat())
+    };
+    let doubling: String = (1..30).map(|n| format!("record t{n} {{ a: t{0}, b: t{0} }}", n - 1)).collect();
+    for (content, why) in [
+        (b"package a:b; interface commands { resource file; }".to_vec(), "`resource`"),
+        (b"\0asm\x0d\0\x01\0".to_vec(), "WIT as text"),
+        (vec![b' '; 1 << 20], "the limit is 262144"),
+        (
+            format!("package a:b; interface types {{ type t0 = u8; {doubling} }}").into_bytes(),
+            "1000000 parts",
+        ),
+    ] {
+        let module = with_section(&content);
+        node.run(["module", "push", &module]).failed(1, &["statehouse:interface", why]);
+        node.run(["module", "run", &module]).failed(1, &["statehouse:interface", why]);
+    }
+    assert_eq!(node.run(["module", "list", "--json"]).json(), json!([]));
+}
+
+#[test]
+fn the_interface_follows_upgrades_also_on_a_node_without_the_module() {
+    let directory = directory();
+    let (node, first) = node_with_notes(&directory);
+    let other = Node::start(&mut join(&node, &directory.path().join("other")));
+    let describe = ["machine", "describe", "notes"];
+    assert_eq!(other.run(describe).ok(), FIRST);
+    let described = other.run(["machine", "describe", "notes", "--json"]).json();
+    assert_eq!(described["commands"][0]["docs"], "Keeps a note.");
+    assert_eq!(
+        described["commands"][0]["parameters"][0],
+        json!({ "name": "size", "docs": "", "type": "u64" })
+    );
+
+    let second = notes_with(&directory, "second.wasm", SECOND);
+    node.run(["machine", "upgrade", "notes", "--module", &second, "--argument", "true"]).ok();
+    assert_eq!(other.run(describe).ok(), SECOND);
+    other.run(["call", "notes", "keep", "1", "a=b"]).failed(2, &["unknown function `keep`"]);
+    node.run(["machine", "upgrade", "notes", "--module", &component("notes")]).ok();
+    other.run(describe).failed(1, &["has no interface", "statehouse apply"]);
+    node.run(["machine", "upgrade", "notes", "--module", &first]).ok();
+    assert_eq!(other.run(describe).ok(), FIRST);
+    other.run(["machine", "describe", "none"]).failed(1, &["no machine is called \"none\""]);
+}
+
+#[test]
+fn hooks_and_commands_get_checked_arguments_in_the_canonical_form() {
+    let directory = directory();
+    let (node, first) = node_with_notes(&directory);
+    // The machine splits its input at `=`.
+    assert_eq!(node.run(["query", "notes", r#"{"size":"1","text":"x"#]).ok(), "y\"}");
+    node.run(["call", "notes", "keep", "--arguments", r#"{ "text": "\u0061=b", "size": 2 }"#]).ok();
+    assert_eq!(node.run(["query", "notes", r#"{"keep":{"size":"2","text":"a"#]).ok(), "b\"}}");
+
+    let create = |init| node.run(["machine", "create", "more", "--module", &first, "--init", init]);
+    create("").failed(2, &["--init: missing argument `size`", "init: func(size: u64, text: string)"]);
+    create(r#"{"size":-1}"#).failed(2, &["--init: size: expected u64", "found -1"]);
+    create("size=3 text='two=or more'").ok();
+    assert_eq!(node.run(["query", "more", r#"{"size":"3","text":"two"#]).ok(), "or more\"}");
+    let second = notes_with(&directory, "second.wasm", SECOND);
+    let upgrade = node.run(["machine", "upgrade", "notes", "--module", &second, "--argument", "yes"]);
+    upgrade.failed(2, &["--argument: loudly: expected bool", "found yes"]);
+}
+
+#[test]
+fn any_right_on_a_machine_shows_its_interface() {
+    let directory = directory();
+    let (node, first) = node_with_notes(&directory);
+    let root = enable(&node);
+    let watcher = add(&node, &root, "watcher", &[&["watch", "--machine", "notes"]]);
+    let writer = add(&node, &root, "writer", &[&["command", "--machine", "notes"]]);
+    let owner = add(&node, &root, "owner", &[&["manage", "--machine", "own"]]);
+    let (describe, keep) = (["machine", "describe", "notes"], ["call", "notes", "keep", "1", "a=b"]);
+    assert_eq!(run_as(&node, &watcher, &describe).ok(), FIRST);
+    run_as(&node, &watcher, &keep).failed(1, &["watcher", "notes"]);
+    run_as(&node, &writer, &keep).ok();
+    run_as(&node, &owner, &describe).failed(1, &["owner", "notes"]);
+
+    let digest = run_as(&node, &root, &["module", "push", &first]).ok().to_owned();
+    run_as(&node, &owner, &["machine", "create", "own", "--module", &digest]).failed(2, &["`size`"]);
+    let denied = run_as(&node, &watcher, &["machine", "create", "own", "--module", &digest]);
+    denied.failed(1, &["watcher"]);
+    assert!(!denied.stderr.contains("size"), "{denied:?}");
+}
+
+#[test]
+fn bash_completes_machines_functions_and_parameters() {
+    let directory = directory();
+    let (node, _) = node_with_notes(&directory);
+    let script = r#"source <("$0" completions bash)
+        COMP_LINE="statehouse $1" COMP_POINT=$((${#1} + 11))
+        read -ra COMP_WORDS <<<"${COMP_LINE}_"
+        COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
+        _statehouse "$0" "${COMP_WORDS[-1]%_}" "${COMP_WORDS[-2]}"
+        echo "${COMPREPLY[*]}""#;
+    let complete = |line: &str| {
+        let mut bash = Command::new("bash");
+        bash.env("STATEHOUSE_ENDPOINTS", &node.client).args([
+            "-c",
+            script,
+            env!("CARGO_BIN_EXE_statehouse"),
+            line,
+        ]);
+        run_with(&mut bash, b"").ok().to_owned()
+    };
+    assert_eq!(complete("call "), "notes");
+    assert_eq!(complete("machine describe n"), "notes");
+    assert_eq!(complete("call notes "), "keep find");
+    assert_eq!(complete(&format!("--endpoints {} call --json notes f", node.client)), "find");
+    assert_eq!(complete("call notes keep size=1 "), "text=");
+    assert_eq!(complete("call notes find --consis"), "--consistency");
+    assert_eq!(complete("machine desc"), "describe");
+}
