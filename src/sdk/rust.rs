@@ -47,6 +47,7 @@ pub(super) const PROJECT: &[File] = project! {
     "codec/src/read.rs",
     "codec/src/shape.rs",
     "codec/src/value.rs",
+    "codec/src/words.rs",
     "codec/src/write.rs",
     "macros/src/derive.rs",
     "macros/src/lib.rs",
@@ -289,8 +290,7 @@ impl<'a> RustClient<'a> {
             let (parameters, write) = self.parameters(hook, "    ");
             let docs = format!("Encodes the arguments for `Client::{method}`.\n\n{}", hook.docs);
             text += &format!(
-                "\n{}pub fn {ident}({}) -> String {{\n    let mut json_ = String::new();\n    \
-                 statehouse_codec::Object::write(&mut json_, {write});\n    json_\n}}\n",
+                "\n{}pub fn {ident}({}) -> Vec<u8> {{\n    statehouse_codec::encode_object({write})\n}}\n",
                 comment(docs.trim_end(), "///"),
                 parameters.join(", ")
             );
@@ -319,7 +319,7 @@ impl<'a> RustClient<'a> {
         if function.parameters.is_empty() {
             return (Vec::new(), "|_| ()".into());
         }
-        let mut scope = RustScope::reserving(&["json_", "to_"]);
+        let mut scope = RustScope::reserving(&["to_"]);
         let (mut declarations, mut write) = (Vec::new(), "|to_| {\n".to_owned());
         for Field { name, ty, .. } in &function.parameters {
             let ident = scope.take(name.to_snake_case());

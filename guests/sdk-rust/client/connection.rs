@@ -162,7 +162,7 @@ impl fmt::Debug for Connection {
 #[must_use = "a command is not sent until it is awaited"]
 pub struct Command<'a, T, E = Infallible> {
     connection: &'a Connection,
-    json: String,
+    json: Vec<u8>,
     key: Option<String>,
     types: PhantomData<fn() -> (T, E)>,
 }
@@ -198,7 +198,7 @@ impl<'a, T: Type, E: Type> IntoFuture for Command<'a, T, E> {
 #[must_use = "a query is not sent until it is awaited"]
 pub struct Query<'a, T, E = Infallible> {
     connection: &'a Connection,
-    json: String,
+    json: Vec<u8>,
     consistency: Consistency,
     types: PhantomData<fn() -> (T, E)>,
 }

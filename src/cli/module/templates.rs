@@ -96,6 +96,7 @@ const RUST: &[File] = files! {
     "statehouse-guest/codec/src/read.rs" <- "sdk-rust/codec/src/read.rs",
     "statehouse-guest/codec/src/shape.rs" <- "sdk-rust/codec/src/shape.rs",
     "statehouse-guest/codec/src/value.rs" <- "sdk-rust/codec/src/value.rs",
+    "statehouse-guest/codec/src/words.rs" <- "sdk-rust/codec/src/words.rs",
     "statehouse-guest/codec/src/write.rs" <- "sdk-rust/codec/src/write.rs",
     "statehouse-guest/macros/Cargo.toml" <- "sdk-rust/macros/cargo.toml",
     "statehouse-guest/macros/src/derive.rs" <- "sdk-rust/macros/src/derive.rs",

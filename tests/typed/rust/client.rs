@@ -76,7 +76,7 @@ async fn an_outdated_client_gets_clear_errors(client: &Client, machine: &str) {
 async fn test(address: &str, machine: &str) -> Outcome {
     let client = Client::new([address])?;
     let hall = SeatsClient::for_machine(client.clone(), machine);
-    assert_eq!(seats_client::configuration(10), r#"{"seats":10}"#);
+    assert_eq!(seats_client::configuration(10), br#"{"seats":10}"#);
     errors_are_typed(&hall).await?;
     a_key_applies_a_command_once(&hall).await?;
     queries_page_with_any_consistency(&hall).await?;

@@ -15,7 +15,7 @@ fn valid<T: Type>(host: &mut TestHost, function: &str, input: &str, output: &str
     let value: T = decode(input.as_bytes(), Mode::Lenient).expect("the client reads valid input");
     assert_eq!(encode(&value), output, "the client's {function} of {input}");
     let command = encode_call(function, |arguments: &mut Object| arguments.field("value", &value));
-    assert_eq!(host.apply(command.as_bytes()).as_deref(), Ok(output.as_bytes()), "{command}");
+    assert_eq!(host.apply(&command).as_deref(), Ok(output.as_bytes()), "{}", command.escape_ascii());
 }
 
 fn invalid(host: &mut TestHost, function: &str, input: &str, mentions: &[&str]) {

@@ -14,14 +14,14 @@ const VALUES: [u8; 256] = {
     values
 };
 
-pub fn encode(bytes: &[u8], to: &mut String) {
+pub fn encode(bytes: &[u8], to: &mut Vec<u8>) {
     to.reserve(bytes.len().div_ceil(3) * 4);
     for group in bytes.chunks(3) {
         let byte = |at: usize| group.get(at).copied().unwrap_or(0);
         let bits = u32::from_be_bytes([0, byte(0), byte(1), byte(2)]);
         for at in 0..4 {
             let character = ALPHABET[(bits >> (18 - 6 * at)) as usize & 63];
-            to.push(if at <= group.len() { char::from(character) } else { '=' });
+            to.push(if at <= group.len() { character } else { b'=' });
         }
     }
 }

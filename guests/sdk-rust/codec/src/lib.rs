@@ -25,6 +25,8 @@ mod read;
 mod shape;
 #[doc(hidden)]
 pub mod value;
+#[doc(hidden)]
+pub mod words;
 mod write;
 
 pub use statehouse_macros::Type;
@@ -36,7 +38,11 @@ pub use self::write::{Object, write_flags};
 
 /// Writes a value as JSON.
 pub fn encode<T: Type>(value: &T) -> String {
-    let mut json = String::with_capacity(64);
+    String::from_utf8(to_json(value)).expect("JSON is written as UTF-8")
+}
+
+fn to_json<T: Type>(value: &T) -> Vec<u8> {
+    let mut json = Vec::with_capacity(64);
     value.write(&mut json);
     json
 }
@@ -53,8 +59,13 @@ pub fn decode<T: Type>(json: &[u8], mode: Mode) -> Result<T, Error> {
 }
 
 /// Writes a command or a query: `{"NAME":{ARGUMENTS}}`.
-pub fn encode_call(name: &str, arguments: impl FnOnce(&mut Object)) -> String {
-    let mut json = String::with_capacity(128);
-    Object::write(&mut json, |call| Object::write(call.key(name), arguments));
+pub fn encode_call(name: &str, arguments: impl FnOnce(&mut Object)) -> Vec<u8> {
+    encode_object(|call| Object::write(call.key(name), arguments))
+}
+
+/// Writes an object, such as the arguments of a hook.
+pub fn encode_object(fields: impl FnOnce(&mut Object)) -> Vec<u8> {
+    let mut json = Vec::with_capacity(128);
+    Object::write(&mut json, fields);
     json
 }

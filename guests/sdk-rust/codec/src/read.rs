@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::{Member, Shape, Type};
+use crate::{Member, Shape, Type, words};
 
 /// Maximum nesting of arrays and objects.
 const DEPTH_MAX: u32 = 64;
@@ -102,14 +102,16 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// The bytes are not UTF-8.
+    #[inline(always)]
     pub fn new(json: &'a [u8], mode: Mode) -> Result<Reader<'a>, Error> {
-        match str::from_utf8(json) {
+        match words::utf8(json) {
             Ok(json) => Ok(Reader { json, at: 0, depth: 0, mode }),
             Err(error) => Err(Error::new(format!("JSON must be UTF-8: {error}"))),
         }
     }
 
     /// Checks that only white space is left.
+    #[inline(always)]
     pub fn finish(&mut self) -> Result<(), Error> {
         if self.peek().is_some() { Err(self.expected(&"the end of the JSON")) } else { Ok(()) }
     }
@@ -129,6 +131,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string.
+    #[inline(always)]
     pub fn text(&mut self) -> Result<Cow<'a, str>, Error> {
         self.string(&"string")
     }
@@ -268,11 +271,27 @@ impl<'a> Reader<'a> {
     /// Reads an integer: a number, or also a string if `is_wide`.
     #[inline]
     pub(crate) fn integer<T: TryFrom<i128>>(&mut self, shape: &Shape, is_wide: bool) -> Result<T, Error> {
-        if is_wide && self.peek() == Some(b'"') {
-            return self.converted(shape, parse_integer);
+        let is_quoted = self.peek() == Some(b'"') && is_wide;
+        let rest = &self.json.as_bytes()[self.at + usize::from(is_quoted)..];
+        if let Some((value, len)) = parse_integer(rest)
+            && match rest.get(len) {
+                Some(b'"') => is_quoted,
+                next => !is_quoted && !next.is_some_and(is_in_word),
+            }
+        {
+            self.at += len + 2 * usize::from(is_quoted);
+            return Ok(value);
+        } else if !is_quoted {
+            return Err(self.expected(shape));
         }
-        let start = self.at;
-        parse_integer(self.word()).ok_or_else(|| self.expected_at(start, shape))
+        self.escaped_integer(shape)
+    }
+
+    #[cold]
+    fn escaped_integer<T: TryFrom<i128>>(&mut self, shape: &Shape) -> Result<T, Error> {
+        self.converted(shape, |text| {
+            parse_integer(text.as_bytes()).filter(|(_, len)| *len == text.len()).map(|(value, _)| value)
+        })
     }
 
     pub(crate) fn float<F: FromStr + Into<f64> + Copy>(&mut self, shape: &Shape) -> Result<F, Error> {
@@ -341,24 +360,30 @@ impl<'a> Reader<'a> {
 /// Tokens.
 impl<'a> Reader<'a> {
     /// Skips white space, and returns the next byte.
-    #[inline]
+    #[inline(always)]
     fn peek(&mut self) -> Option<u8> {
-        loop {
-            match self.json.as_bytes().get(self.at) {
-                Some(b' ' | b'\t' | b'\n' | b'\r') => self.at += 1,
-                byte => return byte.copied(),
-            }
+        match self.json.as_bytes().get(self.at) {
+            Some(..=b' ') => self.skip_white_space(),
+            byte => byte.copied(),
         }
     }
 
-    #[inline]
+    #[cold]
+    fn skip_white_space(&mut self) -> Option<u8> {
+        let rest = self.json[self.at..].trim_start_matches([' ', '\t', '\n', '\r']);
+        self.at = self.json.len() - rest.len();
+        rest.bytes().next()
+    }
+
+    #[inline(always)]
     fn take(&mut self, byte: u8) -> bool {
-        let is_next = self.peek() == Some(byte);
+        let is_next = self.json.as_bytes().get(self.at) == Some(&byte) || self.peek() == Some(byte);
         self.at += usize::from(is_next);
         is_next
     }
 
     /// Enters an array or object. Returns whether it has an element; if not, it has ended.
+    #[inline(always)]
     fn open(&mut self, first: u8, last: u8, expected: &dyn fmt::Display) -> Result<bool, Error> {
         if !self.take(first) {
             return Err(self.expected(expected));
@@ -373,6 +398,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a comma or the closing bracket. Returns whether another element follows.
+    #[inline(always)]
     fn separator(&mut self, last: u8) -> Result<bool, Error> {
         if self.take(b',') {
             Ok(true)
@@ -390,10 +416,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes `"name":` if exactly these bytes come next.
+    #[inline(always)]
     fn take_key(&mut self, name: &str) -> bool {
-        let rest = &self.json.as_bytes()[self.at..];
-        let after = rest.strip_prefix(b"\"").and_then(|rest| rest.strip_prefix(name.as_bytes()));
-        let is_next = after.is_some_and(|after| after.starts_with(b"\":"));
+        let is_next = match self.json.as_bytes().get(self.at..self.at + name.len() + 3) {
+            Some([b'"', found @ .., b'"', b':']) => words::equal(found, name.as_bytes()),
+            _ => false,
+        };
         if is_next {
             self.at += name.len() + 3;
         }
@@ -404,8 +432,7 @@ impl<'a> Reader<'a> {
     fn word(&mut self) -> &'a str {
         self.peek();
         let rest = &self.json[self.at..];
-        let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
-        let len = rest.bytes().take_while(is_part).count();
+        let len = rest.bytes().take_while(is_in_word).count();
         self.at += len;
         &rest[..len]
     }
@@ -414,7 +441,18 @@ impl<'a> Reader<'a> {
         if !self.take(b'"') {
             return Err(self.expected(expected));
         }
-        let mut text = Cow::Borrowed(self.unescaped_run());
+        let run = self.unescaped_run();
+        if self.json.as_bytes().get(self.at) != Some(&b'"') {
+            return self.rest_of_string(run).map(Cow::Owned);
+        }
+        self.at += 1;
+        Ok(Cow::Borrowed(run))
+    }
+
+    /// Reads a string from its first escape on.
+    #[inline(never)]
+    fn rest_of_string(&mut self, first_run: &str) -> Result<String, Error> {
+        let mut text = first_run.to_owned();
         loop {
             match self.json.as_bytes().get(self.at) {
                 Some(b'"') => {
@@ -422,7 +460,6 @@ impl<'a> Reader<'a> {
                     return Ok(text);
                 }
                 Some(b'\\') => {
-                    let text = text.to_mut();
                     text.push(self.escape()?);
                     text.push_str(self.unescaped_run());
                 }
@@ -432,12 +469,11 @@ impl<'a> Reader<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn unescaped_run(&mut self) -> &'a str {
-        let rest = &self.json[self.at..];
-        let len = rest.bytes().position(|byte| matches!(byte, ..0x20 | b'"' | b'\\')).unwrap_or(rest.len());
-        self.at += len;
-        &rest[..len]
+        let start = self.at;
+        self.at += words::unescaped_len(&self.json.as_bytes()[start..]);
+        &self.json[start..self.at]
     }
 
     /// Reads an escape, from its backslash on.
@@ -517,26 +553,22 @@ fn unknown_name(kind: &str, name: &str, members: &[Member]) -> Error {
     Error::new(format!("unknown {kind} {}: expected {known}", quoted(name)))
 }
 
-/// Parses a decimal integer without `+`, leading zeros or `-0`.
-#[inline]
-pub(crate) fn parse_integer<T: TryFrom<i128>>(text: &str) -> Option<T> {
-    let (is_negative, digits) = match text.as_bytes() {
-        [b'0'] => return T::try_from(0).ok(),
-        [b'-', digits @ ..] => (true, digits),
-        digits => (false, digits),
-    };
-    if matches!(digits, [] | [b'0', ..]) {
+/// Parses the integer at the beginning of `bytes`, and also returns its length. Refuses leading zeros and
+/// `-0`.
+#[inline(always)]
+pub(crate) fn parse_integer<T: TryFrom<i128>>(bytes: &[u8]) -> Option<(T, usize)> {
+    let sign_len = usize::from(bytes.first() == Some(&b'-'));
+    let (magnitude, len) = words::decimal(&bytes[sign_len..])?;
+    if len == 0 || bytes[sign_len] == b'0' && sign_len + len > 1 {
         return None;
     }
-    let mut magnitude = 0_u64;
-    for digit in digits {
-        // `checked_mul` would call a function for 128 bits in WebAssembly.
-        if !digit.is_ascii_digit() || magnitude > u64::MAX / 10 {
-            return None;
-        }
-        magnitude = (magnitude * 10).checked_add(u64::from(digit - b'0'))?;
-    }
-    T::try_from(if is_negative { -i128::from(magnitude) } else { i128::from(magnitude) }).ok()
+    let value = if sign_len == 0 { i128::from(magnitude) } else { -i128::from(magnitude) };
+    Some((T::try_from(value).ok()?, sign_len + len))
+}
+
+/// Whether a byte can be part of a number, `true`, `false` or `null`.
+fn is_in_word(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.')
 }
 
 /// Whether the text is a number by JSON's grammar.

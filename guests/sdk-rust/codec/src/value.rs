@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use crate::read::parse_integer;
-use crate::{Error, Object, Reader, Shape, base64, encode, write};
+use crate::{Error, Object, Reader, Shape, base64, to_json, words, write};
 
 /// A type that can be an argument, an answer, an error, an event or a row. Use `#[derive(Type)]` for your own
 /// structs and enums.
@@ -20,7 +20,7 @@ pub trait Type: Sized + 'static {
     const SHAPE: Shape;
 
     /// Appends the value as JSON.
-    fn write(&self, to: &mut String);
+    fn write(&self, to: &mut Vec<u8>);
 
     /// Reads a value.
     fn read(reader: &mut Reader) -> Result<Self, Error>;
@@ -39,7 +39,7 @@ pub trait Type: Sized + 'static {
 
     /// Appends a list of this type. `u8` has its own form.
     #[doc(hidden)]
-    fn write_list<'a>(list: impl Iterator<Item = &'a Self>, to: &mut String) {
+    fn write_list<'a>(list: impl Iterator<Item = &'a Self>, to: &mut Vec<u8>) {
         write::array(list, to, Self::write);
     }
 
@@ -54,8 +54,8 @@ pub trait Type: Sized + 'static {
 
     /// The JSON of a function's answer, or of its error if the function returns a `Result`.
     #[doc(hidden)]
-    fn to_outcome(&self) -> Result<String, String> {
-        Ok(encode(self))
+    fn to_outcome(&self) -> Result<Vec<u8>, Vec<u8>> {
+        Ok(to_json(self))
     }
 }
 
@@ -81,14 +81,15 @@ macro_rules! integer {
         impl Type for $integer {
             const SHAPE: Shape = Shape::Primitive($name);
 
-            fn write(&self, to: &mut String) {
+            fn write(&self, to: &mut Vec<u8>) {
                 let value = i128::from(*self);
-                if Self::BITS == 64 {
-                    to.push('"');
-                }
-                write::integer(value < 0, value.unsigned_abs() as u64, to);
-                if Self::BITS == 64 {
-                    to.push('"');
+                let (quote, minus): (&[u8], &[u8]) = match Self::BITS {
+                    64 => (b"\"", b"\"-"),
+                    _ => (b"", b"-"),
+                };
+                match u64::try_from(value) {
+                    Ok(value) => words::append_decimal(quote, value, quote, to),
+                    Err(_) => words::append_decimal(minus, value.unsigned_abs() as u64, quote, to),
                 }
             }
 
@@ -105,7 +106,8 @@ macro_rules! integer {
             }
 
             fn from_text(text: &str) -> Option<Self> {
-                parse_integer(text)
+                let (value, len) = parse_integer(text.as_bytes())?;
+                (len == text.len()).then_some(value)
             }
         }
     };
@@ -114,10 +116,10 @@ macro_rules! integer {
 integer!(
     u8,
     "u8",
-    fn write_list<'a>(list: impl Iterator<Item = &'a u8>, to: &mut String) {
-        to.push('"');
+    fn write_list<'a>(list: impl Iterator<Item = &'a u8>, to: &mut Vec<u8>) {
+        to.push(b'"');
         base64::encode(&list.copied().collect::<Vec<u8>>(), to);
-        to.push('"');
+        to.push(b'"');
     },
     fn read_list(reader: &mut Reader) -> Result<Vec<u8>, Error> {
         reader.converted(&"list<u8> as padded base64", base64::decode)
@@ -136,7 +138,7 @@ macro_rules! floats {
         impl Type for $float {
             const SHAPE: Shape = Shape::Primitive(stringify!($float));
 
-            fn write(&self, to: &mut String) {
+            fn write(&self, to: &mut Vec<u8>) {
                 write::float(*self, to);
             }
 
@@ -152,8 +154,8 @@ floats!(f32, f64);
 impl Type for bool {
     const SHAPE: Shape = Shape::Primitive("bool");
 
-    fn write(&self, to: &mut String) {
-        to.push_str(if *self { "true" } else { "false" });
+    fn write(&self, to: &mut Vec<u8>) {
+        to.extend_from_slice(if *self { b"true" } else { b"false" });
     }
 
     fn read(reader: &mut Reader) -> Result<bool, Error> {
@@ -165,7 +167,7 @@ impl Type for bool {
 impl Type for char {
     const SHAPE: Shape = Shape::Primitive("char");
 
-    fn write(&self, to: &mut String) {
+    fn write(&self, to: &mut Vec<u8>) {
         write::string(self.encode_utf8(&mut [0; 4]), to);
     }
 
@@ -177,7 +179,7 @@ impl Type for char {
 impl Type for String {
     const SHAPE: Shape = Shape::Primitive("string");
 
-    fn write(&self, to: &mut String) {
+    fn write(&self, to: &mut Vec<u8>) {
         write::string(self, to);
     }
 
@@ -199,8 +201,8 @@ impl MapKey for String {
 impl Type for () {
     const SHAPE: Shape = Shape::Unit;
 
-    fn write(&self, to: &mut String) {
-        to.push_str("null");
+    fn write(&self, to: &mut Vec<u8>) {
+        to.extend_from_slice(b"null");
     }
 
     fn read(reader: &mut Reader) -> Result<(), Error> {
@@ -212,7 +214,7 @@ impl Type for () {
 impl Type for Infallible {
     const SHAPE: Shape = Shape::Unit;
 
-    fn write(&self, _: &mut String) {}
+    fn write(&self, _: &mut Vec<u8>) {}
 
     fn read(reader: &mut Reader) -> Result<Infallible, Error> {
         Err(reader.expected(&"no error"))
@@ -222,7 +224,7 @@ impl Type for Infallible {
 impl<T: Type> Type for Vec<T> {
     const SHAPE: Shape = Shape::List(&T::SHAPE.of_value());
 
-    fn write(&self, to: &mut String) {
+    fn write(&self, to: &mut Vec<u8>) {
         T::write_list(self.iter(), to);
     }
 
@@ -234,10 +236,10 @@ impl<T: Type> Type for Vec<T> {
 impl<T: Type> Type for Option<T> {
     const SHAPE: Shape = Shape::Option(&T::SHAPE.of_optional());
 
-    fn write(&self, to: &mut String) {
+    fn write(&self, to: &mut Vec<u8>) {
         match self {
             Some(value) => value.write(to),
-            None => to.push_str("null"),
+            None => to.extend_from_slice(b"null"),
         }
     }
 
@@ -259,7 +261,7 @@ impl<T: Type> Type for Option<T> {
 impl<T: Type, E: Type> Type for Result<T, E> {
     const SHAPE: Shape = Shape::Result(&T::SHAPE, &E::SHAPE);
 
-    fn write(&self, to: &mut String) {
+    fn write(&self, to: &mut Vec<u8>) {
         Object::write(to, |object| match self {
             Ok(value) => value.write(object.key("ok")),
             Err(error) => error.write(object.key("err")),
@@ -285,15 +287,15 @@ impl<T: Type, E: Type> Type for Result<T, E> {
         Ok(result)
     }
 
-    fn to_outcome(&self) -> Result<String, String> {
-        self.as_ref().map(encode).map_err(encode)
+    fn to_outcome(&self) -> Result<Vec<u8>, Vec<u8>> {
+        self.as_ref().map(to_json).map_err(to_json)
     }
 }
 
 impl<K: MapKey, V: Type> Type for BTreeMap<K, V> {
     const SHAPE: Shape = Shape::Map(&K::SHAPE, &V::SHAPE.of_value());
 
-    fn write(&self, to: &mut String) {
+    fn write(&self, to: &mut Vec<u8>) {
         let mut entries: Vec<_> = self.iter().map(|(key, value)| (key.to_text(), value)).collect();
         // Integers are sorted as text, too.
         entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
@@ -322,12 +324,12 @@ macro_rules! tuples {
         impl<$($element: Type),*> Type for ($($element,)*) {
             const SHAPE: Shape = Shape::Tuple(&[$($element::SHAPE.of_value()),*]);
 
-            fn write(&self, to: &mut String) {
+            fn write(&self, to: &mut Vec<u8>) {
                 $(
-                    to.push(if $index == 0 { '[' } else { ',' });
+                    to.push(if $index == 0 { b'[' } else { b',' });
                     self.$index.write(to);
                 )*
-                to.push(']');
+                to.push(b']');
             }
 
             fn read(reader: &mut Reader) -> Result<Self, Error> {

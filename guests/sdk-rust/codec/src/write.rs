@@ -3,36 +3,41 @@
 use std::fmt::LowerExp;
 use std::str::FromStr;
 
-use crate::{Shape, Type};
+use crate::{Shape, Type, words};
 
 /// Writes the fields of a JSON object.
 pub struct Object<'a> {
-    to: &'a mut String,
+    to: &'a mut Vec<u8>,
     is_empty: bool,
 }
 
 impl Object<'_> {
     /// Appends an object with the fields that `fields` adds.
-    #[inline]
-    pub fn write(to: &mut String, fields: impl FnOnce(&mut Object)) {
-        to.push('{');
-        fields(&mut Object { to, is_empty: true });
-        to.push('}');
+    #[inline(always)]
+    pub fn write(to: &mut Vec<u8>, fields: impl FnOnce(&mut Object)) {
+        // The first key also writes the opening brace.
+        let mut object = Object { to, is_empty: true };
+        fields(&mut object);
+        if object.is_empty {
+            to.push(b'{');
+        }
+        to.push(b'}');
     }
 
-    /// Adds a key, and returns the text to which the caller appends the value. The key is a name of WIT, so
+    /// Adds a key, and returns the JSON to which the caller appends the value. The key is a name of WIT, so
     /// it needs no escapes.
-    #[inline]
-    pub fn key(&mut self, name: &str) -> &mut String {
-        self.to.push_str(if self.is_empty { "\"" } else { ",\"" });
-        self.is_empty = false;
-        self.to.push_str(name);
-        self.to.push_str("\":");
+    #[inline(always)]
+    pub fn key(&mut self, name: &str) -> &mut Vec<u8> {
+        if std::mem::take(&mut self.is_empty) {
+            words::append(b"{\"", name.as_bytes(), b"\":", self.to);
+        } else {
+            words::append(b",\"", name.as_bytes(), b"\":", self.to);
+        }
         self.to
     }
 
     /// Adds a field, unless its value is `None`.
-    #[inline]
+    #[inline(always)]
     pub fn field<T: Type>(&mut self, name: &str, value: &T) {
         if !value.is_absent() {
             value.write(self.key(name));
@@ -51,94 +56,87 @@ impl Object<'_> {
 
     /// Adds an entry of a map, whose key can be any text.
     pub(crate) fn entry<T: Type>(&mut self, key: &str, value: &T) {
-        if !std::mem::take(&mut self.is_empty) {
-            self.to.push(',');
-        }
+        self.to.push(if std::mem::take(&mut self.is_empty) { b'{' } else { b',' });
         string(key, self.to);
-        self.to.push(':');
+        self.to.push(b':');
         value.write(self.to);
     }
 }
 
 /// Appends the names of those flags of `shape` that are set.
-pub fn write_flags(shape: &Shape, flags: &[bool], to: &mut String) {
+pub fn write_flags(shape: &Shape, flags: &[bool], to: &mut Vec<u8>) {
     let set = shape.members().iter().zip(flags).filter(|(_, is_set)| **is_set);
     array(set, to, |(flag, _), to| string(flag.name, to));
 }
 
-pub(crate) fn array<I: IntoIterator>(elements: I, to: &mut String, write: impl Fn(I::Item, &mut String)) {
-    to.push('[');
+pub(crate) fn array<I: IntoIterator>(elements: I, to: &mut Vec<u8>, write: impl Fn(I::Item, &mut Vec<u8>)) {
+    to.push(b'[');
     for (index, element) in elements.into_iter().enumerate() {
         if index > 0 {
-            to.push(',');
+            to.push(b',');
         }
         write(element, to);
     }
-    to.push(']');
+    to.push(b']');
 }
 
-pub(crate) fn string(mut text: &str, to: &mut String) {
-    to.push('"');
-    while let Some(at) = text.bytes().position(|byte| matches!(byte, ..0x20 | b'"' | b'\\')) {
-        to.push_str(&text[..at]);
-        match text.as_bytes()[at] {
-            b'"' => to.push_str("\\\""),
-            b'\\' => to.push_str("\\\\"),
-            0x08 => to.push_str("\\b"),
-            0x0c => to.push_str("\\f"),
-            b'\n' => to.push_str("\\n"),
-            b'\r' => to.push_str("\\r"),
-            b'\t' => to.push_str("\\t"),
-            control => to.push_str(&format!("\\u{control:04x}")),
-        }
-        text = &text[at + 1..];
+pub(crate) fn string(text: &str, to: &mut Vec<u8>) {
+    let bytes = text.as_bytes();
+    if words::unescaped_len(bytes) == bytes.len() {
+        words::append(b"\"", bytes, b"\"", to);
+    } else {
+        escaped_string(bytes, to);
     }
-    to.push_str(text);
-    to.push('"');
 }
 
-pub(crate) fn integer(is_negative: bool, mut magnitude: u64, to: &mut String) {
-    let mut digits = [0; 20];
-    let mut start = digits.len();
+#[inline(never)]
+fn escaped_string(mut rest: &[u8], to: &mut Vec<u8>) {
+    to.push(b'"');
     loop {
-        start -= 1;
-        digits[start] = b'0' + (magnitude % 10) as u8;
-        magnitude /= 10;
-        if magnitude == 0 {
-            break;
-        }
+        let (plain, after) = rest.split_at(words::unescaped_len(rest));
+        to.extend_from_slice(plain);
+        let [byte, after @ ..] = after else { return to.push(b'"') };
+        escape(*byte, to);
+        rest = after;
     }
-    if is_negative {
-        to.push('-');
-    }
-    for digit in &digits[start..] {
-        // The mask tells the compiler that the character takes one byte.
-        to.push(char::from(digit & 0x7f));
-    }
+}
+
+fn escape(byte: u8, to: &mut Vec<u8>) {
+    let letter = match byte {
+        b'"' | b'\\' => byte,
+        0x08 => b'b',
+        0x0c => b'f',
+        b'\n' => b'n',
+        b'\r' => b'r',
+        b'\t' => b't',
+        _ => return to.extend(format!("\\u{byte:04x}").bytes()),
+    };
+    to.extend_from_slice(&[b'\\', letter]);
 }
 
 /// Appends a float as ECMAScript's `Number::toString` does, except for negative zero.
-pub(crate) fn float<F: Copy + Into<f64> + LowerExp + FromStr + PartialEq>(value: F, to: &mut String) {
+pub(crate) fn float<F: Copy + Into<f64> + LowerExp + FromStr + PartialEq>(value: F, to: &mut Vec<u8>) {
     let wide: f64 = value.into();
     if wide.is_nan() {
-        return to.push_str("\"NaN\"");
+        return to.extend_from_slice(b"\"NaN\"");
     } else if wide.is_infinite() {
-        return to.push_str(if wide > 0.0 { "\"Infinity\"" } else { "\"-Infinity\"" });
+        return to.extend_from_slice(if wide > 0.0 { b"\"Infinity\"" } else { b"\"-Infinity\"" });
     } else if wide == 0.0 {
-        return to.push_str(if wide.is_sign_negative() { "-0.0" } else { "0" });
+        return to.extend_from_slice(if wide.is_sign_negative() { b"-0.0" } else { b"0" });
     } else if wide < 0.0 {
-        to.push('-');
+        to.push(b'-');
     }
     let (digits, exponent) = shortest_digits(value);
     // The number of digits before the decimal point.
     let whole = exponent + 1;
-    to.push_str(&match whole.unsigned_abs() as usize {
+    let text = match whole.unsigned_abs() as usize {
         width if (1..=21).contains(&whole) && digits.len() <= width => format!("{digits:0<width$}"),
         point if (1..=21).contains(&whole) => format!("{}.{}", &digits[..point], &digits[point..]),
         zeros if (-5..=0).contains(&whole) => format!("0.{}{digits}", "0".repeat(zeros)),
         _ if digits.len() == 1 => format!("{digits}e{exponent:+}"),
         _ => format!("{}.{}e{exponent:+}", &digits[..1], &digits[1..]),
-    });
+    };
+    to.extend(text.bytes());
 }
 
 /// The fewest digits that identify a float, and the power of ten of the first one.

@@ -52,7 +52,7 @@ pub fn expand(input: &DeriveInput, codec: &TokenStream) -> Result<TokenStream> {
         impl #codec::Type for #ident {
             const SHAPE: #codec::Shape = #shape;
 
-            fn write(&self, to: &mut ::std::string::String) {
+            fn write(&self, to: &mut ::std::vec::Vec<u8>) {
                 #write
             }
 
@@ -175,7 +175,7 @@ fn newtype(ty: &Type, codec: &TokenStream) -> Implementation {
 
         fn write_list<'a>(
             list: impl ::core::iter::Iterator<Item = &'a Self>,
-            to: &mut ::std::string::String,
+            to: &mut ::std::vec::Vec<u8>,
         ) {
             #inner::write_list(list.map(|element| &element.0), to)
         }
@@ -186,7 +186,7 @@ fn newtype(ty: &Type, codec: &TokenStream) -> Implementation {
             #inner::read_list(reader).map(|list| list.into_iter().map(Self).collect())
         }
 
-        fn to_outcome(&self) -> ::core::result::Result<::std::string::String, ::std::string::String> {
+        fn to_outcome(&self) -> ::core::result::Result<::std::vec::Vec<u8>, ::std::vec::Vec<u8>> {
             #inner::to_outcome(&self.0)
         }
     };
@@ -211,7 +211,11 @@ fn case(owner: &Label, index: usize, label: Label, fields: &Fields, codec: &Toke
         Fields::Unit => {
             let json = format!("\"{name}\"");
             let read = quote!(::core::result::Result::Ok(Self::#ident));
-            (quote!(#codec::Shape::Unit), quote!(Self::#ident => to.push_str(#json)), read)
+            (
+                quote!(#codec::Shape::Unit),
+                quote!(Self::#ident => to.extend_from_slice(#json.as_bytes())),
+                read,
+            )
         }
         Fields::Unnamed(fields) => {
             let ty = &fields.unnamed[0].ty;
@@ -270,7 +274,8 @@ fn variant(label: &Label, data: &DataEnum, codec: &TokenStream) -> Result<Implem
             }
         }
     };
-    let write = quote!(match self { #(#writes,)* #(Self::#others(case) => to.push_str(case.json()),)* });
+    let write =
+        quote!(match self { #(#writes,)* #(Self::#others(case) => to.extend(case.json().bytes()),)* });
     let read = quote! {
         reader.variant(&<Self as #codec::Type>::SHAPE, #unknown, |reader, index| match index {
             #(#indexes => #reads,)*

@@ -1,6 +1,6 @@
 //! The first parameter of a machine's functions: access to tables, time, user, events and leases.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::time::Duration;
@@ -11,20 +11,20 @@ use crate::host::Map;
 use crate::{Change, LeaseEnd, LeaseFailure, LogLevel, Store};
 
 /// Enough for most keys and rows.
-const BUFFER_BYTES: usize = 128;
+const BUFFER_BYTES: usize = 200;
 
 /// Read access to the machine. Queries receive it, and a [`Context`] dereferences to it.
 pub struct View<'a> {
     place: crate::View<'a>,
     pub(super) map: &'a dyn Map,
-    /// Buffers that are reused, to save allocations.
-    key: Cell<Vec<u8>>,
-    json: Cell<String>,
+    /// Holds keys and JSON on their way to the host, to save allocations.
+    buffer: RefCell<Vec<u8>>,
 }
 
 impl<'a> View<'a> {
     pub(super) fn new(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
-        View { place: crate::View { ..*view }, map: store.map, key: Cell::default(), json: Cell::default() }
+        let buffer = RefCell::new(Vec::with_capacity(BUFFER_BYTES));
+        View { place: crate::View { ..*view }, map: store.map, buffer }
     }
 
     /// The log's clock, in milliseconds since the Unix epoch. It stands still during a call.
@@ -57,25 +57,12 @@ impl<'a> View<'a> {
         self.place.log(level, message);
     }
 
-    /// Calls `then` with the bytes that `write` produces.
-    pub(super) fn with_key<T>(&self, write: impl FnOnce(&mut Vec<u8>), then: impl FnOnce(&[u8]) -> T) -> T {
-        let mut key = self.key.take();
-        key.clear();
-        key.reserve(BUFFER_BYTES);
-        write(&mut key);
-        let result = then(&key);
-        self.key.set(key);
-        result
-    }
-
-    /// Calls `then` with the JSON of a value.
-    pub(super) fn with_json(&self, value: &impl Type, then: impl FnOnce(&[u8])) {
-        let mut json = self.json.take();
-        json.clear();
-        json.reserve(BUFFER_BYTES);
-        value.write(&mut json);
-        then(json.as_bytes());
-        self.json.set(json);
+    /// Lends an empty buffer.
+    #[inline(always)]
+    pub(super) fn with_buffer<T>(&self, use_it: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let mut buffer = self.buffer.borrow_mut();
+        buffer.clear();
+        use_it(&mut buffer)
     }
 }
 
@@ -152,7 +139,10 @@ impl<E: Variant> Context<'_, E> {
     /// Sends an event with a key, by which watchers select events. An empty key means the name of the case.
     pub fn emit_keyed(&self, key: &str, event: E) {
         let key = if key.is_empty() { event.case_name() } else { key };
-        self.with_json(&event, |json| self.change.put(key.as_bytes(), json));
+        self.with_buffer(|json| {
+            event.write(json);
+            self.change.put(key.as_bytes(), json);
+        });
     }
 }
 
@@ -163,7 +153,7 @@ pub enum NoEvents {}
 impl Type for NoEvents {
     const SHAPE: Shape = Shape::Unit;
 
-    fn write(&self, _: &mut String) {}
+    fn write(&self, _: &mut Vec<u8>) {}
 
     fn read(reader: &mut Reader) -> Result<NoEvents, Error> {
         Err(reader.expected(&"no event"))

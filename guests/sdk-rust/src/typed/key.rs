@@ -1,5 +1,7 @@
 //! Encodes the keys of tables so that their bytes sort like their values, as in the other languages.
 
+use statehouse_codec::words;
+
 /// The key type of a table: an integer, `bool`, `String`, `Vec<u8>`, a tuple of up to six of these, or `()`
 /// for a table with a single row.
 #[diagnostic::on_unimplemented(
@@ -36,7 +38,7 @@ macro_rules! integers {
     ($wide:ty, $flip:expr, $($integer:ty),*) => {$(
         impl AsKey<$integer> for $integer {
             fn write_key(&self, to: &mut Vec<u8>) {
-                to.extend((<$wide>::from(*self) ^ $flip).to_be_bytes());
+                to.extend_from_slice(&(<$wide>::from(*self) ^ $flip).to_be_bytes());
             }
         }
 
@@ -67,14 +69,22 @@ impl Key for bool {
 /// A zero is written as `00 ff`, and the end as `00 01`, so no key is a prefix of another.
 impl AsKey<Vec<u8>> for [u8] {
     fn write_key(&self, to: &mut Vec<u8>) {
-        for byte in self {
-            to.push(*byte);
-            if *byte == 0 {
-                to.push(0xff);
-            }
+        if words::nonzero_len(self) == self.len() {
+            return words::append(b"", self, &[0, 1], to);
         }
-        to.extend_from_slice(&[0, 1]);
+        write_with_zeros(self, to);
     }
+}
+
+#[inline(never)]
+fn write_with_zeros(bytes: &[u8], to: &mut Vec<u8>) {
+    for byte in bytes {
+        to.push(*byte);
+        if *byte == 0 {
+            to.push(0xff);
+        }
+    }
+    to.extend_from_slice(&[0, 1]);
 }
 
 impl<const N: usize> AsKey<Vec<u8>> for [u8; N] {

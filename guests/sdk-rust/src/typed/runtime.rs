@@ -1,6 +1,6 @@
 //! The functions that the code of `#[machine]` calls. They are not a stable interface.
 
-use statehouse_codec::{Error, Member, Mode, Reader, Type, Variant};
+use statehouse_codec::{Error, Member, Mode, Reader, Type, Variant, words};
 
 pub use super::interface::{Function, Interface};
 #[cfg(not(target_family = "wasm"))]
@@ -54,7 +54,7 @@ impl Interface {
         let malformed = |error: Error| bad_call(error.to_string());
         let mut reader = Reader::new(json, Mode::Strict).map_err(malformed)?;
         let name = reader.begin_call().map_err(malformed)?;
-        let index = among.iter().position(|function| function.name == name);
+        let index = among.iter().position(|function| words::equal(function.name.as_bytes(), name.as_bytes()));
         let index = index.ok_or_else(|| self.unknown(kind, &name))?;
         let Function { name, parameters, .. } = among[index];
         Ok((index, Call { name, parameters, reader, is_hook: false }))
@@ -116,16 +116,17 @@ pub fn view<'a>(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
 
 /// Encodes a function's result. An `Err` becomes a refusal, which undoes the function's changes.
 pub fn answer<R: Type>(result: &R) -> Answer {
-    result.to_outcome().map(String::into_bytes).map_err(typed_error)
+    result.to_outcome().map_err(typed_error)
 }
 
-fn typed_error(json: String) -> Refusal {
+#[cold]
+fn typed_error(json: Vec<u8>) -> Refusal {
     assert!(
         json.len() <= MESSAGE_BYTES_MAX,
         "the function's error has {} bytes of JSON, the limit is {MESSAGE_BYTES_MAX}: return a smaller one",
         json.len()
     );
-    Refusal::new(TYPED_ERROR, json)
+    Refusal::new(TYPED_ERROR, String::from_utf8(json).expect("JSON is written as UTF-8"))
 }
 
 /// Encodes a hook's result.

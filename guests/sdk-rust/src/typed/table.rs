@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::marker::PhantomData;
 
-use statehouse_codec::{Mode, Type, decode};
+use statehouse_codec::{Mode, Type, decode, words};
 
 use super::{AsKey, Context, Key, Prefix, View};
 use crate::{Pair, after_prefix};
@@ -46,7 +46,12 @@ impl<K: Key, V: Type> Table<K, V> {
 
     /// Inserts or replaces a row.
     pub fn set<E>(&self, ctx: &Context<E>, key: impl AsKey<K>, value: impl Borrow<V>) {
-        self.with_key(ctx, key, |key| ctx.with_json(value.borrow(), |json| ctx.map.set(key, json)));
+        self.with_key(ctx, key, |buffer| {
+            let key_len = buffer.len();
+            value.borrow().write(buffer);
+            let (key, json) = buffer.split_at(key_len);
+            ctx.map.set(key, json);
+        });
     }
 
     /// Deletes a row, if it exists.
@@ -76,13 +81,14 @@ impl<K: Key, V: Type> Table<K, V> {
         rows.take(limit as usize).collect()
     }
 
-    fn with_key<T>(&self, view: &View, key: impl AsKey<K>, then: impl FnOnce(&[u8]) -> T) -> T {
-        let write = |to: &mut Vec<u8>| {
-            to.extend_from_slice(self.name.as_bytes());
-            to.push(0);
-            key.write_key(to);
-        };
-        view.with_key(write, then)
+    /// Calls `then` with a buffer that holds a row's key in the store.
+    #[inline]
+    fn with_key<T>(&self, view: &View, key: impl AsKey<K>, then: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        view.with_buffer(|buffer| {
+            words::append(b"", self.name.as_bytes(), &[0], buffer);
+            key.write_key(buffer);
+            then(buffer)
+        })
     }
 
     fn value(&self, key: &[u8], json: &[u8]) -> V {
@@ -124,19 +130,19 @@ pub struct Rows<'a, K, V> {
 impl<K: Key, V: Type> Rows<'_, K, V> {
     /// Keeps the rows from this key on.
     pub fn start(self, key: impl AsKey<K>) -> Self {
-        let start = self.table.with_key(self.view, key, <[u8]>::to_vec);
+        let start = self.table.with_key(self.view, key, |key| key.clone());
         self.narrow(Some(start), None)
     }
 
     /// Keeps the rows after this key.
     pub fn after(self, key: impl AsKey<K>) -> Self {
-        let start = self.table.with_key(self.view, key, successor);
+        let start = self.table.with_key(self.view, key, |key| successor(key));
         self.narrow(Some(start), None)
     }
 
     /// Keeps the rows before this key.
     pub fn end(self, key: impl AsKey<K>) -> Self {
-        let end = self.table.with_key(self.view, key, <[u8]>::to_vec);
+        let end = self.table.with_key(self.view, key, |key| key.clone());
         self.narrow(None, Some(end))
     }
 

@@ -1,6 +1,6 @@
 //! The functions behind the `TestHost` that `#[machine]` generates.
 
-use statehouse_codec::{Mode, Object, Shape, Type, decode, encode_call};
+use statehouse_codec::{Mode, Object, Shape, Type, decode, encode_call, encode_object};
 
 use super::View;
 use super::runtime::{Interface, TYPED_ERROR};
@@ -16,7 +16,7 @@ pub fn test_view<T>(host: &TestHost, read: impl FnOnce(&View) -> T) -> T {
 }
 
 pub fn test_new<M: Stored + 'static>(interface: &Interface, arguments: impl FnOnce(&mut Object)) -> TestHost {
-    let created = TestHost::stored::<M>(&object(arguments));
+    let created = TestHost::stored::<M>(&encode_object(arguments));
     checked(interface, created.unwrap_or_else(|refusal| panic!("the machine was not created: {refusal}")))
 }
 
@@ -25,7 +25,7 @@ pub fn test_create<M: Stored + 'static, F: Type>(
     user: Option<&str>,
     arguments: impl FnOnce(&mut Object),
 ) -> Result<TestHost, F> {
-    let created = TestHost::stored_as::<M>(user, &object(arguments));
+    let created = TestHost::stored_as::<M>(user, &encode_object(arguments));
     created.map(|host| checked(interface, host)).map_err(|refusal| read(error_json(refusal).as_bytes()))
 }
 
@@ -35,28 +35,22 @@ pub fn test_upgrade<M: Stored + 'static, F: Type>(
     arguments: impl FnOnce(&mut Object),
 ) -> Result<TestHost, F> {
     let mut host = previous.copy_stored::<M>();
-    let answer = host.upgrade_stored::<M>(&object(arguments));
+    let answer = host.upgrade_stored::<M>(&encode_object(arguments));
     answer.map(|_| checked(interface, host)).map_err(|refusal| read(error_json(refusal).as_bytes()))
 }
 
 pub fn test_command<R: Type>(host: &mut TestHost, name: &str, arguments: impl FnOnce(&mut Object)) -> R {
-    result(host.apply(encode_call(name, arguments).as_bytes()))
+    result(host.apply(&encode_call(name, arguments)))
 }
 
 pub fn test_query<R: Type>(host: &TestHost, name: &str, arguments: impl FnOnce(&mut Object)) -> R {
-    result(host.query(encode_call(name, arguments).as_bytes()))
+    result(host.query(&encode_call(name, arguments)))
 }
 
 fn checked(interface: &Interface, host: TestHost) -> TestHost {
     // Panics if types have the same name, which would otherwise show only in `module build`.
     interface.to_wit();
     host
-}
-
-fn object(fields: impl FnOnce(&mut Object)) -> Vec<u8> {
-    let mut json = String::new();
-    Object::write(&mut json, fields);
-    json.into_bytes()
 }
 
 /// Turns an answer back into the value that the function returned.

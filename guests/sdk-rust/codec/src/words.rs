@@ -1,0 +1,194 @@
+//! Scans, compares and copies short byte strings eight bytes at a time.
+//!
+//! In a machine, every iteration of a loop pays for a check of its fuel, and a copy of variable length calls
+//! the host. These functions avoid both for the short strings that make up most JSON.
+
+use std::str::Utf8Error;
+
+/// A word with 1 in every byte.
+const ONES: u64 = u64::MAX / 0xff;
+/// A word with the digit 0 in every byte.
+const ZEROS: u64 = ONES * b'0' as u64;
+const HUNDRED_MILLION: u64 = 100_000_000;
+
+/// The first eight bytes as a little-endian word, padded with zeros.
+#[inline(always)]
+fn first_word(bytes: &[u8]) -> u64 {
+    let len = bytes.len();
+    if let Some(word) = bytes.first_chunk() {
+        u64::from_le_bytes(*word)
+    } else if let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk()) {
+        u64::from(u32::from_le_bytes(*first)) | u64::from(u32::from_le_bytes(*last)) << (8 * (len - 4))
+    } else if len > 0 {
+        let byte = |at: usize| u64::from(bytes[at]) << (8 * at);
+        byte(0) | byte(len / 2) | byte(len - 1)
+    } else {
+        0
+    }
+}
+
+/// Sets the top bit of the first byte that is below `limit`, and of no byte before it.
+#[inline(always)]
+fn below(word: u64, limit: u8) -> u64 {
+    word.wrapping_sub(ONES * u64::from(limit)) & !word & (ONES << 7)
+}
+
+/// The number of bytes before the first that `marks` finds. It must find the zeros that pad the last word.
+#[inline(always)]
+fn len_before(bytes: &[u8], marks: impl Fn(u64) -> u64) -> usize {
+    let mut len = 0;
+    loop {
+        match marks(first_word(&bytes[len..])) {
+            0 => len += 8,
+            marks => return len + marks.trailing_zeros() as usize / 8,
+        }
+    }
+}
+
+/// The number of bytes before the first zero.
+#[inline(always)]
+pub fn nonzero_len(bytes: &[u8]) -> usize {
+    len_before(bytes, |word| below(word, 1))
+}
+
+/// The number of bytes before the first that JSON must escape in a string.
+#[inline(always)]
+pub fn unescaped_len(bytes: &[u8]) -> usize {
+    let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
+    len_before(bytes, |word| below(word, 0x20) | equal(word, b'"') | equal(word, b'\\'))
+}
+
+/// Whether two strings are equal.
+#[inline(always)]
+pub fn equal(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && first_word(a) == first_word(b) && (a.len() <= 8 || a[8..] == b[8..])
+}
+
+/// Checks UTF-8, with a shortcut for ASCII.
+#[inline(always)]
+pub fn utf8(bytes: &[u8]) -> Result<&str, Utf8Error> {
+    let (words, rest) = bytes.as_chunks();
+    let all = words.iter().fold(first_word(rest), |all, word| all | u64::from_le_bytes(*word));
+    if all & (ONES << 7) != 0 {
+        return str::from_utf8(bytes);
+    }
+    // SAFETY: no byte has its top bit set, and ASCII is valid UTF-8.
+    Ok(unsafe { str::from_utf8_unchecked(bytes) })
+}
+
+/// Appends `bytes` between two constants of at most 8 bytes each.
+#[inline(always)]
+pub fn append(before: &[u8], bytes: &[u8], after: &[u8], to: &mut Vec<u8>) {
+    match bytes.len() {
+        len @ ..=8 => append_words(before, u128::from(first_word(bytes)), len, after, to),
+        len @ ..=16 => {
+            let words = u128::from(first_word(bytes)) | u128::from(first_word(&bytes[8..])) << 64;
+            append_words(before, words, len, after, to);
+        }
+        _ => append_long([before, bytes, after], to),
+    }
+}
+
+/// Appends the first `len` bytes of `words`. It writes more and then truncates, so that all copies have a
+/// constant length, and the capacity is checked once.
+#[inline(always)]
+fn append_words(before: &[u8], words: u128, len: usize, after: &[u8], to: &mut Vec<u8>) {
+    let (start, end) = (to.len(), before.len() + len);
+    to.extend_from_slice(&[0; 32]);
+    let window: &mut [u8; 32] = to.last_chunk_mut().expect("the window has been appended");
+    window[..before.len()].copy_from_slice(before);
+    window[before.len()..][..16].copy_from_slice(&words.to_le_bytes());
+    window[end..end + after.len()].copy_from_slice(after);
+    to.truncate(start + end + after.len());
+}
+
+#[inline(never)]
+fn append_long(parts: [&[u8]; 3], to: &mut Vec<u8>) {
+    parts.into_iter().for_each(|part| to.extend_from_slice(part));
+}
+
+/// Appends a number in decimal, between two constants of at most 8 bytes each.
+#[inline(always)]
+pub fn append_decimal(before: &[u8], number: u64, after: &[u8], to: &mut Vec<u8>) {
+    if number >= HUNDRED_MILLION {
+        return append_long_decimal(before, number, after, to);
+    }
+    let digits = eight_digits(number);
+    let zeros = (digits | 1 << 56).trailing_zeros() as usize / 8;
+    append_words(before, u128::from((digits | ZEROS) >> (8 * zeros)), 8 - zeros, after, to);
+}
+
+#[inline(never)]
+fn append_long_decimal(before: &[u8], number: u64, after: &[u8], to: &mut Vec<u8>) {
+    append_decimal(before, number / HUNDRED_MILLION, b"", to);
+    append(b"", &(eight_digits(number % HUNDRED_MILLION) | ZEROS).to_le_bytes(), after, to);
+}
+
+/// The digits of a number below 10^8, one in each byte. Splits the number into halves, quarters and eighths,
+/// and divides by multiplying and shifting.
+#[inline(always)]
+fn eight_digits(number: u64) -> u64 {
+    let ten_thousands = (number * 109_951_163) >> 40;
+    let halves = ten_thousands | (number - ten_thousands * 10_000) << 32;
+    let hundreds = ((halves * 10_486) >> 20) & 0x7f_0000_007f;
+    let quarters = hundreds | (halves - hundreds * 100) << 16;
+    let tens = ((quarters * 103) >> 10) & 0x000f_000f_000f_000f;
+    tens | (quarters - tens * 10) << 8
+}
+
+/// Reads the digits at the beginning of `bytes`. Returns their value and number; `None` on overflow.
+#[inline(always)]
+pub fn decimal(bytes: &[u8]) -> Option<(u64, usize)> {
+    let digits = first_word(bytes) ^ ZEROS;
+    let others = (digits.wrapping_add(ONES * (0x80 - 10)) | digits) & (ONES << 7);
+    let mut len = others.trailing_zeros() as usize / 8;
+    // Joins the digits into pairs, then fours, then one number.
+    let digits = digits.checked_shl(8 * (8 - len as u32)).unwrap_or(0);
+    let pairs = (digits * 10 + (digits >> 8)) & 0x00ff_00ff_00ff_00ff;
+    let fours = (pairs * 100 + (pairs >> 16)) & 0x0000_ffff_0000_ffff;
+    let mut number = (fours & 0xffff) * 10_000 + (fours >> 32);
+    while let Some(digit) = bytes.get(len).filter(|byte| byte.is_ascii_digit()) {
+        // `checked_mul` would call a function for 128 bits in WebAssembly.
+        number = (number <= u64::MAX / 10).then(|| number * 10)?.checked_add(u64::from(digit - b'0'))?;
+        len += 1;
+    }
+    Some((number, len))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_agree_with_the_standard_library() {
+        let powers = (0..20).map(|power| 10_u64.pow(power)).flat_map(|power| [power - 1, power, power + 1]);
+        let mixed = (0..20_000_u64)
+            .flat_map(|n| [n, n * 10_000, n * 10_000 + 9_999, n.wrapping_mul(u64::MAX / 7_919) >> (n % 64)]);
+        for number in powers.chain(mixed).chain([u64::MAX]) {
+            let mut text = Vec::new();
+            append_decimal(b"", number, b"", &mut text);
+            assert_eq!(text, number.to_string().as_bytes());
+            for end in [&b""[..], b"/1", b":1", b"\xb91", b"\xff1"] {
+                assert_eq!(decimal(&[&text, end].concat()), Some((number, text.len())));
+            }
+        }
+        assert_eq!(decimal(b"18446744073709551616"), None);
+    }
+
+    #[test]
+    fn every_byte_is_handled_at_every_position() {
+        for (len, byte) in (1..20).flat_map(|len| (0..=u8::MAX).map(move |byte| (len, byte))) {
+            for at in 0..len {
+                let (plain, mut bytes, mut copy) = (vec![b'!'; len], vec![b'!'; len], vec![1]);
+                bytes[at] = byte;
+                let is_escaped = matches!(byte, ..0x20 | b'"' | b'\\');
+                assert_eq!(unescaped_len(&bytes), if is_escaped { at } else { len });
+                assert_eq!(nonzero_len(&bytes), if byte == 0 { at } else { len });
+                assert_eq!(equal(&bytes, &plain), byte == b'!');
+                assert_eq!(utf8(&bytes).is_ok(), byte.is_ascii());
+                append(b"<", &bytes, b">", &mut copy);
+                assert_eq!(copy, [&b"\x01<"[..], &bytes, b">"].concat());
+            }
+        }
+    }
+}
