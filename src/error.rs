@@ -36,7 +36,7 @@ impl fmt::Display for Fault {
 impl std::error::Error for Fault {}
 
 /// The errors that hold only a message.
-const WITH_MESSAGE: [fn(String) -> Error; 17] = [
+const WITH_MESSAGE: [fn(String) -> Error; 18] = [
     Error::Invalid,
     Error::NotFound,
     Error::AlreadyExists,
@@ -54,6 +54,7 @@ const WITH_MESSAGE: [fn(String) -> Error; 17] = [
     Error::Damaged,
     Error::Unauthenticated,
     Error::Denied,
+    Error::KeyReused,
 ];
 
 impl Error {
@@ -81,6 +82,7 @@ impl Error {
             Error::NumberAhead(_) => (18, "NUMBER_AHEAD"),
             Error::Unauthenticated(_) => (19, "UNAUTHENTICATED"),
             Error::Denied(_) => (20, "PERMISSION_DENIED"),
+            Error::KeyReused(_) => (21, "KEY_REUSED"),
         }
     }
 
@@ -145,6 +147,9 @@ pub enum Error {
     /// applied.
     #[error("{0}")]
     NumberAhead(String),
+    /// The idempotency key was used for another command. This one was not applied.
+    #[error("{0}")]
+    KeyReused(String),
     /// The node has reached its limit on requests. Try again later.
     #[error("{0}")]
     Overloaded(String),

@@ -88,8 +88,10 @@ impl ClusterVersion {
     /// From this one on, sessions belong to their users, and a new leader gives leases their full time to
     /// live.
     pub const OWNERS: ClusterVersion = ClusterVersion(7);
+    /// From this one on, commands can have an idempotency key.
+    pub const IDEMPOTENCY_KEYS: ClusterVersion = ClusterVersion(8);
     /// The newest one that this build supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::OWNERS;
+    pub const NEWEST: ClusterVersion = ClusterVersion::IDEMPOTENCY_KEYS;
 
     /// The version that another node reports as the newest that it supports. The first release reports none.
     pub fn reported(number: u64) -> ClusterVersion {

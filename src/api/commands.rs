@@ -76,21 +76,31 @@ impl StreamMachine {
     }
 }
 
-async fn apply(
+/// Checks the caller's rights and limits, and sends a command.
+pub(super) async fn apply(
     (node, caller): (Node, Caller),
     machine: Result<Arc<str>, Error>,
     command: Bytes,
     numbered: Option<v1::Numbered>,
+    idempotency_key: Option<String>,
     trace: Option<TraceContext>,
 ) -> Result<(Applied, Option<String>), Error> {
     let machine = machine?;
     caller.check_command(&node, &machine, &command).await?;
     if numbered.is_some() {
+        if idempotency_key.is_some() {
+            let text = "the command has both a number in a session and an idempotency key: give only one";
+            return Err(Error::Invalid(text.into()));
+        }
         caller.check_session(&node, &machine)?;
     }
     caller.count_command(&node)?;
     let (span, within) = trace.map(|trace| trace.request("command", &machine)).unzip();
-    let applied = node.apply_explained(&machine, command, numbered.map(Into::into), within).await;
+    let applied = match &idempotency_key {
+        // Boxed, so that the futures of all commands stay small.
+        Some(key) => Box::pin(node.apply_idempotent(&machine, command, key, within)).await,
+        None => node.apply_explained(&machine, command, numbered.map(Into::into), within).await,
+    };
     drop(span);
     if let Ok((Applied { outcome, .. }, _)) = &applied {
         audit::note_outcome(outcome);
@@ -142,9 +152,9 @@ impl Commands for CommandsService {
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
         let trace = trace_of(request.metadata());
         let client = self.client(request.extensions());
-        let v1::ApplyRequest { machine, command, numbered } = request.into_inner();
+        let v1::ApplyRequest { machine, command, numbered, idempotency_key } = request.into_inner();
         let machine: Arc<str> = machine.into();
-        let applied = apply(client, Ok(machine.clone()), command, numbered, trace).await;
+        let applied = apply(client, Ok(machine.clone()), command, numbered, idempotency_key, trace).await;
         let mut answer = Response::new(applied.map_err(refused)?.into());
         let leader = self.context.node.leader_elsewhere(&machine);
         // Skip an address that is no valid header value.
@@ -162,10 +172,12 @@ impl Commands for CommandsService {
         let entries = StreamEntries::of_call();
         let mut addressee = StreamMachine::unknown();
         let begin = move |request: v1::ApplyStreamRequest| {
-            let v1::ApplyStreamRequest { id, machine, command, traceparent, numbered } = request;
-            let bytes = command.len() + REQUEST_BYTES;
+            let v1::ApplyStreamRequest { id, machine, command, traceparent, numbered, idempotency_key } =
+                request;
+            let bytes = command.len() + idempotency_key.as_ref().map_or(0, String::len) + REQUEST_BYTES;
             let trace = traceparent.parse().ok();
-            let applying = apply(client.clone(), addressee.follow(&machine), command, numbered, trace);
+            let machine = addressee.follow(&machine);
+            let applying = apply(client.clone(), machine, command, numbered, idempotency_key, trace);
             (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied)))
         };
         let stopping = self.context.stopping();

@@ -16,6 +16,7 @@ use crate::machine::batch::SequenceInfo;
         statehouse apply notes @command.bin\n  \
         echo 5 | statehouse apply counter -\n  \
         echo 01ff | statehouse apply counter - --hex\n  \
+        statehouse apply counter 5 --idempotency-key order-4711\n  \
         statehouse apply counter 5 --session 7 --number 1", payload::HELP, output::RAW_HELP)
 )]
 pub struct Apply {
@@ -37,6 +38,10 @@ pub struct Apply {
     /// Acknowledge the outcomes of the session's commands up to this number: they can be deleted
     #[arg(long, value_name = "N", requires = "session", default_value_t = 0)]
     acknowledged: u64,
+    /// Apply the command once, however often it is sent with this key (1 to 255 bytes; kept for 24 hours by
+    /// default). The command is retried until --timeout is over
+    #[arg(long, value_name = "KEY", conflicts_with = "session")]
+    idempotency_key: Option<String>,
 }
 
 impl Apply {
@@ -45,7 +50,10 @@ impl Apply {
         let client = global.client()?;
         let numbered = |(session, number)| SequenceInfo { session, number, acknowledged: self.acknowledged };
         let numbered = self.session.zip(self.number).map(numbered);
-        let (applied, reason) = client.apply_explained(&self.machine, command, numbered).await?;
+        let (applied, reason) = match &self.idempotency_key {
+            Some(key) => client.apply_idempotent_explained(&self.machine, command.into(), key).await?,
+            None => client.apply_explained(&self.machine, command, numbered).await?,
+        };
         let at = (applied.index, applied.revision);
         output::explained_outcome(&applied.outcome, reason.as_deref(), at, global.json, self.hex)
     }

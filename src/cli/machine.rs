@@ -66,7 +66,9 @@ pub enum Machine {
             session_window: commands of a session that may be unacknowledged\n\
             history_revisions, history_age, history_bytes: how much event history is kept for watchers\n\
             command_rate, watches_max: the most commands of clients a second, and watches at a node\n\
-            state_bytes_max: the most bytes of keys and values, for a machine of the world `stored`\n\n\
+            state_bytes_max: the most bytes of keys and values, for a machine of the world `stored`\n\
+            idempotency_ttl: how long idempotency keys are kept\n\
+            idempotency_bytes: the most bytes of a user's idempotency keys and their answers\n\n\
             Examples:\n  \
             statehouse machine set kv leases_max=5000 history_age=1h\n  \
             statehouse machine set kv history_bytes=64MiB session_window=default")]

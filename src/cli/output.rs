@@ -208,6 +208,8 @@ fn host_code(code: HostCode) -> (&'static str, &'static str) {
         HostCode::TooManyUserLeases => ("too-many-user-leases", "the user has reached the limit on leases"),
         HostCode::UserStateFull => ("user-state-full", "the user has reached the limit on bytes of state"),
         HostCode::ForeignSession => ("foreign-session", "the session belongs to another user"),
+        HostCode::KeyReused => ("key-reused", "the idempotency key was used for another command"),
+        HostCode::TooManyKeys => ("too-many-keys", "the user's idempotency keys have reached their limit"),
     }
 }
 

@@ -24,7 +24,7 @@ pub fn assignment(text: &str) -> Result<Assignment, String> {
     let (name, value) =
         text.split_once('=').ok_or_else(|| format!("{text:?} has no value: NAME=VALUE is expected"))?;
     let setting = Setting::named(name).ok_or_else(|| {
-        let names: Vec<&str> = Setting::ALL.iter().map(|setting| setting.name).collect();
+        let names: Vec<&str> = Setting::all().map(|setting| setting.name).collect();
         format!("there is no setting {name:?}; valid names: {}", names.join(", "))
     })?;
     if value == "default" {
@@ -84,7 +84,7 @@ fn shown(setting: &Setting, value: u64) -> String {
 
 /// Prints one line for each setting, and marks defaults.
 pub fn show(settings: &Settings) -> anyhow::Result<()> {
-    for setting in Setting::ALL {
+    for setting in Setting::all() {
         let value = shown(&setting, setting.in_force(settings));
         let mark = if setting.settled(*settings).is_none() { " (default)" } else { "" };
         output::line(format_args!("{:<18}{value}{mark}", setting.name))?;
@@ -94,7 +94,7 @@ pub fn show(settings: &Settings) -> anyhow::Result<()> {
 
 /// Converts the settings in force to a JSON object by name. Defaults are marked; ages are in milliseconds.
 pub fn as_json(settings: &Settings) -> Value {
-    let entry = |setting: &Setting| {
+    let entry = |setting: Setting| {
         let name = match setting.unit {
             Unit::Milliseconds => format!("{}_ms", setting.name),
             Unit::Count | Unit::Bytes => setting.name.to_owned(),
@@ -102,7 +102,7 @@ pub fn as_json(settings: &Settings) -> Value {
         let default = setting.settled(*settings).is_none();
         (name, json!({ "value": setting.in_force(settings), "default": default }))
     };
-    Value::Object(Setting::ALL.iter().map(entry).collect())
+    Value::Object(Setting::all().map(entry).collect())
 }
 
 #[cfg(test)]
@@ -120,6 +120,7 @@ mod tests {
             ("history_bytes=64MiB", 64 << 20, "64MiB"),
             ("history_bytes=1024MiB", 1 << 30, "1GiB"),
             ("state_bytes_max=2TiB", 2 << 40, "2TiB"),
+            ("idempotency_ttl=7d", 604_800_000, "7d"),
         ] {
             let Assignment { setting, value: read } = assignment(text).unwrap();
             assert_eq!((read, shown(&setting, read).as_str()), (value, shown_as), "{text}");

@@ -3,8 +3,8 @@
 //! A [`Client`] has one or more addresses and uses the first that answers. A request that was certainly not
 //! carried out is retried at the next address: the connection failed, or ended before the request was sent,
 //! or the node refused the request, as a stopping one does. A command that may have been carried out is not
-//! retried, and ends with [`Error::Unknown`], unless it belongs to a [`Session`], which makes retries safe.
-//! Reads are retried in both cases.
+//! retried, and ends with [`Error::Unknown`], unless it belongs to a [`Session`] or has an idempotency key
+//! ([`Client::apply_idempotent`]), which make retries safe. Reads are retried in both cases.
 //!
 //! [`Client::kv`] returns a handle for a key-value machine, and [`Client::auto_session`] sends commands to
 //! any machine exactly once.
@@ -53,6 +53,7 @@
 #[cfg(feature = "server")]
 mod backups;
 mod credentials;
+mod idempotent;
 mod interface;
 mod kv;
 mod leader_cache;
@@ -72,7 +73,7 @@ mod ambiguity_tests;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -140,6 +141,8 @@ struct Nodes {
     nodes: Vec<Peer>,
     /// Position of the node that answered last.
     current: AtomicUsize,
+    /// Whether the cluster is known to support idempotency keys.
+    supports_keys: AtomicBool,
 }
 
 /// Whether a request that may have been carried out may be sent again.
@@ -190,7 +193,11 @@ impl Client {
             return Err(Error::Invalid("no address of a node was given".into()));
         }
         Ok(Client {
-            nodes: Arc::new(Nodes { nodes, current: AtomicUsize::new(0) }),
+            nodes: Arc::new(Nodes {
+                nodes,
+                current: AtomicUsize::new(0),
+                supports_keys: AtomicBool::new(false),
+            }),
             credentials: Credentials::default(),
             timeout: TIMEOUT,
             trace: None,

@@ -391,7 +391,7 @@ impl Client {
         numbered: Option<SequenceInfo>,
     ) -> Result<(Applied, Option<String>), Error> {
         let (machine, numbered) = (machine.into(), numbered.map(Into::into));
-        let message = v1::ApplyRequest { machine, command: command.into(), numbered };
+        let message = v1::ApplyRequest { machine, command: command.into(), numbered, idempotency_key: None };
         let mut answer = self.apply_message(message).await?;
         let reason = std::mem::take(&mut answer.reason);
         Ok((answer.try_into()?, Some(reason).filter(|reason| !reason.is_empty())))

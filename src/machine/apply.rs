@@ -269,9 +269,12 @@ impl<'a> BatchRun<'a> {
             self.prefetch(operations);
             for operation in operations {
                 self.begin_operation(operation);
-                outcomes.push(match &operation.numbered {
-                    Some(numbered) => self.numbered(operation, numbered)?,
-                    None => {
+                outcomes.push(match (&operation.numbered, &operation.act) {
+                    (Some(numbered), _) => self.numbered(operation, numbered)?,
+                    (None, Some(Act::Command(command))) if !operation.idempotency_key.is_empty() => {
+                        self.idempotent(operation, command)?
+                    }
+                    (None, _) => {
                         let outcome = self.operation(operation)?;
                         self.here(outcome)
                     }
@@ -321,7 +324,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// The outcome of an operation, at the current index and revision.
-    fn here(&self, outcome: Outcome) -> OutcomeAt {
+    pub(super) fn here(&self, outcome: Outcome) -> OutcomeAt {
         OutcomeAt { index: self.index, revision: self.revision, outcome }
     }
 
@@ -349,7 +352,8 @@ impl<'a> BatchRun<'a> {
         }
     }
 
-    fn operation(&mut self, operation: &Operation) -> Result<Outcome, Abort<'a>> {
+    /// Applies an operation, without regard to its sequence number or idempotency key.
+    pub(super) fn operation(&mut self, operation: &Operation) -> Result<Outcome, Abort<'a>> {
         match &operation.act {
             Some(Act::Create(create)) => self.create(create),
             // Nothing is left to do: a blocked replica has followed the decision already, and hashes are
@@ -378,6 +382,7 @@ impl<'a> BatchRun<'a> {
             Act::Upgrade(upgrade) => self.upgrade(module, upgrade),
             Act::Fork(()) => self.fork(),
             Act::Compact(modules) => self.compact(module, modules),
+            Act::ExpireKeys(()) => self.expire_keys(),
             Act::Create(_) | Act::Verdict(_) | Act::Beacon(_) => {
                 unreachable!("these are handled before, because they need no machine")
             }

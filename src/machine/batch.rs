@@ -35,7 +35,7 @@ pub struct Batch {
 #[derive(Clone, PartialEq, Message)]
 pub struct Operation {
     /// The kind. `None` means that a newer version wrote it; the outcome is `HostCode::Invalid`.
-    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 19")]
+    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 19, 21")]
     pub act: Option<Act>,
     /// For a command in a session: its sequence number, which makes it safe to retry.
     #[prost(message, optional, tag = "14")]
@@ -49,6 +49,10 @@ pub struct Operation {
     /// The user's limits in the machine, if there are any. From [`ClusterVersion::BACKUPS`] on.
     #[prost(message, optional, boxed, tag = "18")]
     pub quota: Option<Box<Quota>>,
+    /// For a command outside a session: a key that makes it safe to retry; empty if there is none. From
+    /// [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
+    #[prost(string, tag = "20")]
+    pub idempotency_key: String,
 }
 
 /// The kinds of operation.
@@ -103,6 +107,9 @@ pub enum Act {
     /// of the skipped revisions. Does nothing to other machines. From [`ClusterVersion::OWNERS`] on.
     #[prost(message, tag = "19")]
     Compact(KvModules),
+    /// Deletes a bounded number of expired idempotency keys. From [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
+    #[prost(message, tag = "21")]
+    ExpireKeys(()),
 }
 
 /// The modules that are `builtin:kv`, of any release.
@@ -309,7 +316,8 @@ impl Operation {
             Some(Act::Command(payload)) => {
                 let numbered = if self.numbered.is_some() { 48 } else { 16 };
                 let quota = if self.quota.is_some() { 25 } else { 0 };
-                payload.len() + self.trace.len() + self.user.len() + numbered + quota
+                let texts = self.trace.len() + self.user.len() + self.idempotency_key.len();
+                payload.len() + texts + numbered + quota
             }
             _ => self.encoded_len(),
         }
@@ -326,6 +334,11 @@ impl Operation {
     /// Whether a user's quota applies to it.
     pub fn is_charged(&self) -> bool {
         matches!(self.act, Some(Act::Command(_) | Act::Grant(_) | Act::GrantAs(_) | Act::OpenSession(_)))
+    }
+
+    /// Whether it is applied once, however often it is sent.
+    pub(crate) fn is_deduplicated(&self) -> bool {
+        self.numbered.is_some() || !self.idempotency_key.is_empty()
     }
 
     /// Whether it must be alone in its batch: other operations would run in the wrong component.

@@ -7,8 +7,8 @@
 //! | `a` id key | a key attached to the lease |
 //! | `k` key | the lease that a key is attached to |
 //!
-//! All numbers are big-endian. [`session`] and [`quota`](super::quota) have rows of their own in the same
-//! table.
+//! All numbers are big-endian. [`session`], [`quota`](super::quota) and `idempotency` have rows of their own
+//! in the same table.
 //!
 //! Deadlines are log time: only the timestamps of batches end a lease. A renewal moves the deadline but not
 //! the `d` row, because most leases are renewed many times before that row is due; the row then moves to the

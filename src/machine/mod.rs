@@ -16,6 +16,7 @@
 //!   size of a machine's state, for its limit; [`quota`]: the leases and bytes of each user
 //! - [`event`], [`lease`], [`session`]: their storage as rows; [`settings`]: the settings of each machine;
 //!   [`retention`]: how much history is kept
+//! - `idempotency`: applies a command with an idempotency key once, and deletes expired keys
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
@@ -29,6 +30,7 @@ pub mod event;
 pub mod failed_inputs;
 mod fork;
 pub mod guest;
+pub(crate) mod idempotency;
 pub mod lease;
 mod lease_ops;
 pub mod outcome;

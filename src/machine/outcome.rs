@@ -65,12 +65,17 @@ pub enum HostCode {
     UserStateFull = 14,
     /// The session belongs to another user. The command is not applied.
     ForeignSession = 15,
+    /// The idempotency key was used for another command. This one is not applied.
+    KeyReused = 16,
+    /// The user's idempotency keys have reached their limit in this machine. The command is not applied.
+    TooManyKeys = 17,
 }
 
 impl HostCode {
     /// The code with this number; `None` if this version does not know it.
     pub fn read(number: u32) -> Option<HostCode> {
-        HostCode::ALL.into_iter().chain([HostCode::ForeignSession]).find(|&code| code as u32 == number)
+        let later = [HostCode::ForeignSession, HostCode::KeyReused, HostCode::TooManyKeys];
+        HostCode::ALL.into_iter().chain(later).find(|&code| code as u32 == number)
     }
 
     /// The codes up to [`UserStateFull`](HostCode::UserStateFull), in the order of their numbers. Later codes

@@ -570,7 +570,8 @@ impl Reader {
     }
 }
 
-/// Keeps the written rows that later calls can read: leases. Events are on disk already.
+/// Keeps the written rows that later batches can read: leases and idempotency keys. Events are on disk
+/// already.
 pub fn keep_host_rows(rows: &mut MemoryView, applied: Applied) {
     for write in applied.writes {
         if write.table == Table::Leases {

@@ -41,6 +41,14 @@ pub struct Settings {
     /// on.
     #[prost(uint64, optional, tag = "9")]
     pub state_bytes_max: Option<u64>,
+    /// How long an idempotency key is kept after its first use, in milliseconds of log time. From
+    /// [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
+    #[prost(uint64, optional, tag = "10")]
+    pub idempotency_ttl_ms: Option<u64>,
+    /// The bytes of idempotency keys and their answers from which a user gets no further key. From
+    /// [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
+    #[prost(uint64, optional, tag = "11")]
+    pub idempotency_bytes: Option<u64>,
 }
 
 /// The effective settings of a machine, with defaults for those that are not set.
@@ -64,6 +72,10 @@ pub struct InForce {
     pub watches_max: u64,
     /// The most bytes of keys and values in the map of a stored machine.
     pub state_bytes_max: u64,
+    /// How long an idempotency key is kept after its first use, in milliseconds.
+    pub idempotency_ttl_ms: u64,
+    /// The bytes of idempotency keys and their answers from which a user gets no further key.
+    pub idempotency_bytes: u64,
 }
 
 /// More than any machine reaches: the defaults of limits on clients.
@@ -72,7 +84,10 @@ const UNLIMITED: u64 = 1_000_000_000;
 /// The largest value of settings in bytes, 1 PiB.
 const BYTES_MAX: u64 = 1 << 50;
 
-/// The default settings. History is kept for a day.
+/// The largest value of settings in milliseconds: a hundred years of 365 days.
+const MILLISECONDS_MAX: u64 = 100 * 365 * 24 * 60 * 60 * 1_000;
+
+/// The default settings. History and idempotency keys are kept for a day.
 pub const DEFAULTS: InForce = InForce {
     leases_max: 1_000_000,
     sessions_max: 100_000,
@@ -83,6 +98,8 @@ pub const DEFAULTS: InForce = InForce {
     command_rate: UNLIMITED,
     watches_max: UNLIMITED,
     state_bytes_max: BYTES_MAX,
+    idempotency_ttl_ms: 24 * 60 * 60 * 1_000,
+    idempotency_bytes: 256 << 20,
 };
 
 /// The largest session window. One acknowledgement deletes up to this many rows.
@@ -101,6 +118,8 @@ impl Settings {
             command_rate: self.command_rate.unwrap_or(DEFAULTS.command_rate),
             watches_max: self.watches_max.unwrap_or(DEFAULTS.watches_max),
             state_bytes_max: self.state_bytes_max.unwrap_or(DEFAULTS.state_bytes_max),
+            idempotency_ttl_ms: self.idempotency_ttl_ms.unwrap_or(DEFAULTS.idempotency_ttl_ms),
+            idempotency_bytes: self.idempotency_bytes.unwrap_or(DEFAULTS.idempotency_bytes),
         }
     }
 
@@ -121,6 +140,8 @@ impl Settings {
             command_rate: settle(self.command_rate, change.command_rate),
             watches_max: settle(self.watches_max, change.watches_max),
             state_bytes_max: settle(self.state_bytes_max, change.state_bytes_max),
+            idempotency_ttl_ms: settle(self.idempotency_ttl_ms, change.idempotency_ttl_ms),
+            idempotency_bytes: settle(self.idempotency_bytes, change.idempotency_bytes),
         }
     }
 }
@@ -129,7 +150,7 @@ impl Settings {
 impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut separator = "";
-        for setting in Setting::ALL {
+        for setting in Setting::all() {
             match setting.settled(*self) {
                 None => continue,
                 Some(0) => write!(f, "{separator}{}=default", setting.name)?,
@@ -166,7 +187,8 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// All settings.
+    /// The settings up to `state_bytes_max`. Later ones are not added, because the length is part of the
+    /// type: use [`all`](Setting::all).
     pub const ALL: [Setting; 9] = [
         Setting {
             name: "leases_max",
@@ -199,7 +221,7 @@ impl Setting {
         Setting {
             name: "history_age",
             unit: Unit::Milliseconds,
-            max: 100 * 365 * 24 * 60 * 60 * 1_000,
+            max: MILLISECONDS_MAX,
             place: |settings| &mut settings.history_ms,
             in_force: |now| now.history_ms,
         },
@@ -233,9 +255,32 @@ impl Setting {
         },
     ];
 
+    /// The settings that follow those of [`ALL`](Setting::ALL).
+    const LATER: [Setting; 2] = [
+        Setting {
+            name: "idempotency_ttl",
+            unit: Unit::Milliseconds,
+            max: MILLISECONDS_MAX,
+            place: |settings| &mut settings.idempotency_ttl_ms,
+            in_force: |now| now.idempotency_ttl_ms,
+        },
+        Setting {
+            name: "idempotency_bytes",
+            unit: Unit::Bytes,
+            max: BYTES_MAX,
+            place: |settings| &mut settings.idempotency_bytes,
+            in_force: |now| now.idempotency_bytes,
+        },
+    ];
+
+    /// All settings.
+    pub fn all() -> impl Iterator<Item = Setting> + Clone {
+        Setting::ALL.into_iter().chain(Setting::LATER)
+    }
+
     /// The setting with this name.
     pub fn named(name: &str) -> Option<Setting> {
-        Setting::ALL.into_iter().find(|setting| setting.name == name)
+        Setting::all().find(|setting| setting.name == name)
     }
 
     /// Its value in `settings`, if it is set there.
@@ -257,7 +302,9 @@ impl Setting {
 impl Settings {
     /// The first version of a cluster whose nodes all know these settings.
     pub fn needed_version(&self) -> ClusterVersion {
-        if self.state_bytes_max.is_some() {
+        if self.idempotency_ttl_ms.or(self.idempotency_bytes).is_some() {
+            ClusterVersion::IDEMPOTENCY_KEYS
+        } else if self.state_bytes_max.is_some() {
             ClusterVersion::IDENTITY
         } else if self.command_rate.or(self.watches_max).is_some() {
             ClusterVersion::LIMITS
@@ -271,7 +318,7 @@ impl Settings {
     /// # Errors
     /// Names the setting, the value and the range.
     pub fn check(self) -> Result<(), String> {
-        for setting in Setting::ALL {
+        for setting in Setting::all() {
             let Setting { name, max, .. } = setting;
             if let Some(value) = setting.settled(self).filter(|value| *value > max) {
                 return Err(format!("{name} cannot be {value}: it may be 1 to {max}, or 0 for the default"));
@@ -287,7 +334,7 @@ mod tests {
 
     #[test]
     fn every_setting_has_its_own_place_and_bound() {
-        let all = Setting::ALL.into_iter().zip(1..);
+        let all = Setting::all().zip(1..);
         let mut settings = Settings::default();
         all.clone().for_each(|(setting, value)| setting.settle(&mut settings, value));
         for (setting, value) in all {

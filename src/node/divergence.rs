@@ -210,6 +210,7 @@ impl Explanation {
                 Some(Act::Trim(_)) => "trim",
                 Some(Act::Fork(())) => "fork",
                 Some(Act::Compact(_)) => "compact",
+                Some(Act::ExpireKeys(())) => "expire keys",
                 Some(Act::Upgrade(_)) => "upgrade",
                 None => "unknown",
             };

@@ -43,6 +43,8 @@ impl From<HostCode> for v1::HostCode {
             HostCode::TooManyUserLeases => v1::HostCode::TooManyUserLeases,
             HostCode::UserStateFull => v1::HostCode::UserStateFull,
             HostCode::ForeignSession => v1::HostCode::ForeignSession,
+            HostCode::KeyReused => v1::HostCode::KeyReused,
+            HostCode::TooManyKeys => v1::HostCode::TooManyKeys,
         }
     }
 }
@@ -64,6 +66,8 @@ fn host_code(code: i32) -> Result<HostCode, Error> {
         Ok(v1::HostCode::TooManyUserLeases) => Ok(HostCode::TooManyUserLeases),
         Ok(v1::HostCode::UserStateFull) => Ok(HostCode::UserStateFull),
         Ok(v1::HostCode::ForeignSession) => Ok(HostCode::ForeignSession),
+        Ok(v1::HostCode::KeyReused) => Ok(HostCode::KeyReused),
+        Ok(v1::HostCode::TooManyKeys) => Ok(HostCode::TooManyKeys),
         Ok(v1::HostCode::Unspecified) | Err(_) => Err(unexpected_response(format_args!("host code {code}"))),
     }
 }
@@ -308,6 +312,8 @@ impl From<Settings> for v1::MachineSettings {
             command_rate: settings.command_rate,
             watches_max: settings.watches_max,
             state_bytes_max: settings.state_bytes_max,
+            idempotency_ttl_ms: settings.idempotency_ttl_ms,
+            idempotency_bytes: settings.idempotency_bytes,
         }
     }
 }
@@ -324,6 +330,8 @@ impl From<v1::MachineSettings> for Settings {
             command_rate: message.command_rate,
             watches_max: message.watches_max,
             state_bytes_max: message.state_bytes_max,
+            idempotency_ttl_ms: message.idempotency_ttl_ms,
+            idempotency_bytes: message.idempotency_bytes,
         }
     }
 }
@@ -331,7 +339,7 @@ impl From<v1::MachineSettings> for Settings {
 /// The settings in force: those given, and the defaults of all others.
 fn in_force(settings: Settings) -> v1::MachineSettings {
     let mut all = Settings::default();
-    Setting::ALL.iter().for_each(|setting| setting.settle(&mut all, setting.in_force(&settings)));
+    Setting::all().for_each(|setting| setting.settle(&mut all, setting.in_force(&settings)));
     all.into()
 }
 

@@ -60,7 +60,7 @@ fn kind(error: &Error) -> ErrorKind {
         Error::Invalid(_) | Error::TooLarge(_) => ErrorKind::certain(Code::InvalidArgument),
         Error::NotFound(_) => ErrorKind::certain(Code::NotFound),
         Error::AlreadyExists(_) => ErrorKind::certain(Code::AlreadyExists),
-        Error::FailedPrecondition(_) => ErrorKind::certain(Code::FailedPrecondition),
+        Error::FailedPrecondition(_) | Error::KeyReused(_) => ErrorKind::certain(Code::FailedPrecondition),
         Error::LimitReached(_) => ErrorKind::certain(Code::ResourceExhausted),
         // An earlier attempt at the same command may have been applied.
         Error::SessionExpired(_) | Error::NumberPassed(_) => ErrorKind::uncertain(Code::FailedPrecondition),
@@ -295,6 +295,7 @@ mod tests {
             Error::SessionExpired(text()),
             Error::NumberPassed(text()),
             Error::NumberAhead(text()),
+            Error::KeyReused(text()),
             Error::Overloaded(text()),
             Error::Unavailable(text()),
             Error::NotLeader { leader: Some(NodeId(u64::MAX)) },

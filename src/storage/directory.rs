@@ -36,10 +36,10 @@ use crate::id::{ClusterVersion, NodeId};
 /// 2: the events of a batch share rows. 3: each replacement of a machine's rows has a key prefix of its own.
 /// 4: the same, in a cluster whose version was raised: its logs have entries that earlier releases would
 /// apply wrongly. A directory gets format 4 when its node learns of the version; until then, those releases
-/// open it. 5: likewise, from [`ClusterVersion::OWNERS`] on.
+/// open it. 5: likewise, from [`ClusterVersion::OWNERS`] on. 6: from [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
 const FORMAT: u32 = 3;
 /// The newest format that this version reads.
-const FORMAT_MAX: u32 = 5;
+const FORMAT_MAX: u32 = 6;
 /// The oldest format that this version reads. Opening such a directory raises it to [`FORMAT`].
 const FORMAT_MIN: u32 = 2;
 
@@ -126,7 +126,13 @@ impl FormatUpgrade {
 
     /// Writes the format of a raised `version` durably. Releases that support it still open the directory.
     pub(crate) fn write_for(&self, version: ClusterVersion) -> Result<(), DirectoryError> {
-        let format = if version >= ClusterVersion::OWNERS { 5 } else { 4 };
+        let format = if version >= ClusterVersion::IDEMPOTENCY_KEYS {
+            6
+        } else if version >= ClusterVersion::OWNERS {
+            5
+        } else {
+            4
+        };
         if format <= self.present {
             return Ok(());
         }
@@ -650,7 +656,9 @@ mod tests {
     fn the_format_rises_only_as_far_as_the_cluster_version_requires() {
         let place = established();
         let upgrade = Directory::open(place.path(), "n1").unwrap().format_upgrade().unwrap();
-        for (version, format) in [(ClusterVersion::BACKUPS, 4), (ClusterVersion::NEWEST, FORMAT_MAX)] {
+        let formats =
+            [(ClusterVersion::BACKUPS, 4), (ClusterVersion::OWNERS, 5), (ClusterVersion::NEWEST, FORMAT_MAX)];
+        for (version, format) in formats {
             upgrade.write_for(version).unwrap();
             assert_eq!(read_identity(place.path()).unwrap(), Some((format, identity())));
         }

@@ -2,6 +2,7 @@
 //! sent.
 
 mod forks;
+mod idempotency;
 mod owners;
 
 use std::io::{Read, Write};

@@ -131,7 +131,7 @@ impl Retry {
 
 /// Whether an error is about all attempts at a command, not only about the last.
 fn speaks_for_all(error: &Error) -> bool {
-    matches!(error, Error::SessionExpired(_) | Error::NumberPassed(_))
+    matches!(error, Error::SessionExpired(_) | Error::NumberPassed(_) | Error::KeyReused(_))
 }
 
 fn doubled(first: Duration, times: u32, max: Duration) -> Duration {

@@ -4,6 +4,7 @@
 //! expected output: review the difference before you commit it.
 
 pub(crate) mod guest;
+mod idempotency;
 mod leases;
 mod properties;
 mod script;
@@ -38,6 +39,10 @@ scripts! {
     lease_extensions
     sessions
     session_owners
+    idempotency
+    idempotency_expiry
+    idempotency_limits
+    resident_idempotency
     limits
     reads
     clock

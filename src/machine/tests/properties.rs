@@ -68,13 +68,13 @@ fn command(text: &str) -> Operation {
 
 /// A stored machine in memory.
 #[derive(Clone, Default)]
-struct Stored {
-    head: AppliedState,
-    view: MemoryView,
+pub(super) struct Stored {
+    pub(super) head: AppliedState,
+    pub(super) view: MemoryView,
 }
 
 impl Stored {
-    fn created() -> Stored {
+    pub(super) fn created() -> Stored {
         let mut machine = Stored::default();
         let create = Operation::create(Digest([7; 32]), Bytes::new());
         machine.apply(&Batch { time_ms: 1_000, operations: vec![create], ..Batch::default() });
@@ -87,7 +87,7 @@ impl Stored {
         rows.map(|(_, key, value)| (key.len() + value.len()) as u64).sum()
     }
 
-    fn apply(&mut self, batch: &Batch) -> Applied {
+    pub(super) fn apply(&mut self, batch: &Batch) -> Applied {
         let view = Arc::new(self.view.clone());
         let mut guest = ScriptedGuest::default();
         let applied = apply::stored(&self.head, self.head.index.next(), batch, view, &mut guest);

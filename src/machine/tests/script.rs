@@ -28,13 +28,14 @@ use crate::error::Fault;
 use crate::id::{Digest, Index};
 use crate::machine::apply::{Applied, Note};
 use crate::machine::batch::{
-    Act, AppliedState, Batch, ExhaustionDecision, Expire, Grant, Operation, Renew, RenewOutcome,
+    Act, AppliedState, Batch, Create, ExhaustionDecision, Expire, Grant, Operation, Renew, RenewOutcome,
     SequenceInfo, Upgrade,
 };
 use crate::machine::call::CallState;
 use crate::machine::event::{self, Event, EventKind};
 use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::guest::{Ending, Guest, QueryView};
+use crate::machine::idempotency::{KeyQueue, KeyRecord, QueueEntry};
 use crate::machine::lease::{Lease, LeaseCounts};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
 use crate::machine::quota::{Owned, Quota};
@@ -362,13 +363,7 @@ fn operation(text: &str) -> Operation {
             };
             Act::Upgrade(Upgrade { module, argument: Bytes::from(argument.to_owned()) })
         }
-        "!create-short" => {
-            let mut operation = Operation::create(MODULE, Bytes::new());
-            if let Some(Act::Create(create)) = &mut operation.act {
-                create.module.truncate(31);
-            }
-            return operation;
-        }
+        "!create-short" => Act::Create(Create { module: MODULE.0[..31].to_vec(), ..Create::default() }),
         "!expire" => Act::Expire(Expire { leases: numbers().collect() }),
         "!verdict" => {
             let [index, offset] = numbers().collect::<Vec<_>>()[..] else {
@@ -402,6 +397,12 @@ fn operation(text: &str) -> Operation {
             let numbered = SequenceInfo { session, number, acknowledged };
             return Operation::numbered(Bytes::from(command.to_owned()), numbered);
         }
+        "!key" => {
+            let (key, command) = rest.split_once(": ").expect("a key and a command");
+            return Operation { idempotency_key: key.to_owned(), ..operation(command) };
+        }
+        "!expire-keys" => Act::ExpireKeys(()),
+        "!limit-keys" => Act::Configure(key_limits(numbers())),
         "!as" => {
             let (user, command) = rest.split_once(": ").expect("a user and a command");
             return sent_by(user, operation(command));
@@ -431,6 +432,11 @@ fn limits(text: &str) -> Settings {
         state_bytes_max: numbers.get(3).copied().flatten(),
         ..Settings::default()
     }
+}
+
+/// The time for which idempotency keys are kept, perhaps followed by their limit on bytes.
+fn key_limits(mut numbers: impl Iterator<Item = u64>) -> Settings {
+    Settings { idempotency_ttl_ms: numbers.next(), idempotency_bytes: numbers.next(), ..Settings::default() }
 }
 
 fn line(out: &mut String, text: impl AsRef<str>) {
@@ -515,6 +521,7 @@ fn event_text(event: &Event) -> String {
 fn row_text(table: Table, key: &[u8], value: Option<&[u8]>) -> String {
     let text = |bytes: &[u8]| short(&text_of(bytes));
     match table {
+        Table::Leases if b"iqcb".contains(&key[0]) => idempotency_text(key, value),
         Table::Leases => lease_text(key, value),
         Table::Head if key == b"size" => match value {
             Some(row) => {
@@ -542,6 +549,34 @@ fn row_text(table: Table, key: &[u8], value: Option<&[u8]>) -> String {
             format!("{} {} {value}", format!("{table:?}").to_lowercase(), text(key))
         }
     }
+}
+
+fn idempotency_text(key: &[u8], value: Option<&[u8]>) -> String {
+    let (row, id) = (value.unwrap_or_default(), |id: &[u8]| hex::encode(&id[..2]));
+    let (name, content) = match key[0] {
+        b'i' => {
+            let KeyRecord { used_ms, outcome, .. } = prost::Message::decode(row).expect("a key's record");
+            let OutcomeAt { index, outcome, .. } = outcome.outcome().expect("an outcome");
+            (
+                format!("key {}", id(&key[1..])),
+                format!("{} at {index}, time {used_ms}", outcome_text(&outcome)),
+            )
+        }
+        b'q' => {
+            let position = u64::from_be_bytes(key[1..].try_into().expect("8 bytes"));
+            let entry: QueueEntry = prost::Message::decode(row).expect("an entry of the queue");
+            (format!("queued {position}"), value.map(|_| id(&entry.id)).unwrap_or_default())
+        }
+        b'c' => {
+            let KeyQueue { front, end, oldest_ms } = prost::Message::decode(row).expect("the queue");
+            ("queue".to_owned(), format!("{front}..{end} since {oldest_ms}"))
+        }
+        _ => {
+            let bytes: u64 = prost::Message::decode(row).expect("a number of bytes");
+            (format!("key bytes of {:?}", text_of(&key[1..])), bytes.to_string())
+        }
+    };
+    if value.is_some() { format!("{name}: {content}") } else { format!("{name} gone") }
 }
 
 fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {

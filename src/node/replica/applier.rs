@@ -486,7 +486,9 @@ fn answer(waiters: Vec<Option<Waiter>>, applied: &Applied) {
 /// failed too, the reasons cannot be matched to operations, and none is returned.
 fn reasons(applied: &Applied) -> BTreeMap<usize, &str> {
     let ended = |outcome: &OutcomeAt| {
-        matches!(outcome.outcome, Outcome::Host(HostCode::Trapped | HostCode::Exhausted))
+        // The outcome of a repeated command is from an earlier batch, and has no diagnostics here.
+        outcome.index == applied.head.index
+            && matches!(outcome.outcome, Outcome::Host(HostCode::Trapped | HostCode::Exhausted))
     };
     let places: Vec<usize> = (0..applied.outcomes.len()).filter(|&at| ended(&applied.outcomes[at])).collect();
     let notes = applied.notes.iter().filter_map(|note| match note {

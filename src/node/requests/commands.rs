@@ -60,6 +60,17 @@ impl Node {
         numbered: Option<SequenceInfo>,
         trace: Option<TraceContext>,
     ) -> Result<(Applied, Option<String>), Error> {
+        self.send_command(machine, command, (numbered, ""), trace).await
+    }
+
+    /// Sends a command with its sequence number or its idempotency key, which is empty if there is none.
+    pub(super) async fn send_command(
+        &self,
+        machine: &str,
+        command: Bytes,
+        (numbered, idempotency_key): (Option<SequenceInfo>, &str),
+        trace: Option<TraceContext>,
+    ) -> Result<(Applied, Option<String>), Error> {
         let found = self.find_ready(machine).await?;
         numbered.as_ref().map_or(Ok(()), sessions::check)?;
         let bytes_max = self.inner.config.limits.command_bytes_max as usize;
@@ -78,7 +89,9 @@ impl Node {
         }
         let trace = trace.map(TraceContext::to_bytes).unwrap_or_default();
         let group = found.record.group();
-        let operation = self.with_user(group, Operation { numbered, trace, ..Operation::command(command) });
+        let idempotency_key = idempotency_key.to_owned();
+        let operation = self
+            .with_user(group, Operation { numbered, idempotency_key, trace, ..Operation::command(command) });
         let clock = self.inner.context.clock;
         let begun_ns = clock.elapsed_ns();
         let told = self.route(group, &operation).await;
@@ -268,11 +281,7 @@ impl Node {
         raft_loop.send(RaftRequest::Propose { group, operation: operation.clone(), waiter: Some(waiter) });
         match told.await {
             Ok(answer) => answer.and_then(|OutcomeWithReason { applied, reason }| {
-                let charged = operation.quota.as_deref().map(|quota| (operation.user.clone(), *quota));
-                Ok(OutcomeWithReason {
-                    applied: self.as_answered(group, operation.numbered, charged, applied)?,
-                    reason,
-                })
+                Ok(OutcomeWithReason { applied: self.as_answered(group, operation, applied)?, reason })
             }),
             Err(_) => Err(Error::Unknown(self.stopped("it is unknown whether the command was applied"))),
         }

@@ -29,7 +29,11 @@ impl Node {
             let record = catalog.machine_of(group).filter(|record| record.replica_on(node).is_some());
             let Some(record) = record else { continue };
             let refused_from = match &operation.act {
-                Some(Act::Command(command)) if self.is_kv(&record.name) => kv_refused_from(command),
+                Some(Act::Command(command)) if self.is_kv(&record.name) => {
+                    // An idempotency key stores the answer, also that of a read.
+                    let with_key = (!operation.idempotency_key.is_empty()).then_some(DiskLevel::Critical);
+                    kv_refused_from(command).or(with_key)
+                }
                 Some(Act::Command(_) | Act::Grant(_) | Act::GrantAs(_)) => Some(DiskLevel::Full),
                 _ => None,
             };

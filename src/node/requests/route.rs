@@ -1,10 +1,10 @@
 //! Routes requests to the leader: handles them here if this node leads the group, forwards them to the node
 //! that does, and holds them while there is no leader.
 //!
-//! Promises: a request that may have been done is never sent again, unless it is a session's command, which
-//! is applied once however often it arrives; one that was certainly not done is sent again until its
-//! deadline. A caller never gets an error that says "not done" if the outcome of an earlier attempt is
-//! unknown.
+//! Promises: a request that may have been done is never sent again, unless it is a command with a sequence
+//! number or an idempotency key, which is applied once however often it arrives; one that was certainly not
+//! done is sent again until its deadline. A caller never gets an error that says "not done" if the outcome of
+//! an earlier attempt is unknown.
 
 use std::time::Duration;
 
@@ -112,7 +112,7 @@ impl Node {
                     hint = told.filter(elsewhere).filter(|_| hops < HOPS_MAX);
                     hops = if hint.is_some() { hops + 1 } else { 0 };
                 }
-                Err(why @ Error::Unknown(_)) if operation.numbered.is_some() => {
+                Err(why @ Error::Unknown(_)) if operation.is_deduplicated() => {
                     self.inner.context.leader_wait.count_repeated();
                     *doubt = Some(why);
                 }
@@ -300,12 +300,14 @@ impl Node {
     }
 }
 
-/// The error of a session's command that was sent again after an attempt with an unknown outcome: a later
+/// The error of a command that was sent again after an attempt with an unknown outcome: a later
 /// error says nothing about the earlier attempt.
 fn in_doubt(why: Error, doubt: &Error) -> Error {
     match why {
         // These errors say so already.
         Error::SessionExpired(_) | Error::NumberPassed(_) | Error::Unknown(_) | Error::Fault(_) => why,
+        // The key belongs to another command, so no attempt was applied.
+        Error::KeyReused(_) => why,
         why => Error::Unknown(format!("{doubt}; it was sent again, which failed: {why}")),
     }
 }

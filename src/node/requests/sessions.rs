@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::usage;
+use super::{idempotency, usage};
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::machine::batch::{Act, Grant, Operation, SequenceInfo};
 use crate::machine::outcome::{HostCode, Outcome};
-use crate::machine::quota::Quota;
 use crate::machine::settings::InForce;
 use crate::node::Node;
 use crate::node::leases;
@@ -89,21 +88,22 @@ impl Node {
         self.apply_traced(machine, command, Some(numbered), None).await
     }
 
-    /// Turns the host's codes about sessions and limits into errors that name the machine's present limits,
-    /// or the user and the quota that were `charged`. Returns all other outcomes unchanged.
+    /// Turns the host's codes about sessions, keys and limits into errors that name the machine's present
+    /// limits, or the user and the quota of `operation`. Returns all other outcomes unchanged.
     pub(in crate::node) fn as_answered(
         &self,
         group: GroupId,
-        numbered: Option<SequenceInfo>,
-        charged: Option<(String, Quota)>,
+        operation: &Operation,
         applied: Applied,
     ) -> Result<Applied, Error> {
         let Outcome::Host(code) = &applied.outcome else { return Ok(applied) };
         let Some(machine) = self.inner.registry.by_group(group) else { return Ok(applied) };
         let settings =
             machine.replica().map(|replica| replica.read_state().head.settings).unwrap_or_default();
-        let name = &machine.record.name;
-        let error = told(*code, name, numbered.as_ref(), &settings.in_force());
+        let (name, limits) = (&machine.record.name, settings.in_force());
+        let charged = operation.quota.as_deref().map(|quota| (operation.user.clone(), *quota));
+        let error = told(*code, name, operation.numbered.as_ref(), &limits)
+            .or_else(|| idempotency::error_of(*code, name, operation, &limits));
         match error.or_else(|| usage::over_quota(*code, name, charged)) {
             Some(error) => Err(error),
             None => Ok(applied),

@@ -5,6 +5,10 @@
 pub(super) enum Mistake {
     /// Numbered commands are applied once for each time that they are sent.
     ApplyAgain,
+    /// The idempotency key of a command is lost on the way to the log.
+    ForgetKey,
+    /// All users share their idempotency keys.
+    ShareKeys,
     /// A new leader does not give clients time to renew their leases.
     ForgetTerm,
     /// The user of an operation is ignored.

@@ -9,10 +9,12 @@
 //! - [`model`]: the reference model: the committed log, applied once for all nodes
 //! - [`leases`]: clients with leases, and a model of when a lease may end
 //! - [`sessions`]: clients with numbered commands
+//! - [`idempotency`]: clients with idempotency keys
 //! - [`watchers`]: watches that move from node to node
 //! - [`bug`]: bugs that are injected to test the checks
 
 mod bug;
+mod idempotency;
 mod leases;
 mod model;
 mod sessions;
@@ -26,6 +28,7 @@ use crate::raft::simulation::{Repeat, Rng, seeds};
 use crate::storage::entry::Entry;
 
 use bug::Mistake;
+use idempotency::KeySenders;
 use leases::{Holders, LeaseModel};
 use model::Truth;
 use sessions::Callers;
@@ -48,6 +51,7 @@ struct Group {
     leases: LeaseModel,
     holders: Holders,
     callers: Callers,
+    senders: KeySenders,
     watchers: Watchers,
 }
 
@@ -57,6 +61,7 @@ impl Tenant for Coordination {
         let group = self.groups.entry(group).or_default();
         let Some(done) = group.truth.apply(entry, mistake) else { return };
         group.callers.see(&done);
+        group.senders.see(&done);
         group.leases.see(&done, now_ms);
     }
 
@@ -95,6 +100,7 @@ impl Tenant for Coordination {
         };
         group.holders.want(asked, rng, &mut next, &mut operations);
         group.callers.want(asked, rng, &mut next, &mut operations);
+        group.senders.want(asked, rng, &mut next, &mut operations);
         group.truth.want(asked, rng, &mut next, &mut operations);
         group.watchers.look(asked, rng, &group.truth, self.mistake);
         if asked.calm {
@@ -108,17 +114,22 @@ impl Tenant for Coordination {
 
     fn told(&mut self, token: Token, fate: Fate) {
         let group = self.wishes.remove(&token).expect("a request has one result");
-        let Group { truth, holders, callers, .. } = self.groups.entry(group).or_default();
+        let Group { truth, holders, callers, senders, .. } = self.groups.entry(group).or_default();
         let outcome = match fate {
             Fate::Applied(index, offset) => Some(truth.outcome(index, offset).clone()),
             Fate::Never | Fate::Unknown => None,
         };
         holders.told(token, outcome.as_ref());
         callers.told(token, outcome.as_ref());
+        senders.told(token, outcome.is_some());
     }
 
     fn is_settled(&self) -> bool {
-        let settled = |group: &Group| group.callers.is_settled() && group.watchers.is_settled(&group.truth);
+        let settled = |group: &Group| {
+            group.callers.is_settled()
+                && group.senders.is_settled()
+                && group.watchers.is_settled(&group.truth)
+        };
         self.groups.values().all(settled)
     }
 
@@ -129,6 +140,7 @@ impl Tenant for Coordination {
                 .callers
                 .counts()
                 .into_iter()
+                .chain(group.senders.counts())
                 .chain(group.leases.counts())
                 .chain(group.watchers.counts());
             counts.for_each(|(name, count)| *total.entry(name).or_default() += count);
@@ -161,6 +173,8 @@ fn leases_sessions_and_watches_keep_their_promises_whatever_happens() {
 fn mistakes_are_noticed() {
     let cases = [
         (Mistake::ApplyAgain, "is applied twice"),
+        (Mistake::ForgetKey, "does not have its first outcome"),
+        (Mistake::ShareKeys, "is new, but ends with"),
         (Mistake::ForgetTerm, "ends too early"),
         (Mistake::ForgetUser, "a stranger's command"),
         (Mistake::ForgetExpiry, "outlives its end"),

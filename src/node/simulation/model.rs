@@ -6,14 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bug::Mistake;
+use super::idempotency::KEY_TTL_MS;
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision, Term};
 use crate::machine::apply;
 use crate::machine::batch::{Act, AppliedState, Batch, Expire, Operation};
 use crate::machine::event::{self, Event};
-use crate::machine::lease;
 use crate::machine::outcome::OutcomeAt;
+use crate::machine::settings::Settings;
 use crate::machine::tests::guest::ScriptedGuest;
 use crate::machine::view::{MemoryView, Table};
+use crate::machine::{idempotency, lease};
 use crate::raft::simulation::Rng;
 use crate::raft::simulation::workload::{Asked, Token, Wish};
 use crate::storage::entry::{Entry, EntryKind};
@@ -56,11 +58,24 @@ pub(super) struct Done<'t> {
     pub(super) leases: Vec<u64>,
 }
 
+/// Changes an operation as a mistake demands.
+fn inject(mistake: Option<Mistake>, operation: &mut Operation) {
+    let has_key = !operation.idempotency_key.is_empty();
+    match mistake {
+        Some(Mistake::ApplyAgain) => operation.numbered = None,
+        Some(Mistake::ForgetKey) => operation.idempotency_key.clear(),
+        Some(Mistake::ForgetUser) if !has_key => operation.user.clear(),
+        Some(Mistake::ShareKeys) if has_key => operation.user.clear(),
+        _ => {}
+    }
+}
+
 impl Default for Truth {
     fn default() -> Truth {
+        let settings = Settings { idempotency_ttl_ms: Some(KEY_TTL_MS), ..Settings::default() };
         Truth {
             // The machine counts as created before the first entry.
-            head: AppliedState { module: Some(Digest([7; 32])), ..AppliedState::default() },
+            head: AppliedState { module: Some(Digest([7; 32])), settings, ..AppliedState::default() },
             rows: MemoryView::default(),
             outcomes: BTreeMap::new(),
             events: Vec::new(),
@@ -82,7 +97,7 @@ impl Truth {
         }
         let mut batch = Batch::read(entry.data.clone()).expect("a committed batch can be decoded");
         let version =
-            if entry.index < UPGRADE_INDEX { ClusterVersion::BACKUPS } else { ClusterVersion::OWNERS };
+            if entry.index < UPGRADE_INDEX { ClusterVersion::BACKUPS } else { ClusterVersion::NEWEST };
         batch.version = version.0;
         let begins_term = batch.begins_term;
         batch.begins_term &= mistake != Some(Mistake::ForgetTerm);
@@ -91,12 +106,7 @@ impl Truth {
         let mut own = Vec::new();
         for (place, mut operation) in std::mem::take(&mut batch.operations).into_iter().enumerate() {
             if !operation.trace.is_empty() {
-                if mistake == Some(Mistake::ApplyAgain) {
-                    operation.numbered = None;
-                }
-                if mistake == Some(Mistake::ForgetUser) {
-                    operation.user.clear();
-                }
+                inject(mistake, &mut operation);
                 places.push(place);
                 own.push(operation);
             }
@@ -168,8 +178,8 @@ impl Truth {
         view
     }
 
-    /// The leader's own requests: trims of the event history, and the end of leases that are due by its
-    /// clock.
+    /// The leader's own requests: trims of the event history, and the end of leases and idempotency keys that
+    /// are due by its clock.
     pub(super) fn want(
         &self,
         asked: &Asked,
@@ -185,6 +195,11 @@ impl Truth {
         }
         if !self.expires || !rng.one_in(4) {
             return;
+        }
+        let expiry_ms =
+            idempotency::next_expiry_ms(&self.rows, &self.head.settings).expect("memory has no faults");
+        if asked.busy && expiry_ms.is_some_and(|expiry_ms| expiry_ms <= clock.0) && rng.one_in(10) {
+            wishes.push(Wish { token: token(), operation: Act::ExpireKeys(()).into() });
         }
         let leases = lease::due(&self.rows, clock.0, EXPIRE_MAX).expect("memory has no faults");
         if !leases.is_empty() {

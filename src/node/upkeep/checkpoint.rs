@@ -1,5 +1,5 @@
 //! Checkpoints: flushes the state and truncates the log behind it. The same thread deletes replaced rows and
-//! proposes trims of event history.
+//! proposes trims of event history and the deletion of expired idempotency keys.
 //!
 //! Promises: the log is never truncated beyond what `state` has flushed, nor, for a resident machine, beyond
 //! its last snapshot. Must never wait for a guest, because it serves all machines.
@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::key_expiry::KeyExpiry;
 use super::periodic::PeriodicThread;
 use super::retention::Retention;
 use crate::error::Fault;
@@ -48,6 +49,7 @@ pub fn start(
         laid_out: false,
         rounds: 0,
         retention: Retention::default(),
+        key_expiry: KeyExpiry::default(),
     };
     PeriodicThread::start("keeper", context, move |stopping| checkpointer.round(stopping))
 }
@@ -61,12 +63,14 @@ struct Checkpointer {
     laid_out: bool,
     rounds: u32,
     retention: Retention,
+    key_expiry: KeyExpiry,
 }
 
 impl Checkpointer {
     fn round(&mut self, stopping: bool) -> Result<(), Fault> {
         if self.rounds.is_multiple_of(RETENTION_ROUNDS) {
             self.retention.round(&self.registry.all(), &self.context)?;
+            self.key_expiry.round(&self.registry.all(), &self.context)?;
         }
         self.rounds = self.rounds.wrapping_add(1);
         self.context.state.drop_replaced()?;

@@ -4,12 +4,14 @@
 //! - `periodic`: the threads; `background_tasks`: runs tasks that other threads have queued
 //! - `checkpoint`: flushes state and truncates the log; `resident_snapshots`: snapshots resident machines
 //! - `snapshot_transfer`: sends snapshots to replicas that are behind the log
-//! - `retention`: trims event history; `machine_gc`: deletes the state of removed machines
+//! - `retention`: trims event history; `key_expiry`: deletes expired idempotency keys
+//! - `machine_gc`: deletes the state of removed machines
 //! - `disk_space`: watches the disk, and frees space when it is full
 
 pub(in crate::node) mod background_tasks;
 pub(in crate::node) mod checkpoint;
 pub(in crate::node) mod disk_space;
+mod key_expiry;
 pub(in crate::node) mod machine_gc;
 pub(in crate::node) mod periodic;
 pub(in crate::node) mod resident_snapshots;

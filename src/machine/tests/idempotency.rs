@@ -1,0 +1,124 @@
+//! Properties of idempotency keys, against a model that is a map from user and key to the first use.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use prost::Message;
+
+use super::properties::Stored;
+use crate::machine::batch::{Act, Batch, Operation};
+use crate::machine::idempotency::{EXPIRY_STEP_ENTRIES, KEY_OVERHEAD_BYTES, QueueEntry, next_expiry_ms};
+use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
+use crate::machine::settings::Settings;
+use crate::machine::view::Table;
+
+const TTL_MS: u64 = 300;
+const COMMANDS: [&str; 4] = ["emit a 1; answer one", "emit b 2", "emit a 3; refuse 7 no", "emit a 4; trap"];
+
+fn keyed(user: &str, key: &str, command: &'static str) -> Operation {
+    let command = Operation::command(Bytes::from_static(command.as_bytes()));
+    Operation { user: user.to_owned(), idempotency_key: key.to_owned(), ..command }
+}
+
+/// Batches with the time that passes before each. The user `a` with the key `aa` must differ from the user
+/// `aa` with the key `a`.
+fn batches() -> impl Strategy<Value = Vec<(u64, Vec<Operation>)>> {
+    let command = ("a{0,2}", "a{1,3}", proptest::sample::select(&COMMANDS[..]));
+    let operation = prop_oneof![
+        12 => command.prop_map(|(user, key, command)| keyed(&user, &key, command)),
+        1 => Just(Act::ExpireKeys(()).into()),
+    ];
+    proptest::collection::vec(
+        ((0..5u64).prop_map(|steps| steps * 50), proptest::collection::vec(operation, 1..8)),
+        1..12,
+    )
+}
+
+impl Stored {
+    fn with_keys(idempotency_bytes: Option<u64>) -> Stored {
+        let mut machine = Stored::created();
+        let settings =
+            Settings { idempotency_ttl_ms: Some(TTL_MS), idempotency_bytes, ..Settings::default() };
+        machine.apply_after(0, vec![Act::Configure(settings).into()]);
+        machine
+    }
+
+    fn apply_after(&mut self, pause_ms: u64, operations: Vec<Operation>) -> Vec<OutcomeAt> {
+        self.apply(&Batch { time_ms: self.head.time.0 + pause_ms, operations, ..Batch::default() }).outcomes
+    }
+
+    /// The host's rows that begin with `kind`, without that byte.
+    fn host_rows(&self, kind: u8) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let rows = self.view.rows().filter(move |(table, key, _)| *table == Table::Leases && key[0] == kind);
+        rows.map(|(_, key, value)| (&key[1..], value))
+    }
+
+    fn has_host_rows(&self) -> bool {
+        self.view.rows().any(|(table, ..)| table == Table::Leases)
+    }
+}
+
+proptest! {
+    /// The reference gets only the first uses, without their keys.
+    #[test]
+    fn a_key_applies_its_command_once_until_it_expires(batches in batches()) {
+        let (mut machine, mut reference) = (Stored::with_keys(None), Stored::with_keys(None));
+        let mut used: BTreeMap<(String, String), (Operation, u64, OutcomeAt)> = BTreeMap::new();
+        for (pause_ms, operations) in batches {
+            let outcomes = machine.apply_after(pause_ms, operations.clone());
+            let now_ms = machine.head.time.0;
+            used.retain(|_, (_, used_ms, _)| now_ms < *used_ms + TTL_MS);
+            let (mut first_uses, mut first_outcomes) = (Vec::new(), Vec::new());
+            for (operation, outcome) in operations.into_iter().zip(outcomes) {
+                let name = (operation.user.clone(), operation.idempotency_key.clone());
+                match used.get(&name) {
+                    _ if name.1.is_empty() => {}
+                    Some((first, _, expected)) if *first == operation => prop_assert_eq!(&outcome, expected),
+                    Some(_) => prop_assert_eq!(outcome.outcome, Outcome::Host(HostCode::KeyReused)),
+                    None => {
+                        first_uses.push(Operation { idempotency_key: String::new(), ..operation.clone() });
+                        first_outcomes.push(outcome.clone());
+                        used.insert(name, (operation, now_ms, outcome));
+                    }
+                }
+            }
+            prop_assert_eq!(first_outcomes, reference.apply_after(pause_ms, first_uses));
+        }
+        machine.apply_after(TTL_MS, vec![Act::ExpireKeys(()).into()]);
+        prop_assert!(machine.view.rows().eq(reference.view.rows()), "expired keys leave no row");
+    }
+
+    #[test]
+    fn users_stay_within_the_limit_and_counters_match_the_rows(batches in batches(), limit in 1..500u64) {
+        let mut machine = Stored::with_keys(Some(limit));
+        for (pause_ms, operations) in batches {
+            machine.apply_after(pause_ms, operations);
+            let decode = |(_, row)| QueueEntry::decode(row).unwrap();
+            let entries: Vec<QueueEntry> = machine.host_rows(b'q').map(decode).collect();
+            let mut ids: Vec<&[u8]> = entries.iter().map(|entry| entry.id.as_slice()).collect();
+            ids.sort_unstable();
+            prop_assert!(machine.host_rows(b'i').map(|(id, _)| id).eq(ids));
+            let mut bytes: BTreeMap<&[u8], u64> = BTreeMap::new();
+            entries.iter().for_each(|entry| *bytes.entry(entry.user.as_bytes()).or_default() += entry.bytes);
+            prop_assert!(bytes.values().all(|bytes| *bytes < limit + KEY_OVERHEAD_BYTES + 3));
+            let counters = machine.host_rows(b'b').map(|(user, row)| (user, u64::decode(row).unwrap()));
+            prop_assert!(counters.eq(bytes));
+            // The leader must not look for expired keys later than there are some.
+            let next_ms = next_expiry_ms(&machine.view, &machine.head.settings).unwrap().unwrap_or(u64::MAX);
+            prop_assert!(entries.iter().all(|entry| next_ms <= entry.used_ms + TTL_MS));
+        }
+    }
+}
+
+#[test]
+fn many_expired_keys_are_deleted_in_bounded_steps() {
+    let mut machine = Stored::with_keys(None);
+    let keys = 0..EXPIRY_STEP_ENTRIES + 10;
+    machine.apply_after(0, keys.map(|key| keyed("ann", &key.to_string(), "answer x")).collect());
+    machine.apply_after(TTL_MS, vec![Act::ExpireKeys(()).into()]);
+    assert_eq!(machine.host_rows(b'i').count(), 10);
+    assert_eq!(next_expiry_ms(&machine.view, &machine.head.settings).unwrap(), Some(machine.head.time.0));
+    machine.apply_after(0, vec![Act::ExpireKeys(()).into()]);
+    assert!(!machine.has_host_rows());
+}
