@@ -118,18 +118,17 @@ impl Caller {
             return Ok(());
         }
         self.check_seen(node, machine)?;
-        self.check_owner(machine, &node.lease(machine, id).await?)?;
+        self.check_owner(machine, id, &node.lease(machine, id).await?.owner)?;
         self.check_lease(node, Right::Write, machine, id).await
     }
 
-    /// Checks that a lease is not the session of another user.
-    pub(super) fn check_owner(&self, machine: &str, lease: &LeaseInfo) -> Result<(), Error> {
-        if lease.owner.is_empty() || self.name() == Some(&lease.owner) {
+    /// Checks that the lease `id` is not the session of another user. `owner` is empty if it has none.
+    pub(super) fn check_owner(&self, machine: &str, id: u64, owner: &str) -> Result<(), Error> {
+        if owner.is_empty() || self.name() == Some(owner) {
             return Ok(());
         }
         Err(Error::Denied(format!(
-            "session {} of {machine:?} belongs to another user: this needs the right `lease`",
-            lease.id
+            "session {id} of {machine:?} belongs to another user: this needs the right `lease`"
         )))
     }
 }

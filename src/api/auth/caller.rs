@@ -185,6 +185,11 @@ impl Caller {
         }
     }
 
+    /// Whether the user has a right on a machine.
+    pub(super) fn has(&self, node: &Node, right: Right, machine: &str) -> bool {
+        self.decide(node, |user| user.has(right, machine)).unwrap_or_default()
+    }
+
     /// Checks that the user may look at the status of a machine.
     pub fn check_seen(&self, node: &Node, machine: &str) -> Result<(), Refusal> {
         self.demand(node, machine, |user| user.knows(machine), format_args!("use the machine {machine:?}"))
@@ -280,8 +285,8 @@ impl Caller {
     }
 
     /// Checks that the user may see (`Read`) or renew and revoke (`Write`) a lease. Without a right on all
-    /// leases, the user needs that right on every key that is attached to it, and it must not be the session
-    /// of another user.
+    /// leases, the user needs that right on every key that is attached to it. Only the right `lease` allows a
+    /// change to the session of another user.
     pub async fn check_lease(
         &self,
         node: &Node,
@@ -294,18 +299,18 @@ impl Caller {
             _ => &[Right::Lease, Right::Command],
         };
         let is_allowed = |user: User<'_>| on_all.iter().any(|right| user.has(*right, machine));
-        match self.demand(
-            node,
-            machine,
-            is_allowed,
-            format_args!("use all leases of the machine {machine:?}"),
-        ) {
+        let decided =
+            self.demand(node, machine, is_allowed, format_args!("use all leases of the machine {machine:?}"));
+        match decided {
             Err(Refusal::Denied(_)) => {}
+            Ok(()) if right != Right::Read && !self.has(node, Right::Lease, machine) => {
+                return self.check_owner(machine, lease, &node.session_owner(machine, lease).await?);
+            }
             decided => return Ok(decided?),
         }
         match node.lease_with_all_keys(machine, lease).await {
             Ok(lease) => {
-                self.check_owner(machine, &lease)?;
+                self.check_owner(machine, lease.id, &lease.owner)?;
                 let keys = lease.keys.iter().map(|key| Keys::named(key, b""));
                 self.check_keys(node, right, machine, keys)?;
                 // Any user has the right on all keys of a lease that has none.

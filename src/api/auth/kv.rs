@@ -1,5 +1,5 @@
-//! What requests to the key-value machine read and write. A right on the whole machine makes this look at the
-//! request unnecessary.
+//! What requests to the key-value machine read and write. With a right on the whole machine, only the leases
+//! that a request attaches keys to are checked.
 
 use crate::access::{Keys, Right};
 use crate::api::audit;
@@ -80,6 +80,16 @@ fn needs_of<M: NamesKeys>(message: &M) -> Needs<'_> {
     needs
 }
 
+/// The leases that a request attaches keys to. A malformed request has none: the machine refuses it.
+fn leases_of(kind: Kind, request: &[u8]) -> Vec<u64> {
+    let leases = match kind {
+        Kind::Put => PutRequest::decode(request).map(|put| needs_of(&put).leases),
+        Kind::Txn => TxnRequest::decode(request).map(|txn| needs_of(&txn).leases),
+        Kind::Range | Kind::DeleteRange | Kind::Status | Kind::Compaction => return Vec::new(),
+    };
+    leases.unwrap_or_default()
+}
+
 /// Notes the keys of a request for the audit log, if it has them.
 fn note_keys(kind: Kind, request: &[u8]) {
     fn of<M: NamesKeys>(request: &[u8]) {
@@ -129,6 +139,14 @@ impl Caller {
                 Ok((kind, request)) => Box::pin(self.check_parts(node, machine, kind, request)).await,
                 Err(_) => Err(Error::Denied(why)),
             },
+            Ok(())
+                if right == Right::Command
+                    && !self.has(node, Right::Lease, machine)
+                    && node.is_kv(machine) =>
+            {
+                let Ok((kind, request)) = Kind::split(request) else { return Ok(()) };
+                self.check_attachments(node, machine, leases_of(kind, request)).await
+            }
             decided => Ok(decided?),
         }
     }
@@ -143,7 +161,10 @@ impl Caller {
     ) -> Result<(), Error> {
         note_keys(kind, request);
         if self.check(node, Right::Command, machine).is_ok() {
-            return Ok(());
+            return match self.has(node, Right::Lease, machine) {
+                true => Ok(()),
+                false => self.check_attachments(node, machine, leases_of(kind, request)).await,
+            };
         }
         Box::pin(self.check_parts(node, machine, kind, request)).await
     }
@@ -161,6 +182,11 @@ impl Caller {
             Kind::DeleteRange => self.check_message::<DeleteRangeRequest>(node, machine, request)?,
             Kind::Txn => self.check_message::<TxnRequest>(node, machine, request)?,
         };
+        self.check_attachments(node, machine, leases).await
+    }
+
+    /// Checks that the user may attach keys to these leases.
+    async fn check_attachments(&self, node: &Node, machine: &str, leases: Vec<u64>) -> Result<(), Error> {
         for lease in leases {
             // As in etcd, attaching a key needs the right to revoke the lease.
             Box::pin(self.check_lease(node, Right::Write, machine, lease)).await?;

@@ -174,6 +174,24 @@ impl Node {
         Ok(lease)
     }
 
+    /// The user of the session `id`; empty if it has none, is another lease, or does not exist. An owner
+    /// never changes, so a lease that this node's replica has needs no round trip to the leader.
+    pub(crate) async fn session_owner(&self, machine: &str, id: u64) -> Result<String, Error> {
+        if let Ok(parts) = self.find_ready(machine).await?.serving() {
+            let read_state = parts.replica.read_state();
+            let view = &*read_state.view;
+            let owner = lease::find_in(view, id)
+                .and_then(|lease| lease.map(|_| session::owner_in(view, id)).transpose());
+            if let Some(owner) = owner.map_err(|fault| self.stop_after_fault(fault.into()))? {
+                return Ok(owner);
+            }
+        }
+        match self.lease(machine, id).await {
+            Err(Error::NotFound(_)) => Ok(String::new()),
+            lease => Ok(lease?.owner),
+        }
+    }
+
     /// A lease, with its attached keys after `keys_after`.
     async fn lease_after(
         &self,

@@ -26,7 +26,10 @@ fn send(node: &Node, machine: &str, command: &str, key: &str) -> Done {
 /// Adds 1 to the counter for each of `count` keys, eight at a time. Returns the answers in the order of the
 /// keys.
 async fn add_ones(client: Client, count: u64) -> Vec<Outcome> {
-    let add = async |key: u64| client.apply_idempotent("sum", "1", &key.to_string()).await.unwrap().outcome;
+    let add = move |key: u64| {
+        let client = client.clone();
+        async move { client.apply_idempotent("sum", "1", &key.to_string()).await.unwrap().outcome }
+    };
     futures_util::stream::iter(0..count).map(add).buffered(8).collect().await
 }
 

@@ -46,7 +46,7 @@ fn a_session_belongs_to_its_user_also_after_a_restart() {
 }
 
 #[test]
-fn only_its_user_or_the_right_lease_ends_a_session() {
+fn only_its_user_or_the_right_lease_changes_a_session() {
     let directory = directory();
     let (node, [root, ann, bob]) = node_with_users(&directory);
     let commander = add(&node, &root, "commander", &[&["command", "--machine", "kv"]]);
@@ -54,12 +54,21 @@ fn only_its_user_or_the_right_lease_ends_a_session() {
     let open = || run_as(&node, &ann, &["session", "open", "--ttl", "1h"]).ok().to_owned();
     let (session, other) = (open(), open());
     for stranger in [&bob, &commander] {
-        for end in [["session", "close", &session], ["lease", "revoke", &session]] {
-            run_as(&node, stranger, &end).failed(1, &["belongs to another user"]);
+        for [group, action] in [["session", "close"], ["lease", "revoke"], ["lease", "renew"]] {
+            run_as(&node, stranger, &[group, action, &session]).failed(1, &["belongs to another user"]);
         }
+        // With a key of another user attached, its owner could not renew it any more.
+        run_as(&node, stranger, &["kv", "put", "bob/a", "1", "--lease", &session])
+            .failed(1, &["another user"]);
     }
-    // With a key of another user attached, its owner could not renew it any more.
-    run_as(&node, &bob, &["kv", "put", "bob/a", "1", "--lease", &session]).failed(1, &["another user"]);
+    // The right `command` still covers the user's own session, and all leases that are not sessions.
+    let own = run_as(&node, &commander, &["session", "open", "--ttl", "1h"]).ok().to_owned();
+    let lease = run_as(&node, &ann, &["lease", "grant", "--ttl", "1h"]).ok().to_owned();
+    for id in [&own, &lease] {
+        run_as(&node, &commander, &["lease", "renew", id]).ok();
+        run_as(&node, &commander, &["kv", "put", "any", "1", "--lease", id]).ok();
+    }
+    run_as(&node, &operator, &["lease", "renew", &session]).ok();
     run_as(&node, &ann, &["lease", "renew", &session]).ok();
     run_as(&node, &ann, &["session", "close", &session]).ok();
     run_as(&node, &operator, &["lease", "revoke", &other]).ok();
