@@ -304,8 +304,9 @@ impl Node {
 /// error says nothing about the earlier attempt.
 fn in_doubt(why: Error, doubt: &Error) -> Error {
     match why {
-        // These errors say so already.
-        Error::SessionExpired(_) | Error::NumberPassed(_) | Error::Unknown(_) | Error::Fault(_) => why,
+        // These errors say so already. `SessionExpired` is not among them: a client that sent the command
+        // only once takes it as proof that the command was not applied, and sends it in a new session.
+        Error::NumberPassed(_) | Error::Unknown(_) | Error::Fault(_) => why,
         // The key belongs to another command, so no attempt was applied.
         Error::KeyReused(_) => why,
         why => Error::Unknown(format!("{doubt}; it was sent again, which failed: {why}")),
@@ -314,4 +315,19 @@ fn in_doubt(why: Error, doubt: &Error) -> Error {
 
 fn alone() -> Error {
     Error::FailedPrecondition("this node has no peer address, so it cannot reach other nodes".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_after_an_attempt_in_doubt_does_not_deny_that_attempt() {
+        let after_doubt = |why| in_doubt(why, &Error::Unknown("the leader is gone".into()));
+        for why in [Error::SessionExpired("ended".into()), Error::LimitReached("full".into())] {
+            let error = after_doubt(why.clone());
+            assert!(matches!(&error, Error::Unknown(text) if text.contains(&why.to_string())), "{error:?}");
+        }
+        assert!(matches!(after_doubt(Error::KeyReused("other".into())), Error::KeyReused(_)));
+    }
 }
