@@ -33,7 +33,7 @@ pub struct Listen {
     /// The host name or IP address that others use for this computer, if it differs from the one it listens
     /// on.
     pub advertise: Option<String>,
-    /// For metrics and health checks over HTTP. `None`: not served.
+    /// For the HTTP API, the console, metrics and health checks. `None`: not served.
     pub http: Option<String>,
     /// For etcd clients. `None`: not served.
     pub etcd: Option<EtcdListen>,
@@ -148,6 +148,9 @@ section! {
         watch_queue_bytes_max: u64 = 64 << 20, 1 << 20, 64 << 30;
         /// A watch that asked for progress notifications gets one after this time without events.
         watch_progress_ms: u64 = 10_000, 10, 3_600_000;
+        /// Maximum number of connections to the HTTP port; at most an eighth of the open files, if that is
+        /// over 100. Nine tenths of them may have a call or an event stream in progress, half a stream.
+        http_connections_max: u32 = 10_000, 10, 1_000_000;
         /// How long shutdown waits for running requests and guests.
         stop_wait_ms: u64 = 5_000, 0, 600_000;
     }
@@ -277,6 +280,12 @@ pub struct ConfigFile {
     pub peer: Option<String>,
     /// `listen.http`
     pub http: Option<String>,
+    /// `listen.http_origins`
+    pub http_origins: Vec<String>,
+    /// `listen.http_public`
+    pub http_public: Option<bool>,
+    /// `listen.http_hosts`
+    pub http_hosts: Vec<String>,
     /// `listen.etcd`
     pub etcd: Option<String>,
     /// `listen.etcd_machine`
@@ -381,8 +390,8 @@ const ROOT_KEYS: &str = "data_dir, name, bootstrap, first_machine, join, otlp, [
 const TLS_KEYS: &str = "auto, cert, key, client_ca, peer_cert, peer_key, peer_ca, peer_names";
 
 /// Keys of `[listen]`, for error messages.
-const LISTEN_KEYS: &str =
-    "client, peer, http, advertise, etcd, etcd_machine, etcd_advertise, etcd_origins, etcd_hosts";
+const LISTEN_KEYS: &str = "client, peer, http, advertise, etcd, etcd_machine, etcd_advertise, etcd_origins, \
+    etcd_hosts, http_origins, http_public, http_hosts";
 
 struct ConfigReader<'t> {
     text: &'t str,
@@ -433,7 +442,10 @@ impl ConfigReader<'_> {
                 "etcd" => file.etcd = self.address("listen.etcd", value),
                 "etcd_machine" => file.etcd_machine = self.text("listen.etcd_machine", value),
                 "etcd_advertise" => file.etcd_advertise = self.client_urls("listen.etcd_advertise", value),
-                // The server checks these two.
+                "http_public" => file.http_public = self.truth("listen.http_public", value),
+                // The server checks these four.
+                "http_origins" => file.http_origins = self.list("listen.http_origins", value, as_written),
+                "http_hosts" => file.http_hosts = self.list("listen.http_hosts", value, as_written),
                 "etcd_origins" => file.etcd_origins = self.list("listen.etcd_origins", value, as_written),
                 "etcd_hosts" => file.etcd_hosts = self.list("listen.etcd_hosts", value, as_written),
                 "advertise" => {

@@ -14,6 +14,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const STATE_FILES_MAX: u64 = 4_096;
 /// Minimum number of files that the state database keeps open. With fewer it would reopen files all the time.
 const STATE_FILES_MIN: u64 = 64;
+/// The HTTP port may have this many connections, however low the limit on open files is.
+const HTTP_CONNECTIONS_MIN: u64 = 100;
 
 /// Raises the limit on open files to the hard limit. Shells and services start programs with a small part of
 /// it.
@@ -29,12 +31,17 @@ pub fn for_state() -> i32 {
     state_share(allowed()) as i32
 }
 
+/// Number of connections that the HTTP port may have, if `wanted` are configured.
+pub fn for_http(wanted: u32) -> usize {
+    (allowed() / 8).max(HTTP_CONNECTIONS_MIN).min(wanted.into()) as usize
+}
+
 fn allowed() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// A quarter of the limit. Clients get half; the rest is for the log, other nodes and files that are opened
-/// briefly.
+/// A quarter of the limit. Clients get half, and the HTTP port an eighth; the rest is for the log, other
+/// nodes and files that are opened briefly.
 fn state_share(allowed: u64) -> u64 {
     (allowed / 4).clamp(STATE_FILES_MIN, STATE_FILES_MAX)
 }

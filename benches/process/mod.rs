@@ -20,8 +20,10 @@ pub fn program() -> Command {
 pub struct Node {
     child: Child,
     address: String,
+    /// The address of the HTTP port; empty without one.
+    pub http: String,
     /// For nodes with users: logging in for each connection would count as load.
-    token: Option<String>,
+    pub token: Option<String>,
     /// The files with which clients connect.
     pub tls: TlsFiles,
 }
@@ -100,7 +102,8 @@ impl Node {
         let ready: serde_json::Value = serde_json::from_str(&line).expect("the ready line is JSON");
         let address = ready["ready"]["client"].as_str().expect("an address").to_string();
         let authorities = if is_secure() { vec![data_dir.join("tls/ca.pem")] } else { Vec::new() };
-        Node { child, address, token: None, tls: TlsFiles { authorities, ..TlsFiles::default() } }
+        let http = ready["ready"]["http"].as_str().unwrap_or_default().to_string();
+        Node { child, address, http, token: None, tls: TlsFiles { authorities, ..TlsFiles::default() } }
     }
 
     /// The node's client address.

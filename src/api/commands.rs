@@ -113,7 +113,7 @@ fn trace_of(metadata: &MetadataMap) -> Option<TraceContext> {
     metadata.get(trace::HEADER)?.to_str().ok()?.parse().ok()
 }
 
-async fn query(
+pub(super) async fn query(
     (node, caller): (Node, Caller),
     machine: Result<Arc<str>, Error>,
     request: Bytes,

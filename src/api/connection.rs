@@ -42,7 +42,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 const EARLY_CANCELS_MAX: usize = 10_000;
 /// Time for a new connection to send its first request, if the server stops meanwhile. The library closes a
 /// connection without a response while it does not know its version of HTTP.
-const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(100);
+pub const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(100);
 /// Connections that are still accepted when the server stops: as many as Linux queues by default.
 const BACKLOG_MAX: usize = 4_096;
 
@@ -95,7 +95,7 @@ pub async fn serve<S>(
 }
 
 /// Closes a port after accepting the connections that wait for it, which the system would reset.
-fn close_port(listener: TcpListener, start: impl Fn(TcpStream)) {
+pub fn close_port(listener: TcpListener, mut start: impl FnMut(TcpStream)) {
     let accept_all = || {
         // Not through tokio, which knows of a connection only after the next turn of its event loop.
         for stream in listener.into_std()?.incoming().take(BACKLOG_MAX) {

@@ -1,9 +1,15 @@
-//! Plain HTTP for monitoring a node: `/metrics`, `/healthz`, `/readyz`.
+//! The HTTP port, and its pages for monitoring a node: `/metrics`, `/healthz`, `/readyz`.
 //!
 //! `/healthz` says whether the process should be left running, `/readyz` whether it should be sent requests.
 //! Neither reveals a name or a value to strangers, so both also answer those without a certificate.
+//!
+//! # Layout
+//! - `server`: accepts connections; `connections`: their limits
+//! - `v1`: the API for machines
 
+mod connections;
 mod server;
+mod v1;
 
 use std::sync::Arc;
 
@@ -14,6 +20,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 pub use self::server::serve;
+pub use self::v1::ApiGuard;
 use super::socket::ClientInfo;
 use super::{ServiceContext, auth};
 use crate::error::Error;

@@ -1,4 +1,4 @@
-//! Network API of a node: gRPC for clients, HTTP for metrics, health checks and the console.
+//! Network API of a node: gRPC and HTTP for clients; metrics, health checks and the console.
 //!
 //! Each method is a few lines around a call of [`Node`]: it checks what only the wire can get wrong, and
 //! converts values and errors to messages.
@@ -17,8 +17,8 @@
 //! - `socket`: the connection of a client, with or without TLS; `write_coalescing`: coalesces small writes to
 //!   it; `authority`: repairs requests that the HTTP/2 library would reject; `linger`: closes it without a
 //!   reset
-//! - `http`: pages for metrics and health; `health`: gRPC's health service; `readiness`: waits for the
-//!   machine behind the etcd API
+//! - `http`: the HTTP port, with the API for machines and the pages for metrics and health
+//! - `health`: gRPC's health service; `readiness`: waits for the machine behind the etcd API
 //! - `console`: the page for browsers, and its way to the services
 //! - `etcd`: etcd's API, on a port of its own
 
@@ -190,7 +190,7 @@ fn page<T, K: Ord>(
 pub struct Addresses {
     /// For clients.
     pub client: SocketAddr,
-    /// For metrics, health and the console.
+    /// For the HTTP API, metrics, health and the console.
     pub http: Option<SocketAddr>,
     /// For clients of etcd.
     pub etcd: Option<SocketAddr>,
@@ -204,6 +204,8 @@ pub struct Server {
     etcd: Option<(Port, String)>,
     /// The origins and hosts that the etcd port accepts.
     sites: Sites,
+    /// The clients that the HTTP API serves.
+    http_guard: http::ApiGuard,
     audit: Option<Arc<AuditLog>>,
     addresses: Addresses,
 }
@@ -264,7 +266,16 @@ impl Server {
             http: http.as_ref().map(Port::address).transpose()?,
             etcd: etcd.as_ref().map(|(port, _)| port.address()).transpose()?,
         };
-        Ok(Server { client, http, etcd, sites: Sites::of_gateway(listen), audit: None, addresses })
+        let http_guard = http::ApiGuard { sites: Sites::of_http(listen), is_public: false };
+        Ok(Server {
+            client,
+            http,
+            etcd,
+            sites: Sites::of_gateway(listen),
+            http_guard,
+            audit: None,
+            addresses,
+        })
     }
 
     /// Accepts requests to etcd's JSON gateway from the web pages of `origins`, and under the names `hosts`.
@@ -276,12 +287,23 @@ impl Server {
         origins: &[String],
         hosts: &[String],
     ) -> Result<Server, Error> {
-        for origin in origins {
-            self.sites.origins.push(parse_origin(origin).map_err(Error::Invalid)?);
-        }
-        for host in hosts {
-            self.sites.hosts.push(parse_host(host).map_err(Error::Invalid)?);
-        }
+        self.sites.add(origins, hosts).map_err(Error::Invalid)?;
+        Ok(self)
+    }
+
+    /// Accepts requests to the HTTP API from the web pages of `origins`. With `is_public`, it serves other
+    /// computers also without users, under the names `hosts`.
+    ///
+    /// # Errors
+    /// `Invalid` for a text that is no origin or no host name.
+    pub(crate) fn with_http_access(
+        mut self,
+        origins: &[String],
+        hosts: &[String],
+        is_public: bool,
+    ) -> Result<Server, Error> {
+        self.http_guard.sites.add(origins, hosts).map_err(Error::Invalid)?;
+        self.http_guard.is_public = is_public;
         Ok(self)
     }
 
@@ -331,7 +353,8 @@ impl Server {
         if let Some(port) = self.http {
             let console = console::routes(context.clone(), services, context.requires_certificates);
             let pages = http::routes(context.clone()).merge(console);
-            tasks.push(tokio::spawn(context.node.supervised(http::serve(port, pages, context.clone()))));
+            let served = http::serve(port, pages, self.http_guard, context.clone());
+            tasks.push(tokio::spawn(context.node.supervised(served)));
         }
         let etcd_machine = self.etcd.as_ref().map(|(_, machine)| machine.clone());
         let follow = readiness::follow(context.node.clone(), etcd_machine, answers, context.stopping());

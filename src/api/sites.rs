@@ -1,9 +1,9 @@
 //! Refuses requests that web pages send through a visitor's browser, which would add the visitor's client
 //! certificate and reach ports in the visitor's network.
 //!
-//! Browsers name the page in the header `Origin` of every POST. These ports serve no pages, so every origin
-//! is foreign unless it is configured. The header `Host` is a second line of defense against a site that
-//! points its own name at a node (DNS rebinding).
+//! Browsers name the page in the header `Origin` of every POST. The gRPC ports serve no pages, so every
+//! origin is foreign unless it is configured. The header `Host` is a second line of defense against a site
+//! that points its own name at a node (DNS rebinding). The guards of the HTTP port use the same checks.
 //!
 //! Promises: a refused request reaches no service; gRPC over HTTP/2 always passes, because a page cannot send
 //! it without the server's consent (CORS); only configured origins get that consent.
@@ -18,6 +18,7 @@ use futures_util::future::{BoxFuture, Either, FutureExt};
 use tonic::Code;
 use tonic::body::Body;
 use tonic::codegen::Service;
+use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::uri::Authority;
 use tonic::codegen::http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 
@@ -31,6 +32,9 @@ const ANY: &str = "*";
 const HOST_BYTES_MAX: usize = 253;
 /// Endings of names that no public site can have: those of this computer and of Kubernetes' services.
 const PRIVATE_SUFFIXES: [&str; 3] = [".localhost", ".svc", ".cluster.local"];
+/// Headers by which proxies show that they act for another client.
+const PROXY_HEADERS: [&str; 6] =
+    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 
 /// Parses the origin of web pages into the spelling of browsers.
 ///
@@ -90,6 +94,46 @@ fn host_of(address: &str) -> Option<String> {
     address.parse::<Authority>().ok().map(|authority| normalized(authority.host()))
 }
 
+/// The value of a header; `?` if it is not ASCII.
+pub fn header_text<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
+    request.headers.get(name).map(|value| value.to_str().unwrap_or("?"))
+}
+
+/// Whether a request comes from a page of this port, or from no page at all.
+pub fn is_same_origin(request: &Parts) -> bool {
+    // The browser's own verdict also holds behind a proxy that changes `Host`.
+    match (header_text(request, "sec-fetch-site"), header_text(request, "origin")) {
+        (Some(site), _) => site == "same-origin",
+        (None, Some(origin)) => {
+            origin.split_once("://").is_some_and(|(_, host)| Some(host) == header_text(request, "host"))
+        }
+        (None, None) => true,
+    }
+}
+
+/// Checks that a request comes from this computer and is addressed to it. The error says how it differs.
+pub fn check_local(request: &Parts, client: Option<IpAddr>) -> Result<(), String> {
+    let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
+    match client {
+        Some(address) if is_loopback(address) => {}
+        Some(address) => return Err(format!("comes from {address}")),
+        None => return Err("comes from an unknown address".into()),
+    }
+    // Browsers do not use HTTP/1.0, but some proxies that add no header do.
+    if request.version < Version::HTTP_11
+        || PROXY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
+    {
+        return Err("comes through a proxy".into());
+    }
+    // Any other name may belong to a site that has pointed it at this computer (DNS rebinding).
+    let host = header_text(request, "host").unwrap_or_default();
+    let is_local = host.parse::<Authority>().is_ok_and(|authority| {
+        let name = authority.host();
+        name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse().is_ok_and(is_loopback)
+    });
+    if is_local { Ok(()) } else { Err(format!("is addressed to {host:?}")) }
+}
+
 /// The origins and hosts that a port accepts. The default accepts no origin.
 #[derive(Default)]
 pub struct Sites {
@@ -108,11 +152,30 @@ impl Sites {
         Sites { origins: Vec::new(), hosts }
     }
 
-    fn allows_origin(&self, origin: &HeaderValue) -> bool {
+    /// Accepts the names that a node listens on and advertises for its HTTP port.
+    pub fn of_http(listen: &Listen) -> Sites {
+        let hosts = listen.advertise.iter().chain(&listen.http).filter_map(|address| host_of(address));
+        Sites { origins: Vec::new(), hosts: hosts.collect() }
+    }
+
+    /// Accepts more origins and hosts. The error names a text that is neither.
+    pub fn add(&mut self, origins: &[String], hosts: &[String]) -> Result<(), String> {
+        for origin in origins {
+            self.origins.push(parse_origin(origin)?);
+        }
+        for host in hosts {
+            self.hosts.push(parse_host(host)?);
+        }
+        Ok(())
+    }
+
+    /// Whether the pages of an origin may send requests.
+    pub fn allows_origin(&self, origin: &HeaderValue) -> bool {
         self.origins.iter().any(|allowed| allowed == ANY || origin == allowed)
     }
 
-    fn allows_host(&self, address: &str) -> bool {
+    /// Whether requests may be addressed to `HOST` or `HOST:PORT`.
+    pub fn allows_host(&self, address: &str) -> bool {
         let host = host_of(address).unwrap_or_default();
         let is_private = !host.contains('.') || PRIVATE_SUFFIXES.iter().any(|suffix| host.ends_with(suffix));
         !host.is_empty() && (is_private || is_ip_address(&host))
@@ -235,6 +298,19 @@ mod tests {
         {
             assert!(parse_origin(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn only_loopback_clients_are_local() {
+        let (request, ()) =
+            axum::http::Request::post("/").header("host", "localhost").body(()).unwrap().into_parts();
+        for address in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
+            assert_eq!(check_local(&request, address.parse().ok()), Ok(()));
+        }
+        for address in ["192.0.2.7", "2001:db8::7", "::ffff:192.0.2.7"] {
+            assert_eq!(check_local(&request, address.parse().ok()), Err(format!("comes from {address}")));
+        }
+        assert!(check_local(&request, None).is_err());
     }
 
     #[test]

@@ -6,6 +6,7 @@ use clap::Args;
 use futures_util::future;
 
 use super::lifecycle::{self, Service};
+use super::serve::HttpAccess;
 use super::{Global, Usage, output};
 use crate::address::host_and_port;
 use crate::api::Server;
@@ -33,9 +34,11 @@ pub struct Dev {
     /// Address for clients
     #[arg(long, value_name = "HOST:PORT", default_value = CLIENT_ADDRESS, value_parser = host_and_port)]
     client: String,
-    /// Address for the console, /metrics, /healthz and /readyz
+    /// Address for the HTTP API, the console, /metrics, /healthz and /readyz
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7072", value_parser = host_and_port)]
     http: String,
+    #[command(flatten)]
+    http_access: HttpAccess,
     /// Address for clients of etcd's v3 API; the machine `kv` answers them
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     etcd: Option<String>,
@@ -46,10 +49,12 @@ const PORTS_APART: u16 = 10;
 
 impl Dev {
     pub async fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
+        let HttpAccess { http_origins, http_public, http_hosts } = &self.http_access;
         let mut bound = Vec::new();
         for number in 0..self.nodes {
             let listen = self.listen(number)?;
-            bound.push((Server::bind(&listen).await?, listen));
+            let server = Server::bind(&listen).await?;
+            bound.push((server.with_http_access(http_origins, http_hosts, *http_public)?, listen));
         }
         let first = bound[0].0.addresses().client.to_string();
         let starting =
@@ -73,7 +78,7 @@ impl Dev {
         Ok(Listen {
             client: at(0)?,
             peer: if self.nodes == 1 { None } else { Some(at(1)?) },
-            http: (number == 0).then(|| self.http.clone()),
+            http: Some(moved("--http", &self.http, number * PORTS_APART)?),
             advertise: None,
             etcd: self.etcd_listen(number)?,
             etcd_advertise: Vec::new(),
@@ -121,6 +126,8 @@ fn welcome(services: &[Service], as_json: bool) -> anyhow::Result<()> {
     let client = service.addresses.client;
     let http = service.addresses.http.map(|http| http.to_string()).unwrap_or_default();
     let clients: Vec<String> = services.iter().map(|service| service.addresses.client.to_string()).collect();
+    let http_addresses: Vec<String> =
+        services.iter().filter_map(|service| service.addresses.http).map(|http| http.to_string()).collect();
     let etcd: Vec<String> =
         services.iter().filter_map(|service| service.addresses.etcd).map(|etcd| etcd.to_string()).collect();
     let data_dir = service.node.status().data_dir;
@@ -131,6 +138,7 @@ fn welcome(services: &[Service], as_json: bool) -> anyhow::Result<()> {
                 "client": client.to_string(),
                 "clients": clients,
                 "http": http,
+                "http_addresses": http_addresses,
                 "etcd": etcd,
                 "data_dir": data_dir,
             }
@@ -148,6 +156,7 @@ fn welcome(services: &[Service], as_json: bool) -> anyhow::Result<()> {
         Some(http) if http.ip().is_unspecified() => format!("http://localhost:{}/", http.port()),
         _ => format!("http://{http}/"),
     };
+    let http = http_addresses.join(",");
     let what = match services.len() {
         1 => "node is ready".to_owned(),
         nodes => format!("{nodes} nodes are ready"),

@@ -43,9 +43,11 @@ pub struct Serve {
     /// Address for other nodes [default: 127.0.0.1:7071]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     peer: Option<String>,
-    /// Address for the console, /metrics, /healthz and /readyz [default: none]
+    /// Address for the HTTP API, the console, /metrics, /healthz and /readyz [default: none]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     http: Option<String>,
+    #[command(flatten)]
+    http_access: HttpAccess,
     /// Address for clients of etcd's v3 API [default: none]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     etcd: Option<String>,
@@ -100,6 +102,22 @@ pub struct Serve {
     print_config: bool,
 }
 
+/// The flags that say which clients the HTTP API serves.
+#[derive(Debug, Default, Args)]
+pub struct HttpAccess {
+    /// Web pages that may use the HTTP API, such as `https://app.example.com`, separated by commas; * allows
+    /// all [default: none]
+    #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = api::parse_origin)]
+    pub http_origins: Vec<String>,
+    /// Serve the HTTP API to other computers also while the cluster has neither users nor client certificates
+    #[arg(long)]
+    pub http_public: bool,
+    /// Host names under which --http-public serves without TLS, besides IP addresses, localhost and the
+    /// advertised name; * allows all
+    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = api::parse_host)]
+    pub http_hosts: Vec<String>,
+}
+
 pub fn node_name(text: &str) -> Result<String, String> {
     config::check_node_name(text).map(|()| text.to_string())
 }
@@ -134,6 +152,8 @@ impl Serve {
         let backups = self.backups.schedule(&file.backup)?;
         let mut server = Server::bind(&listen).await?;
         server = server.with_gateway_sites(&file.etcd_origins, &file.etcd_hosts)?;
+        server =
+            server.with_http_access(&file.http_origins, &file.http_hosts, file.http_public == Some(true))?;
         if let Some(audit) = audit {
             server = server.with_audit_log(&audit)?;
         }
@@ -178,6 +198,9 @@ impl Serve {
             client: self.client.clone().or(file.client),
             peer: self.peer.clone().or(file.peer),
             http: self.http.clone().or(file.http),
+            http_origins: list(&self.http_access.http_origins, file.http_origins),
+            http_public: if self.http_access.http_public { Some(true) } else { file.http_public },
+            http_hosts: list(&self.http_access.http_hosts, file.http_hosts),
             etcd: self.etcd.clone().or(file.etcd),
             etcd_machine: self.machine.clone().or(file.etcd_machine),
             etcd_advertise: list(&self.etcd_advertise, file.etcd_advertise),
@@ -256,6 +279,7 @@ mod tests {
             client: None,
             peer: None,
             http: None,
+            http_access: HttpAccess::default(),
             etcd: None,
             machine: None,
             etcd_advertise: Vec::new(),

@@ -20,6 +20,7 @@ mod frames;
 mod gallery;
 mod grpc;
 mod hinted;
+mod http;
 mod identity;
 mod imported;
 mod interfaces;

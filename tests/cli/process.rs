@@ -138,6 +138,8 @@ pub struct Node {
     child: Child,
     pub client: String,
     pub http: String,
+    /// The HTTP addresses of all nodes of `dev`.
+    pub http_addresses: Vec<String>,
     /// The addresses of etcd's API, one for each node in the process.
     pub etcd: Vec<String>,
     stderr: Option<thread::JoinHandle<Vec<u8>>>,
@@ -208,7 +210,10 @@ impl Node {
             Value::String(address) => vec![address.clone()],
             several => several.as_array().into_iter().flatten().map(text).collect(),
         };
-        Ok(Node { client: address("client"), http: address("http"), etcd, child, stderr: Some(stderr) })
+        let http_addresses =
+            ready["ready"]["http_addresses"].as_array().into_iter().flatten().map(text).collect();
+        let (client, http) = (address("client"), address("http"));
+        Ok(Node { client, http, http_addresses, etcd, child, stderr: Some(stderr) })
     }
 
     /// A command that runs the program, with this node as its endpoint.

@@ -222,6 +222,50 @@ describe("the console", () => {
     await see("74 77 6f");
   });
 
+  it("has a form for each function of a typed machine", async () => {
+    const [bank, wit] = ["bank.wasm", "bank.wit"].map((name) => path.join(directory, name));
+    fs.copyFileSync(path.join(__dirname, "../../guests/bank/bank.component.wasm"), bank);
+    fs.writeFileSync(wit, `package example:bank;
+      interface commands {
+        variant failure { unknown-account(string), too-little(s64), bad-amount(s64) }
+        /// ${MARKUP}
+        deposit: func(account: string, amount: s64) -> result<s64, failure>;
+      }
+      interface queries {
+        enum mood { calm, cross }
+        balance: func(account: string) -> option<s64>;
+        survey: func(mood: mood, is-sure: bool, note: option<string>, marks: list<u32>);
+      }`);
+    cli(`module embed ${bank} --interface ${wit}`);
+    cli(`machine create bank --module ${bank}`);
+    await open("machines/bank/try");
+    await see(MARKUP);
+    await fill("account: string", MARKUP);
+    await fill("amount: s64", "many");
+    await click("Apply");
+    await see(/amount: .*s64.*many/, page.getByRole("status"));
+    await fill("amount: s64", "-1");
+    await click("Apply");
+    await see('{"bad-amount":"-1"}');
+    await fill("amount: s64", "9007199254740993");
+    await click("Apply");
+    await see("Applied at revision");
+    assert.equal(await page.locator("main img, main b").count(), 0);
+    await inspect("function");
+    await page.getByLabel("Function").selectOption("balance");
+    await fill("account: string", MARKUP);
+    await click("Query");
+    await see('"9007199254740993"', page.locator("pre"));
+    await page.getByLabel("Function").selectOption("survey");
+    await page.getByLabel("mood: mood").selectOption("cross");
+    await fill("marks: list<u32>", '[1], "note": "smuggled"');
+    await click("Query");
+    await see("marks: this is not JSON");
+    await fill("marks: list<u32>", "[1, 2]");
+    const [request] = await Promise.all([page.waitForRequest("**/bank/survey"), click("Query")]);
+    assert.deepEqual(request.postDataJSON(), { mood: "cross", "is-sure": false, marks: [1, 2] });
+  });
+
   it("remembers the theme and fits a phone", async () => {
     const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
     const light = await background();

@@ -80,6 +80,8 @@ pub struct Entry {
 #[derive(Default)]
 struct About {
     user: Option<String>,
+    /// The method, if the request has turned out to be a call of another one that changes nothing.
+    reading_method: Option<&'static str>,
     machine: String,
     details: String,
     keys: Vec<Value>,
@@ -182,7 +184,8 @@ impl Entry {
     pub fn finish(&self, code: Code) {
         let mut about = self.about.lock();
         let is_denied = matches!(code, Code::Unauthenticated | Code::PermissionDenied);
-        if std::mem::replace(&mut about.done, true) || !(is_denied || !self.reads || self.log.reads) {
+        let reads = self.reads || about.reading_method.is_some();
+        if std::mem::replace(&mut about.done, true) || !(is_denied || !reads || self.log.reads) {
             return;
         }
         let is_limited = match code {
@@ -200,7 +203,7 @@ impl Entry {
             time: &timestamp(),
             user: about.user.as_deref().or(self.user.as_deref()),
             address: self.address,
-            method: &self.method,
+            method: about.reading_method.unwrap_or(&self.method),
             machine: &about.machine,
             details: &about.details,
             keys: &about.keys,
@@ -316,6 +319,11 @@ fn note(change: impl FnOnce(&mut About)) {
 /// Notes the user that the current request names: one that logs in.
 pub fn note_user(name: &str) {
     note(|about| about.user = Some(shortened(name, NAME_BYTES_MAX)));
+}
+
+/// Notes that the current request is a call of the method at `path`, which changes nothing.
+pub fn note_reading_method(path: &'static str) {
+    note(|about| about.reading_method = Some(path.trim_start_matches('/')));
 }
 
 /// Notes the machine that the current request is about.

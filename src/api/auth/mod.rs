@@ -45,24 +45,38 @@ pub fn admit<B>(
     context: &ServiceContext,
     request: &mut http::Request<B>,
 ) -> Result<Option<audit::Entry>, Refusal> {
-    let node = &context.node;
-    let is_checked = node.has_rules();
-    if !is_checked && context.audit.is_none() && node.ready().is_ok() {
-        return Ok(None);
-    }
     // The node sends itself requests to check its health.
     if request.extensions().get::<Caller>().is_some() {
         return Ok(None);
     }
-    let method = rights::of(request.uri().path());
-    let client = request.extensions().get::<ClientInfo>();
+    let (caller, entry) =
+        admit_call(context, request.uri().path(), request.headers(), request.extensions().get())?;
+    if !matches!(caller, Caller::Anonymous) {
+        request.extensions_mut().insert(caller);
+    }
+    Ok(entry)
+}
+
+/// Like [`admit`], for a request of any protocol that stands for the gRPC method at `path`.
+pub fn admit_call(
+    context: &ServiceContext,
+    path: &str,
+    headers: &http::HeaderMap,
+    client: Option<&ClientInfo>,
+) -> Result<(Caller, Option<audit::Entry>), Refusal> {
+    let node = &context.node;
+    let is_checked = node.has_rules();
+    if !is_checked && context.audit.is_none() && node.ready().is_ok() {
+        return Ok((Caller::Anonymous, None));
+    }
+    let method = rights::of(path);
     let log = context.audit.as_ref().filter(|_| !method.is_probe());
-    let entry = log.map(|log| log.entry(request.uri().path(), method.reads, client));
+    let entry = log.map(|log| log.entry(path, method.reads, client));
     let admitted = match node.ready() {
         // While a node starts, its copy of the catalog may be from before users were enabled.
         Err(Error::Unavailable(why)) if method.need.is_for_changes() => Err(Refusal::Starting(why)),
         _ if !is_checked || method.need == Need::Nothing => Ok(Caller::Anonymous),
-        _ => identify(node, request.headers(), client),
+        _ => identify(node, headers, client),
     };
     let entry = entry.map(|entry| entry.of_user(admitted.as_ref().ok().and_then(Caller::name)));
     let admitted = admitted.and_then(|caller| {
@@ -76,18 +90,14 @@ pub fn admit<B>(
     let is_stranger = !matches!(admitted, Ok(_) | Err(Refusal::Denied(_))) || method.need == Need::Nothing;
     let entry = entry.map(|entry| if is_stranger { entry.of_stranger() } else { entry });
     match admitted {
-        Ok(Caller::Anonymous) => {}
-        Ok(caller) => {
-            request.extensions_mut().insert(caller);
-        }
+        Ok(caller) => Ok((caller, entry)),
         Err(refusal) => {
             if let Some(entry) = entry {
                 entry.finish(Status::from(refusal.clone()).code());
             }
-            return Err(refusal);
+            Err(refusal)
         }
     }
-    Ok(entry)
 }
 
 /// Finds out who sends a request: by its token, or else by the certificate of the connection.

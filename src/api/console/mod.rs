@@ -2,6 +2,7 @@
 //!
 //! The API hands each request to the gRPC services within this process, behind [`AuthLayer`], so users,
 //! limits and the audit log apply as they do on the client port. It must never ask the node for data itself.
+//! The page calls the functions of typed machines through the public HTTP API.
 //!
 //! # Layout
 //! - `guard`: which clients and which pages may use the API
@@ -46,13 +47,14 @@ const METHODS: [(&str, &[&str]); 8] = [
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, type and content of each file of the page.
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 12] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/console/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/console/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/console/api.js", SCRIPT, include_str!("page/api.js")),
     ("/console/bytes.js", SCRIPT, include_str!("page/bytes.js")),
     ("/console/cluster.js", SCRIPT, include_str!("page/cluster.js")),
+    ("/console/functions.js", SCRIPT, include_str!("page/functions.js")),
     ("/console/machine.js", SCRIPT, include_str!("page/machine.js")),
     ("/console/main.js", SCRIPT, include_str!("page/main.js")),
     ("/console/modules.js", SCRIPT, include_str!("page/modules.js")),

@@ -1,93 +1,95 @@
-//! Accepts the connections of the HTTP port.
+//! Accepts the connections of the HTTP port, and passes their requests to the API or to the pages.
 //!
-//! Promises: a new connection is always served, so that idle ones cannot make a health check fail; at the
-//! limit, the connection whose last request is the oldest is closed.
+//! Promises: a server that stops closes its port at once, and each connection after its last response. That
+//! includes connections that it had not accepted yet.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::Router;
 use axum::extract::ConnectInfo;
 use axum::http::Request;
+use axum::response::Response;
+use axum::serve::Listener;
+use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::net::TcpStream;
 use tower::ServiceExt;
 
+use super::connections::{Connections, HttpConnection};
+use super::v1::{self, ApiGuard, HttpApi};
+use crate::api::connection::{FIRST_REQUEST_GRACE, close_port};
 use crate::api::socket::ClientSocket;
 use crate::api::write_coalescing::CoalescingStream;
-use crate::api::{Port, ServiceContext, Stopping};
-use crate::time::Clock;
+use crate::api::{Port, ServiceContext};
+use crate::fd_limit;
 
-/// Maximum number of connections. They have a limit of their own, so that a node can still be checked when
-/// clients use all of theirs.
-const CONNECTIONS_MAX: usize = 100;
+/// Maximum size of a request's line and headers. The library answers a larger one with the status 431.
+const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// When a connection was accepted or received its last request.
-#[derive(Clone)]
-struct LastUse {
-    clock: Clock,
-    at_ns: Arc<AtomicU64>,
+/// Everything that the requests of one connection need, behind a reference count of its own.
+struct Handler {
+    api: Arc<HttpApi>,
+    pages: Router,
+    connection: Arc<HttpConnection>,
 }
 
-impl LastUse {
-    fn now(clock: Clock) -> LastUse {
-        LastUse { clock, at_ns: Arc::new(clock.elapsed_ns().into()) }
-    }
-
-    fn update(&self) {
-        self.at_ns.store(self.clock.elapsed_ns(), Ordering::Relaxed);
-    }
-}
-
-/// Serves `pages` until the server stops and all connections have ended.
-pub async fn serve(mut port: Port, pages: Router, context: Arc<ServiceContext>) {
-    let (clock, mut stopping) = (Clock::start(), context.stopping());
-    let mut tasks = JoinSet::new();
-    let mut open: Vec<(LastUse, AbortHandle)> = Vec::new();
-    loop {
-        let stream = tokio::select! {
-            // Logs errors, and tries again after a pause.
-            (stream, _) = axum::serve::Listener::accept(&mut port.listener) => stream,
-            Some(_) = tasks.join_next() => continue,
-            () = &mut stopping => break,
-        };
-        open.retain(|(_, task)| !task.is_finished());
-        if open.len() >= CONNECTIONS_MAX {
-            open.sort_by_cached_key(|(used, _)| used.at_ns.load(Ordering::Relaxed));
-            open.remove(0).1.abort();
-            tracing::debug!(
-                "the HTTP port has {CONNECTIONS_MAX} connections: closing the least recently used"
-            );
+/// Serves the API and `pages` until the server stops and all connections have ended.
+pub async fn serve(mut port: Port, pages: Router, guard: ApiGuard, context: Arc<ServiceContext>) {
+    let mut stopping = context.stopping();
+    let mut connections = Connections::new(fd_limit::for_http(context.limits.http_connections_max));
+    let api = Arc::new(HttpApi { context, guard });
+    let start = |connections: &mut Connections, stream: TcpStream| {
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        let (socket, used) = (ClientSocket::new(stream, port.tls.as_ref()), LastUse::now(clock));
-        let task = tasks.spawn(serve_connection(socket, pages.clone(), used.clone(), context.stopping()));
-        open.push((used, task));
+        let socket = ClientSocket::new(stream, port.tls.as_ref());
+        connections.add(socket.client(), |connection| {
+            serve_connection(socket, Arc::new(Handler { api: api.clone(), pages: pages.clone(), connection }))
+        });
+    };
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut stopping => break,
+            Some(()) = connections.next_ended() => {}
+            // Logs errors, and tries again after a pause.
+            (stream, _) = Listener::accept(&mut port.listener) => start(&mut connections, stream),
+        }
     }
-    drop(port);
-    while tasks.join_next().await.is_some() {}
+    close_port(port.listener, |stream| start(&mut connections, stream));
+    while connections.next_ended().await.is_some() {}
 }
 
-async fn serve_connection(socket: ClientSocket, pages: Router, used: LastUse, stopping: Stopping) {
-    let client = socket.client();
-    let call = service_fn(move |mut request: Request<Incoming>| {
-        used.update();
-        request.extensions_mut().insert(ConnectInfo(client.clone()));
-        pages.clone().oneshot(request)
-    });
-    let builder = Builder::new(TokioExecutor::new());
+async fn serve_connection(socket: ClientSocket, handler: Arc<Handler>) {
+    let stopping = handler.api.context.stopping();
+    let call = service_fn(move |request| handler.clone().answer(request));
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().max_buf_size(HEAD_BYTES_MAX);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(CoalescingStream::new(socket)), call));
     let ended = tokio::select! {
         ended = &mut connection => ended,
-        () = stopping => {
+        () = stopping.then(|()| tokio::time::sleep(FIRST_REQUEST_GRACE)) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection to the HTTP port failed");
+    }
+}
+
+impl Handler {
+    async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+        self.connection.touch();
+        if request.uri().path().starts_with(v1::PREFIX) {
+            return Ok(self.api.answer(&self.connection, request).await);
+        }
+        request.extensions_mut().insert(ConnectInfo(self.connection.client.clone()));
+        self.pages.clone().oneshot(request).await
     }
 }

@@ -101,7 +101,9 @@ async fn strangers_cannot_fill_the_audit_log() {
 #[test]
 fn idle_connections_do_not_block_health_checks() {
     let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let config = directory.path().join("statehouse.toml");
+    std::fs::write(&config, "[limits]\nhttp_connections_max = 100\n").unwrap();
+    let node = Node::serve(&directory.path().join("data"), &["--config", config.to_str().unwrap()]);
     let mut idle: Vec<TcpStream> = (0..150).map(|_| TcpStream::connect(&node.http).unwrap()).collect();
     for unfinished in &mut idle[100..] {
         unfinished.write_all(b"GET /healthz HTTP/1.1\r\n").unwrap();

@@ -6,6 +6,14 @@ const CALL_TIMEOUT_MS = 15_000;
 // For uploads and new machines, which wait for the compiler.
 export const COMPILE_TIMEOUT_MS = 600_000;
 
+async function errorMessage(response) {
+  const type = response.headers.get("content-type");
+  if (type === "application/json") return (await response.json()).error.message;
+  if (type !== "application/problem+json") return response.text();
+  const { detail, applied } = await response.json();
+  return applied === "no" ? detail : `${detail}\nThe request may have been carried out.`;
+}
+
 async function send(path, options) {
   const token = sessionStorage.getItem("token");
   const headers = { "statehouse-console": "1", ...options.headers };
@@ -14,8 +22,7 @@ async function send(path, options) {
     throw Object.assign(new Error("The node does not answer."), { unanswered: true });
   });
   if (response.ok) return response;
-  const isJson = response.headers.get("content-type") === "application/json";
-  const message = isJson ? (await response.json()).error.message : await response.text();
+  const message = await errorMessage(response);
   if (response.status === 401) dispatchEvent(new CustomEvent("unauthenticated", { detail: message }));
   throw Object.assign(new Error(message || response.statusText), { denied: response.status === 403 });
 }
@@ -30,6 +37,22 @@ export async function upload(file) {
   const headers = { "statehouse-label": String.fromCharCode(...new TextEncoder().encode(file.name)) };
   const signal = AbortSignal.timeout(COMPILE_TIMEOUT_MS);
   return (await send("console/api/Modules/Push", { body: file, headers, signal })).json();
+}
+
+const machineUrl = (machine, path) => `v1/machines/${encodeURIComponent(machine)}/${path}`;
+
+// Returns the OpenAPI description of a machine.
+export async function describe(machine) {
+  const options = { method: "GET", signal: AbortSignal.timeout(CALL_TIMEOUT_MS) };
+  return (await send(machineUrl(machine, "openapi.json"), options)).json();
+}
+
+// Calls a function of a typed machine with JSON text, and returns the bytes of its answer.
+export async function callFunction(machine, name, body) {
+  const signal = AbortSignal.timeout(CALL_TIMEOUT_MS);
+  const response = await send(machineUrl(machine, name), { body, signal });
+  const answer = new Uint8Array(await response.arrayBuffer());
+  return { answer, revision: response.headers.get("statehouse-revision") };
 }
 
 // Returns the node's metrics without labels, by name.

@@ -6,6 +6,7 @@ import {
   rangeResponse, toBase64, toHex, utf8,
 } from "./bytes.js";
 import { machineState } from "./cluster.js";
+import { functionForms } from "./functions.js";
 import { plot } from "./plot.js";
 import {
   badge, block, button, card, code, count, dateTime, div, duration, element, facts, field, form, heading,
@@ -37,7 +38,7 @@ export async function machineView(signal, name, tab) {
   return [
     div("", heading(name), hint(`${label} · ${world(machine.world)} · ${machine.module.slice(0, 12)}`)),
     element("nav", { ariaLabel: "Machine" }, ...links),
-    ...content({ name, isKv, signal }),
+    ...(await content({ name, isKv, signal })),
   ];
 }
 
@@ -230,16 +231,20 @@ function formatChoice() {
   });
 }
 
-function tryCommand({ name }) {
+async function tryCommand({ name }) {
+  const content = (await functionForms(name)) ?? bytesForm(name);
+  return [div("card", hint("Apply changes the machine's real state. Query only reads it."), content)];
+}
+
+function bytesForm(name) {
   const [text, format] = [textArea(), formatChoice()];
   const controls = [field("Input", text), div("row", format, submit("Query", ""), submit("Apply"))];
-  const sending = form(controls, async (result, action) => {
+  return form(controls, async (result, action) => {
     const response = await (action === "Apply" ? apply : query)(name, format.read(text));
     const answer = answerOf(response);
     result.show("good", `${action === "Apply" ? "Applied" : "Read"} at revision ${response.revision}.`);
     result.append(answer.length ? block(format.write(answer)) : hint("The answer is empty."));
   });
-  return [div("card", hint("Apply changes the machine's real state. Query only reads it."), sending)];
 }
 
 function tryKv({ name }) {

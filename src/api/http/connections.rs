@@ -1,0 +1,142 @@
+//! Limits the connections of the HTTP port.
+//!
+//! A connection is busy while it has an admitted call or an event stream of the API in progress. Only nine
+//! tenths of the connections may be busy, so at the limit there is always one to close for a new one.
+//!
+//! Promises: a new connection is always served, so that neither load nor idle connections can make a health
+//! check fail; a busy connection is not closed for it; event streams leave room for calls.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use tokio::task::{AbortHandle, Id, JoinSet};
+
+use crate::api::socket::ClientInfo;
+use crate::error::Error;
+use crate::limit::{Limit, Permit};
+use crate::time::Clock;
+
+/// The open connections, each with its task.
+pub struct Connections {
+    max: usize,
+    clock: Clock,
+    requests: Limit,
+    streams: Limit,
+    tasks: JoinSet<()>,
+    open: HashMap<Id, (Arc<HttpConnection>, AbortHandle)>,
+}
+
+/// The client of one connection, and how the connection is used.
+pub struct HttpConnection {
+    pub client: ClientInfo,
+    clock: Clock,
+    /// When the connection was accepted, or a request on it began or ended.
+    used_ns: AtomicU64,
+    /// Its calls and streams in progress. HTTP/2 allows several.
+    in_progress: AtomicUsize,
+    /// Calls and streams of all connections.
+    requests: Limit,
+    /// Streams of all connections.
+    streams: Limit,
+}
+
+/// Keeps a connection busy until this is dropped.
+pub struct Busy {
+    connection: Arc<HttpConnection>,
+    _request: Permit,
+    _stream: Option<Permit>,
+}
+
+impl Connections {
+    /// Allows `max` connections, which must be at least 10.
+    pub fn new(max: usize) -> Connections {
+        Connections {
+            max,
+            clock: Clock::start(),
+            requests: Limit::new(max - max / 10),
+            streams: Limit::new(max / 2),
+            tasks: JoinSet::new(),
+            open: HashMap::new(),
+        }
+    }
+
+    /// Runs a new connection on a task. At the limit, this closes the least recently used that is not busy.
+    pub fn add<F>(&mut self, client: ClientInfo, serve: impl FnOnce(Arc<HttpConnection>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        if self.open.len() >= self.max {
+            self.close_one();
+        }
+        let connection = Arc::new(HttpConnection {
+            client,
+            clock: self.clock,
+            used_ns: self.clock.elapsed_ns().into(),
+            in_progress: 0.into(),
+            requests: self.requests.clone(),
+            streams: self.streams.clone(),
+        });
+        let task = self.tasks.spawn(serve(connection.clone()));
+        self.open.insert(task.id(), (connection, task));
+    }
+
+    fn close_one(&mut self) {
+        let rank = |connection: &HttpConnection| {
+            (connection.in_progress.load(Ordering::Relaxed) > 0, connection.used_ns.load(Ordering::Relaxed))
+        };
+        let oldest = self.open.iter().min_by_key(|(_, (connection, _))| rank(connection)).map(|(id, _)| *id);
+        if let Some((_, task)) = oldest.and_then(|id| self.open.remove(&id)) {
+            task.abort();
+            tracing::debug!("the HTTP port has {} connections: closing the least recently used", self.max);
+        }
+    }
+
+    /// Waits until a connection has ended. Returns `None` if there is none. Cancel safe.
+    pub async fn next_ended(&mut self) -> Option<()> {
+        let ended = self.tasks.join_next_with_id().await?;
+        self.open.remove(&ended.map_or_else(|aborted| aborted.id(), |(id, ())| id));
+        Some(())
+    }
+}
+
+impl HttpConnection {
+    /// Notes that the connection is used now.
+    pub fn touch(&self) {
+        self.used_ns.store(self.clock.elapsed_ns(), Ordering::Relaxed);
+    }
+
+    /// Counts a call, or fails with `Overloaded`.
+    pub fn begin_call(self: &Arc<Self>) -> Result<Busy, Error> {
+        self.begin(None)
+    }
+
+    /// Counts an event stream, or fails with `Overloaded`.
+    pub fn begin_stream(self: &Arc<Self>) -> Result<Busy, Error> {
+        self.begin(Some(take(&self.streams, "event streams")?))
+    }
+
+    fn begin(self: &Arc<Self>, stream: Option<Permit>) -> Result<Busy, Error> {
+        let request = take(&self.requests, "calls and event streams")?;
+        self.in_progress.fetch_add(1, Ordering::Relaxed);
+        Ok(Busy { connection: self.clone(), _request: request, _stream: stream })
+    }
+}
+
+fn take(limit: &Limit, what: &str) -> Result<Permit, Error> {
+    limit.take(1).map_err(|used| {
+        Error::Overloaded(format!(
+            "the HTTP port has {used} {what} in progress, the limit is {}: use another node, or raise \
+             `limits.http_connections_max` and the limit on open files",
+            limit.max()
+        ))
+    })
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        // The response is still to be written, so the connection must not be the next to be closed.
+        self.connection.touch();
+        self.connection.in_progress.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,121 @@
+//! Decides which clients and which pages may use the HTTP API. The services check rights afterwards.
+//!
+//! Promises: a page of another site cannot send requests through a visitor's browser, unless its origin is
+//! configured. Without users or client certificates only the node's own computer is served, unless the API is
+//! public, because the port may have been opened for metrics alone.
+
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use tonic::Code;
+
+use crate::api::ServiceContext;
+use crate::api::sites::{Sites, check_local, header_text, is_same_origin};
+use crate::api::socket::ClientInfo;
+use crate::error::Error;
+
+/// The headers that pages may send.
+const REQUEST_HEADERS: &str = "accept, authorization, cache-control, content-type, idempotency-key, \
+    last-event-id, statehouse-acknowledged, statehouse-number, statehouse-session, traceparent, tracestate";
+/// The headers that pages may read.
+const RESPONSE_HEADERS: &str = "retry-after, statehouse-index, statehouse-revision";
+/// How long a browser may remember the answer to a preflight request.
+const PREFLIGHT_SECONDS: &str = "600";
+
+/// The clients and pages that the API serves.
+pub struct ApiGuard {
+    pub sites: Sites,
+    /// Whether other computers are served also without users or client certificates.
+    pub is_public: bool,
+}
+
+impl ApiGuard {
+    /// Checks a request. A refusal is written to the audit log.
+    pub fn check(&self, context: &ServiceContext, request: &Parts, client: &ClientInfo) -> Result<(), Error> {
+        let checked = self.check_site(request).and_then(|()| self.check_client(context, request, client));
+        if let (Err(Error::Denied(_)), Some(log)) = (&checked, &context.audit) {
+            log.entry(request.uri.path(), true, Some(client)).of_stranger().finish(Code::PermissionDenied);
+        }
+        checked
+    }
+
+    fn check_site(&self, request: &Parts) -> Result<(), Error> {
+        // `none` is an address that the user has typed.
+        let is_typed =
+            || header_text(request, "sec-fetch-site") == Some("none") && request.method == Method::GET;
+        if is_same_origin(request) || self.allowed_origin(request).is_some() || is_typed() {
+            return Ok(());
+        }
+        let origin = header_text(request, "origin").unwrap_or("another site");
+        Err(Error::Denied(format!(
+            "the request comes from a web page of {origin}: only origins in `--http-origins` may use this API"
+        )))
+    }
+
+    /// Checks where a request comes from. The result changes when users are disabled.
+    pub fn check_client(
+        &self,
+        context: &ServiceContext,
+        request: &Parts,
+        client: &ClientInfo,
+    ) -> Result<(), Error> {
+        if client.lacks_certificate() {
+            let why = "this node serves only clients with a certificate from the authority of `--client-ca`";
+            return Err(Error::Denied(why.into()));
+        }
+        // A site that rebinds its name to this node has no token, and fails the TLS handshake.
+        if context.requires_certificates || context.node.has_rules() || self.is_public && context.has_tls {
+            return Ok(());
+        }
+        let checked =
+            if self.is_public { self.check_host(request) } else { check_own_computer(request, client) };
+        // Clients give up after a refusal, and a node that is starting may not know of the users yet.
+        checked.map_err(|why| context.node.ready().err().unwrap_or(Error::Denied(why)))
+    }
+
+    fn check_host(&self, request: &Parts) -> Result<(), String> {
+        let host = header_text(request, "host").or(request.uri.host()).unwrap_or_default();
+        if self.sites.allows_host(host) {
+            return Ok(());
+        }
+        Err(format!(
+            "the request is addressed to {host:?}, which is not a name of this node: add it to \
+             `--http-hosts`, or use TLS or users"
+        ))
+    }
+
+    fn allowed_origin<'r>(&self, request: &'r Parts) -> Option<&'r HeaderValue> {
+        request.headers.get(header::ORIGIN).filter(|origin| self.sites.allows_origin(origin))
+    }
+
+    /// The response to a browser that asks whether a page of a configured origin may send a request.
+    pub fn preflight(&self, request: &Parts) -> Option<Response> {
+        (request.method == Method::OPTIONS && self.allowed_origin(request).is_some()).then(|| {
+            let headers = [
+                (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, DELETE"),
+                (header::ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS),
+                (header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_SECONDS),
+            ];
+            (StatusCode::NO_CONTENT, headers).into_response()
+        })
+    }
+
+    /// Lets a page of a configured origin read the response to its request.
+    pub fn add_consent(&self, request: &Parts, response: &mut HeaderMap) {
+        if let Some(origin) = self.allowed_origin(request) {
+            response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+            response
+                .insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(RESPONSE_HEADERS));
+            response.insert(header::VARY, HeaderValue::from_static("origin"));
+        }
+    }
+}
+
+fn check_own_computer(request: &Parts, client: &ClientInfo) -> Result<(), String> {
+    check_local(request, client.address).map_err(|how| {
+        format!(
+            "without users or client certificates this API serves only the node's own computer, and this \
+             request {how}: add users with `statehouse auth enable`, or start the node with `--http-public`"
+        )
+    })
+}

@@ -1,0 +1,214 @@
+//! Reads the bodies, headers and query strings of requests.
+//!
+//! Promises: a body is bounded in size and time, and one that announces too many bytes is refused before it
+//! is read; nothing is guessed: an unknown or repeated parameter is an error.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::time::Duration;
+
+use axum::body::{Bytes, HttpBody};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use hyper::body::Incoming;
+
+use super::problem::Problem;
+use crate::error::Error;
+
+/// Time limit for receiving a body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the body of a refused request is still received.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of characters of a client's text in a message.
+const SHOWN_CHARS_MAX: usize = 100;
+
+/// The maximum size of a body, and what to do about a larger one.
+#[derive(Clone, Copy)]
+pub struct BodyLimit {
+    pub bytes_max: u64,
+    pub remedy: &'static str,
+}
+
+/// Reads a whole body.
+pub async fn read_body(head: &Parts, body: &mut Incoming, limit: BodyLimit) -> Result<Bytes, Problem> {
+    let BodyLimit { bytes_max, remedy } = limit;
+    if let Some(coding) = head.headers.get(header::CONTENT_ENCODING).filter(|coding| *coding != "identity") {
+        let coding = shown(&String::from_utf8_lossy(coding.as_bytes()));
+        return Err(
+            Error::Invalid(format!("the body has the encoding {coding}: send it uncompressed")).into()
+        );
+    }
+    let too_large = |size: String| {
+        Error::TooLarge(format!("the body has {size} bytes, the limit is {bytes_max}: {remedy}"))
+    };
+    if body.size_hint().lower() > bytes_max {
+        return Err(too_large(body.size_hint().lower().to_string()).into());
+    }
+    let read = async {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = next_chunk(body).await? {
+            if (bytes.len() + chunk.len()) as u64 > bytes_max {
+                return Err(too_large(format!("at least {}", bytes.len() + chunk.len())));
+            }
+            // A copy, because a command in the log would keep the connection's whole buffer alive.
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(Bytes::from(bytes))
+    };
+    match tokio::time::timeout(BODY_TIMEOUT, read).await {
+        Ok(read) => Ok(read?),
+        Err(_) => {
+            let why = format!("the body did not arrive in {BODY_TIMEOUT:?}: send the request again");
+            Err(Problem::from(Error::Unavailable(why)).with_status(StatusCode::REQUEST_TIMEOUT))
+        }
+    }
+}
+
+async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Error> {
+    if body.is_end_stream() {
+        return Ok(None);
+    }
+    let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await.transpose();
+    let frame = frame.map_err(|why| Error::Invalid(format!("the body is incomplete: {why}")))?;
+    Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+}
+
+/// Receives the rest of a refused request in the background. The system would otherwise reset the connection,
+/// and a client that is still sending would never read the response.
+pub fn discard(mut body: Incoming) {
+    if !body.is_end_stream() {
+        let read = async move { while let Ok(Some(_)) = next_chunk(&mut body).await {} };
+        tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, read));
+    }
+}
+
+/// The value of a header that may be there once.
+pub fn single_header<'h>(head: &'h Parts, name: &'static str) -> Result<Option<&'h str>, Error> {
+    let mut values = head.headers.get_all(name).into_iter();
+    let Some(value) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
+        return Err(Error::Invalid(format!("the header `{name}` is there twice: send it once")));
+    }
+    let text = str::from_utf8(value.as_bytes());
+    text.map(Some).map_err(|_| Error::Invalid(format!("the header `{name}` is not UTF-8")))
+}
+
+/// Parses a decimal number without a sign or leading zeros. `what` says where it is.
+pub fn parse_number(what: &str, text: &str) -> Result<u64, Error> {
+    let is_plain = text == "0" || !text.starts_with(['0', '+']);
+    text.parse().ok().filter(|_| is_plain).ok_or_else(|| {
+        Error::Invalid(format!("{what}: expected a number from 0 to {}, found {}", u64::MAX, shown(text)))
+    })
+}
+
+/// A client's text for a message: quoted and shortened.
+pub fn shown(text: &str) -> String {
+    match text.char_indices().nth(SHOWN_CHARS_MAX) {
+        Some((end, _)) => format!("{:?}...", &text[..end]),
+        None => format!("{text:?}"),
+    }
+}
+
+/// The parameters of a query string that have not been taken yet.
+pub struct QueryString(Vec<(String, Vec<u8>)>);
+
+impl QueryString {
+    /// Parses the query string of a request, in the encoding of forms.
+    pub fn of(head: &Parts) -> Result<QueryString, Error> {
+        let pairs = head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+        let decoded = pairs.map(|pair| {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            Ok((String::from_utf8_lossy(&decode(name)?).into_owned(), decode(value)?))
+        });
+        decoded.collect::<Result<_, Error>>().map(QueryString)
+    }
+
+    /// Takes a parameter that may be any bytes.
+    pub fn take_bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+        let mut values = self.0.extract_if(.., |(given, _)| given == name).map(|(_, value)| value);
+        match (values.next(), values.next()) {
+            (value, None) => Ok(value),
+            _ => Err(Error::Invalid(format!("duplicate parameter `{name}`: give it once"))),
+        }
+    }
+
+    /// Takes a parameter that is text.
+    pub fn take_text(&mut self, name: &str) -> Result<Option<String>, Error> {
+        self.take_bytes(name)?.map(|value| to_text(name, value)).transpose()
+    }
+
+    /// Takes a parameter that is a number.
+    pub fn take_number(&mut self, name: &str) -> Result<Option<u64>, Error> {
+        self.take_text(name)?.map(|text| parse_number(name, &text)).transpose()
+    }
+
+    /// The remaining parameters, as text.
+    pub fn into_words(self) -> Result<Vec<(String, String)>, Error> {
+        self.0.into_iter().map(|(name, value)| to_text(&name, value).map(|text| (name, text))).collect()
+    }
+
+    /// Fails if a parameter remains. `expected` says which there are.
+    pub fn finish(self, expected: &str) -> Result<(), Error> {
+        let Some((name, _)) = self.0.first() else { return Ok(()) };
+        Err(Error::Invalid(format!("unknown parameter {} in the query string: {expected}", shown(name))))
+    }
+}
+
+fn to_text(name: &str, value: Vec<u8>) -> Result<String, Error> {
+    String::from_utf8(value)
+        .map_err(|_| Error::Invalid(format!("the parameter {} is not UTF-8", shown(name))))
+}
+
+fn decode(text: &str) -> Result<Vec<u8>, Error> {
+    let (mut rest, mut decoded) = (text.as_bytes(), Vec::with_capacity(text.len()));
+    while let Some((&first, after)) = rest.split_first() {
+        rest = after;
+        let mut byte = [if first == b'+' { b' ' } else { first }];
+        if first == b'%' {
+            let (digits, after) = rest.split_at(rest.len().min(2));
+            hex::decode_to_slice(digits, &mut byte).map_err(|_| {
+                Error::Invalid(format!(
+                    "{} in the query string has a `%` without two hexadecimal digits: write it as %25",
+                    shown(text)
+                ))
+            })?;
+            rest = after;
+        }
+        decoded.extend(byte);
+    }
+    Ok(decoded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(query: &str) -> Result<QueryString, Error> {
+        QueryString::of(&axum::http::Request::get(format!("/?{query}")).body(()).unwrap().into_parts().0)
+    }
+
+    #[test]
+    fn a_query_string_is_decoded_to_bytes_or_text() {
+        let mut query = parse("key=%ff%00&a+b=%C3%A4+%2B%26=&&flag").unwrap();
+        assert_eq!(query.take_bytes("key").unwrap().unwrap(), b"\xff\0");
+        assert_eq!(
+            query.into_words().unwrap(),
+            [("a b".into(), "ä +&=".into()), ("flag".into(), String::new())]
+        );
+    }
+
+    #[test]
+    fn mistakes_in_a_query_string_are_named() {
+        for (error, part) in [
+            (parse("a=100%").err(), "%25"),
+            (parse("a=%zz").err(), "%zz"),
+            (parse("a=%ff").unwrap().into_words().err(), "\"a\" is not UTF-8"),
+            (parse("a=1&a=2").unwrap().take_text("a").err(), "duplicate parameter `a`"),
+            (parse("a=-1").unwrap().take_number("a").err(), "found \"-1\""),
+            (parse("b=1").unwrap().finish("there is `a`").err(), "unknown parameter \"b\""),
+        ] {
+            let message = error.expect(part).to_string();
+            assert!(message.contains(part), "{message}");
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The HTTP API for machines: the paths under `/v1/`, as `docs/http.md` describes them.
+//!
+//! Each route stands for a gRPC method. A request is admitted as a call of that method, and runs the code of
+//! its service, so users, rights, limits and the audit log are those of the client port.
+//!
+//! Promises: GET changes nothing; the body is not read, and nothing about a machine is revealed, before the
+//! client has been admitted; every error is a problem document.
+//!
+//! # Layout
+//! - `guard`: which clients and which pages are served; `route`: paths and methods
+//! - `input`: reads bodies, headers and query strings; `problem`: writes errors
+//! - `calls`: commands and queries; `resources`: logins, leases and sessions; `events`: event streams
+//! - `openapi`: describes a machine; `schema`: its types as JSON Schema
+
+mod calls;
+mod events;
+mod guard;
+mod input;
+mod openapi;
+mod problem;
+mod resources;
+mod route;
+mod schema;
+
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, Request, header};
+use axum::response::Response;
+use hyper::body::Incoming;
+use tonic::Code;
+
+pub use self::guard::ApiGuard;
+use self::input::BodyLimit;
+use self::problem::Problem;
+use self::route::{MachineAction, Route};
+use super::connections::HttpConnection;
+use crate::api::auth::{self, Caller, Refusal};
+use crate::api::{ServiceContext, audit};
+use crate::error::Error;
+use crate::interface::Interface;
+
+/// The beginning of all paths of the API.
+pub const PREFIX: &str = "/v1/";
+
+const JSON: &str = "application/json";
+const BYTES: &str = "application/octet-stream";
+
+/// The HTTP API of a node.
+pub struct HttpApi {
+    pub context: Arc<ServiceContext>,
+    pub guard: ApiGuard,
+}
+
+/// A request that was admitted.
+struct Admitted<'a> {
+    api: &'a Arc<HttpApi>,
+    connection: &'a Arc<HttpConnection>,
+    head: &'a Parts,
+    caller: Caller,
+    /// Whether the cluster had users before the guard checked the request.
+    had_users: bool,
+}
+
+impl HttpApi {
+    /// Answers one request.
+    pub async fn answer(
+        self: &Arc<Self>,
+        connection: &Arc<HttpConnection>,
+        request: Request<Incoming>,
+    ) -> Response {
+        let (head, mut body) = request.into_parts();
+        let mut response = self.admit(connection, &head, &mut body).await.unwrap_or_else(|problem| {
+            self.context.node.count_client_error(format!("{:?}", problem.code()));
+            input::discard(body);
+            problem.into_response()
+        });
+        let headers = response.headers_mut();
+        // A browser must not take a machine's bytes for a page or a script.
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        if head.method == Method::GET {
+            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
+        self.guard.add_consent(&head, headers);
+        response
+    }
+
+    async fn admit(
+        self: &Arc<Self>,
+        connection: &Arc<HttpConnection>,
+        head: &Parts,
+        body: &mut Incoming,
+    ) -> Result<Response, Problem> {
+        let (context, client) = (&self.context, &connection.client);
+        let had_users = context.node.has_rules();
+        if let Some(preflight) = self.guard.preflight(head) {
+            return Ok(preflight);
+        }
+        self.guard.check(context, head, client)?;
+        let route = Route::of(&head.method, head.uri.path())?;
+        let admitted = auth::admit_call(context, route.grpc_method(), &head.headers, Some(client));
+        let (caller, entry) = admitted.map_err(explained)?;
+        let request = Admitted { api: self, connection, head, caller, had_users };
+        let answer = request.answer(route, body);
+        let Some(entry) = entry else { return answer.await };
+        let code = |answer: &Result<_, Problem>| answer.as_ref().map_or_else(Problem::code, |_| Code::Ok);
+        Box::pin(audit::follow(entry, answer, code)).await
+    }
+}
+
+/// Converts a refusal, with the remedy for clients of HTTP.
+fn explained(refusal: Refusal) -> Error {
+    match refusal {
+        Refusal::Anonymous => Error::Unauthenticated(
+            "this cluster has users: send the header `Authorization: Bearer TOKEN`, with a token from \
+             `POST /v1/login` or `statehouse login USER`"
+                .into(),
+        ),
+        other => other.into(),
+    }
+}
+
+impl Admitted<'_> {
+    async fn answer(&self, route: Route<'_>, body: &mut Incoming) -> Result<Response, Problem> {
+        // Rare requests are boxed, so that the futures of calls stay small.
+        let Route::Machine(machine, action) = route else { return Box::pin(self.login(body)).await };
+        let node = &self.api.context.node;
+        self.caller.check_seen(node, machine)?;
+        match action {
+            MachineAction::Post(name) | MachineAction::Get(name) => {
+                self.call_function(machine, name, body).await
+            }
+            MachineAction::Apply => self.apply_bytes(machine, body).await,
+            MachineAction::Query => self.query_bytes(machine, body).await,
+            MachineAction::Events => Box::pin(self.events(machine)).await,
+            MachineAction::Resource(resource) => Box::pin(self.resource(machine, resource, body)).await,
+            MachineAction::Interface => {
+                Ok(response("text/plain; charset=utf-8", self.typed(machine).await?.to_wit()))
+            }
+            MachineAction::OpenApi => {
+                let interface = Box::pin(node.confirmed_interface(machine)).await?;
+                Ok(response(JSON, format!("{:#}\n", openapi::describe(machine, interface.as_deref()))))
+            }
+        }
+    }
+
+    /// The latest interface of a machine that must have one.
+    async fn typed(&self, machine: &str) -> Result<Arc<Interface>, Error> {
+        Box::pin(self.api.context.node.confirmed_interface(machine)).await?.ok_or_else(|| {
+            Error::FailedPrecondition(format!(
+                "the machine {machine:?} has no types: send it bytes with POST \
+                 /v1/machines/{machine}/-/apply or /v1/machines/{machine}/-/query"
+            ))
+        })
+    }
+
+    async fn read_body(&self, body: &mut Incoming, limit: BodyLimit) -> Result<Bytes, Problem> {
+        let bytes = input::read_body(self.head, body, limit).await?;
+        // Users may have been disabled while the body arrived.
+        if self.had_users && !self.api.context.node.has_rules() {
+            self.api.guard.check_client(&self.api.context, self.head, &self.connection.client)?;
+        }
+        Ok(bytes)
+    }
+}
+
+/// A response with the status 200.
+fn response(content_type: &'static str, body: impl Into<Body>) -> Response {
+    let mut response = Response::new(body.into());
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// The text of a guest's bytes, if they are one JSON value. It is on one line, and otherwise unchanged.
+fn json_line(bytes: &[u8]) -> Option<String> {
+    let text = str::from_utf8(bytes).ok()?;
+    serde_json::from_str::<serde::de::IgnoredAny>(text).ok()?;
+    // JSON has line ends only between tokens.
+    Some(text.replace(['\n', '\r'], " "))
+}

@@ -1,0 +1,159 @@
+//! The paths and methods of the HTTP API.
+//!
+//! No function can be called `-` or `openapi.json`, so these paths never hide one.
+
+use axum::http::Method;
+
+use super::PREFIX;
+use super::input::{parse_number, shown};
+use super::problem::Problem;
+use crate::error::Error;
+
+/// The gRPC method of queries.
+pub const QUERY: &str = "/statehouse.v1.Commands/Query";
+
+/// What a request asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route<'a> {
+    Login,
+    /// An action on the machine with this name.
+    Machine(&'a str, MachineAction<'a>),
+}
+
+/// What a request asks of a machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MachineAction<'a> {
+    /// Calls the command or query with this name.
+    Post(&'a str),
+    /// Calls the query with this name.
+    Get(&'a str),
+    Apply,
+    Query,
+    OpenApi,
+    Interface,
+    Events,
+    Resource(ResourceAction),
+}
+
+/// An action on a lease or a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResourceAction {
+    Grant,
+    Renew(u64),
+    Revoke(u64),
+    OpenSession,
+    CloseSession(u64),
+}
+
+impl<'a> Route<'a> {
+    /// Finds the route of a request.
+    pub fn of(method: &Method, path: &'a str) -> Result<Route<'a>, Problem> {
+        let unknown = || {
+            Error::NotFound(format!(
+                "there is no path {}: functions are at /v1/machines/MACHINE/FUNCTION, and \
+                 /v1/machines/MACHINE/openapi.json lists them",
+                shown(path)
+            ))
+        };
+        let rest = path.strip_prefix(PREFIX).ok_or_else(unknown)?;
+        let (allowed, route) = if rest == "login" {
+            ("POST", Route::Login)
+        } else {
+            let named = rest.strip_prefix("machines/").and_then(|rest| rest.split_once('/'));
+            let (machine, rest) = named.filter(|(machine, _)| !machine.is_empty()).ok_or_else(unknown)?;
+            let (allowed, action) = MachineAction::of(method, rest)?.ok_or_else(unknown)?;
+            (allowed, Route::Machine(machine, action))
+        };
+        if allowed.split(", ").any(|name| name == method) {
+            return Ok(route);
+        }
+        let why =
+            format!("the method {} is not allowed for this path: use {allowed}", shown(method.as_str()));
+        Err(Problem::wrong_method(why, allowed))
+    }
+
+    /// The path of the gRPC method that the request stands for. A POST counts as a command until the
+    /// machine's interface says otherwise.
+    pub fn grpc_method(self) -> &'static str {
+        let Route::Machine(_, action) = self else { return "/statehouse.v1.Users/Login" };
+        match action {
+            MachineAction::Post(_) | MachineAction::Apply => "/statehouse.v1.Commands/Apply",
+            MachineAction::Get(_) | MachineAction::Query => QUERY,
+            MachineAction::OpenApi | MachineAction::Interface => "/statehouse.v1.Machines/Describe",
+            MachineAction::Events => "/statehouse.v1.Watches/Watch",
+            MachineAction::Resource(ResourceAction::Grant) => "/statehouse.v1.Leases/Grant",
+            MachineAction::Resource(ResourceAction::Renew(_)) => "/statehouse.v1.Leases/Renew",
+            MachineAction::Resource(ResourceAction::Revoke(_)) => "/statehouse.v1.Leases/Revoke",
+            MachineAction::Resource(ResourceAction::OpenSession) => "/statehouse.v1.Sessions/Open",
+            MachineAction::Resource(ResourceAction::CloseSession(_)) => "/statehouse.v1.Sessions/Close",
+        }
+    }
+}
+
+impl<'a> MachineAction<'a> {
+    /// Finds the allowed methods and the action for the part of a path after the machine's name.
+    fn of(method: &Method, rest: &'a str) -> Result<Option<(&'static str, MachineAction<'a>)>, Error> {
+        let id = |text: &str| parse_number("the id in the path", text);
+        let mut parts = rest.splitn(5, '/');
+        let parts: [Option<&str>; 5] = std::array::from_fn(|_| parts.next());
+        Ok(Some(match parts {
+            [Some("openapi.json"), None, ..] => ("GET", MachineAction::OpenApi),
+            [Some("" | "-"), None, ..] => return Ok(None),
+            [Some(name), None, ..] if method == Method::GET => ("GET", MachineAction::Get(name)),
+            [Some(name), None, ..] => ("GET, POST", MachineAction::Post(name)),
+            [Some("-"), Some(name), first, second, None] => match (name, first, second) {
+                ("apply", None, _) => ("POST", MachineAction::Apply),
+                ("query", None, _) => ("POST", MachineAction::Query),
+                ("interface", None, _) => ("GET", MachineAction::Interface),
+                ("events", None, _) => ("GET", MachineAction::Events),
+                ("leases", None, _) => ("POST", MachineAction::Resource(ResourceAction::Grant)),
+                ("leases", Some(lease), None) => {
+                    ("DELETE", MachineAction::Resource(ResourceAction::Revoke(id(lease)?)))
+                }
+                ("leases", Some(lease), Some("renew")) => {
+                    ("POST", MachineAction::Resource(ResourceAction::Renew(id(lease)?)))
+                }
+                ("sessions", None, _) => ("POST", MachineAction::Resource(ResourceAction::OpenSession)),
+                ("sessions", Some(session), None) => {
+                    ("DELETE", MachineAction::Resource(ResourceAction::CloseSession(id(session)?)))
+                }
+                _ => return Ok(None),
+            },
+            _ => return Ok(None),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(method: &Method, path: &str) -> u16 {
+        Route::of(method, path).map_or_else(|problem| problem.into_response().status().as_u16(), |_| 200)
+    }
+
+    #[test]
+    fn get_reaches_nothing_that_changes_a_machine() {
+        for rest in ["-/apply", "-/leases", "-/leases/7", "-/leases/7/renew", "-/sessions", "-/sessions/7"] {
+            for method in [Method::GET, Method::HEAD, Method::OPTIONS] {
+                assert_eq!(status(&method, &format!("/v1/machines/m/{rest}")), 405, "{method} {rest}");
+            }
+        }
+        assert_eq!(
+            Route::of(&Method::GET, "/v1/machines/m/f").ok(),
+            Some(Route::Machine("m", MachineAction::Get("f")))
+        );
+    }
+
+    #[test]
+    fn unknown_paths_and_bad_ids_are_refused() {
+        for rest in
+            ["", "m", "m/", "/f", "m/-", "m/f/", "m/f/g", "m/-/x", "m/-/apply/", "m/-/leases/7/renew/x"]
+        {
+            assert_eq!(status(&Method::POST, &format!("/v1/machines/{rest}")), 404, "{rest}");
+        }
+        for id in ["x", "+7", "07", "18446744073709551616"] {
+            assert_eq!(status(&Method::DELETE, &format!("/v1/machines/m/-/leases/{id}")), 400, "{id}");
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! The HTTP API at one node: calls, errors, bytes, leases, sessions, events and limits.
+
+mod access;
+mod cluster;
+mod wire;
+
+use std::io::{Read, Write};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use self::wire::{Connection, Events, Reply, send};
+use crate::process::{Node, component, directory, run_with};
+
+const BANK: &str = "/v1/machines/bank";
+const DEPOSIT: &str = r#"{"account": "A", "amount": 10}"#;
+
+/// Starts a node in `root` with the machine `bank`, more `arguments`, and these lines of `[limits]`.
+fn with_bank(root: &Path, arguments: &[&str], limits: &str) -> Node {
+    let config = root.join("statehouse.toml");
+    std::fs::write(&config, format!("[limits]\n{limits}\n")).unwrap();
+    let node =
+        Node::serve(&root.join("data"), &[&["--config", config.to_str().unwrap()], arguments].concat());
+    node.run(["machine", "create", "bank", "--module", &component("bank")]).ok();
+    node
+}
+
+fn post(node: &Node, path: &str, headers: &[&str], body: &str) -> Reply {
+    send(&node.http, &format!("POST {BANK}/{path}"), headers, body)
+}
+
+fn get(node: &Node, path: &str, headers: &[&str]) -> Reply {
+    send(&node.http, &format!("GET {BANK}/{path}"), headers, "")
+}
+
+/// Waits until `attempt` returns a value.
+#[track_caller]
+fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        if let Some(value) = attempt() {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn curl_calls_functions_and_gets_typed_answers_and_errors() {
+    let directory = directory();
+    let node = with_bank(directory.path(), &[], "");
+    let mut curl = Command::new("curl");
+    curl.args([
+        "--silent",
+        "--noproxy",
+        "*",
+        "--max-time",
+        "50",
+        "--json",
+        r#"{"account":"Ä &","amount":50}"#,
+    ]);
+    assert_eq!(run_with(curl.arg(format!("{}{BANK}/deposit", node.http)), b"").ok(), "\"50\"");
+
+    let moved = post(&node, "transfer", &[], r#"{"amount": "30", "target": "B", "source": "Ä &"}"#);
+    assert_eq!((moved.ok(), &*moved.headers["content-type"]), ("\"20\"", "application/json"));
+    assert_eq!(moved.headers["statehouse-revision"], "3");
+    let local = format!("_consistency=local&_min_index={}", moved.headers["statehouse-index"]);
+    assert_eq!(get(&node, &format!("balance?account=%C3%84+%26&{local}"), &[]).ok(), "\"20\"");
+    assert_eq!(post(&node, "balance?_consistency=lease", &[], r#"{"account": "B"}"#).ok(), "\"30\"");
+    assert_eq!(get(&node, "balance?account=nobody", &[]).ok(), "null");
+
+    let refused = post(&node, "transfer", &[], r#"{"source": "B", "target": "C", "amount": 31}"#);
+    let problem = refused.problem(422, "REFUSED", &["transfer"]);
+    assert_eq!((&problem["code"], &problem["error"]), (&json!(1), &json!({ "too-little": "30" })));
+    assert_eq!((&problem["applied"], &problem["retry"]), (&json!("no"), &json!(false)));
+
+    assert!(get(&node, "-/interface", &[]).ok().contains("transfer: func("));
+    let description = get(&node, "openapi.json", &[]).json();
+    let transfer = &description["paths"][format!("{BANK}/transfer")];
+    assert!(transfer["get"].is_null() && transfer["post"]["description"].is_string(), "{transfer}");
+    assert!(transfer["post"]["responses"]["422"].to_string().contains("#/components/schemas/failure"));
+}
+
+#[test]
+fn bad_requests_are_explained_and_change_nothing() {
+    let directory = directory();
+    let node = with_bank(directory.path(), &[], "command_bytes_max = 4096");
+    let deep = format!(r#"{{"account": {}}}"#, "[".repeat(1_000));
+    for (path, body, parts) in [
+        ("deposit", r#"{"account": "A", "amount": true}"#, &["amount", "s64", "true"][..]),
+        ("deposit", r#"{"account": "A", "amount": 9223372036854775808}"#, &["9223372036854775808"]),
+        ("deposit", r#"{"account": "A", "amount": 1, "amount": 2}"#, &["duplicate", "amount"]),
+        ("deposit", r#"{"account": "A", "amount": 1, "note": 2}"#, &["note"]),
+        ("deposit", "", &["account"]),
+        ("deposit", &deep, &["64"]),
+        ("deposit?amount=1", DEPOSIT, &["\"amount\"", "body"]),
+        ("balance?_consistency=eventual", "", &["eventual", "linearizable"]),
+        ("balance?_min_index=1", "", &["_consistency=local"]),
+        ("-/leases", r#"{"ttl": 1}"#, &["ttl-ms"]),
+    ] {
+        post(&node, path, &[], body).problem(400, "INVALID", parts);
+    }
+    for (headers, part) in [
+        (&["content-encoding: gzip"][..], "gzip"),
+        (&["idempotency-key: a", "idempotency-key: b"], "twice"),
+        (&["idempotency-key: "], "255"),
+        (&["statehouse-number: 1"], "Statehouse-Session"),
+        (&["statehouse-session: 1", "statehouse-number: 1", "idempotency-key: a"], "only one"),
+    ] {
+        post(&node, "deposit", headers, DEPOSIT).problem(400, "INVALID", &[part]);
+    }
+    get(&node, "balance?account=A&account=B", &[]).problem(400, "INVALID", &["duplicate"]);
+    post(&node, "rob", &[], "").problem(404, "NOT_FOUND", &["rob", "deposit", "balance"]);
+    send(&node.http, "POST /v1/machines/shop/buy", &[], "").problem(404, "NOT_FOUND", &["shop"]);
+    let by_get = get(&node, "deposit?account=A&amount=1", &[]);
+    by_get.problem(405, "INVALID", &["is a command"]);
+    assert_eq!(by_get.headers["allow"], "POST");
+
+    // The node answers without waiting for the body, and also a client that sends all of it first.
+    post(&node, "deposit", &["content-length: 5000000000"], "").problem(
+        413,
+        "TOO_LARGE",
+        &["5000000000", "4096"],
+    );
+    let mut connection = Connection::open(&node.http);
+    connection.send(&format!("POST {BANK}/deposit"), &[], vec![b' '; 8 << 20]).problem(413, "TOO_LARGE", &[]);
+    let chunk = format!("1001\r\n{}\r\n", " ".repeat(4_097));
+    post(&node, "deposit", &["transfer-encoding: chunked"], &chunk).problem(413, "TOO_LARGE", &["at least"]);
+    assert_eq!(connection.send(&format!("GET {BANK}/balance?account=A"), &[], "").ok(), "null");
+    assert!(node.page("/metrics").1.contains("client_errors_total{code=\"NotFound\"} 2\n"));
+}
+
+#[test]
+fn any_machine_takes_bytes() {
+    let directory = directory();
+    let node = Node::serve(&directory.path().join("data"), &[]);
+    let attacker = directory.path().join("attacker.wasm");
+    std::fs::write(&attacker, crate::text::attacker()).unwrap();
+    node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
+    node.run(["machine", "create", "attacker", "--module", attacker.to_str().unwrap()]).ok();
+    let call = |path: &str, body: &[u8]| send(&node.http, &format!("POST /v1/machines/{path}"), &[], body);
+    let mut events = Events::open(&node.http, "/v1/machines/notes/-/events?key=%FF", &[]);
+    assert_eq!(call("notes/-/apply", b"\xff=\x00\xfe").body, b"\x00\xfe");
+    let note = call("notes/-/query?_consistency=local", b"\xff");
+    assert_eq!((&*note.body, &*note.headers["content-type"]), (&b"\x00\xfe"[..], "application/octet-stream"));
+    let event = events.event();
+    assert_eq!((&event["key-base64"], &event["value"]), (&json!("/w=="), &json!("AP4=")));
+
+    // The codes 1 and 2 have no meaning without types.
+    let problem = call("notes/-/apply", b"1").problem(422, "REFUSED", &["NAME=TEXT"]);
+    assert_eq!((&problem["code"], problem.get("error")), (&json!(1), None));
+    assert_eq!(call("notes/-/query", b"a").problem(422, "REFUSED", &["no such note"])["code"], 2);
+    call("notes/read", b"").problem(409, "FAILED_PRECONDITION", &["no types", "/-/apply"]);
+    for path in ["attacker/-/apply", "attacker/-/query"] {
+        let problem = call(path, b"trap").problem(500, "GUEST_FAILED", &[]);
+        assert_eq!((&problem["applied"], &problem["retry"]), (&json!("no"), &json!(false)));
+    }
+    let description = send(&node.http, "GET /v1/machines/notes/openapi.json", &[], "").json();
+    assert!(description["paths"]["/v1/machines/notes/-/apply"]["post"].is_object());
+}
+
+#[test]
+fn sessions_and_leases_are_opened_renewed_and_ended() {
+    let directory = directory();
+    let node = with_bank(directory.path(), &[], "");
+    let delete = |path: &str| send(&node.http, &format!("DELETE {BANK}/-/{path}"), &[], "");
+    let opened = post(&node, "-/sessions", &[], r#"{"ttl-ms": "600000"}"#).json();
+    let (id, window) = (opened["id"].as_str().unwrap(), opened["window"].as_str().unwrap());
+    let deposit = |number: u64, acknowledged: u64| {
+        let headers = [
+            format!("statehouse-session: {id}"),
+            format!("statehouse-number: {number}"),
+            format!("statehouse-acknowledged: {acknowledged}"),
+        ];
+        post(&node, "deposit", &headers.each_ref().map(String::as_str), DEPOSIT)
+    };
+    assert_eq!([deposit(1, 0).ok(), deposit(1, 0).ok(), deposit(2, 1).ok()], ["\"10\"", "\"10\"", "\"20\""]);
+    deposit(1, 0).problem(409, "NUMBER_PASSED", &[]);
+    deposit(window.parse::<u64>().unwrap() + 3, 1).problem(409, "NUMBER_AHEAD", &[]);
+    assert!(post(&node, &format!("-/leases/{id}/renew"), &[], "").json()["ttl-ms"].is_string());
+    assert_eq!(delete(&format!("sessions/{id}")).status, 204);
+    assert_eq!(deposit(3, 2).problem(409, "SESSION_EXPIRED", &[id])["applied"], "unknown");
+
+    let ttl = r#"{"ttl-ms": 600000}"#;
+    post(&node, "-/leases", &["idempotency-key: a"], ttl).problem(400, "INVALID", &["only commands"]);
+    let granted = post(&node, "-/leases", &[], ttl).json();
+    let lease = format!("leases/{}", granted["id"].as_str().unwrap());
+    post(&node, &format!("-/{lease}/renew"), &[], "{}").ok();
+    assert_eq!(delete(&lease).status, 204);
+    post(&node, &format!("-/{lease}/renew"), &[], "").problem(404, "NOT_FOUND", &["has ended"]);
+    delete(&lease).problem(404, "NOT_FOUND", &[]);
+}
+
+#[test]
+fn a_quiet_stream_has_heartbeats_and_its_id_moves_on() {
+    let directory = directory();
+    let node = with_bank(directory.path(), &[], "");
+    let mut events = Events::open(&node.http, &format!("{BANK}/-/events?prefix=B"), &[]);
+    assert_eq!(events.id, "2.0");
+    post(&node, "deposit", &[], DEPOSIT).ok();
+    assert!(events.block().unwrap().contains_key(""));
+    while events.id != "3.0" {
+        assert!(!events.block().unwrap().contains_key("data"));
+    }
+    for (query, header, part) in [
+        ("key=a&prefix=a", "accept: */*", "not both"),
+        ("form=1", "accept: */*", "\"form\""),
+        ("from=99", "accept: */*", "future"),
+        ("", "last-event-id: 7", "Last-Event-ID"),
+    ] {
+        get(&node, &format!("-/events?{query}"), &[header]).problem(400, "INVALID", &[part]);
+    }
+}
+
+#[test]
+fn health_checks_and_calls_are_answered_at_the_limits() {
+    let directory = directory();
+    let node = with_bank(directory.path(), &[], "http_connections_max = 20\nread_wait_ms = 600000");
+    let path = format!("{BANK}/-/events");
+    let mut streams: Vec<Events> = (0..10).map(|_| Events::open(&node.http, &path, &[])).collect();
+    let problem = get(&node, "-/events", &[]).problem(503, "OVERLOADED", &["10 event streams"]);
+    assert_eq!(problem["retry"], true);
+    let mut idle: Vec<Connection> = (0..40).map(|_| Connection::open(&node.http)).collect();
+    post(&node, "deposit", &[], DEPOSIT).ok();
+    assert_eq!(idle[0].0.read(&mut [0]).unwrap(), 0, "the oldest idle connection is closed");
+    assert!(streams.iter_mut().all(|stream| stream.event()["key"] == "A"));
+
+    let wait = format!("GET {BANK}/balance?account=A&_consistency=local&_min_index=1000");
+    let mut waiting = Vec::new();
+    let full = eventually("calls are refused", || {
+        waiting.push(Connection::open(&node.http));
+        waiting.last_mut().unwrap().write(&wait, &[], b"");
+        Some(get(&node, "balance?account=A", &[])).filter(|reply| reply.status != 200)
+    });
+    full.problem(503, "OVERLOADED", &["18 calls and event streams", "limits.http_connections_max"]);
+    for _ in 0..30 {
+        idle.push(Connection::open(&node.http));
+        assert_eq!((node.page("/healthz").0, node.page("/readyz").0), (200, 200));
+    }
+    drop(waiting);
+    eventually("calls end with their clients", || {
+        (post(&node, "deposit", &[], DEPOSIT).status == 200).then_some(())
+    });
+    assert!(streams.iter_mut().all(|stream| stream.event()["event"]["changed"]["balance"] == "20"));
+}
+
+#[test]
+fn health_checks_are_answered_while_many_clients_keep_their_connections() {
+    let directory = directory();
+    let node = with_bank(directory.path(), &[], "");
+    let mut clients: Vec<Connection> = (0..110).map(|_| Connection::open(&node.http)).collect();
+    for _ in 0..3 {
+        for client in &mut clients {
+            client.write(&format!("POST {BANK}/deposit"), &[], DEPOSIT.as_bytes());
+        }
+        assert_eq!((node.page("/healthz").0, node.page("/readyz").0), (200, 200));
+        assert!(clients.iter_mut().all(|client| client.read().status == 200));
+    }
+    assert_eq!(get(&node, "balance?account=A", &[]).ok(), "\"3300\"");
+}
+
+#[test]
+fn a_node_that_stops_answers_its_calls_and_ends_its_streams() {
+    let directory = directory();
+    let node = with_bank(directory.path(), &[], "stop_wait_ms = 60000");
+    let events = Events::open(&node.http, &format!("{BANK}/-/events?key=B"), &[]);
+    let (mut begun, _idle) = (Connection::open(&node.http), Connection::open(&node.http));
+    let length = format!("content-length: {}", DEPOSIT.len());
+    assert_eq!(
+        begun.send(&format!("POST {BANK}/deposit"), &[&length, "expect: 100-continue"], "").status,
+        100
+    );
+    node.signal(Signal::TERM);
+    let problem = events.ends_with("UNAVAILABLE");
+    assert_eq!((&problem["retry"], &problem["applied"]), (&json!(true), &json!("no")));
+    begun.0.get_mut().write_all(DEPOSIT.as_bytes()).unwrap();
+    assert_eq!(begun.read().ok(), "\"10\"");
+    let (code, log) = node.end();
+    assert!(code == Some(0) && !log.contains("WARN"), "{log}");
+}
