@@ -29,7 +29,7 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: prepare ## start three nodes, upload a machine, kill and restart the leader, compare the replicas
+demo: prepare ## start three nodes, upload a typed machine, kill and restart the leader, compare the replicas
 	cargo build --locked
 	@tests/demo.sh "$$CARGO_TARGET_DIR/debug/statehouse"
 
@@ -64,6 +64,12 @@ test-kubernetes: prepare ## run Kubernetes' storage tests and CoreDNS on etcd's 
 test-guests: prepare ## build machines in Rust, Go, JavaScript, TypeScript, Python, C and Zig, and run them
 	tests/guests/install
 	$(CARGO_TEST) --test cli -- --include-ignored languages:: gallery::the_counter stock::
+
+.PHONY: test-typed
+test-typed: prepare ## test the libraries and clients of typed machines in four languages, and the tutorial (ARGS=go selects)
+	tests/guests/install rust go js python
+	$(TESTED_BUILD)
+	STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" tests/typed/run $(ARGS)
 
 .PHONY: test-crate
 test-crate: prepare ## package the crate, build the package in an empty folder, and run the demo with it
@@ -127,9 +133,12 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 	cargo fmt --check
 	cargo fmt --check --manifest-path guests/Cargo.toml --all
 	cargo clippy --locked --all-targets -- -D warnings
+	cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TOOLS)/bin/cargo-deny --locked check --hide-inclusion-graph bans licenses sources
-	shellcheck .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/released/build
-	$(TOOLS)/ruff/bin/ruff check --no-cache tests/released/make tests/released/upgrade
+	shellcheck .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/released/build \
+		$$(grep -lr '^#!.*bash' tests/typed)
+	$(TOOLS)/ruff/bin/ruff check --no-cache tests/released/make tests/released/upgrade tests/typed/*.py \
+		tests/typed/run tests/typed/rust/run
 
 .PHONY: doc
 doc: prepare ## build the library's documentation, and fail on broken links

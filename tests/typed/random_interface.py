@@ -138,7 +138,7 @@ class Generator:
             return self.simple()
         if self.named and self.random.random() < 0.15:
             return self.random.choice(self.named)
-        kinds = [self.list_of, self.option, self.tuple_of, self.map_of, self.result]
+        kinds: list[Callable[[int], Type]] = [self.list_of, self.option, self.tuple_of, self.map_of, self.result]
         if self.type_names:
             kinds += [self.record, self.record, self.variant, self.variant, self.enum, self.flags]
         return self.random.choice(kinds)(depth + 1)
