@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The demo: starts three nodes, uploads a machine at one and uses it at the others, kills the leader with
+# The demo: starts three nodes, uploads a typed machine at one and uses it at the others, kills the leader with
 # SIGKILL while the others continue, restarts it, and checks that all three are equal. Prints every command
 # before it runs it, and fails if an answer is not the expected one.
 #
@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 
 binary=$(realpath "${1:-target/debug/statehouse}")
 place=$(mktemp -d)
-declare -A process=() client=() peer=()
+declare -A process=() client=() peer=() http=()
 
 statehouse() { "$binary" "$@"; }
 
@@ -66,7 +66,7 @@ until_true() {
 start() {
     local name=$1 how=$2 ready
     local arguments=(--data-dir "$name" --name "$name" --client "${client[$name]:-127.0.0.1:0}"
-        --peer "${peer[$name]:-127.0.0.1:0}")
+        --peer "${peer[$name]:-127.0.0.1:0}" --http "${http[$name]:-127.0.0.1:0}")
     if [ -n "$how" ]; then read -ra how <<<"$how" && arguments+=("${how[@]}"); fi
     echo "\$ statehouse serve ${arguments[*]} &"
     : >"$place/$name.ready"
@@ -76,7 +76,8 @@ start() {
     ready=$(<"$place/$name.ready")
     client[$name]=$(grep -o '"client":"[^"]*"' <<<"$ready" | cut -d '"' -f 4)
     peer[$name]=$(grep -o '"peer":"[^"]*"' <<<"$ready" | cut -d '"' -f 4)
-    echo "node $name is ready: clients at ${client[$name]}, other nodes at ${peer[$name]}"
+    http[$name]=$(grep -o '"http":"[^"]*"' <<<"$ready" | cut -d '"' -f 4)
+    echo "node $name is ready: clients at ${client[$name]}, HTTP at ${http[$name]}, other nodes at ${peer[$name]}"
 }
 
 answers_or_ended() {
@@ -121,22 +122,25 @@ use a b c
 run statehouse member list
 if [ "$(grep -c yes <<<"$answer")" != 3 ]; then echo 'expected three nodes' >&2; exit 1; fi
 
-title 'Upload a machine at one of them: the example notes, 47 lines of Rust'
-use a
-run statehouse module push guests/notes/notes.component.wasm
-digest=$answer
-run statehouse machine create notes --module "$digest"
-run statehouse apply notes 'shopping=two litres of milk'
+# Moves 30 from ann to bob over HTTP, at a node. The key is always the same.
+transfer_at() {
+    run curl --silent --show-error --noproxy 127.0.0.1 -H 'Content-Type: application/json' -H 'Idempotency-Key: 4711' \
+        --data '{"source":"ann","target":"bob","amount":30}' "${http[$1]}/v1/machines/bank/transfer"
+}
 
-title 'Use it at the others'
-use b
-run statehouse query notes shopping
-expect 'two litres of milk'
-use c
-run statehouse apply notes 'shopping=two litres of milk, and bread'
+title 'Upload a typed machine at one of them: the bank of `module new --typed`, in Rust'
 use a
-run statehouse query notes shopping
-expect 'two litres of milk, and bread'
+run statehouse machine create bank --module guests/bank/bank.component.wasm
+run statehouse machine describe bank
+
+title 'Call it at the others, from the command line and with curl'
+use b
+run statehouse call bank deposit ann 200
+expect 200
+transfer_at c
+expect '"170"'
+run statehouse call bank balance bob
+expect 30
 
 title 'The built-in machine: a key-value store with the data model of etcd'
 run statehouse machine create kv --module builtin:kv
@@ -147,8 +151,8 @@ use c
 run statehouse kv get colour
 expect blue
 
-title 'Kill the leader of notes with SIGKILL'
-leader_id=$(of_replica a notes leader)
+title 'Kill the leader of the bank with SIGKILL'
+leader_id=$(of_replica a bank leader)
 leader=
 for name in a b c; do
     if [ "$(STATEHOUSE_ENDPOINTS=${client[$name]} statehouse --json status | grep -o "\"node\":\"$leader_id\"")" ]; then
@@ -163,30 +167,31 @@ kill -KILL "${process[$leader]}"
 wait "${process[$leader]}" 2>/dev/null || true
 unset "process[$leader]"
 
-title 'The other two elect a new leader and continue: a hundred notes, with all three nodes as endpoints'
+title 'The other two elect a new leader and continue: a hundred transfers, with all three nodes as endpoints'
 use "${rest[0]}" "$leader" "${rest[1]}"
-echo '$ for i in $(seq 100); do statehouse apply notes "note-$i=kept"; done'
-for i in $(seq 100); do statehouse apply notes "note-$i=kept" >/dev/null; done
-run statehouse query notes shopping
-expect 'two litres of milk, and bread'
+echo '$ for i in $(seq 100); do statehouse call bank transfer ann bob 1; done'
+for _ in $(seq 100); do statehouse call bank transfer ann bob 1 >/dev/null; done
 run statehouse member list
 
-title 'Start it again: it catches up'
+title 'The request with the same key receives its first answer, and moves no money'
+transfer_at "${rest[0]}"
+expect '"170"'
+run statehouse call bank balance ann
+expect 70
+
+title 'Start the killed node again: it catches up'
 start "$leader" ''
 use "$leader"
-echo '$ for i in $(seq 100); do statehouse query notes "note-$i"; done | sort | uniq -c'
-answer=$(for i in $(seq 100); do statehouse query notes "note-$i"; echo; done | grep . | sort | uniq -c)
-printf '%s\n' "$answer"
-answer=$(echo $answer)
-expect '100 kept'
+run statehouse call bank balance bob
+expect 130
 run statehouse kv get colour
 expect blue
 
 title 'All three replicas have the same applied index and the same state hash'
-until_true 'the replicas of notes are equal' equal notes
+until_true 'the replicas of the bank are equal' equal bank
 for name in a b c; do
     use "$name"
-    run statehouse machine show notes
+    run statehouse machine show bank
 done
 use a b c
 run statehouse member list
