@@ -9,12 +9,14 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"statehouse.invalid/sdk/client"
 	"statehouse.invalid/sdk/machines/seats"
+	"statehouse.invalid/sdk/wit"
 )
 
 func connect(t *testing.T, config client.Config) (context.Context, *seats.Client) {
@@ -65,7 +67,21 @@ func TestOneOfManyBuyersWinsAndTheOthersGetTypedErrors(t *testing.T) {
 	}
 	wantReason(t, hall.Hold(ctx, 11, "ann", 1), client.ReasonRefused)
 	_, err := hall.ApplyBytes(ctx, []byte(`{"buy":{"seat":-1}}`))
+	wantReason(t, err, client.ReasonRefused)
+	_, err = client.Command[uint32, seats.Failure](ctx, hall.Client, "buy", []wit.Argument{{Name: "seat", Value: "x"}})
 	wantReason(t, err, client.ReasonInvalid)
+}
+
+func TestLargeArgument(t *testing.T) {
+	ctx, hall := connect(t, client.Config{})
+	customer := strings.Repeat("x", 1_500_000)
+	_, err := hall.Buy(ctx, 7, customer)
+	check(t, err)
+	page, err := hall.Bookings(ctx, wit.Some[uint32](6), 1)
+	check(t, err)
+	if page[0].Customer != customer {
+		t.Errorf("got a customer of %d bytes", len(page[0].Customer))
+	}
 }
 
 func TestKeyAppliesOnce(t *testing.T) {
