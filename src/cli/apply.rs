@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::Args;
 
-use super::{Global, output, payload};
+use super::{Global, output, payload, typed};
 use crate::machine::batch::SequenceInfo;
 
 /// Send a command to a machine
@@ -54,6 +54,9 @@ impl Apply {
             Some(key) => client.apply_idempotent_explained(&self.machine, command.into(), key).await?,
             None => client.apply_explained(&self.machine, command, numbered).await?,
         };
+        if !global.json {
+            typed::suggest_call(&client, &self.machine, &applied.outcome).await;
+        }
         let at = (applied.index, applied.revision);
         output::explained_outcome(&applied.outcome, reason.as_deref(), at, global.json, self.hex)
     }

@@ -20,6 +20,7 @@ use crate::node::types::{Applied, Consistency};
         fit. `statehouse machine describe NAME` lists the functions.\n\nExamples:\n  \
         statehouse call bank transfer A B 30\n  \
         statehouse call bank transfer source=A target=B amount=30\n  \
+        statehouse call bank deposit A 100 --idempotency-key order-4711\n  \
         statehouse call bank balance A --consistency local\n  \
         statehouse call shop order --arguments @order.json"
 )]
@@ -35,6 +36,10 @@ pub struct CallCommand {
     /// All arguments as one JSON object
     #[arg(long, value_name = "TEXT|@FILE|-", conflicts_with = "words")]
     arguments: Option<OsString>,
+    /// Apply a command once, however often it is called with this key (1 to 255 bytes; kept for 24 hours by
+    /// default)
+    #[arg(long, value_name = "KEY")]
+    idempotency_key: Option<String>,
     #[command(flatten)]
     freshness: Freshness,
 }
@@ -59,6 +64,11 @@ impl CallCommand {
                 );
             }
             FunctionKind::Command => self.apply(global, &client, request).await?,
+            FunctionKind::Query if self.idempotency_key.is_some() => {
+                return Err(
+                    Usage(format!("`{}` is a query: leave out --idempotency-key", function.name)).into()
+                );
+            }
             FunctionKind::Query => {
                 let answered = client.query_patiently(&self.machine, request, consistency).await?;
                 let (index, revision) = (answered.index, answered.revision);
@@ -76,6 +86,9 @@ impl CallCommand {
         client: &Client,
         command: Vec<u8>,
     ) -> anyhow::Result<(Applied, Option<String>)> {
+        if let Some(key) = &self.idempotency_key {
+            return Ok(client.apply_idempotent_explained(&self.machine, command.into(), key).await?);
+        }
         let options = SessionOptions::default().with_patience(global.timeout);
         let session = client.auto_session(&self.machine, options);
         let applied = session.apply_explained(command).await;

@@ -40,10 +40,10 @@ const ZSH: &str = r#"    local names
 const FISH: &str = r#"function __fish_statehouse_names
     set -l line (commandline -opc)
     set -l current (commandline -ct)
-    $line[1] complete-names -- $line[2..] "$current" 2>/dev/null
+    set -g __fish_statehouse_found ($line[1] complete-names -- $line[2..] "$current" 2>/dev/null)
 end
-complete -c statehouse -a "(__fish_statehouse_names)"
-complete -c statehouse -n "__fish_seen_subcommand_from call" -f
+complete -c statehouse -n __fish_statehouse_names -f -a '$__fish_statehouse_found'
+complete -c statehouse -n __fish_statehouse_names -l machine -x -a '$__fish_statehouse_found'
 "#;
 
 /// Print a shell completion script

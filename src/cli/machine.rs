@@ -205,12 +205,7 @@ impl Machine {
             }
             Machine::Upgrade { name, module, argument } => {
                 let argument = payload::read(argument.as_deref().unwrap_or_default(), false)?;
-                let module = resolve(&client, &module).await?;
-                let hook =
-                    typed::module_interface(&client, &name, &module).await?.and_then(|found| found.upgrade);
-                let argument = typed::hook_input(hook.as_ref(), "--argument", argument)?;
-                let (machine, answer) = client.upgrade_machine(&name, &module, argument).await?;
-                show_upgraded(global, &machine, &answer)
+                upgrade(global, &client, &name, &resolve(&client, &module).await?, argument).await
             }
             Machine::List => list(global, &client.machines().await?, &Names::of(&client).await?),
             Machine::Show { name } => {
@@ -309,14 +304,25 @@ async fn describe(global: &Global, client: &Client, name: &str) -> anyhow::Resul
     Ok(output::json(&described)?)
 }
 
-fn show_upgraded(global: &Global, machine: &MachineInfo, answer: &[u8]) -> anyhow::Result<()> {
+async fn upgrade(
+    global: &Global,
+    client: &Client,
+    name: &str,
+    module: &str,
+    argument: Bytes,
+) -> anyhow::Result<()> {
+    let interface = typed::module_interface(client, name, module).await?;
+    let hook = interface.as_ref().and_then(|interface| interface.upgrade.as_ref());
+    let argument = typed::hook_input(hook, "--argument", argument)?;
+    let (machine, answer) = client.upgrade_machine(name, module, argument).await?;
     if global.json {
-        output::json(&json!({ "machine": machine_json(machine), "answer": bytes_json(answer) }))?;
+        output::json(&json!({ "machine": machine_json(&machine), "answer": bytes_json(&answer) }))?;
         return Ok(());
     }
     output::line(format_args!("{} runs {}", machine.name, machine.module))?;
-    if !answer.is_empty() {
-        output::line(output::printable(answer))?;
+    let is_empty = answer.is_empty() || (interface.is_some() && answer == "null");
+    if !is_empty {
+        output::line(output::printable(&answer))?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Args, ValueEnum};
 
-use super::{Global, Usage, output, payload};
+use super::{Global, Usage, output, payload, typed};
 use crate::id::Index;
 use crate::node::types::Consistency;
 
@@ -73,8 +73,13 @@ impl Query {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let consistency = self.freshness.consistency()?;
         let request = payload::read(&self.request, self.hex)?;
-        let answered = global.client()?.query(&self.machine, request, consistency).await?;
-        output::outcome(&answered.outcome.into(), (answered.index, answered.revision), global.json, self.hex)
+        let client = global.client()?;
+        let answered = client.query(&self.machine, request, consistency).await?;
+        let outcome = answered.outcome.into();
+        if !global.json {
+            typed::suggest_call(&client, &self.machine, &outcome).await;
+        }
+        output::outcome(&outcome, (answered.index, answered.revision), global.json, self.hex)
     }
 }
 

@@ -9,7 +9,7 @@ use super::{AlreadyPrinted, Usage, output};
 use crate::client::Client;
 use crate::error::Error;
 use crate::id::{Index, Revision};
-use crate::interface::{Function, FunctionKind, Interface, TYPED_ERROR_CODE};
+use crate::interface::{BAD_CALL_CODE, Function, FunctionKind, Interface, TYPED_ERROR_CODE};
 use crate::machine::outcome::Outcome;
 use crate::proto::v1::DescribeMachineRequest;
 
@@ -47,6 +47,18 @@ pub async fn module_interface(
 
 fn parse(wit: &str) -> anyhow::Result<Interface> {
     Interface::parse(wit).map_err(|why| anyhow!(why)).context("cannot read the interface that the node sent")
+}
+
+/// Suggests `statehouse call` if a typed machine has refused the bytes of `apply` or `query` as a bad call.
+pub async fn suggest_call(client: &Client, machine: &str, outcome: &Outcome) {
+    if matches!(outcome, Outcome::Refused(refusal) if refusal.code == BAD_CALL_CODE)
+        && interface(client, machine, true).await.is_ok()
+    {
+        output::tell(format_args!(
+            "note: this machine is typed: use `statehouse call {machine} FUNCTION ARGUMENTS`; `statehouse \
+             machine describe {machine}` lists the functions"
+        ));
+    }
 }
 
 /// Adds the signature of a function to a message about its arguments.

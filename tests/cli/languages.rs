@@ -227,6 +227,18 @@ fn a_counter_in_c_answers_like_all_others() {
 }
 
 #[test]
+fn a_project_in_any_language_supplies_its_interface_by_hand() {
+    let directory = directory();
+    new(directory.path(), "c", "stored").ok();
+    let project = directory.path().join("tally");
+    let wit = "package my:tally;\n\ninterface commands {\n  /// Adds.\n  add: func(step: s64) -> s64;\n}";
+    std::fs::write(project.join("interface.wit"), wit).unwrap();
+    let node = Node::serve(&directory.path().join("data"), &[]);
+    node.run(["machine", "create", "tally", "--module", &build(&project)]).ok();
+    assert_eq!(node.run(["machine", "describe", "tally"]).ok(), wit);
+}
+
+#[test]
 #[ignore = "needs Zig: make test-guests"]
 fn a_counter_in_zig_answers_like_all_others() {
     the_counter_answers("zig");

@@ -140,6 +140,12 @@ mod tests {
     }
 
     #[test]
+    fn a_typed_component_answers_with_the_interface_that_it_was_built_with() {
+        let bank = include_bytes!("../../../guests/bank/bank.component.wasm");
+        assert_eq!(section::read(bank), Ok(Some(ask(bank).unwrap())));
+    }
+
+    #[test]
     fn a_component_without_a_typed_library_is_refused_with_its_answer() {
         let notes = include_bytes!("../../../guests/notes/notes.component.wasm");
         let message = ask(notes).unwrap_err().to_string();

@@ -74,3 +74,34 @@ impl Node {
         Ok(interface.map(Arc::new))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::NodeConfig;
+    use crate::machine::outcome::Outcome;
+    use crate::node::types::Push;
+
+    #[tokio::test]
+    async fn an_invalid_interface_from_an_earlier_release_does_not_stop_its_machine() {
+        let notes = include_bytes!("../../../guests/notes/notes.component.wasm");
+        let bytes = Bytes::from([&notes[..], b"\0\x16\x14statehouse:interface?"].concat());
+        let push = || Push { digest: Digest::of(&bytes), label: "old".into(), bytes: bytes.clone() };
+        let directory = tempfile::tempdir().unwrap();
+        let config = || NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "one") };
+        let node = Node::open(config()).await.unwrap();
+        assert!(matches!(node.push_module(push()).await, Err(Error::Invalid(_))));
+        // The restore of a backup adds modules in this way.
+        let module = node.add_module(push()).await.unwrap();
+        node.create_machine("notes", module.digest, "".into()).await.unwrap();
+        node.shutdown().await;
+        drop(node);
+
+        let node = Node::open(config()).await.unwrap();
+        assert_eq!(node.apply("notes", "a=b".into()).await.unwrap().outcome, Outcome::Ok("b".into()));
+        assert_eq!(node.interface("notes").await.unwrap(), None);
+        node.shutdown().await;
+    }
+}

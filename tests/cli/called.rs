@@ -1,0 +1,147 @@
+//! Typed calls of `guests/bank`: with `statehouse call`, in `module run` and in `module check`.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use serde_json::{Value, json};
+
+use super::leases::wait_for;
+use super::process::{Node, component, directory, program, run_with};
+
+fn node_with_bank(directory: &tempfile::TempDir) -> Node {
+    let node = Node::serve(&directory.path().join("data"), &[]);
+    node.run(["machine", "create", "bank", "--module", &component("bank")]).ok();
+    node
+}
+
+#[test]
+fn calls_print_typed_answers_and_errors() {
+    let directory = directory();
+    let node = node_with_bank(&directory);
+    assert_eq!(node.run(["call", "bank", "deposit", "A", "100"]).ok(), "100");
+    assert_eq!(node.run(["call", "bank", "transfer", "amount=30", "A", "B b"]).ok(), "70");
+    assert_eq!(node.run(["call", "bank", "balance", "B b", "--consistency", "local"]).ok(), "30");
+    assert_eq!(node.run(["call", "bank", "balance", "--", "-C"]).ok(), "null");
+    assert_eq!(node.run(["call", "bank", "balance", "A", "--json"]).json()["ok"], "70");
+    node.run(["call", "bank", "deposit", "A", "-5"]).failed(1, &[r#"{"bad-amount":"-5"}"#]);
+    let refused = node.run(["call", "bank", "transfer", "A", "B", "71", "--json"]);
+    assert_eq!((refused.code, &refused.json()["refused"]["error"]), (1, &json!({ "too-little": "70" })));
+    assert_eq!(
+        node.run(["lease", "list", "--machine", "bank", "--json"]).json(),
+        json!([]),
+        "sessions are closed"
+    );
+
+    let keyed = |amount| node.run(["call", "bank", "deposit", "A", amount, "--idempotency-key", "4711"]);
+    assert_eq!((keyed("1").ok(), keyed("amount=1").ok()), ("71", "71"));
+    keyed("2").failed(1, &["4711"]);
+}
+
+#[test]
+fn bad_calls_are_refused_before_they_are_sent() {
+    let directory = directory();
+    let node = node_with_bank(&directory);
+    let index = || node.run(["call", "bank", "balance", "A", "--json"]).json()["index"].clone();
+    let before = index();
+    for (words, parts) in [
+        ("withdraw", &["unknown function `withdraw`", "deposit, transfer", "balance"][..]),
+        ("deposit A", &["missing argument `amount`", "deposit: func(account: string, amount: s64)"]),
+        ("deposit A 1.5", &["amount: expected s64", "found 1.5"]),
+        ("deposit A 9223372036854775808", &["amount: expected s64", "found 9223372036854775808"]),
+        ("deposit A 1 2", &["too many arguments"]),
+        ("deposit acount=A amount=1", &["unknown argument `acount`"]),
+        ("deposit A 1 --consistency local", &["is a command"]),
+        ("balance A --idempotency-key k", &["is a query"]),
+    ] {
+        run_with(node.command(["call", "bank"]).args(words.split(' ')), b"").failed(2, parts);
+    }
+    assert_eq!(index(), before);
+    node.run(["apply", "bank", "deposit A 1"]).failed(1, &["code 2", "statehouse call bank"]);
+}
+
+#[test]
+fn each_call_is_applied_once_while_the_leader_is_killed() {
+    const CALLERS: u64 = 3;
+    const CALLS: u64 = 10;
+    let directory = directory();
+    let mut nodes = vec![node_with_bank(&directory)];
+    for name in ["b", "c"] {
+        let mut serve = program();
+        serve.args([
+            "serve",
+            "--json",
+            "--name",
+            name,
+            "--join",
+            &nodes[0].client,
+            "--client",
+            "127.0.0.1:0",
+        ]);
+        nodes.push(Node::start(
+            serve.args(["--peer", "127.0.0.1:0", "--data-dir"]).arg(directory.path().join(name)),
+        ));
+    }
+    wait_for("all nodes vote", || {
+        let logs = nodes[0].run(["machine", "show", "bank", "--json"]).json()["replica_logs"].clone();
+        let is_voter = |log: &&Value| log["role"] == "leader" || log["role"] == "follower";
+        let members = nodes[0].run(["member", "list"]);
+        logs.as_array().unwrap().iter().filter(is_voter).count() == 3 && !members.ok().contains("learner")
+    });
+    let leader = nodes[0].run(["machine", "show", "bank", "--json"]).json()["replica"]["leader"].clone();
+    nodes.sort_by_cached_key(|node| node.run(["status", "--json"]).json()["node"] != leader);
+    let endpoints = nodes.iter().map(|node| node.client.as_str()).collect::<Vec<_>>().join(",");
+    let call = |words: &[&str]| {
+        run_with(program().args(["--endpoints", &endpoints, "call", "bank"]).args(words), b"")
+    };
+    let answered = AtomicU64::new(0);
+    std::thread::scope(|scope| {
+        for _ in 0..CALLERS {
+            scope.spawn(|| {
+                for _ in 0..CALLS {
+                    call(&["deposit", "A", "1"]).ok();
+                    answered.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        wait_for("calls are under way", || answered.load(Ordering::Relaxed) >= CALLS);
+        nodes.remove(0).kill();
+    });
+    assert_eq!(call(&["balance", "A"]).ok(), (CALLERS * CALLS).to_string());
+}
+
+#[test]
+fn scripts_call_functions_and_expect_typed_results() {
+    let run =
+        |script: &str| run_with(program().args(["module", "run", &component("bank")]), script.as_bytes());
+    let script = r#"
+        call deposit 'A a' 100
+        = 100
+        watch B
+        call transfer source="A a" B 30
+        = 3 put B {"changed":{"account":"B","balance":"30"}}
+        = 70
+        !1 call transfer B C 31
+        = refused with code 1: {"too-little":"30"}
+        !2 call deposit B ten
+        call balance C
+        = null"#;
+    assert!(run(script).ok().ends_with("\n70\nnull"));
+    run("!1 call deposit A").failed(1, &["line 1", "missing argument `amount`"]);
+}
+
+#[test]
+fn a_check_generates_calls_that_the_machine_accepts() {
+    let directory = directory();
+    let examples = directory.path().join("examples.txt");
+    let check = |lines: &str| {
+        std::fs::write(&examples, lines).unwrap();
+        let mut check = program();
+        check.args(["module", "check", &component("bank"), "--json", "--count", "300", "--commands"]);
+        run_with(check.arg(&examples), b"")
+    };
+    let report = check("call deposit A 5\ncall balance A\n").json();
+    assert_eq!(report["deterministic"], true);
+    assert!(report["inputs"]["commands_accepted"].as_u64() > Some(150), "{report}");
+    assert!(report["inputs"]["refused"].as_u64() > Some(10), "{report}");
+    assert!(report["queries"]["answered"].as_u64() > Some(10), "{report}");
+    check("call deposit A five\n").failed(2, &["call deposit A five", "expected s64"]);
+}
