@@ -273,6 +273,11 @@ fn the_rate_limiter_plays_its_scenario_on_three_nodes() {
 }
 
 #[test]
+fn the_bank_plays_its_scenario_on_three_nodes() {
+    plays("bank", &component("bank"), "");
+}
+
+#[test]
 fn the_order_book_plays_its_scenario_on_three_nodes() {
     plays("orders", &component("orders"), "");
 }

@@ -1,6 +1,7 @@
 //! The files of new projects: those of `guests/templates` and `guests/sdk-rust`, which `embedded` links to.
 
 use super::project::{Language, ProjectWorld};
+use crate::sdk::Sdk;
 
 type File = (&'static str, &'static str);
 
@@ -39,14 +40,15 @@ pub fn of(language: Language, world: ProjectWorld) -> Vec<File> {
         (Language::Zig, ProjectWorld::Stored) => (ZIG, ZIG_STORED),
         (Language::Zig, ProjectWorld::Resident) => (ZIG, ZIG_RESIDENT),
     };
-    let contract = match language {
-        // The crate `statehouse-guest` reads it.
-        Language::Rust => ("statehouse-guest/wit/machine.wit", CONTRACT.1),
-        _ => CONTRACT,
+    // A project in Rust has a copy of the crate `statehouse-guest`, which contains the contract.
+    let is_library = |(path, _): &File| path.starts_with("statehouse-guest/");
+    let library = match language {
+        Language::Rust => Sdk::Rust.project().into_iter().filter(is_library).collect(),
+        _ => vec![CONTRACT],
     };
     let ignore = (".gitignore", guests!("templates/gitignore"));
     let scenario = ("scenario.txt", guests!("templates/scenario.txt"));
-    [both, of_world, &[contract, ignore, scenario]].concat()
+    [both, of_world, &library, &[ignore, scenario]].concat()
 }
 
 /// The README: the part of the language, then the common part.
@@ -68,41 +70,6 @@ const RUST: &[File] = files! {
     "Cargo.lock" <- "templates/rust/cargo.lock",
     ".cargo/config.toml" <- "templates/rust/cargo-config.toml",
     "src/counter.rs" <- "templates/rust/counter.rs",
-    // The crate is not published yet, so each project has a copy.
-    "statehouse-guest/Cargo.toml" <- "sdk-rust/cargo.toml",
-    "statehouse-guest/src/lib.rs" <- "sdk-rust/src/lib.rs",
-    "statehouse-guest/src/component.rs" <- "sdk-rust/src/component.rs",
-    "statehouse-guest/src/host.rs" <- "sdk-rust/src/host.rs",
-    "statehouse-guest/src/json.rs" <- "sdk-rust/src/json.rs",
-    "statehouse-guest/src/machine.rs" <- "sdk-rust/src/machine.rs",
-    "statehouse-guest/src/place.rs" <- "sdk-rust/src/place.rs",
-    "statehouse-guest/src/store.rs" <- "sdk-rust/src/store.rs",
-    "statehouse-guest/src/table.rs" <- "sdk-rust/src/table.rs",
-    "statehouse-guest/src/testing/mod.rs" <- "sdk-rust/src/testing/mod.rs",
-    "statehouse-guest/src/testing/guest.rs" <- "sdk-rust/src/testing/guest.rs",
-    "statehouse-guest/src/testing/script.rs" <- "sdk-rust/src/testing/script.rs",
-    "statehouse-guest/src/testing/simulated.rs" <- "sdk-rust/src/testing/simulated.rs",
-    "statehouse-guest/README.md" <- "sdk-rust/README.md",
-    "statehouse-guest/src/typed/context.rs" <- "sdk-rust/src/typed/context.rs",
-    "statehouse-guest/src/typed/interface.rs" <- "sdk-rust/src/typed/interface.rs",
-    "statehouse-guest/src/typed/key.rs" <- "sdk-rust/src/typed/key.rs",
-    "statehouse-guest/src/typed/mod.rs" <- "sdk-rust/src/typed/mod.rs",
-    "statehouse-guest/src/typed/runtime.rs" <- "sdk-rust/src/typed/runtime.rs",
-    "statehouse-guest/src/typed/table.rs" <- "sdk-rust/src/typed/table.rs",
-    "statehouse-guest/src/typed/testing.rs" <- "sdk-rust/src/typed/testing.rs",
-    "statehouse-guest/codec/Cargo.toml" <- "sdk-rust/codec/cargo.toml",
-    "statehouse-guest/codec/src/base64.rs" <- "sdk-rust/codec/src/base64.rs",
-    "statehouse-guest/codec/src/lib.rs" <- "sdk-rust/codec/src/lib.rs",
-    "statehouse-guest/codec/src/read.rs" <- "sdk-rust/codec/src/read.rs",
-    "statehouse-guest/codec/src/shape.rs" <- "sdk-rust/codec/src/shape.rs",
-    "statehouse-guest/codec/src/value.rs" <- "sdk-rust/codec/src/value.rs",
-    "statehouse-guest/codec/src/words.rs" <- "sdk-rust/codec/src/words.rs",
-    "statehouse-guest/codec/src/write.rs" <- "sdk-rust/codec/src/write.rs",
-    "statehouse-guest/macros/Cargo.toml" <- "sdk-rust/macros/cargo.toml",
-    "statehouse-guest/macros/src/derive.rs" <- "sdk-rust/macros/src/derive.rs",
-    "statehouse-guest/macros/src/lib.rs" <- "sdk-rust/macros/src/lib.rs",
-    "statehouse-guest/macros/src/machine.rs" <- "sdk-rust/macros/src/machine.rs",
-    "statehouse-guest/macros/src/members.rs" <- "sdk-rust/macros/src/members.rs",
 };
 const RUST_STORED: &[File] = files! {
     "src/lib.rs" <- "templates/rust/stored/lib.rs",
