@@ -176,7 +176,7 @@ fn bash_completes_machines_functions_and_parameters() {
     let script = r#"source <("$0" completions bash)
         COMP_LINE="statehouse $1" COMP_POINT=$((${#1} + 11))
         read -ra COMP_WORDS <<<"${COMP_LINE}_"
-        COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
+        COMP_WORDS[0]=$0 COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
         _statehouse "$0" "${COMP_WORDS[-1]%_}" "${COMP_WORDS[-2]}"
         echo "${COMPREPLY[*]}""#;
     let complete = |line: &str| {
