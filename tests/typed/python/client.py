@@ -27,7 +27,7 @@ with Seats(url, machine) as hall, hall.watch() as watch:
     assert taken.value == Taken("änn\n")
     with pytest.raises(UnknownSeat):
         hall.buy(11, "bob")
-    with failing("INVALID"):
+    with failing("REFUSED"):
         hall.apply(b'{"buy":{"seat":"x"}}')
     with failing("NOT_FOUND"), Seats(url, "no-such-machine") as missing:
         missing.buy(1, "bob")
