@@ -99,6 +99,11 @@ pub fn header_text<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
     request.headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
+/// The `HOST` or `HOST:PORT` that a request is addressed to. HTTP/2 has it in the target, not in a header.
+pub fn addressee(request: &Parts) -> &str {
+    header_text(request, "host").or(request.uri.host()).unwrap_or_default()
+}
+
 /// Whether a request comes from a page of this port, or from no page at all.
 pub fn is_same_origin(request: &Parts) -> bool {
     // The browser's own verdict also holds behind a proxy that changes `Host`.
@@ -126,7 +131,7 @@ pub fn check_local(request: &Parts, client: Option<IpAddr>) -> Result<(), String
         return Err("comes through a proxy".into());
     }
     // Any other name may belong to a site that has pointed it at this computer (DNS rebinding).
-    let host = header_text(request, "host").unwrap_or_default();
+    let host = addressee(request);
     let is_local = host.parse::<Authority>().is_ok_and(|authority| {
         let name = authority.host();
         name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse().is_ok_and(is_loopback)

@@ -131,6 +131,9 @@ fn client_certificates_are_required_and_name_the_user() {
     let as_ann = ["--cacert", ca, "--cert", ann, "--key", ann_key, "-H", "host: a.example"];
     call(&address, "Machines/List", "{}", &as_ann[..2]).is(403, "only clients with a certificate");
     call(&address, "Machines/List", "{}", &as_ann).is(200, "machines");
+    let api = format!("{address}/v1/machines/none/openapi.json");
+    curl(&api, &as_ann[..2], b"").is(403, "only clients with a certificate");
+    curl(&api, &as_ann, b"").is(404, "no machine is called");
     node.run([
         "auth",
         "enable",

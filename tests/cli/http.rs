@@ -117,8 +117,12 @@ fn bad_requests_are_explained_and_change_nothing() {
     post(&node, "rob", &[], "").problem(404, "NOT_FOUND", &["rob", "deposit", "balance"]);
     send(&node.http, "POST /v1/machines/shop/buy", &[], "").problem(404, "NOT_FOUND", &["shop"]);
     let by_get = get(&node, "deposit?account=A&amount=1", &[]);
-    by_get.problem(405, "INVALID", &["is a command"]);
+    by_get.problem(405, "INVALID", &["a command", "GET"]);
     assert_eq!(by_get.headers["allow"], "POST");
+    for (function, allowed) in [("deposit", "POST"), ("balance", "GET, POST")] {
+        let by_put = send(&node.http, &format!("PUT {BANK}/{function}"), &[], DEPOSIT);
+        assert_eq!((by_put.status, &*by_put.headers["allow"]), (405, allowed));
+    }
 
     // The node answers without waiting for the body, and also a client that sends all of it first.
     post(&node, "deposit", &["content-length: 5000000000"], "").problem(
@@ -203,9 +207,10 @@ fn a_quiet_stream_has_heartbeats_and_its_id_moves_on() {
     assert_eq!(events.id, "2.0");
     post(&node, "deposit", &[], DEPOSIT).ok();
     assert!(events.block().unwrap().contains_key(""));
-    while events.id != "3.0" {
+    eventually("the id is past the deposit", || {
         assert!(!events.block().unwrap().contains_key("data"));
-    }
+        (events.id == "3.0").then_some(())
+    });
     for (query, header, part) in [
         ("key=a&prefix=a", "accept: */*", "not both"),
         ("form=1", "accept: */*", "\"form\""),

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 
 use super::input::{BodyLimit, QueryString, parse_number, shown, single_header};
 use super::problem::{self, Problem};
-use super::route::QUERY;
+use super::route::{QUERY, check_method};
 use super::{Admitted, BYTES, JSON, response};
 use crate::access::Right;
 use crate::api::{audit, commands};
@@ -51,9 +51,8 @@ impl Admitted<'_> {
         if answer.as_ref().is_err_and(Problem::is_mismatch)
             && self.typed(machine).await.is_ok_and(|latest| !Arc::ptr_eq(&latest, &interface))
         {
-            return Err(
-                Error::Unavailable(format!("the machine {machine:?} is being upgraded: try again")).into()
-            );
+            let why = format!("the machine {machine:?} is being upgraded: try again");
+            return Err(Error::Unavailable(why).into());
         }
         answer
     }
@@ -65,24 +64,22 @@ impl Admitted<'_> {
         name: &str,
         body: &mut Incoming,
     ) -> Result<Response, Problem> {
-        let (node, is_get) = (&self.api.context.node, self.head.method == Method::GET);
+        let (node, method) = (&self.api.context.node, &self.head.method);
         let (kind, function) = interface.function(name).map_err(Error::NotFound)?;
         audit::note_details(format_args!("the function {name}"));
         let mut parameters = QueryString::of(self.head)?;
         if kind == FunctionKind::Command {
-            if is_get {
-                let why = format!("`{name}` is a command, and GET never changes a machine: use POST");
-                return Err(Problem::wrong_method(why, "POST"));
-            }
+            check_method(method, "POST", "a command")?;
             self.caller.check(node, Right::Command, machine)?;
             parameters.finish(ARGUMENTS_IN_BODY)?;
             let command = encode(function, &self.read_body(body, self.command_limit()).await?)?;
             return self.apply(machine, command, Some(name)).await;
         }
         audit::note_reading_method(QUERY);
+        check_method(method, "GET, POST", "a query")?;
         self.caller.check(node, Right::Query, machine)?;
         let consistency = take_consistency(&mut parameters)?;
-        let request = if is_get {
+        let request = if method == Method::GET {
             function.encode_words(parameters.into_words()?).map_err(Error::Invalid)?.into()
         } else {
             parameters.finish(ARGUMENTS_IN_BODY)?;

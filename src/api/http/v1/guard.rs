@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use tonic::Code;
 
 use crate::api::ServiceContext;
-use crate::api::sites::{Sites, check_local, header_text, is_same_origin};
+use crate::api::sites::{Sites, addressee, check_local, header_text, is_same_origin};
 use crate::api::socket::ClientInfo;
 use crate::error::Error;
 
@@ -74,7 +74,7 @@ impl ApiGuard {
     }
 
     fn check_host(&self, request: &Parts) -> Result<(), String> {
-        let host = header_text(request, "host").or(request.uri.host()).unwrap_or_default();
+        let host = addressee(request);
         if self.sites.allows_host(host) {
             return Ok(());
         }

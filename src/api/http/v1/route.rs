@@ -11,6 +11,8 @@ use crate::error::Error;
 
 /// The gRPC method of queries.
 pub const QUERY: &str = "/statehouse.v1.Commands/Query";
+/// Stands for the methods of a function, which depend on the machine's interface.
+const BY_FUNCTION: &str = "";
 
 /// What a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +27,7 @@ pub enum Route<'a> {
 pub enum MachineAction<'a> {
     /// Calls the command or query with this name.
     Post(&'a str),
-    /// Calls the query with this name.
+    /// Names a function with another method. Only GET for a query is allowed.
     Get(&'a str),
     Apply,
     Query,
@@ -64,12 +66,10 @@ impl<'a> Route<'a> {
             let (allowed, action) = MachineAction::of(method, rest)?.ok_or_else(unknown)?;
             (allowed, Route::Machine(machine, action))
         };
-        if allowed.split(", ").any(|name| name == method) {
-            return Ok(route);
+        if allowed != BY_FUNCTION {
+            check_method(method, allowed, "this path")?;
         }
-        let why =
-            format!("the method {} is not allowed for this path: use {allowed}", shown(method.as_str()));
-        Err(Problem::wrong_method(why, allowed))
+        Ok(route)
     }
 
     /// The path of the gRPC method that the request stands for. A POST counts as a command until the
@@ -99,8 +99,8 @@ impl<'a> MachineAction<'a> {
         Ok(Some(match parts {
             [Some("openapi.json"), None, ..] => ("GET", MachineAction::OpenApi),
             [Some("" | "-"), None, ..] => return Ok(None),
-            [Some(name), None, ..] if method == Method::GET => ("GET", MachineAction::Get(name)),
-            [Some(name), None, ..] => ("GET, POST", MachineAction::Post(name)),
+            [Some(name), None, ..] if method == Method::POST => (BY_FUNCTION, MachineAction::Post(name)),
+            [Some(name), None, ..] => (BY_FUNCTION, MachineAction::Get(name)),
             [Some("-"), Some(name), first, second, None] => match (name, first, second) {
                 ("apply", None, _) => ("POST", MachineAction::Apply),
                 ("query", None, _) => ("POST", MachineAction::Query),
@@ -122,6 +122,15 @@ impl<'a> MachineAction<'a> {
             _ => return Ok(None),
         }))
     }
+}
+
+/// Checks that a method is in the list `allowed`, which `target` has.
+pub fn check_method(method: &Method, allowed: &'static str, target: &str) -> Result<(), Problem> {
+    if allowed.split(", ").any(|name| name == method) {
+        return Ok(());
+    }
+    let why = format!("{target} does not take the method {}, only {allowed}", shown(method.as_str()));
+    Err(Problem::wrong_method(why, allowed))
 }
 
 #[cfg(test)]
