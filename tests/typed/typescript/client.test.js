@@ -67,7 +67,7 @@ test("a watch has the history, and then sees a hold end", async () => {
 test("a lease outlives its time to live, and reports its end", async () => {
   const lease = await client.grantLease(3000);
   await sleep(3500);
-  assert.equal(lease.signal.reason, undefined);
+  assert.ok(!lease.signal.aborted);
   const lost = once(lease.signal, "abort");
   const revoked = await fetch(`${addresses}/v1/machines/${machine}/-/leases/${lease.id}`, {
     method: "DELETE",
