@@ -35,9 +35,9 @@ class Seller:
 
 
 def roles(node: Node) -> dict[str, str]:
-    """The role of each replica, by the name of its node."""
+    """The role of each replica, by the name of its node. A replica that is starting has none."""
     replicas = json.loads(node.run("--json", "machine", "show", "seats"))["replica_logs"]
-    return {replica["name"]: replica["role"] for replica in replicas}
+    return {replica["name"]: replica.get("role", "") for replica in replicas}
 
 
 def check(folder: Path, component: Path, programs: dict[str, Path]) -> str:
@@ -46,7 +46,7 @@ def check(folder: Path, component: Path, programs: dict[str, Path]) -> str:
     with contextlib.ExitStack() as stack:
         nodes = stack.enter_context(cluster(folder, 3, "--http-origins", f"http://127.0.0.1:{page_port}"))
         nodes[0].run("machine", "create", "seats", "--module", component, "--init", json.dumps({"seats": SEATS}))
-        wait_for("three replicas", lambda: sorted(map(str, roles(nodes[0]).values())) == VOTERS)
+        wait_for("three replicas", lambda: sorted(roles(nodes[0]).values()) == VOTERS)
         leader = next(node for node in nodes if roles(nodes[0])[node.name] == "leader")
         # Every seller begins at the leader, so that the kill breaks its call and its watch.
         nodes = sorted(nodes, key=lambda node: node is not leader)
