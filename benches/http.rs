@@ -132,8 +132,14 @@ async fn main() {
     assert!(std::env::var_os("STATEHOUSE_TLS").is_none(), "this bench has no TLS: unset STATEHOUSE_TLS");
     let words = std::env::args().skip(1).filter(|word| word != "--bench");
     let mut numbers = words.map(|word| word.parse::<u64>().ok().filter(|number| *number > 0));
-    let mut number = |default| numbers.next().map_or(default, |given| given.expect("usage: [SECONDS] \
-        [PAIRS]"));
+    let mut number = |default| {
+        numbers.next().map_or(default, |given| {
+            given.expect(
+                "usage: [SECONDS] \
+        [PAIRS]",
+            )
+        })
+    };
     let (time, count) = (Duration::from_secs(number(5)), number(7));
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Node::start(directory.path());
