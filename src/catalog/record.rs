@@ -221,6 +221,7 @@ pub struct Command {
 
 /// A change to the catalog.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
+#[allow(clippy::large_enum_variant, reason = "changes are rare, and a box would break programs")]
 pub enum Change {
     /// Registers a module that a majority of the nodes has stored. Does nothing if the digest is known.
     #[prost(message, tag = "1")]

@@ -51,7 +51,7 @@ impl Apply {
         let numbered = |(session, number)| SequenceInfo { session, number, acknowledged: self.acknowledged };
         let numbered = self.session.zip(self.number).map(numbered);
         let (applied, reason) = match &self.idempotency_key {
-            Some(key) => client.apply_idempotent_explained(&self.machine, command.into(), key).await?,
+            Some(key) => client.apply_idempotent_explained(&self.machine, command, key).await?,
             None => client.apply_explained(&self.machine, command, numbered).await?,
         };
         if !global.json {

@@ -22,6 +22,7 @@ const LIST: &str = ".statehouse-generated";
 
 /// Generate clients for typed machines
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  statehouse client generate bank --lang python --out bank_client")]
 pub enum ClientCommand {
     Generate(Generate),
 }

@@ -16,6 +16,7 @@ pub struct ReadId(pub u64);
 
 /// An event that the Raft core has to handle.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost an allocation for each proposal")]
 pub enum Input {
     /// Open a group with what the log and the state databases hold of it. A group that fails is quarantined.
     Open(Box<GroupStart>),

@@ -639,7 +639,7 @@ mod tests {
     fn a_newer_format_is_refused_with_both_numbers() {
         let error = refusal_of_format(7);
         assert!(matches!(error, DirectoryError::NewerFormat { found: 7, .. }), "{error}");
-        assert!(error.to_string().contains("format 7") && error.to_string().contains("up to 5"), "{error}");
+        assert!(error.to_string().contains("format 7") && error.to_string().contains("up to 6"), "{error}");
     }
 
     #[test]

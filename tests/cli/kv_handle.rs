@@ -182,6 +182,7 @@ async fn a_write_moves_to_a_new_session_only_if_it_was_certainly_not_applied() {
     let kv = Client::new([&between.address]).unwrap().with_timeout(PATIENCE).kv("kv");
     let end_session = async || direct.revoke_lease("kv", sessions(&direct).await[0]).await.unwrap();
     // Starts a write, and returns when it is applied and its answer is lost.
+    #[allow(clippy::async_yields_async, reason = "the caller awaits the write later")]
     let put_unanswered = async |key: &'static str| {
         between.mute(true);
         let kv = kv.clone();

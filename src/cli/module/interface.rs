@@ -115,7 +115,7 @@ fn parse_answer(answer: &[u8]) -> anyhow::Result<Interface> {
         let number = why.strip_prefix("line ").and_then(|rest| rest.split(':').next()?.parse::<usize>().ok());
         let line =
             number.and_then(|number| wit.lines().nth(number.checked_sub(1)?)).unwrap_or_default().trim();
-        let line = output::printable(line[..line.floor_char_boundary(200)].as_bytes());
+        let line = output::printable(&line.as_bytes()[..line.floor_char_boundary(200)]);
         anyhow!("{}", format!("the component describes an invalid interface: {why}\n    {line}").trim_end())
     })
 }
