@@ -172,7 +172,8 @@ impl Walk<'_> {
     }
 
     fn ended(&mut self, done: &Done, ending: Ending) -> Result<(), String> {
-        let told = done.stderr.trim().trim_start_matches("error: ");
+        // A note may precede the error.
+        let told = done.stderr.split_once("error: ").map_or(&*done.stderr, |(_, error)| error).trim();
         let fits = match ending {
             Ending::Done => done.code == 0,
             Ending::Fails => done.code == 1,

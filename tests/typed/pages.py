@@ -43,7 +43,7 @@ class Shell:
         wait_for(command, self.status.read_text)
         output = self.output.read_text().strip()
         failed = self.status.read_text().strip() != "0"
-        assert failed == expected.startswith("Error"), f"{command} exited with {self.status.read_text()}{output}"
+        assert failed == expected.startswith("error"), f"{command} exited with {self.status.read_text()}{output}"
         pattern = ".*".join(map(re.escape, expected.split("...")))
         assert not expected or re.fullmatch(pattern, output, re.DOTALL), f"{command} printed:\n{output}"
         # A reader is slower than a node's start.
