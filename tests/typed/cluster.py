@@ -66,11 +66,13 @@ class Node:
 @contextlib.contextmanager
 def cluster(folder: Path, size: int, *arguments: str) -> Iterator[list[Node]]:
     folder.mkdir()
+    settings = folder / "settings.toml"
+    settings.write_text(f"[guests]\ncompile_seconds_max = {TIMEOUT_S}\n")
     nodes: list[Node] = []
     try:
         for name in "abc"[:size]:
             role = ["--join", nodes[0].client] if nodes else ["--bootstrap"]
-            nodes.append(Node(folder, name, *role, *arguments))
+            nodes.append(Node(folder, name, "--config", str(settings), *role, *arguments))
         yield nodes
     finally:
         for node in nodes:

@@ -38,7 +38,9 @@ class Shell:
     def run(self, command: str, expected: str) -> None:
         assert self.process.stdin
         self.status.write_text("")
-        self.process.stdin.write(f"{{ {command}\n}} </dev/null >'{self.output}' 2>&1; echo $? >'{self.status}'\n")
+        # Without `disown`, bash would report a killed node in the output of a later command.
+        redirected = f"{{ {command}\n}} </dev/null >'{self.output}' 2>&1"
+        self.process.stdin.write(f"{redirected}; echo $? >'{self.status}'; disown -a\n")
         self.process.stdin.flush()
         wait_for(command, self.status.read_text)
         output = self.output.read_text().strip()
