@@ -158,13 +158,15 @@ async fn ten_thousand_watches_that_nobody_reads_hold_nothing_and_slow_no_writer(
     for _ in 0..BEFORE {
         alone.push(timed_put(&node, &large).await);
     }
-    let mut watches = Vec::new();
+    let (mut watches, begun) = (Vec::new(), Instant::now());
     for number in 0..WATCHES {
         let span = if number % 2 == 0 { KeySpan::key("k").unwrap() } else { KeySpan::prefix("k").unwrap() };
         let mut watch = node.watch("kv", WatchSpec::of(span)).await.unwrap();
         assert!(watch.next().now_or_never().is_none(), "there is no event yet");
         watches.push(watch);
     }
+    // Queueing an event costs much less than opening a watch. Both take longer without optimization.
+    let allowance = (begun.elapsed() / 3).max(Duration::from_millis(10));
     let queued = || async {
         let metrics = node.metrics().await;
         let line = metrics.lines().find_map(|line| line.strip_prefix("statehouse_watch_queue_bytes "));
@@ -183,7 +185,10 @@ async fn ten_thousand_watches_that_nobody_reads_hold_nothing_and_slow_no_writer(
     // First while events are queued for all watches, then while the watches are not synced.
     for watched in watched.chunks_mut(BEFORE) {
         let (alone, watched) = (median(&mut alone), median(watched));
-        assert!(watched < 3 * alone + Duration::from_millis(10), "{watched:?}, {alone:?} without watches");
+        assert!(
+            watched < 3 * alone + allowance,
+            "{watched:?}, {alone:?} without watches, {allowance:?} allowed"
+        );
     }
     let first = 2 + BEFORE as u64;
     for watch in [0, 1, 5_000, WATCHES - 1] {
