@@ -20,7 +20,8 @@ BUILT := $(CARGO_TARGET_DIR)$(if $(CROSS),/aarch64-unknown-linux-gnu)/release/st
 # The commits of the releases, each with a folder in tests/released.
 RELEASES := fc179f2 0bf8cdc
 
-CARGO_TEST := cargo test --locked
+# CI sets TEST_FLAGS to optimize this crate.
+CARGO_TEST := cargo test --locked $(TEST_FLAGS)
 # Builds the program with the dependencies' features that tests add, so that `make test` has done it already.
 TESTED_BUILD := $(CARGO_TEST) --test cli --no-run
 
@@ -68,8 +69,10 @@ test-guests: prepare ## build machines in Rust, Go, JavaScript, TypeScript, Pyth
 .PHONY: test-typed
 test-typed: prepare ## test the libraries and clients of typed machines in four languages, and the tutorial (ARGS=go selects)
 	tests/guests/install rust go js python
-	$(TESTED_BUILD)
-	STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" tests/typed/run $(ARGS)
+	mkdir -p "$$CARGO_TARGET_DIR"
+	$(TESTED_BUILD) --message-format json-render-diagnostics >"$$CARGO_TARGET_DIR/artifacts.json"
+	STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" STATEHOUSE_ARTIFACTS="$$CARGO_TARGET_DIR/artifacts.json" \
+		tests/typed/run $(ARGS)
 
 .PHONY: test-crate
 test-crate: prepare ## package the crate, build the package in an empty folder, and run the demo with it
