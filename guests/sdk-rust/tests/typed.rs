@@ -109,8 +109,8 @@ fn bounds_narrow_an_iterator() {
     first::TestHost::new(10, None).view(|view| {
         assert_eq!(keys(NOTES.iter(view).start(2).end(5).rev()), [4, 3, 2]);
         assert_eq!(keys(NOTES.iter(view).after(7).start(2)), [8, 9]);
-        assert_eq!(keys(NOTES.iter(view).start(5).end(2)), []);
-        assert_eq!(keys(NOTES.page(view, None, 0)), []);
+        assert_eq!(keys(NOTES.iter(view).start(5).end(2)), [0_u32; 0]);
+        assert_eq!(keys(NOTES.page(view, None, 0)), [0_u32; 0]);
         let mut begun = NOTES.iter(view);
         begun.next();
         assert_eq!(keys(begun.end(3)), [1, 2]);

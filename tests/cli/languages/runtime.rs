@@ -301,7 +301,7 @@ fn go_takes_commands_that_start_its_garbage_collector() {
     let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
     super::create(&node, &component, "resident");
     for bytes in [[100_000; 40].as_slice(), &[1_500_000; 5]].concat() {
-        let done = run_with(&mut node.command(["apply", "tally", "--json"]), &vec![b'x'; bytes]).json();
+        let done = run_with(&mut node.command(["apply", "tally", "-", "--json"]), &vec![b'x'; bytes]).json();
         assert_eq!(done["refused"]["code"], 1, "{bytes} bytes: {done}");
     }
 }
