@@ -5,7 +5,7 @@
 //! anything itself: it reports missing tools with the commands that install them.
 //!
 //! # Layout
-//! - `toolchain`: finds and runs the tools, with one function for each language; `rust`: finds a compiler
+//! - `toolchain`: finds and runs the tools, with a file for each language; `rust`: finds a compiler
 //! - `component`: turns a core module into a component; `origin`: finds where the project uses an import
 
 mod component;
