@@ -90,6 +90,8 @@ impl ClusterVersion {
     pub const OWNERS: ClusterVersion = ClusterVersion(7);
     /// From this one on, commands can have an idempotency key.
     pub const IDEMPOTENCY_KEYS: ClusterVersion = ClusterVersion(8);
+    /// From this one on, a component can have several memories, as one that is composed of others does.
+    pub(crate) const COMPOSITION: ClusterVersion = ClusterVersion(8);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::IDEMPOTENCY_KEYS;
 

@@ -18,8 +18,9 @@ use wasmtime::{
 };
 
 use super::epoch::{Ticker, UnderWay};
-use super::limits;
+use super::limits::{self, InstancePermit, Memories};
 use crate::error::Fault;
+use crate::limit::{Limit, Permit};
 
 /// The version of wasmtime that `Cargo.toml` pins. A test compares the two.
 pub const WASMTIME_VERSION: &str = "48.0.11";
@@ -57,7 +58,7 @@ const FEATURES: WasmFeatures = WasmFeatures::FLOATS
     .union(WasmFeatures::COMPONENT_MODEL);
 
 /// The features that the contract excludes. Each is named, so that it is off even if wasmtime, or its next
-/// release, has it on by default.
+/// release, has it on by default. The engine makes an exception for [`ADAPTER_FEATURES`].
 const FEATURES_OFF: WasmFeatures = WasmFeatures::RELAXED_SIMD
     .union(WasmFeatures::THREADS)
     .union(WasmFeatures::SHARED_EVERYTHING_THREADS)
@@ -87,6 +88,24 @@ const FEATURES_OFF: WasmFeatures = WasmFeatures::RELAXED_SIMD
     .union(WasmFeatures::CM64)
     .union(WasmFeatures::CM_IMPLEMENTS)
     .union(WasmFeatures::CM_CANON_NAMES);
+
+/// The features of the adapters that wasmtime generates between the parts of a composed component: they copy
+/// values from one part's memory to the other's. Uploaded core modules may not use them.
+const ADAPTER_FEATURES: WasmFeatures = WasmFeatures::MULTI_MEMORY;
+
+/// The most bytes of written pages that a slot of the pool keeps after use, so that the next instance in it
+/// starts without page faults. A batch of a Python machine writes about 2 MiB.
+const KEPT_BYTES_MAX: usize = 8 << 20;
+
+/// The same if the kernel cannot list the written pages (Linux before 6.7). This many bytes are then reset
+/// after every use, written or not.
+const KEPT_BYTES_MAX_WITHOUT_SCAN: usize = 512 << 10;
+
+/// While this many slots that were used before are free, the pool takes no new one.
+const FREE_SLOTS_MAX: u32 = 32;
+
+/// The most bytes that the slots of all prepared instances may have kept.
+const PREPARED_BYTES_MAX: usize = 768 << 20;
 
 /// The WebAssembly features of the contract: what [`validate`](super::validate) checks and the engine
 /// compiles.
@@ -119,7 +138,7 @@ pub struct EngineSettings {
     /// Maximum memory of one instance, in bytes, unless the machine has its own.
     pub memory_bytes_max: usize,
     /// Maximum number of instances alive on this node at the same time. Each reserves 4 GiB of address space,
-    /// not memory.
+    /// not memory. An instance with several memories counts once for each.
     pub instances_max: u32,
     /// How many of them may be kept warm for queries, for all machines together.
     pub query_instances_max: u32,
@@ -173,6 +192,9 @@ struct EngineState {
     /// for queries.
     prepared: limits::InstanceLimit,
     warm: limits::InstanceLimit,
+    prepared_bytes: Limit,
+    /// The most bytes that a slot of the pool keeps after use.
+    kept_bytes_max: usize,
     /// Whether all calls must end as soon as possible. Shared with the engines with larger stacks.
     interrupted: Arc<AtomicBool>,
     ticker: Ticker,
@@ -219,8 +241,14 @@ impl Engine {
         let stack_bytes = stack_bytes(codegen, stack_factor);
         // wasmtime compares the two, although no stack of the second kind is ever allocated.
         config.async_stack_size(stack_bytes + HOST_STACK_BYTES).max_wasm_stack(stack_bytes);
+        let kept_bytes_max = match PoolingAllocationConfig::is_pagemap_scan_available() {
+            true => KEPT_BYTES_MAX,
+            false => KEPT_BYTES_MAX_WITHOUT_SCAN,
+        };
         config.allocation_strategy(match codegen {
-            Codegen::Optimised if stack_factor == 1 => InstanceAllocationStrategy::Pooling(pool(&settings)),
+            Codegen::Optimised if stack_factor == 1 => {
+                InstanceAllocationStrategy::Pooling(pool(&settings, kept_bytes_max))
+            }
             _ => InstanceAllocationStrategy::OnDemand,
         });
         let engine = wasmtime::Engine::new(&config).map_err(|e| {
@@ -247,6 +275,8 @@ impl Engine {
                 larger: Mutex::default(),
                 prepared: limits::InstanceLimit::new(settings.instances_max / 4),
                 warm: limits::InstanceLimit::new(settings.query_instances_max),
+                prepared_bytes: Limit::new(PREPARED_BYTES_MAX),
+                kept_bytes_max,
                 interrupted,
                 ticker,
             }),
@@ -305,12 +335,16 @@ impl Engine {
         &self.shared.engine
     }
 
-    pub(super) fn prepared(&self) -> &limits::InstanceLimit {
-        &self.shared.prepared
+    /// Takes the permits for an instance that is created ahead of its batch, if they are free.
+    pub(super) fn permit_prepared(&self, memories: Memories) -> Option<(InstancePermit, Permit)> {
+        let kept_bytes = memories.count * memories.initial_bytes_max.min(self.shared.kept_bytes_max);
+        let bytes = self.shared.prepared_bytes.take(kept_bytes).ok()?;
+        Some((self.shared.prepared.take_for(memories)?, bytes))
     }
 
-    pub(super) fn warm(&self) -> &limits::InstanceLimit {
-        &self.shared.warm
+    /// Takes the permit to keep an instance warm for queries, if it is free.
+    pub(super) fn permit_warm(&self, memories: Memories) -> Option<InstancePermit> {
+        self.shared.warm.take_for(memories)
     }
 }
 
@@ -330,6 +364,9 @@ fn stack_bytes(codegen: Codegen, factor: u32) -> usize {
 }
 
 /// Returns the fingerprint of an engine. It does not depend on `settings`, which do not change the code.
+///
+/// Nor does it depend on the features of adapters. Code that was compiled without them is the same, so nodes
+/// keep what release 0.2.0 has compiled.
 pub fn fingerprint(_settings: &EngineSettings) -> String {
     let text = format!("{}; features {:x}", std::env::consts::ARCH, FEATURES.bits());
     format!("{WASMTIME_VERSION}_{}", &blake3::hash(text.as_bytes()).to_hex()[..16])
@@ -348,7 +385,7 @@ fn config(codegen: Codegen) -> Result<Config, Fault> {
     for (_, feature) in FEATURES_OFF.iter_names() {
         config.wasm_features(feature, false);
     }
-    for (_, feature) in FEATURES.iter_names() {
+    for (_, feature) in FEATURES.union(ADAPTER_FEATURES).iter_names() {
         config.wasm_features(feature, true);
     }
     // wasmtime has switches of its own for these, besides the WebAssembly features.
@@ -409,12 +446,13 @@ fn fix_target(config: &mut Config) -> Result<(), Fault> {
 
 /// Configures the pool of instances: its address space is reserved once, so that a new instance costs
 /// microseconds.
-fn pool(settings: &EngineSettings) -> PoolingAllocationConfig {
+fn pool(settings: &EngineSettings, kept_bytes_max: usize) -> PoolingAllocationConfig {
     let mut pool = PoolingAllocationConfig::new();
     let instances = settings.instances_max;
     pool.total_component_instances(instances);
     // A component has several core instances: its module, adapters and shims.
-    pool.total_core_instances(instances.saturating_mul(8));
+    pool.total_core_instances(instances.saturating_mul(limits::CORE_INSTANCES_MAX));
+    // No more memories than instances: each takes 4 GiB, and a process has only 128 TiB of address space.
     pool.total_memories(instances).total_tables(instances.saturating_mul(4));
     pool.max_core_instances_per_component(limits::CORE_INSTANCES_MAX);
     pool.max_memories_per_component(limits::MEMORIES_MAX);
@@ -424,8 +462,8 @@ fn pool(settings: &EngineSettings) -> PoolingAllocationConfig {
     pool.max_memory_size(4 << 30).table_elements(limits::TABLE_ELEMENTS_MAX);
     pool.max_core_instance_size(limits::CORE_INSTANCE_BYTES_MAX);
     pool.max_component_instance_size(limits::COMPONENT_INSTANCE_BYTES_MAX);
-    // Memory that a slot keeps after use, so that the next instance in it starts without page faults.
-    pool.linear_memory_keep_resident(512 << 10).table_keep_resident(16 << 10).max_unused_warm_slots(64);
+    pool.linear_memory_keep_resident(kept_bytes_max).table_keep_resident(16 << 10);
+    pool.max_unused_warm_slots(FREE_SLOTS_MAX);
     // Resets only the pages that were written, if the kernel can list them (Linux from 6.7).
     pool.pagemap_scan(Enabled::Auto);
     pool
@@ -454,7 +492,7 @@ mod tests {
         let settings = EngineSettings { instances_max: 16, query_instances_max: 8, ..Default::default() };
         let running = Engine::new(settings).unwrap();
         for engine in [running.wasmtime().clone(), compiler(Codegen::Optimised).unwrap()] {
-            assert_eq!(engine.get_wasm_features(), FEATURES);
+            assert_eq!(engine.get_wasm_features(), FEATURES.union(ADAPTER_FEATURES));
             assert!(engine.get_consume_fuel() && engine.get_epoch_interruption());
             assert_eq!(engine.get_cranelift_nan_canonicalization(), Some(true));
             assert!(!engine.get_shared_memory() && !engine.get_concurrency_support());
@@ -464,6 +502,21 @@ mod tests {
         let larger =
             [2, 16].map(|factor| running.with_stack(factor).unwrap().wasmtime().get_max_wasm_stack());
         assert_eq!(larger, [2 * STACK_BYTES_MAX, 8 * STACK_BYTES_MAX]);
+    }
+
+    #[test]
+    fn idle_instances_are_limited_by_their_memories_and_bytes() {
+        let engine = |instances_max| {
+            Engine::new(EngineSettings { instances_max, query_instances_max: 8, ..Default::default() })
+                .unwrap()
+        };
+        let (small, pair) = (engine(16), Memories { count: 2, initial_bytes_max: 1 << 16 });
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| small.permit_prepared(pair))).len(), 2);
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| small.permit_warm(pair))).len(), 4);
+
+        let (large, script) = (engine(1_024), Memories { count: 1, initial_bytes_max: 20 << 20 });
+        let prepared = Vec::from_iter(std::iter::from_fn(|| large.permit_prepared(script))).len();
+        assert_eq!(prepared, (PREPARED_BYTES_MAX / large.shared.kept_bytes_max).min(256));
     }
 
     #[test]

@@ -20,6 +20,7 @@ use super::module::{Exports, LoadedComponent};
 use super::store_data::Data;
 use super::wasi::{RandomScope, Wasi};
 use crate::error::Fault;
+use crate::limit::Permit;
 use crate::machine::call::CallState;
 use crate::machine::call::limits::{ANSWER_BYTES_MAX, REFUSAL_BYTES_MAX};
 use crate::machine::guest::{Ending, Guest, Input, Instance, QueryView};
@@ -96,7 +97,7 @@ pub struct WasmGuest {
     seed: [u8; 32],
     settings: GuestSettings,
     /// An instance that was created ahead of its batch.
-    prepared: Option<(Live, InstancePermit)>,
+    prepared: Option<(Live, (InstancePermit, Permit))>,
     /// The instance of the last batch, until there is time to drop it.
     retired: Option<Box<dyn Instance>>,
 }
@@ -145,7 +146,7 @@ impl Guest for WasmGuest {
         if self.prepared.is_some() {
             return;
         }
-        if let Some(place) = self.module.engine().prepared().take()
+        if let Some(place) = self.module.engine().permit_prepared(self.module.memories())
             && let Ok(live) = self.make()
         {
             self.prepared = Some((live, place));
@@ -298,6 +299,10 @@ impl Live {
             Ok(exports) => exports,
             Err(error) => match ending_of(&error, store.data_mut()) {
                 Ending::Fault(fault) => return Err(fault),
+                Ending::Trapped(why) if store.data().limiter.denied() => Exported::Broken(format!(
+                    "the component cannot be instantiated: its memories together need more than \
+                     {memory_bytes_max} bytes, the limit (`guests.memory_bytes_max`): {why}"
+                )),
                 Ending::Trapped(why) | Ending::Exhausted(why) => {
                     Exported::Broken(format!("the component cannot be instantiated: {why}"))
                 }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use wasmtime::ResourceLimiter;
+use wasmtime::component::Component;
 
 use crate::error::Fault;
 use crate::limit::{Limit, Permit};
@@ -73,6 +74,26 @@ pub fn description() -> String {
     )
 }
 
+/// The linear memories of one instance. A composed component has one for each of its parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Memories {
+    /// Their number; at least 1. Each takes a slot of the engine's pool.
+    pub(crate) count: usize,
+    /// The initial size of the largest.
+    pub(crate) initial_bytes_max: usize,
+}
+
+impl Memories {
+    /// The memories of a component's instances. One that imports core modules counts as one large memory.
+    pub(super) fn of(component: &Component) -> Memories {
+        let Some(required) = component.resources_required() else {
+            return Memories { count: 1, initial_bytes_max: usize::MAX };
+        };
+        let pages = required.max_initial_memory_size.unwrap_or(0) as usize;
+        Memories { count: required.num_memories.max(1) as usize, initial_bytes_max: pages << 16 }
+    }
+}
+
 /// Limits how many instances are alive at the same time. Never blocks.
 #[derive(Clone)]
 pub struct InstanceLimit(Limit);
@@ -89,6 +110,11 @@ impl InstanceLimit {
     /// Takes a permit, if one is free.
     pub fn take(&self) -> Option<InstancePermit> {
         self.0.take(1).ok().map(InstancePermit)
+    }
+
+    /// Takes a permit that counts once for each memory, if so many are free.
+    pub(super) fn take_for(&self, memories: Memories) -> Option<InstancePermit> {
+        self.0.take(memories.count).ok().map(InstancePermit)
     }
 }
 

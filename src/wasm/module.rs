@@ -11,7 +11,7 @@ use wasmtime::component::{Component, Linker};
 use super::bindings::{resident, stored};
 use super::engine::Engine;
 use super::instance::{GuestSettings, Live, WasmGuest};
-use super::limits::INSTANTIATION_FUEL;
+use super::limits::{INSTANTIATION_FUEL, Memories};
 use super::query::QueryPool;
 use super::store_data::Data;
 use super::{host, wasi};
@@ -134,6 +134,14 @@ impl LoadedComponent {
             Exports::Stored(_) => World::Stored,
             Exports::Resident(_) => World::Resident,
         }
+    }
+
+    /// The linear memories of each of its instances.
+    pub(crate) fn memories(&self) -> Memories {
+        Memories::of(match self.exports() {
+            Exports::Stored(pre) => pre.instance_pre().component(),
+            Exports::Resident(pre) => pre.instance_pre().component(),
+        })
     }
 
     /// The engine that runs it.

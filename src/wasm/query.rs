@@ -124,7 +124,7 @@ impl QueryPool {
 
     fn make(&self) -> Result<Warm, Fault> {
         let live = Live::make(&self.module, self.seed, self.memory_bytes_max)?;
-        Ok(Warm { live, uses: 0, place: self.module.engine().warm().take() })
+        Ok(Warm { live, uses: 0, place: self.module.engine().permit_warm(self.module.memories()) })
     }
 }
 

@@ -8,6 +8,7 @@ mod called;
 #[expect(dead_code, reason = "the comparison with etcd uses the rest of it")]
 mod calls;
 mod checked;
+mod composed;
 mod console;
 mod described;
 mod etcd;

@@ -42,6 +42,8 @@ pub struct StoredModule {
     pub world: World,
     /// The first version of a cluster that can run it.
     pub needed_version: ClusterVersion,
+    /// Whether its instances have several memories, which needs [`ClusterVersion::COMPOSITION`] too.
+    pub is_composed: bool,
 }
 
 impl ModuleCache {
@@ -124,15 +126,18 @@ impl ModuleCache {
         upload.finish(Some(digest))?;
         self.try_again(digest);
         // A module that cannot even be instantiated could never run an input.
-        let tried = self.load(digest, world).and_then(|module| module.try_instance().map_err(unfit));
-        if let Err(why) = tried {
+        let tried = self.load(digest, world).and_then(|module| {
+            module.try_instance().map_err(unfit)?;
+            Ok(module.memories().count > 1)
+        });
+        if tried.is_err() {
             self.loaded.lock().remove(&digest);
             if is_new {
                 self.files.remove(digest)?;
             }
-            return Err(why);
         }
-        Ok(StoredModule { digest, bytes: inspected.component.len() as u64, world, needed_version })
+        let bytes = inspected.component.len() as u64;
+        Ok(StoredModule { digest, bytes, world, needed_version, is_composed: tried? })
     }
 
     /// Loads a module, and compiles it first if needed. Blocks, but a compiled module does not wait for the

@@ -45,6 +45,9 @@ impl Node {
         let take = move || inner.module_cache.take(push.digest, push.bytes);
         let taken = background::blocking("storing a module", take).await??;
         self.check_version(taken.needed_version, "modules that import `identity`").await?;
+        if taken.is_composed {
+            self.check_version(ClusterVersion::COMPOSITION, "components with several memories").await?;
+        }
         self.replicate_module(taken.digest).await?;
         self.wait_compiled(taken.digest).await;
         // Nodes of earlier releases would drop the kind from the record.

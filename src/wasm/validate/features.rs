@@ -49,6 +49,10 @@ fn advice(name: &str) -> &'static str {
             "its results are the processor's choice, so replicas would differ: build with plain SIMD (clang: \
              -mno-relaxed-simd; rustc: -C target-feature=-relaxed-simd)"
         }
+        "multi-memory" => {
+            "give each core module one memory (clang: -mno-multimemory); a component that is composed of \
+             others may have one in each"
+        }
         "memory64" | "cm64" => "build for wasm32, which has room for all the memory that a machine may have",
         "exceptions" | "legacy-exceptions" => {
             "build without them (clang: no -fwasm-exceptions; rustc: panic = \"abort\")"

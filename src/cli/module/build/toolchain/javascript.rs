@@ -45,7 +45,8 @@ impl Tools<'_> {
         let component = self.scratch("machine.wasm")?;
         self.entry("runtime.js", include_str!("../runtime.js"))?;
         let (machine, world) = self.js_behavior(folder)?;
-        let entry = include_str!("../entry.js").replace("MACHINE", &machine).replace("WORLD", self.world.name());
+        let entry =
+            include_str!("../entry.js").replace("MACHINE", &machine).replace("WORLD", self.world.name());
         let entry = self.entry("entry.js", &entry)?;
         let mut command = Command::new(tool);
         command.arg(entry).args(["-w", "wit", "-n", world]);
