@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::record::{Change, Command, ModuleRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
-use super::{access, keys, machines, nodes};
+use super::{RemoveModule, access, keys, machines, nodes};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, GroupId};
 use crate::machine::call::{CallError, CallState};
@@ -87,7 +87,10 @@ fn change(frame: &mut CallState, context: Context, bytes: &Bytes) -> Result<Byte
             Ok(Bytes::new())
         }
         Some(Change::Access(change)) => access::change(store, context, change),
-        None => refuse(RefusalCode::Malformed, "not a command of the catalog"),
+        None => match RemoveModule::read(store, bytes)? {
+            Some(removal) => removal.apply(store),
+            None => refuse(RefusalCode::Malformed, "not a command of the catalog"),
+        },
     }
 }
 

@@ -7,8 +7,8 @@
 //!
 //! # Layout
 //! - [`record`](self): the records, and the commands that change them; `keys`: the keys of the records
-//! - `guest`: executes the commands; `nodes`, `machines`, `access`: the changes to each; `placement`: chooses
-//!   nodes for replicas
+//! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`: the changes to each;
+//!   `placement`: chooses nodes for replicas
 //! - `cache`: the in-memory copy of the catalog on each node
 
 mod access;
@@ -16,6 +16,7 @@ mod cache;
 mod guest;
 mod keys;
 mod machines;
+mod modules;
 mod nodes;
 mod placement;
 mod record;
@@ -25,6 +26,7 @@ mod tests;
 
 pub use self::cache::Catalog;
 pub use self::guest::CatalogGuest;
+pub(crate) use self::modules::RemoveModule;
 pub use self::nodes::{VOTERS_MAX, removed};
 pub use self::record::{
     Change, MachineRecord, MachineUpgraded, ModuleRecord, NodeRecord, RefusalCode, ReplicaGone,

@@ -271,6 +271,11 @@ async fn create_first_machine(node: &Node, name: &str) -> Result<(), Error> {
 }
 
 impl Service {
+    /// Stops the node without a signal.
+    pub async fn stop(self) {
+        stop_well(&self.node, self.running, self.stop_wait).await;
+    }
+
     /// Serves until a signal arrives or the node fails. A second signal ends the process at once.
     ///
     /// # Errors

@@ -16,6 +16,7 @@
 //! - `explain`: prints why a replica halted; `settings`: parses and prints the settings of machines;
 //!   `tls`: the options for certificates
 //! - `log_filter`: parses `--log`; `secrets`: keeps secrets out of error messages
+//! - `progress`: shows that a long step is still running
 
 mod apply;
 mod audit;
@@ -43,6 +44,7 @@ mod man;
 mod member;
 mod module;
 mod output;
+mod progress;
 mod query;
 mod recover;
 mod restore;
@@ -268,6 +270,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return refuse_arguments(&error, &arguments),
     };
     let Cli { global, command } = cli;
+    if global.json {
+        progress::disable_lines();
+    }
     match command.run(&global) {
         Ok(code) => code,
         Err(error) => fail(&global, &error),
@@ -321,8 +326,14 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 
 impl Command {
     fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
-        let serves =
-            matches!(self, Command::Serve(_) | Command::Dev(_) | Command::Soak(_) | Command::Restore(_));
+        let serves = matches!(
+            self,
+            Command::Serve(_)
+                | Command::Dev(_)
+                | Command::Soak(_)
+                | Command::Restore(_)
+                | Command::Module(module::Module::Dev(_))
+        );
         match self {
             Command::CompileModule(command) => return Ok(command.run()),
             Command::Completions(command) => return command.run(),
@@ -345,6 +356,7 @@ impl Command {
         }
         let default = match self {
             Command::Dev(_) => "info",
+            Command::Module(module::Module::Dev(_)) => module::DEV_LOG_FILTER,
             // Its nodes stop and restart constantly, so their warnings only repeat the faults that it
             // injects.
             Command::Soak(_) => "error",
@@ -353,7 +365,7 @@ impl Command {
         let _export = telemetry::start(global, default, None)?;
         match self {
             Command::Dev(command) => return command.run(global).await,
-            Command::Module(command) => command.run(global).await?,
+            Command::Module(command) => return command.run(global).await,
             Command::Machine(command) => command.run(global).await?,
             Command::Member(command) => command.run(global).await?,
             Command::CompleteNames(command) => return command.run().await,
@@ -500,6 +512,8 @@ mod tests {
         "statehouse dev --data-dir D",
         "statehouse module new tally --lang typescript --world resident",
         "statehouse module build tally --world stored",
+        "statehouse module dev",
+        "statehouse module dev tally --fresh --init -5 --watch a --watch b --no-checks",
         "statehouse module push FILE",
         "statehouse module list --json",
         "statehouse module run FILE --init -5",

@@ -2,6 +2,7 @@
 //!
 //! Only a section of the outermost component counts, so the parts of a composed component may have their own.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use super::Interface;
@@ -34,14 +35,23 @@ pub(crate) fn read(component: &[u8]) -> Result<Option<Interface>, String> {
 
 /// Returns the component with `interface` instead of any that it has.
 pub(crate) fn write(component: &[u8], interface: &Interface) -> Vec<u8> {
-    let (mut written, mut copied) = (Vec::with_capacity(component.len()), 0);
-    for (range, _) in interface_sections(component) {
-        written.extend_from_slice(&component[copied..range.start]);
-        copied = range.end;
-    }
-    written.extend_from_slice(&component[copied..]);
+    let mut written = remove(component).into_owned();
     append(&mut written, interface.to_stored_wit().as_bytes());
     written
+}
+
+/// Returns the component without its interface.
+pub(crate) fn remove(component: &[u8]) -> Cow<'_, [u8]> {
+    let (mut kept, mut copied) = (Vec::new(), 0);
+    for (range, _) in interface_sections(component) {
+        kept.extend_from_slice(&component[copied..range.start]);
+        copied = range.end;
+    }
+    if copied == 0 {
+        return Cow::Borrowed(component);
+    }
+    kept.extend_from_slice(&component[copied..]);
+    Cow::Owned(kept)
 }
 
 /// Appends the section, without checking its content.

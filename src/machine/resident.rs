@@ -25,7 +25,7 @@ use super::outcome::{HostCode, Outcome, OutcomeAt};
 use super::view::{MemoryView, Table, View};
 use crate::error::Fault;
 use crate::id::{Digest, Index};
-use crate::machine::call::CallState;
+use crate::machine::call::{CallState, LogLine};
 use crate::machine::failed_inputs::FailedInputs;
 use crate::machine::plan::{Overrun, Plans};
 use crate::machine::verdicts::REPLAY_BUDGET_FACTOR;
@@ -418,6 +418,8 @@ fn replay(
 pub struct Reader {
     resident: Resident,
     at: Option<ReaderAt>,
+    /// The lines that the last query printed.
+    log_lines: Vec<LogLine>,
 }
 
 /// A reader's instance with its applied state.
@@ -432,7 +434,12 @@ struct ReaderAt {
 impl Reader {
     /// A reader whose instance is created when first needed.
     pub fn new(components: Box<dyn Components>) -> Reader {
-        Reader { resident: Resident::new(components), at: None }
+        Reader { resident: Resident::new(components), at: None, log_lines: Vec::new() }
+    }
+
+    /// Takes the lines that the last query printed.
+    pub(crate) fn take_log_lines(&mut self) -> Vec<LogLine> {
+        std::mem::take(&mut self.log_lines)
     }
 
     /// Drops the instance after a snapshot replaced the machine's state, which may have another history.
@@ -486,7 +493,8 @@ impl Reader {
         };
         let view = Arc::new(std::mem::take(&mut at.rows));
         let frame = CallState::for_query(view.clone(), seen, &at.head).with_user(user);
-        let (frame, ending) = at.instance.query(frame, seen, request);
+        let (mut frame, ending) = at.instance.query(frame, seen, request);
+        self.log_lines = frame.take_log_lines();
         drop(frame);
         let (head, was_full) = (at.head, at.instance.was_full());
         if matches!(ending, Ending::Answer(_) | Ending::Refused(_))

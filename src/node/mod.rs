@@ -15,6 +15,7 @@
 //!
 //! All may use the shared parts:
 //! - `rpc`: the requests between nodes; `divergence`: reports on replicas that differ
+//! - `development`: operations for `statehouse module dev`
 //! - `background`: low-priority threads; `request_tracker`: requests in flight; `metrics`; `disk`: full disks
 
 mod background;
@@ -22,6 +23,7 @@ mod backups;
 mod cluster;
 pub mod config;
 mod consistency;
+mod development;
 mod disk;
 mod divergence;
 mod health;

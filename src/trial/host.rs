@@ -239,10 +239,9 @@ impl Host {
             Behavior::Resident(pair) => {
                 let past = Past { journal: &self.journal, rows: &self.rows };
                 let request = (self.user.as_str(), request);
-                (
-                    pair.1.query_for(&past, self.head.index, self.now_ms, request).map_err(halted)?.1,
-                    Vec::new(),
-                )
+                let (_, ending) =
+                    pair.1.query_for(&past, self.head.index, self.now_ms, request).map_err(halted)?;
+                (ending, pair.1.take_log_lines())
             }
         })
     }

@@ -1,5 +1,6 @@
-//! Compiles modules, and converts core modules into components, in a separate process: at low priority, with
-//! limits on memory and time, because some small modules take minutes and gigabytes to compile.
+//! Compiles modules, and converts core modules into components, in a separate process with limits on memory
+//! and time, because some small modules take minutes and gigabytes to compile. The process has the priority
+//! of the calling thread.
 //!
 //! The parent writes the component to the child's standard input and reads the compiled code from its
 //! standard output. The component was validated before (`validate`). If the compiler crashes nevertheless,
@@ -7,6 +8,12 @@
 //!
 //! Must never return compiled code that the child did not complete, or an error that hides which limit ended
 //! it.
+//!
+//! # Layout
+//! - `local`: the compiler for commands on the developer's computer; `cache`: its code on disk
+
+mod cache;
+mod local;
 
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
@@ -17,6 +24,8 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit};
 use wit_component::ComponentEncoder;
 
+pub(crate) use self::cache::CodeCache;
+pub(crate) use self::local::LocalCompiler;
 use super::engine::{self, Codegen};
 
 /// The hidden subcommand that runs the compiler process.
@@ -52,7 +61,7 @@ impl CompileLimits {
 
 impl Default for CompileLimits {
     fn default() -> CompileLimits {
-        CompileLimits { memory_bytes_max: 3 << 30, seconds_max: 60 }
+        CompileLimits { memory_bytes_max: 3 << 30, seconds_max: 300 }
     }
 }
 
@@ -191,8 +200,8 @@ impl Parent<'_> {
             .spawn()
     }
 
-    /// Waits for the child, with a timeout. The kernel limits the child's processor time. Because of its low
-    /// priority, the elapsed time may be several times as long on a busy computer.
+    /// Waits for the child, with a timeout. The kernel limits the child's processor time. The elapsed
+    /// time may be several times as long on a busy computer.
     fn wait(&self, child: &mut Child) -> Result<ExitStatus, CompileError> {
         const WALL_FACTOR: u64 = 5;
         let looks_max = self.limits.seconds_max * WALL_FACTOR * 1_000 / LOOK_INTERVAL.as_millis() as u64;
@@ -289,7 +298,7 @@ fn limit_self(limits: CompileLimits) -> Result<(), String> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
         .map_err(|e| format!("cannot tie this process to the node: {e}"))?;
-    rustix::process::nice(19).map(drop).map_err(|e| format!("cannot lower the priority of this process: {e}"))
+    Ok(())
 }
 
 fn convert_stdin(task: Task) -> Result<(), String> {

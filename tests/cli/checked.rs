@@ -151,7 +151,7 @@ fn a_deterministic_machine_has_a_certificate() {
     ] {
         assert!(done.ok().contains(part), "{part:?} is not in {}", done.ok());
     }
-    assert_eq!(done.stderr, "", "there is nothing to warn of");
+    assert!(!done.stderr.contains("warning"), "there is nothing to warn of: {done:?}");
 
     let exactly = check("counter", &["--argument", "40", "--json"], "1\n2\nmany\n").json();
     assert_eq!((&exactly["deterministic"], &exactly["world"]), (&json!(true), &json!("resident")));

@@ -3,6 +3,7 @@
 mod audited;
 #[path = "../../src/tls/testing.rs"]
 mod authorities;
+mod cached;
 mod called;
 #[path = "../etcd/calls.rs"]
 #[expect(dead_code, reason = "the comparison with etcd uses the rest of it")]

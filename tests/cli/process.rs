@@ -24,6 +24,7 @@ pub fn program() -> Command {
         command.env_remove(format!("STATEHOUSE_{name}"));
     }
     command.env("NO_COLOR", "1");
+    command.env("STATEHOUSE_CACHE_DIR", concat!(env!("CARGO_TARGET_TMPDIR"), "/cache"));
     command
 }
 

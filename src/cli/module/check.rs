@@ -10,16 +10,19 @@ use serde_json::{Value, json};
 
 use super::super::input::text;
 use super::super::{AlreadyPrinted, Global, Usage, output, payload, typed};
-use super::run::compiler;
+use super::compiler;
+use crate::cli::progress::{self, Progress};
 use crate::interface::{FunctionKind, Interface, Sampler};
 use crate::trial::Inspected;
+use crate::trial::check::certificate::certify_compiled;
 use crate::trial::check::generate::{Rng, make_typed};
-use crate::trial::check::{Certificate, Comparison, Spread, Tally, TestAction, certify, generate};
-use crate::wasm::describe;
+use crate::trial::check::{Certificate, Comparison, Spread, Tally, TestAction, generate};
+use crate::wasm::compile::LocalCompiler;
 use crate::wasm::validate::Rejected;
+use crate::wasm::{Codegen, describe};
 
 /// Default number of generated commands, if no file of commands is given.
-const COUNT_DEFAULT: usize = 1_000;
+pub(super) const COUNT_DEFAULT: usize = 1_000;
 
 /// Maximum number of generated commands. Their results are kept in memory.
 const COUNT_MAX: u64 = 100_000;
@@ -59,6 +62,9 @@ pub struct Check {
     /// Number of commands to generate [default: 1000, or 0 with --commands]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=COUNT_MAX))]
     count: Option<u64>,
+    /// For `module dev`: compile in the least time, and print only findings
+    #[arg(long, hide = true)]
+    quick: bool,
 }
 
 /// The inputs of a check, and their origin.
@@ -74,19 +80,26 @@ struct Inputs {
 impl Check {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let configuration = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
-        let compiler = compiler()?;
-        let (inspected, rejected) = Inspected::look(&super::file::read(&self.file)?, &compiler)?;
+        if self.quick {
+            progress::disable_lines();
+        }
+        let compiler = compiler::cached()?;
+        let (inspected, rejected) = Inspected::look(&super::file::read(&self.file)?, compiler.compiler())?;
         if !rejected.is_empty() {
             return refuse(global, &inspected, &rejected);
         }
         let interface = inspected.interface()?;
         let configuration = self.configuration(interface.as_ref(), configuration)?;
         let inputs = self.inputs(&inspected, interface.as_ref())?;
-        let waiting = super::waiting("compiling it twice, and running the commands")?;
-        let certificate = certify(&inspected, &compiler, configuration, &inputs.deeds, self.seed);
-        waiting.finish_and_clear();
-        let certificate = certificate?;
-        if global.json {
+        let optimised = self.compile(&compiler, &inspected, Codegen::Optimised)?;
+        let plain = self.compile(&compiler, &inspected, Codegen::Plain)?;
+        let progress = Progress::start("running the commands");
+        let certificate =
+            certify_compiled(&inspected, (&optimised, &plain), configuration, &inputs.deeds, self.seed)?;
+        drop(progress);
+        if self.quick {
+            show_findings(&certificate)?;
+        } else if global.json {
             let told = component_json(&inspected, &[])?;
             output::json(&certificate_json(told, &inputs, &certificate))?;
         } else {
@@ -94,6 +107,23 @@ impl Check {
             show_certificate(&inputs, &certificate)?;
         }
         if certificate.holds() { Ok(()) } else { Err(AlreadyPrinted.into()) }
+    }
+
+    fn compile(
+        &self,
+        compiler: &LocalCompiler,
+        inspected: &Inspected,
+        codegen: Codegen,
+    ) -> anyhow::Result<Vec<u8>> {
+        let _progress = Progress::start(match codegen {
+            Codegen::Optimised => "compiling the component",
+            _ => "compiling the component without optimisation",
+        });
+        let code = match self.quick {
+            true => compiler.compile_quickly(&inspected.component, codegen),
+            false => compiler.compile(&inspected.component, codegen),
+        };
+        Ok(code.map_err(compiler::not_compiled)?)
     }
 
     /// Checks the configuration of a typed machine, or generates one if it is needed and was not given.
@@ -262,6 +292,22 @@ fn show_certificate(inputs: &Inputs, certificate: &Certificate) -> anyhow::Resul
         true => "deterministic: no difference was found",
         false => "NOT deterministic",
     })?;
+    Ok(())
+}
+
+/// Prints the first difference, the first trap and the warnings, and nothing if there are none.
+fn show_findings(certificate: &Certificate) -> anyhow::Result<()> {
+    if let Some(comparison) =
+        certificate.comparisons.iter().find(|comparison| comparison.difference.is_some())
+    {
+        show_comparison(comparison)?;
+    }
+    if let Some(trap) = &certificate.first_trap {
+        output::line(format_args!("trapped   {trap}"))?;
+    }
+    for warning in warnings(&certificate.tally) {
+        output::line(format_args!("warning: {warning}"))?;
+    }
     Ok(())
 }
 

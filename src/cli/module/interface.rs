@@ -6,6 +6,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use serde_json::json;
 
+use super::compiler;
 use super::project::{self, Project};
 use crate::cli::input::text;
 use crate::cli::{Global, Usage, output};
@@ -13,8 +14,9 @@ use crate::id::Digest;
 use crate::interface::{DESCRIBE_QUERY, Interface, section};
 use crate::machine::guest::{Ending, World};
 use crate::trial::{Host, Inspected, START_MS, engine};
+use crate::wasm::Codegen;
+use crate::wasm::compile::LocalCompiler;
 use crate::wasm::validate::{Limits, inspect};
-use crate::wasm::{Codegen, Compiler};
 
 /// The file with a project's interface, if that is written by hand.
 const FILE: &str = "interface.wit";
@@ -42,7 +44,7 @@ impl Embed {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let interface = read_interface(&self.interface)?;
         let bytes = super::file::read(&self.file)?;
-        let inspected = inspect(&bytes, &Limits::default(), &super::run::compiler()?)
+        let inspected = inspect(&bytes, &Limits::default(), &compiler::uncached()?)
             .with_context(|| format!("nodes would reject {}", self.file.display()))?;
         let component = section::write(&inspected.component, &interface);
         let file = self.out.unwrap_or(self.file);
@@ -78,13 +80,11 @@ pub fn supplied(directory: &Path, project: &Project) -> anyhow::Result<Option<In
 }
 
 /// Runs a component in memory and asks it for its interface.
-pub fn ask(component: &[u8]) -> anyhow::Result<Interface> {
-    let waiting = super::waiting("compiling the component to ask for its interface")?;
-    // Plain code takes the least time to compile.
-    let inspected = Inspected::of(component, &Compiler::InProcess)?;
-    let module = inspected.load(&engine(Codegen::Plain)?, &Compiler::InProcess);
-    waiting.finish_and_clear();
-    let mut host = Host::of_module(&module?, inspected.digest, START_MS);
+pub fn ask(inspected: &Inspected, compiler: &LocalCompiler) -> anyhow::Result<Interface> {
+    // `module run` and `module dev` find this code in the cache.
+    let code = compiler::compile_quickly(compiler, &inspected.component)?;
+    let module = inspected.load_compiled(&engine(Codegen::Optimised)?, &code)?;
+    let mut host = Host::of_module(&module, inspected.digest, START_MS);
     // A resident machine has no instance to ask before it is created.
     if inspected.world == World::Resident {
         output::answer(&host.create("".into())?.last().outcome).context("the machine was not created")?;
@@ -124,6 +124,12 @@ fn parse_answer(answer: &[u8]) -> anyhow::Result<Interface> {
 mod tests {
     use super::*;
     use crate::cli::module::project::{Language, ProjectWorld};
+    use crate::wasm::Compiler;
+
+    fn ask(component: &[u8]) -> anyhow::Result<Interface> {
+        let inspected = Inspected::of(component, &Compiler::InProcess)?;
+        super::ask(&inspected, &LocalCompiler::new(Compiler::InProcess, None))
+    }
 
     #[test]
     fn a_project_supplies_its_interface_in_one_way() {

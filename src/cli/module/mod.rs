@@ -4,12 +4,16 @@
 //! - `new`: writes a project from `templates`; `build`: builds its component; `project`: reads its language
 //!   and world
 //! - `run`: runs a component in memory; `check`: tests whether it is deterministic
+//! - `dev`: runs a project on a local node, and upgrades it at each save
+//! - `compiler`: compiles for these commands, with the user's cache
 //! - `interface`: puts an interface into a component
 //! - `file`: reads and writes a module's file
 //! - here: uploads, lists and shows the modules of a cluster
 
 mod build;
 mod check;
+mod compiler;
+mod dev;
 mod file;
 mod interface;
 mod new;
@@ -25,8 +29,9 @@ use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
+pub(super) use self::dev::LOG_FILTER as DEV_LOG_FILTER;
 pub(super) use self::interface::read_interface;
-use super::{Global, output};
+use super::{ExitCode, Global, output};
 use crate::client::Client;
 use crate::id::Digest;
 use crate::node::types::ModuleInfo;
@@ -38,6 +43,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:\n  \
         statehouse module new notes --lang rust\n  \
+        statehouse module dev notes\n  \
         statehouse module build notes\n  \
         statehouse module check notes/notes.component.wasm\n  \
         statehouse module push notes.component.wasm\n  \
@@ -45,6 +51,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(200);
 pub enum Module {
     New(new::New),
     Build(build::Build),
+    Dev(Box<dev::Develop>),
     Embed(interface::Embed),
     Run(run::Run),
     Check(check::Check),
@@ -71,8 +78,9 @@ pub enum Module {
 }
 
 impl Module {
-    pub async fn run(self, global: &Global) -> anyhow::Result<()> {
+    pub async fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
         match self {
+            Module::Dev(command) => return command.run(global).await,
             Module::New(command) => command.run(global)?,
             Module::Build(command) => command.run(global)?,
             Module::Embed(command) => command.run(global)?,
@@ -89,7 +97,7 @@ impl Module {
             Module::Run(command) => command.run(global)?,
             Module::Check(command) => command.run(global)?,
         }
-        Ok(())
+        Ok(ExitCode::SUCCESS)
     }
 }
 
@@ -111,14 +119,6 @@ pub async fn push(client: &Client, file: &Path) -> anyhow::Result<ModuleInfo> {
     let pushed = client.push_module(&label, bytes, progress).await;
     bar.finish_and_clear();
     Ok(pushed?)
-}
-
-/// Shows a message with the elapsed time on a terminal: the runtimes of scripting languages take half a
-/// minute to compile.
-fn waiting(what: &'static str) -> anyhow::Result<ProgressBar> {
-    let bar = ProgressBar::new_spinner().with_style(waiting_style()?).with_message(what);
-    bar.enable_steady_tick(TICK_INTERVAL);
-    Ok(bar)
 }
 
 fn waiting_style() -> anyhow::Result<ProgressStyle> {

@@ -104,6 +104,18 @@ impl ModuleCache {
         upload.finish(Some(digest)).map(drop)
     }
 
+    /// Stores code that this program has compiled from a module.
+    pub fn put_compiled(&self, digest: Digest, code: &[u8]) -> Result<(), Error> {
+        Ok(self.files.store_artefact(digest, self.fingerprint(), code).map(drop)?)
+    }
+
+    /// Removes a module from memory and from the disk.
+    pub fn remove(&self, digest: Digest) -> Result<(), Error> {
+        self.loaded.lock().remove(&digest);
+        self.interfaces.remove(digest);
+        Ok(self.files.remove(digest)?)
+    }
+
     /// Stores an uploaded module: checks its digest, its structure and its world, makes it durable and
     /// compiles it. Blocks.
     pub fn take(&self, expected: Digest, bytes: Bytes) -> Result<StoredModule, Error> {

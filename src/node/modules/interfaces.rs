@@ -19,6 +19,13 @@ type InterfaceCell = OnceCell<Option<Arc<Interface>>>;
 #[derive(Default)]
 pub struct InterfaceCache(RwLock<HashMap<Digest, Arc<InterfaceCell>>>);
 
+impl InterfaceCache {
+    /// Forgets the interface of a module that was removed.
+    pub fn remove(&self, module: Digest) {
+        self.0.write().remove(&module);
+    }
+}
+
 /// Interfaces.
 impl Node {
     /// The interface of a machine; `None` if it has no types. Cheap after the first call for a module, also

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::replay_source::ReplaySource;
-use super::{ReadState, Replica};
+use super::{ReadState, Replica, query_log};
 use crate::catalog::MachineRecord;
 use crate::error::Error;
 use crate::id::{Digest, Index, LogTime, StateHash};
@@ -219,6 +219,11 @@ impl ResidentQueries {
         reader
     }
 
+    /// Drops the instance for queries, so that the next one starts from the last snapshot.
+    pub fn reset_reader(&self) {
+        self.reader.lock().forget();
+    }
+
     /// The index of the last snapshot; 0 without one.
     pub fn saved(&self) -> Index {
         Index(self.saved.load(Ordering::Acquire))
@@ -256,6 +261,7 @@ impl ResidentQueries {
             reader.forget();
             asked = ask(&mut reader);
         }
+        query_log::write(replica.group, reader.take_log_lines());
         let (read_state, hash, ending) = asked.map_err(halt_error)?;
         if hash != read_state.hash {
             return Err(differs("answer queries", read_state.index));

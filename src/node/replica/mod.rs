@@ -21,6 +21,7 @@ pub(in crate::node) mod leader_wait;
 pub(in crate::node) mod log_holds;
 pub(in crate::node) mod machine;
 pub(in crate::node) mod open;
+mod query_log;
 pub(in crate::node) mod raft_loop;
 pub(in crate::node) mod read_time;
 pub(in crate::node) mod recovery;

@@ -1,7 +1,7 @@
 //! Queries of stored machines: in parallel, on the published view.
 
 use super::machine::{answered, exhausted};
-use super::{ReadState, Replica};
+use super::{ReadState, Replica, query_log};
 use crate::error::Error;
 use crate::id::Digest;
 use crate::machine::call::CallState;
@@ -41,7 +41,9 @@ impl StoredQueries {
         let ending = match read_state.head.module {
             Some(module) if is_builtin_kv(module) => self.query_natively(&read_state, seen, request, budget),
             module => match module.and_then(|module| self.pools.present(module)) {
-                Some(pool) => pool.1.query(frame(&read_state, seen, user), seen, request, budget).1,
+                Some(pool) => {
+                    logged(replica, pool.1.query(frame(&read_state, seen, user), seen, request, budget))
+                }
                 None => return Ok(None),
             },
         };
@@ -66,7 +68,7 @@ impl StoredQueries {
         } else {
             let pool = self.pools.ready(module)?;
             let seen = seen(&read_state, replica, context);
-            pool.1.query_fresh(frame(&read_state, seen, user), seen, request, budget).1
+            logged(replica, pool.1.query_fresh(frame(&read_state, seen, user), seen, request, budget))
         };
         finished(&read_state, ending)?.ok_or_else(exhausted)
     }
@@ -89,6 +91,14 @@ fn seen(read_state: &ReadState, replica: &Replica, context: &NodeContext) -> Que
 
 fn frame(read_state: &ReadState, seen: QueryView, user: &str) -> CallState {
     CallState::for_query(read_state.view.clone(), seen, &read_state.head).with_user(user)
+}
+
+/// Logs the lines of a query, unless it ran out of budget: it may run again with a larger one.
+fn logged(replica: &Replica, (mut frame, ending): (CallState, Ending)) -> Ending {
+    if !matches!(ending, Ending::Exhausted(_)) {
+        query_log::write(replica.group, frame.take_log_lines());
+    }
+    ending
 }
 
 /// The response to a query; `None` if its budget was too small.

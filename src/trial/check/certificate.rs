@@ -145,6 +145,18 @@ pub fn certify(
     certify_in(&subjects, inspected, configuration, deeds, seed)
 }
 
+/// Runs [`certify`] with code that the caller has compiled: the optimised and the plain code, in this order.
+pub(crate) fn certify_compiled(
+    inspected: &Inspected,
+    (optimised, plain): (&[u8], &[u8]),
+    configuration: Bytes,
+    deeds: &[TestAction],
+    seed: u64,
+) -> Result<Certificate, Error> {
+    let subjects = Subjects::load_compiled(inspected, optimised, plain)?;
+    certify_in(&subjects, inspected, configuration, deeds, seed)
+}
+
 /// Runs [`certify`] in engines that the caller has prepared.
 pub(super) fn certify_in(
     subjects: &Subjects,
@@ -218,10 +230,14 @@ impl Subjects {
     pub fn load(inspected: &Inspected, compiler: &Compiler) -> Result<Subjects, Error> {
         let optimised = inspected.compile(Codegen::Optimised, compiler)?;
         let plain = inspected.compile(Codegen::Plain, compiler)?;
+        Subjects::load_compiled(inspected, &optimised, &plain)
+    }
+
+    fn load_compiled(inspected: &Inspected, optimised: &[u8], plain: &[u8]) -> Result<Subjects, Error> {
         Ok(Subjects {
-            first: inspected.load_compiled(&engine(Codegen::Optimised)?, &optimised)?.into(),
-            second: inspected.load_compiled(&engine(Codegen::Optimised)?, &optimised)?.into(),
-            plain: inspected.load_compiled(&engine(Codegen::Plain)?, &plain)?.into(),
+            first: inspected.load_compiled(&engine(Codegen::Optimised)?, optimised)?.into(),
+            second: inspected.load_compiled(&engine(Codegen::Optimised)?, optimised)?.into(),
+            plain: inspected.load_compiled(&engine(Codegen::Plain)?, plain)?.into(),
         })
     }
 }

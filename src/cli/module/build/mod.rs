@@ -13,6 +13,7 @@ mod origin;
 mod rust;
 mod toolchain;
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
@@ -20,10 +21,13 @@ use clap::Args;
 use serde_json::json;
 
 use self::origin::Import;
+use super::compiler;
 use super::project::{Project, ProjectWorld};
+use crate::cli::progress::Progress;
 use crate::cli::{Global, output};
 use crate::id::Digest;
 use crate::interface::{Interface, section};
+use crate::trial::Inspected;
 use crate::wasm::compile::Compiler;
 use crate::wasm::validate::{self, Limits, Rejected, inspect};
 
@@ -48,14 +52,22 @@ pub struct Build {
     /// World of the component [default: the project's]
     #[arg(long)]
     world: Option<ProjectWorld>,
+    /// Write the component to this file [default: NAME.component.wasm in the project]
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// For `module dev`: build in the least time, and leave the compiled code in the cache
+    #[arg(long, hide = true, requires = "out")]
+    quick: bool,
 }
 
 impl Build {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let mut project = Project::of(&self.directory)?;
         project.world = self.world.unwrap_or(project.world);
-        let (bytes, interface) = build(&self.directory, &project)?;
-        let file = self.directory.join(format!("{}.component.wasm", project.name));
+        let _lock = lock(&self.directory);
+        let (bytes, interface) = build(&self.directory, &project, self.quick)?;
+        let file =
+            self.out.unwrap_or_else(|| self.directory.join(format!("{}.component.wasm", project.name)));
         super::file::write(&file, &bytes)?;
         let digest = Digest::of(&bytes);
         if global.json {
@@ -82,29 +94,42 @@ impl Build {
     }
 }
 
+/// Waits for other builds of the project, such as that of `module dev`: they write the same intermediate
+/// files. `None` on a file system without locks.
+fn lock(directory: &Path) -> Option<File> {
+    let file = File::open(directory).ok()?;
+    let _progress = Progress::start("waiting for another build of the project");
+    file.lock().ok().map(|()| file)
+}
+
 /// Builds a project's component, adds its interface if it has one, and checks that nodes would accept it.
-fn build(directory: &Path, project: &Project) -> anyhow::Result<(Vec<u8>, Option<Interface>)> {
+fn build(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<(Vec<u8>, Option<Interface>)> {
     // The tools run in the project's folder, where a path relative to the current one would be wrong.
     let directory =
         directory.canonicalize().with_context(|| format!("cannot enter {}", directory.display()))?;
     let supplied = super::interface::supplied(&directory, project)?;
-    let mut bytes = match toolchain::run(&directory, project)? {
+    let bytes = match toolchain::run(&directory, project, quick)? {
         Built::Component(file) => read(&file)?,
         Built::Core(file) => {
             component::of(&read(&file)?, project, |import| origin::tell(import, &directory, project))?
         }
     };
-    check(&bytes, project, |import| origin::tell(import, &directory, project))?;
-    let interface = if project.typed { Some(super::interface::ask(&bytes)?) } else { supplied };
-    if let Some(interface) = &interface {
-        bytes = section::write(&bytes, interface);
-    }
+    let inspected = check(&bytes, project, |import| origin::tell(import, &directory, project))?;
+    let interface = if project.typed {
+        Some(super::interface::ask(&inspected, &compiler::cached()?)?)
+    } else {
+        if quick {
+            compiler::compile_quickly(&compiler::cached()?, &inspected.component)?;
+        }
+        supplied
+    };
+    let bytes = interface.map_or(bytes, |interface| section::write(&inspected.component, &interface));
     let interface = validate::interface(&bytes)?;
     Ok((bytes, interface))
 }
 
 /// Runs the checks of an upload, and compares the component's world with the project's.
-fn check(bytes: &[u8], project: &Project, origin: impl Fn(Import) -> String) -> anyhow::Result<()> {
+fn check(bytes: &[u8], project: &Project, origin: impl Fn(Import) -> String) -> anyhow::Result<Inspected> {
     let inspected = inspect(bytes, &Limits::default(), &Compiler::InProcess).map_err(|why| {
         let told = |why: &Rejected| match why {
             Rejected::Import { name, .. } => {
@@ -130,7 +155,14 @@ fn check(bytes: &[u8], project: &Project, origin: impl Fn(Import) -> String) -> 
             super::project::FILE
         );
     }
-    Ok(())
+    let validate::Inspected { component, world, imports, exports, .. } = inspected;
+    Ok(Inspected {
+        digest: Digest::of(&component),
+        component: component.into_owned(),
+        world,
+        imports,
+        exports,
+    })
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {

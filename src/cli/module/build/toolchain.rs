@@ -24,8 +24,8 @@ use crate::machine::guest::World;
 const SCRATCH: &str = "build";
 
 /// Builds the project in `directory`, which must be absolute.
-pub fn run(directory: &Path, project: &Project) -> anyhow::Result<Built> {
-    let tools = Tools { directory, world: project.world.into() };
+pub fn run(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<Built> {
+    let tools = Tools { directory, world: project.world.into(), quick };
     match project.language {
         Language::Rust => tools.rust(),
         Language::Go => tools.go(),
@@ -40,6 +40,8 @@ pub fn run(directory: &Path, project: &Project) -> anyhow::Result<Built> {
 struct Tools<'a> {
     directory: &'a Path,
     world: World,
+    /// Whether the build is for `module dev`, where its time matters more than the component's size.
+    quick: bool,
 }
 
 impl Tools<'_> {

@@ -22,11 +22,11 @@ use clap::Args;
 
 use super::super::input::text;
 use super::super::{Global, Usage, output, payload, typed};
+use super::compiler;
 use crate::interface::Interface;
 use crate::trial::script::{Ending, Line, Said};
 use crate::trial::{Host, Inspected, START_MS, Snapshot, engine};
-use crate::wasm::compile::CompileLimits;
-use crate::wasm::{Codegen, Compiler};
+use crate::wasm::Codegen;
 
 const HELP: &str = "\
 Commands, at the prompt or on standard input:
@@ -67,26 +67,17 @@ pub struct Run {
     argument: Option<OsString>,
 }
 
-/// The compiler of a node: this program, in a separate process with limits. These commands read no settings,
-/// so they allow as much as any node can: a JavaScript guest exceeds the default time on a slow computer.
-pub fn compiler() -> anyhow::Result<Compiler> {
-    let program =
-        std::env::current_exe().context("cannot find this program's file, which compiles modules")?;
-    Ok(Compiler::Process { program, limits: CompileLimits::HIGHEST })
-}
-
 impl Run {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let configuration = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
-        let compiler = compiler()?;
-        let inspected = Inspected::of(&super::file::read(&self.file)?, &compiler)?;
+        let compiler = compiler::cached()?;
+        let inspected = Inspected::of(&super::file::read(&self.file)?, compiler.compiler())?;
         let interface = inspected.interface()?;
         let init = interface.as_ref().and_then(|interface| interface.init.as_ref());
         let configuration = typed::hook_input(init, "--init", configuration)?;
-        let waiting = super::waiting("compiling")?;
-        let module = inspected.load(&engine(Codegen::Optimised)?, &compiler);
-        waiting.finish_and_clear();
-        let module = module?;
+        let code = compiler::compile_quickly(&compiler, &inspected.component)?;
+        let module = inspected.load_compiled(&engine(Codegen::Optimised)?, &code)?;
+        drop(code);
         let mut session = Prompt::begin(Host::of_module(&module, inspected.digest, START_MS), global.json);
         session.interface = interface.map(Rc::new);
         session.create(configuration)?;

@@ -1,0 +1,203 @@
+//! `statehouse module dev`: runs a project's machine on a local node, and upgrades it at each save.
+//!
+//! The node runs in this process. Builds and checks are child processes, so that a save can cancel them.
+//!
+//! Promises: the machine keeps its state and its last working version whatever a build does; the last save is
+//! always built; no child process outlives a stop.
+//!
+//! # Layout
+//! - `session`: the loop; `sources`: watches the files; `job`: runs child processes
+//! - `machine`: creates and upgrades the machine; `checks`: the checks after an upgrade
+//! - `workspace`: the command's directory in the project; `report`: its output
+
+mod checks;
+mod job;
+mod machine;
+mod report;
+mod session;
+mod sources;
+mod workspace;
+
+use std::ffi::OsString;
+use std::io::IsTerminal;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use clap::Args;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::checks::Checks;
+use self::job::Launcher;
+use self::machine::DevMachine;
+use self::report::Reporter;
+use self::session::DevSession;
+use self::sources::Sources;
+use self::workspace::Workspace;
+use super::compiler;
+use super::project::Project;
+use crate::address::host_and_port;
+use crate::api::Server;
+use crate::catalog;
+use crate::cli::lifecycle::{self, Service};
+use crate::cli::serve::HttpAccess;
+use crate::cli::signals::Signals;
+use crate::cli::{ExitCode, Global, Usage, payload};
+use crate::client::Client;
+use crate::config::{CLIENT_ADDRESS, ConfigFile, Listen};
+use crate::wasm::compile::CompileLimits;
+
+/// The default filter of the log: the node's warnings, and every line that the machine prints.
+pub const LOG_FILTER: &str =
+    "warn,statehouse::node::replica::applier[{offset}]=debug,statehouse::node::replica::query_log=debug";
+
+/// The project's script for `module run`.
+const SCENARIO: &str = "scenario.txt";
+
+/// Run a project's machine on a local node, and rebuild and upgrade it at each save
+#[derive(Debug, Args)]
+#[command(after_help = "The machine keeps its state, also until the next start, in .statehouse/dev in the \
+        project. After a failed build or a refused upgrade, the previous version keeps running. After each \
+        upgrade, the project's scenario.txt and `module check` run in the background.\n\n\
+        Events go to standard output, and the machine's log to standard error.\n\n\
+        Examples:\n  \
+        statehouse module dev\n  \
+        statehouse module dev seats --fresh --init seats=600\n  \
+        statehouse module dev bank --watch shared --client 127.0.0.1:0 --http 127.0.0.1:0")]
+pub struct Develop {
+    /// The project's folder
+    #[arg(default_value = ".")]
+    directory: PathBuf,
+    /// Name of the machine [default: the project's]
+    #[arg(long)]
+    name: Option<String>,
+    /// Delete the state of earlier runs, and create the machine anew
+    #[arg(long)]
+    fresh: bool,
+    /// The configuration that the machine is created with, also in the checks; as for `machine create`
+    #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
+    init: Option<OsString>,
+    /// The argument of each upgrade; as for `machine upgrade`
+    #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
+    argument: Option<OsString>,
+    /// Also watch this file or folder, such as a library outside the project; may be given several times
+    #[arg(long, value_name = "PATH")]
+    watch: Vec<PathBuf>,
+    /// Examples of commands for the determinism check; as for `module check`
+    #[arg(long, value_name = "FILE", conflicts_with = "no_checks")]
+    commands: Option<PathBuf>,
+    /// Run neither the scenario nor the determinism check
+    #[arg(long)]
+    no_checks: bool,
+    /// Address for clients
+    #[arg(long, value_name = "HOST:PORT", default_value = CLIENT_ADDRESS, value_parser = host_and_port)]
+    client: String,
+    /// Address for the HTTP API and the console
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7072", value_parser = host_and_port)]
+    http: String,
+    #[command(flatten)]
+    http_access: HttpAccess,
+}
+
+impl Develop {
+    pub async fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
+        let name = self.machine_name()?;
+        let init = payload::read(self.init.as_deref().unwrap_or_default(), false)?;
+        let argument = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
+        let project = self.directory.canonicalize()?;
+        let sources = Sources::watch([vec![project.clone()], self.other_sources()?].concat())?;
+        let (compiler, launcher) = (compiler::cached()?, Launcher::new()?);
+        let workspace = Workspace::open(&project)?;
+
+        let mut signals = Signals::catch()?;
+        let service = self.start_node(&workspace).await?;
+        let reporter = Reporter { json: global.json, machine: name, addresses: service.addresses.clone() };
+        let machine =
+            DevMachine { node: service.node.clone(), reporter, compiler, init, argument, events: None };
+        let checks = Checks { scenario: project.join(SCENARIO), commands: self.commands };
+        let checks = (!self.no_checks).then_some(checks);
+        let workspace = &workspace;
+        let develop = async move {
+            let (is_resumed, file) = (machine.module().is_some(), workspace.init());
+            // The checks of a machine from an earlier run keep the value that it was created with.
+            if self.init.is_some() || !is_resumed || !file.exists() {
+                std::fs::write(&file, &machine.init).with_context(|| {
+                    format!(
+                        "cannot write \
+                    {}",
+                        file.display()
+                    )
+                })?;
+            }
+            machine.reporter.ready(&workspace.data(), is_resumed)?;
+            let has_shown_examples = false;
+            DevSession { project, workspace, sources, launcher, machine, checks, has_shown_examples }
+                .run()
+                .await
+        };
+        let ended = tokio::select! {
+            Err(why) = develop => Some(Err(why)),
+            hung_up = hangup() => Some(hung_up),
+            _ = signals.next() => None,
+            _ = service.node.failed() => None,
+        };
+        // The service has received the same signal or fault.
+        let Some(ended) = ended else { return service.until_end().await };
+        service.stop().await;
+        ended.map(|()| ExitCode::SUCCESS)
+    }
+
+    fn machine_name(&self) -> anyhow::Result<String> {
+        let project = Project::of(&self.directory)?;
+        let name = self.name.clone().unwrap_or(project.name);
+        catalog::check_name(&name).map_err(|why| Usage(format!("{why}; set another name with --name")))?;
+        Ok(name)
+    }
+
+    /// The watched paths besides the project.
+    fn other_sources(&self) -> Result<Vec<PathBuf>, Usage> {
+        let resolve = |path: &PathBuf| {
+            path.canonicalize().map_err(|why| Usage(format!("cannot watch {}: {why}", path.display())))
+        };
+        self.watch.iter().chain(&self.commands).map(resolve).collect()
+    }
+
+    async fn start_node(&self, workspace: &Workspace) -> anyhow::Result<Service> {
+        let listen = Listen {
+            client: self.client.clone(),
+            peer: None,
+            http: Some(self.http.clone()),
+            advertise: None,
+            etcd: None,
+            etcd_advertise: Vec::new(),
+            tls: None,
+        };
+        let server = Server::bind(&listen).await.map_err(|why| {
+            anyhow::anyhow!(
+                "{why} with --client or --http (port 0 picks a free one), or stop the other \
+                program"
+            )
+        })?;
+        let HttpAccess { http_origins, http_public, http_hosts } = &self.http_access;
+        let server = server.with_http_access(http_origins, http_hosts, *http_public)?;
+        // Only now, so that a mistake in the arguments does not cost the state.
+        if self.fresh {
+            workspace.delete_data()?;
+        }
+        let file = ConfigFile { bootstrap: Some(true), ..ConfigFile::default() };
+        let mut config = lifecycle::node_config(&file, workspace.data(), &listen, |addresses| {
+            Ok(Client::new(addresses)?)
+        })?;
+        config.compile_seconds_max = CompileLimits::HIGHEST.seconds_max;
+        config.disk_reserve_bytes = 0;
+        lifecycle::start(config, server, &listen, file.limits, None).await
+    }
+}
+
+/// Waits until the terminal is closed. Without a terminal, as under `nohup`, SIGHUP keeps its usual effect.
+async fn hangup() -> anyhow::Result<()> {
+    if !std::io::stderr().is_terminal() {
+        return std::future::pending().await;
+    }
+    signal(SignalKind::hangup()).context("cannot catch signals")?.recv().await;
+    Ok(())
+}
