@@ -27,6 +27,10 @@ use statehouse::node::types::Consistency;
 use statehouse::trial::{Host, Inspected, START_MS, engine};
 use statehouse::wasm::{Codegen, Compiler};
 
+/// The node's allocator, so that measurements in memory pay what a node pays.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 const LANGUAGES: [&str; 7] = ["rust", "c", "zig", "go", "js", "ts", "python"];
 /// The number of inputs in a batch.
 const BATCH: usize = 100;
