@@ -1,4 +1,4 @@
-//! Idempotency keys in real processes: a command is applied once through failover, restart and restore.
+//! Idempotency keys in real processes: a command is applied once, also through failover, reseed and restore.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ async fn add_ones(client: Client, count: u64) -> Vec<Outcome> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_is_applied_once_through_a_killed_leader_a_restart_and_a_restore() {
+async fn a_command_is_applied_once_through_a_killed_leader_a_restart_a_reseed_and_a_restore() {
     const COUNT: u64 = 400;
     let mut three = ThreeNodes::start();
     three
@@ -67,6 +67,15 @@ async fn a_command_is_applied_once_through_a_killed_leader_a_restart_and_a_resto
     three.restart(0);
     lead(three.node(1), "sum", "n0");
     check(three.node(0));
+    // This leader then has only the keys that it received in a snapshot.
+    for machine in ["sum", "kv"] {
+        wait_for_replicas(three.node(0), machine);
+        lead(three.node(0), machine, "n0");
+        three.node(0).run(["machine", "reseed", machine, "--node", "n1", "--timeout", "120"]).ok();
+        wait_for_replicas(three.node(0), machine);
+        lead(three.node(0), machine, "n1");
+    }
+    check(three.node(1));
     assert_eq!(add_ones(client, COUNT).await, answers);
     wait_for_replicas(three.node(0), "sum");
 
