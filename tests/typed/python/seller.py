@@ -2,15 +2,21 @@
 
 import itertools
 import json
+import os
 import random
+import ssl
 import sys
 
 from seats import Seats, Sold, Taken
 
 addresses, machine, customer = sys.argv[1:4]
 count = int(sys.argv[4])
+authority = os.environ.get("SELLER_CA")
+tls = ssl.create_default_context(cafile=authority) if authority else None
+user, password = os.environ.get("SELLER_USER"), os.environ.get("SELLER_PASSWORD")
+hall = Seats(addresses, machine, tls=tls, user=user, password=password)
 
-with Seats(addresses, machine) as hall, hall.watch(from_revision=1) as watch:
+with hall, hall.watch(from_revision=1) as watch:
     print("ready", flush=True)
     sys.stdin.readline()
     for seat in random.Random(customer).sample(range(1, count + 1), count):

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use seats_client::statehouse::Client;
 use seats_client::statehouse::id::Revision;
+use seats_client::statehouse::tls::TlsFiles;
 use seats_client::{CallError, Event, Failure, SeatsClient};
 
 #[tokio::main(worker_threads = 1)]
@@ -14,7 +15,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: seller ADDRESSES MACHINE CUSTOMER SEATS".into());
     };
     let count: u32 = count.parse()?;
-    let hall = SeatsClient::for_machine(Client::new(addresses.split(','))?, machine);
+    let authorities = std::env::var_os("SELLER_CA").into_iter().map(Into::into).collect();
+    let mut client = Client::secure(addresses.split(','), TlsFiles { authorities, ..TlsFiles::default() })?;
+    if let Ok(user) = std::env::var("SELLER_USER") {
+        client = client.with_password(&user, &std::env::var("SELLER_PASSWORD")?);
+    }
+    let hall = SeatsClient::for_machine(client, machine);
     let mut watch = hall.watch().from(Revision(1)).await?;
     let sales = tokio::spawn(async move {
         let mut sales = Vec::new();

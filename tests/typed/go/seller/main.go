@@ -7,6 +7,8 @@ import (
 	"bufio"
 	"context"
 	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,7 +28,13 @@ func main() {
 	}
 	ctx, customer := context.Background(), os.Args[3]
 	count := must(strconv.Atoi(os.Args[4]))
-	hall := must(seats.New(client.Config{Addresses: strings.Split(os.Args[1], ","), Machine: os.Args[2]}))
+	config := client.Config{Addresses: strings.Split(os.Args[1], ","), Machine: os.Args[2]}
+	config.User, config.Password = os.Getenv("SELLER_USER"), os.Getenv("SELLER_PASSWORD")
+	if authority := os.Getenv("SELLER_CA"); authority != "" {
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+		config.TLS.RootCAs.AppendCertsFromPEM(must(os.ReadFile(authority)))
+	}
+	hall := must(seats.New(config))
 	defer hall.Close()
 
 	watcher := must(hall.Watch(ctx, client.WatchOptions{From: 1}))

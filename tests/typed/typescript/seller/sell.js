@@ -5,10 +5,12 @@ import { Failure, SeatsClient } from "./client/seats.mjs";
 /**
  * @param {string[]} args ADDRESSES MACHINE CUSTOMER SEATS
  * @param {{print(line: string): unknown, readLine(): Promise<unknown>}} io
+ * @param {Partial<ConstructorParameters<typeof SeatsClient>[0]>} options
  */
-export async function sell([addresses = "", machine, customer = "", count], { print, readLine }) {
+export async function sell([addresses = "", machine, customer = "", count], io, options = {}) {
+  const { print, readLine } = io;
   const seats = Number(count);
-  const client = new SeatsClient({ addresses, machine, timeoutMs: 60_000 });
+  const client = new SeatsClient({ addresses, machine, timeoutMs: 60_000, ...options });
   const events = await client.watch({ from: 1n });
 
   async function buyAll() {
