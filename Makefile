@@ -74,6 +74,13 @@ test-typed: prepare ## test the libraries and clients of typed machines in four 
 	STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" STATEHOUSE_ARTIFACTS="$$CARGO_TARGET_DIR/artifacts.json" \
 		tests/typed/run $(ARGS)
 
+.PHONY: test-sqlite
+test-sqlite: prepare ## build guests/sqlite, compare it with a native SQLite, and test it on three nodes (ARGS='-k files' selects)
+	@.ci/prepare lint
+	tests/guests/install rust c go js
+	$(TESTED_BUILD)
+	STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" tests/sqlite/run $(ARGS)
+
 .PHONY: test-crate
 test-crate: prepare ## package the crate, build the package in an empty folder, and run the demo with it
 	.ci/crate

@@ -1,8 +1,9 @@
 #!/bin/sh
 # Builds the Rust guests: core modules by cargo, components by the tool in componentize/.
 #
-#   guests/build.sh           builds all, and writes NAME/NAME.component.wasm beside each source
+#   guests/build.sh           builds all but sqlite, and writes NAME/NAME.component.wasm beside each source
 #   guests/build.sh kv        builds one
+#   guests/build.sh sqlite    also compiles SQLite with Zig, which takes minutes the first time
 #   guests/build.sh bad       builds those in bad/, which `module check` is to catch
 #   guests/build.sh DIRECTORY builds a crate of your own into its target/, ready to be uploaded
 #   guests/build.sh --prepare only sees to the compiler
@@ -34,7 +35,7 @@ for argument in "$@"; do
     case $argument in
         --check) check=yes ;;
         --prepare) prepare=yes ;;
-        kv | counter | notes | limiter | queue | orders | bank | plain-bank) guests=$argument bad='' bad_of_wasi='' ;;
+        kv | counter | notes | limiter | queue | orders | bank | plain-bank | sqlite) guests=$argument bad='' bad_of_wasi='' ;;
         bad) guests='' ;;
         */*)
             own=$(cd "$called_in" && cd "$argument" && pwd) || exit 2
@@ -127,6 +128,10 @@ build() {
     compile statehouse-bad- "$bad" --target "$target" $build_std
     compile statehouse-bad- "$bad_of_wasi" --target "$wasi"
     unset CARGO_ENCODED_RUSTFLAGS
+    if [ "$guests" = sqlite ]; then
+        built=$CARGO_TARGET_DIR/$target/release
+        sqlite/link.sh "$built/libstatehouse_sqlite.a" "$built/statehouse_sqlite.wasm"
+    fi
     for guest in $guests; do
         interface=$guest/interface.wit
         [ -f "$interface" ] || interface=

@@ -1,0 +1,255 @@
+//! Prepares statements, binds their parameters, and collects their rows within the limit on answers.
+
+use rusqlite::Batch;
+use rusqlite::fallible_iterator::FallibleIterator;
+use statehouse_guest::typed::Type;
+
+use crate::changes;
+use crate::failure::{Failure, FailureKind};
+use crate::policy::Findings;
+use crate::session::Session;
+use crate::value::{self, NamedValues, Value, Values};
+
+/// The contract's limit on an answer, less the frame of one outcome and the brackets of a list.
+pub const ANSWER_BYTES_MAX: usize = (4 << 20) - OUTCOME_BYTES_MAX - 2;
+/// The most JSON that an outcome needs beside its columns and rows.
+const OUTCOME_BYTES_MAX: usize = 104;
+
+/// SQL with its parameters.
+#[derive(Type)]
+pub struct Statement {
+    pub sql: String,
+    /// Values for the parameters that `named` leaves open, in order.
+    params: Option<Values>,
+    /// Values by name, with or without the `:`, `@` or `$`.
+    named: Option<NamedValues>,
+}
+
+/// The result of a query.
+#[derive(Type)]
+pub struct Rows {
+    pub columns: Vec<String>,
+    pub rows: Vec<Values>,
+}
+
+/// The result of a command's statement.
+#[derive(Default, Type)]
+pub struct Outcome {
+    columns: Vec<String>,
+    /// The rows of a SELECT or a RETURNING clause.
+    rows: Vec<Values>,
+    /// The number of rows inserted, updated or deleted, without those of triggers and foreign keys.
+    changes: u64,
+    /// The rowid of the command's latest insert so far, or 0.
+    last_insert_rowid: i64,
+}
+
+impl From<Outcome> for Rows {
+    fn from(outcome: Outcome) -> Rows {
+        Rows { columns: outcome.columns, rows: outcome.rows }
+    }
+}
+
+impl Statement {
+    pub fn parameters(&self) -> Parameters<'_> {
+        Parameters::new(&self.params, &self.named)
+    }
+}
+
+/// The values for a statement's parameters.
+#[derive(Clone, Copy)]
+pub struct Parameters<'a> {
+    positional: &'a [Option<Value>],
+    named: Option<&'a NamedValues>,
+}
+
+impl<'a> Parameters<'a> {
+    pub fn new(positional: &'a Option<Values>, named: &'a Option<NamedValues>) -> Parameters<'a> {
+        let named = named.as_ref().filter(|named| !named.is_empty());
+        Parameters { positional: positional.as_deref().unwrap_or_default(), named }
+    }
+
+    pub fn positional(values: &'a Values) -> Parameters<'a> {
+        Parameters { positional: values, named: None }
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.positional.is_empty() && self.named.is_none()
+    }
+
+    /// Binds all parameters. Each must get a value, and each value must be used.
+    fn bind(self, statement: &mut rusqlite::Statement) -> Result<(), Failure> {
+        let mismatch = |message| Err(Failure::new(FailureKind::Parameters, message));
+        let (count, mut positional) = (statement.parameter_count(), self.positional.iter());
+        let mut used = Vec::new();
+        for index in 1..=count {
+            let by_name = self.named.and_then(|named| {
+                let name = statement.parameter_name(index)?;
+                named.get_key_value(name).or_else(|| named.get_key_value(&name[1..]))
+            });
+            used.extend(by_name.map(|(name, _)| name));
+            let Some(value) = by_name.map(|(_, value)| value).or_else(|| positional.next()) else {
+                let name = statement.parameter_name(index).unwrap_or("?");
+                return mismatch(format!("parameter {index} of {count} ({name}) has no value"));
+            };
+            statement.raw_bind_parameter(index, value::to_sqlite(value))?;
+        }
+        used.sort_unstable();
+        let mut names = self.named.into_iter().flat_map(NamedValues::keys);
+        if let Some(name) = names.find(|name| used.binary_search(name).is_err()) {
+            return mismatch(format!("the statement has no parameter for the name {name:?}"));
+        } else if positional.len() > 0 {
+            let (given, taken) = (self.positional.len(), self.positional.len() - positional.len());
+            return mismatch(format!("too many positional values: {given} given, {taken} expected"));
+        }
+        Ok(())
+    }
+}
+
+fn without_last_semicolon(sql: &str) -> &str {
+    sql.trim_ascii_end().trim_end_matches(';')
+}
+
+pub fn is_vacuum(sql: &str) -> bool {
+    without_last_semicolon(sql).trim_ascii().eq_ignore_ascii_case("vacuum")
+}
+
+pub fn answer_too_large() -> Failure {
+    Failure::new(
+        FailureKind::TooLarge,
+        "the answer exceeds 4 MiB of JSON: read the rows in pages (WHERE id > ? ORDER BY id LIMIT 1000), and \
+         large values in parts with substr()",
+    )
+}
+
+impl Session {
+    /// Runs the statements in `sql`.
+    pub fn run(&self, sql: &str, parameters: Parameters) -> Result<Outcome, Failure> {
+        let mut outcome = Outcome::default();
+        self.use_answer_room(OUTCOME_BYTES_MAX)?;
+        self.run_again(sql, parameters, &mut outcome)?;
+        Ok(outcome)
+    }
+
+    /// Runs the statements in `sql`, and adds their result to an earlier one.
+    pub fn run_again(&self, sql: &str, parameters: Parameters, total: &mut Outcome) -> Result<(), Failure> {
+        if sql.contains('\0') {
+            let remedy = "the SQL contains a NUL character: send it as UTF-8, and such values as parameters";
+            return Err(Failure::new(FailureKind::Sql, remedy));
+        }
+        Findings::take();
+        let single = without_last_semicolon(sql);
+        let result = if single.contains(';') {
+            self.run_script(sql, parameters, total)
+        } else {
+            self.run_single(single, parameters, total)
+        };
+        result.map_err(|failure| match Findings::take().denial {
+            Some(reason) => Failure::new(FailureKind::NotAllowed, reason),
+            None if failure.message == "cannot VACUUM from within a transaction" => {
+                Failure::new(FailureKind::NotAllowed, "send the word VACUUM alone, with `execute`")
+            }
+            None => failure,
+        })
+    }
+
+    fn run_single(&self, sql: &str, parameters: Parameters, total: &mut Outcome) -> Result<(), Failure> {
+        let mut statement = self.connection.prepare_cached(sql)?;
+        let findings = Findings::take();
+        let result = self.run_prepared(&mut statement, &findings, parameters, total);
+        if !findings.allow_caching() {
+            statement.discard();
+        }
+        result
+    }
+
+    /// Runs text that may have several statements. Only the last one's rows are kept.
+    fn run_script(&self, sql: &str, parameters: Parameters, total: &mut Outcome) -> Result<(), Failure> {
+        // Without the terminator, SQLite would copy the rest of the text for each statement.
+        let sql = format!("{sql}\0");
+        let mut script = Batch::new(&self.connection, &sql);
+        let (room, rows, columns) = (self.answer_room.get(), total.rows.len(), total.columns.len());
+        let mut is_first = true;
+        while let Some(mut statement) = script.next()? {
+            if !std::mem::take(&mut is_first) && !parameters.is_empty() {
+                let remedy = "SQL with parameters must be one statement: use `transaction` or `query-many`";
+                return Err(Failure::new(FailureKind::Parameters, remedy));
+            }
+            self.answer_room.set(room);
+            total.rows.truncate(rows);
+            total.columns.truncate(columns);
+            self.run_prepared(&mut statement, &Findings::take(), parameters, total)?;
+            Findings::take();
+        }
+        if is_first { Err(rusqlite::Error::Empty.into()) } else { Ok(()) }
+    }
+
+    fn run_prepared(
+        &self,
+        statement: &mut rusqlite::Statement,
+        findings: &Findings,
+        parameters: Parameters,
+        total: &mut Outcome,
+    ) -> Result<(), Failure> {
+        let is_executed = statement.is_explain() == 0;
+        let writes = is_executed && !statement.readonly();
+        let savepoint = findings.savepoint.as_ref().filter(|_| is_executed);
+        if !self.is_writer && (writes || savepoint.is_some() || findings.sets_pragma) {
+            return Err(Failure::new(FailureKind::NotAllowed, "a query cannot write: use `execute`"));
+        }
+        let changes_schema = writes && findings.changes_schema;
+        if changes_schema {
+            self.has_changed_schema.set(true);
+        }
+        if writes && (!changes_schema || findings.drops_table) {
+            changes::refresh_tables(self)?;
+        }
+        parameters.bind(statement)?;
+        let before = self.connection.total_changes();
+        self.collect_rows(statement, total)?;
+        if changes_schema && findings.changes_main_schema {
+            changes::note_schema_change(self);
+        } else if writes && !changes_schema && self.connection.total_changes() != before {
+            total.changes += self.connection.changes();
+        }
+        if let Some((operation, name)) = savepoint {
+            changes::note_savepoint(self, *operation, name);
+        }
+        // A cached `DROP TABLE IF EXISTS` that had nothing to do would now run without any findings.
+        if changes_schema || (savepoint.is_some() && self.has_changed_schema.get()) {
+            self.connection.flush_prepared_statement_cache();
+        }
+        total.last_insert_rowid = self.connection.last_insert_rowid();
+        changes::check_limits()
+    }
+
+    fn collect_rows(&self, statement: &mut rusqlite::Statement, total: &mut Outcome) -> Result<(), Failure> {
+        let mut rows = statement.raw_query();
+        while let Some(row) = rows.next()? {
+            let count = row.as_ref().column_count();
+            let (mut values, mut payload_bytes) = (Vec::with_capacity(count), 0);
+            for index in 0..count {
+                let value = row.get_ref(index)?;
+                payload_bytes += value::payload_bytes(value);
+                if payload_bytes > ANSWER_BYTES_MAX {
+                    return Err(answer_too_large());
+                }
+                values.push(value::from_sqlite(value));
+            }
+            self.use_answer_room(value::json_bytes(&values) + 1)?;
+            total.rows.push(values);
+        }
+        drop(rows);
+        // The first step may have prepared the statement again, with other columns.
+        if total.columns.is_empty() && statement.column_count() > 0 {
+            total.columns = statement.column_names().map(String::from).collect();
+            self.use_answer_room(value::json_bytes(&total.columns))?;
+        }
+        Ok(())
+    }
+
+    fn use_answer_room(&self, bytes: usize) -> Result<(), Failure> {
+        self.answer_room.set(self.answer_room.get().checked_sub(bytes).ok_or_else(answer_too_large)?);
+        Ok(())
+    }
+}
