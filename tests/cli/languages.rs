@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::process::{Done, Node, directory, program, run_with};
 
 mod identity;
+mod python;
 mod runtime;
 
 /// Commands for a counter that starts at 40, in order, each with its answer or the code of its refusal.

@@ -7,6 +7,7 @@ from wit_world.imports import events, leases
 from wit_world.imports.types import LeaseEnd, Refusal
 
 HOLD_MS_MAX = 86_400_000
+NUMBER = re.compile(rb"[+-]?[0-9]{1,19}")
 
 
 def refusal(code: int, message: str) -> Err:
@@ -28,8 +29,8 @@ def command(text: bytes) -> tuple[int, int | None]:
 
 def number(text: bytes) -> int:
     """Reads a whole number: a sign or none, and 1 to 19 digits."""
-    if re.fullmatch(rb"[+-]?[0-9]{1,19}", text) and fits(int(text)):
-        return int(text)
+    if NUMBER.fullmatch(text) and fits(value := int(text)):
+        return value
     raise refusal(1, "a whole number between -2^63 and 2^63-1 is expected, like 5 or -5")
 
 

@@ -1,24 +1,149 @@
 //! Builds a project of Python.
+//!
+//! componentize-py imports the entry module with some folders mounted as `/0`, `/1` and so on, and saves the
+//! interpreter's memory. The package `statehouse_runtime` does most of the work there. It reads its settings
+//! from a file, and writes its messages to another.
+//!
+//! # Layout
+//! - `environment`: finds and installs the project's packages; `time_zones`: reads this computer's database
 
-use std::process::Command;
+mod environment;
+mod time_zones;
 
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, bail};
+use serde::Deserialize;
+use serde_json::json;
+
+use self::environment::Environment;
 use super::{Built, Tools, missing};
+use crate::cli::output;
+
+/// The module that componentize-py imports.
+const ENTRY: &str = "statehouse_entry";
+
+/// A list of the files of `statehouse_runtime`, each with its text.
+macro_rules! runtime {
+    ($($name:literal)*) => {
+        &[$((concat!($name, ".py"), include_str!(concat!("../statehouse_runtime/", $name, ".py")))),*]
+    };
+}
+
+const RUNTIME: &[(&str, &str)] = runtime! {
+    "__init__" "archive" "bindings" "build" "builtin" "contents" "determinism" "errors" "files" "importer"
+    "layout" "scan" "standard_library" "unsupported"
+};
+
+/// The messages of `statehouse_runtime`.
+#[derive(Default, Deserialize)]
+struct Report {
+    error: Option<String>,
+    warnings: Vec<String>,
+}
 
 impl Tools<'_> {
     pub(super) fn python(&self) -> anyhow::Result<Built> {
+        let scratch = self.scratch("statehouse")?;
+        let environment = Environment::prepare(self, &scratch)?;
         let tool = self.find("componentize-py").ok_or_else(|| {
-            missing(
-                "componentize-py",
-                &["python3 -m venv .venv && .venv/bin/pip install componentize-py==0.25.1"],
-            )
+            let ways = [
+                "python3 -m venv .venv && .venv/bin/pip install componentize-py==0.25.1",
+                "uv add --dev componentize-py==0.25.1",
+            ];
+            missing("componentize-py", &ways)
         })?;
+        write(&scratch.join(format!("{ENTRY}.py")), include_str!("../entry.py"))?;
+        for (name, text) in RUNTIME {
+            write(&scratch.join("statehouse_runtime").join(name), text)?;
+        }
+        let folders = self.write_python_settings(&scratch, environment)?;
         let component = self.scratch("machine.wasm")?;
-        let entry = self.entry("statehouse_entry.py", include_str!("../entry.py"))?;
-        let mut command = Command::new(tool);
         let world = self.world_with(&["import identity", "imports.identity", "identity.user"]);
-        command.args(["-d", "wit", "-w", world, "componentize", "-p", ".", "-p"]);
-        command.args(entry.parent()).args(["statehouse_entry", "-o"]);
-        self.finish(command.arg(&component))?;
-        Ok(Built::Component(component))
+
+        let report = scratch.join("report.json");
+        write(&report, "")?;
+        let built = self.componentize_py(&tool, world, &folders, &component);
+        // The report stays empty if the tool fails before it imports the machine.
+        let report: Report = serde_json::from_slice(&std::fs::read(report)?).unwrap_or_default();
+        for warning in report.warnings {
+            output::tell(format_args!("warning: {warning}"));
+        }
+        if let Some(error) = report.error {
+            bail!("{error}");
+        }
+        built.map(|()| Built::Component(component))
     }
+
+    /// Writes the settings of `statehouse_runtime`, and returns the folders to mount.
+    fn write_python_settings(
+        &self,
+        scratch: &Path,
+        environment: Environment,
+    ) -> anyhow::Result<Vec<PathBuf>> {
+        let mut folders = vec![self.directory.to_owned(), scratch.to_owned()];
+        let mut mount = |folder: PathBuf| {
+            folders.push(folder);
+            format!("/{}/", folders.len() - 1)
+        };
+        let packages = environment.site_packages.map(&mut mount);
+        let mut sources = serde_json::Map::from_iter([("/0/".to_owned(), json!(""))]);
+        for folder in environment.editable {
+            let shown = format!("{}/", folder.strip_prefix(self.directory).unwrap_or(&folder).display());
+            sources.insert(mount(folder), json!(shown));
+        }
+        let settings = json!({
+            "sources": sources,
+            "packages": packages,
+            "time_zones": time_zones::copy(&scratch.join("time-zones"))?,
+            "how_to_add": environment.how_to_add,
+        });
+        write(&scratch.join("settings.json"), settings.to_string())?;
+        Ok(folders)
+    }
+
+    /// Runs componentize-py with exactly these folders. Its output is part of the error if it fails.
+    fn componentize_py(
+        &self,
+        tool: &Path,
+        world: &str,
+        folders: &[PathBuf],
+        component: &Path,
+    ) -> anyhow::Result<()> {
+        // Without an active environment, the tool adds the packages of pipenv or of the system.
+        let empty = self.scratch("statehouse/empty-environment")?;
+        write(&empty.join("lib/site-packages/.keep"), "")?;
+        let mut command = Command::new(tool);
+        command.args(["-d", "wit", "-w", world, "componentize", ENTRY, "-o"]).arg(component);
+        for folder in folders {
+            command.arg("-p").arg(folder);
+        }
+        command.env("VIRTUAL_ENV", empty).current_dir(self.directory).stdin(Stdio::null());
+        let done = command.output().with_context(|| format!("cannot run {}", tool.display()))?;
+        if !done.status.success() {
+            let printed = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
+            bail!("`componentize-py` failed ({}):\n{}", done.status, printed.trim_end());
+        }
+        Ok(())
+    }
+}
+
+/// Writes a file and creates its folder, unless the file already has this content.
+fn write(file: &Path, content: impl AsRef<[u8]>) -> anyhow::Result<()> {
+    if std::fs::read(file).is_ok_and(|present| present == content.as_ref()) {
+        return Ok(());
+    }
+    let created = file.parent().map_or(Ok(()), std::fs::create_dir_all);
+    created
+        .and_then(|()| std::fs::write(file, content))
+        .with_context(|| format!("cannot write {}", file.display()))
+}
+
+/// Lists a folder in the order of names. A folder that cannot be read is empty.
+fn list(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    paths.sort();
+    paths
 }

@@ -1,0 +1,54 @@
+"""Imports the machine during the build, and reports the result to `statehouse module build`."""
+
+import gc
+import importlib
+import json
+import os
+import sys
+from types import ModuleType
+
+from . import bindings, contents, determinism, errors, importer, layout, scan, unsupported
+
+
+def load() -> dict[str, object]:
+    """Returns the objects that the component exports, by the names of their classes."""
+    contents.add_time_zones()
+    for part in (unsupported, determinism, bindings):
+        part.install()
+    os.chdir(layout.PROJECT)
+    try:
+        machine = importlib.import_module("machine")
+        with importer.top_level_of(scan.file_of(machine)):
+            exports = _exports(machine)
+        contents.add_modules(scan.prepare_functions())
+    except BaseException as error:
+        is_final = isinstance(error, scan.BuildError)
+        _report(str(error) if is_final else errors.describe(error, building=True))
+        raise
+    _report(None)
+    importer.seal()
+    determinism.reset()
+    # A collection in a fresh instance would otherwise touch, and so copy, every page with an object.
+    gc.collect()
+    gc.freeze()
+    return exports
+
+
+def _exports(machine: ModuleType) -> dict[str, object]:
+    # A typed machine has only functions. Its library dispatches to them.
+    if "statehouse" in sys.modules and not hasattr(machine, "Behavior"):
+        vars(machine)["Behavior"] = importlib.import_module("statehouse.component").behavior_of(machine)
+    exports = {}
+    for name, wrap in (("Behavior", bindings.behavior), ("Snapshot", bindings.snapshot)):
+        if hasattr(importlib.import_module("wit_world.exports"), name):
+            if not hasattr(machine, name):
+                raise scan.BuildError(
+                    f"machine.py has no class `{name}`; derive one from `wit_world.exports.{name}`"
+                )
+            exports[name] = wrap(getattr(machine, name))
+    return exports
+
+
+def _report(error: str | None) -> None:
+    with open(layout.SCRATCH + "report.json", "w", encoding="utf-8") as file:
+        json.dump({"error": error, "warnings": errors.warnings}, file)

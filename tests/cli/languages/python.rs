@@ -1,0 +1,240 @@
+//! Machines in Python: packages, the standard library, and the messages for what a machine cannot do.
+//!
+//! A build takes half a minute, so each project in `python/` has many cases.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::super::process::{Done, Node, directory, program};
+use super::{in_project, new, path};
+
+/// Creates a project in `parent`, with the files of a folder of `python/` if `fixture` names one.
+fn project(parent: &Path, fixture: Option<&str>) -> PathBuf {
+    new(parent, "python", "stored").ok();
+    let project = parent.join("tally");
+    if let Some(fixture) = fixture {
+        let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/languages/python").join(fixture);
+        finish(Command::new("cp").arg("-R").arg(files.join(".")).arg(&project)).ok();
+    }
+    project
+}
+
+/// Runs a command without a time limit.
+fn finish(command: &mut Command) -> Done {
+    let output = command.output().expect("the program starts");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    Done { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr }
+}
+
+fn build(project: &Path) -> Command {
+    let mut command = program();
+    in_project(command.args(["module", "build"]), project, path()).env_remove("VIRTUAL_ENV");
+    command
+}
+
+fn write(file: &Path, text: &str) {
+    std::fs::create_dir_all(file.parent().expect("a folder")).expect("writable");
+    std::fs::write(file, text).expect("writable");
+}
+
+/// The functions of `impossible.py`, each with a part of the reason of its crash.
+const IMPOSSIBLE: &[(&str, &str)] = &[
+    ("event_loop", "impossible.py:7: a machine has no event loop for asyncio"),
+    ("thread", "impossible.py:11: a machine cannot start threads"),
+    ("socket", "impossible.py:15: a machine has no network"),
+    ("process", "impossible.py:19: a machine cannot start processes"),
+    ("sleep", "impossible.py:23: a machine cannot sleep"),
+    ("read", "impossible.py:27: cannot read requirements.txt: the component does not have this file"),
+    ("write", "impossible.py:31: cannot write notes.txt"),
+    ("wait", "a machine has one thread and cannot wait"),
+    ("temporary_file", "a machine has no disk for temporary files"),
+    ("native", "`yaml._yaml` is a native extension"),
+    ("tls", "Python for WebAssembly has no module `ssl`"),
+    ("unknown", "the component has no module `pip`; import it at the top of machine.py"),
+    ("clock_at_import", "stamped.py:3: this line reads the clock at import"),
+];
+
+#[test]
+#[ignore = "needs componentize-py and PyPI: make test-guests"]
+fn packages_and_the_standard_library_answer_as_in_an_ordinary_python() {
+    let directory = directory();
+    let project = project(directory.path(), Some("libraries"));
+    // The project's environment has another version than the declared one, and so has the active environment.
+    let python = project.join(".venv/bin/python");
+    finish(in_project(Command::new("python3").args(["-m", "venv", ".venv"]), &project, path())).ok();
+    finish(Command::new(&python).args(["-m", "pip", "install", "sortedcontainers==2.3.0"])).ok();
+    let active = directory.path().join("active");
+    write(&active.join("lib/python3.11/site-packages/sortedcontainers.py"), "raise SystemExit");
+    let built = finish(build(&project).env("VIRTUAL_ENV", &active));
+    built.ok();
+    assert!(built.stderr.contains("warning: dateutil/parser/_parser.py:"), "{}", built.stderr);
+
+    let component = project.join("tally.component.wasm").display().to_string();
+    let settings = super::write_patient_settings(directory.path());
+    let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
+    super::create(&node, &component, "stored");
+    let apply = |command: &str| node.run(["apply", "tally", "--json", command]).json();
+    let expected = finish(Command::new(&python).arg("portable.py").current_dir(&project));
+    assert!(expected.ok().contains("versions ('2.4.0', '26.1.0')"), "{expected:?}");
+    for (name, result) in expected.ok().lines().map(|line| line.split_once(' ').expect("a result")) {
+        let done = apply(&format!("portable.{name}"));
+        assert_eq!(done["ok"], result, "{name}: {done}");
+    }
+    for (name, part) in IMPOSSIBLE {
+        let done = apply(&format!("impossible.{name}"));
+        let reason = done["reason"].as_str().unwrap_or_default();
+        assert!(reason.contains(part) && reason.lines().count() == 1, "{name}: {done}");
+    }
+    // A traceback is shortened to the limit of a message.
+    let done = apply("impossible.long_message");
+    assert!(done["reason"].as_str().is_some_and(|reason| reason.contains("in long_message")), "{done}");
+    for name in ["inputs.seeded", "inputs.clocks"] {
+        assert_eq!(apply(name)["ok"], "True", "{name}");
+    }
+    assert_ne!(apply("inputs.draw")["ok"], apply("inputs.draw")["ok"]);
+
+    // An input's result does not depend on the imports and random numbers of earlier inputs in its instance.
+    let commands = directory.path().join("commands.txt");
+    write(&commands, &"inputs.draw\ninputs.seeded\ninputs.draw\nportable.codecs\n".repeat(3));
+    let mut check = program();
+    let checked =
+        finish(check.args(["module", "check", &component, "--count", "12", "--commands"]).arg(commands));
+    assert!(checked.ok().contains("deterministic: no difference"), "{checked:?}");
+}
+
+#[test]
+#[ignore = "needs componentize-py and PyPI: make test-guests"]
+fn the_build_refuses_each_impossible_line_with_its_cause_and_remedy() {
+    let directory = directory();
+    let project = project(directory.path(), Some("refused"));
+    let expected = [
+        "machine.py:13: `pydantic_core._pydantic_core` is a native extension, which a machine cannot load",
+        "machine.py:14: there is no module `absent` in the project or its .venv; add the package to `depend",
+        "machine.py:15: Python for WebAssembly has no module `ssl`",
+        "at_import/clock.py:3: this line reads the clock at import",
+        "at_import/date.py:3: this line reads the clock at import",
+        "at_import/random.py:3: this line draws a random number at import",
+        "at_import/generator.py:3: this line draws a random number at import",
+        "at_import/identifier.py:3: this line draws a random number at import",
+        "at_import/host.py:3: this line calls the host at import",
+        "at_import/file.py:1: cannot open ../rates.json",
+        "at_import/syntax.py:2: SyntaxError: '(' was never closed",
+        "machine.py:24: `asyncio.run`: a machine has no event loop",
+        "machine.py:25: `threading.Thread`: a machine cannot start threads",
+        "machine.py:26: `socket.socket`: a machine has no network",
+        "machine.py:27: `subprocess.run`: a machine cannot start processes",
+    ];
+    let refused = finish(&mut build(&project));
+    refused.failed(1, &expected);
+    let (_, error) = refused.stderr.split_once("error: ").expect("an error");
+    assert_eq!(error.lines().count(), expected.len(), "{error}");
+}
+
+#[test]
+#[ignore = "needs componentize-py: make test-guests"]
+fn a_package_of_the_system_is_not_taken() {
+    let directory = directory();
+    let project = project(directory.path(), None);
+    // The tools' own environment, which is first in `PATH`, has pip.
+    write(&project.join("machine.py"), "\u{feff}import json\r\nimport pip\r\n");
+    let refused = finish(&mut build(&project));
+    let line = "machine.py:2: there is no module `pip` in the project or its .venv; add the package to \
+                requirements.txt";
+    assert_eq!((refused.code, refused.stderr.trim_end()), (1, format!("error: {line}").as_str()));
+}
+
+/// A project whose tools are scripts that print their arguments. Its componentize-py always fails.
+struct Mocked {
+    directory: tempfile::TempDir,
+    project: PathBuf,
+}
+
+impl Mocked {
+    fn new() -> Mocked {
+        let directory = directory();
+        let mocked = Mocked { project: project(directory.path(), None), directory };
+        mocked.tool("componentize-py", "echo \"in $VIRTUAL_ENV: $*\"; exit 1");
+        mocked.tool("uv", "echo \"ran uv $*\"");
+        mocked
+    }
+
+    fn tool(&self, name: &str, script: &str) {
+        let file = self.directory.path().join(name);
+        write(&file, &format!("#!/bin/sh\n{script}\n"));
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).expect("ours");
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        write(&self.project.join(name), text);
+    }
+
+    /// Returns the messages of a build.
+    fn build(&self, active: Option<&Path>) -> String {
+        let mut command = build(&self.project);
+        command.env("PATH", self.directory.path()).envs(active.map(|root| ("VIRTUAL_ENV", root)));
+        finish(&mut command).stderr
+    }
+}
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "{part:?} is not in: {text}");
+}
+
+#[test]
+fn packages_are_installed_whenever_their_declaration_or_the_environment_changes() {
+    let mocked = Mocked::new();
+    let site = ".venv/lib/python3.13/site-packages";
+    mocked.write(&format!("{site}/a-1.dist-info/RECORD"), "");
+    mocked.write("requirements.txt", "\u{feff}-r more/base.txt # shared\r\n");
+    mocked.write("more/base.txt", "a==1");
+    let install = "ran uv pip install --python .venv/bin/python -r requirements.txt";
+    assert_has(&mocked.build(None), install);
+    assert!(!mocked.build(None).contains("ran uv"), "nothing has changed");
+    mocked.write("more/base.txt", "a==2");
+    assert_has(&mocked.build(None), install);
+    std::fs::remove_dir_all(mocked.project.join(site).join("a-1.dist-info")).unwrap();
+    assert_has(&mocked.build(None), install);
+
+    mocked.write("pyproject.toml", "[project]\ndependencies = [\"b>=2\"]");
+    assert_has(&mocked.build(None), &format!("{install} b>=2"));
+    mocked.write("uv.lock", "version = 1");
+    assert_has(&mocked.build(None), "ran uv sync --inexact");
+
+    std::fs::remove_file(mocked.project.join("uv.lock")).unwrap();
+    mocked.tool("uv", "exit 1");
+    for _ in 0..2 {
+        assert_has(
+            &mocked.build(None),
+            "uv pip install --python .venv/bin/python -r requirements.txt 'b>=2'`",
+        );
+    }
+    mocked.write("pyproject.toml", "[project]\ndependencies = \"b\"");
+    assert_has(&mocked.build(None), "`dependencies` in pyproject.toml must be a list of strings");
+}
+
+#[test]
+fn another_environment_is_used_only_without_a_venv_and_never_in_silence() {
+    let mocked = Mocked::new();
+    let active = mocked.directory.path().join("active");
+    write(&active.join("lib/python3.12/site-packages/a.py"), "");
+    let alone = mocked.build(None);
+    assert_has(&alone, "empty-environment: -d wit");
+    assert_eq!(alone.matches(" -p ").count(), 2, "{alone}");
+
+    let borrowed = mocked.build(Some(&active));
+    assert_has(&borrowed, "warning: the project has no .venv, so its packages are those of the active");
+    assert_has(&borrowed, "active/lib/python3.12/site-packages");
+    mocked.write("poetry.lock", "");
+    assert_has(&mocked.build(None), "run `POETRY_VIRTUALENVS_IN_PROJECT=true poetry install`");
+
+    mocked.write(".venv/pyvenv.cfg", "version = 3.9.18");
+    assert_has(&mocked.build(None), "has no lib/python*/site-packages: remove it");
+    mocked.write(".venv/lib/python3.10/site-packages/stale.py", "");
+    mocked.write("src/shop/__init__.py", "");
+    mocked.write(".venv/lib/python3.9/site-packages/shop.pth", &mocked.project.join("src").to_string_lossy());
+    let own = mocked.build(Some(&active));
+    assert_has(&own, ".venv/lib/python3.9/site-packages -p ");
+    assert!(own.trim_end().ends_with("tally/src") && !own.contains("active"), "{own}");
+}

@@ -1,0 +1,3 @@
+from datetime import datetime
+
+STARTED = datetime.now()

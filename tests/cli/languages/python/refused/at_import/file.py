@@ -1,0 +1,1 @@
+RATES = open("../rates.json")

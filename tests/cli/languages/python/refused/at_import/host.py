@@ -1,0 +1,3 @@
+from wit_world.imports import store
+
+SUM = store.get(b"sum")

@@ -1,0 +1,3 @@
+import uuid
+
+INSTANCE = uuid.uuid4()

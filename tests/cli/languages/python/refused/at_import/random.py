@@ -1,0 +1,3 @@
+import random
+
+SALT = random.randrange(100)

@@ -1,0 +1,2 @@
+VALID = 1
+INVALID = (
