@@ -1,7 +1,7 @@
 // The input or query in progress, through which tables, events and leases reach the host.
 
 /**
- * The imports of `wit/machine.wit`, as componentize-js and the test host provide them.
+ * The imports of `wit/machine.wit`, as the component and the test host provide them.
  * @typedef {object} Host
  * @property {Store} store
  * @property {{emit(kind: "put" | "delete", key: Uint8Array, value: Uint8Array): void}} events

@@ -42,7 +42,7 @@ macro_rules! project {
 pub(super) const TS_PROJECT: &[File] = project! {
     "README.md" <- "typed/ts/README.md",
     "machine.ts" <- "typed/ts/machine.ts",
-    "machine.test.js" <- "typed/ts/machine.test.js",
+    "machine.test.js" <- "typed/js/machine.test.js",
     "package.json" <- "typed/ts/package.json",
     "package-lock.json" <- "ts/package-lock.json",
     "tsconfig.json" <- "typed/ts/tsconfig.json",

@@ -321,13 +321,13 @@ fn the_counter_in_go_plays_the_same_scenario_on_three_nodes() {
 // The slower compilers' components for the two worlds hardly differ: one world each, to save minutes.
 
 #[test]
-#[ignore = "needs componentize-js: make test-guests"]
+#[ignore = "needs Node.js: make test-guests"]
 fn the_counter_in_javascript_plays_the_same_scenario_on_three_nodes() {
     the_counter_plays("js", "stored");
 }
 
 #[test]
-#[ignore = "needs componentize-js and TypeScript: make test-guests"]
+#[ignore = "needs Node.js and TypeScript: make test-guests"]
 fn the_counter_in_typescript_plays_the_same_scenario_on_three_nodes() {
     the_counter_plays("ts", "resident");
 }

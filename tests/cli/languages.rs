@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::process::{Done, Node, directory, program, run_with};
 
 mod identity;
+mod javascript;
 mod python;
 mod runtime;
 
@@ -252,13 +253,13 @@ fn a_counter_in_go_answers_like_all_others() {
 }
 
 #[test]
-#[ignore = "needs componentize-js: make test-guests"]
+#[ignore = "needs Node.js: make test-guests"]
 fn a_counter_in_javascript_answers_like_all_others() {
     the_counter_answers("js");
 }
 
 #[test]
-#[ignore = "needs componentize-js and TypeScript: make test-guests"]
+#[ignore = "needs Node.js and TypeScript: make test-guests"]
 fn a_counter_in_typescript_answers_like_all_others() {
     the_counter_answers("ts");
 }

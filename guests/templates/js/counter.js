@@ -4,8 +4,12 @@ import { emit } from "statehouse:machine/events@0.1.0";
 import { attach, grant } from "statehouse:machine/leases@0.1.0";
 
 const HOLD_MS_MAX = 86_400_000n;
+const NUMBER = /^[+-]?[0-9]{1,19}$/;
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
+
+/** The key of the sum, for watchers and in the store. */
+export const KEY = encoder.encode("sum");
 
 /** Thrown, it says why an input changes nothing. Codes are yours, but never 0. */
 export class Refusal extends Error {
@@ -31,8 +35,7 @@ export function command(bytes) {
 
 /** Reads a whole number: a sign or none, and 1 to 19 digits. */
 export function number(text) {
-  const parts = /^([+-]?)([0-9]{1,19})$/.exec(text);
-  const value = parts && (parts[1] === "-" ? -BigInt(parts[2]) : BigInt(parts[2]));
+  const value = NUMBER.test(text) ? BigInt(text) : null;
   if (value === null || BigInt.asIntN(64, value) !== value) {
     throw new Refusal(1, "a whole number between -2^63 and 2^63-1 is expected, like 5 or -5");
   }
@@ -69,7 +72,7 @@ export function told(sum) {
 /** Tells watchers and the client. */
 export function tell(sum) {
   const text = told(sum);
-  emit("put", encoder.encode("sum"), text);
+  emit("put", KEY, text);
   return text;
 }
 

@@ -1,4 +1,4 @@
-// The contract of wit/machine.wit as modules and types: what componentize-js gives a machine and expects of it.
+// The contract of wit/machine.wit as modules and types: what a machine imports and exports.
 
 declare module "statehouse:machine/events@0.1.0" {
   /** What watchers see. Traps in a query. */

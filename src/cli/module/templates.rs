@@ -136,7 +136,7 @@ const TS: &[File] = files! {
     "counter.ts" <- "templates/ts/counter.ts",
     "test/host.js" <- "templates/js/test/host.js",
     "test/imports.js" <- "templates/js/test/imports.js",
-    "test/machine.test.js" <- "templates/ts/test/machine.test.js",
+    "test/machine.test.js" <- "templates/js/test/machine.test.js",
 };
 const TS_STORED: &[File] = files! { "machine.ts" <- "templates/ts/stored/machine.ts" };
 const TS_RESIDENT: &[File] = files! { "machine.ts" <- "templates/ts/resident/machine.ts" };

@@ -313,15 +313,15 @@ const WRONG_IN_JS: &[(&str, &str)] = &[
 ];
 
 #[test]
-#[ignore = "needs componentize-js: make test-guests"]
+#[ignore = "needs Node.js: make test-guests"]
 fn javascript_has_a_clock_random_numbers_and_reasons_of_crashes() {
-    check("js", JS, &["TypeError", "input.of is undefined", "apply@machine.js:"], WRONG_IN_JS);
+    check("js", JS, &["TypeError", "'ideas' of undefined", "at apply (machine.js:"], WRONG_IN_JS);
 }
 
 #[test]
-#[ignore = "needs componentize-js and TypeScript: make test-guests"]
+#[ignore = "needs Node.js and TypeScript: make test-guests"]
 fn typescript_has_a_clock_random_numbers_and_reasons_of_crashes() {
-    check("ts", TS, &["TypeError", "input.of is undefined", "apply@build/machine.js:"], WRONG_IN_JS);
+    check("ts", TS, &["TypeError", "'ideas' of undefined", "at apply (machine.ts:"], WRONG_IN_JS);
 }
 
 #[test]

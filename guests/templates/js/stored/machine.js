@@ -11,7 +11,9 @@ import { get, set } from "statehouse:machine/store@0.1.0";
 
 import * as counter from "./counter.js";
 
-const KEY = new TextEncoder().encode("sum");
+/** A buffer to convert the sum in: 8 bytes, the highest first. */
+const bytes = new Uint8Array(8);
+const numbers = new DataView(bytes.buffer);
 
 export const behavior = {
   apply(context, input) {
@@ -38,15 +40,15 @@ export const behavior = {
   },
 };
 
-/** The state: 8 bytes, the highest first. */
 function sum() {
-  const kept = get(KEY);
-  return kept ? new DataView(kept.buffer, kept.byteOffset, 8).getBigInt64(0) : 0n;
+  const kept = get(counter.KEY);
+  if (!kept) return 0n;
+  bytes.set(kept);
+  return numbers.getBigInt64(0);
 }
 
 function become(next) {
-  const state = new Uint8Array(8);
-  new DataView(state.buffer).setBigInt64(0, next);
-  set(KEY, state);
+  numbers.setBigInt64(0, next);
+  set(counter.KEY, bytes);
   return counter.tell(next);
 }

@@ -30,7 +30,7 @@ export function get(key) {
 }
 
 export function set(key, value) {
-  store.set(name(key), value);
+  store.set(name(key), value.slice());
 }
 
 export function write(chunk) {

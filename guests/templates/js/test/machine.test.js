@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { beforeEach, test } from "node:test";
 
-import { behavior } from "../machine.js";
+import { behavior } from "#project/machine.js";
 import { attached, events } from "./host.js";
 
 const context = { index: 1n, offset: 0, time: 1_700_000_000_000n, revision: 2n };

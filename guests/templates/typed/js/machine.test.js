@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import * as bank from "./machine.js";
-import { TestHost } from "./statehouse/testing.js";
+import * as bank from "#project/machine.js";
+import { TestHost } from "#project/statehouse/testing.js";
 
 test("a transfer moves money and tells watchers", () => {
   const host = new TestHost(bank);

@@ -1,0 +1,195 @@
+// Finds the project's packages and those that the build adds, and has npm install the missing ones.
+
+import { createHash } from "node:crypto";
+import * as fs from "node:fs";
+import { homedir } from "node:os";
+import { delimiter, dirname, join } from "node:path";
+import { fileURLToPath } from "node:url";
+
+import { Failure } from "./failure.js";
+import { run } from "./run.js";
+
+export const QUICKJS = "componentize-qjs";
+export const SPIDERMONKEY = "@bytecodealliance/componentize-js";
+
+/** The packages that may be in `PATH` instead of the project, each with the program that shows this. */
+const PROGRAMS = new Map([
+  [QUICKJS, "componentize-qjs"],
+  [SPIDERMONKEY, "componentize-js"],
+  ["@bytecodealliance/preview2-shim", "componentize-js"],
+  ["esbuild", "esbuild"],
+  ["typescript", "tsc"],
+]);
+const OTHER_LOCKS = { "pnpm-lock.yaml": "pnpm", "yarn.lock": "yarn", "bun.lock": "bun", "bun.lockb": "bun" };
+const QUIETLY = ["--no-audit", "--no-fund", "--no-update-notifier", "--loglevel=error"];
+/** An installation that has not finished after this time was interrupted. */
+const ABANDONED_MS = 3_600_000;
+/** The folder whose `package.json` and lock file pin the packages that the build adds. */
+const PINNED = fileURLToPath(new URL("..", import.meta.url));
+
+/**
+ * Returns the contents of a JSON file, or `undefined` if there is none.
+ * @param {string} file
+ * @returns {any}
+ */
+export function readJson(file) {
+  if (!fs.existsSync(file)) return undefined;
+  const bytes = fs.readFileSync(file);
+  if (isUtf16(bytes)) throw new Failure(`${file} is in UTF-16: save it as UTF-8`);
+  try {
+    return JSON.parse(new TextDecoder().decode(bytes));
+  } catch (error) {
+    throw new Failure(`${file} is not valid JSON: ${/** @type {Error} */ (error).message}`);
+  }
+}
+
+/** @param {Buffer} bytes */
+export function isUtf16(bytes) {
+  return ["fffe", "feff"].includes(bytes.toString("hex", 0, 2));
+}
+
+/**
+ * @param {any} manifest
+ * @returns {Record<string, string>}
+ */
+export function dependenciesOf(manifest) {
+  return { ...manifest?.dependencies, ...manifest?.devDependencies };
+}
+
+/**
+ * Returns a folder and all folders above it.
+ * @param {string} folder
+ * @returns {string[]}
+ */
+function upward(folder) {
+  return dirname(folder) === folder ? [folder] : [folder, ...upward(dirname(folder))];
+}
+
+/**
+ * Finds a program in the project's packages or in `PATH`.
+ * @param {string} name
+ */
+export function findProgram(name) {
+  const ours = upward(process.cwd()).map((folder) => join(folder, "node_modules/.bin"));
+  const folders = [...ours, ...(process.env["PATH"] ?? "").split(delimiter)];
+  return folders.map((folder) => join(folder, name)).find((file) => fs.existsSync(file));
+}
+
+/**
+ * Finds the folder of a package as Node.js does, and that of a tool also by its program.
+ * @param {string} name
+ */
+export function findPackage(name) {
+  const program = PROGRAMS.has(name) && findProgram(PROGRAMS.get(name) ?? "");
+  const folders = [...upward(process.cwd()), ...(program ? upward(fs.realpathSync(program)) : [])];
+  const candidates = folders.map((folder) => join(folder, "node_modules", name));
+  return candidates.find((folder) => fs.existsSync(join(folder, "package.json")));
+}
+
+/**
+ * @param {string} name
+ * @returns {string | undefined}
+ */
+export function versionOf(name) {
+  const folder = findPackage(name);
+  return folder && readJson(join(folder, "package.json")).version;
+}
+
+/**
+ * Returns the packages that are missing, or that are not what `package.json` and the lock file ask for.
+ * @param {any} manifest
+ */
+function outdated(manifest) {
+  const locked = readJson("package-lock.json")?.packages;
+  const known = dependenciesOf(locked?.[""]);
+  const isOutdated = (/** @type {[string, string]} */ [name, wanted]) => {
+    if (!findPackage(name)) return true;
+    const version = versionOf(name);
+    if (/^\d+\.\d+\.\d+$/.test(wanted)) return version !== wanted;
+    const lockedVersion = locked?.[`node_modules/${name}`]?.version ?? version;
+    return locked !== undefined && (known[name] !== wanted || lockedVersion !== version);
+  };
+  // npm records what it has installed, including the packages of packages.
+  const installed = Object.entries(readJson("node_modules/.package-lock.json")?.packages ?? {});
+  const changed = installed.filter(([path, { version }]) => (locked?.[path]?.version ?? version) !== version);
+  const found = [...Object.entries(dependenciesOf(manifest)).filter(isOutdated), ...changed];
+  return [...new Set(found.map(([name]) => name.replace(/.*node_modules\//, "")))];
+}
+
+/**
+ * Runs `npm install` if the installed packages are not those of `package.json`.
+ * @param {any} manifest
+ */
+export async function install(manifest) {
+  const names = outdated(manifest).join(", ");
+  if (names === "") return;
+  for (const [lock, manager] of Object.entries(OTHER_LOCKS)) {
+    if (!upward(process.cwd()).some((folder) => fs.existsSync(join(folder, lock)))) continue;
+    if (fs.existsSync("package-lock.json") && !fs.existsSync(lock)) continue;
+    throw new Failure(`${names} of package.json must be installed: run \`${manager} install\``);
+  }
+  console.error(`installing ${names}`);
+  const { isOk, output } = await run("npm", ["install", "--include=dev", ...QUIETLY]);
+  if (isOk) return;
+  process.stderr.write(output);
+  throw new Failure(`\`npm install\` could not install ${names}; its output is above`);
+}
+
+/**
+ * Returns a folder `node_modules` with these packages in the versions that the build is made for: the
+ * project's if it has them, or else one in the user's cache.
+ * @param {string[]} names
+ */
+export async function provide(names) {
+  const manifest = readJson(join(PINNED, "package.json"));
+  const pinned = dependenciesOf(manifest);
+  if (names.every((name) => versionOf(name) === pinned[name])) {
+    const [first = ""] = names;
+    return (findPackage(first) ?? "").slice(0, -first.length - 1);
+  }
+  // The data of all locales has 270 MB, so only machines that use `Intl` install it.
+  const group = names.some((name) => name in manifest.devDependencies) ? "--include=dev" : "--omit=dev";
+  const lock = fs.readFileSync(join(PINNED, "package-lock.json"));
+  const digest = createHash("sha256").update(lock).update(`${group} ${process.platform} ${process.arch}`);
+  const { STATEHOUSE_CACHE_DIR, XDG_CACHE_HOME } = process.env;
+  const cache = STATEHOUSE_CACHE_DIR || join(XDG_CACHE_HOME || join(homedir(), ".cache"), "statehouse");
+  const folder = join(cache, "npm", digest.digest("hex").slice(0, 16));
+  if (!fs.existsSync(folder)) {
+    const exact = names.map((name) => `${name}@${pinned[name]}`).join(" ");
+    console.error(`installing ${exact} in ${folder}`);
+    await installPinned(folder, group).catch((error) => {
+      throw new Failure(
+        `${error.message}; or install them in the project: npm install --save-dev -E ${exact}`,
+      );
+    });
+  }
+  return join(folder, "node_modules");
+}
+
+/**
+ * Installs beside `folder` and then renames, so that other builds never see a part.
+ * @param {string} folder
+ * @param {string} group
+ */
+async function installPinned(folder, group) {
+  fs.mkdirSync(dirname(folder), { recursive: true });
+  for (const name of fs.readdirSync(dirname(folder)).filter((each) => each.includes(".unfinished-"))) {
+    const left = join(dirname(folder), name);
+    const ageMs = Date.now() - (fs.statSync(left, { throwIfNoEntry: false })?.mtimeMs ?? 0);
+    if (ageMs > ABANDONED_MS) fs.rmSync(left, { recursive: true, force: true });
+  }
+  const cwd = fs.mkdtempSync(`${folder}.unfinished-`);
+  try {
+    for (const file of ["package.json", "package-lock.json"])
+      fs.copyFileSync(join(PINNED, file), join(cwd, file));
+    const { isOk, output } = await run("npm", ["ci", group, "--ignore-scripts", ...QUIETLY], { cwd });
+    process.stderr.write(isOk ? "" : output);
+    if (!isOk) throw new Failure("`npm ci` could not install the build's packages: mend the cause above");
+    fs.renameSync(cwd, folder);
+  } catch (error) {
+    // Another build may have been faster.
+    if (!fs.existsSync(folder)) throw error;
+  } finally {
+    fs.rmSync(cwd, { recursive: true, force: true });
+  }
+}

@@ -1,0 +1,238 @@
+//! Machines in JavaScript and TypeScript with npm packages, `Intl` and the globals of the web, and the errors
+//! for features that machines lack. The machines are in the folder `javascript`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{build, in_project, new, path};
+use crate::process::{Done, directory, program, run_with};
+
+/// A project of `module new`.
+struct Project {
+    folder: PathBuf,
+    _parent: TempDir,
+}
+
+impl Project {
+    fn new(language: &str, world: &str) -> Project {
+        let parent = directory();
+        new(parent.path(), language, world).ok();
+        Project { folder: parent.path().join("tally"), _parent: parent }
+    }
+
+    /// Replaces files of the project with those of a machine in the folder `javascript`.
+    fn with(self, machine: &str) -> Project {
+        let machines = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/languages/javascript");
+        let files = std::fs::read_dir(machines.join(machine)).unwrap().map(|entry| entry.unwrap().path());
+        for file in files.chain([machines.join("cases.js")]) {
+            std::fs::copy(&file, self.folder.join(file.file_name().unwrap())).unwrap();
+        }
+        self
+    }
+
+    fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
+        let file = self.folder.join(name);
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, contents).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.folder.join(name)).unwrap()
+    }
+
+    /// Sets a member of `package.json`, as an editor would: nothing is installed.
+    fn declare(&self, member: &str, value: Value) {
+        let mut manifest: Value = serde_json::from_str(&self.read("package.json")).unwrap();
+        manifest[member] = value;
+        self.write("package.json", manifest.to_string());
+    }
+
+    fn run(&self, command: &mut Command) -> Done {
+        let output = in_project(command, &self.folder, path()).output().unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        Done { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr }
+    }
+
+    /// Checks that the build fails with one line that has all `parts`.
+    fn is_refused(&self, parts: &[&str]) {
+        let done = self.run(program().args(["module", "build"]));
+        done.failed(1, parts);
+        let lines = done.stderr.lines().filter(|line| !line.starts_with("installing "));
+        assert_eq!(lines.count(), 1, "{}", done.stderr);
+    }
+
+    /// Builds the project and plays its scenario, then `more`, then commands that must crash, each with a
+    /// part of its reason. Returns the standard error of that.
+    fn plays(&self, more: &str, crashes: &[(&str, &str)]) -> String {
+        let failing: String = crashes.iter().map(|(command, _)| format!("! apply {command}\n")).collect();
+        self.write("script.txt", [&self.read("scenario.txt"), more, &failing].concat());
+        let script = std::fs::File::open(self.folder.join("script.txt")).unwrap();
+        let done = self.run(program().args(["module", "run", &build(&self.folder)]).stdin(script));
+        assert_eq!(done.code, 0, "{}", done.stderr);
+        for (command, reason) in crashes {
+            assert!(done.stderr.contains(reason), "{command} lacks {reason:?}: {}", done.stderr);
+        }
+        done.stderr
+    }
+}
+
+#[test]
+#[ignore = "needs Node.js and npm's registry: make test-guests"]
+fn popular_packages_and_intl_answer_like_node_or_fail_by_name() {
+    let project = Project::new("js", "stored").with("packages");
+    let packages = json!({
+        "decimal.js": "10.6.0",
+        "lodash": "4.18.1",
+        "luxon": "3.7.2",
+        "uuid": "14.0.3",
+        "zod": "4.6.7",
+    });
+    project.declare("dependencies", packages);
+    project.declare("statehouse", json!({"locales": ["en-GB", "ja-JP", "th"]}));
+    let crashes = [
+        ("debounce", "setTimeout is not available, because a machine never waits: grant a lease"),
+        ("zone Mars/Olympus", "RangeError"),
+        ("date sv-SE", "the locale sv-SE is not in this machine: add it to package.json"),
+        ("number de-CH", "the locale de-CH is not in this machine"),
+        ("date th", "the calendar buddhist is not available"),
+        ("calendar hebrew", "the calendar hebrew is not available"),
+        ("sort б а", "know only Latin letters"),
+        ("collate sv", "not sv: compare with < and >"),
+        ("upper tr", "toLocaleUpperCase lacks the rules of tr"),
+        ("segments", "Intl.Segmenter is not available"),
+    ];
+    project.plays("", &crashes);
+
+    let scenario = project.read("scenario.txt");
+    let commands: Vec<&str> = scenario.lines().filter_map(|line| line.strip_prefix("apply ")).collect();
+    project.write("commands.txt", commands.join("\n"));
+    let check = ["module", "check", "tally.component.wasm", "--commands", "commands.txt", "--count", "30"];
+    assert!(project.run(program().args(check)).ok().contains("deterministic: no difference"));
+}
+
+#[test]
+#[ignore = "needs Node.js and npm's registry: make test-guests"]
+fn the_globals_answer_like_node_and_a_resident_machine_stays_within_its_memory() {
+    let project = Project::new("js", "resident").with("runtime");
+    let reference = "import { standard } from './standard.js';
+        for (const [name, run] of Object.entries(standard)) console.log(`apply ${name}\\n= ${await run()}`);";
+    let node = project.run(Command::new("node").args(["--input-type=module", "--eval", reference]));
+    assert_eq!(node.ok().lines().count(), 10);
+    project.write("large.txt", format!("length {}", "x".repeat(1_500_000)));
+    project.write("wide.txt", format!("echo {}", "é€".repeat(100_000)));
+    // Unless their garbage is freed, the repeated commands exceed the 256 MiB of a machine.
+    let more = [
+        node.ok(),
+        "\napply print\napply @wide.txt\n= 500000\n",
+        &"apply @large.txt\n= 1500000\n".repeat(60),
+        &"apply cycles\n".repeat(80),
+    ];
+    let crashes = [
+        ("call fetch", "fetch is not available, because a machine cannot use the network: let a client"),
+        ("call setInterval", "setInterval is not available"),
+        ("grant -1", "a whole number from 0 to 2^64-1, and was given -1n"),
+        ("forever", "a promise that never settles"),
+        ("forgotten", "Error: nobody waits"),
+    ];
+    let log = project.plays(&more.concat(), &crashes);
+    assert!(log.contains("line 63 {\"big\":\"1n\"}") && !log.contains("line 64"), "{log}");
+}
+
+#[test]
+#[ignore = "needs Node.js: make test-guests"]
+fn imports_and_calls_that_cannot_work_are_refused_in_one_line() {
+    let project = Project::new("js", "stored");
+    project.write("node_modules/logger/index.js", "require('sink');");
+    project.write("node_modules/sink/index.js", "require('fs');\nrequire('os');");
+    project.write("node_modules/hasher/index.js", "require('./build/hasher.node');");
+    project.write("node_modules/hasher/build/hasher.node", "\x7fELF");
+    project.write("node_modules/sqlite/index.js", "require(require('path').join(__dirname, 'addon'));");
+    project.write("node_modules/sqlite/binding.gyp", "{}");
+    for (source, parts) in [
+        ("import 'node:fs';", ["machine.js:2 imports \"node:fs\"", "keep state in the store"]),
+        ("import 'crypto';", ["a module of Node.js", "@noble/hashes"]),
+        ("import 'logger';", ["machine.js imports the package logger", "node_modules/sink/index.js:1"]),
+        ("import 'hasher';", ["the package hasher, which needs a native addon", "plain JavaScript"]),
+        ("import 'sqlite';", ["the package sqlite, which needs a native addon", "plain JavaScript"]),
+        ("import 'zod/v4';", ["machine.js:2 imports \"zod/v4\"", "run `npm install zod`"]),
+        ("import './gone.js';", ["\"./gone.js\", which does not exist", "correct the path"]),
+        ("import 'statehouse:machine/snapshot-stream@0.1.0';", ["machine.js:2", "the world stored has no"]),
+        ("export const f = () => fetch('/');", ["machine.js:2: fetch is not available", "as a command"]),
+        ("export const f = () => setTimeout(f, 1);", ["machine.js:2: setTimeout", "grant a lease"]),
+        ("export const f = () => crypto.subtle.digest();", ["machine.js:2: crypto.subtle", "@noble/hashes"]),
+        ("await 1;", ["machine.js:2: `await` outside a function", "move it into a command"]),
+        ("const = 1;", ["machine.js:2", "Expected identifier"]),
+    ] {
+        project.write("machine.js", format!("\u{feff}// With a byte order mark.\r\n{source}"));
+        project.is_refused(&parts);
+    }
+    project.write("machine.js", b"\xff\xfe;\0");
+    project.is_refused(&["machine.js is in UTF-16: save it as UTF-8"]);
+    project.write("yarn.lock", "");
+    project.declare("dependencies", json!({"zod": "4.6.7"}));
+    project.is_refused(&["zod of package.json must be installed: run `yarn install`"]);
+}
+
+#[test]
+#[ignore = "needs Node.js: make test-guests"]
+fn the_clock_randomness_and_the_host_are_refused_at_import() {
+    let project = Project::new("js", "stored");
+    let counter = project.read("machine.js");
+    for (source, part) in [
+        ("export const begun = new Date();", "machine.js:1: new Date() is called at import"),
+        ("export const seed = Math.random();", "machine.js:1: Math.random() is called at import"),
+        (
+            "export const kept = get(Uint8Array.of(1));",
+            "`get` of statehouse:machine/store is called at import",
+        ),
+    ] {
+        project.write("machine.js", format!("{source}\n{counter}"));
+        project.is_refused(&[part, "call it in a command or a query"]);
+    }
+}
+
+#[test]
+#[ignore = "needs Node.js and npm's registry: make test-guests"]
+fn a_typed_machine_in_typescript_imports_a_package_and_has_its_types_checked() {
+    let parent = directory();
+    let arguments = ["module", "new", "tally", "--lang", "ts", "--typed"];
+    run_with(program().args(arguments).current_dir(parent.path()), b"").ok();
+    let project = Project { folder: parent.path().join("tally"), _parent: parent };
+    project.declare("dependencies", json!({"zod": "4.6.7"}));
+    let added = "import { z } from \"zod\";
+        export const valid = query({ args: { text: t.string }, returns: t.bool }, ({ text }) => {
+          return z.email().safeParse(text).success;
+        });\n";
+    let machine = project.read("machine.ts") + added;
+    project.write("machine.ts", &machine);
+    project.plays("call valid ann@example.com\n= true\ncall valid ann\n= false\n", &[]);
+
+    project.write("machine.ts", machine + "export const count: number = \"one\";\n");
+    project.run(program().args(["module", "build"])).failed(1, &["`tsc` failed", "machine.ts(", "TS2322"]);
+}
+
+#[test]
+#[ignore = "needs componentize-js and npm's registry: make test-guests"]
+fn a_project_of_release_0_2_keeps_its_engine_and_gets_packages_and_refusals() {
+    let project = Project::new("ts", "stored").with("former");
+    std::fs::remove_file(project.folder.join("package-lock.json")).unwrap();
+    // With the package in place, npm need not install the engine again, which is in `PATH`.
+    project.declare("dependencies", json!({"decimal.js": "10.6.0"}));
+    project.run(Command::new("npm").args(["install", "--omit=dev", "--no-audit", "--no-fund"])).ok();
+    let machine = project.read("machine.ts");
+    project.write("machine.ts", format!("export const begun = Date.now();\n{machine}"));
+    project.is_refused(&["machine.ts:1: Date.now() is called at import"]);
+
+    project.write("machine.ts", machine);
+    let crashes = [
+        ("wait", "machine.ts:12: setTimeout is not available"),
+        ("wrong", "the host takes bytes, such as a Uint8Array, and was given a string"),
+        ("many", "at apply (machine.ts:14)"),
+    ];
+    project.plays("", &crashes);
+    let bytes = std::fs::metadata(project.folder.join("tally.component.wasm")).unwrap().len();
+    assert!(bytes > 10_000_000, "{bytes} bytes are too few for the engine of componentize-js");
+}

@@ -1,0 +1,1 @@
+exports.gross = (net, percent) => (net * (100 + percent)) / 100;
