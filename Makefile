@@ -66,6 +66,12 @@ test-guests: prepare ## build machines in Rust, Go, JavaScript, TypeScript, Pyth
 	tests/guests/install
 	$(CARGO_TEST) --test cli -- --include-ignored languages:: gallery::the_counter stock::
 
+.PHONY: test-bindings
+test-bindings: ## check that the C and Go bindings in guests/templates are current
+	tests/guests/install go
+	cargo fmt --check --manifest-path guests/bindings/Cargo.toml
+	$(BINDINGS) -- --check
+
 .PHONY: test-typed
 test-typed: prepare ## test the libraries and clients of typed machines in four languages, and the tutorial (ARGS=go selects)
 	tests/guests/install rust go js python
@@ -159,6 +165,15 @@ fmt: ## format the code, and wrap long comments and messages
 	cargo fmt
 	cargo fmt --manifest-path guests/Cargo.toml --all
 	.ci/wrap $$(git ls-files '*.rs')
+
+# Runs the generator of the templates' bindings, with the gofmt of the pinned Go.
+BINDINGS := PATH="$$($${STATEHOUSE_TOOLS:-$(TOOLS)}/guests/py/bin/go env GOROOT)/bin:$$PATH" \
+	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/bindings" cargo run --locked --manifest-path guests/bindings/Cargo.toml
+
+.PHONY: bindings
+bindings: ## regenerate the C and Go bindings in guests/templates from wit/machine.wit
+	tests/guests/install go
+	$(BINDINGS)
 
 .PHONY: clean
 clean: ## remove the build directory

@@ -29,6 +29,7 @@ typedef uint8_t statehouse_machine_events_kind_t;
 #define STATEHOUSE_MACHINE_EVENTS_KIND_PUT 0
 #define STATEHOUSE_MACHINE_EVENTS_KIND_DELETE 1
 
+// `too-many` means that the machine has as many leases as its settings allow.
 typedef uint8_t statehouse_machine_leases_failure_t;
 
 #define STATEHOUSE_MACHINE_LEASES_FAILURE_UNKNOWN_LEASE 0
@@ -56,24 +57,25 @@ typedef uint8_t statehouse_machine_log_level_t;
 #define STATEHOUSE_MACHINE_LOG_LEVEL_WARN 2
 #define STATEHOUSE_MACHINE_LOG_LEVEL_ERROR 3
 
-// Where an input stands in the machine's history. The same on every replica.
+// The position of an input in the machine's history. It is the same on every replica.
 typedef struct statehouse_machine_types_context_t {
   // Position of the batch in the machine's log.
   uint64_t   index;
   // Position of this input within its batch, from 0.
   uint32_t   offset;
-  // The log's clock: milliseconds since the Unix epoch. Never goes back.
+  // The log's clock: milliseconds since the Unix epoch. It never decreases.
   uint64_t   time;
   // The revision that the events of this input will carry, if it emits any.
   uint64_t   revision;
 } statehouse_machine_types_context_t;
 
-// What a query reads: the state after the batch at `index`.
+// The state that a query reads.
 typedef struct statehouse_machine_types_view_t {
+  // The last batch that was applied to the state.
   uint64_t   index;
-  // The clock that expiry is judged by: at least the batch's own.
+  // The time that decides whether a lease has expired. It is not earlier than that batch's time.
   uint64_t   time;
-  // Of the last input that emitted events; 1 before the first.
+  // The revision of the last input that emitted events, or 1 if there was none.
   uint64_t   revision;
 } statehouse_machine_types_view_t;
 
@@ -82,19 +84,19 @@ typedef struct {
   size_t len;
 } resident_list_list_u8_t;
 
-// The keys that were attached, in key order.
+// An ended lease and the keys that were attached to it, in key order.
 typedef struct statehouse_machine_types_lease_end_t {
   uint64_t   lease;
   resident_list_list_u8_t   keys;
 } statehouse_machine_types_lease_end_t;
 
-// `previous` is a sha256 in hex; `argument` is whatever the operator gave for the migration.
+// `previous` is the SHA-256 digest of the previous component, in hexadecimal. `argument` comes from the operator.
 typedef struct statehouse_machine_types_upgrade_t {
   resident_string_t   previous;
   resident_list_u8_t   argument;
 } statehouse_machine_types_upgrade_t;
 
-// Everything that can change a machine.
+// An occurrence that can change a machine's state.
 typedef struct statehouse_machine_types_input_t {
   uint8_t tag;
   union {
@@ -105,20 +107,20 @@ typedef struct statehouse_machine_types_input_t {
   } val;
 } statehouse_machine_types_input_t;
 
-// The machine was created, with its creator's configuration as given. After a refusal or trap there is no machine.
+// The machine is being created with this configuration. A refusal or trap cancels the creation.
 #define STATEHOUSE_MACHINE_TYPES_INPUT_CREATED 0
 // A client's command.
 #define STATEHOUSE_MACHINE_TYPES_INPUT_COMMAND 1
-// A lease ran out or a client revoked it (never the machine itself): it and its attachments are gone already.
-// A refusal or trap undoes the machine's own writes, not the end of the lease; the input is not repeated.
+// A lease has expired, or a client has revoked it. The lease and its attachments no longer exist.
+// A refusal or trap undoes the machine's writes, but the lease stays ended and the input is not repeated.
 #define STATEHOUSE_MACHINE_TYPES_INPUT_LEASE_ENDED 2
-// The machine now runs this component in place of `previous` (which may be the same one). A refusal or trap
-// cancels the upgrade. A resident machine has by then restored what `previous` saved. A large store is best
-// migrated by and by: keep a version mark, convert what is touched.
+// This component replaces the machine's previous one, which may be the same. A refusal or trap cancels the
+// upgrade. A resident machine has already restored the previous component's snapshot. Migrate a large
+// store gradually: keep a version in each row, and convert a row when it is used.
 #define STATEHOUSE_MACHINE_TYPES_INPUT_UPGRADED 3
 
-// A refusal: the input changed nothing, and the client is told why (the host undoes writes to the store; a resident
-// machine must not have changed its memory). Code 0 is no refusal but counts as a trap,
+// Rejects an input or a query. The client receives the code and the message. The host undoes the input's writes,
+// events and changes to leases, but not changes to a resident machine's memory. Code 0 counts as a trap,
 // because some languages turn every uncaught exception into it.
 typedef struct statehouse_machine_types_refusal_t {
   uint32_t   code;
@@ -149,14 +151,14 @@ typedef struct {
 } exports_statehouse_machine_snapshot_result_void_string_t;
 
 // Imported Functions from `statehouse:machine/identity@0.1.0`
-// The user that sent the command at hand, created or upgraded the machine, or asks the query. The same on every
-// replica. None if the cluster has no users, and when a lease ends.
+// Returns the user who sent the command or query, or who creates or upgrades the machine. It is the same on every
+// replica. There is none if the cluster has no users, or if the input is `lease-ended`.
 extern bool statehouse_machine_identity_user(resident_string_t *ret);
 
 // Imported Functions from `statehouse:machine/snapshot-stream@0.1.0`
-// At most 1 MiB a chunk; any number of chunks.
+// Appends a chunk of at most 1 MiB. A snapshot can have any number of chunks.
 extern void statehouse_machine_snapshot_stream_write(resident_list_u8_t *chunk);
-// The next bytes, at most `limit` (1 or more); empty only at the end.
+// Reads up to `limit` bytes, which must be 1 or more. The result is empty only at the end.
 extern void statehouse_machine_snapshot_stream_read(uint32_t limit, resident_list_u8_t *ret);
 
 // Imported Functions from `statehouse:machine/events@0.1.0`
@@ -164,12 +166,12 @@ extern void statehouse_machine_events_emit(statehouse_machine_events_kind_t kind
 
 // Imported Functions from `statehouse:machine/leases@0.1.0`
 extern bool statehouse_machine_leases_grant(uint64_t ttl_ms, uint64_t *ret, statehouse_machine_leases_failure_t *err);
-// Ends the lease and drops its attachments, without a `lease-ended`.
+// Ends the lease and detaches its keys. The machine receives no `lease-ended` for it.
 extern bool statehouse_machine_leases_revoke(uint64_t lease, statehouse_machine_leases_failure_t *err);
-// A key is attached to at most one lease; attaching moves it.
+// Attaches a key to the lease, and detaches it from any other.
 extern bool statehouse_machine_leases_attach(uint64_t lease, resident_list_u8_t *key, statehouse_machine_leases_failure_t *err);
 extern void statehouse_machine_leases_detach(resident_list_u8_t *key);
-// Milliseconds left at the context's or view's time.
+// Returns the milliseconds until the lease expires, counted from the time of the context or view.
 extern bool statehouse_machine_leases_remaining(uint64_t lease, uint64_t *ret, statehouse_machine_leases_failure_t *err);
 
 // Imported Functions from `statehouse:machine/log@0.1.0`

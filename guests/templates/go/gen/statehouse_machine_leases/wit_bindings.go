@@ -17,6 +17,7 @@ const (
 	Failure_TooMany      uint8 = 1
 )
 
+// `too-many` means that the machine has as many leases as its settings allow.
 type Failure = uint8
 
 //go:wasmimport statehouse:machine/leases@0.1.0 grant

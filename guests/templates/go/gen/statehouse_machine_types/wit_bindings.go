@@ -7,54 +7,55 @@ package statehouse_machine_types
 
 import ()
 
-// Where an input stands in the machine's history. The same on every replica.
+// The position of an input in the machine's history. It is the same on every replica.
 type Context struct {
 	// Position of the batch in the machine's log.
 	Index uint64
 	// Position of this input within its batch, from 0.
 	Offset uint32
-	// The log's clock: milliseconds since the Unix epoch. Never goes back.
+	// The log's clock: milliseconds since the Unix epoch. It never decreases.
 	Time uint64
 	// The revision that the events of this input will carry, if it emits any.
 	Revision uint64
 }
 
-// What a query reads: the state after the batch at `index`.
+// The state that a query reads.
 type View struct {
+	// The last batch that was applied to the state.
 	Index uint64
-	// The clock that expiry is judged by: at least the batch's own.
+	// The time that decides whether a lease has expired. It is not earlier than that batch's time.
 	Time uint64
-	// Of the last input that emitted events; 1 before the first.
+	// The revision of the last input that emitted events, or 1 if there was none.
 	Revision uint64
 }
 
-// The keys that were attached, in key order.
+// An ended lease and the keys that were attached to it, in key order.
 type LeaseEnd struct {
 	Lease uint64
 	Keys  [][]uint8
 }
 
-// `previous` is a sha256 in hex; `argument` is whatever the operator gave for the migration.
+// `previous` is the SHA-256 digest of the previous component, in hexadecimal. `argument` comes from the operator.
 type Upgrade struct {
 	Previous string
 	Argument []uint8
 }
 
 const (
-	// The machine was created, with its creator's configuration as given. After a refusal or trap there is no machine.
+	// The machine is being created with this configuration. A refusal or trap cancels the creation.
 	Input_Created uint8 = 0
 	// A client's command.
 	Input_Command uint8 = 1
-	// A lease ran out or a client revoked it (never the machine itself): it and its attachments are gone already.
-	// A refusal or trap undoes the machine's own writes, not the end of the lease; the input is not repeated.
+	// A lease has expired, or a client has revoked it. The lease and its attachments no longer exist.
+	// A refusal or trap undoes the machine's writes, but the lease stays ended and the input is not repeated.
 	Input_LeaseEnded uint8 = 2
-	// The machine now runs this component in place of `previous` (which may be the same one). A refusal or trap
-	// cancels the upgrade. A resident machine has by then restored what `previous` saved. A large store is best
-	// migrated by and by: keep a version mark, convert what is touched.
+	// This component replaces the machine's previous one, which may be the same. A refusal or trap cancels the
+	// upgrade. A resident machine has already restored the previous component's snapshot. Migrate a large
+	// store gradually: keep a version in each row, and convert a row when it is used.
 	Input_Upgraded uint8 = 3
 )
 
-// Everything that can change a machine.
+// An occurrence that can change a machine's state.
 type Input struct {
 	tag   uint8
 	value any
@@ -105,8 +106,8 @@ func MakeInputUpgraded(value Upgrade) Input {
 	return Input{Input_Upgraded, value}
 }
 
-// A refusal: the input changed nothing, and the client is told why (the host undoes writes to the store; a resident
-// machine must not have changed its memory). Code 0 is no refusal but counts as a trap,
+// Rejects an input or a query. The client receives the code and the message. The host undoes the input's writes,
+// events and changes to leases, but not changes to a resident machine's memory. Code 0 counts as a trap,
 // because some languages turn every uncaught exception into it.
 type Refusal struct {
 	Code    uint32
