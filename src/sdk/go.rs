@@ -28,7 +28,6 @@ pub(super) const PROJECT: &[File] = files! {
     "exports_wasm.go" <- "templates/go/stored/wit_exports.go",
     "gen/host/host_wasm.go" <- "templates/typed/go/gen/host/host_wasm.go",
     "gen/wit/runtime/runtime_wasm.go" <- "templates/go/gen/wit/runtime/runtime.go",
-    "gen/wit/runtime/random_wasm.go" <- "templates/go/gen/wit/runtime/random.go",
     "gen/wit/types/types_wasm.go" <- "templates/go/gen/wit/types/types.go",
     "gen/statehouse_machine_events/bindings_wasm.go" <-
         "templates/go/gen/statehouse_machine_events/wit_bindings.go",

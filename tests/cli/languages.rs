@@ -14,10 +14,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::process::{Done, Node, directory, program, run_with};
 
+mod go;
 mod identity;
 mod javascript;
+mod other;
 mod python;
 mod runtime;
+mod rust;
 
 /// Commands for a counter that starts at 40, in order, each with its answer or the code of its refusal.
 const SCENARIO: &[(&str, Result<&str, u32>)] = &[
@@ -67,6 +70,14 @@ pub fn path() -> OsString {
     let ours = ["py/bin", "js/node_modules/.bin"].map(|folder| tools().join(folder));
     let path = std::env::var_os("PATH").expect("a path");
     std::env::join_paths(ours.into_iter().chain(std::env::split_paths(&path))).expect("no colons in them")
+}
+
+/// `PATH` with these tools and the program.
+fn path_with_program() -> OsString {
+    let program = Path::new(env!("CARGO_BIN_EXE_statehouse")).parent().expect("a folder");
+    let tools = path();
+    let folders = [program.to_owned()].into_iter().chain(std::env::split_paths(&tools));
+    std::env::join_paths(folders).expect("no colons in them")
 }
 
 pub fn new(parent: &Path, language: &str, world: &str) -> Done {
@@ -123,12 +134,9 @@ fn run_tests(project: &Path) {
     let tests: Vec<&str> =
         block.filter(|line| !line.contains(" module build ") && !line.contains("pip install")).collect();
     assert_eq!(tests.len(), 2, "the language's own tests, and the component's: {readme}");
-    let program = Path::new(env!("CARGO_BIN_EXE_statehouse")).parent().expect("a folder");
     // PyPI's Zig has another name, as the README says.
     let shell = "command -v zig >/dev/null || zig() { python-zig \"$@\"; }\n";
-    let tools = path();
-    let folders = [program.to_owned()].into_iter().chain(std::env::split_paths(&tools));
-    let path = std::env::join_paths(folders).expect("no colons in them");
+    let path = path_with_program();
     for test in tests {
         let mut command = Command::new("sh");
         command.args(["-e", "-c", &format!("{shell}{test}")]);
@@ -330,14 +338,45 @@ fn with_files(parent: &Path, language: &str, files: &[(&str, &str)]) -> Done {
     new(parent, language, "stored").ok();
     let project = parent.join("tally");
     for (name, text) in files {
-        let file = project.join(name);
-        std::fs::create_dir_all(file.parent().expect("a folder")).expect("a folder");
-        let before = std::fs::read_to_string(&file).unwrap_or_default();
-        std::fs::write(&file, before + text).expect("writable");
+        append(&project, name, text);
     }
+    try_build(&project)
+}
+
+/// Appends text to a file of a project, and creates the file if necessary.
+fn append(project: &Path, name: &str, text: &str) {
+    let file = project.join(name);
+    std::fs::create_dir_all(file.parent().expect("a folder")).expect("a folder");
+    let before = std::fs::read_to_string(&file).unwrap_or_default();
+    std::fs::write(&file, before + text).expect("writable");
+}
+
+/// Copies the files of a folder in `tests/cli/languages` over those of a project.
+fn copy_fixture(name: &str, project: &Path) {
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/languages").join(name).join(".");
+    run_with(Command::new("cp").arg("-R").arg(files).arg(project), b"").ok();
+}
+
+/// Checks that a component gives the answers in its project's `scenario.txt`.
+fn plays_its_scenario(project: &Path, component: &str) {
+    let scenario = std::fs::read(project.join("scenario.txt")).expect("a scenario");
+    run_with(program().args(["module", "run", component]), &scenario).ok();
+}
+
+/// Runs a build that may fail.
+fn try_build(project: &Path) -> Done {
+    run_build(&mut build_command(project))
+}
+
+fn build_command(project: &Path) -> Command {
     let mut command = program();
-    command.args(["module", "build"]);
-    let output = in_project(&mut command, &project, path()).output().expect("the program starts");
+    in_project(command.args(["module", "build"]), project, path());
+    command
+}
+
+/// Runs a [`build_command`], without a time limit for the language's tools.
+fn run_build(command: &mut Command) -> Done {
+    let output = command.output().expect("the program starts");
     let stderr = String::from_utf8(output.stderr).expect("messages are text");
     Done { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr }
 }

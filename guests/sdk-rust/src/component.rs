@@ -340,3 +340,17 @@ impl Read for SnapshotStream {
         Ok(chunk.len())
     }
 }
+
+/// Supplies bytes to version 0.2 of `getrandom`, which `rand` 0.8 uses.
+#[cfg(all(feature = "random", target_os = "unknown"))]
+mod getrandom_before_03 {
+    #[allow(clippy::unnecessary_wraps, reason = "the signature that `getrandom` requires")]
+    fn fill(bytes: &mut [u8]) -> Result<(), getrandom_02::Error> {
+        for chunk in bytes.chunks_mut(8) {
+            chunk.copy_from_slice(&super::random_u64().to_le_bytes()[..chunk.len()]);
+        }
+        Ok(())
+    }
+
+    getrandom_02::register_custom_getrandom!(fill);
+}

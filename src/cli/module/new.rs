@@ -108,7 +108,7 @@ fn sdk_of(project: &Project) -> Result<Sdk, Usage> {
         Language::Js => Ok(Sdk::Js),
         Language::Ts => Ok(Sdk::Ts),
         Language::Python => Ok(Sdk::Python),
-        Language::C | Language::Zig => Err(Usage(format!(
+        Language::C | Language::Zig | Language::Other => Err(Usage(format!(
             "there is no typed library for {}: use --lang rust, go, js, ts or python, or leave out --typed \
              and describe the machine in a file interface.wit",
             project.language.title()

@@ -28,6 +28,9 @@ pub enum Language {
     Python,
     C,
     Zig,
+    /// A language without a template, which the project's own script builds.
+    #[value(skip)]
+    Other,
 }
 
 /// The world of a machine's component.
@@ -51,6 +54,7 @@ impl Language {
             Language::Python => "python",
             Language::C => "c",
             Language::Zig => "zig",
+            Language::Other => "other",
         }
     }
 
@@ -64,6 +68,7 @@ impl Language {
             Language::Python => "Python",
             Language::C => "C",
             Language::Zig => "Zig",
+            Language::Other => "another language",
         }
     }
 
@@ -77,6 +82,7 @@ impl Language {
             Language::Python => "machine.py",
             Language::C => "machine.c",
             Language::Zig => "machine.zig",
+            Language::Other => "build.sh",
         }
     }
 }

@@ -39,6 +39,7 @@ pub fn of(language: Language, world: ProjectWorld) -> Vec<File> {
         (Language::C, ProjectWorld::Resident) => (C, C_RESIDENT),
         (Language::Zig, ProjectWorld::Stored) => (ZIG, ZIG_STORED),
         (Language::Zig, ProjectWorld::Resident) => (ZIG, ZIG_RESIDENT),
+        (Language::Other, _) => (&[], &[]),
     };
     // A project in Rust has a copy of the crate `statehouse-guest`, which contains the contract.
     let is_library = |(path, _): &File| path.starts_with("statehouse-guest/");
@@ -61,6 +62,7 @@ pub fn readme(language: Language) -> String {
         Language::Python => guests!("templates/python/README.md"),
         Language::C => guests!("templates/c/README.md"),
         Language::Zig => guests!("templates/zig/README.md"),
+        Language::Other => "",
     };
     format!("{of_language}\n{}", guests!("templates/README.md"))
 }
@@ -85,7 +87,6 @@ const GO: &[File] = files! {
     "counter/counter.go" <- "templates/go/counter/counter.go",
     "counter/counter_test.go" <- "templates/go/counter/counter_test.go",
     "gen/wit/runtime/runtime.go" <- "templates/go/gen/wit/runtime/runtime.go",
-    "gen/wit/runtime/random.go" <- "templates/go/gen/wit/runtime/random.go",
     "gen/wit/types/types.go" <- "templates/go/gen/wit/types/types.go",
     "gen/statehouse_machine_events/empty.s" <- "templates/go/gen/statehouse_machine_events/empty.s",
     "gen/statehouse_machine_events/wit_bindings.go" <-

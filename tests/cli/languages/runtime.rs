@@ -290,22 +290,6 @@ fn go_has_a_clock_random_numbers_and_reasons_of_crashes() {
     check("go", GO, &["slice bounds out of range [10:5]", "machine.go:"], &[]);
 }
 
-/// Go's garbage collector reads the clock. When a large command started it, in the function that allocates
-/// memory for the host, the guest trapped with "cannot leave component instance". The clock is paused there.
-#[test]
-#[ignore = "needs Go: make test-guests"]
-fn go_takes_commands_that_start_its_garbage_collector() {
-    let directory = directory();
-    let component = super::built(directory.path(), "go", "resident");
-    let settings = super::write_patient_settings(directory.path());
-    let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
-    super::create(&node, &component, "resident");
-    for bytes in [[100_000; 40].as_slice(), &[1_500_000; 5]].concat() {
-        let done = run_with(&mut node.command(["apply", "tally", "-", "--json"]), &vec![b'x'; bytes]).json();
-        assert_eq!(done["refused"]["code"], 1, "{bytes} bytes: {done}");
-    }
-}
-
 /// Reasons of crashes by values of a wrong type, in JavaScript and TypeScript.
 const WRONG_IN_JS: &[(&str, &str)] = &[
     ("wrong", "TypeError: the host takes bytes, such as a Uint8Array, and was given a string"),

@@ -3,7 +3,6 @@ package counter
 
 import (
 	"bytes"
-	"fmt"
 	"math"
 	"strconv"
 )
@@ -16,7 +15,9 @@ type Refusal struct {
 	Message string
 }
 
-func (r *Refusal) Error() string { return fmt.Sprintf("refused with %d: %s", r.Code, r.Message) }
+func (r *Refusal) Error() string {
+	return "refused with " + strconv.FormatUint(uint64(r.Code), 10) + ": " + r.Message
+}
 
 var (
 	errNumber = &Refusal{1, "a whole number between -2^63 and 2^63-1 is expected, like 5 or -5"}
@@ -78,7 +79,7 @@ func Add(sum, step int64) (int64, *Refusal) {
 
 // HeldKey names what is to be taken back when the lease ends: it is attached to the lease.
 func HeldKey(lease uint64, step int64) []byte {
-	return fmt.Appendf(nil, "%d %d", lease, step)
+	return []byte(strconv.FormatUint(lease, 10) + " " + strconv.FormatInt(step, 10))
 }
 
 // Without is the sum without what was held by a lease that ended, by the keys that were attached to it.

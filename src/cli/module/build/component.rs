@@ -50,7 +50,7 @@ pub fn of(core: &[u8], project: &Project, origin: impl Fn(Import) -> String) -> 
 /// Whether the adapter for WASI preview 1 is added. The tools of other languages do not need it, or include
 /// their own.
 fn is_answered(project: &Project) -> bool {
-    matches!(project.language, Language::Go | Language::C | Language::Zig)
+    matches!(project.language, Language::Go | Language::C | Language::Zig | Language::Other)
 }
 
 /// Checks that each import can become an import of the component. The error names the first that cannot.

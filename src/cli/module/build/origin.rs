@@ -63,8 +63,13 @@ impl SourceLine {
 
 /// Whether a source file of the project contains one of these texts.
 pub fn contains(directory: &Path, texts: &[&str]) -> bool {
+    line_with(directory, texts, directory).is_some()
+}
+
+/// Names the first line in `folder` with one of these texts, relative to the project's `directory`.
+pub fn line_with(folder: &Path, texts: &[&str], directory: &Path) -> Option<String> {
     let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
-    find_text(&texts, directory).is_some()
+    Some(find_text(&texts, folder)?.shown(directory))
 }
 
 /// Finds the first use in a folder, in the order of paths.
@@ -74,14 +79,19 @@ fn find(import: Import, folder: &Path) -> Option<SourceLine> {
 
 /// Finds the first line with one of these texts.
 fn find_text(traces: &[String], folder: &Path) -> Option<SourceLine> {
-    let mut files = Vec::new();
-    collect(folder, &mut files);
-    files.sort();
-    files.into_iter().find_map(|file| {
+    sources(folder).into_iter().find_map(|file| {
         let text = std::fs::read_to_string(&file).ok()?;
         let at = text.lines().position(|line| traces.iter().any(|trace| line.contains(trace)))?;
         Some(SourceLine { file, line: at + 1 })
     })
+}
+
+/// Lists the source files of a folder, in the order of their paths.
+pub fn sources(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    collect(folder, &mut files);
+    files.sort();
+    files
 }
 
 /// Collects the source files of a folder, in no order.
@@ -90,7 +100,7 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
     for entry in entries.flatten() {
         let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
         let Ok(metadata) = entry.metadata() else { continue };
-        let is_source = ["rs", "go", "c", "h", "zig", "js", "ts", "py"]
+        let is_source = ["rs", "go", "c", "h", "cc", "cpp", "hpp", "zig", "js", "ts", "py"]
             .iter()
             .any(|end| path.extension().is_some_and(|found| found == *end));
         if metadata.is_dir() && !name.starts_with('.') && !NOT_SOURCES.contains(&name.as_str()) {
@@ -101,12 +111,32 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// Searches the crates that are compiled into the machine, the project's own first.
-fn in_crates(import: Import, directory: &Path) -> Option<String> {
+/// Asks cargo for the graph of a project's dependencies.
+fn crate_graph(directory: &Path) -> Option<Value> {
     let mut command = Toolchain::find().ok()?.cargo();
     command.args(["metadata", "--offline", "--format-version", "1", "--filter-platform"]);
     let output = command.arg(super::rust::TARGET).current_dir(directory).output().ok()?;
-    let graph: Value = serde_json::from_slice(&output.stdout).ok()?;
+    serde_json::from_slice(&output.stdout).ok()
+}
+
+/// Names the shortest chain of dependencies from the project to a crate, such as `tally -> rand ->
+/// getrandom`.
+pub fn chain(name: &str, directory: &Path) -> Option<String> {
+    let graph = crate_graph(directory)?;
+    let ways = ways(&graph, &directory.join("Cargo.toml"))?;
+    let chains = ways.values().map(|way| names(&graph, way)).filter(|names| names.last() == Some(&name));
+    Some(chains.min_by_key(|names| (names.len(), names.clone()))?.join(" -> "))
+}
+
+/// The names of the packages with these ids.
+fn names<'a>(graph: &'a Value, ids: &[&str]) -> Vec<&'a str> {
+    let name = |id: &&str| graph["packages"].as_array()?.iter().find(|p| p["id"] == *id)?["name"].as_str();
+    ids.iter().filter_map(name).collect()
+}
+
+/// Searches the crates that are compiled into the machine, the project's own first.
+fn in_crates(import: Import, directory: &Path) -> Option<String> {
+    let graph = crate_graph(directory)?;
     let packages = graph["packages"].as_array()?;
     let ways = ways(&graph, &directory.join("Cargo.toml"))?;
     let mut reached: Vec<&Vec<&str>> = ways.values().collect();
@@ -118,8 +148,7 @@ fn in_crates(import: Import, directory: &Path) -> Option<String> {
         if way.len() == 1 {
             return Some(place);
         }
-        let named = |id: &&str| packages.iter().find(|package| package["id"].as_str() == Some(*id));
-        let names: Vec<&str> = way.iter().filter_map(named).filter_map(|p| p["name"].as_str()).collect();
+        let names = names(&graph, way);
         let (name, version) = (package["name"].as_str()?, package["version"].as_str()?);
         Some(format!("{place}, of the crate {name} {version} ({})", names.join(" -> ")))
     })

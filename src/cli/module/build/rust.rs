@@ -6,9 +6,6 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, anyhow, bail};
-use serde_json::Value;
-
 use super::toolchain::{find, missing};
 
 /// The compilation target of machines.
@@ -69,41 +66,6 @@ impl Toolchain {
             }
         }
     }
-
-    /// Returns the manifest of the crate in a directory, and the path of the core module that it builds.
-    pub fn built(&self, directory: &Path) -> anyhow::Result<(PathBuf, PathBuf)> {
-        let manifest = directory.join("Cargo.toml");
-        let mut command = self.cargo();
-        command.args(["metadata", "--no-deps", "--format-version", "1", "--manifest-path"]).arg(&manifest);
-        let output = command.current_dir(directory).output().context("cannot run cargo")?;
-        if !output.status.success() {
-            bail!("`cargo metadata` failed: {}", String::from_utf8_lossy(&output.stderr).trim());
-        }
-        let metadata: Value =
-            serde_json::from_slice(&output.stdout).context("cannot parse the output of `cargo metadata`")?;
-        let name = library_of(&metadata, &manifest).ok_or_else(|| {
-            anyhow!(
-                "{} has no library of the type cdylib: add `crate-type = [\"cdylib\"]` to `[lib]`",
-                manifest.display()
-            )
-        })?;
-        let target =
-            metadata["target_directory"].as_str().context("`cargo metadata` names no target directory")?;
-        let file = format!("{}.wasm", name.replace('-', "_"));
-        Ok((manifest, Path::new(target).join(TARGET).join("release").join(file)))
-    }
-}
-
-/// The name of a crate's library, if it is built as a module.
-fn library_of(metadata: &Value, manifest: &Path) -> Option<String> {
-    let packages = metadata["packages"].as_array()?;
-    let package =
-        packages.iter().find(|package| package["manifest_path"].as_str().map(Path::new) == Some(manifest))?;
-    let is_module = |target: &&Value| {
-        target["crate_types"].as_array().is_some_and(|types| types.iter().any(|kind| kind == "cdylib"))
-    };
-    let library = package["targets"].as_array()?.iter().find(is_module)?;
-    library["name"].as_str().map(str::to_owned)
 }
 
 fn sysroot(rustc: &Path) -> Option<PathBuf> {
@@ -145,21 +107,5 @@ mod tests {
         for way in ["Rust compiler for WebAssembly is missing", "rustup target add", "rust-web-src lld"] {
             assert!(told.contains(way), "{told}");
         }
-    }
-
-    #[test]
-    fn the_library_that_becomes_a_module_is_found_in_a_workspace() {
-        let metadata = serde_json::json!({ "packages": [
-            { "manifest_path": "/w/a/Cargo.toml", "targets": [{ "name": "a", "crate_types": ["cdylib"] }] },
-            { "manifest_path": "/w/b/Cargo.toml", "targets": [
-                { "name": "build-script", "crate_types": ["bin"] },
-                { "name": "b", "crate_types": ["rlib", "cdylib"] },
-            ] },
-            { "manifest_path": "/w/c/Cargo.toml", "targets": [{ "name": "c", "crate_types": ["lib"] }] },
-        ] });
-        let found = |crate_: &str| library_of(&metadata, Path::new(&format!("/w/{crate_}/Cargo.toml")));
-        assert_eq!(found("a").as_deref(), Some("a"));
-        assert_eq!(found("b").as_deref(), Some("b"));
-        assert_eq!((found("c"), found("d")), (None, None));
     }
 }

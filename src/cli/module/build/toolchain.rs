@@ -7,7 +7,9 @@
 mod c;
 mod go;
 mod javascript;
+mod other;
 mod python;
+mod rust;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -16,7 +18,6 @@ use anyhow::{Context, anyhow, bail};
 
 use super::Built;
 use super::origin;
-use super::rust::Toolchain as Rust;
 use crate::cli::module::project::{Language, Project};
 use crate::machine::guest::World;
 
@@ -34,6 +35,7 @@ pub fn run(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<B
         Language::Python => tools.python(),
         Language::C => tools.c(),
         Language::Zig => tools.zig(),
+        Language::Other => tools.other(),
     }
 }
 
@@ -45,13 +47,6 @@ struct Tools<'a> {
 }
 
 impl Tools<'_> {
-    fn rust(&self) -> anyhow::Result<Built> {
-        let toolchain = Rust::find()?;
-        let (manifest, core) = toolchain.built(self.directory)?;
-        self.finish(toolchain.cargo().args(["build", "--release", "--manifest-path"]).arg(manifest))?;
-        Ok(Built::Core(core))
-    }
-
     /// The name of the project's world, with the optional imports if a source file has one of the texts
     /// `uses`. The tools of these languages add all imports of the world to the component, whether it uses
     /// them or not.

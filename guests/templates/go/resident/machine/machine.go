@@ -10,7 +10,6 @@ package machine
 
 import (
 	"encoding/binary"
-	"fmt"
 	"strconv"
 
 	"example.com/machine-name/counter"
@@ -107,7 +106,7 @@ func Restore() Saved {
 		kept = append(kept, chunk...)
 	}
 	if len(kept) != 8 {
-		return witTypes.Err[witTypes.Unit](fmt.Sprintf("%d bytes, 8 are expected", len(kept)))
+		return witTypes.Err[witTypes.Unit](strconv.Itoa(len(kept)) + " bytes, 8 are expected")
 	}
 	sum = int64(binary.LittleEndian.Uint64(kept))
 	return witTypes.Ok[witTypes.Unit, string](witTypes.Unit{})

@@ -23,13 +23,9 @@ func Allocate(pinner *runtime.Pinner, size, align uintptr) unsafe.Pointer {
 	return memory
 }
 
-// beginCall runs at the start of each call.
-var beginCall = func() {}
-
 // Unpin lets go of what the host was given: the call has its arguments.
 func Unpin() {
 	arguments.Unpin()
-	beginCall()
 }
 
 // realloc is how the host asks for memory. Nothing is ever made larger: the host knows its sizes.

@@ -1,0 +1,112 @@
+//! Machines in Go: packages from go.mod, time zones, and the features that depend on Go's runtime.
+
+use std::path::{Path, PathBuf};
+
+use super::super::process::{Node, directory, program, run_with};
+use super::{append, build, copy_fixture, new, plays_its_scenario, try_build};
+
+/// Creates a project with the files of a fixture.
+fn project(parent: &Path, world: &str, fixture: &str) -> PathBuf {
+    new(parent, "go", world).ok();
+    let project = parent.join("tally");
+    copy_fixture(fixture, &project);
+    project
+}
+
+/// Starts a node with the machine `tally`.
+fn serve(parent: &Path, component: &str, world: &str) -> Node {
+    let settings = super::write_patient_settings(parent);
+    let node = Node::serve(&parent.join("data"), &["--config", &settings]);
+    super::create(&node, component, world);
+    node
+}
+
+/// Go's garbage collector reads the clock. When a large command started it, in the function that allocates
+/// memory for the host, the guest trapped with "cannot leave component instance".
+fn apply_large_commands(node: &Node, is_expected: impl Fn(usize, &serde_json::Value) -> bool) {
+    for bytes in [[100_000; 40].as_slice(), &[1_500_000; 5]].concat() {
+        let done = run_with(&mut node.command(["apply", "tally", "-", "--json"]), &vec![b'x'; bytes]).json();
+        assert!(is_expected(bytes, &done), "{bytes} bytes: {done}");
+    }
+}
+
+#[test]
+#[ignore = "needs Go and its module proxy: make test-guests"]
+fn popular_packages_and_time_zones_work() {
+    let directory = directory();
+    let project = project(directory.path(), "stored", "go/packages");
+    plays_its_scenario(&project, &build(&project));
+}
+
+#[test]
+#[ignore = "needs Go: make test-guests"]
+fn a_stored_project_of_release_0_2_takes_large_commands() {
+    let directory = directory();
+    let project = project(directory.path(), "stored", "go/released");
+    let node = serve(directory.path(), &build(&project), "stored");
+    apply_large_commands(&node, |_, done| done["refused"]["code"] == 1);
+}
+
+#[test]
+#[ignore = "needs Go: make test-guests"]
+fn the_runtime_gives_the_same_results_everywhere_or_fails_by_name() {
+    let directory = directory();
+    let component = build(&project(directory.path(), "resident", "go/rules"));
+    let node = serve(directory.path(), &component, "resident");
+    apply_large_commands(&node, |bytes, done| done["ok"] == bytes.to_string().as_str());
+    for (command, answer) in [
+        ("histories", "true"),
+        ("changes", "50 49 7 1"),
+        ("workers", "8"),
+        ("timeout", "<nil>"),
+        ("file", "open go.mod: a machine has no files: use go:embed, or the machine's state"),
+    ] {
+        assert_eq!(node.run(["apply", "tally", command]).ok(), answer);
+    }
+    let dialed = node.run(["apply", "tally", &format!("network {}", node.client)]);
+    assert!(dialed.ok().contains("a machine has no network: emit an event"), "{dialed:?}");
+    for (command, parts) in [
+        ("sleep", ["waits at example.com/tally/machine/machine.go:", "use a lease as a timer"]),
+        ("wait", ["waits at example.com/tally/machine/machine.go:", "the clock stands still"]),
+        ("leak", ["goroutine started at example.com/tally/machine/machine.go:", "outlives the input"]),
+        ("later", ["time.AfterFunc would call example.com/tally/machine.remind", "use a lease"]),
+    ] {
+        let done = node.run(["apply", "tally", command]);
+        done.failed(1, &[]);
+        let first = done.stderr.lines().next().unwrap_or_default();
+        assert!(parts.iter().all(|part| first.contains(part)), "{command}: {done:?}");
+    }
+    let commands = directory.path().join("commands.txt");
+    std::fs::write(&commands, "choices\nworkers\n".repeat(10)).unwrap();
+    let checked = run_with(program().args(["module", "check", &component, "--commands"]).arg(commands), b"");
+    assert!(checked.ok().contains("deterministic: no difference"), "{checked:?}");
+}
+
+#[test]
+#[ignore = "needs Go: make test-guests"]
+fn time_and_random_numbers_in_an_initializer_are_refused_unless_allowed() {
+    let directory = directory();
+    let arguments = ["module", "new", "tally", "--lang", "go", "--typed"];
+    run_with(program().args(arguments).current_dir(directory.path()), b"").ok();
+    let project = directory.path().join("tally");
+    append(&project, "early.v1/early.go", "package early\n\nimport \"time\"\n\nvar Start = time.Now()\n");
+    let seed = "package machine\n\nimport _ \"example.com/tally/early.v1\"\nimport \"math/rand/v2\"\n\n\
+                var Seed = rand.Int()\n";
+    append(&project, "machine/seed.go", seed);
+    try_build(&project)
+        .failed(1, &["reads the clock while it is initialized", "early.go:5", "statehouse:allow"]);
+    append(&project, "go.mod", "\n// statehouse:allow example.com/tally/early.v1\n");
+    try_build(&project).failed(1, &["package example.com/tally/machine draws random numbers", "seed.go:6"]);
+}
+
+#[test]
+#[ignore = "needs Go: make test-guests"]
+fn cgo_is_refused_by_name() {
+    let directory = directory();
+    let files = [
+        ("native/native.go", "package native\n\nimport \"C\"\n\nfunc Call() {}\n"),
+        ("call.go", "package main\n\nimport \"example.com/tally/native\"\n\nvar _ = native.Call\n"),
+    ];
+    let parts = ["example.com/tally/native that use cgo", "pure Go"];
+    super::with_files(directory.path(), "go", &files).failed(1, &parts);
+}
