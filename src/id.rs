@@ -92,6 +92,8 @@ impl ClusterVersion {
     pub const IDEMPOTENCY_KEYS: ClusterVersion = ClusterVersion(8);
     /// From this one on, a component can have several memories, as one that is composed of others does.
     pub(crate) const COMPOSITION: ClusterVersion = ClusterVersion(8);
+    /// From this one on, the input after one that the host has undone runs in a fresh instance.
+    pub(crate) const FRESH_AFTER_UNDO: ClusterVersion = ClusterVersion(8);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::IDEMPOTENCY_KEYS;
 

@@ -5,6 +5,9 @@
 //! that only the faulty one fails; a resident machine is rebuilt by [`resident`](super::resident), which then
 //! skips the faulty input.
 //!
+//! The host also undoes a command that the guest accepted, if it exceeds a limit on the state. The guest does
+//! not learn of it, and may have cached the undone writes, so the next input gets a fresh instance.
+//!
 //! An input that runs out of fuel or stack may complete on another replica. The batch then has no effect here
 //! until the log has a decision, which comes back as a [`BatchPlan`].
 
@@ -176,7 +179,7 @@ struct Terms<'a> {
 
 /// The instances in which the inputs of a batch run.
 pub(super) enum Runner<'a> {
-    /// A stored machine: all inputs of the batch in one fresh instance.
+    /// A stored machine: all inputs of the batch in one fresh instance, until the host undoes one.
     Together { guest: &'a mut dyn Guest, instance: Option<Box<dyn Instance>>, calls: u32 },
     /// A stored machine, after a trap: a fresh instance for each input.
     OneByOne(&'a mut dyn Guest),
@@ -493,11 +496,10 @@ impl<'a> BatchRun<'a> {
         match ending {
             Ending::Answer(answer) => {
                 if !self.is_resident() && !self.frame().charge_rows()? {
-                    self.frame().rollback();
-                    return Ok(Outcome::Host(HostCode::UserStateFull));
+                    return Ok(self.undo(HostCode::UserStateFull));
                 }
                 if !self.fits(&input)? {
-                    return Ok(Outcome::Host(HostCode::StateFull));
+                    return Ok(self.undo(HostCode::StateFull));
                 }
                 let frame = self.frame.as_mut().expect("the frame is back after every call");
                 if frame.events() > 0 {
@@ -554,8 +556,22 @@ impl<'a> BatchRun<'a> {
         Ok((ending, overflowed))
     }
 
-    /// Adds the writes of an input to the size of the machine's state. Undoes a command that exceeds the
-    /// limit, and returns whether it does not.
+    /// Undoes an input that the guest accepted, and drops the instance that may remember it. Only stored
+    /// machines have such limits, because the memory of a resident one cannot be rolled back.
+    fn undo(&mut self, code: HostCode) -> Outcome {
+        self.frame().rollback();
+        // `calls` keeps counting: after a later trap, all inputs must run again one by one, as they do on a
+        // replica that learns from the log to run them so.
+        if self.version >= ClusterVersion::FRESH_AFTER_UNDO
+            && let Runner::Together { instance, .. } = &mut self.runner
+        {
+            *instance = None;
+        }
+        Outcome::Host(code)
+    }
+
+    /// Adds the writes of an input to the size of the machine's state, unless it is a command that exceeds
+    /// the limit. Returns whether they were added.
     fn fits(&mut self, input: &Input) -> Result<bool, Fault> {
         let (Some(size), Some(limit)) = (&mut self.size, self.settings.state_bytes_max) else {
             return Ok(true);
@@ -564,7 +580,6 @@ impl<'a> BatchRun<'a> {
         let bytes = size.after_input(frame.host_rows().0)?;
         let is_growing = matches!(input, Input::Command(_)) && bytes > size.bytes;
         if is_growing && bytes > state_size::allowed(limit, frame.has_put()) {
-            frame.rollback();
             return Ok(false);
         }
         size.bytes = bytes;

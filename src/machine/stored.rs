@@ -33,14 +33,14 @@ impl Stored {
         batch: &Batch,
         view: Arc<dyn View>,
     ) -> Result<Applied, Halt> {
+        if !batch.has_agreed_endings() {
+            return self.apply_alone(head, index, batch, view);
+        }
         let plan = self.plans.of(index);
         let guest: &mut dyn Guest = match batch.component(head) {
             Some(module) => self.component(module)?,
             None => &mut Nobody,
         };
-        if !batch.has_agreed_endings() {
-            return Ok(apply::stored(head, index, batch, view, guest)?);
-        }
         apply::stored_agreed(head, index, batch, view, guest, &plan).map_err(|error| match error {
             BatchError::Fault(fault) => Halt::Fault(fault),
             BatchError::Overran { offset, overrun } => {
@@ -49,6 +49,21 @@ impl Stored {
             }
             BatchError::Died { .. } => unreachable!("a stored machine has no resident instance"),
         })
+    }
+
+    /// Applies the batch at `index`, and decides without the log that an input ran out of fuel or stack.
+    pub(crate) fn apply_alone(
+        &mut self,
+        head: &AppliedState,
+        index: Index,
+        batch: &Batch,
+        view: Arc<dyn View>,
+    ) -> Result<Applied, Halt> {
+        let guest: &mut dyn Guest = match batch.component(head) {
+            Some(module) => self.component(module)?,
+            None => &mut Nobody,
+        };
+        Ok(apply::stored(head, index, batch, view, guest)?)
     }
 
     /// The plans of the batches that are not applied yet.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::replay_log::{Journal, Past, Snapshot};
 use crate::error::{Error, Fault};
-use crate::id::{Digest, Index, Revision};
+use crate::id::{ClusterVersion, Digest, Index, Revision};
 use crate::machine::apply::{Applied, Note};
 use crate::machine::batch::{Act, AppliedState, Batch, Expire, Operation};
 use crate::machine::call::{CallState, LogLine};
@@ -157,7 +157,12 @@ impl Host {
     pub fn submit(&mut self, operations: Vec<Operation>) -> Result<Done, Error> {
         let index = self.head.index.next();
         let begins_term = self.head.index == Index(0);
-        let batch = Batch { time_ms: self.now_ms, operations, begins_term, ..Batch::default() };
+        let version = match self.world {
+            World::Stored => ClusterVersion::NEWEST.0,
+            // Later versions would leave an overflow of the stack to a leader's decision.
+            World::Resident => 0,
+        };
+        let batch = Batch { time_ms: self.now_ms, operations, begins_term, version };
         let Applied { outcomes, writes, head, notes, .. } = self.run(index, &batch)?;
         let mut events = Vec::new();
         for write in writes.iter().filter(|write| write.table == Table::Events) {
@@ -182,7 +187,7 @@ impl Host {
         let view: Arc<dyn View> = self.rows.clone();
         let (resident, _) = match &mut self.behavior {
             Behavior::Stored(stored) => {
-                let applied = stored.apply(&self.head, index, batch, view);
+                let applied = stored.apply_alone(&self.head, index, batch, view);
                 stored.prepare();
                 return applied.map_err(halted);
             }

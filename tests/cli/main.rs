@@ -51,6 +51,7 @@ mod terminal;
 mod text;
 mod traced;
 mod typed;
+mod undone;
 mod users;
 mod watched;
 

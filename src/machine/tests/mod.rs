@@ -57,6 +57,7 @@ scripts! {
     state_size
     quota_leases
     quota_state
+    undone_inputs
     fork
 }
 
