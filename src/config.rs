@@ -166,7 +166,7 @@ section! {
         /// of address space, not memory. A composed component counts once for each of its memories.
         instances_max: u32 = 4_096, 16, 10_000;
         /// Fuel for each input, about one unit for each instruction. Applies to new machines: existing ones
-        /// keep the value they were created with.
+        /// keep the value they were created with, until `statehouse machine set NAME input_fuel=N`.
         input_fuel: u64 = 1_000_000_000, 1_000_000, 1_000_000_000_000;
         /// Fuel for each query.
         query_fuel: u64 = 5_000_000_000, 1_000_000, 1_000_000_000_000;

@@ -94,6 +94,8 @@ impl ClusterVersion {
     pub(crate) const COMPOSITION: ClusterVersion = ClusterVersion(8);
     /// From this one on, the input after one that the host has undone runs in a fresh instance.
     pub(crate) const FRESH_AFTER_UNDO: ClusterVersion = ClusterVersion(8);
+    /// From this one on, a machine's settings can change the fuel and the writes that an input may take.
+    pub(crate) const INPUT_LIMITS: ClusterVersion = ClusterVersion(8);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::IDEMPOTENCY_KEYS;
 

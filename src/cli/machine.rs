@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use bytes::Bytes;
 use clap::Subcommand;
 use indicatif::HumanBytes;
@@ -21,6 +22,7 @@ use crate::id::{Digest, NodeId, Revision};
 use crate::json::bytes_json;
 use crate::kv::Call;
 use crate::kv::messages::RangeRequest;
+use crate::machine::settings::Settings;
 use crate::node::types::{Consistency, MachineInfo, MemberInfo, ReplicaReport, Verified, VerifiedReplica};
 
 /// The label of the built-in key-value module.
@@ -68,7 +70,9 @@ pub enum Machine {
             command_rate, watches_max: the most commands of clients a second, and watches at a node\n\
             state_bytes_max: the most bytes of keys and values, for a machine of the world `stored`\n\
             idempotency_ttl: how long idempotency keys are kept\n\
-            idempotency_bytes: the most bytes of a user's idempotency keys and their answers\n\n\
+            idempotency_bytes: the most bytes of a user's idempotency keys and their answers\n\
+            input_fuel: the work of one input, about one for each instruction\n\
+            input_write_bytes: the most bytes of keys and values that one input writes\n\n\
             Examples:\n  \
             statehouse machine set kv leases_max=5000 history_age=1h\n  \
             statehouse machine set kv history_bytes=64MiB session_window=default")]
@@ -154,9 +158,9 @@ pub enum Machine {
     },
     /// Print the rows of a stored machine as JSON lines
     #[command(
-        after_help = "The first line describes the machine. Leases, timers, sessions, events and settings \
-            are left out: `statehouse backup` has them.\n\nExamples:\n  statehouse machine export notes > \
-            notes.jsonl"
+        after_help = "The first line describes the machine. Leases, timers, sessions, events and settings, \
+            except the limits of an input, are left out: `statehouse backup` has them.\n\nExamples:\n  \
+            statehouse machine export notes > notes.jsonl"
     )]
     Export {
         /// Name of the machine
@@ -200,7 +204,9 @@ impl Machine {
                 show(global, &wanted.create(&client).await?, &Names::of(&client).await?)
             }
             Machine::Set { name, set } => {
-                let changed = client.configure_machine(&name, settings::settings(&set)).await?;
+                let change = settings::settings(&set);
+                let changed = client.configure_machine(&name, change).await?;
+                settings::check_taken(&change, &changed.settings.unwrap_or(change))?;
                 show(global, &changed, &Names::of(&client).await?)
             }
             Machine::Upgrade { name, module, argument } => {
@@ -272,7 +278,16 @@ impl Wanted {
                 Some(settings) => Ok(client.configure_machine(name, settings).await?),
                 None => Ok(client.machine(name).await?),
             },
-            created => Ok(created?),
+            created => {
+                let (created, wanted) = (created?, settings.unwrap_or_default());
+                // A node of an earlier release describes a new machine without its settings if its replica
+                // lags, so only settings that it cannot know are compared.
+                let Settings { input_fuel, input_write_bytes, .. } = wanted;
+                let limits = Settings { input_fuel, input_write_bytes, ..Settings::default() };
+                settings::check_taken(&limits, &created.settings.unwrap_or_default())
+                    .with_context(|| format!("the machine {name:?} was created"))?;
+                Ok(created)
+            }
         }
     }
 
@@ -424,6 +439,7 @@ pub fn machine_json(machine: &MachineInfo) -> Value {
             "state_bytes": replica.state_bytes,
         })
     });
+    let settings = machine.settings.zip(machine.settings_in_force());
     json!({
         "name": machine.name,
         "module": machine.module.to_string(),
@@ -435,7 +451,7 @@ pub fn machine_json(machine: &MachineInfo) -> Value {
         "memory_bytes_max": machine.memory_bytes_max,
         "replicas": machine.replicas.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "replicas_wanted": machine.replicas_wanted,
-        "settings": machine.settings.as_ref().map(settings::as_json),
+        "settings": settings.map(|(settings, in_force)| settings::as_json(&settings, &in_force)),
         "replica": replica,
     })
 }
@@ -555,9 +571,9 @@ fn show(global: &Global, machine: &MachineInfo, names: &Names) -> anyhow::Result
         output::line(format_args!("revision  {}", replica.revision))?;
         output::line(format_args!("hash      {}", replica.hash))?;
     }
-    if let Some(settings) = &machine.settings {
+    if let Some((settings, in_force)) = machine.settings.zip(machine.settings_in_force()) {
         output::line("")?;
-        settings::show(settings)?;
+        settings::show(&settings, &in_force)?;
     }
     Ok(())
 }

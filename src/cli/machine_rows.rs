@@ -23,6 +23,7 @@ use crate::json::bytes_json;
 use crate::machine::batch::AppliedState;
 use crate::machine::call::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::machine::lease::LeaseCounts;
+use crate::machine::settings::{Setting, Settings};
 use crate::machine::view::Table;
 use crate::node::types::World;
 
@@ -58,6 +59,9 @@ pub async fn export(client: &Client, name: &str, has_trailer: bool) -> anyhow::R
     });
     if has_trailer {
         header[HEADER_FIELD] = json!("machine");
+        if let Some(bytes) = head.settings.input_write_bytes {
+            header["input_write_bytes"] = json!(bytes);
+        }
     }
     let (mut out, mut received, mut exported) = (BufWriter::new(std::io::stdout()), BytesMut::new(), 0);
     writeln!(out, "{header}")?;
@@ -124,6 +128,7 @@ fn header(line: Found) -> Result<(Digest, AppliedState, MachineRecord), Usage> {
         "last_lease",
         "replicas",
         "input_fuel",
+        "input_write_bytes",
         "memory_bytes_max",
     ])?;
     let number = |name: &str, min: i64, max: i64| match fields.need(name)?.integer()? {
@@ -132,7 +137,10 @@ fn header(line: Found) -> Result<(Digest, AppliedState, MachineRecord), Usage> {
     };
     let module = fields.need("module")?.text()?.parse::<Digest>().map_err(|why| Usage(why.to_string()))?;
     let revision = Revision(number("revision", 1, 1 << 62)?);
+    let Setting { name, min, max, .. } = Setting::INPUT_WRITE_BYTES;
+    let input_write_bytes = fields.get(name).map(|_| number(name, min as i64, max as i64));
     let head = AppliedState {
+        settings: Settings { input_write_bytes: input_write_bytes.transpose()?, ..Settings::default() },
         module: Some(module),
         index: Index(number("index", 1, 1 << 62)?),
         revision,

@@ -31,8 +31,36 @@ pub fn assignment(text: &str) -> Result<Assignment, String> {
         return Ok(Assignment { setting, value: 0 });
     }
     match read(setting.unit, value) {
-        Some(number) if (1..=setting.max).contains(&number) => Ok(Assignment { setting, value: number }),
+        Some(number) if (setting.min..=setting.max).contains(&number) => {
+            Ok(Assignment { setting, value: number })
+        }
         _ => Err(format!("{name} cannot be {value:?}: it may be {}, or `default`", bounds(&setting))),
+    }
+}
+
+/// Parses `NAME=VALUE` for a machine in memory, which has only the limits of an input.
+pub fn input_limit(text: &str) -> Result<Assignment, String> {
+    let names = [Setting::INPUT_FUEL.name, Setting::INPUT_WRITE_BYTES.name];
+    match text.split_once('=') {
+        Some((name, _)) if !names.contains(&name) => {
+            Err(format!("a machine in memory has no setting {name:?}; valid names: {}", names.join(", ")))
+        }
+        _ => assignment(text),
+    }
+}
+
+/// Checks that a node has taken all settings of a change: one of an earlier release drops those that it does
+/// not know.
+pub fn check_taken(change: &Settings, machine: &Settings) -> anyhow::Result<()> {
+    let is_dropped = |setting: &Setting| {
+        setting.settled(*change).is_some_and(|value| value != 0) && setting.settled(*machine).is_none()
+    };
+    match Setting::all().find(is_dropped) {
+        None => Ok(()),
+        Some(Setting { name, .. }) => Err(anyhow::anyhow!(
+            "`{name}` was not set, because the node runs a release without this setting: upgrade all nodes, \
+             then use `statehouse machine set`"
+        )),
     }
 }
 
@@ -59,10 +87,11 @@ fn read(unit: Unit, text: &str) -> Option<u64> {
 
 fn bounds(setting: &Setting) -> String {
     match setting.unit {
-        Unit::Count => format!("1 to {}", setting.max),
+        Unit::Count => format!("{} to {}", setting.min, setting.max),
         Unit::Milliseconds => {
             format!("a time such as 90s, 12h or 7d, up to {}", duration::shown(setting.max))
         }
+        Unit::Bytes if setting.min > 1 => format!("{} to {}", bytes(setting.min), bytes(setting.max)),
         Unit::Bytes => format!("a number of bytes such as 64MiB, up to {}", bytes(setting.max)),
     }
 }
@@ -83,9 +112,9 @@ fn shown(setting: &Setting, value: u64) -> String {
 }
 
 /// Prints one line for each setting, and marks defaults.
-pub fn show(settings: &Settings) -> anyhow::Result<()> {
+pub fn show(settings: &Settings, in_force: &Settings) -> anyhow::Result<()> {
     for setting in Setting::all() {
-        let value = shown(&setting, setting.in_force(settings));
+        let value = shown(&setting, setting.in_force(in_force));
         let mark = if setting.settled(*settings).is_none() { " (default)" } else { "" };
         output::line(format_args!("{:<18}{value}{mark}", setting.name))?;
     }
@@ -93,14 +122,14 @@ pub fn show(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// Converts the settings in force to a JSON object by name. Defaults are marked; ages are in milliseconds.
-pub fn as_json(settings: &Settings) -> Value {
+pub fn as_json(settings: &Settings, in_force: &Settings) -> Value {
     let entry = |setting: Setting| {
         let name = match setting.unit {
             Unit::Milliseconds => format!("{}_ms", setting.name),
             Unit::Count | Unit::Bytes => setting.name.to_owned(),
         };
         let default = setting.settled(*settings).is_none();
-        (name, json!({ "value": setting.in_force(settings), "default": default }))
+        (name, json!({ "value": setting.in_force(in_force), "default": default }))
     };
     Value::Object(Setting::all().map(entry).collect())
 }
@@ -137,6 +166,8 @@ mod tests {
             ("leases_max=0", "1 to 1000000000"),
             ("leases_max=many", "1 to"),
             ("session_window=4097", "1 to 4096"),
+            ("input_fuel=999999", "1000000 to 1000000000000"),
+            ("input_write_bytes=1MiB", "16MiB to 1GiB"),
             ("history_age=60", "up to 36500d"),
             ("history_age=36501d", "up to 36500d"),
             ("history_bytes=1TB", "64MiB"),
@@ -148,8 +179,19 @@ mod tests {
     }
 
     #[test]
+    fn a_setting_that_a_node_has_dropped_is_an_error() {
+        let change = |text| settings(&[assignment(text).unwrap()]);
+        let raised = change("input_fuel=5000000000");
+        assert!(check_taken(&raised, &raised).is_ok());
+        assert!(check_taken(&change("input_fuel=default"), &Settings::default()).is_ok());
+        let error = check_taken(&raised, &Settings::default()).unwrap_err().to_string();
+        assert!(error.contains("`input_fuel` was not set"), "{error}");
+    }
+
+    #[test]
     fn what_is_default_is_marked() {
-        let told = as_json(&Settings { history_ms: Some(5), ..Settings::default() });
+        let settings = Settings { history_ms: Some(5), ..Settings::default() };
+        let told = as_json(&settings, &settings);
         assert_eq!(told["history_age_ms"], json!({ "value": 5, "default": false }));
         assert_eq!(told["session_window"], json!({ "value": 256, "default": true }));
     }

@@ -424,8 +424,8 @@ impl<'a> BatchRun<'a> {
 
     fn configure(&mut self, change: &Settings) -> Outcome {
         self.settings = self.settings.with(change);
-        let leases_max = self.settings.in_force().leases_max;
-        self.frame().set_leases_max(leases_max);
+        let settings = self.settings;
+        self.frame().set_limits(&settings);
         if self.settings.state_bytes_max.is_none() {
             self.size = None;
         } else if !self.is_resident() {

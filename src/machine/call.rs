@@ -18,6 +18,7 @@ use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::quota::{Owners, Quota};
+use crate::machine::settings::{Setting, Settings};
 use crate::machine::state_size;
 use crate::machine::view::{Direction, Span, Table, View};
 
@@ -40,7 +41,7 @@ pub mod limits {
     /// Bytes of one log line.
     pub const LOG_LINE_BYTES_MAX: usize = 4 << 10;
     /// Total bytes of the keys and values in sets, deletes and events of one input. Overwritten ones count
-    /// again.
+    /// again. A machine's setting `input_write_bytes` raises it, except for the events.
     pub const WRITE_BYTES_MAX: usize = 16 << 20;
     /// Keys of one `get-many`.
     pub const GET_MANY_KEYS_MAX: usize = 1_024;
@@ -119,6 +120,8 @@ enum Purpose {
 #[derive(Clone, Copy, Debug, Default)]
 struct Usage {
     write_bytes: usize,
+    /// How many of the written bytes are those of events.
+    event_bytes: usize,
     events: u32,
     /// How many of the events are a `put`.
     puts: u32,
@@ -141,6 +144,10 @@ pub struct CallState {
     leases_saved: LeaseCounts,
     /// The limit on leases.
     leases_max: u64,
+    /// The limit on the bytes that an input writes.
+    write_bytes_max: usize,
+    /// The fuel for an input, if the machine's settings have any.
+    input_fuel: Option<u64>,
     /// The start of the leader's term, which can extend leases.
     term_began_ms: u64,
     /// The user of the request; empty if there is none.
@@ -190,6 +197,7 @@ impl CallState {
     }
 
     fn new(view: Arc<dyn View>, purpose: Purpose, head: &AppliedState) -> CallState {
+        let in_force = head.settings.in_force();
         CallState {
             overlay: Overlay::over(view),
             events: EventRows::after(head.event_bytes),
@@ -199,7 +207,9 @@ impl CallState {
             log_lines: Vec::new(),
             leases: head.leases,
             leases_saved: head.leases,
-            leases_max: head.settings.in_force().leases_max,
+            leases_max: in_force.leases_max,
+            write_bytes_max: in_force.input_write_bytes as usize,
+            input_fuel: head.settings.input_fuel,
             term_began_ms: head.term_began.0,
             user: String::new(),
             owners: Owners::default(),
@@ -256,9 +266,17 @@ impl CallState {
         (&mut self.overlay, &mut self.leases)
     }
 
-    /// Changes the limit on leases, from the next input on.
-    pub(super) fn set_leases_max(&mut self, leases_max: u64) {
-        self.leases_max = leases_max;
+    /// Takes over the limits of changed settings, from the next input on.
+    pub(super) fn set_limits(&mut self, settings: &Settings) {
+        let in_force = settings.in_force();
+        self.leases_max = in_force.leases_max;
+        self.write_bytes_max = in_force.input_write_bytes as usize;
+        self.input_fuel = settings.input_fuel;
+    }
+
+    /// The fuel for an input, if the machine's settings replace the fuel that it was created with.
+    pub(crate) fn input_fuel(&self) -> Option<u64> {
+        self.input_fuel
     }
 
     /// The writes of the batch, the lease counters, and the total bytes of all events ever emitted.
@@ -372,7 +390,7 @@ impl CallState {
     pub fn delete_span(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<u64, CallError> {
         self.check_may_write("store.delete-span")?;
         check_bounds(start, end)?;
-        let room = WRITE_BYTES_MAX.saturating_sub(self.usage.write_bytes);
+        let room = self.write_bytes_max.saturating_sub(self.usage.write_bytes);
         let mut keys = Vec::new();
         let mut bytes = 0;
         self.overlay.scan(Table::Store, Span { start, end }, Direction::Forward, &mut |key, _| {
@@ -431,6 +449,9 @@ impl CallState {
         check_value(value)?;
         check("events of one input", self.usage.events as usize + 1, EVENTS_MAX as usize)?;
         self.charge_write(key.len() + value.len())?;
+        // The events of an input are stored in one row, and sent to watchers together.
+        self.usage.event_bytes += key.len() + value.len();
+        check("bytes of the events of one input", self.usage.event_bytes, WRITE_BYTES_MAX)?;
         self.events.push_borrowed(&self.context, kind, key, value);
         self.usage.events += 1;
         self.usage.puts += u32::from(kind == EventKind::Put);
@@ -567,7 +588,12 @@ impl CallState {
 
     fn charge_write(&mut self, bytes: usize) -> Result<(), CallError> {
         self.usage.write_bytes += bytes;
-        check("bytes written by one input", self.usage.write_bytes, WRITE_BYTES_MAX)
+        let (written, max) = (self.usage.write_bytes, self.write_bytes_max);
+        if written <= max {
+            return Ok(());
+        }
+        let remedy = Setting::INPUT_WRITE_BYTES.remedy(max as u64);
+        Err(CallError::Limit(format!("bytes written by one input: {written}, at most {max}; {remedy}")))
     }
 }
 

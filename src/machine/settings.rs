@@ -7,6 +7,7 @@ use std::fmt;
 use prost::Message;
 
 use crate::id::ClusterVersion;
+use crate::machine::call::limits::WRITE_BYTES_MAX;
 
 /// A machine's settings, or a change to them. In a change `None` keeps a setting, and 0 resets it to its
 /// default. In settings `None` stands for the default.
@@ -49,9 +50,17 @@ pub struct Settings {
     /// [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
     #[prost(uint64, optional, tag = "11")]
     pub idempotency_bytes: Option<u64>,
+    /// The fuel for one input, instead of the fuel that the machine was created with. From cluster version 8
+    /// on.
+    #[prost(uint64, optional, tag = "12")]
+    pub input_fuel: Option<u64>,
+    /// The most bytes of keys and values that one input writes. From cluster version 8 on.
+    #[prost(uint64, optional, tag = "13")]
+    pub input_write_bytes: Option<u64>,
 }
 
-/// The effective settings of a machine, with defaults for those that are not set.
+/// The effective settings of a machine, with defaults for those that are not set. The fuel is not among them,
+/// because each machine has its own default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InForce {
     /// The most leases that may be live at the same time.
@@ -76,6 +85,8 @@ pub struct InForce {
     pub idempotency_ttl_ms: u64,
     /// The bytes of idempotency keys and their answers from which a user gets no further key.
     pub idempotency_bytes: u64,
+    /// The most bytes of keys and values that one input writes.
+    pub input_write_bytes: u64,
 }
 
 /// More than any machine reaches: the defaults of limits on clients.
@@ -100,7 +111,11 @@ pub const DEFAULTS: InForce = InForce {
     state_bytes_max: BYTES_MAX,
     idempotency_ttl_ms: 24 * 60 * 60 * 1_000,
     idempotency_bytes: 256 << 20,
+    input_write_bytes: WRITE_BYTES_MAX as u64,
 };
+
+/// The fuel for one input of a machine that was created on a node with default settings.
+pub(crate) const INPUT_FUEL_DEFAULT: u64 = 1_000_000_000;
 
 /// The largest session window. One acknowledgement deletes up to this many rows.
 pub const SESSION_WINDOW_MAX: u64 = 4_096;
@@ -120,6 +135,7 @@ impl Settings {
             state_bytes_max: self.state_bytes_max.unwrap_or(DEFAULTS.state_bytes_max),
             idempotency_ttl_ms: self.idempotency_ttl_ms.unwrap_or(DEFAULTS.idempotency_ttl_ms),
             idempotency_bytes: self.idempotency_bytes.unwrap_or(DEFAULTS.idempotency_bytes),
+            input_write_bytes: self.input_write_bytes.unwrap_or(DEFAULTS.input_write_bytes),
         }
     }
 
@@ -142,6 +158,8 @@ impl Settings {
             state_bytes_max: settle(self.state_bytes_max, change.state_bytes_max),
             idempotency_ttl_ms: settle(self.idempotency_ttl_ms, change.idempotency_ttl_ms),
             idempotency_bytes: settle(self.idempotency_bytes, change.idempotency_bytes),
+            input_fuel: settle(self.input_fuel, change.input_fuel),
+            input_write_bytes: settle(self.input_write_bytes, change.input_write_bytes),
         }
     }
 }
@@ -173,17 +191,19 @@ pub enum Unit {
     Bytes,
 }
 
-/// The name, unit and range of a setting. The minimum is 1.
+/// The name, unit and range of a setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
     /// The name in commands and messages.
     pub name: &'static str,
     /// The unit.
     pub unit: Unit,
+    /// The minimum.
+    pub(crate) min: u64,
     /// The maximum.
     pub max: u64,
     place: fn(&mut Settings) -> &mut Option<u64>,
-    in_force: fn(&InForce) -> u64,
+    in_force: fn(&Settings) -> u64,
 }
 
 impl Setting {
@@ -193,85 +213,119 @@ impl Setting {
         Setting {
             name: "leases_max",
             unit: Unit::Count,
+            min: 1,
             max: 1_000_000_000,
             place: |settings| &mut settings.leases_max,
-            in_force: |now| now.leases_max,
+            in_force: |settings| settings.in_force().leases_max,
         },
         Setting {
             name: "sessions_max",
             unit: Unit::Count,
+            min: 1,
             max: 1_000_000_000,
             place: |settings| &mut settings.sessions_max,
-            in_force: |now| now.sessions_max,
+            in_force: |settings| settings.in_force().sessions_max,
         },
         Setting {
             name: "session_window",
             unit: Unit::Count,
+            min: 1,
             max: SESSION_WINDOW_MAX,
             place: |settings| &mut settings.session_window,
-            in_force: |now| now.session_window,
+            in_force: |settings| settings.in_force().session_window,
         },
         Setting {
             name: "history_revisions",
             unit: Unit::Count,
+            min: 1,
             max: 1_000_000_000_000,
             place: |settings| &mut settings.history_revisions,
-            in_force: |now| now.history_revisions,
+            in_force: |settings| settings.in_force().history_revisions,
         },
         Setting {
             name: "history_age",
             unit: Unit::Milliseconds,
+            min: 1,
             max: MILLISECONDS_MAX,
             place: |settings| &mut settings.history_ms,
-            in_force: |now| now.history_ms,
+            in_force: |settings| settings.in_force().history_ms,
         },
         Setting {
             name: "history_bytes",
             unit: Unit::Bytes,
+            min: 1,
             max: BYTES_MAX,
             place: |settings| &mut settings.history_bytes,
-            in_force: |now| now.history_bytes,
+            in_force: |settings| settings.in_force().history_bytes,
         },
         Setting {
             name: "command_rate",
             unit: Unit::Count,
+            min: 1,
             max: UNLIMITED,
             place: |settings| &mut settings.command_rate,
-            in_force: |now| now.command_rate,
+            in_force: |settings| settings.in_force().command_rate,
         },
         Setting {
             name: "watches_max",
             unit: Unit::Count,
+            min: 1,
             max: UNLIMITED,
             place: |settings| &mut settings.watches_max,
-            in_force: |now| now.watches_max,
+            in_force: |settings| settings.in_force().watches_max,
         },
         Setting {
             name: "state_bytes_max",
             unit: Unit::Bytes,
+            min: 1,
             max: BYTES_MAX,
             place: |settings| &mut settings.state_bytes_max,
-            in_force: |now| now.state_bytes_max,
+            in_force: |settings| settings.in_force().state_bytes_max,
         },
     ];
 
     /// The settings that follow those of [`ALL`](Setting::ALL).
-    const LATER: [Setting; 2] = [
+    const LATER: [Setting; 4] = [
         Setting {
             name: "idempotency_ttl",
             unit: Unit::Milliseconds,
+            min: 1,
             max: MILLISECONDS_MAX,
             place: |settings| &mut settings.idempotency_ttl_ms,
-            in_force: |now| now.idempotency_ttl_ms,
+            in_force: |settings| settings.in_force().idempotency_ttl_ms,
         },
         Setting {
             name: "idempotency_bytes",
             unit: Unit::Bytes,
+            min: 1,
             max: BYTES_MAX,
             place: |settings| &mut settings.idempotency_bytes,
-            in_force: |now| now.idempotency_bytes,
+            in_force: |settings| settings.in_force().idempotency_bytes,
         },
+        Setting::INPUT_FUEL,
+        Setting::INPUT_WRITE_BYTES,
     ];
+
+    /// The fuel for one input, in the range of `guests.input_fuel`.
+    pub(crate) const INPUT_FUEL: Setting = Setting {
+        name: "input_fuel",
+        unit: Unit::Count,
+        min: 1_000_000,
+        max: 1_000_000_000_000,
+        place: |settings| &mut settings.input_fuel,
+        in_force: |settings| settings.input_fuel.unwrap_or(INPUT_FUEL_DEFAULT),
+    };
+
+    /// The writes of one input. Guests rely on the contract's limit, so it cannot be lowered. Every replica
+    /// holds the writes in memory.
+    pub(crate) const INPUT_WRITE_BYTES: Setting = Setting {
+        name: "input_write_bytes",
+        unit: Unit::Bytes,
+        min: WRITE_BYTES_MAX as u64,
+        max: 1 << 30,
+        place: |settings| &mut settings.input_write_bytes,
+        in_force: |settings| settings.in_force().input_write_bytes,
+    };
 
     /// All settings.
     pub fn all() -> impl Iterator<Item = Setting> + Clone {
@@ -281,6 +335,15 @@ impl Setting {
     /// The setting with this name.
     pub fn named(name: &str) -> Option<Setting> {
         Setting::all().find(|setting| setting.name == name)
+    }
+
+    /// Advice for an input that exceeds the setting's present `value`.
+    pub(crate) fn remedy(&self, value: u64) -> String {
+        let Setting { name, max, .. } = self;
+        if value >= *max {
+            return format!("the setting `{name}` is at its maximum: split the work");
+        }
+        format!("raise the limit with `statehouse machine set NAME {name}=VALUE`, up to {max}")
     }
 
     /// Its value in `settings`, if it is set there.
@@ -293,16 +356,19 @@ impl Setting {
         *(self.place)(settings) = Some(value);
     }
 
-    /// Its effective value with these settings.
+    /// Its effective value with these settings. If `input_fuel` is not set, this is the default of nodes; the
+    /// description of a machine has the fuel that it was created with.
     pub fn in_force(&self, settings: &Settings) -> u64 {
-        (self.in_force)(&settings.in_force())
+        (self.in_force)(settings)
     }
 }
 
 impl Settings {
     /// The first version of a cluster whose nodes all know these settings.
     pub fn needed_version(&self) -> ClusterVersion {
-        if self.idempotency_ttl_ms.or(self.idempotency_bytes).is_some() {
+        if self.input_fuel.or(self.input_write_bytes).is_some() {
+            ClusterVersion::INPUT_LIMITS
+        } else if self.idempotency_ttl_ms.or(self.idempotency_bytes).is_some() {
             ClusterVersion::IDEMPOTENCY_KEYS
         } else if self.state_bytes_max.is_some() {
             ClusterVersion::IDENTITY
@@ -319,9 +385,12 @@ impl Settings {
     /// Names the setting, the value and the range.
     pub fn check(self) -> Result<(), String> {
         for setting in Setting::all() {
-            let Setting { name, max, .. } = setting;
-            if let Some(value) = setting.settled(self).filter(|value| *value > max) {
-                return Err(format!("{name} cannot be {value}: it may be 1 to {max}, or 0 for the default"));
+            let Setting { name, min, max, .. } = setting;
+            if let Some(value) = setting.settled(self).filter(|value| *value != 0)
+                && !(min..=max).contains(&value)
+            {
+                let range = format!("{min} to {max}, or 0 for the default");
+                return Err(format!("{name} cannot be {value}: it may be {range}"));
             }
         }
         Ok(())
@@ -349,6 +418,18 @@ mod tests {
             assert!(told.contains(setting.name) && told.contains(&setting.max.to_string()), "{told}");
         }
         assert!(Setting::named("leases").is_none());
+    }
+
+    #[test]
+    fn the_limits_of_an_input_have_a_minimum_and_need_version_8() {
+        for setting in [Setting::INPUT_FUEL, Setting::INPUT_WRITE_BYTES] {
+            for (value, is_valid) in [(0, true), (setting.min - 1, false), (setting.min, true)] {
+                let mut change = Settings::default();
+                setting.settle(&mut change, value);
+                assert_eq!(change.check().is_ok(), is_valid, "{change}");
+                assert_eq!(change.needed_version(), ClusterVersion(8));
+            }
+        }
     }
 
     #[test]

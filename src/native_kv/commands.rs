@@ -120,6 +120,7 @@ impl Instance for NativeInstance {
         if let Input::Command(command) = input
             && self.budget_factor == 1
             && command.len() < WORK_MAX
+            && frame.input_fuel().is_none_or(|fuel| fuel >= INPUT_FUEL_MIN)
         {
             if let Some(ending) = apply(&mut frame, context, command) {
                 return (frame, ending);

@@ -15,7 +15,7 @@ pub use crate::machine::guest::World;
 /// The outcome of a command.
 pub use crate::machine::outcome::OutcomeAt as Applied;
 use crate::machine::outcome::Refusal;
-use crate::machine::settings::Settings;
+use crate::machine::settings::{Setting, Settings};
 pub use crate::node::divergence::{Difference, Explanation, OperationInfo, Side};
 pub use crate::watch::{KeySpan, Selection};
 
@@ -143,7 +143,7 @@ pub struct MachineInfo {
     pub world: World,
     /// When it was created.
     pub created: LogTime,
-    /// Fuel of each of its inputs, fixed when it was created.
+    /// Fuel of each of its inputs: its setting `input_fuel` if that is known, or the fuel it was created with.
     pub input_fuel: u64,
     /// The fingerprint of the engine that runs it on this node. Other nodes may have another one.
     pub engine: String,
@@ -157,6 +157,15 @@ pub struct MachineInfo {
     pub replicas_wanted: u32,
     /// Its settings; `None` if they are not known here.
     pub settings: Option<Settings>,
+}
+
+impl MachineInfo {
+    /// The value of every setting, defaults included; `None` if the settings are not known.
+    pub(crate) fn settings_in_force(&self) -> Option<Settings> {
+        let (settings, mut all) = (self.settings?, Settings::default());
+        Setting::all().for_each(|setting| setting.settle(&mut all, setting.in_force(&settings)));
+        Some(Settings { input_fuel: Some(self.input_fuel), ..all })
+    }
 }
 
 /// The state of a replica.

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, LogTime, NodeId, Revision, StateHash, Term};
 use crate::machine::batch::SequenceInfo;
 use crate::machine::outcome::{HostCode, Outcome, Refusal};
-use crate::machine::settings::{Setting, Settings};
+use crate::machine::settings::Settings;
 use crate::node::types::{
     Applied, Consistency, MachineInfo, ModuleInfo, NodeStatus, Opened, QueryResponse, ReplicaInfo, World,
 };
@@ -282,6 +282,7 @@ impl TryFrom<v1::Replica> for ReplicaInfo {
 
 impl From<MachineInfo> for v1::Machine {
     fn from(machine: MachineInfo) -> v1::Machine {
+        let in_force = machine.settings_in_force().map(Into::into);
         v1::Machine {
             name: machine.name,
             module: machine.module.to_string(),
@@ -294,7 +295,7 @@ impl From<MachineInfo> for v1::Machine {
             replicas: machine.replicas.into_iter().map(|node| node.0).collect(),
             replicas_wanted: machine.replicas_wanted,
             settings: machine.settings.map(Into::into),
-            in_force: machine.settings.map(in_force),
+            in_force,
             memory_bytes_max: machine.memory_bytes_max,
         }
     }
@@ -314,6 +315,8 @@ impl From<Settings> for v1::MachineSettings {
             state_bytes_max: settings.state_bytes_max,
             idempotency_ttl_ms: settings.idempotency_ttl_ms,
             idempotency_bytes: settings.idempotency_bytes,
+            input_fuel: settings.input_fuel,
+            input_write_bytes: settings.input_write_bytes,
         }
     }
 }
@@ -332,15 +335,10 @@ impl From<v1::MachineSettings> for Settings {
             state_bytes_max: message.state_bytes_max,
             idempotency_ttl_ms: message.idempotency_ttl_ms,
             idempotency_bytes: message.idempotency_bytes,
+            input_fuel: message.input_fuel,
+            input_write_bytes: message.input_write_bytes,
         }
     }
-}
-
-/// The settings in force: those given, and the defaults of all others.
-fn in_force(settings: Settings) -> v1::MachineSettings {
-    let mut all = Settings::default();
-    Setting::all().for_each(|setting| setting.settle(&mut all, setting.in_force(&settings)));
-    all.into()
 }
 
 impl TryFrom<v1::Machine> for MachineInfo {

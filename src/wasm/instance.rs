@@ -25,6 +25,7 @@ use crate::machine::call::CallState;
 use crate::machine::call::limits::{ANSWER_BYTES_MAX, REFUSAL_BYTES_MAX};
 use crate::machine::guest::{Ending, Guest, Input, Instance, QueryView};
 use crate::machine::outcome::{Context, Refusal};
+use crate::machine::settings::Setting;
 
 use stored::statehouse::machine::types as wit;
 
@@ -70,7 +71,7 @@ impl Budget {
 /// every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuestSettings {
-    /// Fuel for one input.
+    /// Fuel for one input, unless the machine has the setting `input_fuel`.
     pub input_fuel: u64,
     /// The budget of one query of a resident machine. Queries of stored machines have their own.
     pub query: Budget,
@@ -113,7 +114,7 @@ impl WasmGuest {
             Some((live, _)) => live,
             None => self.make()?,
         };
-        Ok(WasmInstance { live, settings: self.settings, factor: 1 })
+        Ok(WasmInstance { live, settings: self.settings, factor: 1, fuel_override: None })
     }
 
     fn make(&self) -> Result<Live, Fault> {
@@ -132,7 +133,12 @@ impl Guest for WasmGuest {
         }
         let module = self.module.with_stack(budget_factor)?;
         let live = Live::make(&module, self.seed, self.settings.memory_bytes_max)?;
-        Ok(Box::new(WasmInstance { live, settings: self.settings, factor: budget_factor }))
+        Ok(Box::new(WasmInstance {
+            live,
+            settings: self.settings,
+            factor: budget_factor,
+            fuel_override: None,
+        }))
     }
 
     fn retire(&mut self, instance: Box<dyn Instance>) {
@@ -159,6 +165,8 @@ pub struct WasmInstance {
     live: Live,
     settings: GuestSettings,
     factor: u32,
+    /// Replaces the machine's fuel for an input.
+    fuel_override: Option<u64>,
 }
 
 impl WasmInstance {
@@ -175,7 +183,7 @@ impl WasmInstance {
     /// Sets the fuel for later inputs. For checks of what a machine leaves behind when it runs out of fuel,
     /// never for a node: all replicas must use the same.
     pub fn set_input_fuel(&mut self, fuel: u64) {
-        self.settings.input_fuel = fuel;
+        self.fuel_override = Some(fuel);
     }
 }
 
@@ -211,11 +219,15 @@ pub(crate) fn take_fuel_used() -> u64 {
 
 impl Instance for WasmInstance {
     fn apply(&mut self, frame: CallState, context: Context, input: &Input) -> (CallState, Ending) {
-        let fuel = self.settings.input_fuel.saturating_mul(self.factor.into());
-        let budget = Budget { fuel, epoch_ticks: NO_DEADLINE };
-        let ended = self.live.apply(frame, context, input, budget);
+        let fuel = self.fuel_override.or(frame.input_fuel()).unwrap_or(self.settings.input_fuel);
+        let budget = Budget { fuel: fuel.saturating_mul(self.factor.into()), epoch_ticks: NO_DEADLINE };
+        let (frame, mut ending) = self.live.apply(frame, context, input, budget);
         INPUT_FUEL_USED.set(INPUT_FUEL_USED.get().wrapping_add(self.live.fuel_used));
-        ended
+        if let Ending::Exhausted(why) = &mut ending {
+            let remedy = Setting::INPUT_FUEL.remedy(fuel);
+            *why = shortened(format!("an input has {fuel} of fuel; {remedy}\n{why}"));
+        }
+        (frame, ending)
     }
 
     fn scale_budget(&mut self, factor: u32) {

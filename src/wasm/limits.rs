@@ -18,7 +18,7 @@ pub const INSTANTIATION_FUEL: u64 = 500_000_000;
 /// Fuel for later instantiations: more, so that every engine can instantiate what another one accepted.
 pub const INSTANTIATION_FUEL_MAX: u64 = 4 * INSTANTIATION_FUEL;
 /// Fuel for one input, unless the machine's settings differ. Enough for about a second of an empty loop.
-pub const INPUT_FUEL: u64 = 1_000_000_000;
+pub const INPUT_FUEL: u64 = crate::machine::settings::INPUT_FUEL_DEFAULT;
 /// Default of `guests.query_fuel`, the fuel for one query.
 pub const QUERY_FUEL: u64 = 5_000_000_000;
 /// Default of `guests.query_time_ms`, the time limit of one query.

@@ -26,6 +26,7 @@ mod hinted;
 mod http;
 mod identity;
 mod imported;
+mod input_limits;
 mod interfaces;
 mod kept;
 mod killed;

@@ -184,7 +184,7 @@ impl ScriptedInstance {
     fn run(&mut self, frame: &mut CallState, context: Context, actions: &str) -> Ending {
         assert!(!self.dead, "a dead instance was called again");
         self.calls += 1;
-        let budget = BUDGET * u64::from(self.factor);
+        let budget = frame.input_fuel().unwrap_or(BUDGET) * u64::from(self.factor);
         let mut call = Call { instance: self, frame, context, budget, answer: Vec::new() };
         let mut result = Ok(());
         for action in actions.split(';').map(str::trim).filter(|action| !action.is_empty()) {

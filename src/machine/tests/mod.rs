@@ -44,6 +44,7 @@ scripts! {
     idempotency_limits
     resident_idempotency
     limits
+    input_limits
     reads
     clock
     queries

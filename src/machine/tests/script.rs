@@ -403,6 +403,7 @@ fn operation(text: &str) -> Operation {
         }
         "!expire-keys" => Act::ExpireKeys(()),
         "!limit-keys" => Act::Configure(key_limits(numbers())),
+        "!limit-inputs" => Act::Configure(input_limits(numbers())),
         "!as" => {
             let (user, command) = rest.split_once(": ").expect("a user and a command");
             return sent_by(user, operation(command));
@@ -437,6 +438,11 @@ fn limits(text: &str) -> Settings {
 /// The time for which idempotency keys are kept, perhaps followed by their limit on bytes.
 fn key_limits(mut numbers: impl Iterator<Item = u64>) -> Settings {
     Settings { idempotency_ttl_ms: numbers.next(), idempotency_bytes: numbers.next(), ..Settings::default() }
+}
+
+/// The fuel of an input, perhaps followed by the limit on its writes.
+fn input_limits(mut numbers: impl Iterator<Item = u64>) -> Settings {
+    Settings { input_fuel: numbers.next(), input_write_bytes: numbers.next(), ..Settings::default() }
 }
 
 fn line(out: &mut String, text: impl AsRef<str>) {

@@ -125,6 +125,7 @@ impl Node {
         let (head, former) = (saved.head()?, MachineRecord::decode(saved.record).map_err(malformed)?);
         let module =
             head.module.filter(|_| head.index > Index(0)).ok_or_else(|| malformed("it has no module"))?;
+        self.check_version(head.settings.needed_version(), "the machine's settings").await?;
         let kind = if self.find_module(module).await?.world == World::Resident {
             Kind::Resident
         } else {

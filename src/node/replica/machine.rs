@@ -15,6 +15,7 @@ use crate::limit::{Limit, Rate};
 use crate::machine::batch::AppliedState;
 use crate::machine::guest::Ending;
 use crate::machine::resident::{Halt, Reader};
+use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
 use crate::node::modules::components::MachineComponents;
 use crate::node::replica::context::NodeContext;
@@ -118,19 +119,38 @@ impl Machine {
 
     /// Describes the machine, for operators and clients.
     pub fn info(&self) -> MachineInfo {
+        self.info_with(self.settings())
+    }
+
+    /// The machine's settings, if its replica here is open.
+    fn settings(&self) -> Option<Settings> {
+        self.replica().map(|replica| replica.read_state().head.settings)
+    }
+
+    /// The fuel for one input, as far as this node knows.
+    pub fn input_fuel(&self) -> u64 {
+        self.fuel_with(self.settings())
+    }
+
+    fn fuel_with(&self, settings: Option<Settings>) -> u64 {
+        settings.and_then(|settings| settings.input_fuel).unwrap_or(self.record.input_fuel)
+    }
+
+    /// Describes the machine with these settings, which may come from another node.
+    pub fn info_with(&self, settings: Option<Settings>) -> MachineInfo {
         MachineInfo {
             name: self.record.name.clone(),
             group: self.record.group(),
             module: self.module,
             world: self.world,
             created: LogTime(self.record.created_ms),
-            input_fuel: self.record.input_fuel,
+            input_fuel: self.fuel_with(settings),
             engine: engine::fingerprint(&EngineSettings::default()),
             memory_bytes_max: memory_bytes_max(&self.record).unwrap_or_default() as u64,
             replica: self.replica_info(),
             replicas: self.record.replicas.iter().map(|replica| replica.node()).collect(),
             replicas_wanted: self.record.replicas_wanted,
-            settings: self.replica().map(|replica| replica.read_state().head.settings),
+            settings,
         }
     }
 

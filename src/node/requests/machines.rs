@@ -122,7 +122,9 @@ impl Node {
                     None => Some(()),
                 };
                 self.inner.registry.wait(settled).await;
-                return Ok(self.find_local(&record.name)?.info());
+                // The replica here may lag, or be on another node.
+                let settings = Settings::default().with(&record.settings.unwrap_or_default());
+                return Ok(self.find_local(&record.name)?.info_with(Some(settings)));
             }
             Ok((Outcome::Refused(refusal), _)) => Error::Invalid(format!(
                 "the machine refused its configuration with code {}: {}",
@@ -207,7 +209,7 @@ impl Node {
             return Ok(info);
         }
         // If no replica can be asked, the rest is still returned.
-        Ok(MachineInfo { settings: self.settings_of(&found, Index(0)).await.ok(), ..info })
+        Ok(found.info_with(self.settings_of(&found, Index(0)).await.ok()))
     }
 
     /// One machine, as this node knows it.

@@ -27,6 +27,10 @@ use bytes::Bytes;
 /// Timeout for another node's answer, after which the outcome is unknown. Guests may take long.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(60);
 
+/// Fuel for which a forwarded operation gets another second. An input that runs out takes three times its
+/// fuel on the leader, and a slow computer burns half a billion a second.
+const FUEL_PER_SECOND: u64 = 150_000_000;
+
 /// Timeout for an upgrade on another node, which may save and restore the state of a machine twice.
 const UPGRADE_PATIENCE: Duration = Duration::from_secs(600);
 
@@ -231,6 +235,8 @@ impl Node {
         });
         let patience =
             if matches!(operation.act, Some(Act::Upgrade(_))) { UPGRADE_PATIENCE } else { ANSWER_PATIENCE };
+        let fuel = self.inner.registry.by_group(group).map_or(0, |machine| machine.input_fuel());
+        let patience = patience.max(Duration::from_secs(fuel / FUEL_PER_SECOND));
         let question = RpcMethod::Propose(Propose { group: group.0, operation });
         let clock = self.inner.context.clock;
         let begun_ns = clock.elapsed_ns();

@@ -47,7 +47,7 @@ impl Node {
             }
         }
         let settings = Some(self.settings_of(&found, applied.index).await?);
-        Ok(MachineInfo { settings, ..found.info() })
+        Ok(found.info_with(settings))
     }
 
     /// The settings of a machine at `index` or later, from the replica here or from one on another node.

@@ -285,7 +285,7 @@ impl Instance for Recorded {
         let InputContext { number, context, cut } = self.ledger.lock().turn(own);
         self.inner.set_input_fuel(match cut {
             Some(InjectedFailure::Fuel(fuel)) => fuel,
-            _ => GuestSettings::default().input_fuel,
+            _ => frame.input_fuel().unwrap_or(GuestSettings::default().input_fuel),
         });
         let begun_ns = self.clock.elapsed_ns();
         let (frame, ending) = self.inner.apply(frame, context, input);

@@ -1,0 +1,88 @@
+//! The settings `input_fuel` and `input_write_bytes`: on nodes, in backups and exports, and in memory.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use super::killed::{ThreeNodes, lead, wait_for_replicas};
+use super::process::{Node, directory, program, run_with};
+use super::text::{guest_text, stored};
+
+/// Writes a guest whose command `burn` takes about 20,000,000 of fuel, and `write` writes 20 MiB. `loop`
+/// never ends.
+fn guest(directory: &Path) -> String {
+    let items = r#"
+        (import "statehouse:machine/store@0.1.0" "set" (func $set (param i32 i32 i32 i32)))
+        (func $burn (local $n i32)
+            (loop (br_if 0 (i32.lt_u (local.tee $n (i32.add (local.get $n) (i32.const 1)))
+                (i32.const 3000000)))))
+        (func $write (local $n i32)
+            (drop (memory.grow (i32.const 16)))
+            (loop (call $set (i32.const 0) (i32.const 1) (i32.const 0) (i32.const 1048575))
+                (br_if 0 (i32.lt_u (local.tee $n (i32.add (local.get $n) (i32.const 1))) (i32.const 20)))))"#;
+    let apply = "(local.set $c (i32.load8_u (i32.wrap_i64 (local.get $a))))
+        (if (i32.eq (local.get $c) (i32.const 98)) (then (call $burn)))
+        (if (i32.eq (local.get $c) (i32.const 119)) (then (call $write)))
+        (if (i32.eq (local.get $c) (i32.const 108)) (then (loop (br 0))))
+        (call $ok)";
+    let file = directory.join("guest.wasm");
+    std::fs::write(&file, stored(&guest_text(items, apply, "(call $ok)"))).expect("writable");
+    file.to_str().expect("text").to_owned()
+}
+
+#[test]
+fn raised_limits_survive_a_crash_an_export_and_a_backup() {
+    let directory = directory();
+    let path = |name: &str| directory.path().join(name).to_str().expect("text").to_owned();
+    std::fs::write(path("node.toml"), "[guests]\ninput_fuel = 2000000\n").expect("writable");
+    let start = || Node::serve(&directory.path().join("data"), &["--config", &path("node.toml")]);
+    let node = start();
+    let created = node.run(["machine", "create", "m", "--module", &guest(directory.path())]);
+    assert!(created.ok().contains("input_fuel        2000000 (default)"), "{created:?}");
+    node.run(["apply", "m", "burn"]).failed(1, &["2000000 of fuel", "machine set NAME input_fuel="]);
+    node.run(["machine", "set", "m", "input_fuel=100000000"]).ok();
+    node.run(["apply", "m", "burn"]).ok();
+    node.run(["apply", "m", "write"]).failed(1, &["at most 16777216", "machine set NAME input_write_bytes="]);
+    node.run(["machine", "set", "m", "input_write_bytes=20MiB"]).ok();
+    node.run(["apply", "m", "write"]).ok();
+    node.kill();
+
+    let node = start();
+    let has_limits = |node: &Node, name: &str| {
+        let shown = node.run(["machine", "show", name, "--json"]).json();
+        assert_eq!(shown["input_fuel"], 100_000_000, "{shown}");
+        assert_eq!(shown["settings"]["input_write_bytes"], json!({ "value": 20 << 20, "default": false }));
+        node.run(["apply", name, "burn"]).ok();
+        node.run(["apply", name, "write"]).ok();
+    };
+    has_limits(&node, "m");
+    let exported = node.run(["machine", "export", "m"]);
+    run_with(&mut node.command(["machine", "import", "copy", "-"]), exported.ok().as_bytes()).ok();
+    has_limits(&node, "copy");
+    node.run(["backup", &path("backups")]).ok();
+    node.run(["machine", "delete", "m"]).ok();
+    node.run(["restore", &path("backups"), "--machine", "m"]).ok();
+    has_limits(&node, "m");
+
+    let reset = node.run(["machine", "set", "m", "input_fuel=default", "--json"]).json();
+    assert_eq!(reset["settings"]["input_fuel"], json!({ "value": 2_000_000, "default": true }));
+    node.run(["apply", "m", "burn"]).failed(1, &["2000000 of fuel"]);
+}
+
+#[test]
+fn replicas_agree_on_the_limits_and_keep_their_leader_through_a_long_input() {
+    let (three, directory) = (ThreeNodes::start(), directory());
+    let (module, node) = (guest(directory.path()), three.node(1));
+    node.run(["machine", "create", "m", "--module", &module, "--set", "input_write_bytes=32MiB"]).ok();
+    wait_for_replicas(node, "m");
+    lead(node, "m", "n0");
+    node.run(["apply", "m", "write"]).ok();
+    let set = node.run(["machine", "set", "m", "input_fuel=2000000000", "--json"]).json();
+    node.run(["apply", "m", "loop", "--timeout", "5m"]).failed(1, &["2000000000 of fuel"]);
+    let shown = node.run(["machine", "show", "m", "--json"]).json();
+    assert_eq!(shown["replica"]["term"], set["replica"]["term"]);
+
+    lead(node, "m", "n2");
+    node.run(["apply", "m", "write"]).ok();
+    node.run(["machine", "verify", "m"]).ok();
+}
