@@ -175,7 +175,7 @@ section! {
         /// Maximum memory of the process that compiles a module.
         compile_memory_bytes_max: u64 = 3 << 30, 64 << 20, 64 << 30;
         /// Maximum processor time for compiling a module.
-        compile_seconds_max: u64 = 60, 1, 3_600;
+        compile_seconds_max: u64 = 300, 1, 3_600;
         /// Threads that apply batches. More are started temporarily while slow machines occupy these.
         apply_threads: u32 = 4, 1, 256;
     }

@@ -12,6 +12,7 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use super::input::confirmation::confirm;
+use super::progress::Progress;
 use super::settings::{self, Assignment};
 use super::{AlreadyPrinted, Global, Usage, explain, machine_rows, module, output, payload, typed};
 use crate::catalog::{REPLICAS_DEFAULT, REPLICAS_MAX};
@@ -123,8 +124,9 @@ pub enum Machine {
     /// Compare a machine's replicas with each other
     #[command(
         after_help = "The leader writes its state hash to the log, and each replica compares its own at that \
-            index. A replica that differs halts and serves no reads. Exits with 1 unless all are in \
-            lockstep.\n\nExamples:\n  statehouse machine verify notes"
+            index. A replica that differs halts and serves no reads. Waits for replicas that still compile \
+            the module. Exits with 1 unless all are in lockstep.\n\nExamples:\n  \
+            statehouse machine verify notes"
     )]
     Verify {
         /// Name of the machine
@@ -221,7 +223,10 @@ impl Machine {
             }
             Machine::Describe { name } => describe(global, &client, &name).await,
             Machine::Verify { name } => {
-                verify(global, &client.verify_machine(&name).await?, &Names::of(&client).await?)
+                let progress = Progress::start("waiting for the replicas, which may be compiling the module");
+                let verified = client.verify_machine(&name).await?;
+                drop(progress);
+                verify(global, &verified, &Names::of(&client).await?)
             }
             Machine::Reseed { name, node } => {
                 let index = client.reseed_machine(&name, &node).await?;
@@ -272,7 +277,9 @@ impl Wanted {
     async fn create(self, client: &Client) -> anyhow::Result<MachineInfo> {
         let settings = (!self.set.is_empty()).then(|| settings::settings(&self.set));
         let Wanted { name, module, configuration, replicas, .. } = &self;
+        let progress = Progress::start("creating the machine, once its replicas have compiled the module");
         let created = client.create_settled(name, module, configuration.clone(), *replicas, settings).await;
+        drop(progress);
         match created {
             Err(Error::AlreadyExists(_)) if self.is_first_machine(client).await? => match settings {
                 Some(settings) => Ok(client.configure_machine(name, settings).await?),
@@ -329,7 +336,9 @@ async fn upgrade(
     let interface = typed::module_interface(client, name, module).await?;
     let hook = interface.as_ref().and_then(|interface| interface.upgrade.as_ref());
     let argument = typed::hook_input(hook, "--argument", argument)?;
+    let progress = Progress::start("upgrading the machine, once its replicas have compiled the module");
     let (machine, answer) = client.upgrade_machine(name, module, argument).await?;
+    drop(progress);
     if global.json {
         output::json(&json!({ "machine": machine_json(&machine), "answer": bytes_json(&answer) }))?;
         return Ok(());

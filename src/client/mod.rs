@@ -109,13 +109,10 @@ use crate::trace::{self, TraceContext};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default time limit of a request.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Time limit of an upload, which ends with a compilation.
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time limit of a request that waits for compilations: first on one node, then on the others.
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Time limit of a reseeding: a node allows an hour for the snapshot, and ten minutes to install it.
 const RESEED_TIMEOUT: Duration = Duration::from_secs(4_200);
-/// Time limit of an upgrade: a resident machine's state is saved and restored, within a minute each, first in
-/// a rehearsal and then for the upgrade itself.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum size of an answer. Answers of guests and pages of lists are well below it.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// Flow-control window of an answer: bytes that a node may send before the client reads them.
@@ -313,7 +310,12 @@ impl Client {
             settings: settings.map(Into::into),
         };
         let call = |channel, message| async move { MachinesClient::new(channel).create(message).await };
-        self.call(RetryPolicy::IfNotDone, message, call).await?.try_into()
+        self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await?.try_into()
+    }
+
+    /// This client with a time limit in which nodes can compile a module.
+    fn waiting_for_compilers(&self) -> Client {
+        self.clone().with_timeout(self.timeout.max(COMPILE_TIMEOUT))
     }
 
     /// Upgrades a machine to another module, named by its digest or as `builtin:kv`. The new component
@@ -332,8 +334,7 @@ impl Client {
         let message =
             v1::UpgradeMachineRequest { name: name.into(), module: module.into(), argument: argument.into() };
         let call = |channel, message| async move { MachinesClient::new(channel).upgrade(message).await };
-        let patient = self.clone().with_timeout(self.timeout.max(UPGRADE_TIMEOUT));
-        let upgraded = patient.call(RetryPolicy::IfNotDone, message, call).await?;
+        let upgraded = self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await?;
         let machine = upgraded.machine.ok_or_else(|| Error::Unknown("an answer without a machine".into()))?;
         Ok((machine.try_into()?, upgraded.answer))
     }
@@ -390,7 +391,7 @@ impl Client {
     pub async fn verify_machine(&self, name: &str) -> Result<Verified, Error> {
         let message = v1::VerifyMachineRequest { name: name.into() };
         let call = |channel, message| async move { MachinesClient::new(channel).verify(message).await };
-        self.call(RetryPolicy::Always, message, call).await?.try_into()
+        self.waiting_for_compilers().call(RetryPolicy::Always, message, call).await?.try_into()
     }
 
     /// Replaces the state of a machine's replica on a node, given by name or id, with the leader's, and waits

@@ -7,7 +7,7 @@ use futures_util::stream;
 use parking_lot::Mutex;
 use tonic::Request;
 
-use super::{Client, Failures, RetryPolicy, UPLOAD_TIMEOUT};
+use super::{COMPILE_TIMEOUT, Client, Failures, RetryPolicy};
 use crate::error::Error;
 use crate::id::Digest;
 use crate::node::types::ModuleInfo;
@@ -62,7 +62,7 @@ impl Client {
         let mut failures = Failures::default();
         for (_, peer) in self.nodes.in_turn() {
             let mut request = Request::new(stream::iter(messages()));
-            request.set_timeout(UPLOAD_TIMEOUT);
+            request.set_timeout(COMPILE_TIMEOUT);
             match ModulesClient::new(self.connection(peer)).push(request).await {
                 Ok(module) => return Ok(module.into_inner()),
                 // Uploading the same bytes again does no harm.

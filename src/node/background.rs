@@ -87,9 +87,23 @@ pub async fn run<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Fault> {
+    let work = move || {
+        lower_priority();
+        work()
+    };
+    run_at_normal_priority(name, work).await
+}
+
+/// Runs `work` on a thread called `name`. Unlike one of tokio's pool, it does not delay the program's end.
+///
+/// # Errors
+/// See [`run`].
+pub async fn run_at_normal_priority<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Fault> {
     let (done, told) = oneshot::channel();
     let run = move || {
-        lower_priority();
         // The caller may have gone away.
         let _ = done.send(work());
     };

@@ -143,7 +143,8 @@ pub struct MachineInfo {
     pub world: World,
     /// When it was created.
     pub created: LogTime,
-    /// Fuel of each of its inputs: its setting `input_fuel` if that is known, or the fuel it was created with.
+    /// Fuel of each of its inputs: its setting `input_fuel` if that is known, or the fuel it was created
+    /// with.
     pub input_fuel: u64,
     /// The fingerprint of the engine that runs it on this node. Other nodes may have another one.
     pub engine: String,

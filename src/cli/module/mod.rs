@@ -22,7 +22,7 @@ mod run;
 mod templates;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use clap::Subcommand;
@@ -31,13 +31,11 @@ use serde_json::{Value, json};
 
 pub(super) use self::dev::LOG_FILTER as DEV_LOG_FILTER;
 pub(super) use self::interface::read_interface;
+use super::progress::Progress;
 use super::{ExitCode, Global, output};
 use crate::client::Client;
 use crate::id::Digest;
 use crate::node::types::ModuleInfo;
-
-/// Interval at which progress is redrawn during a wait.
-const TICK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Create, build, test, upload and list components
 #[derive(Debug, Subcommand)]
@@ -107,22 +105,21 @@ pub async fn push(client: &Client, file: &Path) -> anyhow::Result<ModuleInfo> {
     let label = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     // Hidden if standard error is not a terminal.
     let bar = ProgressBar::new(bytes.len() as u64).with_style(style()?).with_message(label.clone());
-    let (progress, waiting) = (bar.clone(), waiting_style()?);
-    let progress = move |sent| {
-        progress.set_position(sent);
-        if progress.length() == Some(sent) {
-            progress.set_style(waiting.clone());
-            progress.set_message("the node checks and compiles it");
-            progress.enable_steady_tick(TICK_INTERVAL);
+    let compiling = Arc::new(OnceLock::new());
+    let progress = {
+        let (bar, compiling) = (bar.clone(), compiling.clone());
+        let step = format!("{label} is uploaded; the node checks and compiles it");
+        move |sent| {
+            bar.set_position(sent);
+            if bar.length() == Some(sent) {
+                bar.finish_and_clear();
+                compiling.get_or_init(|| Progress::start(&step));
+            }
         }
     };
     let pushed = client.push_module(&label, bytes, progress).await;
     bar.finish_and_clear();
     Ok(pushed?)
-}
-
-fn waiting_style() -> anyhow::Result<ProgressStyle> {
-    Ok(ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}")?)
 }
 
 fn style() -> anyhow::Result<ProgressStyle> {

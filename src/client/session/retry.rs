@@ -45,12 +45,14 @@ pub struct Retry {
     failed: u32,
     /// The error of an attempt that may have been carried out.
     doubt: Option<Error>,
+    /// The last error of an attempt that was not carried out. It may explain why others had no answer.
+    rejection: Option<Error>,
 }
 
 impl Retry {
     /// Begins a request that may take up to `patience`.
     pub fn within(patience: Duration) -> Retry {
-        Retry { clock: Clock::start(), patience, failed: 0, doubt: None }
+        Retry { clock: Clock::start(), patience, failed: 0, doubt: None, rejection: None }
     }
 
     /// The time limit of all attempts together.
@@ -86,7 +88,7 @@ impl Retry {
         match fate(&why) {
             Certainty::Final => return Err(self.told(what, why)),
             Certainty::Unknown => self.doubt = Some(why.clone()),
-            Certainty::NotDone => {}
+            Certainty::NotDone => self.rejection = Some(why.clone()),
         }
         let pause = doubled(FIRST_PAUSE, self.failed, PAUSE_MAX);
         self.failed += 1;
@@ -104,8 +106,13 @@ impl Retry {
     pub fn late_under_way(&self, what: &str) -> Error {
         let patience_ms = self.patience.as_millis();
         Error::DeadlineExceeded(format!(
-            "{what} had no answer within {patience_ms} ms: whether it was done is unknown"
+            "{what} had no answer within {patience_ms} ms: whether it was done is unknown{}",
+            self.rejection()
         ))
+    }
+
+    fn rejection(&self) -> String {
+        self.rejection.as_ref().map(|why| format!("; one attempt was rejected: {why}")).unwrap_or_default()
     }
 
     fn late(&self, what: &str, why: &Error) -> Error {
@@ -113,7 +120,8 @@ impl Retry {
         match &self.doubt {
             None => Error::Unavailable(format!("{what} was not done within {patience_ms} ms: {why}")),
             Some(doubt) => Error::DeadlineExceeded(format!(
-                "{what} had no answer within {patience_ms} ms: whether it was done is unknown: {doubt}"
+                "{what} had no answer within {patience_ms} ms: whether it was done is unknown: {doubt}{}",
+                self.rejection()
             )),
         }
     }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::id::{GroupId, Index, NodeId, StateHash};
 use crate::node::Node;
+use crate::node::modules::Quorum;
 use crate::node::replica::consistency_check;
+use crate::node::replica::machine::NotOpen;
 use crate::node::rpc::{AppliedHash, LogPosition, RpcMethod, RpcResult};
 use crate::node::types::{Verified, VerifiedReplica};
 use crate::time::Clock;
@@ -21,13 +23,19 @@ const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Has the leader write its hash to the machine's log, waits until every replica has applied that entry,
-    /// and returns the state of each. A replica that differs has halted.
+    /// and returns the state of each. A replica that differs has halted. Replicas that still compile the
+    /// module are waited for.
     ///
     /// # Errors
     /// `NotFound`; `Unavailable` without a leader.
     pub async fn verify_machine(&self, name: &str) -> Result<Verified, Error> {
         let record = self.find(name).await?.record.clone();
         let group = record.group();
+        match self.wait_replicas_compiled(record.module()?, &record, Quorum::Reachable).await {
+            // A replica that cannot compile the module says so below.
+            Err(Error::Invalid(_)) => {}
+            waited => waited?,
+        }
         let leader = self.leader_node(group).await?;
         let index = if leader == self.id() {
             self.beacon_here(group).await?
@@ -113,10 +121,13 @@ impl Node {
             let missing = || Error::Unavailable("the replica is not open on its node".into());
             let machine = self.inner.registry.by_group(group).ok_or_else(missing)?;
             let info = machine.info().replica.ok_or_else(missing)?;
-            if info.applied >= index || info.halted.is_some() {
+            // A replica opens a moment after its module is compiled.
+            let is_opening = matches!(machine.open, Err(NotOpen::Waiting)) && !machine.record.restoring;
+            let is_late = clock.elapsed_ns() >= patience_ns;
+            if info.applied >= index || (info.halted.is_some() && (is_late || !is_opening)) {
                 return Ok(AppliedHash::new(info.applied, info.hash, info.halted));
             }
-            if clock.elapsed_ns() >= patience_ns {
+            if is_late {
                 return Err(Error::DeadlineExceeded(format!(
                     "the replica has applied index {} so far, not {index}",
                     info.applied

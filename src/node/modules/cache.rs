@@ -196,8 +196,12 @@ impl ModuleCache {
         self.loaded.lock().entry(digest).or_insert_with(|| Arc::new(module)).clone()
     }
 
-    /// Compiles a stored module, unless it is compiled already. Blocks.
+    /// Compiles a stored module, unless it is compiled already. Blocks, but a compiled module does not wait
+    /// for the compilation of another.
     pub fn compile_ahead(&self, digest: Digest) -> Result<(), Error> {
+        if self.is_compiled(digest) {
+            return Ok(());
+        }
         let _one_at_a_time = self.compiling.lock();
         if self.is_compiled(digest) {
             return Ok(());

@@ -3,11 +3,13 @@
 //! # Layout
 //! - `builtin`: recognizes `builtin:kv`
 //! - `cache`: checks, stores, compiles and loads modules; `components`: the modules of one machine
+//! - `compilation`: compiles modules ahead of their use, and waits for other nodes to do so
 //! - `interfaces`: the interfaces of typed machines
 //! - `replication`: copies modules to a majority before the catalog names them, and fetches missing ones
 
 mod builtin;
 pub(in crate::node) mod cache;
+mod compilation;
 pub(in crate::node) mod components;
 mod interfaces;
 pub(in crate::node) mod replication;
@@ -15,6 +17,7 @@ pub(in crate::node) mod replication;
 use bytes::Bytes;
 
 pub(in crate::node) use self::builtin::{is_builtin_kv, is_kv, kv_modules, outdated_machines};
+pub(in crate::node) use self::compilation::Quorum;
 use super::Node;
 use crate::catalog::{Change, ModuleRecord};
 use crate::error::Error;
@@ -49,7 +52,8 @@ impl Node {
             self.check_version(ClusterVersion::COMPOSITION, "components with several memories").await?;
         }
         self.replicate_module(taken.digest).await?;
-        self.wait_compiled(taken.digest).await;
+        let nodes = self.other_nodes().into_iter().chain([self.id()]);
+        self.wait_compiled(taken.digest, nodes.collect(), Quorum::Majority).await?;
         // Nodes of earlier releases would drop the kind from the record.
         let has_kind = self.inner.catalog.load().version() >= ClusterVersion::OWNERS;
         let record = ModuleRecord {

@@ -18,12 +18,8 @@ use crate::node::rpc::{RpcMethod, RpcResult};
 /// Timeout for storing a module on a majority of the nodes.
 const SPREAD_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Timeout for another node to compile a module: twice the default limit of processor time, because other
-/// work runs at the same time.
-const COMPILE_PATIENCE: Duration = Duration::from_secs(120);
-
 /// Pause before a node that cannot be reached is asked again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Attempts in a row to resume an interrupted download without progress, before the next node is asked.
 const RESUMES_MAX: u32 = 5;
@@ -63,25 +59,6 @@ impl Node {
         Ok(())
     }
 
-    /// Waits until a majority of the nodes has compiled a module, so that a new machine of it has a leader at
-    /// once. Does not wait for nodes that cannot be reached or cannot compile it, nor longer than
-    /// [`COMPILE_PATIENCE`]: the other nodes compile it when it is needed.
-    pub(in crate::node) async fn wait_compiled(&self, digest: Digest) {
-        let others = self.other_nodes();
-        let needed = others.len().div_ceil(2);
-        let ask = |node| self.ask(node, RpcMethod::CompileModule(digest.0.to_vec()), COMPILE_PATIENCE);
-        let mut asking: FuturesUnordered<_> = others.into_iter().map(ask).collect();
-        let mut compiled = 0;
-        while compiled < needed
-            && let Some(told) = asking.next().await
-        {
-            match told {
-                Ok(_) => compiled += 1,
-                Err(why) => tracing::warn!(%digest, %why, "a node has not compiled a module"),
-            }
-        }
-    }
-
     /// The other nodes, except those that are being removed.
     pub(in crate::node) fn other_nodes(&self) -> Vec<NodeId> {
         let catalog = self.inner.catalog.load();
@@ -112,17 +89,6 @@ impl Node {
         self.inner.module_cache.try_again(digest);
         let node = self.clone();
         drop(self.spawn(async move { drop(node.compile_ahead(digest).await) }));
-        Ok(RpcResult::Done(()))
-    }
-
-    /// Stores a module of another node, and answers once it is compiled.
-    pub(in crate::node) async fn compile_module(
-        &self,
-        from: NodeId,
-        digest: Digest,
-    ) -> Result<RpcResult, Error> {
-        self.fetch_module(digest, &[from]).await?;
-        self.compile_ahead(digest).await?;
         Ok(RpcResult::Done(()))
     }
 
@@ -161,22 +127,6 @@ impl Node {
                 Err(why) => tracing::warn!(%digest, %why, "cannot fetch a module; retrying"),
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Compiles a module that machines may soon run here, so that none of them waits for it.
-    async fn compile_ahead(&self, digest: Digest) -> Result<(), Error> {
-        let inner = self.inner.clone();
-        match background::run("compilation", move || inner.module_cache.compile_ahead(digest)).await {
-            Ok(compiled) => {
-                // The caller that needs the module reports the error.
-                compiled
-                    .inspect_err(|why| tracing::debug!(%digest, %why, "cannot compile a module in advance"))
-            }
-            Err(fault) => {
-                self.inner.context.fail(fault.clone());
-                Err(fault.into())
-            }
         }
     }
 

@@ -26,6 +26,9 @@ use crate::storage::snapshot::{Header, Kind, SnapshotWriter};
 use crate::thread_safe::thread_safe;
 use crate::wasm::{EngineSettings, engine, rules};
 
+/// The words by which a node reports a replica that waits for its module. Other nodes look for them.
+pub const COMPILING: &str = "is being fetched or compiled";
+
 /// How queries of a machine run.
 pub enum QueryExecutor {
     /// In parallel, on the published view.
@@ -110,8 +113,7 @@ impl Machine {
                 Error::Unavailable(format!("the machine {name:?} is being restored"))
             }
             NotOpen::Waiting => Error::Unavailable(format!(
-                "the module of {name:?} is being fetched or compiled on this node: try again, or use another \
-                 node"
+                "the module of {name:?} {COMPILING} on this node: try again, or use another node"
             )),
             NotOpen::Broken(why) => why.clone(),
         }

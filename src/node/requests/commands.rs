@@ -124,11 +124,16 @@ impl Node {
     ) -> Result<QueryResponse, Error> {
         let _inside = self.enter()?;
         let found = self.find_ready(machine).await?;
-        match &found.open {
+        let group = found.record.group();
+        let answered = match &found.open {
             Err(NotOpen::Elsewhere | NotOpen::Waiting) => {
                 Box::pin(self.query_elsewhere(&found.record, request, consistency)).await
             }
             _ => self.query_open(found, request, consistency).await,
+        };
+        match answered {
+            Err(why) => Err(Box::pin(self.explain_compiling(group, why)).await),
+            answered => answered,
         }
     }
 
@@ -339,8 +344,10 @@ impl Node {
     /// Finds a machine by name, if clients may use it.
     pub(in crate::node) async fn find_ready(&self, name: &str) -> Result<Arc<Machine>, Error> {
         let found = self.find(name).await?;
-        found.check_ready()?;
-        Ok(found)
+        match found.check_ready() {
+            Ok(()) => Ok(found),
+            Err(why) => Err(Box::pin(self.explain_compiling(found.record.group(), why)).await),
+        }
     }
 
     /// Finds a machine by name in this node's registry.

@@ -13,7 +13,8 @@ use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::{HostCode, Outcome, Refusal};
 use crate::machine::settings::Settings;
 use crate::node::Node;
-use crate::node::replica::machine::NotOpen;
+use crate::node::modules::Quorum;
+use crate::node::replica::machine::{Machine, NotOpen};
 use crate::node::replica::registry::Registry;
 use crate::node::types::{MachineInfo, ReplicaInfo};
 use crate::wasm::rules;
@@ -87,23 +88,37 @@ impl Node {
             let answer = node.change_catalog(Change::CreateMachine(record)).await?;
             let record = MachineRecord::decode(answer)
                 .map_err(|e| Fault::new(format!("the catalog's answer does not decode: {e}")))?;
-            node.finish_creation(record).await.map_err(begun)
+            node.create_compiled(record).await.map_err(begun)
         });
         created.await.map_err(|e| Fault::new(format!("creating a machine panicked: {e}")))?
+    }
+
+    /// Finishes a creation once enough replicas have compiled the module to elect a leader. Deletes the
+    /// machine if they cannot compile it.
+    async fn create_compiled(&self, record: MachineRecord) -> Result<MachineInfo, Error> {
+        let group = record.group();
+        self.inner.registry.wait(|registry| registry.by_group(group)).await;
+        match self.wait_replicas_compiled(record.module()?, &record, Quorum::Majority).await {
+            Err(unfit @ Error::Invalid(_)) => return self.remove(group).await.and(Err(unfit)),
+            waited => waited?,
+        }
+        let known = self.inner.registry.by_group(group);
+        let known = known.ok_or_else(|| Error::NotFound("the machine was deleted".into()))?;
+        self.finish_creation(&known, record).await
     }
 
     /// Finishes an interrupted creation.
     pub(in crate::node) async fn end_creation(&self, record: MachineRecord) {
         let name = record.name.clone();
-        if let Err(why) = self.finish_creation(record).await {
+        let known = self.inner.registry.wait(|registry| registry.by_group(record.group())).await;
+        if let Err(why) = self.finish_creation(&known, record).await {
             tracing::warn!(machine = name, %why, "could not finish an interrupted machine creation");
         }
     }
 
     /// Proposes the machine's first input and records the result in the catalog.
-    async fn finish_creation(&self, record: MachineRecord) -> Result<MachineInfo, Error> {
+    async fn finish_creation(&self, known: &Machine, record: MachineRecord) -> Result<MachineInfo, Error> {
         let (group, module) = (record.group(), record.module()?);
-        let known = self.inner.registry.wait(|registry| registry.by_group(group)).await;
         let created = match &known.open {
             // There is no other replica that could open it: retries would never end.
             Err(NotOpen::Broken(why)) if record.replicas.len() == 1 => Err(why.clone()),
@@ -146,9 +161,9 @@ impl Node {
     /// component, and nothing has changed.
     ///
     /// # Errors
-    /// `NotFound` for the machine or the module; `Invalid` if the module has another world, or refuses;
-    /// `Guest` if it traps or uses up its budget; `Unknown` if the upgrade may have been applied: the
-    /// machine's module shows whether it was.
+    /// `NotFound` for the machine or the module; `Invalid` if the module has another world, if a replica
+    /// cannot compile it, or if it refuses; `Guest` if it traps or uses up its budget; `Unknown` if the
+    /// upgrade may have been applied: the machine's module shows whether it was.
     pub async fn upgrade_machine(
         &self,
         name: &str,
@@ -165,6 +180,8 @@ impl Node {
                 info.world.name()
             )));
         }
+        // The machine keeps serving meanwhile. A replica that compiled at the upgrade's index would not.
+        self.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
         let (node, group, name) = (self.clone(), found.record.group(), name.to_owned());
         // In a task of its own, so that it finishes even if the caller is dropped.
         let upgraded = tokio::spawn(async move {

@@ -131,11 +131,12 @@ impl Node {
             let used = Duration::from_nanos(clock.elapsed_ns());
             if used >= patience {
                 self.inner.context.leader_wait.count_expired();
-                return Err(Error::Unavailable(format!(
+                let no_leader = Error::Unavailable(format!(
                     "no leader of the machine's group was found within {} ms; the request was not done: try \
                      again",
                     patience.as_millis()
-                )));
+                ));
+                return Err(Box::pin(self.explain_compiling(group, no_leader)).await);
             }
             if hint.is_none() {
                 if place.is_none() {
