@@ -49,7 +49,7 @@ fn socket(pages: u32) -> Vec<u8> {
 }
 
 /// Composes the two as `wac plug` does: nests both, and passes the plug's export to the socket.
-fn composed(pages: u32) -> Vec<u8> {
+pub fn composed(pages: u32) -> Vec<u8> {
     const INSTANCE: u8 = 5;
     let name = |name: &str| [&[name.len() as u8], name.as_bytes()].concat();
     let socket = socket(pages);

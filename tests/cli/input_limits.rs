@@ -86,3 +86,26 @@ fn replicas_agree_on_the_limits_and_keep_their_leader_through_a_long_input() {
     node.run(["apply", "m", "write"]).ok();
     node.run(["machine", "verify", "m"]).ok();
 }
+
+#[test]
+fn a_machine_in_memory_takes_the_same_limits() {
+    let directory = directory();
+    let file = guest(directory.path());
+    let run = |setting: &str, line: &str| {
+        run_with(program().args(["module", "run", &file, "--set", setting]), line.as_bytes())
+    };
+    run("input_fuel=1000000", "apply burn").failed(1, &["1000000 of fuel", "input_fuel="]);
+    run("input_write_bytes=19MiB", "apply write").failed(1, &["at most 19922944"]);
+    run("input_write_bytes=20MiB", "apply write").ok();
+    run("input_write_bytes=2GiB", "").failed(2, &["16MiB to 1GiB"]);
+    run("leases_max=1", "").failed(2, &["input_fuel, input_write_bytes"]);
+
+    let commands = directory.path().join("commands.txt");
+    std::fs::write(&commands, "burn\n").expect("writable");
+    let check = |setting: &str| {
+        let mut check = program();
+        check.args(["module", "check", &file, "--set", setting, "--json", "--commands"]).arg(&commands);
+        run_with(&mut check, b"").ok().contains("\"exhausted\":1")
+    };
+    assert_eq!((check("input_fuel=1000000"), check("input_fuel=default")), (true, false));
+}

@@ -214,22 +214,46 @@ fn lock_peers() -> TcpListener {
     }
 }
 
+/// Starts nodes of a release's cluster at the same time, because none is ready before a majority runs.
+fn start_nodes<const N: usize>(data: &Path, numbers: [usize; N]) -> [Node; N] {
+    let start = |number: usize| {
+        let name = format!("n{number}");
+        let mut serve = program();
+        serve.args(["serve", "--json", "--client", "127.0.0.1:0", "--peer", PEERS[number]]);
+        Node::start(serve.args(["--name", &name, "--data-dir"]).arg(data.join(&name)))
+    };
+    std::thread::scope(|scope| {
+        let starting = numbers.map(|number| scope.spawn(move || start(number)));
+        starting.map(|node| node.join().expect("the node starts"))
+    })
+}
+
+/// A node that is away may return with release 0.2.0, which could neither compile such a component nor follow
+/// such settings.
+#[test]
+fn composed_components_and_limits_of_inputs_wait_for_the_last_node() {
+    let _lock = lock_peers();
+    let data = extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/0bf8cdc"), "cluster");
+    let [node, _second] = start_nodes(data.path(), [0, 1]);
+    let file = data.path().join("composed.wasm");
+    std::fs::write(&file, super::composed::composed(2)).expect("writable");
+    let push = || node.run(["module", "push", file.to_str().expect("text")]);
+    let set = || node.run(["machine", "set", "notes", "input_fuel=5000000000"]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| push().failed(1, &["several memories", "cluster version 8", "has 6"]));
+        set().failed(1, &["cluster version 8", "has 6"]);
+    });
+    let _third = start_nodes(data.path(), [2]);
+    wait_for("the version has risen", || set().code == 0);
+    push().ok();
+}
+
 #[test]
 fn the_data_of_a_killed_cluster_is_complete_on_each_node() {
     let _lock = lock_peers();
     for release in releases() {
         let (data, answers) = unpack(&release, "cluster");
-        let start = |number: usize| {
-            let name = format!("n{number}");
-            let mut serve = program();
-            serve.args(["serve", "--json", "--client", "127.0.0.1:0", "--peer", PEERS[number]]);
-            Node::start(serve.args(["--name", &name, "--data-dir"]).arg(data.path().join(&name)))
-        };
-        // At the same time, because none is ready before a majority runs.
-        let nodes = std::thread::scope(|scope| {
-            let starting = [0, 1, 2].map(|number| scope.spawn(move || start(number)));
-            starting.map(|node| node.join().expect("the node starts"))
-        });
+        let nodes = start_nodes(data.path(), [0, 1, 2]);
         let verify = || MACHINES.iter().for_each(|machine| wait_for_replicas(&nodes[0], machine));
         verify();
         nodes.iter().for_each(|node| ask_again(node, &answers, ""));

@@ -9,10 +9,12 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::super::input::text;
+use super::super::settings::{self, Assignment};
 use super::super::{AlreadyPrinted, Global, Usage, output, payload, typed};
 use super::compiler;
 use crate::cli::progress::{self, Progress};
 use crate::interface::{FunctionKind, Interface, Sampler};
+use crate::machine::batch::Operation;
 use crate::trial::Inspected;
 use crate::trial::check::certificate::certify_compiled;
 use crate::trial::check::generate::{Rng, make_typed};
@@ -53,6 +55,9 @@ pub struct Check {
     /// The configuration that the machine is created with
     #[arg(long, visible_alias = "init", value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
     argument: Option<OsString>,
+    /// Set the machine's `input_fuel` or `input_write_bytes`; may be given several times
+    #[arg(long, value_name = "NAME=VALUE", value_parser = settings::input_limit)]
+    set: Vec<Assignment>,
     /// File of commands, one on each line
     #[arg(long, value_name = "FILE")]
     commands: Option<PathBuf>,
@@ -93,9 +98,11 @@ impl Check {
         let inputs = self.inputs(&inspected, interface.as_ref())?;
         let optimised = self.compile(&compiler, &inspected, Codegen::Optimised)?;
         let plain = self.compile(&compiler, &inspected, Codegen::Plain)?;
+        let limits = Some(settings::settings(&self.set));
+        let creation = Operation::create_settled(inspected.digest, configuration, limits);
         let progress = Progress::start("running the commands");
         let certificate =
-            certify_compiled(&inspected, (&optimised, &plain), configuration, &inputs.deeds, self.seed)?;
+            certify_compiled(&inspected, (&optimised, &plain), creation, &inputs.deeds, self.seed)?;
         drop(progress);
         if self.quick {
             show_findings(&certificate)?;

@@ -9,6 +9,7 @@ use super::generate::Rng;
 use super::recorder::PositionMode;
 use super::run::{Batching, Plan, RunConfig, RunRecord, Snapshots, Subject, run};
 use crate::error::{Error, Fault};
+use crate::machine::batch::Operation;
 use crate::machine::guest::{Input, World};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::trial::check::action::TestAction;
@@ -142,26 +143,27 @@ pub fn certify(
     seed: u64,
 ) -> Result<Certificate, Error> {
     let subjects = Subjects::load(inspected, compiler)?;
-    certify_in(&subjects, inspected, configuration, deeds, seed)
+    certify_in(&subjects, inspected, Operation::create(inspected.digest, configuration), deeds, seed)
 }
 
 /// Runs [`certify`] with code that the caller has compiled: the optimised and the plain code, in this order.
+/// `creation` is the operation that creates the machine.
 pub(crate) fn certify_compiled(
     inspected: &Inspected,
     (optimised, plain): (&[u8], &[u8]),
-    configuration: Bytes,
+    creation: Operation,
     deeds: &[TestAction],
     seed: u64,
 ) -> Result<Certificate, Error> {
     let subjects = Subjects::load_compiled(inspected, optimised, plain)?;
-    certify_in(&subjects, inspected, configuration, deeds, seed)
+    certify_in(&subjects, inspected, creation, deeds, seed)
 }
 
 /// Runs [`certify`] in engines that the caller has prepared.
 pub(super) fn certify_in(
     subjects: &Subjects,
     inspected: &Inspected,
-    configuration: Bytes,
+    creation: Operation,
     deeds: &[TestAction],
     seed: u64,
 ) -> Result<Certificate, Error> {
@@ -169,7 +171,7 @@ pub(super) fn certify_in(
     let mut chance = Rng::of(seed);
     let mut plan = Plan {
         digest: inspected.digest,
-        configuration,
+        creation,
         deeds,
         snapshots_after: some_places(deeds.len(), &mut chance),
         seed: chance.number(),

@@ -87,8 +87,8 @@ pub struct RunConfig {
 pub struct Plan<'a> {
     /// The component's digest.
     pub digest: Digest,
-    /// The configuration with which the machine is created.
-    pub configuration: Bytes,
+    /// The operation that creates the machine.
+    pub creation: Operation,
     /// The actions.
     pub deeds: &'a [TestAction],
     /// The positions of the actions after which snapshots are taken.
@@ -215,7 +215,7 @@ struct Runner<'a> {
 
 impl Runner<'_> {
     fn all(&mut self) -> Result<(), Error> {
-        self.operations.push(Operation::create(self.plan.digest, self.plan.configuration.clone()));
+        self.operations.push(self.plan.creation.clone());
         let created = self.flush()?;
         if let Some(why) = created.and_then(|done| why_not(&done.last().outcome)) {
             return Err(Error::Invalid(format!("the machine was not created: {why}")));

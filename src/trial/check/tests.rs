@@ -8,6 +8,7 @@ use super::recorder::{InstanceSource, Metered};
 use super::run::Subject;
 use super::*;
 use crate::error::Fault;
+use crate::machine::batch::Operation;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, Input, Instance, QueryView};
 use crate::machine::outcome::Context;
@@ -381,7 +382,7 @@ fn runs_that_differ_in_anything_are_told_apart() {
     let deeds = commands(&["1", "2", "x"]);
     let plan = run::Plan {
         digest: inspected.digest,
-        configuration: "".into(),
+        creation: Operation::create(inspected.digest, "".into()),
         deeds: &deeds,
         snapshots_after: [1].into(),
         seed: 1,
@@ -492,7 +493,8 @@ fn certify_keeping(component: &[u8], deeds: &[TestAction], only_plain: bool) -> 
         keeping(&mut subjects.first);
         keeping(&mut subjects.second);
     }
-    certificate::certify_in(&subjects, &inspected, "".into(), deeds, 1).unwrap()
+    let creation = Operation::create(inspected.digest, "".into());
+    certificate::certify_in(&subjects, &inspected, creation, deeds, 1).unwrap()
 }
 
 /// A guest has nowhere to keep state beyond its instance, so the engine must be at fault.

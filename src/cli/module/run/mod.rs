@@ -17,13 +17,14 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use anyhow::{Context, bail};
-use bytes::Bytes;
 use clap::Args;
 
 use super::super::input::text;
+use super::super::settings::{self, Assignment};
 use super::super::{Global, Usage, output, payload, typed};
 use super::compiler;
 use crate::interface::Interface;
+use crate::machine::batch::Operation;
 use crate::trial::script::{Ending, Line, Said};
 use crate::trial::{Host, Inspected, START_MS, Snapshot, engine};
 use crate::wasm::Codegen;
@@ -65,6 +66,9 @@ pub struct Run {
     /// The configuration that the machine is created with
     #[arg(long, visible_alias = "init", value_name = "TEXT|@FILE", allow_negative_numbers = true)]
     argument: Option<OsString>,
+    /// Set the machine's `input_fuel` or `input_write_bytes`; may be given several times
+    #[arg(long, value_name = "NAME=VALUE", value_parser = settings::input_limit)]
+    set: Vec<Assignment>,
 }
 
 impl Run {
@@ -80,7 +84,9 @@ impl Run {
         drop(code);
         let mut session = Prompt::begin(Host::of_module(&module, inspected.digest, START_MS), global.json);
         session.interface = interface.map(Rc::new);
-        session.create(configuration)?;
+        let limits = Some(settings::settings(&self.set));
+        let creation = Operation::create_settled(inspected.digest, configuration, limits);
+        session.create(creation)?;
         if std::io::stdin().is_terminal() {
             let name = self.file.display();
             output::tell(format_args!("{name}: a {} machine in memory. Try `help`.", inspected.world.name()));
@@ -120,8 +126,8 @@ impl Prompt {
         Prompt { host, interface: None, json, watched: None, snapshots, said, failure: None, refused: None }
     }
 
-    fn create(&mut self, configuration: Bytes) -> anyhow::Result<()> {
-        let done = self.host.create(configuration)?;
+    fn create(&mut self, creation: Operation) -> anyhow::Result<()> {
+        let done = self.host.submit(vec![creation])?;
         command::tell_notes(&done.notes);
         output::answer(&done.last().outcome).context("the machine was not created").map(drop)
     }
