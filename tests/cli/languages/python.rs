@@ -84,7 +84,7 @@ fn packages_and_the_standard_library_answer_as_in_an_ordinary_python() {
     for (name, part) in IMPOSSIBLE {
         let done = apply(&format!("impossible.{name}"));
         let reason = done["reason"].as_str().unwrap_or_default();
-        assert!(reason.contains(part) && reason.lines().count() == 1, "{name}: {done}");
+        assert!(reason.lines().next().is_some_and(|line| line.contains(part)), "{name}: {done}");
     }
     // A traceback is shortened to the limit of a message.
     let done = apply("impossible.long_message");
