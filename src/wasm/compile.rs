@@ -150,7 +150,12 @@ impl Compiler {
 fn precompile(component: &[u8], codegen: Codegen) -> Result<Vec<u8>, CompileError> {
     let refused = |e: String| CompileError::Refused(e);
     let engine = engine::compiler(codegen).map_err(|e| refused(e.to_string()))?;
-    engine.precompile_component(component).map_err(|e| refused(format!("{e:#}")))
+    let compiled = match wasmparser::Parser::is_core_wasm(component) {
+        // A part of a component: see `shared`.
+        true => engine.precompile_module(component),
+        false => engine.precompile_component(component),
+    };
+    compiled.map_err(|e| refused(format!("{e:#}")))
 }
 
 /// Converts a core module into a component, with the metadata that wit-bindgen embedded in it.

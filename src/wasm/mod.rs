@@ -13,6 +13,7 @@
 //! - [`compile`]: compiles modules, with limits, in a separate process
 //! - [`module`]: a loaded module, which is a compiled component; [`instance`]: one instance of it; [`query`]:
 //!   warm instances for queries
+//! - `shared`: compiles a component in parts, for development; `binary`: the sections that it rewrites
 //! - `epoch`: advances wasmtime's epochs, which enforce time limits
 //! - `bindings`: the types of the contract; `host`: its functions; `wasi`: the small deterministic part of
 //!   WASI; `store_data`: the data in an instance's wasmtime store
@@ -27,9 +28,11 @@ pub mod query;
 pub mod rules;
 pub mod validate;
 
+mod binary;
 mod bindings;
 mod epoch;
 mod host;
+mod shared;
 mod store_data;
 mod wasi;
 

@@ -6,13 +6,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use wasmtime::component::{Component, Linker};
+use wasmtime::component::Linker;
 
 use super::bindings::{resident, stored};
 use super::engine::Engine;
 use super::instance::{GuestSettings, Live, WasmGuest};
 use super::limits::{INSTANTIATION_FUEL, Memories};
 use super::query::QueryPool;
+use super::shared::{self, Parts};
 use super::store_data::Data;
 use super::{host, wasi};
 use crate::error::Fault;
@@ -47,6 +48,7 @@ pub struct LoadedComponent {
 
 struct ModuleState {
     engine: Engine,
+    parts: Parts,
     exports: Exports,
 }
 
@@ -68,12 +70,12 @@ impl LoadedComponent {
         // of its own compiler, and replaces it only by renaming; its checksum was verified just now; and
         // wasmtime compares its own version and settings. Anyone who can write to the data directory can
         // replace the program as well.
-        let component = unsafe { Component::deserialize_file(engine.wasmtime(), artefact) };
-        let component = component.map_err(|e| {
+        let parts = unsafe { Parts::load_file(engine.wasmtime(), artefact) };
+        let parts = parts.map_err(|e| {
             LoadError::Stale(format!("the compiled module {} cannot be loaded: {e:#}", artefact.display()))
         })?;
-        let exports = link(engine, &component, world).map_err(|e| LoadError::Rejected(unlinked(&e)))?;
-        Ok(LoadedComponent { shared: Arc::new(ModuleState { engine: engine.clone(), exports }) })
+        let exports = link(engine, &parts, world).map_err(|e| LoadError::Rejected(unlinked(&e)))?;
+        Ok(LoadedComponent { shared: Arc::new(ModuleState { engine: engine.clone(), parts, exports }) })
     }
 
     /// Creates one instance and drops it, within the fixed budget of instantiation: at upload, to refuse a
@@ -93,17 +95,11 @@ impl LoadedComponent {
     /// The same module in an engine with `factor` times the usual stack.
     pub(super) fn with_stack(&self, factor: u32) -> Result<LoadedComponent, Fault> {
         let engine = self.engine().with_stack(factor)?;
-        let component = match self.exports() {
-            Exports::Stored(pre) => pre.instance_pre().component(),
-            Exports::Resident(pre) => pre.instance_pre().component(),
-        };
         let failed =
             |e: wasmtime::Error| Fault::new(format!("cannot load a module with a larger stack: {e:#}"));
-        let code = component.serialize().map_err(failed)?;
-        // SAFETY: the bytes are those of a component that wasmtime has loaded, and nothing else changes them.
-        let component = unsafe { Component::deserialize(engine.wasmtime(), code) }.map_err(failed)?;
-        let exports = link(&engine, &component, self.world()).map_err(failed)?;
-        Ok(LoadedComponent { shared: Arc::new(ModuleState { engine, exports }) })
+        let parts = self.shared.parts.copy_to(engine.wasmtime()).map_err(failed)?;
+        let exports = link(&engine, &parts, self.world()).map_err(failed)?;
+        Ok(LoadedComponent { shared: Arc::new(ModuleState { engine, parts, exports }) })
     }
 
     /// Returns the component for one machine. `seed` is the machine's own, the same on every replica; the
@@ -155,15 +151,17 @@ impl LoadedComponent {
 }
 
 /// Resolves the imports, which validation has compared with the contract.
-fn link(engine: &Engine, component: &Component, world: World) -> wasmtime::Result<Exports> {
+fn link(engine: &Engine, parts: &Parts, world: World) -> wasmtime::Result<Exports> {
+    let component = &parts.component;
     let mut linker = Linker::new(engine.wasmtime());
+    parts.link(&mut linker)?;
     host::link_host(&mut linker)?;
     match world {
         World::Stored => host::link_store(&mut linker)?,
         World::Resident => host::link_snapshot_stream(&mut linker)?,
     }
     for (name, _) in component.component_type().imports(engine.wasmtime()) {
-        if !name.starts_with("statehouse:machine/") {
+        if !name.starts_with("statehouse:machine/") && !shared::is_import(name) {
             wasi::link(&mut linker, name)?;
         }
     }

@@ -47,6 +47,42 @@ pub fn guest(bytes: &[u8]) -> WasmGuest {
     load(bytes).wasm_guest([7; 32], GuestSettings::default())
 }
 
+/// Creates a component with the structure of Python's: a module with the memory and the data, and a large
+/// library with the code. Each command and query is appended to `text` in the memory, which is the answer.
+pub fn linked(text: &str) -> Vec<u8> {
+    let padding = "(nop)".repeat(40_000);
+    let library = format!(
+        r#"(import "env" "memory" (memory 2))
+        (func (export "padding") {padding})
+        (func $append (export "append") (param $at i32) (param $length i32) (result i32)
+            (local $size i32)
+            (local.set $size (i32.load (i32.const 99996)))
+            (memory.copy (i32.add (i32.const 100000) (local.get $size)) (local.get $at) (local.get $length))
+            (i32.store (i32.const 99996) (i32.add (local.get $size) (local.get $length)))
+            (i32.load (i32.const 99996)))
+        (func (export "add-dot") (drop (call $append (i32.const 99995) (i32.const 1))))"#
+    );
+    let append = |at: &str, length: &str| {
+        let size = format!("(call_indirect (param i32 i32) (result i32) {at} {length} (i32.const 0))");
+        format!("(call $answer (i32.const 100000) {size})")
+    };
+    let items = format!(
+        r#"(table (export "table") 1 funcref) (data (i32.const 99995) ".\{:02x}\00\00\00{text}")"#,
+        text.len()
+    );
+    let apply = append("(i32.wrap_i64 (local.get $a))", "(local.get $b)");
+    let mut component =
+        stored(&guest_text(&items, &apply, &append("(local.get $at)", "(local.get $length)")));
+    // The library enters its function into the table of the main module, which is the first core instance.
+    let table = r#"(import "env" "table" (table 1 funcref))"#;
+    let library = wat::parse_str(format!("(module {table} {library} (elem (i32.const 0) $append))")).unwrap();
+    section(&mut component, 1, &library);
+    let mut instances = wasm_encoder::InstanceSection::new();
+    instances.instantiate(1, [("env", wasm_encoder::ModuleArg::Instance(0))]);
+    wasm_encoder::ComponentSection::append_to_component(&instances, &mut component);
+    component
+}
+
 pub fn empty_view() -> Arc<MemoryView> {
     Arc::new(MemoryView::default())
 }

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::{CodeCache, CompileError, Compiler};
 use crate::interface::section;
 use crate::wasm::engine::{self, Codegen};
+use crate::wasm::shared;
 
 /// A compiler with an optional cache.
 #[derive(Clone, Debug)]
@@ -38,7 +39,7 @@ impl LocalCompiler {
         component: &[u8],
         codegen: Codegen,
     ) -> Result<Vec<u8>, CompileError> {
-        self.compile(component, codegen)
+        shared::compile(component, |part| self.compile(part, codegen))
     }
 
     /// Returns the cached result of one `kind` of work on `input`, or calls `compute`.
