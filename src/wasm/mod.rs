@@ -13,7 +13,8 @@
 //! - [`compile`]: compiles modules, with limits, in a separate process
 //! - [`module`]: a loaded module, which is a compiled component; [`instance`]: one instance of it; [`query`]:
 //!   warm instances for queries
-//! - `shared`: compiles a component in parts, for development; `binary`: the sections that it rewrites
+//! - `shared`: compiles a component in parts, for development; `preinit`: runs a component's initialization
+//!   during a build; `binary`: the sections that both rewrite
 //! - `epoch`: advances wasmtime's epochs, which enforce time limits
 //! - `bindings`: the types of the contract; `host`: its functions; `wasi`: the small deterministic part of
 //!   WASI; `store_data`: the data in an instance's wasmtime store
@@ -27,6 +28,8 @@ pub mod module;
 pub mod query;
 pub mod rules;
 pub mod validate;
+
+pub(crate) mod preinit;
 
 mod binary;
 mod bindings;

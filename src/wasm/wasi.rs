@@ -198,25 +198,27 @@ enum Stream {
 }
 
 /// `wasi:io/streams.output-stream`: its representation is a [`Stream`].
-struct OutputStream;
+pub struct OutputStream;
 /// `wasi:io/streams.input-stream`: always at its end.
-struct InputStream;
+pub struct InputStream;
 /// `wasi:io/error.error`: never created.
-struct IoError;
+pub struct IoError;
 /// `wasi:io/poll.pollable`: always ready.
 struct Pollable;
-/// `wasi:filesystem/types.descriptor`: never created.
-struct Descriptor;
+/// `wasi:filesystem/types.descriptor`: never created for a machine.
+pub struct Descriptor;
 /// `wasi:cli/terminal-*`: never created.
 struct Terminal;
 
+/// `wasi:io/streams.stream-error`.
 #[derive(ComponentType, Lower)]
 #[component(variant)]
-enum StreamError {
+pub enum StreamError {
     /// Never created, because writes cannot fail.
     #[component(name = "last-operation-failed")]
     #[expect(dead_code, reason = "the type must have the case that the interface names")]
     LastOperationFailed(Resource<IoError>),
+    /// The stream is at its end.
     #[component(name = "closed")]
     Closed,
 }

@@ -19,6 +19,7 @@ mod identity;
 mod javascript;
 mod other;
 mod python;
+mod quick;
 mod runtime;
 mod rust;
 

@@ -163,6 +163,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "wasm::Codegen",
             "wasm::Compiler",
             "wasm::describe",
+            "wasm::preinit",
             "trial",
             "sdk",
             "interface",

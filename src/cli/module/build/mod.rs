@@ -7,9 +7,11 @@
 //! # Layout
 //! - `toolchain`: finds and runs the tools, with a file for each language; `rust`: finds a compiler
 //! - `component`: turns a core module into a component; `origin`: finds where the project uses an import
+//! - `quick`: builds Python for `module dev`, without compiling CPython each time
 
 mod component;
 mod origin;
+mod quick;
 mod rust;
 mod toolchain;
 

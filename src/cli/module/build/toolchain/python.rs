@@ -19,6 +19,7 @@ use serde_json::json;
 
 use self::environment::Environment;
 use super::{Built, Tools, missing};
+use crate::cli::module::build::quick::QuickBuild;
 use crate::cli::output;
 
 /// The module that componentize-py imports.
@@ -64,7 +65,15 @@ impl Tools<'_> {
 
         let report = scratch.join("report.json");
         write(&report, "")?;
-        let built = self.componentize_py(&tool, world, &folders, &component);
+        let in_full =
+            |folders: &[PathBuf], output: &Path| self.componentize_py(&tool, world, folders, output);
+        let built = if self.quick {
+            let (directory, program) = (self.directory, ENTRY);
+            QuickBuild { directory, tool: &tool, world, folders: &folders, program, output: &component }
+                .run(in_full)
+        } else {
+            in_full(&folders, &component)
+        };
         // The report stays empty if the tool fails before it imports the machine.
         let report: Report = serde_json::from_slice(&std::fs::read(report)?).unwrap_or_default();
         for warning in report.warnings {
