@@ -480,3 +480,17 @@ fn grants_are_added_once_and_checked() {
     let many = (0..=access::GRANTS_MAX).map(|n| RoleGrant { machine: n.to_string(), ..grant(Right::Query) });
     assert_eq!(refusal(bench.access(change(vec![], many.collect()))), RefusalCode::TooMany);
 }
+
+#[test]
+fn only_an_unused_module_is_removed_and_only_from_version_8_on() {
+    let (mut bench, module) = (Bench::of_nodes(1), Digest::of(b"m"));
+    let remove = || Operation::command(RemoveModule::command(module));
+    assert_eq!(refusal(bench.operation(remove())), RefusalCode::Malformed);
+    bench.change(Change::RaiseVersion(RemoveModule::VERSION.0));
+    bench.create("a", 1);
+    bench.operation(remove());
+    assert!(bench.copy.modules.contains_key(&module));
+    bench.change(Change::RemoveMachine(bench.copy.machines["a"].group));
+    bench.operation(remove());
+    assert!(bench.copy.modules.is_empty());
+}

@@ -34,6 +34,7 @@ pub const SUBCOMMAND: &str = "compile-module";
 /// The tasks of the process: its first argument.
 const COMPILE: &str = "compile";
 const COMPILE_PLAIN: &str = "compile-plain";
+const COMPILE_DRAFT: &str = "compile-draft";
 #[cfg(feature = "pulley")]
 const COMPILE_INTERPRETED: &str = "compile-interpreted";
 const COMPONENTIZE: &str = "componentize";
@@ -135,6 +136,16 @@ impl Compiler {
         }
     }
 
+    /// Compiles a validated component to [draft code](engine::draft_compiler). Blocks.
+    fn compile_draft(&self, component: &[u8]) -> Result<Vec<u8>, CompileError> {
+        match self {
+            Compiler::InProcess => precompile_draft(component),
+            Compiler::Process { program, limits } => {
+                Parent { program, limits: *limits, task: COMPILE_DRAFT }.run(component)
+            }
+        }
+    }
+
     /// Converts a validated core module with component metadata into a component. Blocks.
     pub fn componentize(&self, module: &[u8]) -> Result<Vec<u8>, CompileError> {
         match self {
@@ -156,6 +167,11 @@ fn precompile(component: &[u8], codegen: Codegen) -> Result<Vec<u8>, CompileErro
         false => engine.precompile_component(component),
     };
     compiled.map_err(|e| refused(format!("{e:#}")))
+}
+
+fn precompile_draft(component: &[u8]) -> Result<Vec<u8>, CompileError> {
+    let engine = engine::draft_compiler().map_err(|e| CompileError::Refused(e.to_string()))?;
+    engine.precompile_component(component).map_err(|e| CompileError::Refused(format!("{e:#}")))
 }
 
 /// Converts a core module into a component, with the metadata that wit-bindgen embedded in it.
@@ -281,6 +297,7 @@ fn understand(arguments: &[String]) -> Option<(Task, CompileLimits)> {
         COMPILE_PLAIN => |component| precompile(component, Codegen::Plain),
         #[cfg(feature = "pulley")]
         COMPILE_INTERPRETED => |component| precompile(component, Codegen::Interpreted),
+        COMPILE_DRAFT => precompile_draft,
         COMPONENTIZE => encode,
         _ => return None,
     };

@@ -354,6 +354,14 @@ pub(super) fn compiler(codegen: Codegen) -> Result<wasmtime::Engine, Fault> {
         .map_err(|e| Fault::new(format!("cannot start the compiler: {e:#}")))
 }
 
+/// Creates a compiler for draft code, which engines of [`Codegen::Optimised`] can load. It compiles in two
+/// thirds of the time, and the code is slower and has larger stack frames. Never for a node of a cluster.
+pub(super) fn draft_compiler() -> Result<wasmtime::Engine, Fault> {
+    let mut config = config(Codegen::Optimised)?;
+    config.cranelift_opt_level(OptLevel::None).cranelift_regalloc_algorithm(RegallocAlgorithm::SinglePass);
+    wasmtime::Engine::new(&config).map_err(|e| Fault::new(format!("cannot start the compiler: {e:#}")))
+}
+
 /// The stack of one call, in bytes.
 fn stack_bytes(codegen: Codegen, factor: u32) -> usize {
     let usual = match codegen {

@@ -139,3 +139,11 @@ fn the_compiler_has_the_priority_of_its_caller() {
     wait(&mut compiler);
     assert_eq!(niceness.unwrap(), getpriority_process(None).unwrap());
 }
+
+#[test]
+fn draft_code_gives_the_same_answers_and_is_never_taken_for_optimised_code() {
+    let cache = directory();
+    run_notes(run_command(cache.path(), "notes").arg("--draft"));
+    run_notes(&mut run_command(cache.path(), "notes"));
+    assert_eq!(entries(cache.path()).len(), 2);
+}

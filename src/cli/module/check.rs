@@ -70,6 +70,9 @@ pub struct Check {
     /// For `module dev`: compile in the least time, and print only findings
     #[arg(long, hide = true)]
     quick: bool,
+    /// For `module dev`: compile without optimisation
+    #[arg(long, hide = true)]
+    draft: bool,
 }
 
 /// The inputs of a check, and their origin.
@@ -88,7 +91,7 @@ impl Check {
         if self.quick {
             progress::disable_lines();
         }
-        let compiler = compiler::cached()?;
+        let compiler = compiler::cached()?.with_draft(self.draft);
         let (inspected, rejected) = Inspected::look(&super::file::read(&self.file)?, compiler.compiler())?;
         if !rejected.is_empty() {
             return refuse(global, &inspected, &rejected);

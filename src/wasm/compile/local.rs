@@ -12,12 +12,19 @@ use crate::wasm::shared;
 pub(crate) struct LocalCompiler {
     compiler: Compiler,
     cache: Option<CodeCache>,
+    is_draft: bool,
 }
 
 impl LocalCompiler {
     /// Creates a compiler that keeps its results in `cache`.
     pub(crate) fn new(compiler: Compiler, cache: Option<CodeCache>) -> LocalCompiler {
-        LocalCompiler { compiler, cache }
+        LocalCompiler { compiler, cache, is_draft: false }
+    }
+
+    /// Sets whether [`compile_quickly`](Self::compile_quickly) makes draft code instead of optimised code. A
+    /// recursion in draft code overflows the stack sooner.
+    pub(crate) fn with_draft(self, is_draft: bool) -> LocalCompiler {
+        LocalCompiler { is_draft, ..self }
     }
 
     /// The compiler without the cache.
@@ -39,6 +46,10 @@ impl LocalCompiler {
         component: &[u8],
         codegen: Codegen,
     ) -> Result<Vec<u8>, CompileError> {
+        if self.is_draft && codegen == Codegen::Optimised {
+            let component = section::remove(component);
+            return self.cached("Draft", &component, || self.compiler.compile_draft(&component));
+        }
         shared::compile(component, |part| self.compile(part, codegen))
     }
 

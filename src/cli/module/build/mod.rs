@@ -60,6 +60,9 @@ pub struct Build {
     /// For `module dev`: build in the least time, and leave the compiled code in the cache
     #[arg(long, hide = true, requires = "out")]
     quick: bool,
+    /// For `module dev`: compile without optimisation
+    #[arg(long, hide = true)]
+    draft: bool,
 }
 
 impl Build {
@@ -67,7 +70,7 @@ impl Build {
         let mut project = Project::of(&self.directory)?;
         project.world = self.world.unwrap_or(project.world);
         let _lock = lock(&self.directory);
-        let (bytes, interface) = build(&self.directory, &project, self.quick)?;
+        let (bytes, interface) = build(&self.directory, &project, self.quick, self.draft)?;
         let file =
             self.out.unwrap_or_else(|| self.directory.join(format!("{}.component.wasm", project.name)));
         super::file::write(&file, &bytes)?;
@@ -105,7 +108,12 @@ fn lock(directory: &Path) -> Option<File> {
 }
 
 /// Builds a project's component, adds its interface if it has one, and checks that nodes would accept it.
-fn build(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<(Vec<u8>, Option<Interface>)> {
+fn build(
+    directory: &Path,
+    project: &Project,
+    quick: bool,
+    draft: bool,
+) -> anyhow::Result<(Vec<u8>, Option<Interface>)> {
     // The tools run in the project's folder, where a path relative to the current one would be wrong.
     let directory =
         directory.canonicalize().with_context(|| format!("cannot enter {}", directory.display()))?;
@@ -118,10 +126,10 @@ fn build(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<(Ve
     };
     let inspected = check(&bytes, project, |import| origin::tell(import, &directory, project))?;
     let interface = if project.typed {
-        Some(super::interface::ask(&inspected, &compiler::cached()?)?)
+        Some(super::interface::ask(&inspected, &compiler::cached()?.with_draft(draft))?)
     } else {
         if quick {
-            compiler::compile_quickly(&compiler::cached()?, &inspected.component)?;
+            compiler::compile_quickly(&compiler::cached()?.with_draft(draft), &inspected.component)?;
         }
         supplied
     };

@@ -21,20 +21,23 @@ pub struct Launcher {
     program: PathBuf,
     /// The user's file mode mask. The node narrows that of this process.
     mask: Mode,
+    /// Whether jobs compile to draft code.
+    is_draft: bool,
 }
 
 impl Launcher {
     /// Must be called before the node starts.
-    pub fn new() -> anyhow::Result<Launcher> {
+    pub fn new(is_draft: bool) -> anyhow::Result<Launcher> {
         let mask = umask(Mode::RWXG | Mode::RWXO);
         umask(mask);
-        Ok(Launcher { program: this_program()?, mask })
+        Ok(Launcher { program: this_program()?, mask, is_draft })
     }
 
     /// Creates the command `statehouse module SUBCOMMAND`, in a process group of its own.
     pub fn command(&self, subcommand: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.arg0("statehouse").args(["module", subcommand]).process_group(0).stdin(Stdio::null());
+        command.args(self.is_draft.then_some("--draft"));
         let mask = self.mask;
         let prepare = move || -> io::Result<()> {
             umask(mask);

@@ -40,6 +40,9 @@ impl DevMachine {
     pub async fn deploy(&mut self, path: &Path) -> anyhow::Result<(Deployed, Digest)> {
         let component = Bytes::from(file::read(path)?);
         let (name, digest, present) = (self.reporter.machine.clone(), Digest::of(&component), self.module());
+        if let Some(why) = self.node.replica(&name).ok().flatten().and_then(|replica| replica.halted) {
+            anyhow::bail!("the machine has halted: {why}\nStart again with --fresh.");
+        }
         if present == Some(digest) {
             return Ok((Deployed::Unchanged, digest));
         }

@@ -34,7 +34,7 @@ use self::session::DevSession;
 use self::sources::Sources;
 use self::workspace::Workspace;
 use super::compiler;
-use super::project::Project;
+use super::project::{Language, Project};
 use crate::address::host_and_port;
 use crate::api::Server;
 use crate::catalog;
@@ -88,6 +88,10 @@ pub struct Develop {
     /// Run neither the scenario nor the determinism check
     #[arg(long)]
     no_checks: bool,
+    /// Compile Go to optimised machine code, as a cluster does: slower to upgrade, but a recursion can go
+    /// deeper
+    #[arg(long)]
+    optimize: bool,
     /// Address for clients
     #[arg(long, value_name = "HOST:PORT", default_value = CLIENT_ADDRESS, value_parser = host_and_port)]
     client: String,
@@ -100,12 +104,16 @@ pub struct Develop {
 
 impl Develop {
     pub async fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
-        let name = self.machine_name()?;
+        let Project { name, language, .. } = Project::of(&self.directory)?;
+        let name = self.name.clone().unwrap_or(name);
+        catalog::check_name(&name).map_err(|why| Usage(format!("{why}; set another name with --name")))?;
+        // Go links its runtime into every build, so megabytes are compiled at each save.
+        let is_draft = language == Language::Go && !self.optimize;
         let init = payload::read(self.init.as_deref().unwrap_or_default(), false)?;
         let argument = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
         let project = self.directory.canonicalize()?;
         let sources = Sources::watch([vec![project.clone()], self.other_sources()?].concat())?;
-        let (compiler, launcher) = (compiler::cached()?, Launcher::new()?);
+        let (compiler, launcher) = (compiler::cached()?.with_draft(is_draft), Launcher::new(is_draft)?);
         let workspace = Workspace::open(&project)?;
 
         let mut signals = Signals::catch()?;
@@ -144,13 +152,6 @@ impl Develop {
         let Some(ended) = ended else { return service.until_end().await };
         service.stop().await;
         ended.map(|()| ExitCode::SUCCESS)
-    }
-
-    fn machine_name(&self) -> anyhow::Result<String> {
-        let project = Project::of(&self.directory)?;
-        let name = self.name.clone().unwrap_or(project.name);
-        catalog::check_name(&name).map_err(|why| Usage(format!("{why}; set another name with --name")))?;
-        Ok(name)
     }
 
     /// The watched paths besides the project.

@@ -69,12 +69,15 @@ pub struct Run {
     /// Set the machine's `input_fuel` or `input_write_bytes`; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = settings::input_limit)]
     set: Vec<Assignment>,
+    /// For `module dev`: compile without optimisation
+    #[arg(long, hide = true)]
+    draft: bool,
 }
 
 impl Run {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let configuration = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
-        let compiler = compiler::cached()?;
+        let compiler = compiler::cached()?.with_draft(self.draft);
         let inspected = Inspected::of(&super::file::read(&self.file)?, compiler.compiler())?;
         let interface = inspected.interface()?;
         let init = interface.as_ref().and_then(|interface| interface.init.as_ref());
