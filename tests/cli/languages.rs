@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::process::{Done, Node, directory, program, run_with};
 
+mod edited;
 mod go;
 mod identity;
 mod javascript;

@@ -12,6 +12,7 @@ mod checked;
 mod composed;
 mod console;
 mod described;
+mod developed;
 mod etcd;
 mod etcd_reached;
 mod etcd_stopping;
