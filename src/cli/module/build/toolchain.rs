@@ -60,15 +60,6 @@ impl Tools<'_> {
         }
     }
 
-    /// Writes a file that wraps the machine's own modules for the host, and returns its path.
-    fn entry(&self, name: &str, text: &str) -> anyhow::Result<PathBuf> {
-        let folder = self.scratch("statehouse")?;
-        std::fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let file = folder.join(name);
-        std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
-        Ok(file)
-    }
-
     /// Returns the path of an intermediate file, and creates its folder if necessary.
     fn scratch(&self, name: &str) -> anyhow::Result<PathBuf> {
         let folder = self.directory.join(SCRATCH);
