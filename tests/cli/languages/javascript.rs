@@ -110,7 +110,8 @@ fn popular_packages_and_intl_answer_like_node_or_fail_by_name() {
     let commands: Vec<&str> = scenario.lines().filter_map(|line| line.strip_prefix("apply ")).collect();
     project.write("commands.txt", commands.join("\n"));
     let check = ["module", "check", "tally.component.wasm", "--commands", "commands.txt", "--count", "30"];
-    assert!(project.run(program().args(check)).ok().contains("deterministic: no difference"));
+    let done = project.run(program().args(check));
+    assert!(done.text().contains("deterministic: no difference"), "{}{}", done.text(), done.stderr);
 }
 
 #[test]

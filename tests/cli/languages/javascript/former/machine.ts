@@ -9,7 +9,7 @@ export const behavior = {
   async apply(_: Context, input: Input): Promise<string> {
     if (input.tag !== "command") return "";
     const text = decoder.decode(input.val);
-    if (text === "wait") Reflect.get(globalThis, "setTimeout")();
+    if (text === "wait") Reflect.get(globalThis, "setTimeout")("");
     if (text === "wrong") set(KEY, text as never);
     const sum = new Decimal(await text).plus(decoder.decode(get(KEY)) || 0).toFixed();
     set(KEY, new TextEncoder().encode(sum));
