@@ -203,14 +203,8 @@ impl<'a> Generator<'a> {
         for Function { name, parameters, answer, error, is_fallible, .. } in functions {
             let method = property(&self.methods[name.as_str()]);
             text += &format!("  {method}: new statehouse.Signature(\"{name}\", {{\n");
-            let parameter = |field: &Field| {
-                format!(
-                    "{}: \
-                {}",
-                    property(&key(&field.name)),
-                    self.expression(&field.ty)
-                )
-            };
+            let parameter =
+                |field: &Field| format!("{}: {}", property(&key(&field.name)), self.expression(&field.ty));
             if !parameters.is_empty() {
                 let parameters: Vec<_> = parameters.iter().map(parameter).collect();
                 text += &format!("    args: {{ {} }},\n", parameters.join(", "));
@@ -229,19 +223,14 @@ impl<'a> Generator<'a> {
     fn class(&self) -> String {
         let Generator { interface, machine, class, types, .. } = self;
         let event = interface.event.as_ref().map(|event| types[event.name.as_str()].as_str());
-        let values = event.map_or("undefined".to_owned(), |event| {
-            format!(
-                "statehouse.Infer<typeof \
-            {event}>"
-            )
-        });
+        let values =
+            event.map_or("undefined".to_owned(), |event| format!("statehouse.Infer<typeof {event}>"));
         let argument = event.map(|event| format!(", {event}")).unwrap_or_default();
         let mut text = comment("", &interface.docs, &[format!("@extends {{statehouse.Client<{values}>}}")]);
         text += &format!("export class {class} extends statehouse.Client {{\n");
         text += "  /** @param {statehouse.ClientOptions} options */\n  constructor(options) {\n";
         text += &format!(
-            "    super({{ ...options, machine: options.machine ?? \"{machine}\" \
-            }}{argument});\n  }}\n"
+            "    super({{ ...options, machine: options.machine ?? \"{machine}\" }}{argument});\n  }}\n"
         );
         let kinds = [("commands", "Command", &interface.commands), ("queries", "Query", &interface.queries)];
         for (signatures, kind, functions) in kinds {
@@ -341,13 +330,9 @@ mod tests {
         let wit = "package a:b; interface commands { enum error { a } close: func(); then: func(why: error); \
             }";
         let text = module(wit, "9.lives");
-        for part in [
-            "class Machine9LivesClient ",
-            "const Error_ =",
-            "  close_(options)",
-            "  then_(args, \
-            options)",
-        ] {
+        for part in
+            ["class Machine9LivesClient ", "const Error_ =", "  close_(options)", "  then_(args, options)"]
+        {
             assert!(text.contains(part), "{part} is not in {text}");
         }
     }

@@ -41,13 +41,8 @@ struct Scripted {
 impl Scripted {
     fn new(guest: &'static str, world: &str) -> Scripted {
         let project = Scripted { root: directory(), guest };
-        project.write(
-            "statehouse.toml",
-            format!(
-                "name = \"m\"\nlanguage = \"other\"\nworld = \
-            \"{world}\"\n"
-            ),
-        );
+        project
+            .write("statehouse.toml", format!("name = \"m\"\nlanguage = \"other\"\nworld = \"{world}\"\n"));
         project.write("build.sh", SCRIPT);
         project.write("generated.txt", "written by the build\n");
         fs::set_permissions(project.path("build.sh"), Permissions::from_mode(0o755)).unwrap();
@@ -122,14 +117,8 @@ impl Dev {
     pub fn next(&mut self, name: &str) -> Value {
         loop {
             let step = self.steps.recv_timeout(PATIENCE);
-            let step = step.unwrap_or_else(|why| {
-                panic!(
-                    "no {name} ({why}): \
-                {:?}\n{}",
-                    self.skipped,
-                    self.log()
-                )
-            });
+            let step =
+                step.unwrap_or_else(|why| panic!("no {name} ({why}): {:?}\n{}", self.skipped, self.log()));
             if let Some(fields) = step.get(name) {
                 return fields.clone();
             }
@@ -225,11 +214,7 @@ fn a_project_in_c_is_upgraded_at_each_save_and_survives_bad_ones() {
     dev.next("upgraded");
     assert_eq!(dev.run(&["query", "tally", "sum"]).ok(), "84");
     eventually("the log is printed", || {
-        dev.log().contains("migrating")
-            && dev.log().contains(
-                "query: \
-        doubling",
-            )
+        dev.log().contains("migrating") && dev.log().contains("query: doubling")
     });
     assert!(!parent.path().join("tally/tally.component.wasm").exists());
 }
@@ -346,11 +331,8 @@ fn checks_follow_the_upgrade_and_a_save_cancels_them() {
 #[test]
 fn a_typed_machine_is_compiled_once_and_its_examples_work() {
     let project = Scripted::new("bank", "stored");
-    project.write(
-        "statehouse.toml",
-        "name = \"m\"\nlanguage = \"other\"\nworld = \"stored\"\ntyped = \
-        true\n",
-    );
+    project
+        .write("statehouse.toml", "name = \"m\"\nlanguage = \"other\"\nworld = \"stored\"\ntyped = true\n");
     // Output that is redirected into the project must not start builds.
     let output = File::create(project.path("output.txt")).unwrap();
     let mut command = project.command(&["--no-checks", "--client", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
@@ -368,10 +350,7 @@ fn a_typed_machine_is_compiled_once_and_its_examples_work() {
     let done = run_with(&mut shell, b"");
     assert!(done.ok().starts_with("1\n\"2\"") && done.ok().contains("interface commands"), "{done:?}");
     eventually("the events are printed", || {
-        output().contains(
-            "event 3 put a \
-        {\"changed\":{\"account\":\"a\"",
-        )
+        output().contains("event 3 put a {\"changed\":{\"account\":\"a\"")
     });
     assert_eq!(output().matches("building").count(), 1, "{}", output());
 

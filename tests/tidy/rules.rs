@@ -564,10 +564,8 @@ impl Findings<'_> {
             let &["node", other, ..] = &target[..] else { continue };
             let is_part = NODE_ARROWS.iter().any(|(name, _)| *name == other);
             if is_part && other != part && !may.contains(&other) && !source.in_tests(path.line) {
-                let what = format!(
-                    "node::{part} must not use node::{other} (NODE_ARROWS in \
-                    tests/tidy/rules.rs)"
-                );
+                let what =
+                    format!("node::{part} must not use node::{other} (NODE_ARROWS in tests/tidy/rules.rs)");
                 self.add(path.line, "arrow", what);
             }
         }

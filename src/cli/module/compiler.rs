@@ -61,8 +61,7 @@ fn open_cache() -> Result<Option<CodeCache>, Usage> {
     });
     let warn = |why: &String| {
         tracing::warn!(
-            "compiled code is not cached, because {why}; set {DIRECTORY_VARIABLE} to your own \
-            directory"
+            "compiled code is not cached, because {why}; set {DIRECTORY_VARIABLE} to your own directory"
         );
     };
     Ok(opened.inspect_err(warn).ok())

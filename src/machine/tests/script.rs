@@ -542,12 +542,7 @@ fn row_text(table: Table, key: &[u8], value: Option<&[u8]>) -> String {
             let offset = u32::from_be_bytes(offset.try_into().expect("4 bytes"));
             format!(
                 "input {offset} of batch {index} is settled{}",
-                if value.is_some() {
-                    ""
-                } else {
-                    " no \
-                more"
-                }
+                if value.is_some() { "" } else { " no more" }
             )
         }
         table => {

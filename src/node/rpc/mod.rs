@@ -44,6 +44,7 @@ pub struct RpcRequest {
 
 /// The methods that nodes call on each other.
 #[derive(Clone, PartialEq, prost::Oneof)]
+#[expect(clippy::large_enum_variant, reason = "the largest variant is also the most frequent one")]
 pub enum RpcMethod {
     /// Append an operation to the log of a group that the receiver leads.
     #[prost(message, tag = "1")]

@@ -179,8 +179,7 @@ fn check_private(metadata: &Metadata) -> io::Result<()> {
     }
     if metadata.mode() & 0o022 != 0 {
         return Err(io::Error::other(format!(
-            "other users can write to it (mode \
-            {:o})",
+            "other users can write to it (mode {:o})",
             metadata.mode() & 0o777
         )));
     }

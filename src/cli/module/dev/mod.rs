@@ -128,13 +128,8 @@ impl Develop {
             let (is_resumed, file) = (machine.module().is_some(), workspace.init());
             // The checks of a machine from an earlier run keep the value that it was created with.
             if self.init.is_some() || !is_resumed || !file.exists() {
-                std::fs::write(&file, &machine.init).with_context(|| {
-                    format!(
-                        "cannot write \
-                    {}",
-                        file.display()
-                    )
-                })?;
+                std::fs::write(&file, &machine.init)
+                    .with_context(|| format!("cannot write {}", file.display()))?;
             }
             machine.reporter.ready(&workspace.data(), is_resumed)?;
             let has_shown_examples = false;
@@ -174,8 +169,7 @@ impl Develop {
         };
         let server = Server::bind(&listen).await.map_err(|why| {
             anyhow::anyhow!(
-                "{why} with --client or --http (port 0 picks a free one), or stop the other \
-                program"
+                "{why} with --client or --http (port 0 picks a free one), or stop the other program"
             )
         })?;
         let HttpAccess { http_origins, http_public, http_hosts } = &self.http_access;

@@ -37,11 +37,8 @@ impl Reporter {
         let (client, http) = (self.addresses.client.to_string(), self.http());
         let mut text = format!("the node is ready: client {client}, http {http}, data {}", data.display());
         if is_resumed {
-            text += &format!(
-                "\n`{}` has its state from the last run; --fresh starts without \
-                it",
-                self.machine
-            );
+            text +=
+                &format!("\n`{}` has its state from the last run; --fresh starts without it", self.machine);
         }
         let (machine, data) = (&self.machine, data.display().to_string());
         let fields = json!({
@@ -57,12 +54,8 @@ impl Reporter {
     /// Reports the start of a build, with the file whose change caused it.
     pub fn building(&self, changed: Option<&Path>) -> io::Result<()> {
         let changed = changed.map(|path| output::printable(path.as_os_str().as_encoded_bytes()));
-        let text = changed.as_ref().map_or("building".into(), |path| {
-            format!(
-                "building, because {path} \
-            changed"
-            )
-        });
+        let text =
+            changed.as_ref().map_or("building".into(), |path| format!("building, because {path} changed"));
         self.step("building", json!({ "changed": changed }), &text)
     }
 
@@ -84,11 +77,8 @@ impl Reporter {
             true => format!("`{}` keeps running its previous version", self.machine),
             false => format!("`{}` does not run yet", self.machine),
         };
-        let text = format!(
-            "the {step} failed: {}\n{state}; save a file to try \
-            again",
-            output::printable_lines(why)
-        );
+        let text =
+            format!("the {step} failed: {}\n{state}; save a file to try again", output::printable_lines(why));
         self.step("failed", json!({ "step": step, "message": why, "serving": is_serving }), &text)
     }
 
@@ -133,13 +123,9 @@ impl Reporter {
                     format!("statehouse machine describe {machine}"),
                 ]
             }
-            None => vec![
-                format!("statehouse apply {machine} 1"),
-                format!(
-                    "curl --data-binary 1 \
-                {url}/-/apply"
-                ),
-            ],
+            None => {
+                vec![format!("statehouse apply {machine} 1"), format!("curl --data-binary 1 {url}/-/apply")]
+            }
         };
         let client = self.addresses.client.to_string();
         if client != CLIENT_ADDRESS {

@@ -59,11 +59,9 @@ impl Workspace {
     /// Deletes the node's data.
     pub fn delete_data(&self) -> anyhow::Result<()> {
         match fs::remove_dir_all(self.data()) {
-            Err(why) if why.kind() != ErrorKind::NotFound => bail!(
-                "cannot delete {}: \
-                {why}",
-                self.data().display()
-            ),
+            Err(why) if why.kind() != ErrorKind::NotFound => {
+                bail!("cannot delete {}: {why}", self.data().display())
+            }
             _ => Ok(()),
         }
     }
