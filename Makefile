@@ -64,6 +64,8 @@ test-kubernetes: prepare ## run Kubernetes' storage tests and CoreDNS on etcd's 
 .PHONY: test-guests
 test-guests: prepare ## build machines in Rust, Go, JavaScript, TypeScript, Python, C and Zig, and run them
 	tests/guests/install
+	files=$$($(GO_PATH) gofmt -l src guests/templates tests/cli) && [ -z "$$files" ] || \
+		{ echo "run gofmt -w on: $$files"; exit 1; }
 	$(CARGO_TEST) --test cli -- --include-ignored languages:: gallery::the_counter stock::
 
 .PHONY: test-bindings
@@ -152,7 +154,7 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 	cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TOOLS)/bin/cargo-deny --locked check --hide-inclusion-graph bans licenses sources
 	shellcheck .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/released/build \
-		$$(grep -lr '^#!.*bash' tests/typed)
+		src/cli/module/build/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
 	$(TOOLS)/ruff/bin/ruff check --no-cache tests/released/make tests/released/upgrade tests/typed/*.py \
 		tests/typed/run tests/typed/rust/run
 
@@ -166,9 +168,11 @@ fmt: ## format the code, and wrap long comments and messages
 	cargo fmt --manifest-path guests/Cargo.toml --all
 	.ci/wrap $$(git ls-files '*.rs')
 
-# Runs the generator of the templates' bindings, with the gofmt of the pinned Go.
-BINDINGS := PATH="$$($${STATEHOUSE_TOOLS:-$(TOOLS)}/guests/py/bin/go env GOROOT)/bin:$$PATH" \
-	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/bindings" cargo run --locked --manifest-path guests/bindings/Cargo.toml
+# Finds the gofmt of the pinned Go.
+GO_PATH := PATH="$$($${STATEHOUSE_TOOLS:-$(TOOLS)}/guests/py/bin/go env GOROOT)/bin:$$PATH"
+# Runs the generator of the templates' bindings.
+BINDINGS := $(GO_PATH) CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/bindings" \
+	cargo run --locked --manifest-path guests/bindings/Cargo.toml
 
 .PHONY: bindings
 bindings: ## regenerate the C and Go bindings in guests/templates from wit/machine.wit
