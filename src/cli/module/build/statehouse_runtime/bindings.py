@@ -1,12 +1,14 @@
 """Wraps the functions that the host offers, and those that it calls."""
 
+import ast
 import contextlib
 import functools
 import importlib
 import inspect
+import operator
 import os
 from collections.abc import Callable, Iterator
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, NoReturn
 
 from . import determinism, errors, importer, layout
@@ -16,31 +18,29 @@ _Err = importlib.import_module("componentize_py_types").Err
 _Refusal = importlib.import_module("wit_world.imports.types").Refusal
 
 
-def _checking_bytes(function: FunctionType) -> Callable[..., Any]:
-    """Wraps a function of the host to raise TypeError for text, which would otherwise trap without a message.
+def _refuse_type(function: str, name: str, value: object) -> NoReturn:
+    raise TypeError(f"{function} takes bytes for `{name}`, not {type(value).__name__}: {value!r:.60}")
 
-    The wrapper is generated: a loop over the arguments would take longer than the call.
+
+def _check_bytes(module: ModuleType) -> None:
+    """Makes the functions of a host's interface raise TypeError for text, which would trap without a message.
+
+    The checks are compiled into each function, because a wrapper would double the cost of a call.
     """
-
-    def refuse(name: str, value: object) -> NoReturn:
-        called = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
-        raise TypeError(f"{called} takes bytes for `{name}`, not {type(value).__name__}: {value!r:.60}")
-
-    kinds = {name: kind for name, kind in function.__annotations__.items() if name != "return"}
-    checks = [
-        f"    if type({name}) is not bytes{'' if kind is bytes else f' and {name} is not None'}:\n"
-        f"        _refuse({name!r}, {name})\n"
-        for name, kind in kinds.items()
-        if kind in (bytes, bytes | None)
-    ]
-    if not checks:
-        return function
-    parameters = ", ".join(kinds)
-    source = f"def checked({parameters}):\n{''.join(checks)}    return _function({parameters})"
-    names: dict[str, Any] = {"_function": function, "_refuse": refuse}
-    exec(compile(source, layout.SCRATCH + "<generated>", "exec"), names)
-    checked: Callable[..., Any] = functools.update_wrapper(names["checked"], function)
-    return checked
+    members, interface = vars(module), module.__name__.rpartition(".")[2]
+    members["_refuse_type"] = _refuse_type
+    for node in ast.parse(inspect.getsource(module)).body:
+        if isinstance(node, ast.FunctionDef):
+            unchecked = members[node.name]
+            for name, kind in reversed(unchecked.__annotations__.items()):
+                if name != "return" and kind in (bytes, bytes | None):
+                    test = f"type({name}) is not bytes" + (
+                        "" if kind is bytes else f" and {name} is not None"
+                    )
+                    check = f"if {test}: _refuse_type('{interface}.{node.name}', '{name}', {name})"
+                    node.body[:0] = ast.parse(check).body
+            exec(compile(ast.Module([node], []), layout.SCRATCH + "<generated>", "exec"), members)
+            functools.update_wrapper(members[node.name], unchecked)
 
 
 @contextlib.contextmanager
@@ -60,9 +60,10 @@ def install() -> None:
     for file in sorted(os.listdir(layout.BINDINGS + "wit_world/imports")):
         if not file.startswith("_"):
             module = importlib.import_module(f"wit_world.imports.{file.removesuffix('.py')}")
-            for name, member in list(vars(module).items()):
-                if isinstance(member, FunctionType) and member.__module__ == module.__name__:
-                    setattr(module, name, _checking_bytes(member))
+            _check_bytes(module)
+            # The bindings read `value` for each event. The property of `Enum` is slower, being Python.
+            if kind := getattr(module, "Kind", None):
+                kind.value = property(operator.attrgetter("_value_"))
     importer.around_imports.append(_without_host)
 
 
