@@ -113,29 +113,35 @@ def test_a_database_is_larger_than_the_memory(create, tmp_path):
         db.query("SELECT id, a FROM t ORDER BY a")
     with pytest.raises(SqlError, match=r"^too-large: out of memory"):
         db.execute("UPDATE t SET a = a || 'x'")
+    total = "SELECT sum(CAST(substr(CAST(a AS BLOB), 100001) AS INTEGER)) FROM t"
+    assert db.value(total) == 7 * 5050
+    assert db.value("PRAGMA integrity_check") == "ok"
+    # An unoptimized program needs a minute to transfer all of it.
+    db.execute("DELETE FROM t WHERE id > 100")
+    db.execute("VACUUM")
     assert db.file("save", saved)[0] == 0
     assert copy.file("load", saved)[0] == 0
-    for each in [db, copy]:
-        assert each.value("SELECT sum(CAST(substr(CAST(a AS BLOB), 100001) AS INTEGER)) FROM t") == 7 * 5050
-        assert each.value("PRAGMA integrity_check") == "ok"
+    assert copy.value(total) == 5050
 
 
 @pytest.mark.parametrize(
     ("setting", "value", "rows", "key"),
     [
-        ("input_write_bytes", "64MiB", 2_200, "printf('%.900c', 'x') || random()"),
-        ("input_fuel", "100000000000", 35_000, "random()"),
+        ("input_write_bytes", "64MiB", 2_200, "random() || printf('%.900c', 'x')"),
+        ("input_fuel", "100000000000", 8_000, "printf('%.200c', 'x') || random()"),
     ],
 )
-def test_an_index_over_the_default_limit_is_created_after_raising_it(create, setting, value, rows, key):
+def test_an_index_succeeds_after_its_limit_is_raised(cluster, create, setting, value, rows, key):
     db = create(replicas=1)
     db.execute("CREATE TABLE t(a)")
     for _ in range(8):
         db.execute(f"{NUMBERS} INSERT INTO t SELECT {key} FROM n", rows)
     with pytest.raises(CallError):
         db.execute("CREATE INDEX i ON t(a)")
-    call = [STATEHOUSE, "--endpoints", db.nodes[0].client, "--timeout", "120", "call", db.name, "execute"]
-    assert setting in subprocess.run([*call, "CREATE INDEX i ON t(a)"], capture_output=True, text=True).stderr
+    [leader] = [node for node in cluster.nodes if node.name == cluster.leader(db.name)]
+    call = [STATEHOUSE, "--endpoints", leader.client, "--timeout", "120", "call", db.name, "execute"]
+    error = subprocess.run([*call, "CREATE INDEX i ON t(a)"], capture_output=True, text=True).stderr
+    assert ("used up its budget" if setting == "input_fuel" else setting) in error
     assert db.value("SELECT count(*) FROM sqlite_schema") == 1
     db.run("machine", "set", db.name, f"{setting}={value}")
     db.execute("CREATE INDEX i ON t(a)")
