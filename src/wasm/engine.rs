@@ -29,8 +29,9 @@ pub const WASMTIME_VERSION: &str = "48.0.11";
 /// in total, which is Rust's default.
 pub const STACK_BYTES_MAX: usize = 1 << 20;
 
-/// The same for [`Codegen::Plain`].
-pub const PLAIN_STACK_BYTES_MAX: usize = 2 << 20;
+/// The same for [`Codegen::Plain`], whose calls run on threads of their own. Its frames for a large function,
+/// such as an interpreter's loop, are dozens of times as large as those of optimised code.
+pub const PLAIN_STACK_BYTES_MAX: usize = 64 << 20;
 
 /// Calls with a larger budget have at most this many times the usual stack.
 const STACK_FACTOR_MAX: u32 = 8;
@@ -309,7 +310,7 @@ impl Engine {
     /// stack. Fails if the system has no room for another thread.
     pub(super) fn on_its_stack<T: Send>(&self, call: impl FnOnce() -> T + Send) -> Result<T, Fault> {
         let EngineState { codegen, stack_factor, .. } = &*self.shared;
-        if *stack_factor == 1 {
+        if *stack_factor == 1 && *codegen == Codegen::Optimised {
             return Ok(call());
         }
         let stack_bytes = stack_bytes(*codegen, *stack_factor) + HOST_STACK_BYTES;

@@ -379,8 +379,8 @@ fn a_guest_that_goes_to_the_end_of_its_stack_is_caught_in_plain_code_alone() {
         "ok        snapshots",
         "ok        failures",
         "DIFFERS   plain code",
-        "a replica   answered",
-        "plain code  Trapped: ",
+        "a replica   Trapped: ",
+        "plain code  answered",
         "call stack exhausted",
         "does it go to the end of its stack?",
     ];

@@ -16,7 +16,7 @@ use crate::trial::check::action::TestAction;
 use crate::trial::component::{Inspected, engine};
 use crate::wasm::{Codegen, Compiler};
 
-/// Stack of a thread that runs guests. Plain code has larger frames.
+/// Stack of a thread that runs guests.
 const STACK_BYTES: usize = 16 << 20;
 
 /// Maximum number of snapshots in a run.
