@@ -146,7 +146,8 @@ def test_an_index_succeeds_after_its_limit_is_raised(cluster, create, setting, v
     db.run("machine", "set", db.name, f"{setting}={value}")
     db.execute("CREATE INDEX i ON t(a)")
     assert db.value("SELECT count(a) FROM t INDEXED BY i") == 8 * rows
-    assert db.value("PRAGMA integrity_check") == "ok"
+    # As a command, because the check may need more fuel than a query has.
+    assert db.execute("PRAGMA integrity_check")["rows"] == [[{"text": "ok"}]]
 
 
 def test_a_backup_is_restored_and_upgraded(cluster, db, tmp_path):
