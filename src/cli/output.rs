@@ -188,7 +188,9 @@ fn outcome_json(outcome: &Outcome, index: Index, revision: Revision, as_hex: boo
 fn host_code(code: HostCode) -> (&'static str, &'static str) {
     match code {
         HostCode::Trapped => ("trapped", "the guest trapped (the node's log says where)"),
-        HostCode::Exhausted => ("exhausted", "the guest used up its budget"),
+        HostCode::Exhausted => {
+            ("exhausted", "the guest used up its budget: its stack, or the machine's setting `input_fuel`")
+        }
         HostCode::NotCreated => ("not-created", "the machine was not created"),
         HostCode::UnknownLease => ("unknown-lease", "there is no such lease"),
         HostCode::Invalid => ("invalid", "the machine's state does not allow this"),

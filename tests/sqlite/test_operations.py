@@ -141,7 +141,7 @@ def test_an_index_succeeds_after_its_limit_is_raised(cluster, create, setting, v
     [leader] = [node for node in cluster.nodes if node.name == cluster.leader(db.name)]
     call = [STATEHOUSE, "--endpoints", leader.client, "--timeout", "120", "call", db.name, "execute"]
     error = subprocess.run([*call, "CREATE INDEX i ON t(a)"], capture_output=True, text=True).stderr
-    assert ("used up its budget" if setting == "input_fuel" else setting) in error
+    assert setting in error
     assert db.value("SELECT count(*) FROM sqlite_schema") == 1
     db.run("machine", "set", db.name, f"{setting}={value}")
     db.execute("CREATE INDEX i ON t(a)")
