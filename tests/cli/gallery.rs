@@ -48,7 +48,7 @@ impl Three {
         let mut three = Three { root, ports, nodes, turn: 0 };
         let create = ["--timeout", "900", "machine", "create", MACHINE, "--init", configuration];
         let mut create = three.next().command(create.into_iter().chain(["--module", component]));
-        // Only `--timeout` limits this command, because the component is compiled at low priority.
+        // Only `--timeout` limits this command, because the component may take long to compile.
         let created = create.output().expect("the program starts");
         assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
         wait_for_replicas(three.next(), MACHINE);

@@ -181,7 +181,7 @@ fn the_counter_answers(language: &str) {
     }
 }
 
-/// Creates the machine, with a long time limit, because its component is compiled at low priority.
+/// Creates the machine, with a long time limit, because its component is compiled first.
 fn create(node: &Node, component: &str, world: &str) {
     let mut command = node.command(["--timeout", "900", "machine", "create", "tally", "--init", "40"]);
     let output = command.args(["--module", component]).output().expect("the program starts");

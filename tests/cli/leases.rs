@@ -18,7 +18,7 @@ pub fn wait_for(what: &str, mut done: impl FnMut() -> bool) -> Duration {
 
 pub fn node_with_kv(directory: &tempfile::TempDir) -> Node {
     let node = Node::serve(directory.path(), &[]);
-    // The module is compiled at low priority, which may take long.
+    // The module is compiled first, which may take long.
     node.run(["machine", "create", "kv", "--module", "builtin:kv", "--timeout", "300"]).ok();
     node
 }

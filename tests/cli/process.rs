@@ -14,7 +14,7 @@ use tempfile::TempDir;
 /// Time limit for each wait. Generous, because computers that run tests are busy.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Time limit for a command, or a node's start. Both may compile a module at low priority.
+/// Time limit for a command, or a node's start. Both may compile a module.
 const COMPILE_PATIENCE: Duration = Duration::from_secs(900);
 
 /// A command that runs the program, without the settings of the user who runs the tests.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::process::{Node, component, directory, program, run_with, wait};
 use super::text::slow_component;
 
-/// Time limit for each wait. Generous, because modules are compiled at low priority.
+/// Time limit for each wait. Generous, because modules are compiled.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The byte that a terminal sends at the end of the input (Ctrl-D).

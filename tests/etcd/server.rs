@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 
 use super::process::{program, serve_arguments};
 
-/// Timeout for a server to get ready. It may compile a module, which has a low priority.
+/// Timeout for a server to get ready. It may compile a module.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Number of lines of the log that are shown if a server has ended.

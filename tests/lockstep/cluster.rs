@@ -119,7 +119,7 @@ impl Cluster {
             known.expect("every member is a node of this cluster").id = Some(member.node);
         }
         let create = client.create_replicated(MACHINE, "builtin:kv", "", NODES as u32);
-        // The machine may be created although the request fails: an election, or compilation at low priority
+        // The machine may be created although the request fails: an election, or a compilation
         // on a busy computer, can delay the answer for too long.
         let created = create.await;
         let done = matches!(created, Ok(_) | Err(Error::AlreadyExists(_) | Error::Unknown(_)));

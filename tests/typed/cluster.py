@@ -44,7 +44,7 @@ class Node:
         ports = [word for flag in ["--client", "--peer", "--http"] for word in [flag, "127.0.0.1:0"]]
         serve = [STATEHOUSE, "serve", "--json", "--data-dir", str(folder / name), "--name", name, *ports]
         with log.open("w") as errors:
-            # In a session of its own, so that other steps do not starve its compiler, which has a low priority.
+            # In a session of its own, so that it gets its share of the processors beside other steps.
             self.process = subprocess.Popen(
                 [*serve, *arguments], stdout=subprocess.PIPE, stderr=errors, start_new_session=True
             )
