@@ -102,7 +102,9 @@ pub fn of_ways(expected: &RunRecord, found: &RunRecord) -> Option<Difference> {
 
 /// Compares runs with the same batches.
 pub fn of_replicas(expected: &RunRecord, found: &RunRecord) -> Option<Difference> {
-    let found_first = within(found).or_else(|| of_steps(expected, found, true));
+    // Fuel comes second: a trap in one run also changes the fuel of earlier inputs, which then run again.
+    let of_inputs = || of_steps(expected, found, false).or_else(|| of_steps(expected, found, true));
+    let found_first = within(found).or_else(of_inputs);
     found_first.or_else(|| of_queries(expected, found)).or_else(|| {
         let mut pairs = expected.hashes.iter().zip(&found.hashes);
         let (left, right) = pairs.find(|(left, right)| left != right)?;
