@@ -162,7 +162,7 @@ fn progress_is_shown_on_a_terminal_and_to_nobody_else() {
         command
     };
     let mut terminal = Terminal::start(&mut check());
-    terminal.wait_for("compiling it twice");
+    terminal.wait_for("compiling the component");
     let (code, shown) = terminal.end();
     assert_eq!(code, Some(0), "{shown:?}");
     assert!(shown.contains("deterministic: no difference was found"), "{shown:?}");
