@@ -15,8 +15,39 @@ macro_rules! files {
     };
 }
 
-/// The files of a typed project. The bindings are those of projects without types. Their names end in
-/// `_wasm`, so that `go test ./...` and `go vet ./...` leave them out.
+/// A file of the generated bindings of an interface, with its name in a project and in the templates.
+macro_rules! binding {
+    ($interface:literal, $name:literal <- $from:literal) => {
+        (
+            concat!("gen/statehouse_machine_", $interface, "/", $name),
+            include_str!(concat!(
+                "../../embedded/templates/go/gen/statehouse_machine_",
+                $interface,
+                "/",
+                $from
+            )),
+        )
+    };
+}
+
+/// Defines both lists of bindings from the interfaces that both worlds import.
+macro_rules! bindings {
+    ($($interface:literal),*) => {
+        /// The bindings of the host's functions in a project without types.
+        pub(crate) const BINDINGS: &[File] = &[$(
+            binding!($interface, "empty.s" <- "empty.s"),
+            binding!($interface, "wit_bindings.go" <- "wit_bindings.go"),
+        )*];
+        /// The same in a typed project.
+        pub(super) const TYPED_BINDINGS: &[File] =
+            &[$(binding!($interface, "bindings_wasm.go" <- "wit_bindings.go")),*];
+    };
+}
+
+bindings!("events", "identity", "leases", "log");
+
+/// The other files of a typed project. The names of all bindings end in `_wasm`, so that `go test ./...` and
+/// `go vet ./...` leave them out.
 pub(super) const PROJECT: &[File] = files! {
     "README.md" <- "templates/typed/go/README.md",
     ".gitignore" <- "templates/gitignore",
@@ -29,14 +60,6 @@ pub(super) const PROJECT: &[File] = files! {
     "gen/host/host_wasm.go" <- "templates/typed/go/gen/host/host_wasm.go",
     "gen/wit/runtime/runtime_wasm.go" <- "templates/go/gen/wit/runtime/runtime.go",
     "gen/wit/types/types_wasm.go" <- "templates/go/gen/wit/types/types.go",
-    "gen/statehouse_machine_events/bindings_wasm.go" <-
-        "templates/go/gen/statehouse_machine_events/wit_bindings.go",
-    "gen/statehouse_machine_identity/bindings_wasm.go" <-
-        "templates/go/gen/statehouse_machine_identity/wit_bindings.go",
-    "gen/statehouse_machine_leases/bindings_wasm.go" <-
-        "templates/go/gen/statehouse_machine_leases/wit_bindings.go",
-    "gen/statehouse_machine_log/bindings_wasm.go" <-
-        "templates/go/gen/statehouse_machine_log/wit_bindings.go",
     "gen/statehouse_machine_store/bindings_wasm.go" <-
         "templates/go/stored/gen/statehouse_machine_store/wit_bindings.go",
     "gen/statehouse_machine_types/bindings_wasm.go" <-

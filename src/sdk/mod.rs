@@ -10,6 +10,7 @@ mod typescript;
 
 use clap::ValueEnum;
 
+pub(crate) use self::go::BINDINGS as GO_BINDINGS;
 use crate::interface::Interface;
 
 /// The path of a file in its project, and its text.
@@ -32,7 +33,7 @@ impl Sdk {
     pub(crate) fn project(self) -> Vec<File> {
         let files = match self {
             Sdk::Rust => rust::PROJECT,
-            Sdk::Go => go::PROJECT,
+            Sdk::Go => &[go::PROJECT, go::TYPED_BINDINGS].concat(),
             Sdk::Js => typescript::JS_PROJECT,
             Sdk::Ts => typescript::TS_PROJECT,
             Sdk::Python => python::PROJECT,

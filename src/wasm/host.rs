@@ -10,9 +10,24 @@ use wasmtime::component::{Linker, WasmList};
 use super::bindings::{Level, Pair, WitEventKind, WitLeaseFailure};
 use super::limits::{BYTE_FUEL, ITEM_FUEL};
 use super::store_data::{Caller, Data, charge, charge_call};
+use crate::id::ClusterVersion;
 use crate::machine::call::{LeaseFailure, LogLevel};
 use crate::machine::event::EventKind;
 use crate::machine::view::Direction;
+
+/// An interface that was added to the contract after the first release. Only the extended worlds import it.
+pub(crate) struct OptionalImport {
+    /// Its name in `wit/machine.wit`.
+    pub name: &'static str,
+    /// Its functions, by which the build recognizes a use in source files.
+    pub functions: &'static [&'static str],
+    /// The first version of a cluster whose nodes all provide it.
+    pub since: ClusterVersion,
+}
+
+/// All optional imports. The check of uploads and the builds of Python and JavaScript read this table.
+pub(crate) const OPTIONAL_IMPORTS: &[OptionalImport] =
+    &[OptionalImport { name: "identity", functions: &["user"], since: ClusterVersion::IDENTITY }];
 
 /// Links the imports that both worlds have.
 pub fn link_host(linker: &mut Linker<Data>) -> Result<()> {

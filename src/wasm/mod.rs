@@ -50,6 +50,7 @@ pub use self::describe as survey;
 
 pub use compile::Compiler;
 pub use engine::{Codegen, Engine, EngineSettings};
+pub(crate) use host::{OPTIONAL_IMPORTS, OptionalImport};
 pub use instance::{Budget, GuestSettings};
 pub use module::{LoadError, LoadedComponent};
 

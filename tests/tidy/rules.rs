@@ -162,6 +162,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "wasm::validate",
             "wasm::Codegen",
             "wasm::Compiler",
+            "wasm::OPTIONAL_IMPORTS",
             "wasm::describe",
             "wasm::preinit",
             "trial",

@@ -1,7 +1,7 @@
 //! The files of new projects: those of `guests/templates` and `guests/sdk-rust`, which `embedded` links to.
 
 use super::project::{Language, ProjectWorld};
-use crate::sdk::Sdk;
+use crate::sdk::{GO_BINDINGS, Sdk};
 
 type File = (&'static str, &'static str);
 
@@ -45,6 +45,7 @@ pub fn of(language: Language, world: ProjectWorld) -> Vec<File> {
     let is_library = |(path, _): &File| path.starts_with("statehouse-guest/");
     let library = match language {
         Language::Rust => Sdk::Rust.project().into_iter().filter(is_library).collect(),
+        Language::Go => [GO_BINDINGS, &[CONTRACT]].concat(),
         _ => vec![CONTRACT],
     };
     let ignore = (".gitignore", guests!("templates/gitignore"));
@@ -88,17 +89,6 @@ const GO: &[File] = files! {
     "counter/counter_test.go" <- "templates/go/counter/counter_test.go",
     "gen/wit/runtime/runtime.go" <- "templates/go/gen/wit/runtime/runtime.go",
     "gen/wit/types/types.go" <- "templates/go/gen/wit/types/types.go",
-    "gen/statehouse_machine_events/empty.s" <- "templates/go/gen/statehouse_machine_events/empty.s",
-    "gen/statehouse_machine_events/wit_bindings.go" <-
-        "templates/go/gen/statehouse_machine_events/wit_bindings.go",
-    "gen/statehouse_machine_identity/empty.s" <- "templates/go/gen/statehouse_machine_identity/empty.s",
-    "gen/statehouse_machine_identity/wit_bindings.go" <-
-        "templates/go/gen/statehouse_machine_identity/wit_bindings.go",
-    "gen/statehouse_machine_leases/empty.s" <- "templates/go/gen/statehouse_machine_leases/empty.s",
-    "gen/statehouse_machine_leases/wit_bindings.go" <-
-        "templates/go/gen/statehouse_machine_leases/wit_bindings.go",
-    "gen/statehouse_machine_log/empty.s" <- "templates/go/gen/statehouse_machine_log/empty.s",
-    "gen/statehouse_machine_log/wit_bindings.go" <- "templates/go/gen/statehouse_machine_log/wit_bindings.go",
     "gen/statehouse_machine_types/wit_bindings.go" <-
         "templates/go/gen/statehouse_machine_types/wit_bindings.go",
 };

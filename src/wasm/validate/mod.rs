@@ -21,6 +21,7 @@ pub use rejected::Rejected;
 use std::borrow::Cow;
 
 use super::compile::{CompileError, Compiler};
+use super::{OPTIONAL_IMPORTS, OptionalImport};
 use crate::id::ClusterVersion;
 use crate::interface::{Interface, section};
 use crate::machine::guest::World;
@@ -63,10 +64,16 @@ pub struct Inspected<'a> {
 impl Inspected<'_> {
     /// The first version of a cluster whose nodes all provide its imports.
     pub fn needed_version(&self) -> ClusterVersion {
-        match self.imports.iter().any(|name| name.starts_with("statehouse:machine/identity@")) {
-            true => ClusterVersion::IDENTITY,
-            false => ClusterVersion::FIRST,
-        }
+        self.newest_import().map_or(ClusterVersion::FIRST, |import| import.since)
+    }
+
+    /// The optional import that needs the highest cluster version, if the module has any.
+    pub(crate) fn newest_import(&self) -> Option<&'static OptionalImport> {
+        let is_imported = |import: &&OptionalImport| {
+            let prefix = format!("statehouse:machine/{}@", import.name);
+            self.imports.iter().any(|name| name.starts_with(&prefix))
+        };
+        OPTIONAL_IMPORTS.iter().filter(is_imported).max_by_key(|import| import.since)
     }
 }
 

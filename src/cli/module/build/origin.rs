@@ -62,8 +62,8 @@ impl SourceLine {
 }
 
 /// Whether a source file of the project contains one of these texts.
-pub fn contains(directory: &Path, texts: &[&str]) -> bool {
-    line_with(directory, texts, directory).is_some()
+pub fn contains(directory: &Path, texts: &[String]) -> bool {
+    find_text(texts, directory).is_some()
 }
 
 /// Names the first line in `folder` with one of these texts, relative to the project's `directory`.

@@ -50,7 +50,7 @@ impl Tools<'_> {
     /// The name of the project's world, with the optional imports if a source file has one of the texts
     /// `uses`. The tools of these languages add all imports of the world to the component, whether it uses
     /// them or not.
-    fn world_with(&self, uses: &[&str]) -> &'static str {
+    fn world_with(&self, uses: &[String]) -> &'static str {
         let extended = self.world.extended_name();
         // Projects of earlier releases have a contract without this world.
         let contract = std::fs::read_to_string(self.directory.join("wit/machine.wit")).unwrap_or_default();

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail};
 
 use super::{Built, Tools, is_at_least, missing};
+use crate::wasm::OPTIONAL_IMPORTS;
 
 /// A list of the files of `../js`, each with its text.
 macro_rules! files {
@@ -76,6 +77,7 @@ impl Tools<'_> {
         let component = self.scratch("machine.wasm")?;
         let mut command = Command::new(&node);
         command.arg(folder.join("tool/main.js")).args([language, self.world.name()]).arg(&component);
+        command.args(OPTIONAL_IMPORTS.iter().map(|import| import.name));
         command.current_dir(self.directory).stdin(Stdio::null()).stderr(Stdio::inherit());
         let output = command.output().with_context(|| format!("cannot run {}", node.display()))?;
         if output.status.success() {

@@ -21,6 +21,7 @@ use self::environment::Environment;
 use super::{Built, Tools, missing};
 use crate::cli::module::build::quick::QuickBuild;
 use crate::cli::output;
+use crate::wasm::OPTIONAL_IMPORTS;
 
 /// The module that componentize-py imports.
 const ENTRY: &str = "statehouse_entry";
@@ -61,7 +62,7 @@ impl Tools<'_> {
         }
         let folders = self.write_python_settings(&scratch, environment)?;
         let component = self.scratch("machine.wasm")?;
-        let world = self.world_with(&["import identity", "imports.identity", "identity.user"]);
+        let world = self.world_with(&uses_of_optional_imports());
 
         let report = scratch.join("report.json");
         write(&report, "")?;
@@ -136,6 +137,17 @@ impl Tools<'_> {
         }
         Ok(())
     }
+}
+
+/// The texts by which a source file shows that it uses an optional import of the contract.
+fn uses_of_optional_imports() -> Vec<String> {
+    let mut texts = Vec::new();
+    for import in OPTIONAL_IMPORTS {
+        let name = import.name;
+        texts.extend([format!("import {name}"), format!("imports.{name}")]);
+        texts.extend(import.functions.iter().map(|function| format!("{name}.{function}")));
+    }
+    texts.iter().map(|text| text.replace('-', "_")).collect()
 }
 
 /// Writes a file and creates its folder, unless the file already has this content.

@@ -14,7 +14,8 @@ import { provide } from "./packages.js";
 
 /** The build reports at most this many errors. */
 const ERRORS_MAX = 5;
-const INTERFACES = ["events", "leases", "log", "identity"];
+/** The imports that every world has. */
+const INTERFACES = ["events", "leases", "log"];
 /** The prefix with which the first pass marks the uses of globals, as opposed to variables of their names. */
 export const GLOBAL = "statehouse_global_";
 /** The statement of the entry that stands for the polyfills. */
@@ -27,8 +28,8 @@ const SUBTLE =
  * @param {Project} project
  * @returns {Plugin}
  */
-function hostInterfaces({ world, isQuickJs }) {
-  const known = [...INTERFACES, world === "stored" ? "store" : "snapshot-stream"];
+function hostInterfaces({ world, optionalImports, isQuickJs }) {
+  const known = [...INTERFACES, ...optionalImports, world === "stored" ? "store" : "snapshot-stream"];
   const wrappers = resolve(FOLDER, "guest/quickjs");
   return {
     name: "host",

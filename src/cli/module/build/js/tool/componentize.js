@@ -78,15 +78,15 @@ function explain(output, origins) {
  * @param {Project} project
  * @param {{code: string, origins: Origins}} bundle
  */
-export async function componentize({ world, isQuickJs, component }, { code, origins }) {
+export async function componentize({ world, optionalImports, isQuickJs, component }, { code, origins }) {
   if (!fs.existsSync("wit/machine.wit")) {
     throw new Failure("wit/machine.wit is missing: copy it from a project of `statehouse module new`");
   }
   // The tools add all imports of a world, and clusters of release 0.1 lack the optional ones.
-  const usesIdentity = code.includes('from "statehouse:machine/identity@');
+  const isExtended = optionalImports.some((name) => code.includes(`from "statehouse:machine/${name}@`));
   fs.writeFileSync(BUNDLE, code);
   const [program, options] = (isQuickJs ? quickJs : spiderMonkey)(
-    usesIdentity ? `${world}-extended` : world,
+    isExtended ? `${world}-extended` : world,
     component,
   );
   const { isOk, output } = await run(program, options);

@@ -1,4 +1,6 @@
-// Builds the component of the project in the current folder: node main.js js|ts stored|resident COMPONENT
+// Builds the component of the project in the current folder:
+//
+//     node main.js js|ts stored|resident COMPONENT OPTIONAL_IMPORT...
 //
 // `statehouse module build` copies this folder and `../guest` into the project's build/statehouse, and runs this
 // file. If the build fails, the reason is the standard output.
@@ -19,6 +21,7 @@ import { run } from "./run.js";
  * @property {any} manifest The contents of `package.json`.
  * @property {string} machine The file of the machine's module.
  * @property {string} world
+ * @property {string[]} optionalImports The interfaces that only the extended worlds have.
  * @property {boolean} isQuickJs Otherwise the engine is SpiderMonkey, as in projects of releases up to 0.2.
  * @property {string} component The file to write.
  */
@@ -118,10 +121,11 @@ async function buildTypeScript(project) {
 }
 
 try {
-  const [language, world = "", component = ""] = process.argv.slice(2);
+  const [language, world = "", component = "", ...optionalImports] = process.argv.slice(2);
   const manifest = readJson("package.json");
   await install(manifest);
-  const project = { manifest, world, component, isQuickJs: QUICKJS in dependenciesOf(manifest) };
+  const isQuickJs = QUICKJS in dependenciesOf(manifest);
+  const project = { manifest, world, optionalImports, component, isQuickJs };
   await (language === "ts" ? buildTypeScript(project) : build({ ...project, machine: "machine.js" }));
 } catch (error) {
   if (!(error instanceof Failure)) throw error;
