@@ -22,9 +22,9 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderName, Request, Response};
 use tonic::{Code, Status, TimeoutExpired};
 
-use super::call_executor::CallExecutor;
 use super::socket::ClientSocket;
-use super::write_coalescing::CoalescingStream;
+use super::transport::call_executor::CallExecutor;
+use super::transport::write_coalescing::CoalescingStream;
 use super::{Port, ServiceContext, audit};
 use crate::fd_limit::ConnectionLimit;
 

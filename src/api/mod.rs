@@ -13,10 +13,8 @@
 //! - `sites`: refuses requests of foreign web pages
 //! - `in_flight`: runs many requests of one stream at once; `watch_set`: the watches of one stream; `ending`:
 //!   ends streams with an error when the server stops
-//! - `connection`: serves gRPC on a port; `call_executor`: runs the calls of a connection on its task
-//! - `socket`: the connection of a client, with or without TLS; `write_coalescing`: coalesces small writes to
-//!   it; `authority`: repairs requests that the HTTP/2 library would reject; `linger`: closes it without a
-//!   reset
+//! - `connection`: serves gRPC on a port; `socket`: the connection of a client, with or without TLS
+//! - `transport`: workarounds for HTTP/2 and its libraries
 //! - `http`: the HTTP port, with the API for machines and the pages for metrics and health
 //! - `health`: gRPC's health service; `readiness`: waits for the machine behind the etcd API
 //! - `console`: the page for browsers, and its way to the services
@@ -24,9 +22,7 @@
 
 mod audit;
 mod auth;
-mod authority;
 mod backups;
-mod call_executor;
 mod commands;
 mod connection;
 mod console;
@@ -36,7 +32,6 @@ mod health;
 mod http;
 mod in_flight;
 mod leases;
-mod linger;
 mod machines;
 mod members;
 mod modules;
@@ -45,9 +40,9 @@ mod readiness;
 mod sessions;
 mod sites;
 mod socket;
+mod transport;
 mod watch_set;
 mod watches;
-mod write_coalescing;
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -20,7 +20,7 @@ use super::context::{EtcdContext, consistency};
 use super::methods::{Form, unknown_method};
 use super::pages::is_too_large;
 use super::raw::{self, Answer, Encode, RawService};
-use super::unary;
+use crate::api::transport::unary;
 
 /// Implements etcd's service `KV`.
 #[derive(Clone)]
@@ -61,7 +61,9 @@ impl RawService for KvService {
                             // Freed while it is in the processor's cache.
                             drop(head);
                             let answered = etcd.answer(kind, &message).await;
-                            answered.and_then(unary::respond).unwrap_or_else(Status::into_http)
+                            let respond =
+                                |answer: Answer| unary::respond(answer.size_bytes(), |out| answer.encode(out));
+                            answered.and_then(respond).unwrap_or_else(Status::into_http)
                         }
                         Err(body) => {
                             let request = http::Request::from_parts(head, body);

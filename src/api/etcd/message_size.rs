@@ -15,25 +15,12 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tonic::Status;
 use tonic::codegen::StdError;
 
+use crate::api::transport::PREFIX_BYTES;
+
 /// etcd's default limit on the size of a request.
 pub const REQUEST_BYTES_MAX: usize = 1_536 << 10;
 /// etcd's limit on the size of a message: a request, and room for its framing.
 pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
-
-/// Size of the prefix of each message: whether it is compressed, and its length (gRPC over HTTP2,
-/// "Length-Prefixed-Message").
-pub const PREFIX_BYTES: usize = 5;
-
-/// Appends the prefix of an uncompressed message of `bytes`, and reserves room for the message.
-pub fn begin_message(out: &mut Vec<u8>, bytes: usize) -> Result<(), Status> {
-    let length = u32::try_from(bytes).map_err(|_| {
-        Status::resource_exhausted(format!("the answer has {bytes} bytes, gRPC's limit is {}", u32::MAX))
-    })?;
-    out.reserve(PREFIX_BYTES + bytes);
-    out.push(0);
-    out.extend(length.to_be_bytes());
-    Ok(())
-}
 
 /// Adds the limit on the size of messages to `services`.
 pub fn refuse_large(services: Router) -> Router {

@@ -14,8 +14,8 @@
 //!   `snapshot`: exports the machine as an etcd database
 //! - `context`: what the services share
 //! - `methods`: the known methods, and errors for others; `require_leader`: calls that require a leader;
-//!   `message_size`: limits the size of messages; `raw`: services whose messages are not decoded; `unary`,
-//!   `streaming`: fast paths for their calls; `status`: etcd's errors
+//!   `message_size`: limits the size of messages; `raw`: services whose messages are not decoded; `status`:
+//!   etcd's errors
 
 mod auth;
 mod cluster;
@@ -36,8 +36,6 @@ mod raw;
 mod require_leader;
 mod snapshot;
 mod status;
-mod streaming;
-mod unary;
 mod watch;
 
 use std::sync::Arc;

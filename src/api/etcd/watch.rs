@@ -23,8 +23,9 @@ use tonic::{Request, Status, Streaming};
 use super::context::{EtcdContext, revision_of};
 use super::message_size::MESSAGE_BYTES_MAX;
 use super::methods::{Form, unknown_method};
-use super::raw::RawService;
-use super::{status, streaming};
+use super::raw::{self, RawService};
+use super::status;
+use crate::api::transport::streaming;
 use crate::api::Stopping;
 use crate::api::auth::{Refusal, WatchRights};
 use crate::api::watch_set::{WatchSet, WatchUpdate};
@@ -63,7 +64,7 @@ impl RawService for WatchService {
         };
         async move {
             match is_known {
-                true => streaming::respond(request, answer).await,
+                true => streaming::respond(raw::grpc::<raw::Answer>(), request, answer).await,
                 false => unknown.into_http(),
             }
         }

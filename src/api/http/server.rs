@@ -24,7 +24,7 @@ use super::connections::{Connections, HttpConnection};
 use super::v1::{self, ApiGuard, HttpApi};
 use crate::api::connection::{FIRST_REQUEST_GRACE, close_port};
 use crate::api::socket::ClientSocket;
-use crate::api::write_coalescing::CoalescingStream;
+use crate::api::transport::write_coalescing::CoalescingStream;
 use crate::api::{Port, ServiceContext};
 use crate::fd_limit;
 

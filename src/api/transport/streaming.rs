@@ -5,6 +5,7 @@
 //! answers before an error are sent.
 
 use std::future::{Ready, ready};
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -13,29 +14,31 @@ use futures_util::stream::{self, Stream, StreamExt};
 use hyper::body::{Body as HttpBody, Frame};
 use prost::Message;
 use tonic::body::Body;
+use tonic::codec::Codec;
 use tonic::codegen::{StdError, http};
-use tonic::server::StreamingService;
+use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::message_size::begin_message;
-use super::raw::{self, Answer};
+use super::begin_message;
 
 /// A frame of this size takes no further answer.
 const FRAME_BYTES: usize = 32 << 10;
 
-/// Responds to a call with the answers that `answer` makes of its requests.
-pub async fn respond<B, S, M>(
+/// Responds to a call with the answers that `answer` makes of its requests, which `grpc` reads.
+pub async fn respond<C, B, S, M>(
+    mut grpc: Grpc<C>,
     call: http::Request<B>,
     answer: impl FnOnce(Request<Streaming<Bytes>>) -> S,
 ) -> http::Response<Body>
 where
+    C: Codec<Decode = Bytes>,
     B: HttpBody + Send + 'static,
     B::Error: Into<StdError> + Send,
     S: Stream<Item = Result<M, Status>> + Unpin + Send + 'static,
     M: Message,
 {
     let mut requests = None;
-    let response = raw::grpc::<Answer>().streaming(TakeRequests(&mut requests), call).await;
+    let response = grpc.streaming(TakeRequests::<C::Encode>(&mut requests, PhantomData), call).await;
     match requests {
         Some(requests) => response.map(|_| Body::new(AnswerBody::Open(answer(requests)))),
         // The library has refused the call.
@@ -44,11 +47,11 @@ where
 }
 
 /// Takes the requests of a call from the library.
-struct TakeRequests<'a>(&'a mut Option<Request<Streaming<Bytes>>>);
+struct TakeRequests<'a, T>(&'a mut Option<Request<Streaming<Bytes>>>, PhantomData<T>);
 
-impl StreamingService<Bytes> for TakeRequests<'_> {
-    type Response = Answer;
-    type ResponseStream = stream::Empty<Result<Answer, Status>>;
+impl<T> StreamingService<Bytes> for TakeRequests<'_, T> {
+    type Response = T;
+    type ResponseStream = stream::Empty<Result<T, Status>>;
     type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, requests: Request<Streaming<Bytes>>) -> Self::Future {
@@ -137,7 +140,7 @@ mod tests {
             for error in [None, Some(Status::unavailable("stopped: 100 %"))] {
                 let messages = sizes.iter().map(|size| Ok(vec![7u8; *size]));
                 let answers = stream::iter(Vec::from_iter(messages.chain(error.map(Err))));
-                let encoder = tonic::codec::Codec::encoder(&mut ProstCodec::<Vec<u8>, Vec<u8>>::default());
+                let encoder = Codec::encoder(&mut ProstCodec::<Vec<u8>, Vec<u8>>::default());
                 let library =
                     EncodeBody::new_server(encoder, answers.clone(), None, Default::default(), None);
                 let own = frames(Body::new(AnswerBody::Open(answers))).await;

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::Requests;
 use super::linger::Linger;
-use super::socket::ClientSocket;
+use crate::api::socket::ClientSocket;
 use crate::fd_limit::ConnectionPermit;
 
 /// First bytes from a client that speaks HTTP/2.

@@ -18,8 +18,7 @@ use tonic::codegen::http::header::CONTENT_TYPE;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Response};
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
-use super::message_size::{PREFIX_BYTES, begin_message};
-use super::raw::{Answer, Encode};
+use super::{PREFIX_BYTES, begin_message};
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
@@ -83,11 +82,11 @@ fn is_one_message(data: &[u8]) -> bool {
         if u32::from_be_bytes(*length) as usize == message.len())
 }
 
-/// The response with `answer`.
-pub fn respond(answer: Answer) -> Result<Response<Body>, Status> {
+/// A response with one message of `size_bytes`, which `encode` appends to a buffer.
+pub fn respond(size_bytes: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Result<Response<Body>, Status> {
     let mut message = Vec::new();
-    begin_message(&mut message, answer.size_bytes())?;
-    answer.encode(&mut message);
+    begin_message(&mut message, size_bytes)?;
+    encode(&mut message);
     let mut response =
         Response::new(Body::new(OneMessage { message: Some(message.into()), has_ended: false }));
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
