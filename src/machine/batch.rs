@@ -35,6 +35,7 @@ pub struct Batch {
 #[derive(Clone, PartialEq, Message)]
 pub struct Operation {
     /// The kind. `None` means that a newer version wrote it; the outcome is `HostCode::Invalid`.
+    // A variant whose tag is missing here would be written, but read as `None`. A test compares the two.
     #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 19, 21")]
     pub act: Option<Act>,
     /// For a command in a session: its sequence number, which makes it safe to retry.
@@ -110,6 +111,39 @@ pub enum Act {
     /// Deletes a bounded number of expired idempotency keys. From [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
     #[prost(message, tag = "21")]
     ExpireKeys(()),
+}
+
+/// How the host treats a kind of operation. The methods of [`Operation`] explain the fields.
+#[derive(Clone, Copy)]
+struct Handling {
+    is_charged: bool,
+    is_alone: bool,
+    unblocks_machine: bool,
+    hides_user: bool,
+}
+
+impl Handling {
+    /// Has no wildcard, so that a new kind of operation does not compile until it is listed here.
+    fn of(operation: &Operation) -> Handling {
+        let plain = Handling { is_charged: false, is_alone: false, unblocks_machine: false, hides_user: false };
+        let Some(act) = &operation.act else { return plain };
+        match act {
+            Act::Command(_) | Act::Grant(_) | Act::GrantAs(_) | Act::OpenSession(_) => {
+                Handling { is_charged: true, ..plain }
+            }
+            Act::Upgrade(_) => Handling { is_alone: true, ..plain },
+            Act::Verdict(_) => Handling { unblocks_machine: true, ..plain },
+            Act::Revoke(_) | Act::Expire(_) => Handling { hides_user: true, ..plain },
+            Act::Create(_)
+            | Act::Beacon(_)
+            | Act::Renew(_)
+            | Act::Configure(_)
+            | Act::Trim(_)
+            | Act::Fork(())
+            | Act::Compact(_)
+            | Act::ExpireKeys(()) => plain,
+        }
+    }
 }
 
 /// The modules that are `builtin:kv`, of any release.
@@ -325,15 +359,12 @@ impl Operation {
 
     /// The user that the guest sees in its inputs. The end of a lease has none, because it may also expire.
     pub fn input_user(&self) -> &str {
-        match self.act {
-            Some(Act::Revoke(_) | Act::Expire(_)) => "",
-            _ => &self.user,
-        }
+        if Handling::of(self).hides_user { "" } else { &self.user }
     }
 
     /// Whether a user's quota applies to it.
     pub fn is_charged(&self) -> bool {
-        matches!(self.act, Some(Act::Command(_) | Act::Grant(_) | Act::GrantAs(_) | Act::OpenSession(_)))
+        Handling::of(self).is_charged
     }
 
     /// Whether it is applied once, however often it is sent.
@@ -343,13 +374,13 @@ impl Operation {
 
     /// Whether it must be alone in its batch: other operations would run in the wrong component.
     pub fn is_alone(&self) -> bool {
-        matches!(self.act, Some(Act::Upgrade(_)))
+        Handling::of(self).is_alone
     }
 
     /// Whether the machine may be blocked until it is in the log. Limits on queued operations must not delay
     /// it.
     pub fn unblocks_machine(&self) -> bool {
-        matches!(self.act, Some(Act::Verdict(_)))
+        Handling::of(self).unblocks_machine
     }
 
     /// A client's command in a session.
@@ -513,3 +544,29 @@ pub type Renewed = RenewOutcome;
 #[doc(hidden)]
 #[deprecated(note = "renamed to `AppliedState`")]
 pub type Head = AppliedState;
+
+#[cfg(test)]
+mod tests {
+    use prost::encoding::{WireType, encode_key};
+
+    use super::*;
+
+    /// Takes the tags from the source, because a list in this test could be forgotten as well.
+    #[test]
+    fn every_kind_of_operation_is_decoded() {
+        let (_, variants) = include_str!("batch.rs").split_once("pub enum Act {").unwrap();
+        let (variants, _) = variants.split_once("\n}").unwrap();
+        let tags = variants.split("tag = \"").skip(1).map(|rest| rest.split('"').next().unwrap());
+        let tags: Vec<u32> = tags.map(|tag| tag.parse().unwrap()).collect();
+        assert!(tags.len() >= 16, "{tags:?}");
+        for tag in tags {
+            let is_decoded = [WireType::Varint, WireType::LengthDelimited].into_iter().any(|wire_type| {
+                let mut field = Vec::new();
+                encode_key(tag, wire_type, &mut field);
+                field.push(0);
+                Operation::decode(&field[..]).is_ok_and(|operation| operation.act.is_some())
+            });
+            assert!(is_decoded, "add {tag} to the tags of `Operation::act`");
+        }
+    }
+}
