@@ -2,7 +2,6 @@
 //!
 //! Text from guests and other clients is escaped so that it cannot move a terminal's cursor.
 
-use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use super::AlreadyPrinted;
 use crate::id::{Index, LogTime, Revision};
 use crate::json::bytes_json;
 use crate::machine::outcome::{HostCode, Outcome};
+pub(crate) use crate::trial::script::printable;
 
 /// Writes one line to standard output.
 pub fn line(text: impl std::fmt::Display) -> io::Result<()> {
@@ -56,27 +56,6 @@ fn columns(heading: &[&str], rows: &[Vec<String>]) -> String {
         text.push('\n');
     }
     text
-}
-
-/// Converts bytes to one line of text: escapes control characters and invalid UTF-8.
-pub fn printable(bytes: &[u8]) -> String {
-    let mut line = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\\' => line.push_str("\\\\"),
-                '\n' => line.push_str("\\n"),
-                '\t' => line.push_str("\\t"),
-                '\r' => line.push_str("\\r"),
-                c if c.is_control() => write!(line, "\\u{{{:x}}}", u32::from(c)).unwrap_or_default(),
-                c => line.push(c),
-            }
-        }
-        for byte in chunk.invalid() {
-            write!(line, "\\x{byte:02x}").unwrap_or_default();
-        }
-    }
-    line
 }
 
 /// Help text for commands that write with [`raw`].

@@ -125,7 +125,8 @@ struct Handling {
 impl Handling {
     /// Has no wildcard, so that a new kind of operation does not compile until it is listed here.
     fn of(operation: &Operation) -> Handling {
-        let plain = Handling { is_charged: false, is_alone: false, unblocks_machine: false, hides_user: false };
+        let plain =
+            Handling { is_charged: false, is_alone: false, unblocks_machine: false, hides_user: false };
         let Some(act) = &operation.act else { return plain };
         match act {
             Act::Command(_) | Act::Grant(_) | Act::GrantAs(_) | Act::OpenSession(_) => {

@@ -65,6 +65,7 @@ pub(super) const PROJECT: &[File] = project! {
     "src/testing/mod.rs",
     "src/testing/script.rs",
     "src/testing/simulated.rs",
+    "src/testing/syntax.rs",
     "src/typed/context.rs",
     "src/typed/interface.rs",
     "src/typed/key.rs",

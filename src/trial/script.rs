@@ -1,68 +1,10 @@
-//! Parses scripts of commands and their expected output, for a machine in memory or on a cluster.
-//!
-//! | line | meaning |
-//! | --- | --- |
-//! | `WORD REST` | a command, as `apply 5` or `advance 10s`; the caller defines the commands |
-//! | `! WORD REST` | a command that must fail |
-//! | `!3 WORD REST` | a command that the machine must refuse with code 3 |
-//! | `= TEXT` | expected output of the command above: one such line for each line of output, or none at all |
-//! | empty, `# ...` | ignored |
+//! Compares the output of a script's commands with the expected lines. The parser is that of the Rust SDK.
 
-/// A parsed line. The caller interprets the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Line<'a> {
-    /// An empty line or a comment.
-    Nothing,
-    /// The next line of the last command's expected output.
-    Says(&'a str),
-    /// A command.
-    Command {
-        /// The expected result.
-        ending: Ending,
-        /// The command's name.
-        word: &'a str,
-        /// The rest of the line.
-        rest: &'a str,
-    },
-}
+#[path = "../../embedded/sdk-rust/src/testing/syntax.rs"]
+mod syntax;
 
-/// The expected result of a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// The command succeeds.
-    Done,
-    /// The command fails, for any reason.
-    Fails,
-    /// The machine refuses it with this code.
-    Refused(u32),
-}
-
-impl Line<'_> {
-    /// Parses a line.
-    pub fn read(line: &str) -> Line<'_> {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            return Line::Nothing;
-        }
-        if let Some(text) = line.strip_prefix('=') {
-            return Line::Says(text.strip_prefix(' ').unwrap_or(text));
-        }
-        let (ending, command) = Ending::read(line);
-        let (word, rest) = command.split_once(char::is_whitespace).unwrap_or((command, ""));
-        Line::Command { ending, word, rest: rest.trim_start() }
-    }
-}
-
-impl Ending {
-    fn read(line: &str) -> (Ending, &str) {
-        let Some(failing) = line.strip_prefix('!').map(str::trim_start) else { return (Ending::Done, line) };
-        let (first, rest) = failing.split_once(char::is_whitespace).unwrap_or((failing, ""));
-        match first.parse() {
-            Ok(code) => (Ending::Refused(code), rest.trim_start()),
-            Err(_) => (Ending::Fails, failing),
-        }
-    }
-}
+pub(crate) use self::syntax::printable;
+pub use self::syntax::{Ending, Line};
 
 /// A command's output, and how many of its lines were compared so far.
 #[derive(Clone, Debug, Default)]

@@ -61,8 +61,9 @@ impl RawService for KvService {
                             // Freed while it is in the processor's cache.
                             drop(head);
                             let answered = etcd.answer(kind, &message).await;
-                            let respond =
-                                |answer: Answer| unary::respond(answer.size_bytes(), |out| answer.encode(out));
+                            let respond = |answer: Answer| {
+                                unary::respond(answer.size_bytes(), |out| answer.encode(out))
+                            };
                             answered.and_then(respond).unwrap_or_else(Status::into_http)
                         }
                         Err(body) => {

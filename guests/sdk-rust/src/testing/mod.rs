@@ -7,6 +7,7 @@
 mod guest;
 mod script;
 mod simulated;
+mod syntax;
 
 use std::cell::{Cell, RefCell};
 

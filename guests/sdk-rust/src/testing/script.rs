@@ -1,6 +1,7 @@
 //! Plays scripts of commands with expected answers. `statehouse module run` reads the same format, so one
 //! file can test a machine natively, as a component and on a cluster.
 
+use super::syntax::{Ending, Line, printable};
 use super::{EventKind, TestHost};
 use crate::Answer;
 
@@ -15,37 +16,30 @@ impl TestHost {
         let mut said: Option<Vec<String>> = None;
         for (number, line) in script.lines().map(str::trim).enumerate() {
             let place = format!("line {}, {line:?}", number + 1);
-            if line.is_empty() || line.starts_with('#') {
-                continue;
+            match Line::read(line) {
+                Line::Nothing => {}
+                Line::Command { ending, word, rest } => {
+                    let output = self.command(ending, word, rest);
+                    said = Some(output.unwrap_or_else(|why| panic!("{place}: {why}")));
+                }
+                Line::Says(text) => {
+                    let lines = said.as_mut().unwrap_or_else(|| panic!("{place}: no line comes before it"));
+                    let is = if lines.is_empty() { "nothing more".to_owned() } else { lines.remove(0) };
+                    assert!(is == text.trim_start(), "{place}: it said {is:?}");
+                }
             }
-            let Some(text) = line.strip_prefix('=') else {
-                said = Some(self.line(line).unwrap_or_else(|why| panic!("{place}: {why}")));
-                continue;
-            };
-            let lines = said.as_mut().unwrap_or_else(|| panic!("{place}: no line comes before it"));
-            let is = if lines.is_empty() { "nothing more".to_owned() } else { lines.remove(0) };
-            assert!(is == text.trim_start(), "{place}: it said {is:?}");
         }
     }
 
-    /// Runs a line, and returns its output.
-    fn line(&mut self, line: &str) -> Result<Vec<String>, String> {
-        let (refused, line) = match line.strip_prefix('!').map(str::trim_start) {
-            None => (None, line),
-            Some(rest) => match rest.split_once(' ').map(|(code, rest)| (code.parse(), rest)) {
-                Some((Ok(code), rest)) => (Some(Some(code)), rest.trim_start()),
-                _ => (Some(None), rest),
-            },
-        };
-        let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
-        let rest = rest.trim_start();
+    /// Runs a command, and returns its output.
+    fn command(&mut self, ending: Ending, word: &str, rest: &str) -> Result<Vec<String>, String> {
         let (bytes, hex) = bytes(rest)?;
         let answer = match word {
             "apply" => self.apply(&bytes),
             "query" => self.query(&bytes),
             _ => return self.deed(word, rest),
         };
-        expected(answer, refused).map(|answer| match answer {
+        expected(answer, ending).map(|answer| match answer {
             Ok(answer) if hex => vec![answer.iter().map(|byte| format!("{byte:02x}")).collect()],
             Ok(answer) => vec![printable(&answer)],
             Err(told) => vec![told],
@@ -73,11 +67,11 @@ impl TestHost {
 }
 
 /// The answer, or the text of an expected refusal. Fails if the script expects another outcome.
-fn expected(answer: Answer, refused: Option<Option<u32>>) -> Result<Result<Vec<u8>, String>, String> {
-    match (answer, refused) {
-        (Ok(answer), None) => Ok(Ok(answer)),
-        (Ok(answer), Some(_)) => Err(format!("it was to be refused, and answers {:?}", printable(&answer))),
-        (Err(refusal), Some(code)) if code.is_none_or(|code| code == refusal.code) => {
+fn expected(answer: Answer, ending: Ending) -> Result<Result<Vec<u8>, String>, String> {
+    match (answer, ending) {
+        (Ok(answer), Ending::Done) => Ok(Ok(answer)),
+        (Ok(answer), _) => Err(format!("it was to be refused, and answers {:?}", printable(&answer))),
+        (Err(refusal), _) if ending == Ending::Fails || ending == Ending::Refused(refusal.code) => {
             let message = printable(refusal.message.as_bytes());
             Ok(Err(format!("refused with code {}: {message}", refusal.code)))
         }
@@ -111,23 +105,4 @@ fn shown(event: &super::Event) -> String {
     let kind = if event.kind == EventKind::Put { "put" } else { "delete" };
     let value = if event.kind == EventKind::Put { printable(&event.value) } else { String::new() };
     format!("{} {kind} {} {value}", event.revision, printable(&event.key)).trim_end().to_owned()
-}
-
-/// Bytes as one line of text: control characters and invalid UTF-8 are escaped.
-fn printable(bytes: &[u8]) -> String {
-    let mut line = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\\' => line.push_str("\\\\"),
-                '\n' => line.push_str("\\n"),
-                '\t' => line.push_str("\\t"),
-                '\r' => line.push_str("\\r"),
-                c if c.is_control() => line.push_str(&format!("\\u{{{:x}}}", u32::from(c))),
-                c => line.push(c),
-            }
-        }
-        chunk.invalid().iter().for_each(|byte| line.push_str(&format!("\\x{byte:02x}")));
-    }
-    line
 }
