@@ -102,11 +102,12 @@ test-upgrade-%: prepare
 	tests/released/upgrade "$$CARGO_TARGET_DIR/released/$*" "$$CARGO_TARGET_DIR/debug/statehouse"
 
 .PHONY: test-compatible
-test-compatible: ## compare the library's public items with those of each release
+test-compatible: ## compare the library's public items, also the hidden ones, with those of each release
 	@.ci/prepare compatible
 	mkdir -p "$$CARGO_TARGET_DIR/no-rocksdb"
 	set -e; for release in $(RELEASES); do \
 		ROCKSDB_LIB_DIR="$$CARGO_TARGET_DIR/no-rocksdb" CARGO_BUILD_BUILD_DIR="$$CARGO_TARGET_DIR/compatible" \
+			RUSTDOCFLAGS='--cfg internals' \
 			$(TOOLS)/bin/cargo-semver-checks semver-checks --package statehouse --baseline-rev $$release \
 			--release-type minor; \
 	done
@@ -160,6 +161,7 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 
 .PHONY: doc
 doc: prepare ## build the library's documentation, and fail on broken links
+	RUSTDOCFLAGS='-D warnings --cfg internals' cargo doc --locked --no-deps --lib
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --lib
 
 .PHONY: fmt

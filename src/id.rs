@@ -87,9 +87,9 @@ impl ClusterVersion {
     pub const BACKUPS: ClusterVersion = ClusterVersion(6);
     /// From this one on, sessions belong to their users, and a new leader gives leases their full time to
     /// live.
-    pub const OWNERS: ClusterVersion = ClusterVersion(7);
+    pub(crate) const OWNERS: ClusterVersion = ClusterVersion(7);
     /// From this one on, commands can have an idempotency key.
-    pub const IDEMPOTENCY_KEYS: ClusterVersion = ClusterVersion(8);
+    pub(crate) const IDEMPOTENCY_KEYS: ClusterVersion = ClusterVersion(8);
     /// From this one on, a component can have several memories, as one that is composed of others does.
     pub(crate) const COMPOSITION: ClusterVersion = ClusterVersion(8);
     /// From this one on, the input after one that the host has undone runs in a fresh instance.

@@ -1,103 +1,117 @@
 //! Statehouse runs replicated state machines: WebAssembly components whose commands are ordered by Raft.
 //!
-//! [`Node`] embeds a node in a program; [`Client`] connects to a node elsewhere.
+//! | to | use |
+//! | --- | --- |
+//! | upload modules, create machines, send commands and queries | [`Client`] |
+//! | read, write, watch and lock keys | [`Kv`] |
+//! | apply each command exactly once, also when nodes fail | [`AutoSession`], [`Session`] |
+//! | run a node that serves clients, as `statehouse serve` does | [`Service`], [`Server`], [`NodeConfig`] |
+//! | run a node without sockets, or call one in this process | [`Node`] |
+//! | learn whether a failed command was applied | [`Error::may_have_been_applied`] |
 //!
 //! ```
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let directory = tempfile::tempdir()?;
 //! # let data_dir = directory.path().join("data");
-//! # let component = std::fs::read("guests/notes/notes.component.wasm")?;
-//! use statehouse::id::Digest;
-//! use statehouse::machine::outcome::Outcome;
-//! use statehouse::node::types::{Consistency, Push};
-//! use statehouse::{Node, NodeConfig};
+//! use statehouse::{Client, Listen, NodeConfig, Server, Service, ServiceOptions};
 //!
-//! let config = || NodeConfig { bootstrap: true, ..NodeConfig::new(&data_dir, "embedded") };
-//! let node = Node::open(config()).await?;
+//! // A new cluster of one node, with the key-value machine `kv`.
+//! let server = Server::bind(&Listen { client: "127.0.0.1:0".into(), ..Listen::default() }).await?;
+//! let config = NodeConfig { bootstrap: true, ..NodeConfig::new(data_dir, "a") };
+//! let service = Service::start(server, config, ServiceOptions::default()).await?;
 //!
-//! // Upload the component `guests/notes` and create a machine that runs it.
-//! let push = Push { digest: Digest::of(&component), label: "notes".into(), bytes: component.into() };
-//! let module = node.push_module(push).await?;
-//! node.create_machine("notes", module.digest, "".into()).await?;
-//!
-//! // An answered command is durable and applied. A query sees every command acknowledged before it.
-//! let applied = node.apply("notes", "milk=two pints".into()).await?;
-//! assert_eq!(applied.outcome, Outcome::Ok("two pints".into()));
-//! node.shutdown().await;
-//! drop(node);
-//!
-//! // The state is still there when the directory is opened again.
-//! let node = Node::open(config()).await?;
-//! let answered = node.query("notes", "milk".into(), Consistency::Linearizable).await?;
-//! assert_eq!(answered.outcome, Ok("two pints".into()));
-//! node.shutdown().await;
+//! let kv = Client::new([service.addresses().client.to_string()])?.kv("kv");
+//! kv.put("colour", "green").await?;
+//! assert_eq!(kv.get("colour").await?.map(|pair| pair.value), Some(b"green".to_vec()));
+//! kv.close().await?;
+//! service.stop().await;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! This node has no sockets. [`api::Server`] serves a node over the network, as the program `statehouse`
-//! does; see the example in [`client`].
-//!
-//! # Features
-//! `server`, on by default, contains nodes and the command line. A program that only uses [`Client`] sets
-//! `default-features = false`, and then compiles neither RocksDB nor wasmtime.
-//!
-//! # Layout
-//! Dependencies point one way; `tests/tidy/rules.rs` lists the allowed ones.
-//! - `id`, `error`, `time`, `channel`, `priority`, `fd_limit`: identifiers, errors, clocks, channels between
-//!   threads, thread priorities, the limit on open files; `thread_safe`: shortens compilation; `wakeup`:
-//!   saves wake-ups of tasks
-//! - `address`, `json`: parsers for network addresses and JSON from outside; `limit`: limits on what is in
-//!   use
-//! - `tls`: certificates, keys and authorities; `access`: users, roles and tokens
-//! - `interface`: the functions and types of typed machines, and the JSON of their values
-//! - `machine`: applies committed batches, the core of the host; pure
-//! - `storage`: data on disk; `wasm`: running components; neither depends on the other
-//! - `trial`: an in-memory host for one machine, to try out a component
-//! - `raft`: consensus; pure, driven by its caller
-//! - `net`: communication between nodes
-//! - `watch`: watchers of a machine, and the delivery of events to them
-//! - `catalog`: the cluster's modules, machines and nodes, kept by group 0
-//! - `backup`: writes backups to directories and object stores, and restores them
-//! - `node`: combines these parts into a node
-//! - `kv`: requests and responses of the built-in key-value machine, shared with its own crate; `native_kv`:
-//!   runs it without its component
-//! - `bbolt`: the file format of etcd's snapshots
-//! - `config`, `proto`, `api`, `client`: settings, protobuf messages, the network services and their client
-//! - `sdk`: the files of typed projects and generated clients
-//! - `cli`: the command line, one file for each command
+//! The folder `examples` has whole programs. The default feature `server` contains nodes and the command
+//! line: a program that only uses [`Client`] sets `default-features = false`, and then compiles neither
+//! RocksDB nor wasmtime.
 
+// Without the feature `server`, the links to its items have no target.
+#![cfg_attr(not(feature = "server"), allow(rustdoc::broken_intra_doc_links))]
 // The modules that a client shares with nodes have items that only nodes use.
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
 
-pub mod access;
-mod address;
-pub mod client;
-pub mod error;
-pub mod id;
+// The documented interface. docs/architecture.md describes the modules behind it.
+pub use self::client::{
+    AutoSession, Client, ClientWatch, KeptLease, Kv, KvPages, KvWatch, LockGuard, Session, SessionOptions,
+};
+pub use self::diagnosis::Diagnosis;
+pub use self::error::Error;
+pub use self::id::{Digest, Index, Revision};
+pub use self::machine::outcome::{Outcome, Refusal};
+pub use self::machine::settings::Settings;
+pub use self::node::types::{
+    Applied, Consistency, KeySpan, MachineInfo, ModuleInfo, QueryResponse, WatchSpec, Watched,
+};
+pub use self::tls::TlsFiles;
+#[cfg(feature = "server")]
+pub use self::{
+    api::{Running, Server},
+    config::{Limits, Listen},
+    node::Node,
+    node::config::{CompileIn, Join, NodeConfig, PeerConfig},
+    node::types::Push,
+    node::watches::Watch,
+    service::{Service, ServiceOptions},
+};
+
 #[path = "../embedded/kv/mod.rs"]
 pub mod kv;
+pub mod types;
+
+// The other public modules stay for the programs of earlier releases. `--cfg internals` shows them to
+// rustdoc, so that `make doc` checks their links and `make test-compatible` their items. New modules are
+// private.
+#[cfg_attr(not(internals), doc(hidden))]
+pub mod access;
+mod address;
+#[cfg_attr(not(internals), doc(hidden))]
+pub mod client;
+mod diagnosis;
+#[cfg_attr(not(internals), doc(hidden))]
+pub mod error;
+#[cfg_attr(not(internals), doc(hidden))]
+pub mod id;
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod machine;
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod proto;
 mod thread_safe;
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod time;
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod tls;
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod trace;
 
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod api;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod backup;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod bbolt;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod catalog;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod channel;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod cli;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod config;
 #[cfg(feature = "server")]
 mod fd_limit;
@@ -110,24 +124,33 @@ mod limit;
 #[cfg(feature = "server")]
 mod native_kv;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod net;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod node;
 #[cfg(feature = "server")]
 mod priority;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod raft;
 #[cfg(feature = "server")]
 mod sdk;
 #[cfg(feature = "server")]
+mod service;
+#[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod storage;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod trial;
 #[cfg(feature = "server")]
 mod wakeup;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod wasm;
 #[cfg(feature = "server")]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod watch;
 
 // Of these three modules, a client needs only the types of requests and responses.
@@ -137,6 +160,7 @@ mod backup {
 }
 /// The requests and responses of a node. The node itself needs the feature `server`.
 #[cfg(not(feature = "server"))]
+#[cfg_attr(not(internals), doc(hidden))]
 pub mod node {
     mod divergence;
     pub mod types;
@@ -151,7 +175,3 @@ mod watch {
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use crate::channel as inbox;
-
-pub use client::Client;
-#[cfg(feature = "server")]
-pub use node::{Node, config::NodeConfig};

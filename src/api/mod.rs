@@ -192,6 +192,10 @@ pub struct Addresses {
 }
 
 /// Bound sockets, ready to serve a node.
+///
+/// [`Service::start`](crate::Service::start) opens a node behind them, and [`start`](Server::start) serves
+/// one that is open already. The port for other nodes is not among them: the node binds the
+/// [`peer`](crate::NodeConfig::peer) of its configuration.
 pub struct Server {
     client: Port,
     http: Option<Port>,
@@ -235,6 +239,17 @@ impl Port {
 
 impl Server {
     /// Binds the addresses. A separate step, so that an address in use is reported before a node is opened.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), statehouse::Error> {
+    /// use statehouse::{Listen, Server};
+    ///
+    /// let listen = Listen { http: Some("127.0.0.1:0".into()), ..Listen::default() };
+    /// let server = Server::bind(&listen).await?;
+    /// println!("the console's address: {:?}", server.addresses().http);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// `FailedPrecondition` names the address and the system's reason, `Invalid` the file of a certificate or
@@ -304,6 +319,16 @@ impl Server {
 
     /// Writes requests to an audit log.
     ///
+    /// ```no_run
+    /// # async fn example(server: statehouse::Server) -> Result<(), statehouse::Error> {
+    /// use statehouse::types::Audit;
+    ///
+    /// let audit = Audit { file: "audit.log".into(), reads: false, keys: true, files: Default::default() };
+    /// let server = server.with_audit_log(&audit)?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `FailedPrecondition` if its file cannot be written.
     pub fn with_audit_log(self, audit: &Audit) -> Result<Server, Error> {
@@ -315,7 +340,29 @@ impl Server {
         self.addresses
     }
 
+    /// The machine that answers on the etcd port, if there is one.
+    pub(crate) fn etcd_machine(&self) -> Option<&str> {
+        self.etcd.as_ref().map(|(_, machine)| machine.as_str())
+    }
+
+    /// Whether clients connect with TLS.
+    pub(crate) fn has_tls(&self) -> bool {
+        self.client.tls.is_some()
+    }
+
     /// Starts to serve `node`. Requests run on the tokio runtime of the caller.
+    ///
+    /// ```no_run
+    /// # use statehouse::{Node, Server};
+    /// # async fn example(server: Server, node: Node) -> Result<(), statehouse::Error> {
+    /// let running = server.start(node.clone(), statehouse::Limits::default())?;
+    /// running.ready().await;
+    /// // Clients are served until:
+    /// running.stop().await;
+    /// node.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// `FailedPrecondition` if the descriptors of the services cannot be decoded.

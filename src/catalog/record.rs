@@ -28,7 +28,7 @@ pub struct ModuleRecord {
     #[prost(uint64, tag = "5")]
     pub pushed_ms: u64,
     /// Whether it is the `builtin:kv` of a release, as the registering node found by its digest. Recorded
-    /// from [`ClusterVersion::OWNERS`](crate::id::ClusterVersion::OWNERS) on.
+    /// from cluster version 7 on.
     #[prost(bool, tag = "6")]
     pub is_kv: bool,
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::future;
 
-use super::lifecycle::{self, Service};
+use super::lifecycle::{self, Daemon};
 use super::serve::HttpAccess;
 use super::{Global, Usage, output};
 use crate::address::host_and_port;
@@ -13,6 +13,7 @@ use crate::api::Server;
 use crate::cli::ExitCode;
 use crate::client::Client;
 use crate::config::{CLIENT_ADDRESS, ConfigFile, ETCD_MACHINE, EtcdListen, Listen};
+use crate::service;
 
 /// The machine that is created at the start.
 const MACHINE: &str = ETCD_MACHINE;
@@ -59,11 +60,11 @@ impl Dev {
         let first = bound[0].0.addresses().client.to_string();
         let starting =
             (0..self.nodes).zip(bound).map(|(number, bound)| self.start(number, bound, first.clone()));
-        let services = future::try_join_all(starting).await?;
+        let daemons = future::try_join_all(starting).await?;
         // Also if the machine was deleted in an earlier run.
-        lifecycle::create_kv(&services[0].node, MACHINE).await?;
-        welcome(&services, global.json)?;
-        let ended = future::try_join_all(services.into_iter().map(Service::until_end)).await?;
+        service::create_kv(&daemons[0].node, MACHINE).await?;
+        welcome(&daemons, global.json)?;
+        let ended = future::try_join_all(daemons.into_iter().map(Daemon::until_end)).await?;
         Ok(ended.into_iter().next().unwrap_or(ExitCode::SUCCESS))
     }
 
@@ -87,7 +88,7 @@ impl Dev {
     }
 
     /// Starts a node behind its sockets. The first begins the cluster, the others join it.
-    async fn start(&self, number: u16, bound: (Server, Listen), first: String) -> anyhow::Result<Service> {
+    async fn start(&self, number: u16, bound: (Server, Listen), first: String) -> anyhow::Result<Daemon> {
         let (server, mut listen) = bound;
         if let Some(etcd) = server.addresses().etcd.filter(|etcd| etcd.ip().is_unspecified()) {
             // Clients run on this computer, or use a port of it that is forwarded to the node.
@@ -121,20 +122,20 @@ fn moved(flag: &str, address: &str, by: u16) -> Result<String, Usage> {
     Ok(format!("{host}:{port}"))
 }
 
-fn welcome(services: &[Service], as_json: bool) -> anyhow::Result<()> {
-    let service = &services[0];
-    let client = service.addresses.client;
-    let http = service.addresses.http.map(|http| http.to_string()).unwrap_or_default();
-    let clients: Vec<String> = services.iter().map(|service| service.addresses.client.to_string()).collect();
+fn welcome(daemons: &[Daemon], as_json: bool) -> anyhow::Result<()> {
+    let daemon = &daemons[0];
+    let client = daemon.addresses.client;
+    let http = daemon.addresses.http.map(|http| http.to_string()).unwrap_or_default();
+    let clients: Vec<String> = daemons.iter().map(|daemon| daemon.addresses.client.to_string()).collect();
     let http_addresses: Vec<String> =
-        services.iter().filter_map(|service| service.addresses.http).map(|http| http.to_string()).collect();
+        daemons.iter().filter_map(|daemon| daemon.addresses.http).map(|http| http.to_string()).collect();
     let etcd: Vec<String> =
-        services.iter().filter_map(|service| service.addresses.etcd).map(|etcd| etcd.to_string()).collect();
-    let data_dir = service.node.status().data_dir;
+        daemons.iter().filter_map(|daemon| daemon.addresses.etcd).map(|etcd| etcd.to_string()).collect();
+    let data_dir = daemon.node.status().data_dir;
     if as_json {
         output::json(&serde_json::json!({
             "ready": {
-                "name": service.node.status().name,
+                "name": daemon.node.status().name,
                 "client": client.to_string(),
                 "clients": clients,
                 "http": http,
@@ -152,12 +153,12 @@ fn welcome(services: &[Service], as_json: bool) -> anyhow::Result<()> {
         none if none.is_empty() => none,
         addresses => format!(", etcd {addresses}"),
     };
-    let console = match service.addresses.http {
+    let console = match daemon.addresses.http {
         Some(http) if http.ip().is_unspecified() => format!("http://localhost:{}/", http.port()),
         _ => format!("http://{http}/"),
     };
     let http = http_addresses.join(",");
-    let what = match services.len() {
+    let what = match daemons.len() {
         1 => "node is ready".to_owned(),
         nodes => format!("{nodes} nodes are ready"),
     };

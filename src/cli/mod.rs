@@ -5,8 +5,8 @@
 //! one object for an error.
 //!
 //! # Layout
-//! - `serve`, `dev`: run a node; `soak`: runs a cluster under churn; `lifecycle`: starts and stops nodes for
-//!   all three
+//! - `serve`, `dev`: run a node; `lifecycle`: ties its start and stop to signals; `soak`: runs a cluster
+//!   under churn
 //! - `auth`, `user`, `role`: users, their roles and their tokens
 //! - `module`, `machine`, `member`, `call`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`,
 //!   `doctor`: send requests to a node; `typed`: reads calls of typed machines and prints their answers

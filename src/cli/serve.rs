@@ -8,7 +8,7 @@ use serde_json::json;
 use super::audit::{self, NodeAudit};
 use super::backup::NodeBackups;
 use super::input::text;
-use super::lifecycle::{self, Service, StoppedEarly};
+use super::lifecycle::{self, Daemon, StoppedEarly};
 use super::telemetry::Collector;
 use super::tls::{self, NodeTls};
 use super::{Global, Usage, client_urls, output, signals, telemetry};
@@ -159,7 +159,7 @@ impl Serve {
         }
         let name = file.etcd_machine.as_deref().unwrap_or(config::ETCD_MACHINE);
         let first_machine = file.first_machine.unwrap_or(true).then_some(name);
-        let service = match lifecycle::start(node, server, &listen, file.limits, first_machine).await {
+        let daemon = match lifecycle::start(node, server, &listen, file.limits, first_machine).await {
             Err(why) if why.is::<StoppedEarly>() => {
                 tracing::info!("stopped: {why}");
                 return Ok(ExitCode::SUCCESS);
@@ -167,14 +167,14 @@ impl Serve {
             started => started?,
         };
         if let Some(path) = &self.rescue_token {
-            super::auth::write_rescue_token(&service.node, path)?;
+            super::auth::write_rescue_token(&daemon.node, path)?;
         }
         if let Some((repository, schedule)) = backups {
-            service.node.schedule_backups(repository, schedule);
+            daemon.node.schedule_backups(repository, schedule);
         }
         lifecycle::notify_supervisor(sd_notify::NotifyState::Ready);
-        announce(&service, global.json)?;
-        service.until_end().await
+        announce(&daemon, global.json)?;
+        daemon.until_end().await
     }
 
     /// Merges the configuration file with the flags, which take precedence.
@@ -242,9 +242,9 @@ fn listen(file: &ConfigFile) -> Listen {
 }
 
 /// Reports that the node serves, with its addresses. People read this, and programs wait for it.
-fn announce(service: &Service, as_json: bool) -> anyhow::Result<()> {
-    let status = service.node.status();
-    let addresses = &service.addresses;
+fn announce(daemon: &Daemon, as_json: bool) -> anyhow::Result<()> {
+    let status = daemon.node.status();
+    let addresses = &daemon.addresses;
     let http = addresses.http.map(|http| http.to_string());
     let etcd = addresses.etcd.map(|etcd| etcd.to_string());
     if as_json {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::machine::Names;
 use super::{Global, doctor, machine, member, output};
 use crate::client::RemoteStatus;
+use crate::diagnosis::{self, lag, upgrade_advice};
 use crate::id::ClusterVersion;
 use crate::node::types::{DiskUse, MachineInfo, MemberInfo, NodeOverview, NodeReport};
 
@@ -50,7 +51,7 @@ fn json(status: &RemoteStatus, machines: &[MachineInfo], nodes: &[NodeOverview])
         "cluster_version": status.cluster_version.0,
         "outdated_machines": status.outdated_machines,
         "not_ready": status.not_ready,
-        "problems": doctor::problems_json(&doctor::reported(nodes)),
+        "problems": doctor::problems_json(&diagnosis::reported(nodes)),
         "members": members.collect::<Vec<_>>(),
         "machines": machines.iter().map(machine::machine_json).collect::<Vec<_>>(),
     }))?;
@@ -93,7 +94,7 @@ fn text(status: &RemoteStatus, machines: &[MachineInfo], nodes: &[NodeOverview])
     for machine in &status.outdated_machines {
         output::line(format_args!("upgrade   {}", upgrade_advice(machine)))?;
     }
-    doctor::print(&doctor::reported(nodes))?;
+    doctor::print(&diagnosis::reported(nodes))?;
     output::line("")?;
     table(nodes)?;
     if !machines.is_empty() {
@@ -102,14 +103,6 @@ fn text(status: &RemoteStatus, machines: &[MachineInfo], nodes: &[NodeOverview])
         machine::table(machines, &Names::from(&members))?;
     }
     Ok(())
-}
-
-/// The advice for a key-value machine with the component of another release.
-pub fn upgrade_advice(machine: &str) -> String {
-    format!(
-        "{machine} runs the builtin:kv of another release: statehouse machine upgrade {machine} --module \
-         builtin:kv"
-    )
 }
 
 /// Why the cluster does not use all that the answering node supports.
@@ -173,15 +166,6 @@ fn table(nodes: &[NodeOverview]) -> anyhow::Result<()> {
     ];
     output::table(&heading, &rows)?;
     Ok(())
-}
-
-/// Returns the largest number of entries that a replica on this node lacks, as reported by the leaders, or
-/// has yet to apply, as reported by the node itself. `None` without any report.
-pub fn lag(node: &NodeOverview, nodes: &[NodeOverview]) -> Option<u64> {
-    let reports = nodes.iter().filter_map(|other| other.report.as_ref().ok());
-    let known = reports.flat_map(|report| &report.behind).filter(|behind| behind.node == node.member.node.0);
-    let unapplied = node.report.as_ref().ok().map(|report| report.unapplied);
-    known.map(|behind| behind.entries).chain(unapplied).max()
 }
 
 /// Formats seconds in the two largest units.

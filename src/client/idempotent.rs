@@ -27,6 +27,15 @@ impl Client {
     /// another process of the same user: the answer then has the first outcome, index and revision. The
     /// machine keeps the key for the time of its setting `idempotency_ttl`, 24 hours by default.
     ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// let first = client.apply_idempotent("sum", "5", "order-1042").await?;
+    /// let again = client.apply_idempotent("sum", "5", "order-1042").await?;
+    /// assert_eq!(first, again);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `Unknown` and `DeadlineExceeded`: this call may have applied the command. All others: it has not.
     /// Among them are `KeyReused` if the key was used for another command, `LimitReached` if the user's keys

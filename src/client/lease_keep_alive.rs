@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// dropped. It then expires by itself; [`revoke`](KeptLease::revoke) ends it at once.
 ///
 /// ```no_run
-/// # async fn example(client: statehouse::Client) -> Result<(), statehouse::error::Error> {
+/// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
 /// let lease = client.keep_lease("kv", std::time::Duration::from_secs(10), None).await?;
 /// // Put what is to live as long as this program under `lease.id()`.
 /// tokio::select! {
@@ -39,7 +39,8 @@ pub struct KeptLease {
 }
 
 impl Client {
-    /// Grants a lease of a machine and keeps it alive. Must be called within a tokio runtime.
+    /// Grants a lease of a machine and keeps it alive; see the example of [`KeptLease`]. Must be called
+    /// within a tokio runtime.
     ///
     /// # Errors
     /// Those of [`grant_lease`](Client::grant_lease).

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 
 use super::{Client, RetryPolicy};
+use crate::diagnosis::Diagnosis;
 use crate::error::Error;
 use crate::node::types::{JoinRequest, JoinResponse, JoinTarget, MemberInfo, NodeOverview, ReplicaReport};
 use crate::proto::v1;
@@ -31,6 +32,24 @@ impl Client {
         let call = |channel, message| async move { NodesClient::new(channel).survey(message).await };
         let surveyed = self.call(RetryPolicy::Always, v1::SurveyRequest {}, call).await?;
         Ok(surveyed.nodes.into_iter().map(Into::into).collect())
+    }
+
+    /// Examines all nodes of the cluster, as `statehouse doctor` does.
+    ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// for finding in client.diagnose().await?.findings {
+    ///     println!("{} on {}: {}", finding.check.verdict(), finding.node, finding.check.problem);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Network errors. If other nodes than the answering one are down, that is a finding, not an error.
+    pub async fn diagnose(&self) -> Result<Diagnosis, Error> {
+        let nodes = self.survey().await?;
+        Ok(Diagnosis::of(nodes, &self.status().await?.outdated_machines))
     }
 
     /// The position of each replica of a machine in the log.

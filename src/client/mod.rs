@@ -1,54 +1,4 @@
-//! Client for nodes over the network.
-//!
-//! A [`Client`] has one or more addresses and uses the first that answers. A request that was certainly not
-//! carried out is retried at the next address: the connection failed, or ended before the request was sent,
-//! or the node refused the request, as a stopping one does. A command that may have been carried out is not
-//! retried, and ends with [`Error::Unknown`], unless it belongs to a [`Session`] or has an idempotency key
-//! ([`Client::apply_idempotent`]), which make retries safe. Reads are retried in both cases.
-//!
-//! [`Client::kv`] returns a handle for a key-value machine, and [`Client::auto_session`] sends commands to
-//! any machine exactly once.
-//!
-//! ```
-//! # #[tokio::main]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # // A node to talk to, as `statehouse dev` would be one.
-//! # use statehouse::{Node, NodeConfig, api::Server, config::{Limits, Listen}};
-//! # let data_dir = tempfile::tempdir()?;
-//! # let config = NodeConfig { bootstrap: true, ..NodeConfig::new(data_dir.path(), "example") };
-//! # let node = Node::open(config).await?;
-//! # let server = Server::bind(&Listen { client: "127.0.0.1:0".into(), ..Listen::default() }).await?;
-//! # let address = server.addresses().client.to_string();
-//! # let server = server.start(node.clone(), Limits::default())?;
-//! # let component = std::fs::read("guests/notes/notes.component.wasm")?;
-//! use statehouse::Client;
-//! use statehouse::machine::outcome::Outcome;
-//! use statehouse::node::types::Consistency;
-//!
-//! // Where a node listens, such as 127.0.0.1:7070; with several, the first that answers is used.
-//! let client = Client::connect([&address]).await?;
-//!
-//! // Upload a state machine, here `guests/notes`, and make a machine of it.
-//! let module = client.push_module("notes", component.into(), |_bytes_sent| {}).await?;
-//! client.create_machine("notes", &module.digest.to_string(), "").await?;
-//!
-//! // A command is durable and applied when it is answered; the outcome is the guest's answer.
-//! let applied = client.apply("notes", "milk=two pints").await?;
-//! assert_eq!(applied.outcome, Outcome::Ok("two pints".into()));
-//! let refused = client.apply("notes", "no equals sign").await?;
-//! assert!(matches!(refused.outcome, Outcome::Refused(refusal) if refusal.code == 1));
-//!
-//! // A linearizable query sees every acknowledged command; a local one, at least those up to `min_index`.
-//! let answered = client.query("notes", "milk", Consistency::Linearizable).await?;
-//! assert_eq!(answered.outcome, Ok("two pints".into()));
-//! let own = Consistency::Local { min_index: applied.index };
-//! assert!(client.query("notes", "milk", own).await?.index >= applied.index);
-//! # drop(client);
-//! # server.stop().await;
-//! # node.shutdown().await;
-//! # Ok(())
-//! # }
-//! ```
+//! The client of nodes over the network. [`Client`] states which requests are retried.
 
 #[cfg(feature = "server")]
 mod backups;
@@ -121,6 +71,54 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 /// A client of one or more nodes. Clones share their connections.
+///
+/// A client has one or more addresses and uses the first that answers. A request that was certainly not
+/// carried out is retried at the next address: the connection failed, or ended before the request was sent,
+/// or the node refused the request, as a stopping one does. A command that may have been carried out is not
+/// retried, and ends with [`Error::Unknown`], unless it belongs to a [`Session`] or has an idempotency key
+/// ([`Client::apply_idempotent`]), which make retries safe. Reads are retried in both cases.
+///
+/// [`Client::kv`] returns a handle for a key-value machine, and [`Client::auto_session`] sends commands to
+/// any machine exactly once.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # // A node to talk to, as `statehouse dev` would be one.
+/// # use statehouse::{Limits, Listen, Node, NodeConfig, Server};
+/// # let data_dir = tempfile::tempdir()?;
+/// # let config = NodeConfig { bootstrap: true, ..NodeConfig::new(data_dir.path(), "example") };
+/// # let node = Node::open(config).await?;
+/// # let server = Server::bind(&Listen { client: "127.0.0.1:0".into(), ..Listen::default() }).await?;
+/// # let address = server.addresses().client.to_string();
+/// # let server = server.start(node.clone(), Limits::default())?;
+/// # let component = std::fs::read("guests/notes/notes.component.wasm")?;
+/// use statehouse::{Client, Consistency, Outcome};
+///
+/// // Where a node listens, such as 127.0.0.1:7070; with several, the first that answers is used.
+/// let client = Client::connect([&address]).await?;
+///
+/// // Upload a state machine, here `guests/notes`, and make a machine of it.
+/// let module = client.push_module("notes", component.into(), |_bytes_sent| {}).await?;
+/// client.create_machine("notes", &module.digest.to_string(), "").await?;
+///
+/// // A command is durable and applied when it is answered; the outcome is the guest's answer.
+/// let applied = client.apply("notes", "milk=two pints").await?;
+/// assert_eq!(applied.outcome, Outcome::Ok("two pints".into()));
+/// let refused = client.apply("notes", "no equals sign").await?;
+/// assert!(matches!(refused.outcome, Outcome::Refused(refusal) if refusal.code == 1));
+///
+/// // A linearizable query sees every acknowledged command; a local one, at least those up to `min_index`.
+/// let answered = client.query("notes", "milk", Consistency::Linearizable).await?;
+/// assert_eq!(answered.outcome, Ok("two pints".into()));
+/// let own = Consistency::Local { min_index: applied.index };
+/// assert!(client.query("notes", "milk", own).await?.index >= applied.index);
+/// # drop(client);
+/// # server.stop().await;
+/// # node.shutdown().await;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Client {
     nodes: Arc<Nodes>,
@@ -155,6 +153,13 @@ impl Client {
     /// Creates a client of the nodes at `addresses` (`host:port`, or `https://host:port` for nodes with a
     /// certificate from an authority that this system trusts), and waits until one of them answers.
     ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), statehouse::Error> {
+    /// let client = statehouse::Client::connect(["10.0.0.1:7070", "10.0.0.2:7070"]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `Invalid` for an invalid address, `Unavailable` if no node answers.
     pub async fn connect(addresses: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Client, Error> {
@@ -173,6 +178,16 @@ impl Client {
 
     /// Creates a client that uses TLS with these files, and connects with its first request. Addresses with
     /// `http://` connect without TLS. Changed files are reloaded for the next connection.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), statehouse::Error> {
+    /// use statehouse::{Client, TlsFiles};
+    ///
+    /// let tls = TlsFiles { authorities: vec!["ca.pem".into()], ..TlsFiles::default() };
+    /// let client = Client::secure(["a.example.com:7070"], tls)?.with_password("ann", "correct horse");
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// `Invalid` for an invalid address, or a file that cannot be used. Must be called within a tokio
@@ -223,6 +238,19 @@ impl Client {
 
     /// Sends one command to a machine and waits until it is durable and applied.
     ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// use statehouse::Outcome;
+    ///
+    /// match client.apply("sum", "2").await?.outcome {
+    ///     Outcome::Ok(sum) => println!("the sum is {}", sum.escape_ascii()),
+    ///     Outcome::Refused(refusal) => println!("the machine refused: {}", refusal.message),
+    ///     Outcome::Host(code) => println!("the host ended the command: {code:?}"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `Unknown` and `DeadlineExceeded`: it may have been applied. All others: it was not.
     pub async fn apply(&self, machine: &str, command: impl Into<Bytes>) -> Result<Applied, Error> {
@@ -247,6 +275,14 @@ impl Client {
 
     /// Sends a query to a machine.
     ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// let response = client.query("sum", "", statehouse::Consistency::Linearizable).await?;
+    /// println!("{:?} at revision {}", response.outcome, response.revision);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `Guest` if the guest failed; network errors.
     pub async fn query(
@@ -263,6 +299,13 @@ impl Client {
     }
 
     /// Creates a machine that runs `module`: a digest, or `builtin:kv`.
+    ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// client.create_machine("jobs", "builtin:kv", "").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// `NotFound` (the module), `AlreadyExists`, `Invalid` if the guest refuses its configuration.
@@ -322,6 +365,14 @@ impl Client {
     /// receives `argument`, and its answer is returned. If it refuses or fails, the machine keeps its present
     /// module.
     ///
+    /// ```no_run
+    /// # use statehouse::{Client, Digest};
+    /// # async fn example(client: Client, digest: Digest) -> Result<(), statehouse::Error> {
+    /// let (machine, answer) = client.upgrade_machine("sum", &digest.to_string(), "").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `NotFound`; `Invalid` if the module is of another world, or refuses; `Guest` if it fails; `Unknown`:
     /// it may have been done, which the machine's module shows.
@@ -340,6 +391,14 @@ impl Client {
     }
 
     /// Changes the settings of a machine that `change` contains. A zero resets a setting to its default.
+    ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// let change = statehouse::Settings { command_rate: Some(1_000), ..Default::default() };
+    /// client.configure_machine("jobs", change).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// `NotFound`; `Invalid` for a setting over its bound.

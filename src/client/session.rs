@@ -89,7 +89,7 @@ impl SessionOptions {
 /// ```
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # use statehouse::{Node, NodeConfig, api::Server, config::{Limits, Listen}};
+/// # use statehouse::{Limits, Listen, Node, NodeConfig, Server};
 /// # let data_dir = tempfile::tempdir()?;
 /// # let config = NodeConfig { bootstrap: true, ..NodeConfig::new(data_dir.path(), "example") };
 /// # let node = Node::open(config).await?;
@@ -100,9 +100,7 @@ impl SessionOptions {
 /// # let client = statehouse::Client::connect([&address]).await?;
 /// # let module = client.push_module("counter", component.into(), |_| {}).await?;
 /// # client.create_machine("sum", &module.digest.to_string(), "").await?;
-/// use statehouse::Client;
-/// use statehouse::client::SessionOptions;
-/// use statehouse::machine::outcome::Outcome;
+/// use statehouse::{Client, Outcome, SessionOptions};
 ///
 /// // Addresses of all nodes of the cluster: those that answer are used.
 /// let client = Client::new([&address])?;
@@ -141,6 +139,16 @@ struct Inner {
 impl Client {
     /// Opens a session of a machine. Its commands go to the machine's leader, as with
     /// [`with_leader_hints`](Client::with_leader_hints), and to the other nodes when that fails.
+    ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// let options = statehouse::SessionOptions::default().with_ttl(std::time::Duration::from_secs(10));
+    /// let session = client.session("sum", options).await?;
+    /// session.apply("1").await?;
+    /// session.close().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// `Invalid` for a time to live out of range; `NotFound`; `LimitReached` if the machine has as many
@@ -189,6 +197,14 @@ impl Session {
 
     /// Sends a command until its outcome is known, for at most the `patience` of the options.
     ///
+    /// ```no_run
+    /// # async fn example(session: statehouse::Session) -> Result<(), statehouse::Error> {
+    /// // Both are in flight together, and each is applied once.
+    /// let (one, two) = tokio::try_join!(session.apply("1"), session.apply("2"))?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Those of [`apply_within`](Session::apply_within).
     pub async fn apply(&self, command: impl Into<Bytes>) -> Result<Applied, Error> {
@@ -196,6 +212,17 @@ impl Session {
     }
 
     /// Sends a command until its outcome is known, for at most `patience`.
+    ///
+    /// ```no_run
+    /// # async fn example(session: statehouse::Session) -> Result<(), statehouse::Error> {
+    /// match session.apply_within("1", std::time::Duration::from_secs(2)).await {
+    ///     Ok(applied) => println!("applied once: {:?}", applied.outcome),
+    ///     Err(why) if why.may_have_been_applied() => println!("applied once or not at all: {why}"),
+    ///     Err(why) => println!("not applied: {why}"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// `DeadlineExceeded`: the time is over, and the command may have been applied. `Unavailable`: the time

@@ -24,6 +24,15 @@ impl Client {
     /// The digest in the answer is the module's name. It differs from that of `bytes` if those were a core
     /// module, which the node turns into a component.
     ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let component = std::fs::read("counter.component.wasm")?;
+    /// let module = client.push_module("counter", component.into(), |_bytes_sent| {}).await?;
+    /// client.create_machine("sum", &module.digest.to_string(), "").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `Invalid` names what is wrong with the module, `TooLarge` the limit.
     pub async fn push_module(

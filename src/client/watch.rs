@@ -51,6 +51,18 @@ struct OpenWatch {
 impl Client {
     /// Begins to watch a machine. Returns once a node has begun.
     ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// use statehouse::{KeySpan, WatchSpec, Watched};
+    ///
+    /// let mut watch = client.watch("sum", WatchSpec::of(KeySpan::all())).await?;
+    /// if let Watched::Events(batch) = watch.next().await? {
+    ///     println!("revision {}: {:?}", batch.revision, batch.events);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `Compacted` if the events from the first revision on are no longer kept, `Invalid` for a future
     /// revision, `NotFound`; `Unavailable` if no node begins within the time limit of a request.

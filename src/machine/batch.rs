@@ -51,7 +51,7 @@ pub struct Operation {
     #[prost(message, optional, boxed, tag = "18")]
     pub quota: Option<Box<Quota>>,
     /// For a command outside a session: a key that makes it safe to retry; empty if there is none. From
-    /// [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
+    /// cluster version 8 on.
     #[prost(string, tag = "20")]
     pub idempotency_key: String,
 }
@@ -105,10 +105,10 @@ pub enum Act {
     #[prost(message, tag = "17")]
     Fork(()),
     /// Follows a fork: compacts a machine of `builtin:kv` at its present revision, so that it refuses reads
-    /// of the skipped revisions. Does nothing to other machines. From [`ClusterVersion::OWNERS`] on.
+    /// of the skipped revisions. Does nothing to other machines. From cluster version 7 on.
     #[prost(message, tag = "19")]
     Compact(KvModules),
-    /// Deletes a bounded number of expired idempotency keys. From [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
+    /// Deletes a bounded number of expired idempotency keys. From cluster version 8 on.
     #[prost(message, tag = "21")]
     ExpireKeys(()),
 }
@@ -149,6 +149,7 @@ impl Handling {
 
 /// The modules that are `builtin:kv`, of any release.
 #[derive(Clone, PartialEq, Eq, Message)]
+#[non_exhaustive]
 pub struct KvModules {
     /// The sha256 of each component.
     #[prost(bytes = "vec", repeated, tag = "1")]
@@ -296,7 +297,7 @@ impl Batch {
         Batch { time_ms, operations, begins_term: true, version: ClusterVersion::BACKUPS.0 }
     }
 
-    /// The same under the rules of [`ClusterVersion::OWNERS`].
+    /// The same under the rules of cluster version 7.
     pub(crate) fn compacting_fork(time_ms: u64, modules: KvModules) -> Batch {
         let operations = vec![Act::Fork(()).into(), Act::Compact(modules).into()];
         Batch { time_ms, operations, begins_term: true, version: ClusterVersion::OWNERS.0 }

@@ -43,11 +43,11 @@ pub struct Settings {
     #[prost(uint64, optional, tag = "9")]
     pub state_bytes_max: Option<u64>,
     /// How long an idempotency key is kept after its first use, in milliseconds of log time. From
-    /// [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
+    /// cluster version 8 on.
     #[prost(uint64, optional, tag = "10")]
     pub idempotency_ttl_ms: Option<u64>,
     /// The bytes of idempotency keys and their answers from which a user gets no further key. From
-    /// [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
+    /// cluster version 8 on.
     #[prost(uint64, optional, tag = "11")]
     pub idempotency_bytes: Option<u64>,
     /// The fuel for one input, instead of the fuel that the machine was created with. From cluster version 8
@@ -328,7 +328,7 @@ impl Setting {
     };
 
     /// All settings.
-    pub fn all() -> impl Iterator<Item = Setting> + Clone {
+    pub(crate) fn all() -> impl Iterator<Item = Setting> + Clone {
         Setting::ALL.into_iter().chain(Setting::LATER)
     }
 

@@ -36,7 +36,7 @@ use crate::id::{ClusterVersion, NodeId};
 /// 2: the events of a batch share rows. 3: each replacement of a machine's rows has a key prefix of its own.
 /// 4: the same, in a cluster whose version was raised: its logs have entries that earlier releases would
 /// apply wrongly. A directory gets format 4 when its node learns of the version; until then, those releases
-/// open it. 5: likewise, from [`ClusterVersion::OWNERS`] on. 6: from [`ClusterVersion::IDEMPOTENCY_KEYS`] on.
+/// open it. 5: likewise, from cluster version 7 on. 6: from cluster version 8 on.
 const FORMAT: u32 = 3;
 /// The newest format that this version reads.
 const FORMAT_MAX: u32 = 6;

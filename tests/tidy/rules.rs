@@ -94,6 +94,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     // Of the node, messages need only the types of its requests and responses.
     ("proto", &["backup", "id", "access", "error", "tls", "kv", "machine", "node::types"]),
+    ("diagnosis", &["node::types"]),
     // Uses nothing else of the crate.
     ("bbolt", &["kv"]),
     (
@@ -112,6 +113,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "machine",
             "node::types",
             "proto",
+            "diagnosis",
         ],
     ),
     (
@@ -140,6 +142,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "interface",
         ],
     ),
+    ("service", &["error", "time", "config", "node", "api"]),
     (
         "cli",
         &[
@@ -173,9 +176,13 @@ const ARROWS: &[(&str, &[&str])] = &[
             "api",
             "client",
             "proto",
+            "diagnosis",
+            "service",
         ],
     ),
     ("main", &["cli"]),
+    // Only re-exports.
+    ("types", &["*"]),
     // Declares every module.
     ("lib", &["*"]),
 ];

@@ -41,7 +41,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// ```no_run
 /// # async fn report() -> String { String::new() }
-/// # async fn example(kv: statehouse::client::Kv) -> Result<(), statehouse::error::Error> {
+/// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
 /// use statehouse::kv::messages::{RequestOp, TxnRequest};
 ///
 /// let lock = kv.lock("nightly", std::time::Duration::from_secs(10)).await?;
@@ -68,6 +68,15 @@ impl Kv {
     ///
     /// If the holder stops renewing the lock, the next client gets it after `ttl`: 500 ms to one day. To wait
     /// for a limited time, use `tokio::time::timeout`: dropping the future leaves the queue.
+    ///
+    /// ```no_run
+    /// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
+    /// let lock = kv.lock("nightly", std::time::Duration::from_secs(10)).await?;
+    /// println!("holding the lock with token {}", lock.token());
+    /// lock.unlock().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// `Invalid` for a time out of range; `Denied` without the rights to read and write the lock's keys;

@@ -40,7 +40,7 @@ use crate::node::types::{Applied, Consistency};
 /// events are the types of [`kv::messages`](crate::kv::messages), whose revisions are `i64`, as in etcd.
 ///
 /// ```no_run
-/// # async fn example() -> Result<(), statehouse::error::Error> {
+/// # async fn example() -> Result<(), statehouse::Error> {
 /// let kv = statehouse::Client::new(["10.0.0.1:7070", "10.0.0.2:7070", "10.0.0.3:7070"])?.kv("kv");
 /// let revision = kv.put("colour", "green").await?;
 /// let pair = kv.get("colour").await?.expect("the key was just written");
@@ -81,6 +81,15 @@ impl Kv {
 
     /// Reads a key. Returns `None` if it does not exist.
     ///
+    /// ```no_run
+    /// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
+    /// if let Some(pair) = kv.get("colour").await? {
+    ///     println!("{} since revision {}", pair.value.escape_ascii(), pair.mod_revision);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `Invalid` for an empty key; `NotFound` (the machine); `Denied`; `Unavailable`.
     pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<KeyValue>, Error> {
@@ -90,6 +99,15 @@ impl Kv {
 
     /// Reads all keys that begin with `prefix` into memory, in key order and at one revision.
     /// [`pages`](Kv::pages) returns them in portions instead.
+    ///
+    /// ```no_run
+    /// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
+    /// for pair in kv.get_prefix("user/").await?.kvs {
+    ///     println!("{} is {}", pair.key.escape_ascii(), pair.value.escape_ascii());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// Those of [`KvPages::next`].
@@ -101,6 +119,13 @@ impl Kv {
 
     /// Writes a key, and returns the revision of the write. The key loses its lease or time to live.
     ///
+    /// ```no_run
+    /// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
+    /// let revision = kv.put("colour", "green").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// `Invalid` for an empty key; `TooLarge`; `NotFound`; `Denied`; `LimitReached`; `Unavailable`. After
     /// `Unknown` and `DeadlineExceeded`, the key may have been written.
@@ -109,6 +134,14 @@ impl Kv {
     }
 
     /// Writes a key that is deleted when `lease` ends; see [`Client::keep_lease`].
+    ///
+    /// ```no_run
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// let lease = client.keep_lease("kv", std::time::Duration::from_secs(10), None).await?;
+    /// client.kv("kv").put_with_lease("service/web-1", "10.0.0.7:80", lease.id()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// Those of [`put`](Kv::put); `NotFound` if the lease has ended.
@@ -122,6 +155,13 @@ impl Kv {
     }
 
     /// Writes a key that is deleted after `ttl`, 1 ms to 10 years, unless it is written again.
+    ///
+    /// ```no_run
+    /// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
+    /// kv.put_with_ttl("invitation/42", "ann", std::time::Duration::from_secs(600)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// Those of [`put`](Kv::put); `Invalid` for a time out of range.
@@ -140,6 +180,13 @@ impl Kv {
 
     /// Deletes a key, and returns whether it existed.
     ///
+    /// ```no_run
+    /// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
+    /// let existed = kv.delete("colour").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// Those of [`put`](Kv::put).
     pub async fn delete(&self, key: impl Into<Vec<u8>>) -> Result<bool, Error> {
@@ -149,6 +196,13 @@ impl Kv {
 
     /// Deletes all keys that begin with `prefix`, and returns their number. If they are too many for one
     /// command, they are deleted in parts, in key order: each part is atomic, the whole is not.
+    ///
+    /// ```no_run
+    /// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
+    /// println!("{} keys deleted", kv.delete_prefix("job/").await?);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// Those of [`put`](Kv::put); `Unknown` if only some parts were deleted.
@@ -174,7 +228,7 @@ impl Kv {
     /// [`OPERATIONS_MAX`](crate::kv::OPERATIONS_MAX) conditions, and as many steps in each list.
     ///
     /// ```no_run
-    /// # async fn example(kv: statehouse::client::Kv) -> Result<(), statehouse::error::Error> {
+    /// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
     /// use statehouse::kv::messages::{Compare, RequestOp, TxnRequest};
     ///
     /// let claim = TxnRequest::when([Compare::absent("owner")])

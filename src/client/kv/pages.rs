@@ -36,7 +36,7 @@ impl PartSize {
 /// or time to live ends meanwhile is left out of later pages.
 ///
 /// ```no_run
-/// # async fn example(kv: statehouse::client::Kv) -> Result<(), statehouse::error::Error> {
+/// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
 /// let mut pages = kv.pages("user/");
 /// while let Some(page) = pages.next().await? {
 ///     println!("{} users at revision {}", page.len(), pages.revision());
@@ -115,7 +115,7 @@ impl KvPages {
 }
 
 impl Kv {
-    /// Prepares to read the keys that begin with `prefix` in pages.
+    /// Prepares to read the keys that begin with `prefix` in pages; see the example of [`KvPages`].
     pub fn pages(&self, prefix: impl Into<Vec<u8>>) -> KvPages {
         let (key, range_end) = span(prefix, true);
         KvPages::new(self, RangeRequest { key, range_end, ..RangeRequest::default() })

@@ -17,8 +17,8 @@ use crate::node::types::{KeySpan, WatchEvent, WatchSpec, Watched};
 /// repeated.
 ///
 /// ```no_run
-/// # async fn example(kv: statehouse::client::Kv) -> Result<(), statehouse::error::Error> {
-/// use statehouse::node::types::KeySpan;
+/// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
+/// use statehouse::KeySpan;
 ///
 /// // The present keys, and then every change to them.
 /// let present = kv.get_prefix("service/").await?;
@@ -37,6 +37,14 @@ pub struct KvWatch {
 
 impl Kv {
     /// Watches keys from now on.
+    ///
+    /// ```no_run
+    /// # async fn example(kv: statehouse::Kv) -> Result<(), statehouse::Error> {
+    /// let mut watch = kv.watch(statehouse::KeySpan::key("colour")?).await?;
+    /// println!("the next change: {:?}", watch.next().await?);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// Those of [`Client::watch`](crate::Client::watch).

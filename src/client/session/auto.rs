@@ -44,7 +44,8 @@ struct SessionSlot {
 }
 
 impl Client {
-    /// Creates an [`AutoSession`] of a machine. Nothing is sent before its first command.
+    /// Creates an [`AutoSession`] of a machine. Nothing is sent before its first command. The type has an
+    /// example.
     pub fn auto_session(&self, machine: &str, options: SessionOptions) -> AutoSession {
         let (client, machine) = (self.clone(), machine.to_owned());
         AutoSession { slot: Arc::new(SessionSlot { client, machine, options, current: Mutex::new(None) }) }

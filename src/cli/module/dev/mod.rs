@@ -38,7 +38,7 @@ use super::project::{Language, Project};
 use crate::address::host_and_port;
 use crate::api::Server;
 use crate::catalog;
-use crate::cli::lifecycle::{self, Service};
+use crate::cli::lifecycle::{self, Daemon};
 use crate::cli::serve::HttpAccess;
 use crate::cli::signals::Signals;
 use crate::cli::{ExitCode, Global, Usage, payload};
@@ -157,7 +157,7 @@ impl Develop {
         self.watch.iter().chain(&self.commands).map(resolve).collect()
     }
 
-    async fn start_node(&self, workspace: &Workspace) -> anyhow::Result<Service> {
+    async fn start_node(&self, workspace: &Workspace) -> anyhow::Result<Daemon> {
         let listen = Listen {
             client: self.client.clone(),
             peer: None,
