@@ -3,6 +3,7 @@
 mod bound;
 mod crowd;
 mod deleted;
+mod examples;
 mod exhausted;
 mod former_programs;
 mod guests;
@@ -10,6 +11,7 @@ mod hostile;
 mod interrupted;
 mod leases;
 mod restored;
+mod service;
 mod slow_save;
 mod wasi;
 mod watches;
