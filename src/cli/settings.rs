@@ -2,6 +2,8 @@
 //!
 //! Ages need a unit (`1h`), bytes may have one (`64MiB`), and `default` resets a setting.
 
+use std::fmt;
+
 use serde_json::{Value, json};
 
 use super::{duration, output};
@@ -11,12 +13,32 @@ use crate::machine::settings::{Setting, Settings, Unit};
 const BYTES: [(&str, u64); 6] =
     [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40), ("PiB", 1 << 50), ("", 1)];
 
+/// The names of the settings that limit one input.
+const INPUT_LIMITS: [&str; 2] = [Setting::INPUT_FUEL.name, Setting::INPUT_WRITE_BYTES.name];
+
 /// A setting with its new value.
 #[derive(Clone, Copy, Debug)]
 pub struct Assignment {
     setting: Setting,
     /// 0 stands for the default.
     value: u64,
+}
+
+impl Assignment {
+    /// Whether a machine in memory has the setting too.
+    pub fn is_input_limit(&self) -> bool {
+        INPUT_LIMITS.contains(&self.setting.name)
+    }
+}
+
+/// Writes the form that [`assignment`] reads.
+impl fmt::Display for Assignment {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.value {
+            0 => write!(formatter, "{}=default", self.setting.name),
+            value => write!(formatter, "{}={}", self.setting.name, shown(&self.setting, value)),
+        }
+    }
 }
 
 /// Parses `NAME=VALUE`.
@@ -40,10 +62,10 @@ pub fn assignment(text: &str) -> Result<Assignment, String> {
 
 /// Parses `NAME=VALUE` for a machine in memory, which has only the limits of an input.
 pub fn input_limit(text: &str) -> Result<Assignment, String> {
-    let names = [Setting::INPUT_FUEL.name, Setting::INPUT_WRITE_BYTES.name];
     match text.split_once('=') {
-        Some((name, _)) if !names.contains(&name) => {
-            Err(format!("a machine in memory has no setting {name:?}; valid names: {}", names.join(", ")))
+        Some((name, _)) if !INPUT_LIMITS.contains(&name) => {
+            let names = INPUT_LIMITS.join(", ");
+            Err(format!("a machine in memory has no setting {name:?}; valid names: {names}"))
         }
         _ => assignment(text),
     }

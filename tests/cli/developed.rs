@@ -329,6 +329,26 @@ fn checks_follow_the_upgrade_and_a_save_cancels_them() {
 }
 
 #[test]
+fn settings_apply_to_a_new_machine_to_a_resumed_one_and_to_the_checks() {
+    let project = Scripted::new("notes", "stored");
+    project.write("machine.bin", fs::read(super::input_limits::guest(project.root.path())).unwrap());
+    project.write("scenario.txt", "apply burn\n");
+    let mut dev = project.start(&["--set", "input_fuel=1000000", "--set", "history_age=90m"]);
+    dev.next("created");
+    dev.run(&["apply", "m", "burn"]).failed(1, &["1000000 of fuel"]);
+    let checked = dev.next("checked");
+    assert!(checked["message"].as_str().unwrap().contains("1000000 of fuel"), "{checked}");
+    assert_eq!(dev.end(Signal::INT), Some(0));
+
+    let mut dev = project.start(&["--set", "input_fuel=default"]);
+    dev.next("unchanged");
+    dev.run(&["apply", "m", "burn"]).ok();
+    assert_eq!(dev.next("checked")["passed"], true);
+    let shown = dev.run(&["machine", "show", "m", "--json"]).json();
+    assert_eq!(shown["settings"]["history_age_ms"]["value"], 5_400_000);
+}
+
+#[test]
 fn a_typed_machine_is_compiled_once_and_its_examples_work() {
     let project = Scripted::new("bank", "stored");
     project

@@ -10,7 +10,7 @@ use super::text::{guest_text, stored};
 
 /// Writes a guest whose command `burn` takes about 20,000,000 of fuel, and `write` writes 20 MiB. `loop`
 /// never ends.
-fn guest(directory: &Path) -> String {
+pub fn guest(directory: &Path) -> String {
     let items = r#"
         (import "statehouse:machine/store@0.1.0" "set" (func $set (param i32 i32 i32 i32)))
         (func $burn (local $n i32)

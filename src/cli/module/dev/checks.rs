@@ -12,6 +12,7 @@ use super::job::{Job, Launcher};
 use super::report::Reporter;
 use super::workspace::Workspace;
 use crate::cli::module::check::COUNT_DEFAULT;
+use crate::cli::settings::Assignment;
 
 /// The inputs of the checks.
 pub struct Checks {
@@ -19,6 +20,8 @@ pub struct Checks {
     pub scenario: PathBuf,
     /// Examples for `module check`.
     pub commands: Option<PathBuf>,
+    /// The machine's limits on one input.
+    pub limits: Vec<Assignment>,
 }
 
 impl Checks {
@@ -34,6 +37,7 @@ impl Checks {
             let (mut command, mut init) = (launcher.command(subcommand), OsString::from("--init=@"));
             init.push(workspace.init());
             command.arg(workspace.component()).arg(init);
+            command.args(self.limits.iter().map(|limit| format!("--set={limit}")));
             command
         };
         match File::open(&self.scenario) {

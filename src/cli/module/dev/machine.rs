@@ -6,10 +6,12 @@ use bytes::Bytes;
 use tokio::task::JoinHandle;
 
 use super::report::{Deployed, Reporter};
+use crate::catalog::REPLICAS_DEFAULT;
 use crate::cli::module::{compiler, file};
 use crate::cli::typed;
 use crate::error::Error;
 use crate::id::{Digest, Revision};
+use crate::machine::settings::Settings;
 use crate::node::Node;
 use crate::node::types::{KeySpan, Push, WatchSpec, Watched};
 use crate::wasm::compile::LocalCompiler;
@@ -26,6 +28,8 @@ pub struct DevMachine {
     /// The arguments for the machine's creation, and for each upgrade.
     pub init: Bytes,
     pub argument: Bytes,
+    /// The settings from the command line, which are applied before each build is deployed.
+    pub settings: Option<Settings>,
     /// The task that prints events.
     pub events: Option<JoinHandle<()>>,
 }
@@ -36,12 +40,15 @@ impl DevMachine {
         self.node.machine(&self.reporter.machine).ok().map(|machine| machine.module)
     }
 
-    /// Makes the machine run the component in a file. After an error, the machine is as it was.
+    /// Makes the machine run the component in a file. After an error, the machine keeps its module.
     pub async fn deploy(&mut self, path: &Path) -> anyhow::Result<(Deployed, Digest)> {
         let component = Bytes::from(file::read(path)?);
         let (name, digest, present) = (self.reporter.machine.clone(), Digest::of(&component), self.module());
         if let Some(why) = self.node.replica(&name).ok().flatten().and_then(|replica| replica.halted) {
             anyhow::bail!("the machine has halted: {why}\nStart again with --fresh.");
+        }
+        if let (Some(_), Some(settings)) = (present, self.settings) {
+            self.node.configure_machine(&name, settings).await?;
         }
         if present == Some(digest) {
             return Ok((Deployed::Unchanged, digest));
@@ -51,7 +58,7 @@ impl DevMachine {
         if present.is_none() {
             let configuration = typed::hook_input(init.as_ref(), "--init", self.init.clone())?;
             self.push(digest, component).await?;
-            self.node.create_machine(&name, digest, configuration).await?;
+            self.node.create_settled(&name, digest, configuration, REPLICAS_DEFAULT, self.settings).await?;
             self.print_events(Some(Revision::FIRST)).await;
             return Ok((Deployed::Created, digest));
         }

@@ -40,6 +40,7 @@ use crate::api::Server;
 use crate::catalog;
 use crate::cli::lifecycle::{self, Daemon};
 use crate::cli::serve::HttpAccess;
+use crate::cli::settings::{self, Assignment};
 use crate::cli::signals::Signals;
 use crate::cli::{ExitCode, Global, Usage, payload};
 use crate::client::Client;
@@ -79,6 +80,9 @@ pub struct Develop {
     /// The argument of each upgrade; as for `machine upgrade`
     #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
     argument: Option<OsString>,
+    /// A setting of the machine, as for `machine set`; may be given several times
+    #[arg(long, value_name = "NAME=VALUE", value_parser = settings::assignment)]
+    set: Vec<Assignment>,
     /// Also watch this file or folder, such as a library outside the project; may be given several times
     #[arg(long, value_name = "PATH")]
     watch: Vec<PathBuf>,
@@ -119,9 +123,11 @@ impl Develop {
         let mut signals = Signals::catch()?;
         let service = self.start_node(&workspace).await?;
         let reporter = Reporter { json: global.json, machine: name, addresses: service.addresses.clone() };
-        let machine =
-            DevMachine { node: service.node.clone(), reporter, compiler, init, argument, events: None };
-        let checks = Checks { scenario: project.join(SCENARIO), commands: self.commands };
+        let (node, settings) =
+            (service.node.clone(), (!self.set.is_empty()).then(|| settings::settings(&self.set)));
+        let machine = DevMachine { node, reporter, compiler, init, argument, settings, events: None };
+        let limits = self.set.iter().copied().filter(Assignment::is_input_limit).collect();
+        let checks = Checks { scenario: project.join(SCENARIO), commands: self.commands, limits };
         let checks = (!self.no_checks).then_some(checks);
         let workspace = &workspace;
         let develop = async move {
