@@ -71,7 +71,7 @@ fn grpc_senders(node: &Node) -> Vec<Sender> {
 async fn http_senders(node: &Node) -> Vec<Sender> {
     let mut senders = Vec::new();
     for number in 0..CLIENTS {
-        let stream = TcpStream::connect(&node.http).await.expect("the HTTP port");
+        let stream = TcpStream::connect(node.http()).await.expect("the HTTP port");
         stream.set_nodelay(true).expect("a socket");
         let (connection, driver) = handshake(TokioIo::new(stream)).await.expect("HTTP/1.1");
         tokio::spawn(driver);

@@ -8,6 +8,8 @@
 
 #[path = "versus_etcd/disturbance.rs"]
 mod disturbance;
+#[path = "../tests/harness/mod.rs"]
+mod harness;
 #[path = "versus_etcd/rows.rs"]
 mod rows;
 #[path = "versus_etcd/servers.rs"]

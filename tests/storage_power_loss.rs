@@ -7,6 +7,8 @@
 //! nothing that was not synced, or torn, with a random part of the later bytes as well. A [`Disk`] can also
 //! return errors.
 
+mod harness;
+
 use std::collections::BTreeMap;
 use std::ffi::{c_int, c_void};
 use std::io::{Read, Write};
@@ -19,6 +21,7 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use harness::random::Random;
 use statehouse::error::{Error, Fault};
 use statehouse::id::{Digest, GroupId, Index, Term};
 use statehouse::machine::batch::AppliedState;
@@ -252,7 +255,7 @@ impl Frozen {
     fn bytes_of(&self, id: &FileId, overwrites: bool, seed: Option<u64>) -> Vec<u8> {
         let mut bytes = self.durable.bytes.get(id).map(|bytes| bytes.to_vec()).unwrap_or_default();
         let (Some(seed), Some(latest)) = (seed, self.latest.get(id)) else { return bytes };
-        let mut random = Random(seed ^ id.0);
+        let mut random = Random::new(seed ^ id.0);
         let synced = bytes.len();
         let length = synced + random.below(latest.len().saturating_sub(synced) as u64 + 1) as usize;
         if !overwrites {
@@ -267,18 +270,6 @@ impl Frozen {
             }
         }
         bytes
-    }
-}
-
-/// A splitmix64 generator: random enough for these tests, and reproducible from its seed.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % limit
     }
 }
 

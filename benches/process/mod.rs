@@ -2,9 +2,12 @@
 //! the nodes and their clients use TLS; with `STATEHOUSE_USERS`, clients log in.
 #![allow(dead_code, reason = "each bench uses a part of it")]
 
-use std::io::{BufRead, BufReader, Write};
+#[path = "../../tests/harness/mod.rs"]
+mod harness;
+
+use std::io::Write;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use statehouse::client::Client;
@@ -18,10 +21,7 @@ pub fn program() -> Command {
 
 /// A node under load. It is killed when this is dropped.
 pub struct Node {
-    child: Child,
-    address: String,
-    /// The address of the HTTP port; empty without one.
-    pub http: String,
+    node: harness::process::Node,
     /// For nodes with users: logging in for each connection would count as load.
     pub token: Option<String>,
     /// The files with which clients connect.
@@ -43,7 +43,7 @@ const PASSWORD: &str = "for benches only";
 
 impl Node {
     /// Starts a single node on `data_dir`, with a kv machine, and waits until it is ready.
-    pub fn start(data_dir: &std::path::Path) -> Node {
+    pub fn start(data_dir: &Path) -> Node {
         let mut command = program();
         match is_secure() {
             true => command.args(["serve", "--bootstrap", "--auto-tls", "--peer", "127.0.0.1:0"]),
@@ -61,7 +61,7 @@ impl Node {
     /// Runs a command that asks for a password, and returns what it prints.
     fn with_password(&self, command: &str) -> String {
         let mut program = program();
-        program.args(["--endpoints", &self.address]).args(command.split(' '));
+        program.args(["--endpoints", self.address()]).args(command.split(' '));
         program.args(self.tls.authorities.iter().flat_map(|ca| ["--ca".as_ref(), ca.as_os_str()]));
         let piped = program.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = piped.spawn().expect("the program starts");
@@ -73,7 +73,7 @@ impl Node {
 
     /// Starts a node of a cluster: one that joins the node with the client address `join`, or without it the
     /// first.
-    pub fn serve(data_dir: &std::path::Path, number: usize, join: Option<&str>) -> Node {
+    pub fn serve(data_dir: &Path, number: usize, join: Option<&str>) -> Node {
         let mut command = program();
         command.args(["serve", "--json", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
         command.args(["--name", &format!("bench-{number}"), "--data-dir"]).arg(data_dir);
@@ -95,25 +95,24 @@ impl Node {
     }
 
     fn spawn(command: &mut Command, data_dir: &Path) -> Node {
-        let mut child =
-            command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("the node starts");
-        let mut line = String::new();
-        BufReader::new(child.stdout.as_mut().expect("piped")).read_line(&mut line).expect("the ready line");
-        let ready: serde_json::Value = serde_json::from_str(&line).expect("the ready line is JSON");
-        let address = ready["ready"]["client"].as_str().expect("an address").to_string();
+        let node = harness::process::Node::start_telling(command, Stdio::null());
         let authorities = if is_secure() { vec![data_dir.join("tls/ca.pem")] } else { Vec::new() };
-        let http = ready["ready"]["http"].as_str().unwrap_or_default().to_string();
-        Node { child, address, http, token: None, tls: TlsFiles { authorities, ..TlsFiles::default() } }
+        Node { node, token: None, tls: TlsFiles { authorities, ..TlsFiles::default() } }
+    }
+
+    /// The address of the HTTP port; empty without one.
+    pub fn http(&self) -> &str {
+        &self.node.http
     }
 
     /// The node's client address.
     pub fn address(&self) -> &str {
-        &self.address
+        &self.node.client
     }
 
     /// A client of the node.
     pub fn client(&self) -> Client {
-        let client = Client::secure([&self.address], self.tls.clone()).expect("an address");
+        let client = Client::secure([self.address()], self.tls.clone()).expect("an address");
         match &self.token {
             Some(token) => client.with_token(token).expect("a token"),
             None => client,
@@ -122,30 +121,12 @@ impl Node {
 
     /// The processor time that the node has used so far, in microseconds.
     pub fn cpu_us(&self) -> u64 {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id())).expect("the node runs");
-        let fields: Vec<&str> = stat.rsplit(')').next().expect("fields").split_whitespace().collect();
-        let ticks: u64 = fields[11..13].iter().map(|field| field.parse::<u64>().expect("ticks")).sum();
-        // The kernel's unit in /proc is a hundredth of a second on every Linux.
-        ticks * 10_000
+        self.node.process.cpu_us()
     }
-}
 
-impl Node {
     /// The node's resident memory.
     pub fn memory_bytes(&self) -> u64 {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the node runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a resident size");
-        let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
-        kib * 1_024
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The node may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        harness::process::memory_bytes(self.node.process.0.id(), "VmRSS")
     }
 }
 
@@ -160,7 +141,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub async fn start(directory: &std::path::Path) -> Cluster {
+    pub async fn start(directory: &Path) -> Cluster {
         let mut nodes: Vec<Node> = Vec::new();
         for number in 1..=NODES {
             let join = nodes.first().map(|first| first.address().to_owned());

@@ -1,17 +1,16 @@
 //! Starts the nodes of etcd or Statehouse as processes on this computer, with synced disks.
 
-use std::fs::{self, File};
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use statehouse::client::Client;
 use statehouse::proto::etcd::etcdserverpb::StatusRequest;
 use statehouse::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use tempfile::TempDir;
 use tonic::transport::Channel;
+
+use crate::harness::etcd::{etcd_command, ready_addresses, tools};
+use crate::harness::process::{LoggedProcess, directory, free_ports};
 
 /// Timeout for starting the nodes.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -23,47 +22,35 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub struct Servers {
     /// The leader's address for clients of etcd.
     pub leader: String,
-    processes: Vec<Child>,
-    directory: TempDir,
+    nodes: Vec<LoggedProcess>,
 }
 
 impl Servers {
-    fn new() -> Servers {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        Servers { leader: String::new(), processes: Vec::new(), directory }
-    }
-
     /// Starts etcd. `tests/etcd/install` builds it first, unless it is installed.
-    pub async fn etcd(nodes: usize) -> Servers {
-        let mut servers = Servers::new();
-        let ports = free_ports(2 * nodes);
-        let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let peers: Vec<String> = ports[nodes..]
-            .iter()
-            .enumerate()
-            .map(|(number, port)| format!("n{number}={}", url(*port)))
-            .collect();
-        for number in 0..nodes {
-            let (client, peer) = (url(ports[number]), url(ports[nodes + number]));
-            let mut command = Command::new(etcd_program());
-            command.args(["--name", &format!("n{number}"), "--log-level", "warn"]);
-            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-            command.args(["--initial-cluster", &peers.join(",")]);
+    pub async fn etcd(count: usize) -> Servers {
+        install_etcd();
+        let ports = free_ports(2 * count);
+        let (clients, peers) = ports.split_at(count);
+        let member = |number: usize| format!("n{number}=http://127.0.0.1:{}", peers[number]);
+        let members = Vec::from_iter((0..count).map(member)).join(",");
+        let start = |number: usize| {
+            let directory = directory();
+            let data = directory.path().join("data");
+            let mut command = etcd_command(&format!("n{number}"), clients[number], peers[number], &data);
+            command.args(["--log-level", "warn", "--initial-cluster", &members]);
             // Puts fill the default of 2 GiB within minutes.
-            command.args(["--quota-backend-bytes", "8589934592", "--data-dir"]);
-            servers.spawn(&mut command, number);
-        }
-        let addresses: Vec<String> = ports[..nodes].iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        servers.leader = leader(&addresses).await;
-        servers
+            LoggedProcess::spawn(command.args(["--quota-backend-bytes", "8589934592"]), directory)
+        };
+        let nodes = (0..count).map(start).collect();
+        let addresses: Vec<String> = clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        Servers { leader: leader(&addresses).await, nodes }
     }
 
     /// Starts this build of Statehouse.
-    pub async fn statehouse(nodes: usize) -> Servers {
-        let mut servers = Servers::new();
-        let mut ready: Vec<Value> = Vec::new();
-        for number in 0..nodes {
+    pub async fn statehouse(count: usize) -> Servers {
+        let (mut nodes, mut ready) = (Vec::new(), Vec::<Value>::new());
+        for number in 0..count {
+            let directory = directory();
             let mut command = Command::new(env!("CARGO_BIN_EXE_statehouse"));
             command.args(["serve", "--json", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
             command.args(["--etcd", "127.0.0.1:0", "--name", &format!("n{number}")]);
@@ -71,82 +58,33 @@ impl Servers {
                 Some(first) => command.arg("--join").arg(address(first, "client")),
                 None => command.arg("--bootstrap"),
             };
-            servers.spawn(command.arg("--data-dir"), number);
-            ready.push(servers.ready_line(number).await);
+            command.arg("--data-dir").arg(directory.path().join("data"));
+            let mut node = LoggedProcess::spawn(&mut command, directory);
+            ready.push(ready_addresses(&mut node));
+            nodes.push(node);
         }
         let client = Client::connect([address(&ready[0], "client")]).await.expect("the node serves");
-        replicated(&client, nodes).await;
+        replicated(&client, count).await;
         let addresses: Vec<String> = ready.iter().map(|ready| address(ready, "etcd").to_owned()).collect();
-        servers.leader = leader(&addresses).await;
-        servers
-    }
-
-    /// Starts a node in its own directory.
-    fn spawn(&mut self, command: &mut Command, number: usize) {
-        let open = |name: &str| File::create(self.path(name, number)).expect("a new file");
-        command.arg(self.path("data", number));
-        command.stdin(Stdio::null()).stdout(open("stdout")).stderr(open("stderr"));
-        self.processes.push(command.spawn().expect("the program starts"));
-    }
-
-    fn path(&self, name: &str, number: usize) -> PathBuf {
-        self.directory.path().join(format!("{name}-{number}"))
-    }
-
-    /// Waits for the first line that a node of Statehouse prints.
-    async fn ready_line(&mut self, number: usize) -> Value {
-        let begun = Instant::now();
-        loop {
-            let ended = self.processes[number].try_wait().expect("the node is a child of this process");
-            let read = |name: &str| fs::read_to_string(self.path(name, number)).unwrap_or_default();
-            if let Some(status) = ended {
-                panic!("a node has ended with {status}: {}", read("stderr"));
-            }
-            if let Some((line, _)) = read("stdout").split_once('\n') {
-                return serde_json::from_str(line).expect("the ready line is JSON");
-            }
-            assert!(begun.elapsed() < PATIENCE, "a node is not ready after {PATIENCE:?}");
-            tokio::time::sleep(PAUSE).await;
-        }
+        Servers { leader: leader(&addresses).await, nodes }
     }
 
     /// The processor time that the nodes have used so far, in microseconds.
     pub fn cpu_us(&self) -> u64 {
-        self.processes.iter().map(|process| cpu_us(process.id())).sum()
+        self.nodes.iter().map(|node| node.process.cpu_us()).sum()
     }
 }
 
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            // The process may have ended already.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
-}
-
-fn etcd_program() -> PathBuf {
-    let home = std::env::var("HOME").expect("a home directory");
-    let tools = std::env::var("STATEHOUSE_TOOLS").unwrap_or(format!("{home}/.cache/statehouse-tools"));
-    let path = Path::new(&tools).join("etcd-3.7.3/bin/etcd");
-    if !path.exists() {
+fn install_etcd() {
+    if !tools().join("bin/etcd").exists() {
         let install = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/install");
         let installed = Command::new(install).arg("go").status().expect("the script runs");
-        assert!(installed.success() && path.exists(), "`{install} go` did not install {}", path.display());
+        assert!(installed.success(), "`{install} go` did not install etcd");
     }
-    path
 }
 
 fn address<'a>(ready: &'a Value, name: &str) -> &'a str {
-    ready["ready"][name].as_str().expect("the ready line has the address")
-}
-
-/// Finds ports that are free now. All are bound at the same time, so that they differ.
-fn free_ports(count: usize) -> Vec<u16> {
-    let listeners: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
-    listeners.iter().map(|listener| listener.local_addr().expect("the listener is bound").port()).collect()
+    ready[name].as_str().expect("the ready line has the address")
 }
 
 /// Waits until every node has a replica that agrees with the leader's.
@@ -186,12 +124,4 @@ async fn leader(addresses: &[String]) -> String {
         tokio::time::sleep(PAUSE).await;
     }
     panic!("no node leads after {PATIENCE:?}");
-}
-
-fn cpu_us(process: u32) -> u64 {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat")).expect("the node runs");
-    let fields: Vec<&str> = stat.rsplit(')').next().expect("fields").split_whitespace().collect();
-    let ticks: u64 = fields[11..13].iter().map(|field| field.parse::<u64>().expect("ticks")).sum();
-    // The kernel's unit in /proc is a hundredth of a second on every Linux.
-    ticks * 10_000
 }

@@ -9,7 +9,7 @@ use statehouse::node::types::{KeySpan, WatchSpec};
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use tonic::transport::Channel;
 
-use super::process::{Node, directory, program, run_with};
+use crate::harness::process::{Node, directory, program, run_with};
 
 const PASSWORD: &str = "correct horse";
 

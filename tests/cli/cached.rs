@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, getpriority_process};
 
-use super::process::{Done, component, directory, program, run_with, wait};
+use crate::harness::process::{Done, component, directory, program, run_with, wait};
 
 /// A command that runs an example guest with its cache in `cache`.
 fn run_command(cache: &Path, guest: &str) -> Command {

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::{Value, json};
 
-use super::leases::wait_for;
-use super::process::{Node, component, directory, program, run_with};
+use crate::harness::process::{Node, component, directory, program, run_with};
+use crate::harness::wait::SOON;
 
 fn node_with_bank(directory: &tempfile::TempDir) -> Node {
     let node = Node::serve(&directory.path().join("data"), &[]);
@@ -80,7 +80,7 @@ fn each_call_is_applied_once_while_the_leader_is_killed() {
             serve.args(["--peer", "127.0.0.1:0", "--data-dir"]).arg(directory.path().join(name)),
         ));
     }
-    wait_for("all nodes vote", || {
+    SOON.until("all nodes vote", || {
         let logs = nodes[0].run(["machine", "show", "bank", "--json"]).json()["replica_logs"].clone();
         let is_voter = |log: &&Value| log["role"] == "leader" || log["role"] == "follower";
         let members = nodes[0].run(["member", "list"]);
@@ -102,7 +102,7 @@ fn each_call_is_applied_once_while_the_leader_is_killed() {
                 }
             });
         }
-        wait_for("calls are under way", || answered.load(Ordering::Relaxed) >= CALLS);
+        SOON.until("calls are under way", || answered.load(Ordering::Relaxed) >= CALLS);
         nodes.remove(0).kill();
     });
     assert_eq!(call(&["balance", "A"]).ok(), (CALLERS * CALLS).to_string());

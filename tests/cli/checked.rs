@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::process::{Done, component, program, run_with};
+use crate::harness::process::{Done, component, program, run_with};
 
 fn run(guest: &str, arguments: &[&str], script: &str) -> Done {
     let mut command = program();

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use wasmparser::{Parser, Payload};
 
-use super::process::{Node, directory, program, run_with};
 use super::text::{component_of, guest_text_with_memory, section, stored};
+use crate::harness::process::{Node, directory, program, run_with};
 
 const WORLDS: &str = "package test:composed;
     interface letters { capitalize: func(text: list<u8>) -> list<u8>; }

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::authorities::Authority;
-use super::process::{Node, component, directory, run_with};
+use crate::harness::process::{Node, component, directory, run_with};
 
 const PASSWORD: &str = "correct horse";
 /// The command `a=b` for the machine `notes`.

@@ -9,8 +9,8 @@ use std::process::Command;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::process::{Done, Node, component, directory, program, run_with};
 use super::users::{add, enable, join, run_as};
+use crate::harness::process::{Done, Node, component, directory, program, run_with};
 
 const FIRST: &str = "\
 /// Keeps notes.

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -16,10 +16,12 @@ use tempfile::TempDir;
 
 use super::cached::{entries, variant};
 use super::languages;
-use super::process::{Done, component, directory, program, run_with, wait};
+use crate::harness::process::{Done, component, directory, program, run_with, wait};
+use crate::harness::wait::Wait;
 
 /// Time limit for each step. A first build may compile a language's standard library on a busy computer.
 const PATIENCE: Duration = Duration::from_secs(900);
+const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(10);
 
 /// Copies `machine.bin`. If the file `hang` exists, it first waits for a tool that ignores SIGTERM, and whose
 /// process id is in `build/tool`.
@@ -79,7 +81,7 @@ impl Scripted {
 
     /// Waits until a build hangs, and returns the id of its tool.
     fn hanging_tool(&self) -> String {
-        eventually("the tool starts", || self.path("build/tool").exists());
+        WAIT.until("the tool starts", || self.path("build/tool").exists());
         let id = fs::read_to_string(self.path("build/tool")).unwrap();
         fs::remove_file(self.path("build/tool")).unwrap();
         id.trim().to_owned()
@@ -162,14 +164,6 @@ impl Drop for Dev {
     }
 }
 
-fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 fn has_ended(process: &str) -> bool {
     fs::read_to_string(format!("/proc/{process}/stat")).ok().is_none_or(|stat| stat.contains(") Z "))
 }
@@ -213,7 +207,7 @@ fn a_project_in_c_is_upgraded_at_each_save_and_survives_bad_ones() {
     fs::write(&source, text.replace("*answer = counter_text(kept_sum());", &doubled)).unwrap();
     dev.next("upgraded");
     assert_eq!(dev.run(&["query", "tally", "sum"]).ok(), "84");
-    eventually("the log is printed", || {
+    WAIT.until("the log is printed", || {
         dev.log().contains("migrating") && dev.log().contains("query: doubling")
     });
     assert!(!parent.path().join("tally/tally.component.wasm").exists());
@@ -236,7 +230,7 @@ fn the_state_outlasts_the_command_and_old_modules_do_not() {
         let data = project.path(".statehouse/dev/data/modules");
         let files = |folder: &Path| fs::read_dir(folder).unwrap().count();
         // The module and the folder `compiled`; in it, the code and its checksum.
-        eventually("old modules are removed", || files(&data) == 2 && files(&data.join("compiled")) == 2);
+        WAIT.until("old modules are removed", || files(&data) == 2 && files(&data.join("compiled")) == 2);
         assert_eq!(dev.run(&["module", "list", "--json"]).json().as_array().unwrap().len(), 1);
         assert_eq!(dev.run(&["query", "m", query]).ok(), "7");
         assert_eq!(dev.end(Signal::KILL), None);
@@ -265,12 +259,12 @@ fn a_save_or_a_stop_ends_a_build_with_its_tools() {
     let tool = project.hanging_tool();
     fs::remove_file(project.path("hang")).unwrap();
     dev.next("created");
-    eventually("the cancelled tool ends", || has_ended(&tool));
+    WAIT.until("the cancelled tool ends", || has_ended(&tool));
 
     project.write("hang", "");
     let tool = project.hanging_tool();
     assert_eq!(dev.end(Signal::INT), Some(0));
-    eventually("the tool ends with the command", || has_ended(&tool));
+    WAIT.until("the tool ends with the command", || has_ended(&tool));
 }
 
 #[test]
@@ -360,7 +354,7 @@ fn a_typed_machine_is_compiled_once_and_its_examples_work() {
     let (steps, log) = (mpsc::channel().1, tempfile::NamedTempFile::new().unwrap());
     let _dev = Dev { child, steps, skipped: Vec::new(), log, ready: Value::Null };
     let output = || fs::read_to_string(project.path("output.txt")).unwrap();
-    eventually("the examples are printed", || output().contains("Ctrl-C"));
+    WAIT.until("the examples are printed", || output().contains("Ctrl-C"));
 
     let printed = output();
     let examples: Vec<&str> = printed.lines().filter(|line| line.starts_with("  ")).collect();
@@ -369,7 +363,7 @@ fn a_typed_machine_is_compiled_once_and_its_examples_work() {
     shell.args(["-ec", &script, env!("CARGO_BIN_EXE_statehouse")]).env("no_proxy", "127.0.0.1");
     let done = run_with(&mut shell, b"");
     assert!(done.ok().starts_with("1\n\"2\"") && done.ok().contains("interface commands"), "{done:?}");
-    eventually("the events are printed", || {
+    WAIT.until("the events are printed", || {
         output().contains("event 3 put a {\"changed\":{\"account\":\"a\"")
     });
     assert_eq!(output().matches("building").count(), 1, "{}", output());

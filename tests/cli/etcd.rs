@@ -1,7 +1,7 @@
 //! etcd's API as its clients see it, tested without etcd. `tests/etcd` compares the answers with etcd's.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -31,15 +31,11 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::calls;
-use super::process::{Node, directory, program};
+use crate::harness::process::{Node, channel, directory, program};
+use crate::harness::wait::SOON;
 
 fn serve(data: &Path) -> Node {
     Node::serve(data, &["--etcd", "127.0.0.1:0"])
-}
-
-async fn channel(address: &str) -> Channel {
-    let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
-    endpoint.connect().await.expect("the node listens")
 }
 
 fn put(key: &str, value: &str) -> PutRequest {
@@ -50,12 +46,12 @@ fn get(key: &str) -> RangeRequest {
     RangeRequest { key: key.into(), ..RangeRequest::default() }
 }
 
-fn everything() -> RangeRequest {
+pub fn everything() -> RangeRequest {
     RangeRequest { key: vec![0], range_end: vec![0], ..RangeRequest::default() }
 }
 
 #[track_caller]
-fn said<T: std::fmt::Debug>(answer: Result<tonic::Response<T>, Status>, code: Code, text: &str) {
+pub fn said<T: std::fmt::Debug>(answer: Result<tonic::Response<T>, Status>, code: Code, text: &str) {
     let status = answer.expect_err("a refusal");
     assert_eq!((status.code(), status.message()), (code, text));
 }
@@ -437,11 +433,10 @@ async fn leases_keep_etcds_seconds_and_take_their_keys_along() {
     let kept: Vec<_> =
         kept.map(|kept| kept.map(|kept| (kept.id, kept.ttl)).expect("no error")).collect().await;
     assert_eq!(kept, [(7, 2), (99, 0), (7, 2)]);
-    let begun = Instant::now();
-    while kv.range(get("a")).await.expect("answered").into_inner().count == 1 {
-        assert!(begun.elapsed() < Duration::from_secs(20), "the lease does not end");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    SOON.until_async("the lease ends", async || {
+        kv.range(get("a")).await.expect("answered").into_inner().count != 1
+    })
+    .await;
     let shown = leases.lease_time_to_live(asked).await.expect("shown").into_inner();
     assert_eq!((shown.ttl, shown.granted_ttl), (-1, 0));
     let gone = leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await;

@@ -1,6 +1,6 @@
 //! The addresses at which clients of etcd find nodes, and when these are ready.
 
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -19,16 +19,15 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use super::killed::{ports, serve};
-use super::process::{Node, directory, page, program, run_with, serve_arguments};
+use crate::harness::cluster::{ports, serve};
+use crate::harness::process::{
+    Node, channel, directory, free_ports, page, program, run_with, serve_arguments,
+};
+use crate::harness::wait::Wait;
 
 /// Time limit for a node to become ready.
 const PATIENCE: Duration = Duration::from_secs(300);
-
-async fn channel(address: &str) -> Channel {
-    let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
-    endpoint.connect().await.expect("the node listens")
-}
+const WAIT: Wait = Wait::up_to(PATIENCE).every_ms(2);
 
 /// The client URLs in the list of members.
 async fn client_urls(node: &Node) -> Vec<String> {
@@ -66,8 +65,7 @@ fn a_node_whose_address_nobody_can_know_does_not_start() {
 
 /// An address with a free port.
 fn free_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("a bound address").to_string()
+    format!("127.0.0.1:{}", free_ports(1)[0])
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,14 +85,6 @@ fn founder(data: &Path, addresses: &[(&str, &str)]) -> Command {
     command
 }
 
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "timed out: {what}");
-        thread::sleep(Duration::from_millis(2));
-    }
-}
-
 #[test]
 fn no_node_of_a_new_cluster_is_ready_before_the_first_machine() {
     let directory = directory();
@@ -111,10 +101,10 @@ fn no_node_of_a_new_cluster_is_ready_before_the_first_machine() {
             put(&node.client).ok();
             node
         });
-        wait_until("the port is open", || TcpStream::connect(&http).is_ok());
+        WAIT.until("the port is open", || TcpStream::connect(&http).is_ok());
         let early = put(&client);
         assert!(!early.stderr.contains("no machine is called"), "{early:?}");
-        wait_until("the node is ready", || page(&http, "/readyz").0 == 200);
+        WAIT.until("the node is ready", || page(&http, "/readyz").0 == 200);
         put(&client).ok();
         let _nodes = (second.join().expect("the second node serves"), first.join());
     });
@@ -129,16 +119,16 @@ async fn a_restarting_node_holds_requests_of_etcd_and_then_says_that_it_is_start
     second.args(["serve", "--json", "--name", "b", "--join", &client, "--client", "127.0.0.1:0"]);
     second.args(["--peer", &free_address(), "--data-dir"]).arg(directory.path().join("b"));
     let (a, b) = (Node::start(&mut first), Node::start(&mut second));
-    wait_until("both nodes vote", || {
+    WAIT.until("both nodes vote", || {
         a.run(["machine", "show", "kv", "--json"]).text().contains("\"follower\"")
     });
     b.kill();
-    wait_until("the majority is lost", || a.run(["doctor"]).text().contains("no majority: "));
+    WAIT.until("the majority is lost", || a.run(["doctor"]).text().contains("no majority: "));
     a.kill();
 
     // Without the second node, the first one cannot finish its start.
     let starting = thread::spawn(move || Node::start(&mut first));
-    wait_until("the port is open", || TcpStream::connect(&etcd).is_ok());
+    WAIT.until("the port is open", || TcpStream::connect(&etcd).is_ok());
     let channel = channel(&etcd).await;
     let (mut kv, mut maintenance) = (KvClient::new(channel.clone()), MaintenanceClient::new(channel));
     let begun = Instant::now();
@@ -167,11 +157,11 @@ async fn ready_means_ready(data: &Path) {
             Node::start(command.arg(data))
         }
     });
-    let begun = Instant::now();
-    while TcpStream::connect(&http).is_err() || page(&http, "/readyz").0 != 200 {
-        assert!(begun.elapsed() < PATIENCE, "the node does not become ready");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    WAIT.every_ms(1)
+        .until_async("the node is ready", async || {
+            TcpStream::connect(&http).is_ok() && page(&http, "/readyz").0 == 200
+        })
+        .await;
     // Without a leader, this read is refused at once instead of waiting for one.
     let mut read = Request::new(RangeRequest { key: "a".into(), ..RangeRequest::default() });
     read.metadata_mut().insert("hasleader", "true".parse().expect("a value"));

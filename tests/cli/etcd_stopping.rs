@@ -30,18 +30,13 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::{v1 as reflection, v1alpha as old_reflection};
 
-use super::process::{Node, directory};
+use crate::harness::process::{Node, channel, directory};
 
 /// Time limit for each wait. A node that waits for its streams stops after 5 seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The status that ends a stream, or an error if that is OK.
 type End = Pin<Box<dyn Future<Output = Result<Status, &'static str>> + Send>>;
-
-async fn channel(address: &str) -> Channel {
-    let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
-    endpoint.connect().await.expect("the node listens")
-}
 
 /// A client's stream that sends one message and stays open.
 fn open<T: Send + 'static>(first: T) -> impl Stream<Item = T> + Send + 'static {

@@ -2,7 +2,7 @@
 //! changes of leadership and members.
 
 use std::pin::Pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::stream::{self, Stream};
 use futures_util::{FutureExt, StreamExt};
@@ -14,15 +14,17 @@ use statehouse::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;
 use statehouse::proto::etcd::etcdserverpb::watch_request::RequestUnion;
-use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use super::killed::{ports, serve, wait_for_replicas};
-use super::process::{Node, directory, page};
+use super::etcd::said;
+use crate::harness::cluster::{ThreeNodes, ports, serve, wait_for_replicas};
+use crate::harness::process::{channel, page};
+use crate::harness::wait::Wait;
 
 /// Time limit for each wait.
 const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT: Wait = Wait::up_to(PATIENCE).every_ms(50);
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
@@ -31,28 +33,25 @@ type Told = Pin<Box<dyn Stream<Item = Result<(), Status>>>>;
 
 /// Three nodes as processes, each with etcd's API and a replica of `kv`.
 struct Three {
-    _directory: TempDir,
-    nodes: Vec<Node>,
+    nodes: ThreeNodes,
     channels: Vec<Channel>,
 }
 
 impl Three {
     async fn start() -> Three {
-        let directory = directory();
         let ports = [ports(), ports(), ports()];
-        let start = |number| {
-            let mut command = serve(directory.path(), number, &ports);
-            Node::start(command.args(["--etcd", "127.0.0.1:0"]))
-        };
-        let nodes: Vec<Node> = (0..3).map(start).collect();
-        wait_for_replicas(&nodes[0], "kv");
+        let nodes = ThreeNodes::start_with(move |root, number| {
+            let mut command = serve(root, number, &ports);
+            command.args(["--etcd", "127.0.0.1:0"]);
+            command
+        });
+        wait_for_replicas(nodes.node(0), "kv");
         let mut channels = Vec::new();
-        for node in &nodes {
-            let endpoint = Channel::from_shared(format!("http://{}", node.etcd[0])).expect("an address");
-            channels.push(endpoint.connect().await.expect("the node listens"));
+        for node in nodes.running() {
+            channels.push(channel(&node.etcd[0]).await);
         }
-        let three = Three { _directory: directory, nodes, channels };
-        wait_until("each replica votes", async || {
+        let three = Three { nodes, channels };
+        WAIT.until_async("each replica votes", async || {
             let mut voters = 0;
             for node in 0..3 {
                 voters += usize::from(!three.status(node).await.is_learner);
@@ -81,15 +80,6 @@ impl Three {
     async fn move_leader(&self, node: usize, target_id: u64) -> Result<(), Status> {
         let mut client = MaintenanceClient::new(self.channels[node].clone());
         client.move_leader(pb::MoveLeaderRequest { target_id }).await.map(drop)
-    }
-}
-
-/// Polls a condition until it holds.
-async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds().await {
-        assert!(begun.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -123,12 +113,6 @@ fn watch() -> impl Stream<Item = pb::WatchRequest> + Send + 'static {
     on_and_on(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
 }
 
-#[track_caller]
-fn said<T: std::fmt::Debug>(answer: Result<Response<T>, Status>, code: Code, text: &str) {
-    let status = answer.expect_err("a refusal");
-    assert_eq!((status.code(), status.message()), (code, text));
-}
-
 /// The status that ends a stream, or `None` if it is still open after [`PATIENCE`].
 async fn end(mut stream: Told) -> Option<Status> {
     let ended = async {
@@ -156,7 +140,7 @@ async fn so_does_a_leader_that_lost_the_others() {
 async fn only_the_last_is_left(leader: usize) {
     let mut three = Three::start().await;
     let (id, _) = three.leader(leader).await;
-    wait_until("the chosen node leads", async || {
+    WAIT.until_async("the chosen node leads", async || {
         let (_, leads) = three.leader(leader).await;
         let mut moved = leads == id;
         for node in 0..3 {
@@ -168,18 +152,18 @@ async fn only_the_last_is_left(leader: usize) {
     .await;
     three.kv(0).put(put()).await.expect("put");
     let found = || async { three.kv(2).range(get(true)).await.expect("answered").into_inner().count == 1 };
-    wait_until("the key is on the last node", async || found().await).await;
+    WAIT.until_async("the key is on the last node", async || found().await).await;
     let last = three.channels[2].clone();
     let [renewed, watched, mut patient] = streams(&last).await;
-    let of_last = three.nodes[2].etcd[0].clone();
+    let of_last = three.nodes.node(2).etcd[0].clone();
     let serves = (200, r#"{"health":"true","reason":""}"#.to_owned());
     assert_eq!(page(&of_last, "/health"), serves);
 
-    three.nodes.drain(..2).for_each(Node::kill);
+    (0..2).for_each(|node| three.nodes.kill(node));
     for ended in [end(renewed).await, end(watched).await] {
         let Some(status) = ended else {
             let (_, leads) = three.leader(2).await;
-            let node = three.nodes.remove(0);
+            let node = three.nodes.take(2);
             node.signal(rustix::process::Signal::TERM);
             panic!("the stream is still open; the node believes that {leads:x} leads:\n{}", node.end().1);
         };
@@ -273,7 +257,7 @@ async fn leadership_moves_and_a_member_leaves() {
     let nobody = three.move_leader(at, 4711).await.map(Response::new);
     said(nobody, Code::FailedPrecondition, "etcdserver: bad leader transferee");
     three.move_leader(at, ids[next]).await.expect("moved");
-    wait_until("all know the new leader", async || {
+    WAIT.until_async("all know the new leader", async || {
         let mut known = 0;
         for node in 0..3 {
             known += usize::from(three.leader(node).await.1 == ids[next]);
@@ -292,7 +276,7 @@ async fn leadership_moves_and_a_member_leaves() {
     let left = cluster.member_remove(pb::MemberRemoveRequest { id: ids[other] }).await.expect("removed");
     assert_eq!(member_ids(left.into_inner().members), sorted([ids[at], ids[next]]));
     let mut cluster = ClusterClient::new(three.channels[at].clone());
-    wait_until("the member is gone everywhere", async || {
+    WAIT.until_async("the member is gone everywhere", async || {
         let asked = pb::MemberListRequest { linearizable: true };
         let listed = cluster.member_list(asked).await.expect("listed").into_inner();
         member_ids(listed.members) == sorted([ids[at], ids[next]])

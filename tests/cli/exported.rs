@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use super::process::{Done, Node, component, directory, run_with, wait};
+use crate::harness::process::{Done, Node, component, directory, run_with, wait};
 
 const HEADER: &str = "{\"export\":\"kv\"}\n";
 

@@ -15,8 +15,9 @@ use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::machine::outcome::Outcome;
 
-use super::process::{Node, component, directory, program, run_with, serve_arguments};
 use super::text::attacker;
+use crate::harness::process::{Node, component, directory, program, run_with, serve_arguments};
+use crate::harness::wait::SOON;
 
 /// The size of a value: large enough to fill a small disk quickly.
 const VALUE_BYTES: usize = 60_000;
@@ -57,8 +58,7 @@ async fn check_values(node: &Node, count: usize) {
 fn prepare(data: &Path) {
     let node = Node::serve(data, &[]);
     node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
-    node.signal(Signal::TERM);
-    assert_eq!(node.end().0, Some(0));
+    node.stop();
 }
 
 /// Fills the disk, and checks that the node stops with exit code 1 and the reason. Returns the number of
@@ -119,9 +119,7 @@ fn clients_that_take_every_connection_do_not_end_the_node() {
     assert_eq!(node.page("/healthz"), (200, "ok\n".into()));
     drop(connections);
     node.run(["status"]).ok();
-    node.signal(Signal::TERM);
-    let (code, told) = node.end();
-    assert_eq!(code, Some(0), "{told}");
+    let told = node.stop();
     assert_eq!(told.matches("the limit of 150 connections").count(), 1, "{told}");
 }
 
@@ -190,8 +188,7 @@ fn a_node_on_a_nearly_full_disk_spends_nothing_that_it_does_not_need() {
         node.run(["kv", "put", "key", "value"]).ok();
         std::thread::sleep(Duration::from_millis(50));
     }
-    node.signal(Signal::TERM);
-    assert_eq!(node.end().0, Some(0));
+    node.stop();
 }
 
 /// Flips a byte of the tenth value of [`filled`], in each file in `directory` that contains it: a file of the
@@ -230,8 +227,7 @@ async fn filled(data: &Path) -> Node {
 async fn a_flipped_byte_in_the_state_is_never_an_answer_and_ends_the_node_with_1() {
     let directory = directory();
     let node = filled(directory.path()).await;
-    node.signal(Signal::TERM);
-    assert_eq!(node.end().0, Some(0));
+    node.stop();
     flip_a_byte(&directory.path().join("state"));
     let mut serve = program();
     serve_arguments(&mut serve, directory.path());
@@ -302,7 +298,10 @@ fn a_data_directory_of_a_newer_format_is_left_alone() {
 
 /// Starts a node with a machine `attacker` whose guest may loop for minutes, and a client whose command makes
 /// it loop.
-fn looping(directory: &Path, stop_wait_ms: u32) -> (Node, std::thread::JoinHandle<super::process::Done>) {
+fn looping(
+    directory: &Path,
+    stop_wait_ms: u32,
+) -> (Node, std::thread::JoinHandle<crate::harness::process::Done>) {
     let settings = directory.join("s.toml");
     let text = format!(
         "[limits]\nstop_wait_ms = {stop_wait_ms}\n[guests]\ninput_fuel = 1_000_000_000_000\nquery_fuel = \
@@ -315,11 +314,7 @@ fn looping(directory: &Path, stop_wait_ms: u32) -> (Node, std::thread::JoinHandl
     node.run(["machine", "create", "attacker", "--module", guest.to_str().expect("text")]).ok();
     let mut apply = node.command(["apply", "attacker", "loop"]);
     let client = std::thread::spawn(move || run_with(&mut apply, b""));
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !node.page("/metrics").1.contains("statehouse_commands_total 1\n") {
-        assert!(Instant::now() < deadline, "the command did not arrive");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    SOON.until("the command arrives", || node.page("/metrics").1.contains("statehouse_commands_total 1\n"));
     (node, client)
 }
 
@@ -394,6 +389,5 @@ fn a_node_whose_standard_error_nobody_reads_serves_on() {
         node.run(["apply", "attacker", "trap"]).failed(1, &["trapped"]);
     }
     node.run(["apply", "attacker", "x"]).ok();
-    node.signal(Signal::TERM);
-    assert_eq!(node.end().0, Some(0));
+    node.stop();
 }

@@ -10,8 +10,8 @@ use statehouse::kv::messages::{
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use tonic::transport::Channel;
 
-use super::leases::wait_for;
-use super::process::{Node, directory};
+use crate::harness::process::{Node, channel, directory};
+use crate::harness::wait::SOON;
 
 /// The path of the component that is built into the first release.
 fn component() -> String {
@@ -21,8 +21,7 @@ fn component() -> String {
 }
 
 async fn client(node: &Node) -> KvClient<Channel> {
-    let endpoint = Channel::from_shared(format!("http://{}", node.etcd[0])).expect("an address");
-    KvClient::new(endpoint.connect().await.expect("the node listens")).max_decoding_message_size(64 << 20)
+    KvClient::new(channel(&node.etcd[0]).await).max_decoding_message_size(64 << 20)
 }
 
 /// Reads a key in a nested transaction. Returns the answer of the inner one.
@@ -83,7 +82,7 @@ async fn a_machine_of_the_first_release_goes_on_and_changes_to_the_present_compo
     node.run(["watch", "old", "--from", "3"]).failed(1, &["first that is kept is 4"]);
     // Leases keep their keys across the upgrade.
     node.run(["lease", "--machine", "old", "revoke", "7"]).ok();
-    wait_for("the key of the lease is gone", || {
+    SOON.until("the key of the lease is gone", || {
         node.run(["kv", "--machine", "old", "get", "leased"]).code == 1
     });
     assert_eq!(

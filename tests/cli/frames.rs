@@ -8,7 +8,7 @@ use statehouse::NodeConfig;
 use statehouse::api::Server;
 use statehouse::config::{EtcdListen, Limits, Listen};
 
-use super::process::{Node, directory};
+use crate::harness::process::{Node, directory};
 
 /// Time limit for each frame from the server.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,16 +1,14 @@
 //! The example guests on three nodes, each a process. The lines of a guest's `scenario.txt` run at one node
 //! after the other, and the leader is killed in the middle. `module run` runs the same lines in memory.
 
-use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use statehouse::trial::script::{Ending, Line, Said};
 
-use super::killed::{Ports, ports, serve, start_all, wait_for_replicas};
 use super::languages::{SETTINGS_FILE, write_patient_settings};
-use super::process::{Done, Node, component, directory, program, run_with};
+use crate::harness::cluster::{ThreeNodes, ports, serve, wait_for_replicas};
+use crate::harness::process::{Done, Node, component, directory, program, run_with};
 
 /// Time limit for each wait for the cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -23,29 +21,24 @@ fn scenario(guest: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|why| panic!("{path}: {why}"))
 }
 
-fn serve_patiently(root: &Path, number: usize, ports: &[Ports]) -> Command {
-    let mut command = serve(root, number, ports);
-    command.arg("--config").arg(root.join(SETTINGS_FILE));
-    command
-}
-
 /// Three nodes, at least two of which run.
 pub struct Three {
-    root: tempfile::TempDir,
-    ports: [Ports; 3],
-    nodes: Vec<Option<Node>>,
+    nodes: ThreeNodes,
     turn: usize,
 }
 
 impl Three {
     fn start(component: &str, configuration: &str) -> Three {
-        let (root, ports) = (directory(), [ports(), ports(), ports()]);
-        write_patient_settings(root.path());
-        let command = |number| serve_patiently(root.path(), number, &ports);
-        let mut nodes = start_all([command(0)]);
-        nodes.append(&mut start_all([command(1), command(2)]));
-        let nodes: Vec<Option<Node>> = nodes.into_iter().map(Some).collect();
-        let mut three = Three { root, ports, nodes, turn: 0 };
+        let ports = [ports(), ports(), ports()];
+        let mut nodes = ThreeNodes::new(move |root, number| {
+            let mut command = serve(root, number, &ports);
+            command.arg("--config").arg(root.join(SETTINGS_FILE));
+            command
+        });
+        write_patient_settings(nodes.directory.path());
+        nodes.restart(0);
+        nodes.restart_all(1..3);
+        let mut three = Three { nodes, turn: 0 };
         let create = ["--timeout", "900", "machine", "create", MACHINE, "--init", configuration];
         let mut create = three.next().command(create.into_iter().chain(["--module", component]));
         // Only `--timeout` limits this command, because the component may take long to compile.
@@ -58,9 +51,9 @@ impl Three {
     /// Returns the next running node.
     fn next(&mut self) -> &Node {
         loop {
-            self.turn = (self.turn + 1) % self.nodes.len();
-            if self.nodes[self.turn].is_some() {
-                return self.nodes[self.turn].as_ref().expect("the node runs");
+            self.turn = (self.turn + 1) % 3;
+            if self.nodes.is_running(self.turn) {
+                return self.nodes.node(self.turn);
             }
         }
     }
@@ -72,12 +65,8 @@ impl Three {
         let leader = logs.iter().find(|log| log["role"] == "leader").expect("a leader");
         let name = leader["name"].as_str().expect("a name");
         let number: usize = name.trim_start_matches('n').parse().expect("the number of a node");
-        self.nodes[number].take().expect("the node runs").kill();
+        self.nodes.kill(number);
         number
-    }
-
-    fn begin_again(&mut self, number: usize) {
-        self.nodes[number] = Some(Node::start(&mut serve_patiently(self.root.path(), number, &self.ports)));
     }
 
     /// Checks that all replicas have the same hash, and that each node answers the query from its own state.
@@ -92,7 +81,7 @@ impl Three {
             std::thread::sleep(Duration::from_millis(100));
         };
         assert_eq!(verified.ok().matches("in lockstep").count(), 3, "{verified:?}");
-        for node in self.nodes.iter().flatten() {
+        for node in self.nodes.running() {
             assert_eq!(question.to(node, &["--consistency", "local"]).ok(), answer, "{question:?}");
         }
     }
@@ -247,7 +236,7 @@ fn follow(three: &mut Three, scenario: &str) {
     }
     walk.said.end().expect("all output was expected");
     let (query, answer) = walk.asked.expect("a query in the scenario");
-    three.begin_again(killed.expect("a killed leader"));
+    three.nodes.restart(killed.expect("a killed leader"));
     three.stand_together(&query, &answer);
 }
 
@@ -362,7 +351,7 @@ fn the_job_queue_plays_its_scenario_and_a_completion_that_is_sent_again_counts_o
         assert_eq!(numbered(three.next(), "2", &complete), completed);
     }
     assert!(numbered(three.next(), "3", &complete)["refused"]["code"] == 2, "a new command is refused");
-    three.begin_again(killed);
+    three.nodes.restart(killed);
     let told = counted(three.next());
     assert_eq!(told, r#"{"added":4,"completed":3,"waiting":0}"#);
     three.stand_together(&Sent::of("query", "{}"), &told);

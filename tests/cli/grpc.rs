@@ -13,19 +13,13 @@ use statehouse::node::types::Consistency;
 use statehouse::proto::v1;
 use statehouse::proto::v1::commands_client::CommandsClient;
 use statehouse::proto::v1::modules_client::ModulesClient;
-use tonic::transport::Channel;
 use tonic::{Code, Request};
 use tonic_types::StatusExt;
 
-use super::process::{Node, component, directory};
+use crate::harness::process::{Node, channel, component, directory};
 
 /// Time limit for each wait.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-async fn channel(node: &Node) -> Channel {
-    let endpoint = Channel::from_shared(format!("http://{}", node.client)).expect("an address");
-    endpoint.connect().await.expect("the node listens")
-}
 
 /// A node with a machine `sum` that adds numbers, and a client of the node.
 async fn node_with_sum(directory: &tempfile::TempDir) -> (Node, Client) {
@@ -118,7 +112,7 @@ async fn the_machine_of_a_stream_is_named_once() {
         ..Default::default()
     };
     let messages = futures_util::stream::iter([message(1, ""), message(2, "sum"), message(3, "")]);
-    let mut commands = CommandsClient::new(channel(&node).await);
+    let mut commands = CommandsClient::new(channel(&node.client).await);
     let answers = commands.apply_stream(messages).await.unwrap().into_inner();
     let answers: Vec<_> = answers.map(|answer| answer.unwrap()).collect().await;
     let result = |id| answers.iter().find(|answer| answer.id == id).and_then(|a| a.result.clone()).unwrap();
@@ -136,7 +130,7 @@ async fn the_machine_of_a_stream_is_named_once() {
 async fn errors_carry_a_reason_and_the_fate() {
     let directory = directory();
     let node = Node::serve(directory.path(), &[]);
-    let mut commands = CommandsClient::new(channel(&node).await);
+    let mut commands = CommandsClient::new(channel(&node.client).await);
     let request = v1::ApplyRequest { machine: "nobody".into(), ..Default::default() };
     let status = commands.apply(request).await.unwrap_err();
     assert_eq!(status.code(), Code::NotFound);
@@ -159,7 +153,7 @@ async fn an_upload_must_keep_its_word() {
     let chunk = |bytes: &[u8]| Part::Chunk(Bytes::copy_from_slice(bytes));
     let (all, mut flipped) = (bytes.len(), bytes.clone());
     flipped[all / 2] ^= 1;
-    let channel = channel(&node).await;
+    let channel = channel(&node.client).await;
     let push = |parts: Vec<Part>| {
         let messages = parts.into_iter().map(|part| v1::PushModuleRequest { part: Some(part) });
         let request = Request::new(futures_util::stream::iter(messages.collect::<Vec<_>>()));
@@ -208,7 +202,7 @@ async fn health_and_reflection_are_served() {
 
     let directory = directory();
     let node = Node::serve(directory.path(), &[]);
-    let channel = channel(&node).await;
+    let channel = channel(&node.client).await;
     let mut health = HealthClient::new(channel.clone());
     for service in ["", "statehouse.v1.Commands", "statehouse.v1.Machines", "statehouse.v1.Modules"] {
         let asked = HealthCheckRequest { service: service.into() };

@@ -5,8 +5,8 @@ use statehouse::client::Client;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
 
-use super::killed::{lead, ports, serve, wait_for_replicas};
-use super::process::Node;
+use crate::harness::cluster::{lead, ports, serve, wait_for_replicas};
+use crate::harness::process::Node;
 
 /// The number of requests that a node forwarded to another.
 fn forwarded(node: &Node) -> u64 {

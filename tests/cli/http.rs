@@ -7,13 +7,16 @@ mod wire;
 use std::io::{Read, Write};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::json;
 
 use self::wire::{Connection, Events, Reply, send};
-use crate::process::{Node, component, directory, run_with};
+use crate::harness::process::{Node, component, directory, run_with};
+use crate::harness::wait::Wait;
+
+const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(100);
 
 const BANK: &str = "/v1/machines/bank";
 const DEPOSIT: &str = r#"{"account": "A", "amount": 10}"#;
@@ -34,19 +37,6 @@ fn post(node: &Node, path: &str, headers: &[&str], body: &str) -> Reply {
 
 fn get(node: &Node, path: &str, headers: &[&str]) -> Reply {
     send(&node.http, &format!("GET {BANK}/{path}"), headers, "")
-}
-
-/// Waits until `attempt` returns a value.
-#[track_caller]
-fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
-        if let Some(value) = attempt() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }
 
 #[test]
@@ -207,7 +197,7 @@ fn a_quiet_stream_has_heartbeats_and_its_id_moves_on() {
     assert_eq!(events.id, "2.0");
     post(&node, "deposit", &[], DEPOSIT).ok();
     assert!(events.block().unwrap().contains_key(""));
-    eventually("the id is past the deposit", || {
+    WAIT.until_some("the id is past the deposit", || {
         assert!(!events.block().unwrap().contains_key("data"));
         (events.id == "3.0").then_some(())
     });
@@ -236,7 +226,7 @@ fn health_checks_and_calls_are_answered_at_the_limits() {
 
     let wait = format!("GET {BANK}/balance?account=A&_consistency=local&_min_index=1000");
     let mut waiting = Vec::new();
-    let full = eventually("calls are refused", || {
+    let full = WAIT.until_some("calls are refused", || {
         waiting.push(Connection::open(&node.http));
         waiting.last_mut().unwrap().write(&wait, &[], b"");
         Some(get(&node, "balance?account=A", &[])).filter(|reply| reply.status != 200)
@@ -247,7 +237,7 @@ fn health_checks_and_calls_are_answered_at_the_limits() {
         assert_eq!((node.page("/healthz").0, node.page("/readyz").0), (200, 200));
     }
     drop(waiting);
-    eventually("calls end with their clients", || {
+    WAIT.until_some("calls end with their clients", || {
         (post(&node, "deposit", &[], DEPOSIT).status == 200).then_some(())
     });
     assert!(streams.iter_mut().all(|stream| stream.event()["event"]["changed"]["balance"] == "20"));

@@ -12,11 +12,11 @@ use statehouse::kv::Call;
 use statehouse::kv::messages::{KeyValue, PutRequest, Request, RequestOp, TxnRequest};
 use statehouse::proto::etcd::etcdserverpb::SnapshotRequest;
 use statehouse::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use tonic::transport::Channel;
 
-use super::killed::{ports, serve};
-use super::leases::{node_with_kv, wait_for};
-use super::process::{Done, Node, directory};
+use super::leases::node_with_kv;
+use crate::harness::cluster::{ports, serve};
+use crate::harness::process::{Done, Node, channel, directory};
+use crate::harness::wait::SOON;
 
 /// A snapshot of etcd 3.7.3. The script `make` beside it shows its content.
 fn snapshot() -> PathBuf {
@@ -95,7 +95,7 @@ fn keys_and_leases_of_a_snapshot_are_in_the_machine_and_say_so() {
     // The end of an imported lease deletes its keys.
     let lease = of("lock/a", "lease").to_string();
     node.run(["lease", "revoke", &lease]).ok();
-    wait_for("the keys of the lease are gone", || pairs(&node, "lock/").is_empty());
+    SOON.until("the keys of the lease are gone", || pairs(&node, "lock/").is_empty());
     // Another import restores the lease and its keys.
     assert_eq!(import(&node, &snapshot(), &["--merge", "--json"]).json()["blake3"], done["blake3"]);
     assert_eq!(pairs(&node, "lock/").len(), 2);
@@ -146,8 +146,7 @@ fn what_cannot_be_brought_is_named_and_nothing_is_written() {
 
 /// Requests a snapshot from a node through etcd's API: the file that `etcdctl snapshot save` would store.
 async fn snapshot_of(node: &Node) -> Vec<u8> {
-    let endpoint = Channel::from_shared(format!("http://{}", node.etcd[0])).expect("an address");
-    let mut client = MaintenanceClient::new(endpoint.connect().await.expect("the node listens"));
+    let mut client = MaintenanceClient::new(channel(&node.etcd[0]).await);
     let mut parts = client.snapshot(SnapshotRequest {}).await.expect("a snapshot").into_inner();
     let mut file = Vec::new();
     while let Some(part) = parts.message().await.expect("the whole snapshot") {
@@ -226,7 +225,7 @@ fn counted(node: &Node) -> i64 {
 fn begin_importing(node: &Node, source: &str) -> JoinHandle<Done> {
     let mut command = node.command(["import-etcd", source, "--json"]);
     let importing = std::thread::spawn(move || super::run_with(&mut command, b""));
-    wait_for("some keys are imported", || counted(node) > 0);
+    SOON.until("some keys are imported", || counted(node) > 0);
     importing
 }
 

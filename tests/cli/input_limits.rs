@@ -4,9 +4,9 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::killed::{ThreeNodes, lead, wait_for_replicas};
-use super::process::{Node, directory, program, run_with};
 use super::text::{guest_text, stored};
+use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
+use crate::harness::process::{Node, directory, program, run_with};
 
 /// Writes a guest whose command `burn` takes about 20,000,000 of fuel, and `write` writes 20 MiB. `loop`
 /// never ends.

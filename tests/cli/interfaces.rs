@@ -5,8 +5,8 @@ mod compare;
 
 use compare::compare;
 
-use super::leases::wait_for;
-use super::process::{Node, directory, program, run_with};
+use crate::harness::process::{Node, directory, program, run_with};
+use crate::harness::wait::SOON;
 
 #[test]
 fn the_command_line_has_everything_of_former_releases() {
@@ -125,7 +125,7 @@ fn a_node_has_all_metrics_of_former_releases() {
     dev.args(["dev", "--json", "--nodes", "2", "--client", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
     let node = Node::start(dev.arg("--data-dir").arg(directory.path()));
     let mut page = String::new();
-    wait_for("the other node is connected and has a replica", || {
+    SOON.until("the other node is connected and has a replica", || {
         page = node.page("/metrics").1;
         page.contains("statehouse_peer_connected{") && page.contains("statehouse_peer_entries_behind{")
     });

@@ -12,8 +12,8 @@ use statehouse::proto::v1::watch_request::Request as Asked;
 use statehouse::proto::v1::watch_response::Response as Told;
 use statehouse::proto::v1::watches_client::WatchesClient;
 
-use super::killed::{ThreeNodes, wait_for_replicas};
-use super::process::{Node, directory};
+use crate::harness::cluster::{ThreeNodes, wait_for_replicas};
+use crate::harness::process::{Node, directory};
 
 /// Time limit for each wait.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -10,11 +10,11 @@ use statehouse::kv::messages::{Compare, Event, EventType, KeyValue, PutRequest, 
 use statehouse::node::types::{KeySpan, WatchSpec};
 use tokio::time::{sleep, timeout};
 
-use super::killed::ThreeNodes;
 use super::leases::node_with_kv;
-use super::process::{Node, directory};
 use super::sessions::Between;
 use super::users;
+use crate::harness::cluster::ThreeNodes;
+use crate::harness::process::{Node, directory};
 
 /// Time limit of each request and wait. Generous, because computers that run tests are busy.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -8,11 +8,12 @@ use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::process::{Done, Node, directory, program, run_with};
+use crate::harness::process::{Done, Node, directory, program, run_with};
+use crate::harness::wait::Wait;
 
 mod edited;
 mod go;
@@ -211,11 +212,9 @@ fn follow(node: &Node) {
     let lease = node.run(["lease", "--machine", "tally", "grant", "--ttl", "10m"]);
     node.run(["lease", "--machine", "tally", "revoke", lease.ok()]).ok();
     // The end of the counter's own lease takes back the last 5.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while node.run(["query", "tally", "whatever"]).ok() != "50" {
-        assert!(Instant::now() < deadline, "the lease did not end");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    Wait::up_to(Duration::from_secs(60))
+        .every_ms(50)
+        .until("the lease ends", || node.run(["query", "tally", "whatever"]).ok() == "50");
     seen.push("50".to_owned());
     let count = seen.len().to_string();
     let watched = node.run(["watch", "tally", "--from", "2", "--limit", &count, "--json"]);

@@ -10,23 +10,18 @@ use statehouse::kv::messages::{
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use tonic::transport::Channel;
 
-use super::process::{Node, directory};
+use super::etcd::everything;
+use crate::harness::process::{Node, channel, directory};
 
 /// Twelve keys of this size are 6 MB.
 const VALUE_BYTES: usize = 500_000;
 
 async fn client(node: &Node) -> KvClient<Channel> {
-    let endpoint = Channel::from_shared(format!("http://{}", node.etcd[0])).expect("an address");
-    let channel = endpoint.connect().await.expect("the node listens");
-    KvClient::new(channel).max_decoding_message_size(64 << 20)
+    KvClient::new(channel(&node.etcd[0]).await).max_decoding_message_size(64 << 20)
 }
 
 fn put(key: String, value: Vec<u8>) -> PutRequest {
     PutRequest { key: key.into(), value, ..PutRequest::default() }
-}
-
-fn everything() -> RangeRequest {
-    RangeRequest { key: vec![0], range_end: vec![0], ..RangeRequest::default() }
 }
 
 /// Sorts like etcd: pairs that compare equal stay in key order.

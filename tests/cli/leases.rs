@@ -4,17 +4,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::process::{Node, directory};
-
-/// Polls `done` until it is true. Returns how long that took.
-pub fn wait_for(what: &str, mut done: impl FnMut() -> bool) -> Duration {
-    let begun = Instant::now();
-    while !done() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    begun.elapsed()
-}
+use crate::harness::process::{Node, directory, wait};
+use crate::harness::wait::SOON;
 
 pub fn node_with_kv(directory: &tempfile::TempDir) -> Node {
     let node = Node::serve(directory.path(), &[]);
@@ -33,11 +24,11 @@ fn a_key_with_a_time_to_live_goes_by_itself_and_is_deleted_in_the_log() {
     let shown = node.run(["kv", "get", "goes", "--json"]).json();
     assert!(shown["kvs"][0]["expires_at_ms"].as_u64().is_some_and(|at| at > 0), "{shown}");
     assert_eq!(node.run(["kv", "get", "stays", "--json"]).json()["kvs"][0]["expires_at_ms"], json!(null));
-    wait_for("the key is gone", || node.run(["kv", "get", "goes"]).code == 1);
+    SOON.until("the key is gone", || node.run(["kv", "get", "goes"]).code == 1);
     assert!(begun.elapsed() >= Duration::from_millis(1_900), "gone after {:?}", begun.elapsed());
     // The deletion gets its own revision, and history is kept.
     let revision = || node.run(["kv", "get", "", "--prefix", "--json"]).json()["revision"].clone();
-    wait_for("the deletion is in the log", || revision() == json!(4));
+    SOON.until("the deletion is in the log", || revision() == json!(4));
     assert_eq!(node.run(["kv", "get", "goes", "--rev", "3"]).ok(), "1");
     assert_eq!(node.run(["kv", "get", "", "--prefix"]).ok(), "stays\t1");
 }
@@ -151,12 +142,12 @@ fn a_lease_that_nobody_keeps_alive_ends_and_one_that_is_kept_lives() {
     let mut keeper = keeper.stderr(std::process::Stdio::piped()).spawn().expect("the program starts");
     node.run(["kv", "put", "kept", "1", "--lease", &kept]).ok();
     node.run(["kv", "put", "left", "1", "--lease", &left]).ok();
-    wait_for("the lease that is not renewed ends", || node.run(["kv", "get", "left"]).code == 1);
+    SOON.until("the lease that is not renewed ends", || node.run(["kv", "get", "left"]).code == 1);
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(node.run(["kv", "get", "kept"]).ok(), "1");
     // Revoking the lease ends the command that keeps it alive.
     node.run(["lease", "revoke", &kept]).ok();
-    assert_eq!(super::process::wait(&mut keeper).code(), Some(1));
+    assert_eq!(wait(&mut keeper).code(), Some(1));
     node.run(["kv", "get", "kept"]).failed(1, &["kept"]);
 }
 

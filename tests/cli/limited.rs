@@ -16,8 +16,8 @@ use statehouse::proto::etcd::v3lockpb::lock_client::LockClient;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use super::process::{Node, directory, run_with};
 use super::users::{add, enable, join, run_as};
+use crate::harness::process::{Node, component, directory, run_with};
 
 fn put() -> PutRequest {
     PutRequest { key: b"k".into(), value: b"v".into(), ..PutRequest::default() }
@@ -159,7 +159,7 @@ fn a_machine_with_a_full_state_takes_deletions_and_goes_on_after_a_compaction() 
 
     node.run(["machine", "set", "kv", "state_bytes_max=default"]).ok();
     node.run(["kv", "put", "large", &"v".repeat(100_000)]).ok();
-    let counter = crate::process::component("counter");
+    let counter = component("counter");
     let create = ["machine", "create", "sum", "--module", &counter, "--set", "state_bytes_max=64KiB"];
     node.run(create).failed(1, &["`state_bytes_max`", "`stored`", "memory"]);
 }

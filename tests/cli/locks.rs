@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::leases::{node_with_kv, wait_for};
-use super::process::{Node, directory, run_with, wait};
+use super::leases::node_with_kv;
+use crate::harness::process::{Node, directory, run_with, wait};
+use crate::harness::wait::SOON;
 
 /// Shell code that writes a key only if its lock is still held, and saves the transaction's answer to the
 /// file `$1`.
@@ -56,7 +57,7 @@ fn a_paused_holder_loses_the_lock_and_its_write_is_refused() {
         while :; do sleep 0.02; done"
     );
     let first = begin(&mut lock(&node, place, &["work", "--ttl", "1s"], &script, "first"));
-    wait_for("the first has the lock", || place.join("first.token").exists());
+    SOON.until("the first has the lock", || place.join("first.token").exists());
     // The holder can keep the lock for longer than its time to live.
     std::thread::sleep(Duration::from_millis(1_500));
     let busy = lock(&node, place, &["work", "--wait", "300ms"], "true", "none").output().expect("started");
@@ -73,7 +74,7 @@ fn a_paused_holder_loses_the_lock_and_its_write_is_refused() {
     assert!(new > old, "the token {new} follows {old}");
 
     std::fs::write(place.join("go"), b"").expect("written");
-    wait_for("the first has tried to write", || place.join("first").exists());
+    SOON.until("the first has tried to write", || place.join("first").exists());
     assert!(!succeeded(&place.join("first")));
     assert_eq!(node.run(["kv", "get", "written"]).ok(), "second");
 
@@ -93,7 +94,7 @@ fn who_waits_takes_the_lock_in_the_order_of_coming() {
     let mut holders = Vec::new();
     for (number, name) in ["one", "two", "three"].into_iter().enumerate() {
         holders.push(begin(&mut lock(&node, place, &["work"], script, name)));
-        wait_for("the process is in the queue", || {
+        SOON.until("the process is in the queue", || {
             let found = node.run(["kv", "get", "work/", "--prefix", "--json"]).json();
             found["count"] == number + 1
         });
@@ -128,9 +129,9 @@ fn a_command_that_is_not_there_leaves_the_lock_free() {
     let place = directory();
     let mut holder = begin(&mut lock(&node, place.path(), &["work"], script, ""));
     let keys = || node.run(["kv", "get", "work/", "--prefix", "--json"]).json()["count"].clone();
-    wait_for("the lock is held", || keys() == 1);
+    SOON.until("the lock is held", || keys() == 1);
     let mut waiter = begin(&mut lock(&node, place.path(), &["work"], "true", ""));
-    wait_for("another process waits", || keys() == 2);
+    SOON.until("another process waits", || keys() == 2);
     signal(&waiter, Signal::TERM);
     assert_eq!(wait(&mut waiter).code(), Some(128 + 15));
     assert_eq!(keys(), 1);

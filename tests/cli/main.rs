@@ -23,6 +23,8 @@ mod first_release;
 mod frames;
 mod gallery;
 mod grpc;
+#[path = "../harness/mod.rs"]
+mod harness;
 mod hinted;
 mod http;
 mod identity;
@@ -39,7 +41,6 @@ mod limited;
 mod locks;
 mod memory;
 mod operated;
-mod process;
 mod refusals;
 mod released;
 mod secured;
@@ -57,7 +58,7 @@ mod undone;
 mod users;
 mod watched;
 
-use process::{Node, component, directory, program, run_with};
+use harness::process::{Done, Node, component, directory, program, run_with};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -98,7 +99,7 @@ fn the_tour_works_and_a_killed_node_has_everything() {
     assert_eq!(node.run(["kv", "compact", "5"]).code, 0);
     node.run(["kv", "get", "colour", "--rev", "4"]).failed(1, &["compacted"]);
 
-    let names = |done: process::Done| -> Vec<String> {
+    let names = |done: Done| -> Vec<String> {
         let list = done.json().as_array().expect("a list").clone();
         list.iter().map(|machine| machine["name"].as_str().expect("a name").to_string()).collect()
     };
@@ -132,9 +133,7 @@ fn sigterm_stops_a_node_cleanly() {
     let directory = directory();
     let node = Node::serve(directory.path(), &[]);
     node.run(["status"]).ok();
-    node.signal(Signal::TERM);
-    let (code, told) = node.end();
-    assert_eq!(code, Some(0), "{told}");
+    let told = node.stop();
     assert!(!told.contains("ERROR") && !told.contains("WARN"), "{told}");
 }
 

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, prlimit};
 
-use super::killed::{ThreeNodes, lead, wait_for_replicas};
-use super::process::Node;
 use super::text::{guest_text, stored};
+use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
+use crate::harness::process::Node;
+use crate::harness::process::memory_bytes;
 
 /// Bytes that the node can still allocate while it is short of memory: less than the guest needs.
 const SLACK_BYTES: u64 = 100 << 20;
@@ -14,12 +15,7 @@ const SLACK_BYTES: u64 = 100 << 20;
 /// Limits the private memory of a node's process to what it has now and `slack`, or ends the limit.
 fn limit_memory(node: &Node, slack: Option<u64>) {
     let pid = node.pid();
-    let current = slack.map(|slack| {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero()));
-        let status = status.expect("the node runs");
-        let data = status.lines().find_map(|line| line.strip_prefix("VmData:")).expect("its memory");
-        data.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1_024 + slack
-    });
+    let current = slack.map(|slack| memory_bytes(node.process.0.id(), "VmData") + slack);
     prlimit(Some(pid), Resource::Data, Rlimit { current, maximum: None }).expect("our own child");
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use super::process::{Node, component, directory, program, run_with};
+use crate::harness::process::{Node, component, directory, program, run_with};
 
 #[test]
 fn what_is_not_understood_ends_with_2_and_points_to_the_help() {
@@ -223,7 +223,7 @@ fn all_mistakes_of_a_configuration_are_told_at_once() {
     done.failed(1, &["/nowhere/s.toml"]);
 }
 
-fn serve(data_dir: &Path, arguments: &[&str]) -> super::process::Done {
+fn serve(data_dir: &Path, arguments: &[&str]) -> crate::harness::process::Done {
     let mut command = program();
     command
         .args(["serve", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data-dir"])

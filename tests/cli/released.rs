@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::killed::wait_for_replicas;
-use super::leases::wait_for;
-use super::process::{Node, directory, program, run_with};
+use crate::harness::cluster::wait_for_replicas;
+use crate::harness::process::{Node, directory, program, run_with};
+use crate::harness::wait::SOON;
 
 const MACHINES: [&str; 5] = ["kv", "notes", "sum", "held", "brackets"];
 
@@ -91,7 +91,7 @@ fn compare(answer: &Value, expected: &Value, place: &str) {
 
 /// Checks that the machines continue from their data, `kv` also with the present module.
 fn write(node: &Node, answers: &str) {
-    wait_for("the timer has ended that was due while no node ran", || {
+    SOON.until("the timer has ended that was due while no node ran", || {
         node.run(["query", "held", "whatever"]).ok() == "40"
     });
     let session = node.run(["lease", "list", "--machine", "sum", "--json"]).json()[0]["id"].to_string();
@@ -112,7 +112,7 @@ fn write(node: &Node, answers: &str) {
     ask_again(node, answers, "kv get");
     ask_again(node, answers, "watch kv");
     node.run(["lease", "revoke", "8"]).ok();
-    wait_for("the key of the revoked lease is gone", || node.run(["kv", "get", "k/moved"]).code == 1);
+    SOON.until("the key of the revoked lease is gone", || node.run(["kv", "get", "k/moved"]).code == 1);
     node.run(["kv", "put", "k/moved", "new"]).ok();
     assert_eq!(node.run(["kv", "get", "k/moved"]).ok(), "new");
 }
@@ -244,7 +244,7 @@ fn composed_components_and_limits_of_inputs_wait_for_the_last_node() {
         set().failed(1, &["cluster version 8", "has 6"]);
     });
     let _third = start_nodes(data.path(), [2]);
-    wait_for("the version has risen", || set().code == 0);
+    SOON.until("the version has risen", || set().code == 0);
     push().ok();
 }
 

@@ -9,18 +9,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::authorities::Authority;
-use crate::process::{Done, Node, directory, program, run_with};
+use crate::harness::process::{Done, Node, directory, program, run_with};
+use crate::harness::wait::Wait;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-
-#[track_caller]
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
+const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(100);
 
 /// The command that serves the node `name` from a directory of that name in `root`.
 fn serving(root: &Path, name: &str) -> Command {

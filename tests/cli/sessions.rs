@@ -19,7 +19,7 @@ use statehouse::error::Error;
 use statehouse::machine::batch::SequenceInfo;
 use statehouse::machine::outcome::Outcome;
 
-use super::process::{Done, Node, component, directory};
+use crate::harness::process::{Done, Node, component, directory};
 
 fn node_with_counter(directory: &tempfile::TempDir) -> Node {
     let node = Node::serve(directory.path(), &[]);

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::process::{Node, directory};
+use crate::harness::process::{Node, directory};
 
 #[test]
 fn settings_are_given_changed_taken_back_and_outlive_a_crash() {

@@ -1,6 +1,6 @@
 //! `statehouse soak`: its report, and that its churn causes reseeds and leader changes.
 
-use super::process::{program, run_with};
+use crate::harness::process::{program, run_with};
 
 #[test]
 fn replicas_that_fall_behind_the_log_are_reseeded_and_nothing_is_lost() {

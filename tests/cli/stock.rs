@@ -10,7 +10,7 @@ use wit_parser::Resolve;
 
 use super::gallery::plays;
 use super::languages::{new, path};
-use super::process::directory;
+use crate::harness::process::directory;
 
 /// Runs a tool in a project, and checks that it succeeds.
 fn run(project: &Path, tool: &str, arguments: &[&str], environment: &[(&str, &str)]) {

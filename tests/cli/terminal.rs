@@ -7,8 +7,8 @@ use std::process::{Child, Command};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use super::process::{Node, component, directory, program, run_with, wait};
 use super::text::slow_component;
+use crate::harness::process::{Node, component, directory, program, run_with, wait};
 
 /// Time limit for each wait. Generous, because modules are compiled.
 const PATIENCE: Duration = Duration::from_secs(120);

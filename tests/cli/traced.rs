@@ -15,8 +15,8 @@ use rustix::process::Signal;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-use super::killed::{Ports, ports, serve, wait_for_replicas};
-use super::process::Node;
+use crate::harness::cluster::{Ports, ports, serve, wait_for_replicas};
+use crate::harness::process::Node;
 
 /// A span that a node exported.
 #[derive(Clone, Debug)]

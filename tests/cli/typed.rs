@@ -6,7 +6,7 @@ mod node_settings;
 use std::path::Path;
 use std::process::Stdio;
 
-use super::process::{Node, component, directory, program, run_with};
+use crate::harness::process::{Node, component, directory, program, run_with};
 
 /// A node with an empty key-value machine.
 fn node_with_kv(directory: &tempfile::TempDir) -> Node {

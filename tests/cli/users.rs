@@ -20,7 +20,7 @@ use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use crate::authorities::Authority;
-use crate::process::{Done, Node, directory, run_with};
+use crate::harness::process::{Done, Node, channel, component, directory, program, run_with};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PASSWORD: &str = "correct horse";
@@ -52,7 +52,7 @@ pub fn add(node: &Node, root: &str, name: &str, rights: &[&[&str]]) -> String {
 
 /// The command that starts a second node, with its data in `data`.
 pub fn join(first: &Node, data: &Path) -> Command {
-    let mut command = crate::process::program();
+    let mut command = program();
     command.args(["serve", "--json", "--name", "b", "--join", &first.client]);
     command.args(["--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data-dir"]).arg(data);
     command
@@ -146,7 +146,7 @@ fn rights_end_where_they_were_granted_to() {
         &["member", "remove", "node-1"],
         &["user", "list"],
         &["role", "add", "mine"],
-        &["module", "push", &crate::process::component("notes")],
+        &["module", "push", &component("notes")],
         &["machine", "reseed", "team-kv", "--node", "node-1"],
     ] {
         let done = as_team(refused);
@@ -190,10 +190,6 @@ fn guessing_a_password_slows_down_only_who_guesses() {
     run_with(&mut node.command(["login", "ann"]), PASSWORD.as_bytes())
         .failed(1, &["too many wrong passwords"]);
     login(&node, "root");
-}
-
-async fn channel(address: &str) -> Channel {
-    Channel::from_shared(format!("http://{address}")).unwrap().connect().await.expect("the node listens")
 }
 
 /// Sends an empty message to a method, and returns the status.
@@ -358,7 +354,7 @@ fn a_node_changes_nothing_before_it_knows_the_rules() {
     let data = ["a", "b"].map(|name| directory.path().join(name));
     let first = Node::serve(&data[0], &["--name", "a"]);
     let serve = |client: &str| {
-        let mut command = crate::process::program();
+        let mut command = program();
         command.args(["serve", "--json", "--name", "b", "--peer", "127.0.0.1:0", "--client", client]);
         command.arg("--data-dir").arg(&data[1]);
         command
@@ -369,9 +365,7 @@ fn a_node_changes_nothing_before_it_knows_the_rules() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let log = std::fs::File::create(directory.path().join("log")).unwrap();
     let mut alone = serve(&free).stdout(Stdio::null()).stderr(log).spawn().unwrap();
-    let run = |arguments: &[&str]| {
-        run_with(crate::process::program().args(arguments).args(["--endpoints", &free]), b"")
-    };
+    let run = |arguments: &[&str]| run_with(program().args(arguments).args(["--endpoints", &free]), b"");
     let deadline = Instant::now() + TIMEOUT;
     while run(&["member", "list"]).code != 0 && Instant::now() < deadline {}
     let refused = [&["role", "add", "mine"][..], &["machine", "create", "mine", "--module", "builtin:kv"]];

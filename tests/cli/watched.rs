@@ -20,8 +20,8 @@ use statehouse::proto::v1::watches_client::WatchesClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::killed::ThreeNodes;
-use super::process::{Node, directory};
+use crate::harness::cluster::ThreeNodes;
+use crate::harness::process::{Node, channel, directory};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -102,8 +102,7 @@ struct Stream {
 impl Stream {
     async fn open(node: &Node) -> Stream {
         let (requests, queue) = mpsc::channel(64);
-        let endpoint = tonic::transport::Channel::from_shared(format!("http://{}", node.client)).unwrap();
-        let mut client = WatchesClient::new(endpoint.connect().await.unwrap());
+        let mut client = WatchesClient::new(channel(&node.client).await);
         let responses = client.watch(ReceiverStream::new(queue)).await.unwrap().into_inner();
         Stream { requests, responses }
     }

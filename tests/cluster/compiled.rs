@@ -11,7 +11,7 @@ use statehouse::node::config::{CompileIn, NodeConfig};
 use statehouse::node::types::{Consistency, Push};
 use tempfile::TempDir;
 
-use super::harness::{Cluster, get, put, serves};
+use crate::harness::in_process::{Cluster, get, put, serves};
 
 const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wasm");
 

@@ -8,7 +8,7 @@ use statehouse::node::Node;
 use statehouse::node::types::{Consistency, Verified};
 use statehouse::storage::state::{StateDb, StateSizes};
 
-use super::harness::{Cluster, get, put};
+use crate::harness::in_process::{Cluster, get, put};
 
 /// Changes the value of the key `a` from "1" to "9" in the state of a stopped node.
 pub fn damage_value(directory: &std::path::Path, group: GroupId) {

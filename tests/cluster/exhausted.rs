@@ -8,9 +8,9 @@ use statehouse::id::ClusterVersion;
 use statehouse::machine::outcome::{HostCode, Outcome};
 use statehouse::node::Node;
 
-use super::harness::Cluster;
 use super::upgraded::text::{guest_text, stored};
 use super::upgraded::{counts, push};
+use crate::harness::in_process::Cluster;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

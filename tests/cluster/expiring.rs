@@ -10,7 +10,7 @@ use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::node::types::Consistency;
 
-use super::harness::{Cluster, put};
+use crate::harness::in_process::{Cluster, put};
 
 const KEYS: u64 = 300;
 

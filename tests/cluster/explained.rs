@@ -11,7 +11,7 @@ use statehouse::node::Node;
 use statehouse::node::types::Explanation;
 
 use super::diverged::{cluster_and_follower, damage_hash, damage_value, halted};
-use super::harness::{Cluster, put};
+use crate::harness::in_process::{Cluster, put};
 
 /// Starts a cluster with a follower whose value of `a` is "9" instead of "1", and that has applied a batch
 /// since. Returns the follower's number and the index of that batch as well.

@@ -5,6 +5,7 @@ mod diverged;
 mod exhausted;
 mod expiring;
 mod explained;
+#[path = "../harness/mod.rs"]
 mod harness;
 mod old_copy;
 mod reseeded;
@@ -19,7 +20,7 @@ mod watched;
 use std::time::Duration;
 
 use bytes::Bytes;
-use harness::{Cluster, get, put, serves};
+use harness::in_process::{Cluster, get, put, serves};
 use statehouse::id::Index;
 use statehouse::node::types::{Consistency, NodeReport};
 

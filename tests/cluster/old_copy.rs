@@ -6,20 +6,7 @@ use std::path::Path;
 
 use statehouse::node::types::Consistency;
 
-use super::harness::{Cluster, get, put};
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
+use crate::harness::in_process::{Cluster, copy, get, put};
 
 fn empty(directory: &Path) {
     for entry in fs::read_dir(directory).unwrap() {

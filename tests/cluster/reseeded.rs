@@ -13,7 +13,7 @@ use statehouse::node::Node;
 use statehouse::node::types::{Consistency, Push};
 
 use super::diverged::{cluster_and_follower, damage_value, halted};
-use super::harness::{Cluster, get, put};
+use crate::harness::in_process::{Cluster, get, put};
 
 const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wasm");
 

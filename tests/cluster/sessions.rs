@@ -12,7 +12,7 @@ use statehouse::kv::messages::RangeRequest;
 use statehouse::machine::batch::SequenceInfo;
 use statehouse::node::types::{Applied, Consistency};
 
-use super::harness::{Cluster, get, put};
+use crate::harness::in_process::{Cluster, get, put};
 
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(3_600);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use statehouse::error::Error;
 use statehouse::machine::settings::Settings;
 
-use super::harness::Cluster;
+use crate::harness::in_process::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_tells_and_changes_the_settings_of_a_machine() {

@@ -13,8 +13,9 @@ use statehouse::machine::outcome::{HostCode, Outcome};
 use statehouse::node::Node;
 use statehouse::node::types::{Consistency, Push, QueryResponse};
 
-use super::harness::{Cluster, serves};
 use super::upgraded::text;
+use crate::harness::in_process::{Cluster, serves};
+use crate::harness::wait::Wait;
 
 const WORLD: &str = include_str!("../../src/wasm/testing/wasi.wit");
 
@@ -450,13 +451,8 @@ async fn wait_saved(cluster: &Cluster, number: usize) {
             .collect();
         groups.len()
     };
-    for _ in 0..3_000 {
-        if saved() == shims().count() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("only {} of {} machines have a snapshot", saved(), shims().count());
+    let wait = Wait::up_to(Duration::from_secs(60));
+    wait.until_async("every machine has a snapshot", async || saved() == shims().count()).await;
 }
 
 async fn all_are_told_the_same(world: World) {

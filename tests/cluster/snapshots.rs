@@ -10,8 +10,8 @@ use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
 use statehouse::node::types::Consistency;
 
-use super::harness::{Cluster, serves};
 use super::upgraded::{counts, keeps_letter, push};
+use crate::harness::in_process::{Cluster, serves};
 
 /// Entries between two snapshots of a resident machine.
 const SNAPSHOT_ENTRIES: u64 = 5;

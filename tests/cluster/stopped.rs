@@ -11,7 +11,7 @@ use statehouse::node::types::Consistency;
 use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
 
-use super::harness::{Cluster, get, put};
+use crate::harness::in_process::{Cluster, get, put};
 
 /// Clients of each node. Each sends one request at a time.
 const CLIENTS: usize = 8;

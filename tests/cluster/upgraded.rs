@@ -6,7 +6,7 @@ use statehouse::id::{Digest, Index};
 use statehouse::node::Node;
 use statehouse::node::types::{Consistency, Push};
 
-use super::harness::{Cluster, serves};
+use crate::harness::in_process::{Cluster, serves};
 
 #[path = "../../src/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "other tests use the rest of it")]

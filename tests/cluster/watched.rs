@@ -13,7 +13,7 @@ use statehouse::node::types::{Consistency, KeySpan, WatchEvents, WatchSpec, Watc
 use statehouse::node::watches::Watch;
 use tokio::sync::RwLock;
 
-use super::harness::{Cluster, put, serves};
+use crate::harness::in_process::{Cluster, put, serves};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -154,7 +154,7 @@ async fn a_node_without_a_replica_looks_after_leases_like_one_that_has_one() {
     assert!(matches!(node.revoke_lease("one", id).await, Err(Error::NotFound(_))));
     assert!(matches!(node.lease("one", id).await, Err(Error::NotFound(_))));
     assert!(matches!(node.grant_lease("one", 3_600_000, 77).await, Err(Error::AlreadyExists(_))));
-    assert_eq!(super::harness::get(node, "one", "k0000", Consistency::Linearizable).await, None);
+    assert_eq!(crate::harness::in_process::get(node, "one", "k0000", Consistency::Linearizable).await, None);
     cluster.shutdown().await;
 }
 

@@ -3,8 +3,8 @@
 
 use std::process::Command;
 
-use super::process::run_with;
-use super::server::{tool, tools};
+use crate::harness::etcd::{tool, tools};
+use crate::harness::process::run_with;
 
 /// Runs a client, and fails if one of its checks does.
 #[track_caller]

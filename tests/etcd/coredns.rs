@@ -4,19 +4,18 @@
 //! Promises: every answer is compared as a whole (code, and all records of all sections with their times to
 //! live), and no question is retried.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, UdpSocket};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use tempfile::TempDir;
-
 use super::etcdctl::etcdctl;
-use super::server::{Server, tool, tools};
-use super::three::{Three, wait_until};
+use super::three::{Three, WAIT};
+use crate::harness::etcd::{Server, tool, tools};
+use crate::harness::process::{LoggedProcess, Process};
 
 /// The time to live that CoreDNS gives a record without a lease.
 const TTL_S: u32 = 300;
@@ -28,8 +27,7 @@ const LEASED_TTL_S: u32 = 3_600;
 /// A running CoreDNS. Dropping it kills the process.
 struct CoreDns {
     port: u16,
-    child: Child,
-    directory: TempDir,
+    logged: LoggedProcess,
 }
 
 impl CoreDns {
@@ -53,33 +51,13 @@ impl CoreDns {
 "
         );
         fs::write(&file, text).expect("a new file");
-        let log = |name: &str| File::create(directory.path().join(name)).expect("a new file");
-        let mut command = Command::new(tool("coredns"));
-        command.arg("-conf").arg(&file).stdin(Stdio::null()).stdout(log("stdout")).stderr(log("stderr"));
-        let child = command.spawn().expect("CoreDNS starts");
-        let mut dns = CoreDns { port, child, directory };
-        wait_until("CoreDNS listens", || {
-            assert!(
-                dns.child.try_wait().expect("the process is a child of the test").is_none(),
-                "CoreDNS ended: {}",
-                dns.log()
-            );
-            dns.log().contains("linux/")
+        let mut logged =
+            LoggedProcess::spawn(Command::new(tool("coredns")).arg("-conf").arg(&file), directory);
+        WAIT.until("CoreDNS listens", || {
+            logged.assert_runs("CoreDNS");
+            logged.output().contains("linux/")
         });
-        dns
-    }
-
-    fn log(&self) -> String {
-        let read = |name| fs::read_to_string(self.directory.path().join(name)).unwrap_or_default();
-        read("stdout") + &read("stderr")
-    }
-}
-
-impl Drop for CoreDns {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        CoreDns { port, logged }
     }
 }
 
@@ -96,7 +74,7 @@ fn free_port() -> u16 {
 
 /// A third-party DNS client, which asks one CoreDNS.
 struct Resolver {
-    child: Child,
+    _process: Process,
     questions: ChildStdin,
     answers: BufReader<ChildStdout>,
 }
@@ -107,10 +85,10 @@ impl Resolver {
         command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/python/ask.py"));
         command.args(["127.0.0.1", &dns.port.to_string()]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("Python starts");
-        let questions = child.stdin.take().expect("piped");
-        let answers = BufReader::new(child.stdout.take().expect("piped"));
-        Resolver { child, questions, answers }
+        let mut process = Process::spawn(&mut command);
+        let questions = process.0.stdin.take().expect("piped");
+        let answers = BufReader::new(process.0.stdout.take().expect("piped"));
+        Resolver { _process: process, questions, answers }
     }
 
     /// Asks for a name and a type, and returns the answer. The client has a timeout.
@@ -126,14 +104,6 @@ impl Resolver {
     #[track_caller]
     fn finds(&mut self, name: &str, addresses: &[&str]) {
         assert_eq!(self.ask(&format!("{name}.skydns.local A")), addresses_of(name, addresses));
-    }
-}
-
-impl Drop for Resolver {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -252,7 +222,7 @@ impl Pair {
         }
         self.ask("long.skydns.local A", &format!("[long.skydns.local. {LEASED_TTL_S} A 10.0.0.13]"));
         for resolver in &mut self.resolvers {
-            wait_until("a record ends with its lease", || {
+            WAIT.until("a record ends with its lease", || {
                 resolver.ask("short.skydns.local A").starts_with("NXDOMAIN")
             });
         }
@@ -288,7 +258,7 @@ const QUESTIONS_EACH: usize = 20;
 /// records that are written meanwhile.
 pub fn nobody_misses_a_killed_node() {
     let mut three = Three::start();
-    let endpoints = three.endpoints();
+    let endpoints = three.endpoints.clone();
     put(&endpoints, "local/skydns/always", r#"{"host":"10.0.0.1"}"#);
     let dns = CoreDns::start(&endpoints);
     let mut resolver = Resolver::of(&dns);
@@ -308,7 +278,7 @@ pub fn nobody_misses_a_killed_node() {
     let others: Vec<_> = answers.iter().enumerate().filter(|(_, answer)| **answer != due).collect();
     println!("{} questions, {} wrong answers: {others:?}", answers.len(), others.len());
     assert!(answers.len() >= 3 * QUESTIONS_EACH, "only {} questions were asked", answers.len());
-    assert!(others.is_empty(), "wrong among {} answers: {others:?}\n{}", answers.len(), dns.log());
+    assert!(others.is_empty(), "wrong among {} answers: {others:?}\n{}", answers.len(), dns.logged.output());
 }
 
 /// Repeats one question until `done` is set, and returns the answers.
@@ -325,19 +295,20 @@ fn ask_until(dns: &CoreDns, done: &AtomicBool, asked: &AtomicUsize) -> Vec<Strin
 
 fn kill_each(three: &mut Three, resolver: &mut Resolver, asked: &AtomicUsize) {
     for node in 0..3 {
-        three.kill(node);
+        three.nodes.kill(node);
         let due = asked.load(Ordering::Relaxed) + QUESTIONS_EACH;
-        let left: Vec<String> = (0..3).filter(|left| *left != node).map(|left| three.etcd(left)).collect();
+        let left: Vec<String> =
+            (0..3).filter(|left| *left != node).map(|left| three.endpoints[left].clone()).collect();
         let (name, address) = (format!("without{node}"), format!("10.0.0.{}", 100 + node));
         put(&left[..1], &format!("local/skydns/{name}"), &format!(r#"{{"host":"{address}"}}"#));
         resolver.finds(&name, &[&address]);
         etcdctl(&left[1..], &["del", &format!("/skydns/local/skydns/{name}")]).ok();
         assert!(resolver.ask(&format!("{name}.skydns.local A")).starts_with("NXDOMAIN"));
-        wait_until("questions are asked without the node", || asked.load(Ordering::Relaxed) >= due);
-        three.come_back(node);
+        WAIT.until("questions are asked without the node", || asked.load(Ordering::Relaxed) >= due);
+        three.nodes.restart(node);
         three.agree();
         // The restarted node serves again: CoreDNS uses all endpoints.
-        put(&[three.etcd(node)], &format!("local/skydns/{name}"), r#"{"host":"10.0.0.99"}"#);
+        put(&three.endpoints[node..=node], &format!("local/skydns/{name}"), r#"{"host":"10.0.0.99"}"#);
         resolver.finds(&name, &["10.0.0.99"]);
     }
 }

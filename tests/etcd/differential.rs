@@ -13,8 +13,8 @@ use super::answer::{Answer, readable};
 use super::faults::Fault;
 use super::generate::{Generator, Past, STREAMS};
 use super::request::{Request, Stubs};
-use super::server::Server;
 use super::watching::Watching;
+use crate::harness::etcd::Server;
 
 /// A run ends after this many differences, which rarely have as many causes.
 const DIFFERENCES_MAX: usize = 20;

@@ -1,17 +1,15 @@
 //! Runs etcdctl, command by command, against both servers: exit code, output and messages must be equal,
 //! except for ids, addresses and numbers that depend on the process.
 
-use std::fs::{self, File};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use super::process::{Done, run_with, wait};
-use super::server::{Server, tool};
+use crate::harness::etcd::{Server, tool};
+use crate::harness::process::{Done, LoggedProcess, directory, run_with, wait};
+use crate::harness::wait::Wait;
 
 /// Timeout for the expected output of a command that runs until it is stopped.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -311,51 +309,31 @@ pub fn a_lease(first: &Server, second: &Server) -> Differences {
 }
 
 /// A command that runs until it is stopped.
-struct Running {
-    child: Child,
-    directory: tempfile::TempDir,
-}
+struct Running(LoggedProcess);
 
 impl Running {
     fn start(side: &Controlled, arguments: &[&str]) -> Running {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let file = |name: &str| File::create(directory.path().join(name)).expect("a new file");
-        let mut command = side.command(arguments);
-        command.stdin(Stdio::null()).stdout(file("stdout")).stderr(file("stderr"));
-        Running { child: command.spawn().expect("etcdctl starts"), directory }
+        Running(LoggedProcess::spawn(&mut side.command(arguments), directory()))
     }
 
     fn output(&self) -> String {
-        read(&self.directory.path().join("stdout")) + &read(&self.directory.path().join("stderr"))
+        self.0.output()
     }
 
     /// Waits until its output ends with `text`.
     #[track_caller]
     fn says(&self, text: &str) {
-        let deadline = Instant::now() + PATIENCE;
-        while !self.output().ends_with(text) {
-            assert!(Instant::now() < deadline, "{text:?} is missing: {:?}", self.output());
-            thread::sleep(Duration::from_millis(10));
-        }
+        Wait::up_to(PATIENCE).every_ms(10).until_ok(&format!("the output ends with {text:?}"), || {
+            let output = self.output();
+            if output.ends_with(text) { Ok(()) } else { Err(output) }
+        });
     }
 
     /// Interrupts it as Ctrl-C does, and returns its exit code.
     fn interrupt(mut self) -> Option<i32> {
-        kill_process(Pid::from_child(&self.child), Signal::INT).expect("the process is a child of the test");
-        wait(&mut self.child).code()
+        self.0.process.signal(Signal::INT);
+        wait(&mut self.0.process.0).code()
     }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn read(path: &Path) -> String {
-    fs::read_to_string(path).expect("the file exists")
 }
 
 /// Checks a watch of past and new events, and an election with an observer.

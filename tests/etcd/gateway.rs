@@ -5,8 +5,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::process::run_with;
-use super::server::Server;
+use crate::harness::etcd::Server;
+use crate::harness::process::run_with;
 
 /// Requests in order: later ones find the keys of earlier ones. Keys and values are in base64.
 const REQUESTS: [(&str, &str); 76] = [

@@ -13,8 +13,8 @@ use statehouse::proto::etcd::etcdserverpb::{
 };
 
 use super::answer::SHORT_LEASES;
-use super::chance::Chance;
 use super::request::Request;
+use crate::harness::random::Random;
 
 /// At most twelve: Go sorts no more than twelve items stably, and the order of ties among more is random.
 const KEYS: [&[u8]; 12] = [
@@ -55,17 +55,17 @@ pub struct Past {
 
 /// Generates requests from a seed.
 pub struct Generator {
-    chance: Chance,
+    random: Random,
     short_leases: i64,
 }
 
 impl Generator {
     pub fn new(seed: u64) -> Generator {
-        Generator { chance: Chance::new(seed), short_leases: SHORT_LEASES }
+        Generator { random: Random::new(seed), short_leases: SHORT_LEASES }
     }
 
     pub fn next(&mut self, past: &Past) -> Request {
-        match self.chance.below(100) {
+        match self.random.below(100) {
             0..24 => Request::Put(self.put()),
             24..42 => Request::Range(self.range(past)),
             42..47 => Request::RangeStream(self.streamed_range(past)),
@@ -78,19 +78,19 @@ impl Generator {
                 Request::LeaseTimeToLive(LeaseTimeToLiveRequest { id: self.lease(), keys: self.likely(50) })
             }
             87 => Request::LeaseLeases,
-            88 => Request::KeepAlive((0..self.chance.below(4)).map(|_| self.lease()).collect()),
+            88 => Request::KeepAlive((0..self.random.below(4)).map(|_| self.lease()).collect()),
             89..94 => self.watch(past),
             94..97 => self.cancel(past),
-            _ => Request::Settle(self.chance.below(STREAMS as u64) as usize),
+            _ => Request::Settle(self.random.below(STREAMS as u64) as usize),
         }
     }
 
     fn likely(&mut self, percent: u64) -> bool {
-        self.chance.below(100) < percent
+        self.random.below(100) < percent
     }
 
     fn key(&mut self) -> Vec<u8> {
-        if self.likely(1) { Vec::new() } else { self.chance.pick(&KEYS).to_vec() }
+        if self.likely(1) { Vec::new() } else { self.random.pick(&KEYS).to_vec() }
     }
 
     /// Nothing, everything from the key on, another key (also a smaller one), or the end of the key's prefix.
@@ -98,44 +98,44 @@ impl Generator {
         if self.likely(single) {
             return Vec::new();
         }
-        match self.chance.below(4) {
+        match self.random.below(4) {
             0 => vec![0],
-            1 => self.chance.pick(&KEYS).to_vec(),
+            1 => self.random.pick(&KEYS).to_vec(),
             2 => [key, b"\xff"].concat(),
             _ => prefix_end(key),
         }
     }
 
     fn value(&mut self) -> Vec<u8> {
-        match self.chance.below(300) {
+        match self.random.below(300) {
             0 => vec![b'v'; 100 << 10],
             // etcd's limit for an entry of its log is 1.5 MiB.
-            1 => vec![b'w'; (1 << 20) + (1 << 19) + self.chance.below(3) as usize * 4096 - 6144],
-            2..30 => self.chance.below(10_000).to_string().into_bytes(),
-            _ => self.chance.pick(&VALUES).to_vec(),
+            1 => vec![b'w'; (1 << 20) + (1 << 19) + self.random.below(3) as usize * 4096 - 6144],
+            2..30 => self.random.below(10_000).to_string().into_bytes(),
+            _ => self.random.pick(&VALUES).to_vec(),
         }
     }
 
     fn lease(&mut self) -> i64 {
-        match self.chance.below(20) {
+        match self.random.below(20) {
             0 => 0,
-            1 => self.chance.pick(&[-1, 999, i64::MAX]),
-            _ => self.chance.pick(&LEASES),
+            1 => self.random.pick(&[-1, 999, i64::MAX]),
+            _ => self.random.pick(&LEASES),
         }
     }
 
     /// A past, current, future or invalid revision.
     fn revision(&mut self, past: &Past) -> i64 {
         let kept = (past.revision - past.compacted.max(0)).max(1) as u64;
-        match self.chance.below(12) {
+        match self.random.below(12) {
             0 => past.revision,
             1 => past.revision + 1,
             2 => past.compacted,
             3 => past.compacted - 1,
             4 => past.compacted + 1,
-            5 => self.chance.pick(&[-1, 1, 2, i64::MAX, i64::MIN, past.revision + 1_000]),
-            6..8 => past.revision - self.chance.below(kept.min(20)) as i64,
-            _ => past.revision - self.chance.below(kept) as i64,
+            5 => self.random.pick(&[-1, 1, 2, i64::MAX, i64::MIN, past.revision + 1_000]),
+            6..8 => past.revision - self.random.below(kept.min(20)) as i64,
+            _ => past.revision - self.random.below(kept) as i64,
         }
     }
 
@@ -163,14 +163,14 @@ impl Generator {
             range_end: self.range_end(&key, 30),
             key,
             limit: if self.likely(40) {
-                self.chance.pick(&[1, 2, 3, 5, 12, -1, i64::MAX, i64::MIN])
+                self.random.pick(&[1, 2, 3, 5, 12, -1, i64::MAX, i64::MIN])
             } else {
                 0
             },
             revision: self.maybe_revision(past, 35),
-            sort_order: if self.likely(50) { self.chance.pick(&[1, 1, 1, 2, 2, 2, 2, 3, -1]) } else { 0 },
+            sort_order: if self.likely(50) { self.random.pick(&[1, 1, 1, 2, 2, 2, 2, 3, -1]) } else { 0 },
             sort_target: if self.likely(50) {
-                self.chance.pick(&[1, 2, 3, 4, 1, 2, 3, 4, 4, 5, -7])
+                self.random.pick(&[1, 2, 3, 4, 1, 2, 3, 4, 4, 5, -7])
             } else {
                 0
             },
@@ -217,7 +217,7 @@ impl Generator {
         let revision = if self.likely(30) {
             self.revision(past)
         } else {
-            past.revision - self.chance.below(60).min(past.revision as u64) as i64
+            past.revision - self.random.below(60).min(past.revision as u64) as i64
         };
         CompactionRequest { revision, physical: self.likely(50) }
     }
@@ -225,17 +225,17 @@ impl Generator {
     fn grant(&mut self) -> LeaseGrantRequest {
         if self.likely(25) {
             self.short_leases += 1;
-            let ttl = self.chance.pick(&[0, -1, 1, 2, i64::MIN, 9_000_000_001, i64::MAX]);
+            let ttl = self.random.pick(&[0, -1, 1, 2, i64::MIN, 9_000_000_001, i64::MAX]);
             return LeaseGrantRequest { id: self.short_leases, ttl };
         }
-        let id = self.chance.pick(&LEASES);
-        LeaseGrantRequest { id, ttl: TTL_MIN + self.chance.below(3) as i64 }
+        let id = self.random.pick(&LEASES);
+        LeaseGrantRequest { id, ttl: TTL_MIN + self.random.below(3) as i64 }
     }
 
     fn txn(&mut self, past: &Past) -> TxnRequest {
         let mut txn = self.txn_of_depth(past, 2);
         if self.likely(2) {
-            let over = 128 + self.chance.below(2) as usize;
+            let over = 128 + self.random.below(2) as usize;
             let range = RangeRequest { key: b"a".to_vec(), ..RangeRequest::default() };
             let step = RequestOp { request: Some(Step::RequestRange(range)) };
             let at = if self.likely(50) { &mut txn.success } else { &mut txn.failure };
@@ -249,22 +249,22 @@ impl Generator {
         // Read-only transactions take another path: they are not written to the log.
         let reads_only = self.likely(20);
         TxnRequest {
-            compare: (0..self.chance.pick(&[0, 0, 1, 1, 1, 2, 3])).map(|_| self.compare(past)).collect(),
+            compare: (0..self.random.pick(&[0, 0, 1, 1, 1, 2, 3])).map(|_| self.compare(past)).collect(),
             success: self.steps(past, depth, reads_only),
             failure: self.steps(past, depth, reads_only),
         }
     }
 
     fn steps(&mut self, past: &Past, depth: u32, reads_only: bool) -> Vec<RequestOp> {
-        let count = self.chance.pick(&[0, 1, 1, 2, 2, 3, 4]);
+        let count = self.random.pick(&[0, 1, 1, 2, 2, 3, 4]);
         // Mostly distinct keys, because duplicate ones would get nearly every transaction refused.
         let mut unused: Vec<&[u8]> = KEYS.to_vec();
-        self.chance.shuffle(&mut unused);
+        self.random.shuffle(&mut unused);
         (0..count).map(|_| self.step(past, depth, reads_only, &mut unused)).collect()
     }
 
     fn step(&mut self, past: &Past, depth: u32, reads_only: bool, unused: &mut Vec<&[u8]>) -> RequestOp {
-        let kind = if reads_only { 0 } else { self.chance.below(100) };
+        let kind = if reads_only { 0 } else { self.random.below(100) };
         let meets = self.likely(10);
         let mut key = |default: Vec<u8>| match unused.pop() {
             Some(key) if !meets => key.to_vec(),
@@ -299,36 +299,36 @@ impl Generator {
 
     fn compare(&mut self, past: &Past) -> Compare {
         let key = self.key();
-        let target = self.chance.below(5) as i32;
+        let target = self.random.below(5) as i32;
         let revision = self.revision(past);
         // Sometimes the value is for another target than the named one.
-        let union = if self.likely(96) { target } else { self.chance.below(6) as i32 };
+        let union = if self.likely(96) { target } else { self.random.below(6) as i32 };
         let target_union = match union {
-            0 => Some(TargetUnion::Version(self.chance.below(4) as i64)),
-            1 => Some(TargetUnion::CreateRevision(self.chance.pick(&[0, revision]))),
-            2 => Some(TargetUnion::ModRevision(self.chance.pick(&[0, revision]))),
+            0 => Some(TargetUnion::Version(self.random.below(4) as i64)),
+            1 => Some(TargetUnion::CreateRevision(self.random.pick(&[0, revision]))),
+            2 => Some(TargetUnion::ModRevision(self.random.pick(&[0, revision]))),
             3 => Some(TargetUnion::Value(self.value())),
             4 => Some(TargetUnion::Lease(self.lease())),
             _ => None,
         };
-        let result = self.chance.below(4) as i32;
+        let result = self.random.below(4) as i32;
         Compare { result, target, target_union, range_end: self.range_end(&key, 80), key }
     }
 
     fn watch(&mut self, past: &Past) -> Request {
         let strange = self.likely(25);
-        let stream = if strange { STREAMS } else { self.chance.below(STREAMS as u64) as usize };
+        let stream = if strange { STREAMS } else { self.random.below(STREAMS as u64) as usize };
         let key = self.key();
         let start_revision = match strange {
-            true => self.chance.pick(&[past.compacted - 1, past.revision + 3, 1, -1, i64::MIN, i64::MAX]),
+            true => self.random.pick(&[past.compacted - 1, past.revision + 3, 1, -1, i64::MIN, i64::MAX]),
             // A revision that is not compacted: the watch catches up.
             false if self.likely(50) => {
                 let kept = (past.revision - past.compacted.max(1)).max(1) as u64;
-                past.revision - self.chance.below(kept.min(200)) as i64
+                past.revision - self.random.below(kept.min(200)) as i64
             }
             false => 0,
         };
-        let filters: &[i32] = self.chance.pick(&[&[], &[], &[], &[0], &[1], &[0, 1], &[1, 1], &[7]]);
+        let filters: &[i32] = self.random.pick(&[&[], &[], &[], &[0], &[1], &[0, 1], &[1, 1], &[7]]);
         let create = WatchCreateRequest {
             range_end: self.range_end(&key, 30).into(),
             key: key.into(),
@@ -336,7 +336,7 @@ impl Generator {
             progress_notify: self.likely(30),
             filters: filters.to_vec(),
             prev_kv: self.likely(50),
-            watch_id: if self.likely(25) { self.chance.pick(&[1, 2, 3, 7, 1_000, -5, i64::MAX]) } else { 0 },
+            watch_id: if self.likely(25) { self.random.pick(&[1, 2, 3, 7, 1_000, -5, i64::MAX]) } else { 0 },
             fragment: self.likely(30),
         };
         Request::Watch(stream, create)
@@ -344,12 +344,12 @@ impl Generator {
 
     /// Cancels a live watch, if there is one, and sometimes an unknown one.
     fn cancel(&mut self, past: &Past) -> Request {
-        let stream = self.chance.below(past.watches.len() as u64) as usize;
+        let stream = self.random.below(past.watches.len() as u64) as usize;
         let live = &past.watches[stream];
         let id = if live.is_empty() || self.likely(10) {
-            self.chance.pick(&[0, 1, 5_000, -1])
+            self.random.pick(&[0, 1, 5_000, -1])
         } else {
-            live[self.chance.below(live.len() as u64) as usize]
+            live[self.random.below(live.len() as u64) as usize]
         };
         Request::CancelWatch(stream, id)
     }

@@ -1,8 +1,8 @@
 //! Imports a running etcd into a machine with `import-etcd`, and restores snapshots from Statehouse in etcd.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use prost::Message;
 use serde_json::{Value, json};
@@ -11,8 +11,9 @@ use statehouse::bbolt::snapshot::{About, Snapshot};
 use statehouse::kv::messages::{KeyValue, PutRequest, Request as Step, RequestOp, TxnRequest};
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 
-use super::process::{Done, Node, run_with};
-use super::server::{Server, tool};
+use crate::harness::etcd::{Server, tool};
+use crate::harness::process::{Done, Node, Process, free_ports, run_with};
+use crate::harness::wait::Wait;
 
 /// Timeout for an etcd to answer.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -108,7 +109,10 @@ fn a_running_etcd_is_brought_with_its_keys_and_leases() {
 const VERSIONS: [(&str, &str); 2] = [("etcdutl", "etcd"), ("etcdutl-3.6", "etcd-3.6")];
 
 /// An etcd that runs on a restored snapshot. Dropping it kills the process.
-struct Restored(Child, String);
+struct Restored {
+    _process: Process,
+    endpoint: String,
+}
 
 impl Restored {
     /// Restores a snapshot into a new directory and starts etcd there.
@@ -117,31 +121,22 @@ impl Restored {
         restore.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(data).args(more);
         let restored = run_with(&mut restore, b"");
         assert_eq!(restored.code, 0, "{etcdutl}: {restored:?}");
-        let port = || {
-            let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-            listener.local_addr().expect("it is bound").port()
-        };
-        let [client, peer] = [port(), port()].map(|port| format!("http://127.0.0.1:{port}"));
+        let ports = free_ports(2);
+        let [client, peer] = [ports[0], ports[1]].map(|port| format!("http://127.0.0.1:{port}"));
         let mut command = Command::new(tool(etcd));
         command.args(["--log-level", "fatal", "--data-dir"]).arg(data);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer]);
-        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("etcd starts");
-        let restored = Restored(child, client);
-        let begun = Instant::now();
-        while ctl(&restored.1, &["endpoint", "health"], "").code != 0 {
-            assert!(begun.elapsed() < PATIENCE, "{etcd} does not answer on the restored snapshot");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let restored = Restored {
+            _process: Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null())),
+            endpoint: client,
+        };
+        Wait::up_to(PATIENCE)
+            .every_ms(100)
+            .until(&format!("{etcd} answers on the restored snapshot"), || {
+                ctl(&restored.endpoint, &["endpoint", "health"], "").code == 0
+            });
         restored
-    }
-}
-
-impl Drop for Restored {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -181,16 +176,16 @@ fn etcd_restores_a_snapshot_that_was_written_here() {
 }
 
 fn check_restored(etcd: &Restored) {
-    let all = pairs(&etcd.1);
+    let all = pairs(&etcd.endpoint);
     assert_eq!(all.len(), 20_000);
-    let one = json_of(&etcd.1, &["get", "key/19990"]);
+    let one = json_of(&etcd.endpoint, &["get", "key/19990"]);
     assert_eq!((&one["header"]["revision"], &one["kvs"][0]["mod_revision"]), (&json!(9_000), &json!(5)));
-    assert_eq!(ctl(&etcd.1, &["get", "key/", "--prefix", "--rev", "100"], "").code, 1, "compacted");
-    let lease = json_of(&etcd.1, &["lease", "timetolive", "4d", "--keys"]);
+    assert_eq!(ctl(&etcd.endpoint, &["get", "key/", "--prefix", "--rev", "100"], "").code, 1, "compacted");
+    let lease = json_of(&etcd.endpoint, &["lease", "timetolive", "4d", "--keys"]);
     assert_eq!((&lease["granted-ttl"], lease["keys"].as_array().map(Vec::len)), (&json!(3_600), Some(2_000)));
-    assert_eq!(ctl(&etcd.1, &["lease", "revoke", "4d"], "").code, 0);
-    assert_eq!(pairs(&etcd.1).len(), 18_000, "the keys of the lease are deleted");
-    assert_eq!(json_of(&etcd.1, &["put", "new", "1"])["header"]["revision"], json!(9_002));
+    assert_eq!(ctl(&etcd.endpoint, &["lease", "revoke", "4d"], "").code, 0);
+    assert_eq!(pairs(&etcd.endpoint).len(), 18_000, "the keys of the lease are deleted");
+    assert_eq!(json_of(&etcd.endpoint, &["put", "new", "1"])["header"]["revision"], json!(9_002));
 }
 
 #[test]
@@ -219,12 +214,10 @@ fn no_key_outlives_its_lease_in_an_etcd_that_was_made_of_a_snapshot() {
     assert_eq!(ctl(&statehouse.address, &["snapshot", "save", file.to_str().unwrap()], "").code, 0);
     for version in VERSIONS {
         let etcd = Restored::start(version, &file, &directory.path().join(version.1), &[]);
-        let begun = Instant::now();
-        while pairs(&etcd.1).len() > 1 {
-            assert!(begun.elapsed() < PATIENCE, "{}: keys remain without their lease", version.1);
-            std::thread::sleep(Duration::from_millis(200));
-        }
-        assert_eq!(json_of(&etcd.1, &["get", "stays"])["count"], json!(1));
+        Wait::up_to(PATIENCE)
+            .every_ms(200)
+            .until(&format!("{}: keys end with their lease", version.1), || pairs(&etcd.endpoint).len() <= 1);
+        assert_eq!(json_of(&etcd.endpoint, &["get", "stays"])["count"], json!(1));
     }
 }
 

@@ -7,8 +7,8 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::process::{Node, program, serve_arguments};
-use super::server::{tool, tools};
+use crate::harness::etcd::{tool, tools};
+use crate::harness::process::{Node, program, serve_arguments};
 
 /// Packages of Kubernetes' API server, each with the minimum number of tests that must pass: fewer would
 /// prove nothing.

@@ -16,9 +16,6 @@ mod answer;
 #[expect(dead_code, reason = "the tests of the command line use more of it")]
 mod authorities;
 mod calls;
-#[path = "../lockstep/chance.rs"]
-#[allow(dead_code, reason = "the tests of clusters use more of it")]
-mod chance;
 mod clients;
 mod coredns;
 mod differential;
@@ -26,15 +23,13 @@ mod etcdctl;
 mod faults;
 mod gateway;
 mod generate;
+#[path = "../harness/mod.rs"]
+mod harness;
 mod import;
 mod kubernetes;
 mod oversized;
-#[path = "../cli/process.rs"]
-#[allow(dead_code, reason = "the tests of the command line use more of it")]
-mod process;
 mod request;
 mod secured;
-mod server;
 mod streams;
 mod three;
 mod users;
@@ -42,7 +37,7 @@ mod watching;
 
 use differential::{Report, Run, compare};
 use generate::{Generator, Past};
-use server::Server;
+use harness::etcd::Server;
 use tokio::sync::{Mutex, MutexGuard};
 
 /// Seeds of the streams in `make test-clients`.

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use super::server::Server;
+use crate::harness::etcd::Server;
 
 /// The maximum size of a message in etcd.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;

@@ -7,8 +7,8 @@ use rcgen::DnType;
 use tempfile::TempDir;
 
 use super::authorities::Authority;
-use super::process::{Node, directory, run_with};
 use super::{alone, clients, etcdctl};
+use crate::harness::process::{Node, directory, run_with};
 
 const PASSWORD: &str = "correct horse";
 

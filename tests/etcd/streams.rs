@@ -18,7 +18,8 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use super::server::Server;
+use crate::harness::etcd::Server;
+use crate::harness::process::memory_bytes;
 
 /// Timeout of one stream, and of the release of all sockets.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -37,17 +38,12 @@ pub struct Held {
 
 /// Reads the resources of a process from `/proc`.
 pub fn held(process: u32) -> Held {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).expect("the process is running");
-    let field = |name: &str| -> u64 {
-        let line = status.lines().find(|line| line.starts_with(name)).expect("Linux has this field");
-        line.split_whitespace().nth(1).and_then(|number| number.parse().ok()).expect("a number")
-    };
     let descriptors = fs::read_dir(format!("/proc/{process}/fd")).expect("the process is running").flatten();
     let (sockets, others): (Vec<_>, Vec<_>) = descriptors
         // A descriptor may have been closed meanwhile.
         .filter_map(|descriptor| fs::read_link(descriptor.path()).ok())
         .partition(|target| target.to_string_lossy().starts_with("socket:"));
-    Held { memory_bytes: field("VmRSS:") * 1024, sockets: sockets.len(), others: others.len() }
+    Held { memory_bytes: memory_bytes(process, "VmRSS"), sockets: sockets.len(), others: others.len() }
 }
 
 /// Opens and drops `streams` streams, of all kinds in turn.

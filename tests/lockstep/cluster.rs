@@ -1,6 +1,7 @@
 //! A cluster of three processes of the program under test. Each node has its own addresses within
 //! 127.0.0.0/8, so that it restarts on the same ones and no other program can have taken its port.
 //!
+//! Unlike the clusters of `harness`, its nodes reach each other through proxies, and can have wrong clocks.
 //! The standard error of the nodes goes to files beside their data. A test that fails keeps both.
 
 use std::net::SocketAddr;
@@ -21,11 +22,14 @@ use tempfile::TempDir;
 
 use super::clocks::Clocks;
 use super::links::Links;
-use super::process::{Node, directory, program};
 use super::process_ids::ProcessIds;
+use crate::harness::cluster::start_all;
+use crate::harness::process::{Node, directory, program};
+use crate::harness::wait::Wait;
 
 /// Timeout of every wait. Generous: the computers that run the tests are slow and busy.
 pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const WAIT: Wait = Wait::up_to(PATIENCE).every_ms(10);
 
 /// Nodes of a cluster.
 pub const NODES: usize = 3;
@@ -107,7 +111,7 @@ impl Cluster {
     /// Waits until all nodes are members, and creates the machine.
     async fn settle(&mut self) {
         let client = self.client();
-        until("all nodes are members", async || {
+        WAIT.until_async("all nodes are members", async || {
             client
                 .members()
                 .await
@@ -124,7 +128,7 @@ impl Cluster {
         let created = create.await;
         let done = matches!(created, Ok(_) | Err(Error::AlreadyExists(_) | Error::Unknown(_)));
         assert!(done, "{created:?}");
-        until("the machine serves", async || {
+        WAIT.until_async("the machine serves", async || {
             let get = RangeRequest { key: b"nothing".to_vec(), ..Default::default() }.to_envelope();
             client.query(MACHINE, get, Consistency::Linearizable).await.is_ok()
         })
@@ -134,12 +138,8 @@ impl Cluster {
 
     /// Starts the processes of `nodes` in parallel, and waits until they are ready.
     pub fn begin(&mut self, nodes: &[usize]) {
-        let start = |node| (node, self.start_process(node, program()));
-        let started: Vec<(usize, Node)> = std::thread::scope(|scope| {
-            let starting: Vec<_> = nodes.iter().map(|&node| scope.spawn(move || start(node))).collect();
-            starting.into_iter().map(|starting| starting.join().expect("the node starts")).collect()
-        });
-        for (node, process) in started {
+        let started = start_all(nodes.iter().copied(), |node| self.start_process(node, program()));
+        for (&node, process) in nodes.iter().zip(started) {
             self.members[node].process = Some(process);
         }
     }
@@ -249,9 +249,7 @@ impl Cluster {
 
     /// Stops a node cleanly.
     pub fn stop(&mut self, node: usize) {
-        let process = self.members[node].process.take().expect("the node is running");
-        process.signal(Signal::TERM);
-        assert_eq!(process.end().0, Some(0), "{} does not stop cleanly", self.members[node].name);
+        self.members[node].process.take().expect("the node is running").stop();
     }
 
     /// The leader of the machine, according to the running nodes: the newest term counts.
@@ -281,7 +279,7 @@ impl Cluster {
         let leader = self.leader().await;
         let newest = self.client_of(leader).machine(MACHINE).await.ok().and_then(|machine| machine.replica);
         let newest = newest.expect("the leader has a replica").applied;
-        until("every replica has caught up with the leader", async || {
+        WAIT.until_async("every replica has caught up with the leader", async || {
             for node in self.running() {
                 let replica = self.client_of(node).machine(MACHINE).await.ok().and_then(|m| m.replica);
                 if replica.is_none_or(|replica| replica.applied < newest) {
@@ -330,14 +328,5 @@ impl Drop for Cluster {
         {
             eprintln!("the data and logs of the nodes are kept in {}", directory.keep().display());
         }
-    }
-}
-
-/// Waits until a condition holds. `what` names it in the error.
-pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::chance::Chance;
-use super::cluster::{Cluster, MACHINE, NODES, PATIENCE, until};
+use super::cluster::{Cluster, MACHINE, NODES, PATIENCE, WAIT};
 use super::links::Cut;
 use super::load::Load;
+use crate::harness::random::Random;
 
 /// Writes that must be acknowledged before a fault, during it if a majority is left, and after it.
 const WRITES: u64 = 20;
@@ -57,9 +57,9 @@ impl Fault {
     ];
 
     /// Injects the fault, and repairs it.
-    pub async fn befall(self, cluster: &mut Cluster, load: &mut Load, chance: &mut Chance) {
+    pub async fn befall(self, cluster: &mut Cluster, load: &mut Load, random: &mut Random) {
         let leader = cluster.leader().await;
-        let follower = (leader + 1 + chance.below(NODES as u64 - 1) as usize) % NODES;
+        let follower = (leader + 1 + random.below(NODES as u64 - 1) as usize) % NODES;
         under_load(load).await;
         match self {
             Fault::KillLeader => crash(cluster, load, &[leader]).await,
@@ -72,19 +72,19 @@ impl Fault {
             Fault::IsolateLeader => {
                 let others = (0..NODES).filter(|&node| node != leader);
                 let ways: Vec<_> = others.flat_map(|node| [(leader, node), (node, leader)]).collect();
-                cut(cluster, load, &ways, chance).await;
+                cut(cluster, load, &ways, random).await;
             }
             Fault::DeafenLeader => {
                 let others = (0..NODES).filter(|&node| node != leader);
-                let mute = chance.below(2) == 0;
+                let mute = random.below(2) == 0;
                 let ways: Vec<_> =
                     others.map(|node| if mute { (leader, node) } else { (node, leader) }).collect();
-                cut(cluster, load, &ways, chance).await;
+                cut(cluster, load, &ways, random).await;
             }
-            Fault::CutOneLink => cut(cluster, load, &[(leader, follower), (follower, leader)], chance).await,
+            Fault::CutOneLink => cut(cluster, load, &[(leader, follower), (follower, leader)], random).await,
             Fault::Transfer => transfer(cluster, follower).await,
             Fault::Restart => {
-                let node = chance.pick(&[leader, follower]);
+                let node = random.pick(&[leader, follower]);
                 cluster.stop(node);
                 go_on(load, "one node of three is being restarted").await;
                 cluster.begin(&[node]);
@@ -97,7 +97,7 @@ impl Fault {
 /// Waits until writes are acknowledged and other requests are in flight.
 async fn under_load(load: &Load) {
     go_on(load, "no fault is active").await;
-    until("requests are in flight", async || load.recorder.in_flight() > 0).await;
+    WAIT.until_async("requests are in flight", async || load.recorder.in_flight() > 0).await;
 }
 
 /// Waits until `WRITES` more writes are acknowledged. `although` describes the state of the cluster in the
@@ -128,7 +128,7 @@ async fn pause(cluster: &Cluster, load: &mut Load, leader: usize) {
     let enough = Arc::new(AtomicBool::new(false));
     load.read_at(cluster, leader, READERS, &enough);
     // Readers do not pause between reads: at nearly every moment, each has one in flight.
-    until("the reads are in flight", async || load.recorder.in_flight() > READERS / 2).await;
+    WAIT.until_async("the reads are in flight", async || load.recorder.in_flight() > READERS / 2).await;
     cluster.process(leader).signal(Signal::STOP);
     enough.store(true, Ordering::SeqCst);
     assert!(load.recorder.in_flight() > 0, "no read was in flight when the leader was paused");
@@ -136,8 +136,8 @@ async fn pause(cluster: &Cluster, load: &mut Load, leader: usize) {
     cluster.process(leader).signal(Signal::CONT);
 }
 
-async fn cut(cluster: &Cluster, load: &Load, ways: &[(usize, usize)], chance: &mut Chance) {
-    cluster.links.cut(ways.iter().copied(), chance.pick(&[Cut::Silent, Cut::Broken]));
+async fn cut(cluster: &Cluster, load: &Load, ways: &[(usize, usize)], random: &mut Random) {
+    cluster.links.cut(ways.iter().copied(), random.pick(&[Cut::Silent, Cut::Broken]));
     go_on(load, "a majority is connected").await;
     // Gives the nodes that are cut off time to do harm, if they can.
     tokio::time::sleep(OUTAGE).await;
@@ -147,5 +147,5 @@ async fn cut(cluster: &Cluster, load: &Load, ways: &[(usize, usize)], chance: &m
 pub async fn transfer(cluster: &Cluster, to: usize) {
     let name = cluster.name(to).to_owned();
     cluster.client().transfer_leader(Some(MACHINE), &name).await.expect("the leader can be changed");
-    until("leadership is transferred", async || cluster.leader().await == to).await;
+    WAIT.until_async("leadership is transferred", async || cluster.leader().await == to).await;
 }

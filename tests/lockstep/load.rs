@@ -15,9 +15,9 @@ use statehouse::machine::outcome::Outcome;
 use statehouse::node::types::Consistency;
 use tokio::task::JoinHandle;
 
-use super::chance::Chance;
 use super::cluster::{Cluster, MACHINE, NODES};
 use super::history::{Operation, Recorder, Swapped, Value};
+use crate::harness::random::Random;
 
 /// Number of clients.
 const CLIENTS: usize = 9;
@@ -46,11 +46,11 @@ impl Load {
     }
 
     /// Starts clients on `keys`. Each node is the first choice of a third of them.
-    pub fn start(cluster: &Cluster, keys: std::ops::Range<u64>, chance: &mut Chance) -> Load {
+    pub fn start(cluster: &Cluster, keys: std::ops::Range<u64>, random: &mut Random) -> Load {
         let mut load = Load::idle(keys);
         for number in 0..CLIENTS {
             let session = load.session(cluster.client_from(number % NODES).with_timeout(TIMEOUT));
-            let work = session.work(load.keys.clone(), chance.fork(), load.stop.clone());
+            let work = session.work(load.keys.clone(), random.fork(), load.stop.clone());
             load.clients.push(tokio::spawn(work));
         }
         load
@@ -119,13 +119,13 @@ struct Session {
 }
 
 impl Session {
-    async fn work(self, keys: std::ops::Range<u64>, mut chance: Chance, stop: Arc<AtomicBool>) {
+    async fn work(self, keys: std::ops::Range<u64>, mut random: Random, stop: Arc<AtomicBool>) {
         // The last known values: a swap that expects another value proves little.
         let mut seen = vec![0; (keys.end - keys.start) as usize];
         while !stop.load(Ordering::SeqCst) {
-            let place = chance.below(seen.len() as u64);
+            let place = random.below(seen.len() as u64);
             let (key, known) = (keys.start + place, seen[place as usize]);
-            let found = match chance.below(10) {
+            let found = match random.below(10) {
                 0..3 => self.read(key, Consistency::Linearizable).await,
                 3 => self.read(key, Consistency::Lease).await,
                 4..7 => self.write(key).await,

@@ -9,17 +9,15 @@
 
 #![cfg(target_os = "linux")]
 
-mod chance;
 mod clocks;
 mod cluster;
 mod faults;
+#[path = "../harness/mod.rs"]
+mod harness;
 mod history;
 mod links;
 mod load;
 mod observers;
-#[path = "../cli/process.rs"]
-#[allow(dead_code, reason = "the tests of the command line use more of it")]
-mod process;
 mod process_ids;
 mod sessions;
 
@@ -29,13 +27,13 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use chance::Chance;
 use cluster::{Cluster, MACHINE, NODES};
 use faults::{Fault, go_on};
+use harness::process::{program, run_with};
+use harness::random::Random;
 use links::Cut;
 use load::Load;
 use observers::Observers;
-use process::{program, run_with};
 use sessions::{Askers, Counters};
 use statehouse::id::Index;
 use statehouse::kv::Call;
@@ -72,24 +70,24 @@ async fn cycles_of_faults_lose_nothing_and_every_history_is_linearizable() {
         "to repeat this: CLUSTER_CYCLES={cycles} CLUSTER_SEED={seed} cargo test --test lockstep \
          cycles"
     );
-    let mut chance = Chance::new(seed);
+    let mut random = Random::new(seed);
     let mut cluster = Cluster::start().await;
     let (mut come, mut met) = (Vec::new(), BTreeMap::new());
     let mut loads = Vec::new();
-    let observers = Observers::start(&cluster, &mut chance).await;
+    let observers = Observers::start(&cluster, &mut random).await;
     for cycle in 0..cycles {
         let begun = Instant::now();
         // Every kind of fault occurs once, in random order, before any occurs again.
         if come.len() < FAULTS {
             let mut next = Fault::ALL;
-            chance.shuffle(&mut next);
+            random.shuffle(&mut next);
             come.extend(next);
         }
         let faults: Vec<Fault> = come.drain(..FAULTS).collect();
-        let mut load = Load::start(&cluster, cycle * KEYS..(cycle + 1) * KEYS, &mut chance);
+        let mut load = Load::start(&cluster, cycle * KEYS..(cycle + 1) * KEYS, &mut random);
         for fault in &faults {
             let begun = Instant::now();
-            fault.befall(&mut cluster, &mut load, &mut chance).await;
+            fault.befall(&mut cluster, &mut load, &mut random).await;
             *met.entry(*fault).or_insert(0) += 1;
             eprintln!("cycle {cycle}: {fault:?} in {:.1} s", begun.elapsed().as_secs_f64());
         }
@@ -157,8 +155,8 @@ async fn a_read_of_a_copy_behind_a_cut_is_stale_and_caught_and_no_linearizable_r
 #[tokio::test(flavor = "multi_thread")]
 async fn a_counter_is_what_its_sessions_were_told_whatever_befalls_the_nodes() {
     let _alone = alone().await;
-    let (mut chance, mut cluster) = (Chance::new(4), Cluster::start().await);
-    let mut load = Load::start(&cluster, 0..KEYS, &mut chance);
+    let (mut random, mut cluster) = (Random::new(4), Cluster::start().await);
+    let mut load = Load::start(&cluster, 0..KEYS, &mut random);
     let mut counters = Counters::start(&cluster).await;
     let faults = [
         Fault::KillLeader,
@@ -172,7 +170,7 @@ async fn a_counter_is_what_its_sessions_were_told_whatever_befalls_the_nodes() {
     ];
     for fault in faults {
         let begun = Instant::now();
-        fault.befall(&mut cluster, &mut load, &mut chance).await;
+        fault.befall(&mut cluster, &mut load, &mut random).await;
         counters.go_on().await;
         let repeated = counters.repeated();
         eprintln!("{fault:?} in {:.1} s; sent again so far: {repeated}", begun.elapsed().as_secs_f64());
@@ -217,11 +215,11 @@ const HOUR_S: i64 = 3_600;
 #[tokio::test(flavor = "multi_thread")]
 async fn clocks_an_hour_apart_harm_nobody() {
     let _alone = alone().await;
-    let (mut chance, shifts_s) = (Chance::new(3), [0, HOUR_S, -HOUR_S]);
+    let (mut random, shifts_s) = (Random::new(3), [0, HOUR_S, -HOUR_S]);
     let mut cluster = Cluster::start_with_clocks(shifts_s).await;
     let apart_s = (cluster.began_s(1) - cluster.began_s(2)).rem_euclid(24 * HOUR_S);
     assert!((apart_s - 2 * HOUR_S).abs() < HOUR_S / 2, "the clocks were not shifted: {apart_s} s");
-    let mut load = Load::start(&cluster, 0..KEYS, &mut chance);
+    let mut load = Load::start(&cluster, 0..KEYS, &mut random);
     // Each node takes over from each other node.
     for leader in [0, 1, 2, 1, 0, 2, 0] {
         if cluster.leader().await != leader {
@@ -229,7 +227,7 @@ async fn clocks_an_hour_apart_harm_nobody() {
         }
         go_on(&load, "only the clocks are wrong").await;
     }
-    Fault::KillLeader.befall(&mut cluster, &mut load, &mut chance).await;
+    Fault::KillLeader.befall(&mut cluster, &mut load, &mut random).await;
     load.end().await;
     cluster.together().await;
     load.read_everywhere(&cluster).await;
@@ -244,8 +242,8 @@ const FAILOVER_MAX: Duration = Duration::from_secs(2);
 async fn a_killed_leader_is_missed_for_less_than_two_seconds_in_the_median() {
     const ROUNDS: u64 = 5;
     let _alone = alone().await;
-    let (mut chance, mut cluster) = (Chance::new(1), Cluster::start().await);
-    let mut load = Load::start(&cluster, 0..KEYS, &mut chance);
+    let (mut random, mut cluster) = (Random::new(1), Cluster::start().await);
+    let mut load = Load::start(&cluster, 0..KEYS, &mut random);
     let mut took = Vec::new();
     for round in 0..ROUNDS {
         let leader = cluster.leader().await;
@@ -285,8 +283,8 @@ async fn a_killed_leader_is_missed_for_less_than_two_seconds_in_the_median() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_under_load_costs_no_client_an_error() {
     let _alone = alone().await;
-    let (mut chance, mut cluster) = (Chance::new(2), Cluster::start().await);
-    let mut load = Load::start(&cluster, 0..KEYS, &mut chance);
+    let (mut random, mut cluster) = (Random::new(2), Cluster::start().await);
+    let mut load = Load::start(&cluster, 0..KEYS, &mut random);
     for node in (0..NODES).chain([cluster.leader().await]) {
         go_on(&load, "no fault is active").await;
         cluster.stop(node);
@@ -385,10 +383,11 @@ async fn a_flipped_byte_keeps_its_node_out_and_the_others_go_on() {
     // The damaged log cannot be repaired: the node is removed, and joins again with an empty directory.
     let client = cluster.client_of(leader);
     client.remove_member(cluster.name(damaged)).await.expect("a majority can remove a node");
-    cluster::until("the node is removed", async || {
-        client.members().await.is_ok_and(|(_, members)| members.len() == NODES - 1)
-    })
-    .await;
+    cluster::WAIT
+        .until_async("the node is removed", async || {
+            client.members().await.is_ok_and(|(_, members)| members.len() == NODES - 1)
+        })
+        .await;
     cluster.empty(damaged);
     cluster.begin(&[damaged]);
     cluster.together().await;

@@ -23,8 +23,8 @@ use statehouse::node::types::{KeySpan, Selection, WatchEvents, WatchSpec, Watche
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::task::JoinHandle;
 
-use super::chance::Chance;
-use super::cluster::{Cluster, MACHINE, NODES, until};
+use super::cluster::{Cluster, MACHINE, NODES, WAIT};
+use crate::harness::random::Random;
 
 /// The key of the lock, and the key that its holder writes.
 const LOCK: &[u8] = b"lock";
@@ -73,7 +73,7 @@ fn selections() -> Vec<Selection> {
 
 impl Observers {
     /// Starts the holders, and watchers from the first event on. Each node is the first choice of some.
-    pub async fn start(cluster: &Cluster, chance: &mut Chance) -> Observers {
+    pub async fn start(cluster: &Cluster, random: &mut Random) -> Observers {
         let mut observers = Observers {
             stop: Arc::default(),
             at_work: Arc::default(),
@@ -90,7 +90,7 @@ impl Observers {
         for holder in 0..HOLDERS {
             let worker = Holder {
                 client: cluster.client_from(holder).with_timeout(TIMEOUT),
-                chance: chance.fork(),
+                random: random.fork(),
                 written: observers.written.clone(),
                 refused: observers.refused.clone(),
             };
@@ -123,7 +123,8 @@ impl Observers {
         }
         for Watcher { selection, seen, task } in &self.watchers {
             let expected = selected(selection, &history);
-            until("the watchers have every event", async || seen.lock().len() >= expected.len()).await;
+            WAIT.until_async("the watchers have every event", async || seen.lock().len() >= expected.len())
+                .await;
             task.abort();
             check_same(&seen.lock(), &expected);
         }
@@ -249,7 +250,7 @@ fn check_lock(history: &[Seen]) {
 
 struct Holder {
     client: Client,
-    chance: Chance,
+    random: Random,
     written: Arc<AtomicU64>,
     refused: Arc<AtomicU64>,
 }
@@ -258,13 +259,13 @@ impl Holder {
     async fn work(mut self, stop: Arc<AtomicBool>, at_work: Arc<RwLock<()>>) {
         while !stop.load(Ordering::SeqCst) {
             let _at_work = at_work.read().await;
-            let rest = Duration::from_millis(20 + self.chance.below(60));
+            let rest = Duration::from_millis(20 + self.random.below(60));
             if let Some((lease, token)) = self.take().await {
                 // Some holders wait longer than the lease lasts.
-                tokio::time::sleep(TTL.mul_f64(self.chance.below(20) as f64 / 10.0)).await;
+                tokio::time::sleep(TTL.mul_f64(self.random.below(20) as f64 / 10.0)).await;
                 self.write(token).await;
                 // Some holders do not release the lock: it ends with its lease.
-                if self.chance.below(2) == 0 {
+                if self.random.below(2) == 0 {
                     // The result does not matter: the lease expires anyway.
                     let _ = self.client.revoke_lease(MACHINE, lease).await;
                 }

@@ -46,7 +46,7 @@ async fn entries_left_in_the_log_end_as_before_whatever_the_fuel_in_the_settings
     for (copied, input_fuel) in copies.iter().zip([1_000_000, 100_000_000_000]) {
         let node = Node::open(NodeConfig { input_fuel, ..config(copied) }).await.unwrap();
         let replayed = |node: &Node| applied_of(&node.machine("counts").unwrap()) >= applied_of(&before);
-        wait_until("the log is applied", || replayed(&node)).await;
+        WAIT.until_async("the log is applied", async || replayed(&node)).await;
         let now = node.machine("counts").unwrap();
         assert_eq!(now.replica.unwrap().hash, before.replica.as_ref().unwrap().hash, "fuel {input_fuel}");
         assert!(matches!(count(&node, 2).await, Outcome::Ok(_)));

@@ -40,7 +40,7 @@ async fn eight_machines_that_loop_in_commands_leave_a_thread_to_the_others() {
     let node = Node::open(NodeConfig { input_fuel: 1_000_000_000_000, ..config(&directory) }).await.unwrap();
     create_kv(&node).await;
     let commands = loop_in_commands(&node).await;
-    wait_until("eight threads loop", || apply_threads(&node) >= LOOPING).await;
+    WAIT.until_async("eight threads loop", async || apply_threads(&node) >= LOOPING).await;
 
     let begun = Instant::now();
     let work = async {
@@ -68,11 +68,11 @@ async fn threads_that_stood_in_for_slow_ones_end() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::open(config(&directory)).await.unwrap();
     let commands = loop_in_commands(&node).await;
-    wait_until("more threads than configured", || apply_threads(&node) > 4).await;
+    WAIT.until_async("more threads than configured", async || apply_threads(&node) > 4).await;
     for command in commands {
         command.await.unwrap().unwrap();
     }
-    wait_until("as many threads as configured", || apply_threads(&node) == 4).await;
+    WAIT.until_async("as many threads as configured", async || apply_threads(&node) == 4).await;
     create_kv(&node).await;
     must_put(&node, "k", "v").await;
     node.shutdown().await;

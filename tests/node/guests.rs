@@ -1,7 +1,5 @@
 //! Guests for these tests, and functions to call a node.
 
-use std::path::Path;
-
 use bytes::Bytes;
 use statehouse::error::Error;
 use statehouse::id::Digest;
@@ -12,6 +10,9 @@ use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
 use statehouse::node::types::{Applied, Consistency, ModuleInfo, Push};
 
+pub use crate::harness::in_process::copy;
+use crate::harness::wait::Wait;
+
 #[path = "../../src/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "the tests inside the crate use the rest of it")]
 mod text;
@@ -20,6 +21,8 @@ pub use text::{
     attacker, component_of, core_module_of, guest_text, guest_text_with_memory, many_functions, resident,
     section, stored, wrapped,
 };
+
+pub const WAIT: Wait = Wait::up_to(std::time::Duration::from_secs(10));
 
 /// Default settings, but with fuel for a tenth of a second per input and half a second per query, so that
 /// tests of loops are short.
@@ -68,30 +71,4 @@ pub const NOTES: &[u8] = include_bytes!("../../guests/notes/notes.component.wasm
 /// The node's metrics as a scrape returns them. Needs a runtime with several threads.
 pub fn metrics(node: &Node) -> String {
     tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(node.metrics()))
-}
-
-/// Waits until `done` returns true. Panics after 10 s.
-pub async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    for _ in 0..500 {
-        if done() {
-            return;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
-    panic!("timed out after 10 s: {what}");
-}
-
-/// Copies a data directory as a kill at this moment would leave it: without data that is only in memory.
-/// Nothing may write meanwhile.
-pub fn copy(from: &Path, to: &Path) {
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            std::fs::create_dir_all(&target).unwrap();
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
 }

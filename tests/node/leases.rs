@@ -104,7 +104,7 @@ async fn leases_that_end_together_do_so_soon_and_commands_get_in_between() {
     let (_directory, node) = node_with_kv().await;
     let leases = grant_many(&node, COUNT, 600_000).await;
     let ends = grant_many(&node, 1, 1).await[0];
-    wait_until("a lease of a millisecond ends", || {
+    WAIT.until_async("a lease of a millisecond ends", async || {
         let lease = tokio::task::block_in_place(|| {
             tokio::runtime::Handle::current().block_on(node.lease("kv", ends))
         });

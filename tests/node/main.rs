@@ -7,6 +7,8 @@ mod examples;
 mod exhausted;
 mod former_programs;
 mod guests;
+#[path = "../harness/mod.rs"]
+mod harness;
 mod hostile;
 mod interrupted;
 mod leases;
@@ -18,31 +20,19 @@ mod watches;
 
 use bytes::Bytes;
 use statehouse::id::{Digest, Index};
-use statehouse::kv::Call;
-use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::machine::outcome::Outcome;
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
 use statehouse::node::types::{Consistency, Push, World};
 
-use guests::wait_until;
+use guests::{WAIT, get};
+use harness::in_process::put;
 
 const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wasm");
 
 fn config(directory: &tempfile::TempDir) -> NodeConfig {
     // Tests share this process's address space, of which a default node reserves an eighth.
     NodeConfig { bootstrap: true, instances_max: 256, ..NodeConfig::new(directory.path(), "test") }
-}
-
-fn put(key: &str, value: &str) -> Bytes {
-    PutRequest { key: key.into(), value: value.into(), ..Default::default() }.to_envelope().into()
-}
-
-async fn get(node: &Node, key: &str) -> Option<Vec<u8>> {
-    let request = RangeRequest { key: key.into(), ..Default::default() }.to_envelope();
-    let answered = node.query("kv", request.into(), Consistency::Linearizable).await.unwrap();
-    let Ok(answer) = answered.outcome else { panic!("expected an answer: {answered:?}") };
-    RangeRequest::answer(&answer).unwrap().kvs.pop().map(|kv| kv.value)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,7 +76,7 @@ async fn a_resident_machine_counts_on_from_its_snapshot_and_the_log() {
     let snapshots = directory.path().join("snapshots");
     let is_snapshot = |name: std::ffi::OsString| name.to_string_lossy().ends_with(".snap");
     let saved = || std::fs::read_dir(&snapshots).unwrap().any(|file| is_snapshot(file.unwrap().file_name()));
-    wait_until("a snapshot of the counter", saved).await;
+    WAIT.until_async("a snapshot of the counter", async || saved()).await;
     node.apply("counter", Bytes::from_static(b"-0")).await.unwrap();
     node.shutdown().await;
     drop(node);

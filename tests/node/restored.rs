@@ -50,12 +50,12 @@ async fn a_restore_that_a_restart_interrupts_leaves_no_machine() {
     node.delete_machine("guest").await.unwrap();
     let machine = saved.manifest.machines.first().cloned();
     node.import(ImportStep::Machine(RestoreMachine { machine, keep_history: false })).await.unwrap();
-    wait_until("the restore begins", || node.machine("guest").is_ok()).await;
+    WAIT.until_async("the restore begins", async || node.machine("guest").is_ok()).await;
     assert!(node.apply("guest", Bytes::new()).await.is_err());
     node.shutdown().await;
     drop(node);
     let node = Node::open(config(&data)).await.unwrap();
-    wait_until("the machine is deleted", || node.machines().is_empty()).await;
+    WAIT.until_async("the machine is deleted", async || node.machines().is_empty()).await;
     backup::restore(&node, &repository, &RestoreOptions::default(), &|_, _| ()).await.unwrap();
     node.apply("guest", Bytes::new()).await.unwrap();
     node.shutdown().await;

@@ -50,14 +50,14 @@ async fn leases_end_and_the_state_is_flushed_while_a_guest_saves_slowly() {
         node.apply("slow", Bytes::new()).await.unwrap();
     }
     let saving = || std::fs::read_dir(directory.path().join("snapshots")).unwrap().count() == 1;
-    wait_until("the guest saves itself", saving).await;
+    WAIT.until_async("the guest saves itself", async || saving()).await;
 
     let revision = || node.machine("leases").unwrap().replica.unwrap().revision.0;
     for round in 1..=3 {
         let granted = Instant::now();
         node.apply("leases", Bytes::new()).await.unwrap();
         assert_eq!(revision(), round, "the lease has just begun");
-        wait_until("the lease ends", || revision() == round + 1).await;
+        WAIT.until_async("the lease ends", async || revision() == round + 1).await;
         let took = granted.elapsed();
         assert!(took >= Duration::from_millis(500), "the lease ended after {took:?}");
     }
@@ -65,7 +65,7 @@ async fn leases_end_and_the_state_is_flushed_while_a_guest_saves_slowly() {
         || metrics(&node).lines().find(|line| line.contains("checkpoints_total ")).unwrap().to_owned();
     let before = checkpoints();
     node.apply("leases", Bytes::new()).await.unwrap();
-    wait_until("a flush", || checkpoints() != before).await;
+    WAIT.until_async("a flush", async || checkpoints() != before).await;
     assert!(saving(), "`save` has ended too early for this test");
 
     let begun = Instant::now();
@@ -83,7 +83,7 @@ async fn a_machine_answers_while_it_is_saved() {
         node.apply("slow", Bytes::new()).await.unwrap();
     }
     let saving = || std::fs::read_dir(directory.path().join("snapshots")).unwrap().count() == 1;
-    wait_until("the guest saves itself", saving).await;
+    WAIT.until_async("the guest saves itself", async || saving()).await;
     for _ in 0..3 {
         let answered = node.query("slow", Bytes::new(), Consistency::Linearizable);
         tokio::time::timeout(PATIENCE, answered).await.expect("the query is answered in time").unwrap();
@@ -153,10 +153,10 @@ async fn nothing_stays_of_a_machine_that_is_deleted_while_it_saves_itself() {
         let entries = std::fs::read_dir(&snapshots).unwrap();
         entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned()).collect()
     };
-    wait_until("the guest saves itself", || !names().is_empty()).await;
+    WAIT.until_async("the guest saves itself", async || !names().is_empty()).await;
     node.delete_machine("slow").await.unwrap();
     assert!(names().iter().all(|name| !name.ends_with(".snap")), "`save` ended too early for this test");
-    wait_until("the machine's files are removed", || names().is_empty()).await;
+    WAIT.until_async("the machine's files are removed", async || names().is_empty()).await;
     node.shutdown().await;
     assert!(names().is_empty(), "{:?}", names());
 }

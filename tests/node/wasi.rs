@@ -91,7 +91,8 @@ async fn a_guest_of_a_stock_toolchain_runs_and_replays_to_the_same_state() {
     assert!(!state.heads.contains_key(&machine.group), "the state was flushed: there is nothing to replay");
     let node = Node::open(config(&crashed)).await.unwrap();
     let again = || node.machine("guest").unwrap().replica.unwrap();
-    wait_until("the replay", || again().applied >= machine.replica.as_ref().unwrap().applied).await;
+    WAIT.until_async("the replay", async || again().applied >= machine.replica.as_ref().unwrap().applied)
+        .await;
     // The restarted node begins a term with an empty entry, which does not change the hash.
     assert_eq!(again().hash, machine.replica.unwrap().hash, "the replay diverged");
     node.shutdown().await;

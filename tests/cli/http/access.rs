@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::wire::{Events, send};
 use super::{BANK, DEPOSIT, get, post, with_bank};
-use crate::process::{directory, run_with};
+use crate::harness::process::{directory, run_with};
 use crate::users::{add, enable, run_as};
 
 const EVENTS: &str = "/v1/machines/bank/-/events";

@@ -5,8 +5,8 @@ use std::path::Path;
 use serde_json::json;
 
 use super::wire::{Events, Reply, send};
-use super::{BANK, DEPOSIT, eventually, get, post};
-use crate::process::{Node, component, directory, program};
+use super::{BANK, DEPOSIT, WAIT, get, post};
+use crate::harness::process::{Node, component, directory, program};
 
 const TRANSFER: &str = r#"{"source": "A", "target": "B", "amount": 3}"#;
 
@@ -22,7 +22,9 @@ fn start(root: &Path, name: &str, arguments: &[&str]) -> Node {
 /// Repeats a request while its problem says so.
 #[track_caller]
 fn retried(mut request: impl FnMut() -> Reply) -> Reply {
-    eventually("a final answer", || Some(request()).filter(|reply| !reply.text().contains("\"retry\":true")))
+    WAIT.until_some("a final answer", || {
+        Some(request()).filter(|reply| !reply.text().contains("\"retry\":true"))
+    })
 }
 
 #[test]
@@ -31,7 +33,7 @@ fn keys_and_streams_continue_at_other_nodes_and_after_a_restart() {
     let a = start(root.path(), "a", &["--bootstrap", "--no-machine"]);
     let [b, c] = ["b", "c"].map(|name| start(root.path(), name, &["--join", &a.client]));
     a.run(["machine", "create", "bank", "--module", &component("bank")]).ok();
-    eventually("the first node leads three replicas", || {
+    WAIT.until_some("the first node leads three replicas", || {
         let is_led = a.run(["member", "transfer-leader", "--machine", "bank", "--to", "a"]).code == 0;
         let followers = a.run(["machine", "show", "bank", "--json"]).text().matches("\"follower\"").count();
         (is_led && followers == 2).then_some(())

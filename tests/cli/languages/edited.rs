@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::{in_project, lock_target, path};
 use crate::developed::{Dev, edit};
-use crate::process::{directory, program, run_with};
+use crate::harness::process::{directory, program, run_with};
 
 /// Makes `deposit` add 1 more, twice, by inserting `addition` after the text `place` in `file`.
 fn edit_twice(language: &str, file: &str, place: &str, addition: &str) {

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::process::{Node, directory, program, run_with};
 use super::{append, build, copy_fixture, new, plays_its_scenario, try_build};
+use crate::harness::process::{Node, directory, program, run_with};
 
 /// Creates a project with the files of a fixture.
 fn project(parent: &Path, world: &str, fixture: &str) -> PathBuf {

@@ -1,7 +1,7 @@
 //! Machines in all languages can ask for the user of a request.
 
 use super::{build, lock_target, new, program, run_with};
-use crate::process::directory;
+use crate::harness::process::directory;
 
 /// The changes to a counter after which its queries return the user, if there is one.
 fn changes(language: &str) -> (&'static str, &'static [(&'static str, &'static str)]) {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{build, in_project, new, path};
-use crate::process::{Done, directory, program, run_with};
+use crate::harness::process::{Done, directory, program, run_with};
 
 /// A project of `module new`.
 struct Project {

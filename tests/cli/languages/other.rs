@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use super::super::process::{Node, directory};
 use super::{append, in_project, path_with_program, try_build};
+use crate::harness::process::{Node, directory};
 
 const PAGE: &str = include_str!("../../../docs/guests/other-languages.md");
 

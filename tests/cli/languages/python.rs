@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::super::process::{Done, Node, directory, program};
 use super::{in_project, new, path};
+use crate::harness::process::{Done, Node, directory, program};
 
 /// Creates a project in `parent`, with the files of a folder of `python/` if `fixture` names one.
 fn project(parent: &Path, fixture: Option<&str>) -> PathBuf {

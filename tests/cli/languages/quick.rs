@@ -4,8 +4,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use super::super::process::{Done, directory, program, run_with};
 use super::{in_project, new, path, tools};
+use crate::harness::process::{Done, directory, program, run_with};
 
 /// A resident machine that reads a file and prints at import, and imports a module at run time.
 const MACHINE: &str = r#"

@@ -8,8 +8,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::super::process::{Node, directory, program, run_with};
 use super::{build, lock_target, new};
+use crate::harness::process::{Node, directory, program, run_with};
 
 /// Lines to insert into the machine's project.
 struct Lines {

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use super::super::process::{Done, directory};
 use super::{
     append, build_command, copy_fixture, lock_target, new, plays_its_scenario, run_build, try_build,
 };
+use crate::harness::process::{Done, directory};
 
 /// Flags that the fixture `rust/crates` requires.
 const FLAGS: &str = "--cfg=users_flag";

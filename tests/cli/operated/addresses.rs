@@ -3,7 +3,7 @@
 use std::thread;
 
 use super::*;
-use crate::process::directory;
+use crate::harness::process::directory;
 
 fn member(node: &Node, name: &str) -> serde_json::Value {
     let listed = node.run(["member", "list", "--json"]).json();
@@ -37,8 +37,8 @@ fn a_node_rejoins_at_another_address_and_is_forgotten_when_removed() {
     let label = format!("peer=\"{}\"", member(&a, "b")["node"].as_str().unwrap());
     assert!(a.page("/metrics").1.contains(&label));
     a.run(["member", "remove", "b"]).ok();
-    wait_until("the metrics forget the node", || !a.page("/metrics").1.contains(&label));
-    stop(c);
+    WAIT.until("the metrics forget the node", || !a.page("/metrics").1.contains(&label));
+    c.stop();
     assert!(!start(root.path(), "c", &[]).page("/metrics").1.contains(&label));
 }
 
@@ -52,7 +52,7 @@ fn copies_of_all_nodes_find_each_other_and_leave_the_originals_alone() {
     nodes.iter().for_each(|node| node.signal(Signal::CONT));
     assert!(copied.unwrap().success());
     wait_replicated(&nodes[0], "kv", 3);
-    wait_until("the originals are connected", || {
+    WAIT.until("the originals are connected", || {
         nodes.iter().all(|node| node.page("/readyz?verbose").1.contains("[+]peers"))
     });
 
@@ -74,10 +74,10 @@ fn copies_of_all_nodes_find_each_other_and_leave_the_originals_alone() {
 fn member_update_reaches_a_node_that_knows_no_present_address() {
     let root = directory();
     let [a, b, c] = three_nodes(root.path());
-    stop(c);
-    stop(b);
+    c.stop();
+    b.stop();
     let _b = start(root.path(), "b", &[]);
-    stop(a);
+    a.stop();
     let a = start(root.path(), "a", &[]);
     let address = free_address();
     a.run(["member", "update", "c", "--peer", &address]).ok();

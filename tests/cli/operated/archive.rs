@@ -5,7 +5,7 @@ use std::fs;
 use statehouse::backup::timestamp;
 
 use super::*;
-use crate::process::directory;
+use crate::harness::process::directory;
 
 /// A moment between the commands before and after this call, on a clock that is ahead by `shift_s`.
 fn shifted_moment(shift_s: u64) -> String {
@@ -24,7 +24,7 @@ fn moment() -> String {
 /// Waits until the archive covers a time from `moment` on, with the machines that the cluster has by then.
 #[track_caller]
 fn wait_covered(location: &str, moment: &str) {
-    wait_until("the archive covers the moment", || {
+    WAIT.until("the archive covers the moment", || {
         let periods = if Path::new(location).exists() { listed(location) } else { return false };
         let mut periods = periods["restorable"].as_array().unwrap().iter();
         periods.any(|period| period["from"] != period["until"] && period["until"].as_str().unwrap() >= moment)
@@ -91,7 +91,7 @@ fn the_last_changes_are_archived_before_a_deletion_and_before_a_stop() {
     wait_covered(&location, &moment());
     a.run(["apply", "sum", "10"]).ok();
     a.run(["machine", "create", "late", "--module", &component("counter"), "--init", "40"]).ok();
-    stop(a);
+    a.stop();
     drop(b);
     offline(&["restore", &location, "--data-dir", &path(root.path(), "c"), "--name", "c"]).ok();
     let c = start(root.path(), "c", &[]);
@@ -123,11 +123,11 @@ fn a_restore_goes_by_the_wall_clock_after_it_was_corrected() {
     };
     let corrected = moment();
     fs::write(&shift, []).unwrap();
-    wait_until("the step is noticed", || is_saved_since(&corrected));
+    WAIT.until("the step is noticed", || is_saved_since(&corrected));
     node.run(["apply", "sum", "100"]).ok();
     let back = moment();
     let index = node.run(["apply", "sum", "1000", "--json"]).json()["index"].to_string();
-    wait_until("the log is archived", || {
+    WAIT.until("the log is archived", || {
         node.run(["restore", &location, "--machine", "sum", "--as", "all", "--to-index", &index]).code == 0
     });
     assert_eq!(restored_sum(&node, &location, &["--to", &back]), "111");
@@ -158,17 +158,17 @@ fn a_gap_in_the_archive_is_counted_and_is_no_damage() {
     let node = with_counter(root.path(), "a", &archiving);
     wait_covered(&location, &moment());
     assert_eq!(metric(&node, "backup_archive_gaps_total"), 0);
-    stop(node);
+    node.stop();
     let node = start(root.path(), "a", &[]);
     node.run(["apply", "sum", "1"]).ok();
     let lost = moment();
     node.run(["apply", "sum", "0"]).ok();
     truncate_log(&node);
-    stop(node);
+    node.stop();
 
     let node = start(root.path(), "a", &archiving);
-    wait_until("the gap is counted", || metric(&node, "backup_archive_gaps_total") == 1);
-    wait_until("the archive continues", || metric(&node, "backup_archived_timestamp_seconds") > 0);
+    WAIT.until("the gap is counted", || metric(&node, "backup_archive_gaps_total") == 1);
+    WAIT.until("the archive continues", || metric(&node, "backup_archived_timestamp_seconds") > 0);
     node.run(["restore", &location, "--machine", "sum", "--as", "copy", "--to", &lost])
         .failed(1, &["ends at index", "The nearest covered times are"]);
     offline(&["backup", &location, "--verify"]).ok();
@@ -203,15 +203,15 @@ fn a_node_that_stands_by_takes_over_without_a_gap() {
     let b = start(root.path(), "b", &["--join", &a.client, "--config", &config]);
     let c = start(root.path(), "c", &["--join", &a.client, "--config", &config]);
     wait_replicated(&a, "sum", 3);
-    stop(a);
+    a.stop();
     let a = start(root.path(), "a", &[&archiving[..], &["--join", &b.client]].concat());
     wait_covered(&location, &moment());
-    stop(b);
+    b.stop();
     let b = start(root.path(), "b", &[&archiving[..], &["--join", &c.client]].concat());
     wait_covered(&location, &moment());
 
     a.signal(Signal::STOP);
-    wait_until("the others have a leader", || b.run(["apply", "sum", "0", "--timeout", "5s"]).code == 0);
+    WAIT.until("the others have a leader", || b.run(["apply", "sum", "0", "--timeout", "5s"]).code == 0);
     b.run(["apply", "sum", "1"]).ok();
     let between = moment();
     b.run(["apply", "sum", "10"]).ok();

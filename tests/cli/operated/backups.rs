@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::faults::value;
-use crate::process::{component, directory};
+use crate::harness::process::{component, directory};
 use crate::users;
 
 /// Puts a value of 1.2 MB that does not compress.
@@ -27,7 +27,7 @@ fn back_up_under_load(writer: &Node, node: &Node, location: &str) -> (Value, usi
                 acknowledged.fetch_add(1, SeqCst);
             }
         });
-        wait_until("the load runs", || acknowledged.load(SeqCst) > 20);
+        WAIT.until("the load runs", || acknowledged.load(SeqCst) > 20);
         let before = acknowledged.load(SeqCst);
         let backup = node.run(["backup", location, "--json"]);
         done.store(true, SeqCst);
@@ -98,7 +98,7 @@ fn restore_drill() {
     y.run(["restore", &location]).failed(1, &["has a machine \"kv\" already", "--as"]);
     y.run(["restore", &location, "--machine", "sum", "--as", "copy"]).ok();
     wait_replicated(&x, "copy", 3);
-    stop(y);
+    y.stop();
     x.run(["apply", "copy", "1", "--session", &session, "--number", "2", "--json"])
         .failed(1, &["SESSION_EXPIRED"]);
     assert_eq!(x.run(["apply", "copy", "1"]).ok(), "43");
@@ -193,10 +193,10 @@ fn a_node_archives_its_log_and_any_moment_can_be_restored() {
     let settings = format!("[storage]\nflush_interval_ms = 100\n[backup]\nto = '{location}'\n");
     fs::write(&config, settings + "archive_log = true\n").unwrap();
     let node = start(root.path(), "a", &["--bootstrap", "--no-machine", "--config", &config]);
-    wait_until("the first backup", || metric(&node, "backup_last_success_timestamp_seconds") > 0);
+    WAIT.until("the first backup", || metric(&node, "backup_last_success_timestamp_seconds") > 0);
     node.run(["machine", "create", "sum", "--module", &component("counter")]).ok();
     node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
-    wait_until("the new machines are saved", || {
+    WAIT.until("the new machines are saved", || {
         node.run(["restore", &location, "--machine", "notes", "--as", "probe"]).code == 0
     });
     let index = node.run(["apply", "sum", "1", "--json"]).json()["index"].as_u64().unwrap();
@@ -211,14 +211,14 @@ fn a_node_archives_its_log_and_any_moment_can_be_restored() {
     let to_index = |name, index: u64| {
         node.run(["restore", &location, "--machine", "sum", "--as", name, "--to-index", &index.to_string()])
     };
-    wait_until("the log is archived", || to_index("all", index + 2).code == 0);
+    WAIT.until("the log is archived", || to_index("all", index + 2).code == 0);
     to_index("first", index).ok();
     assert_eq!(["all", "first"].map(|name| node.run(["apply", name, "0"]).ok().to_owned()), ["111", "1"]);
     to_index("future", index + 3).failed(1, &[&format!("ends at index {}", index + 2)]);
     node.run(["restore", &location, "--to", "2020-01-01T00:00:00Z"])
         .failed(1, &["no backup from before 2020"]);
     node.run(["restore", &location, "--to", "yesterday"]).failed(2, &["with its zone"]);
-    stop(node);
+    node.stop();
 
     offline(&["restore", &location, "--to", &moment, "--data-dir", &path(root.path(), "b"), "--name", "b"])
         .ok();
@@ -237,19 +237,19 @@ fn a_node_keeps_its_last_backups_and_reports_failures() {
         ["--bootstrap", "--no-machine", "--backup", &location, "--backup-every", "1s", "--backup-keep", "2"];
     let node = start(root.path(), "a", &schedule);
     let mut seen = std::collections::BTreeSet::new();
-    wait_until("two of four backups are left", || {
+    WAIT.until("two of four backups are left", || {
         let manifests = manifests(&location);
         seen.extend(manifests.clone());
         seen.len() >= 4 && manifests.len() == 2
     });
     let lock = format!("{location}/locks/write");
-    wait_until("a file blocks the lock", || {
+    WAIT.until("a file blocks the lock", || {
         fs::remove_dir(&lock).and_then(|()| fs::write(&lock, "")).is_ok()
     });
-    wait_until("the failure shows", || node.run(["doctor"]).text().contains(&lock));
+    WAIT.until("the failure shows", || node.run(["doctor"]).text().contains(&lock));
     assert!(metric(&node, "backup_failures_total") > 0);
     fs::remove_file(&lock).unwrap();
-    wait_until("backups continue", || node.page("/readyz?verbose").1.contains("[+]backup ok"));
+    WAIT.until("backups continue", || node.page("/readyz?verbose").1.contains("[+]backup ok"));
 }
 
 #[test]
@@ -261,20 +261,20 @@ fn another_node_takes_over_the_backups_of_one_that_was_killed() {
     };
     let takes_backups = |node: &Node| metric(node, "backup_last_success_timestamp_seconds") > 0;
     let a = scheduled("a", &["--bootstrap"]);
-    wait_until("the first backup", || takes_backups(&a));
+    WAIT.until("the first backup", || takes_backups(&a));
     let others = ["b", "c"].map(|name| scheduled(name, &["--join", &a.client]));
     wait_replicated(&a, "kv", 3);
     assert!(!others.iter().any(takes_backups));
 
     drop(a);
-    wait_until("another node leads", || others[0].run(["kv", "put", "late", "yes"]).code == 0);
+    WAIT.until("another node leads", || others[0].run(["kv", "put", "late", "yes"]).code == 0);
     let before = manifests(&location).len();
     // Instead of a minute's wait. The files of the contenders come and go.
     let long_ago = std::time::SystemTime::now() - Duration::from_secs(61);
     for lock in files(&format!("{location}/locks")).iter().flat_map(fs::File::open) {
         lock.set_modified(long_ago).unwrap();
     }
-    wait_until("backups continue", || manifests(&location).len() > before + 1);
+    WAIT.until("backups continue", || manifests(&location).len() > before + 1);
     assert_eq!(others.iter().filter(|node| takes_backups(node)).count(), 1);
     others[0].run(["restore", &location, "--machine", "kv", "--as", "copy"]).ok();
     assert_eq!(others[0].run(["kv", "--machine", "copy", "get", "late"]).ok(), "yes");
@@ -291,7 +291,7 @@ fn a_location_with_several_clusters_needs_a_choice_and_backups_can_be_deleted() 
     let ours = back_up(&lost)["cluster"].as_str().unwrap().to_owned();
     drop(lost);
     let empty = start(root.path(), "b", &["--bootstrap", "--no-machine", "--backup", &location]);
-    wait_until("the empty cluster takes a backup", || manifests(&location).len() == 3);
+    WAIT.until("the empty cluster takes a backup", || manifests(&location).len() == 3);
     let theirs = listed(&location)["backups"][2]["cluster"].as_str().unwrap().to_owned();
 
     let new = path(root.path(), "c");
@@ -306,7 +306,7 @@ fn a_location_with_several_clusters_needs_a_choice_and_backups_can_be_deleted() 
     let delete = |options: &[&str]| offline(&[&["backup", &location], options].concat());
     delete(&["--delete-cluster", &theirs]).failed(1, &["nothing was deleted", "--yes"]);
     delete(&["--delete-cluster", &theirs, "--yes"]).failed(1, &["a schedule that runs"]);
-    stop(empty);
+    empty.stop();
     delete(&["--delete-cluster", &theirs, "--yes"]).ok();
     delete(&["--delete", "../x", "--yes"]).failed(1, &["no such backup"]);
     let before = files(&location).len();
@@ -326,7 +326,7 @@ fn pruning_waits_for_a_running_restore() {
     target.signal(Signal::STOP);
     let restore =
         Background::start(&mut target.command(["restore", &location, "--id", &id, "--timeout", "2m"]));
-    wait_until("the restore reads", || files(&location).iter().any(|file| file.ends_with(".reader")));
+    WAIT.until("the restore reads", || files(&location).iter().any(|file| file.ends_with(".reader")));
     source.run(["apply", "sum", "1"]).ok();
     let backup = source.run(["backup", &location, "--keep", "1"]);
     assert!(backup.code == 0 && backup.stderr.contains("old backups are deleted later"), "{backup:?}");
@@ -381,7 +381,7 @@ fn backups_go_to_s3_and_come_back() {
         run_with(command.env_remove("AWS_ENDPOINT_URL_S3").env_remove("AWS_SESSION_TOKEN"), b"")
     };
     let location = "s3://bucket/of/cluster/";
-    wait_until("the server answers", || run("a secret", &["backup", location]).code == 0);
+    WAIT.until("the server answers", || run("a secret", &["backup", location]).code == 0);
     let large = put_large(&node, 0);
     run("a secret", &["backup", location, "--keep", "1"]).ok();
     assert_eq!(run("a secret", &["backup", location, "--list"]).ok().lines().count(), 2);

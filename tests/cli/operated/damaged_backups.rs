@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::process::directory;
+use crate::harness::process::directory;
 
 fn damage(file: &str) {
     let mut bytes = fs::read(file).unwrap();
@@ -35,16 +35,16 @@ fn a_schedule_repairs_what_it_can_and_reports_the_rest() {
     let chunks = files(&format!("{location}/chunks"));
     chunks.iter().for_each(|chunk| damage(chunk));
     node.run(["apply", "sum", "4"]).ok();
-    stop(node);
+    node.stop();
     let schedule = ["--backup", &location, "--backup-every", "1s", "--backup-keep", "1000"];
     let node = start(root.path(), "a", &schedule);
     // The cluster still has the module, but not the former state.
-    wait_until("the damage shows", || node.run(["doctor"]).text().contains(&chunks[0]));
+    WAIT.until("the damage shows", || node.run(["doctor"]).text().contains(&chunks[0]));
     assert_eq!(metric(&node, "backup_damaged_objects"), 1);
     let restore = ["restore", &location, "--data-dir", &path(root.path(), "b")];
     offline(&restore).ok();
     offline(&["backup", &location, "--delete", &old, "--yes"]).ok();
-    wait_until("the damage is gone", || node.page("/readyz?verbose").1.contains("[+]backup ok"));
+    WAIT.until("the damage is gone", || node.page("/readyz?verbose").1.contains("[+]backup ok"));
     assert_eq!(metric(&node, "backup_damaged_objects"), 0);
 }
 
@@ -91,7 +91,7 @@ fn stray_files_are_no_locks_and_a_backup_names_the_lock_that_it_waits_for() {
     let log = path(root.path(), "log");
     let backup =
         Background::start(node.command(["backup", &location]).stderr(fs::File::create(&log).unwrap()));
-    wait_until("the backup says why it waits", || fs::read_to_string(&log).unwrap().contains(&lock));
+    WAIT.until("the backup says why it waits", || fs::read_to_string(&log).unwrap().contains(&lock));
     fs::remove_file(&lock).unwrap();
     backup.succeeds();
 }

@@ -9,7 +9,7 @@ use statehouse::kv::messages::PutRequest;
 
 use super::*;
 use crate::faults::{SmallDisk, value};
-use crate::process::directory;
+use crate::harness::process::directory;
 
 /// Puts keys at about 30 MB a second until they are refused, and returns the reason.
 fn fill(node: &Node, machine: &str) -> String {
@@ -50,20 +50,20 @@ fn deleting_and_compacting_free_a_full_disk() {
     let node = start(root.path(), "a", &["--bootstrap"]);
     assert!(fill(&node, "kv").contains("the disk of the node \"a\" is full"));
     // An idle machine must not keep the deleted rows on the disk.
-    stop(node);
+    node.stop();
     let node = start(root.path(), "a", &[]);
-    wait_until("all keys are deleted", || {
+    WAIT.until("all keys are deleted", || {
         let deleted = node.run(["kv", "del", "k", "--prefix"]);
         assert!(deleted.code == 0 || deleted.stderr.contains("compact, then delete more"), "{deleted:?}");
         let revision = node.run(["kv", "get", "none", "--prefix", "--json"]).json()["revision"].to_string();
         node.run(["kv", "compact", &revision]);
         deleted.code == 0
     });
-    wait_until("puts are accepted", || node.run(["kv", "put", "after", "1"]).code == 0);
+    WAIT.until("puts are accepted", || node.run(["kv", "put", "after", "1"]).code == 0);
     // The freed space holds about as much again.
     fill(&node, "kv");
     assert!(node.run(["kv", "get", "k", "--prefix", "--count"]).ok().parse::<u32>().unwrap() > 1_500);
-    stop(node);
+    node.stop();
 }
 
 #[test]
@@ -81,8 +81,8 @@ fn a_node_starts_on_a_disk_without_a_free_byte_and_deletes_a_machine() {
     node.run(["machine", "create", "more", "--module", "builtin:kv"]).failed(1, &["is full"]);
     assert_eq!(node.run(["kv", "--machine", "large", "get", "k7"]).stdout, value(7));
     node.run(["machine", "delete", "large"]).ok();
-    wait_until("puts are accepted", || node.run(["kv", "put", "k", "v"]).code == 0);
-    wait_until("the reserve is back", || root.path().join("a/reserve").exists());
+    WAIT.until("puts are accepted", || node.run(["kv", "put", "k", "v"]).code == 0);
+    WAIT.until("the reserve is back", || root.path().join("a/reserve").exists());
 }
 
 #[test]
@@ -94,11 +94,11 @@ fn the_full_disk_of_a_follower_stops_puts_until_it_has_room() {
     let b = start(small.path(), "b", &["--join", &a.client]);
     a.run(["kv", "put", "k", "v"]).ok();
     occupy(&small.path().join("other"), 50 << 20);
-    wait_until("puts are refused", || a.run(["kv", "put", "k", "v"]).stderr.contains("node \"b\" is full"));
+    WAIT.until("puts are refused", || a.run(["kv", "put", "k", "v"]).stderr.contains("node \"b\" is full"));
     assert_eq!(a.run(["kv", "del", "k"]).ok(), "1");
     assert!(a.run(["status"]).ok().contains("b: the disk is full"));
     assert!(b.page("/readyz").1.contains("[-]disk failed"));
     assert!(metric(&b, "disk_full") == 1 && metric(&b, "disk_used_percent") > 75);
     std::fs::remove_file(small.path().join("other")).unwrap();
-    wait_until("puts are accepted", || a.run(["kv", "put", "k", "v"]).code == 0);
+    WAIT.until("puts are accepted", || a.run(["kv", "put", "k", "v"]).code == 0);
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::authorities::Authority;
-use crate::process::{component, directory};
+use crate::harness::process::{component, directory};
 
 #[test]
 fn a_certificate_that_expires_soon_causes_a_warning_until_it_is_replaced() {
@@ -31,7 +31,7 @@ fn machines_and_client_errors_are_counted_under_the_names_that_alerts_use() {
     node.run(["apply", "sum", "1"]).ok();
     assert_eq!((node.run(["apply", "sum", "x"]).code, node.run(["apply", "nothing", "1"]).code), (1, 1));
     let of_sum = |name: &str| metric(&node, &format!("machine_{name}_total{{machine=\"sum\"}}"));
-    wait_until("both commands are counted", || {
+    WAIT.until("both commands are counted", || {
         (of_sum("commands"), of_sum("refusals"), of_sum("traps")) == (2, 1, 0)
     });
     assert!(of_sum("fuel") > 0);

@@ -12,24 +12,16 @@ mod recovery;
 mod supervised;
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::process::{Done, Node, component, program, run_with};
+use crate::harness::process::{Done, Node, Process, component, program, run_with, wait};
+use crate::harness::wait::Wait;
 
 const PATIENCE: Duration = Duration::from_secs(120);
-
-/// Waits until `holds` returns true.
-#[track_caller]
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
+const WAIT: Wait = Wait::up_to(PATIENCE).every_ms(100);
 
 /// The command that serves the node `name` from a directory of that name in `root`. The system chooses the
 /// ports that `arguments` do not give, so each start has other addresses.
@@ -46,12 +38,6 @@ fn start(root: &Path, name: &str, arguments: &[&str]) -> Node {
     Node::start(&mut serve(root, name, arguments))
 }
 
-fn stop(node: Node) {
-    node.signal(Signal::TERM);
-    let (code, log) = node.end();
-    assert_eq!(code, Some(0), "{log}");
-}
-
 /// Starts the nodes `a`, `b` and `c`, with the machine `kv`.
 fn three_nodes(root: &Path) -> [Node; 3] {
     let a = start(root, "a", &["--bootstrap"]);
@@ -63,7 +49,7 @@ fn three_nodes(root: &Path) -> [Node; 3] {
 /// Waits until a machine has this many voting replicas, and their hashes are equal.
 #[track_caller]
 fn wait_replicated(node: &Node, machine: &str, replicas: usize) {
-    wait_until("the replicas vote and agree", || {
+    WAIT.until("the replicas vote and agree", || {
         let shown = node.run(["machine", "show", machine, "--json"]);
         let followers = shown.text().matches("\"follower\"").count();
         followers + 1 == replicas && node.run(["machine", "verify", machine]).code == 0
@@ -131,28 +117,20 @@ fn listed(location: &str) -> serde_json::Value {
 }
 
 /// A command that runs in the background, and is killed with the test.
-struct Background(Child);
+struct Background(Process);
 
 impl Background {
     fn start(command: &mut Command) -> Background {
-        Background(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+        Background(Process::spawn(command.stdin(Stdio::null()).stdout(Stdio::null())))
     }
 
     fn signal(&self, signal: Signal) {
-        rustix::process::kill_process(rustix::process::Pid::from_child(&self.0), signal).unwrap();
+        self.0.signal(signal);
     }
 
     /// Waits for the end of the command, which must succeed.
     #[track_caller]
     fn succeeds(mut self) {
-        assert!(crate::process::wait(&mut self.0).success());
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        assert!(wait(&mut self.0.0).success());
     }
 }

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use super::*;
-use crate::process::{component, directory, wait};
+use crate::harness::process::{component, directory, wait};
 
 #[test]
 fn one_survivor_reports_the_loss_and_becomes_a_new_cluster() {
@@ -23,9 +23,9 @@ fn one_survivor_reports_the_loss_and_becomes_a_new_cluster() {
     a.kill();
     b.kill();
 
-    wait_until("the node is not ready", || c.page("/readyz").0 == 503);
+    WAIT.until("the node is not ready", || c.page("/readyz").0 == 503);
     assert!(c.page("/readyz?verbose").1.contains("[-]majority failed"));
-    wait_until("status tells the truth", || c.run(["status"]).ok().matches("serving").count() == 1);
+    WAIT.until("status tells the truth", || c.run(["status"]).ok().matches("serving").count() == 1);
     let doctor = c.run(["doctor"]);
     assert!(doctor.code == 1 && doctor.text().contains("reaches 1 of 3"), "{doctor:?}");
     assert_eq!((metric(&c, "leader_known"), metric(&c, "groups_without_majority")), (0, 5));
@@ -56,7 +56,7 @@ fn one_survivor_reports_the_loss_and_becomes_a_new_cluster() {
     let [a, _b] = ["a", "b"].map(|name| start(new.path(), name, &["--join", &c.client]));
     wait_replicated(&c, "kv", 3);
     wait_replicated(&c, "sum", 3);
-    stop(c);
+    c.stop();
     assert_eq!(a.run(["apply", "sum", "1"]).ok(), "43");
 }
 

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
 
 use super::*;
-use crate::process::{directory, wait};
+use crate::harness::process::{directory, wait};
 
 #[test]
 fn a_node_announces_its_state_and_survives_a_hangup() {
@@ -22,7 +22,7 @@ fn a_node_announces_its_state_and_survives_a_hangup() {
     assert_eq!(next(), "READY=1");
     node.signal(Signal::HUP);
     assert_eq!(node.page("/readyz").0, 200);
-    stop(node);
+    node.stop();
     assert_eq!(next(), "STOPPING=1");
 }
 
@@ -33,7 +33,7 @@ fn sigterm_ends_a_node_that_waits_to_join() {
     let address = silent.local_addr().unwrap().to_string();
     let mut node = serve(root.path(), "b", &["--join", &address]).stderr(Stdio::null()).spawn().unwrap();
     let mut connection = None;
-    wait_until("the node tries to join", || connection.insert(silent.accept()).is_ok());
+    WAIT.until("the node tries to join", || connection.insert(silent.accept()).is_ok());
     rustix::process::kill_process(rustix::process::Pid::from_child(&node), Signal::TERM).unwrap();
     assert!(wait(&mut node).success());
 }

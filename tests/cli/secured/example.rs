@@ -44,11 +44,8 @@ async fn a_client_is_no_node_and_its_revocation_ends_new_and_open_connections() 
     let open = Client::secure([&node.client], files).unwrap();
     open.status().await.expect("the certificate is valid");
     run_example(directory.path(), "## Revoke a certificate");
-    let deadline = Instant::now() + TIMEOUT;
-    while open.status().await.is_ok() {
-        assert!(Instant::now() < deadline, "the open connection outlives its certificate");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    WAIT.until_async("the open connection ends with its certificate", async || open.status().await.is_err())
+        .await;
     run_at(&node.client, &as_ann, &["status"]).failed(1, &["revoked"]);
     assert!(page().ok().contains("[+]certificates"));
     node.kill();

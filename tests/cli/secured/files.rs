@@ -65,7 +65,7 @@ fn a_replacement_is_used_once_it_is_valid_and_until_then_doctor_reports_the_serv
     let found = doctor();
     assert!(found.contains("node.pem expires in 7") && found.contains("is not valid before"), "{found}");
     nodes.issue_with("node", &["127.0.0.1"], |params| params.not_before = now() + time::Duration::seconds(4));
-    wait_until("the replacement is in use", || !doctor().contains("node.pem"));
+    WAIT.until("the replacement is in use", || !doctor().contains("node.pem"));
 }
 
 #[test]

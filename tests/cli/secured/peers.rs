@@ -59,9 +59,9 @@ fn only_allowed_names_join_and_a_revoked_node_is_disconnected() {
     assert!(incoming.stderr.contains("access denied"), "{incoming:?}");
 
     let second = Node::start(&mut join("b", &b));
-    wait_until("the nodes are connected", || first.page("/readyz?verbose").1.contains("[+]peers"));
+    WAIT.until("the nodes are connected", || first.page("/readyz?verbose").1.contains("[+]peers"));
     authority.revoke(&b.0);
-    wait_until("the node is disconnected", || first.page("/readyz").1.contains("[!]peers"));
+    WAIT.until("the node is disconnected", || first.page("/readyz").1.contains("[!]peers"));
     assert!(second.page("/readyz").1.contains("[-]certificates"));
 }
 

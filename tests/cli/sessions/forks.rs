@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Instant;
 
-use crate::leases::wait_for;
-use crate::process::{Node, directory, program, run_with};
+use crate::harness::process::{Node, directory, program, run_with};
+use crate::harness::wait::SOON;
 
 fn offline(arguments: &[&str], data: &Path) {
     run_with(program().args(arguments).arg("--data-dir").arg(data), b"").ok();
@@ -60,7 +60,7 @@ fn a_new_leader_gives_a_lease_its_full_time_to_live() {
     let used_ms = |node: &Node| {
         TTL_MS - node.run(["lease", "show", &lease, "--json"]).json()["remaining_ms"].as_u64().unwrap()
     };
-    wait_for("the lease has used a second", || used_ms(&node) > 1_000);
+    SOON.until("the lease has used a second", || used_ms(&node) > 1_000);
     node.kill();
 
     let since = Instant::now();

@@ -14,9 +14,9 @@ use statehouse::proto::v1::apply_stream_response::Result as StreamResult;
 use statehouse::proto::v1::{self, commands_client::CommandsClient};
 
 use super::{node_with_counter, reason};
-use crate::killed::{ThreeNodes, lead, wait_for_replicas};
-use crate::leases::wait_for;
-use crate::process::{Done, Node, component, directory, program, run_with};
+use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
+use crate::harness::process::{Done, Node, component, directory, program, run_with};
+use crate::harness::wait::SOON;
 use crate::users::{add, enable, run_as};
 
 fn send(node: &Node, machine: &str, command: &str, key: &str) -> Done {
@@ -117,7 +117,7 @@ fn an_idle_machine_deletes_its_expired_keys() {
     let index = || node.run(["query", "sum", "", "--json"]).json()["index"].as_u64().unwrap();
     let before = index();
     node.run(["machine", "set", "sum", "idempotency_ttl=1ms"]).ok();
-    wait_for("the leader proposes the deletion", || index() > before + 1);
+    SOON.until("the leader proposes the deletion", || index() > before + 1);
     // A key that was only expired would be valid again.
     node.run(["machine", "set", "sum", "idempotency_ttl=default"]).ok();
     assert_eq!(send(&node, "sum", "2", "a").json()["ok"], "3");

@@ -3,7 +3,7 @@
 use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
 
-use crate::process::{Done, Node, component, directory};
+use crate::harness::process::{Done, Node, component, directory};
 use crate::users::{add, enable, run_as};
 
 /// A node with `kv`, and the tokens of `root`, of `ann` and of `bob`. Each of the two may write a prefix, and

@@ -1,6 +1,6 @@
 //! The name, the paths and the log filter of a node, as people give them.
 
-use crate::process::{Node, directory, program, run_with, serve_arguments};
+use crate::harness::process::{Node, directory, program, run_with, serve_arguments};
 
 #[test]
 fn a_node_that_was_refused_for_its_name_joins_under_another_one() {

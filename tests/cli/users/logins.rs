@@ -12,7 +12,7 @@ use statehouse::proto::v1::change_users_request::Change;
 use tonic::Code;
 
 use super::{PASSWORD, add, channel, enable, login, run_as, serve};
-use crate::process::{Node, directory, run_with};
+use crate::harness::process::{Node, directory, run_with};
 
 #[tokio::test]
 async fn no_token_of_the_old_password_outlives_its_change() {

@@ -8,7 +8,7 @@ use std::time::Instant;
 use tonic::Code;
 
 use super::{TIMEOUT, call, channel, enable, run_as};
-use crate::process::{Node, directory, run_with};
+use crate::harness::process::{Node, directory, run_with};
 
 const PUT: &str = r#"{"key":"YQ==","value":"MQ=="}"#;
 

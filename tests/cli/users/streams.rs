@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Streaming};
 
 use super::{PASSWORD, TIMEOUT, add, channel, enable, run_as, serve};
-use crate::process::{Node, directory, run_with};
+use crate::harness::process::{Node, directory, run_with};
 
 fn put() -> Vec<u8> {
     PutRequest { key: "a".into(), ..PutRequest::default() }.to_envelope()

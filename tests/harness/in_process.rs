@@ -1,5 +1,7 @@
 //! A cluster of nodes in this process, each with a directory and a port of its own.
 
+use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +13,8 @@ use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::node::Node;
 use statehouse::node::config::{Join, NodeConfig, PeerConfig};
 use statehouse::node::types::Consistency;
+
+use super::wait::Wait;
 
 /// Timeout of every wait. Long, because the computers that run the tests are slow and busy.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -87,7 +91,7 @@ impl Cluster {
         self.members.iter().filter_map(|member| member.node.as_ref())
     }
 
-    pub fn directory(&self, number: usize) -> &std::path::Path {
+    pub fn directory(&self, number: usize) -> &Path {
         self.members[number].directory.path()
     }
 
@@ -161,12 +165,7 @@ impl Cluster {
 
     /// Waits until `holds` returns true for all running nodes.
     pub async fn wait(&self, what: &str, holds: impl Fn(&Node) -> bool) {
-        let waiting = async {
-            while !self.nodes().all(&holds) {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("timed out: {what}"));
+        Wait::up_to(PATIENCE).until_async(what, async || self.nodes().all(&holds)).await;
     }
 
     /// Waits until all replicas of a machine have applied the same index, and compares their hashes.
@@ -217,4 +216,18 @@ pub async fn get(node: &Node, machine: &str, key: &str, consistency: Consistency
     let answered = node.query(machine, request.into(), consistency).await.unwrap();
     let found = RangeRequest::answer(&answered.outcome.unwrap()).unwrap().kvs.pop();
     found.map(|kv| String::from_utf8(kv.value).unwrap())
+}
+
+/// Copies a directory with all its contents.
+pub fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let target = to.join(entry.file_name());
+        if entry.file_type().unwrap().is_dir() {
+            copy(&entry.path(), &target);
+        } else {
+            fs::copy(entry.path(), target).unwrap();
+        }
+    }
 }

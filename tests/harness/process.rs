@@ -1,15 +1,19 @@
 //! Runs the program under test as real processes: with time limits, on ports that the system chooses, and
 //! killed only through their own handles.
 
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
+use tonic::transport::Channel;
 
 /// Time limit for each wait. Generous, because computers that run tests are busy.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -134,9 +138,94 @@ pub fn serve_arguments(command: &mut Command, data: &Path) {
     command.arg("--data-dir").arg(data);
 }
 
+/// Finds ports of 127.0.0.1 that are free now. All are bound at the same time, so that they differ.
+pub fn free_ports(count: usize) -> Vec<u16> {
+    let listeners =
+        Vec::from_iter((0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")));
+    listeners.iter().map(|listener| listener.local_addr().expect("a bound address").port()).collect()
+}
+
+/// A child process of any program, killed when it is dropped.
+pub struct Process(pub Child);
+
+impl Process {
+    #[track_caller]
+    pub fn spawn(command: &mut Command) -> Process {
+        Process(command.spawn().unwrap_or_else(|why| panic!("{command:?} does not start: {why}")))
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        rustix::process::kill_process(Pid::from_child(&self.0), signal).expect("our own child");
+    }
+
+    /// The processor time that it has used so far, in microseconds.
+    pub fn cpu_us(&self) -> u64 {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.0.id())).expect("the process runs");
+        let fields: Vec<&str> = stat.rsplit(')').next().expect("fields").split_whitespace().collect();
+        let ticks: u64 = fields[11..13].iter().map(|field| field.parse::<u64>().expect("ticks")).sum();
+        // The kernel's unit in /proc is a hundredth of a second on every Linux.
+        ticks * 10_000
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // The process may have ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A figure of a process's memory from `/proc`, such as `VmRSS`.
+pub fn memory_bytes(process: u32, field: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).expect("the process runs");
+    let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value.expect("Linux has this field").trim().trim_end_matches(" kB").parse::<u64>().expect("KiB") * 1_024
+}
+
+/// A process whose output goes to files in a directory, which is deleted after the process is killed.
+pub struct LoggedProcess {
+    pub process: Process,
+    directory: TempDir,
+}
+
+impl LoggedProcess {
+    #[track_caller]
+    pub fn spawn(command: &mut Command, directory: TempDir) -> LoggedProcess {
+        let file = |name: &str| File::create(directory.path().join(name)).expect("a new file");
+        command.stdin(Stdio::null()).stdout(file("stdout")).stderr(file("stderr"));
+        LoggedProcess { process: Process::spawn(command), directory }
+    }
+
+    /// The text so far of `stream`, which is `stdout` or `stderr`.
+    pub fn read(&self, stream: &str) -> String {
+        fs::read_to_string(self.directory.path().join(stream)).unwrap_or_default()
+    }
+
+    /// Its standard output, followed by its standard error.
+    pub fn output(&self) -> String {
+        self.read("stdout") + &self.read("stderr")
+    }
+
+    /// The last 30 lines of its output.
+    pub fn tail(&self) -> String {
+        let all = self.output();
+        let lines: Vec<&str> = all.lines().collect();
+        lines[lines.len().saturating_sub(30)..].join("\n")
+    }
+
+    /// Panics with the end of the output if the process, which is called `name`, has ended.
+    #[track_caller]
+    pub fn assert_runs(&mut self, name: &str) {
+        if let Some(status) = self.process.0.try_wait().expect("our own child") {
+            panic!("{name} ended ({status}):\n{}", self.tail());
+        }
+    }
+}
+
 /// A running node, killed when it is dropped.
 pub struct Node {
-    child: Child,
+    pub process: Process,
     pub client: String,
     pub http: String,
     /// The HTTP addresses of all nodes of `dev`.
@@ -214,7 +303,7 @@ impl Node {
         let http_addresses =
             ready["ready"]["http_addresses"].as_array().into_iter().flatten().map(text).collect();
         let (client, http) = (address("client"), address("http"));
-        Ok(Node { client, http, http_addresses, etcd, child, stderr: Some(stderr) })
+        Ok(Node { client, http, http_addresses, etcd, process: Process(child), stderr: Some(stderr) })
     }
 
     /// A command that runs the program, with this node as its endpoint.
@@ -230,25 +319,34 @@ impl Node {
     }
 
     /// The id of the process.
-    pub fn pid(&self) -> rustix::process::Pid {
-        rustix::process::Pid::from_child(&self.child)
+    pub fn pid(&self) -> Pid {
+        Pid::from_child(&self.process.0)
     }
 
     /// Sends a signal to the process.
-    pub fn signal(&self, signal: rustix::process::Signal) {
-        rustix::process::kill_process(self.pid(), signal).expect("our own child");
+    pub fn signal(&self, signal: Signal) {
+        self.process.signal(signal);
     }
 
     /// Waits for the process to end. Returns its exit code (`None` after a signal) and its standard error.
     pub fn end(mut self) -> (Option<i32>, String) {
-        let status = wait(&mut self.child);
+        let status = wait(&mut self.process.0);
         let told = self.stderr.take().expect("once").join().expect("readable");
         (status.code(), String::from_utf8(told).expect("messages are text"))
     }
 
+    /// Stops the node with SIGTERM, and checks that it exits with code 0. Returns its standard error.
+    #[track_caller]
+    pub fn stop(self) -> String {
+        self.signal(Signal::TERM);
+        let (code, log) = self.end();
+        assert_eq!(code, Some(0), "the node does not stop cleanly: {log}");
+        log
+    }
+
     /// Kills the process with SIGKILL, so that it cannot clean up, as in a power cut.
     pub fn kill(self) {
-        self.signal(rustix::process::Signal::KILL);
+        self.signal(Signal::KILL);
         assert_eq!(self.end().0, None, "the node ended by itself");
     }
 
@@ -256,6 +354,12 @@ impl Node {
     pub fn page(&self, path: &str) -> (u16, String) {
         page(&self.http, path)
     }
+}
+
+/// Connects to a gRPC port without TLS.
+pub async fn channel(address: &str) -> Channel {
+    let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
+    endpoint.connect().await.expect("the node listens")
 }
 
 /// Requests a page over plain HTTP from an address. Returns the status and the body.
@@ -268,14 +372,6 @@ pub fn page(address: &str, path: &str) -> (u16, String) {
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
     (status, body.to_string())
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 /// A temporary directory, deleted when it is dropped.

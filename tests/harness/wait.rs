@@ -1,0 +1,64 @@
+//! Polls a condition until it holds, and fails the test after a timeout.
+
+use std::time::{Duration, Instant};
+
+/// How long and how often a condition is checked.
+#[derive(Clone, Copy)]
+pub struct Wait {
+    timeout: Duration,
+    interval: Duration,
+}
+
+/// For events that need neither an election nor a compilation.
+pub const SOON: Wait = Wait::up_to(Duration::from_secs(20));
+
+impl Wait {
+    /// Checks every 20 ms.
+    pub const fn up_to(timeout: Duration) -> Wait {
+        Wait { timeout, interval: Duration::from_millis(20) }
+    }
+
+    pub const fn every_ms(self, interval_ms: u64) -> Wait {
+        Wait { interval: Duration::from_millis(interval_ms), ..self }
+    }
+
+    /// Calls `attempt` until it succeeds. The failure names the `goal` and the last error.
+    #[track_caller]
+    pub fn until_ok<T>(self, goal: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+        let begun = Instant::now();
+        loop {
+            match attempt() {
+                Ok(value) => return value,
+                Err(last) => self.check_time(begun, goal, &last),
+            }
+            std::thread::sleep(self.interval);
+        }
+    }
+
+    /// Calls `attempt` until it returns a value.
+    #[track_caller]
+    pub fn until_some<T>(self, goal: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+        self.until_ok(goal, || attempt().ok_or_else(String::new))
+    }
+
+    /// Waits until `holds` returns true. Returns how long that took.
+    #[track_caller]
+    pub fn until(self, goal: &str, mut holds: impl FnMut() -> bool) -> Duration {
+        let begun = Instant::now();
+        self.until_some(goal, || holds().then(|| begun.elapsed()))
+    }
+
+    /// Like [`Wait::until`], without blocking the thread. A check that has begun is never canceled.
+    pub async fn until_async(self, goal: &str, mut holds: impl AsyncFnMut() -> bool) {
+        let begun = Instant::now();
+        while !holds().await {
+            self.check_time(begun, goal, "");
+            tokio::time::sleep(self.interval).await;
+        }
+    }
+
+    #[track_caller]
+    fn check_time(self, begun: Instant, goal: &str, last: &str) {
+        assert!(begun.elapsed() < self.timeout, "not within {:?}: {goal}\n{last}", self.timeout);
+    }
+}
