@@ -163,6 +163,7 @@ impl Right {
 
 impl RoleGrant {
     /// The keys that it is about.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn keys(&self) -> Keys<'_> {
         Keys::named(&self.key, &self.range_end)
     }

@@ -328,7 +328,7 @@ impl Setting {
     };
 
     /// All settings.
-    pub(crate) fn all() -> impl Iterator<Item = Setting> + Clone {
+    pub fn all() -> impl Iterator<Item = Setting> + Clone {
         Setting::ALL.into_iter().chain(Setting::LATER)
     }
 

@@ -10,6 +10,7 @@ use crate::id::{GroupId, Index, NodeId};
 impl TraceContext {
     /// Creates the span of a request on the node that received it. Also returns the context for spans within
     /// it.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn request(self, kind: &'static str, machine: &str) -> (Span, TraceContext) {
         let trace = self.trace_id();
         let span = tracing::info_span!(target: TARGET, "request", trace, kind, machine);
@@ -19,6 +20,7 @@ impl TraceContext {
 
     /// Creates the span of a request while another node handles it. Also returns the context for spans within
     /// it.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn forward(self, to: NodeId) -> (Span, TraceContext) {
         let trace = self.trace_id();
         let span = tracing::info_span!(target: TARGET, "forward", trace, %to);
@@ -27,6 +29,7 @@ impl TraceContext {
     }
 
     /// Creates the span of a command from its arrival at the leader until it is committed.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn commit(self, group: GroupId) -> Span {
         let trace = self.trace_id();
         let span = tracing::info_span!(target: TARGET, "commit", trace, %group);
@@ -35,6 +38,7 @@ impl TraceContext {
     }
 
     /// Creates the span of a command while a replica applies its batch.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn apply(self, node: &str, group: GroupId, index: Index) -> Span {
         let trace = self.trace_id();
         let span = tracing::info_span!(target: TARGET, "apply", trace, node, %group, %index);

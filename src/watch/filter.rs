@@ -133,6 +133,7 @@ impl Selection {
     }
 
     /// Whether the event matches.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn matches(&self, event: &Event) -> bool {
         self.takes(event.kind) && self.span.contains(&event.key)
     }
