@@ -169,6 +169,7 @@ impl Explanation {
     }
 
     /// Adds the differences between the effects of the batch at `differed` on this replica and on the leader.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn compare(&mut self, here: &Effects, leader: &Effects) {
         let mut all = here.differences(leader);
         self.more = all.len().saturating_sub(DIFFERENCES_MAX) as u64;
@@ -194,6 +195,7 @@ impl Explanation {
     }
 
     /// Sets the operations of the batch at `differed`.
+    #[cfg_attr(not(internals), doc(hidden))]
     pub fn set_operations(&mut self, batch: &Batch) {
         let info = |operation: &crate::machine::batch::Operation| {
             let kind = match &operation.act {

@@ -7,15 +7,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use indicatif::HumanBytes;
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
-use super::Node;
+use super::base::Base;
+use super::config::NodeConfig;
 use super::disk::DiskLevel;
+use super::local_catalog::LocalCatalog;
+use super::peers::Peers;
 use super::replica::Replica;
+use super::replica::context::NodeContext;
 use super::replica::machine::{Machine, NotOpen};
+use super::replica::registry::Registry;
 use super::types::HealthCheck;
 use crate::error::Error;
 use crate::id::NodeId;
+use crate::storage::directory::Directory;
 use crate::storage::space::DiskSpace;
 use crate::tls::{self, TlsServer, TlsStatus};
 
@@ -35,7 +42,31 @@ enum Problem {
     Failure(String),
 }
 
-impl Node {
+/// Runs the health checks. Has no router, so it cannot send requests.
+pub(in crate::node) struct Health {
+    config: Arc<NodeConfig>,
+    directory: Arc<Directory>,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    catalog: Arc<LocalCatalog>,
+    peers: Arc<Peers>,
+    /// The ports for clients that have TLS.
+    tls_ports: Mutex<Vec<Arc<TlsServer>>>,
+}
+
+impl Health {
+    pub fn new(base: &Base) -> Health {
+        Health {
+            config: base.config.clone(),
+            directory: base.directory.clone(),
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            catalog: base.catalog.clone(),
+            peers: base.peers.clone(),
+            tls_ports: Mutex::default(),
+        }
+    }
+
     /// Runs all health checks.
     pub fn checks(&self) -> Vec<HealthCheck> {
         let found = [
@@ -60,18 +91,17 @@ impl Node {
     }
 
     /// Adds a port for clients to those whose certificates are checked.
-    pub(crate) fn monitor_tls(&self, port: Arc<TlsServer>) {
-        self.inner.tls_ports.lock().push(port);
+    pub fn monitor_tls(&self, port: Arc<TlsServer>) {
+        self.tls_ports.lock().push(port);
     }
 
-    /// Fails if this node reaches neither a majority of the cluster nor a leader. An election alone is no
-    /// failure.
+    /// Fails if this node reaches neither a majority of the cluster nor a leader.
     pub fn check_majority(&self) -> Result<(), Error> {
-        let (catalog, reachable) = (self.inner.catalog.load(), self.reachable_nodes());
+        let (catalog, reachable) = (self.catalog.load(), self.reachable_nodes());
         let voters = || catalog.nodes.values().filter(|node| node.voter);
         let (reached, all) =
             (voters().filter(|node| reachable.contains(&node.node())).count(), voters().count());
-        if 2 * reached > all || has_leader(&self.inner.catalog_replica, &reachable) {
+        if 2 * reached > all || has_leader(&self.catalog.replica, &reachable) {
             return Ok(());
         }
         Err(Error::Unavailable(format!(
@@ -81,14 +111,14 @@ impl Node {
     }
 
     /// Sets the metrics that the checks are based on.
-    pub(super) fn update_health_metrics(&self) {
-        let (context, catalog) = (&self.inner.context, &self.inner.catalog_replica);
+    pub fn update_health_metrics(&self) {
+        let (context, catalog) = (&self.context, &self.catalog.replica);
         let metrics = &context.metrics.health;
         metrics.leader_known.set(has_leader(catalog, &self.reachable_nodes()).into());
         let groups = self.machines_without_majority().len() + usize::from(self.check_majority().is_err());
         metrics.groups_without_majority.set(groups as i64);
         metrics.disk_full.set((context.disks.own() >= DiskLevel::Full).into());
-        if let Some(space) = DiskSpace::of(self.inner.directory.root()) {
+        if let Some(space) = DiskSpace::of(self.directory.root()) {
             metrics.disk_used_percent.set(100 - (space.free_bytes / (space.total_bytes / 100).max(1)) as i64);
         }
         metrics.certificate_expiry.set(self.first_expiry(&self.tls_in_use()).map_or(0, |(at, _)| at));
@@ -96,11 +126,11 @@ impl Node {
     }
 
     fn reachable_nodes(&self) -> BTreeSet<NodeId> {
-        self.members().into_iter().filter(|member| member.reachable).map(|member| member.node).collect()
+        self.peers.members().into_iter().filter(|member| member.reachable).map(|member| member.node).collect()
     }
 
     fn unreachable_peers(&self) -> Option<Problem> {
-        let silent = self.members().into_iter().filter(|member| !member.reachable);
+        let silent = self.peers.members().into_iter().filter(|member| !member.reachable);
         let names = listed(silent.map(|member| member.name).collect())?;
         Some(Problem::Warning(format!(
             "cannot reach the nodes {names}: start them, check the network, or `statehouse member remove` \
@@ -137,24 +167,24 @@ impl Node {
     }
 
     fn machines_where(&self, holds: impl Fn(&Machine) -> bool) -> Vec<String> {
-        let machines = self.inner.registry.all();
+        let machines = self.registry.all();
         machines.iter().filter(|machine| holds(machine)).map(|machine| machine.record.name.clone()).collect()
     }
 
     fn backup_problem(&self) -> Option<Problem> {
-        let health = &self.inner.context.metrics.health;
+        let health = &self.context.metrics.health;
         let failure = health.backup_error.lock().as_ref().map(|why| format!("the last backup failed: {why}"));
         failure.or_else(|| health.backup_damage.lock().clone()).map(Problem::Warning)
     }
 
     fn low_disk(&self) -> Option<Problem> {
-        let space = DiskSpace::of(self.inner.directory.root())?;
+        let space = DiskSpace::of(self.directory.root())?;
         let rest = format!(
             "{} of {} are free. Enlarge it, delete a machine, or delete keys and run `statehouse kv compact`",
             HumanBytes(space.free_bytes),
             HumanBytes(space.total_bytes)
         );
-        match self.inner.context.disks.own() {
+        match self.context.disks.own() {
             DiskLevel::Normal => None,
             DiskLevel::Low => Some(Problem::Warning(format!("the disk is nearly full: {rest}"))),
             _ => Some(Problem::Failure(format!("the disk is full, and writes are refused: {rest}"))),
@@ -162,7 +192,7 @@ impl Node {
     }
 
     fn slow_disk(&self) -> Option<Problem> {
-        let took_ms = self.inner.context.metrics.stages.recent_log_write_ns() / 1_000_000;
+        let took_ms = self.context.metrics.stages.recent_log_write_ns() / 1_000_000;
         (took_ms > LOG_WRITE_MS_MAX).then(|| {
             Problem::Warning(format!(
                 "a synced write takes {took_ms} ms, more than {LOG_WRITE_MS_MAX}: give the node an SSD of \
@@ -172,18 +202,18 @@ impl Node {
     }
 
     fn dead_tasks(&self) -> Option<Problem> {
-        let names = listed(self.inner.context.metrics.health.dead_tasks.names())?;
+        let names = listed(self.context.metrics.health.dead_tasks.names())?;
         Some(Problem::Failure(format!(
             "background tasks have died ({names}): see the node's log, restart the node, and report this bug"
         )))
     }
 
     fn client_tls(&self) -> Vec<TlsStatus> {
-        self.inner.tls_ports.lock().iter().map(|port| port.status()).collect()
+        self.tls_ports.lock().iter().map(|port| port.status()).collect()
     }
 
     fn peer_tls(&self) -> Vec<TlsStatus> {
-        self.inner.context.net.iter().flat_map(|net| net.tls_status()).collect()
+        self.context.net.iter().flat_map(|net| net.tls_status()).collect()
     }
 
     fn tls_in_use(&self) -> Vec<TlsStatus> {
@@ -192,7 +222,7 @@ impl Node {
 
     fn first_expiry(&self, in_use: &[TlsStatus]) -> Option<(i64, PathBuf)> {
         let served = in_use.iter().filter_map(|status| status.contents.first_expiry());
-        let named = self.inner.config.client_tls.iter().filter_map(tls::first_expiry);
+        let named = self.config.client_tls.iter().filter_map(tls::first_expiry);
         served.chain(named).min().map(|(at, file)| (at, file.to_owned()))
     }
 
@@ -201,7 +231,7 @@ impl Node {
         let (in_use, mut fails, mut problems) = (self.tls_in_use(), false, Vec::new());
         let remedy = "write a new one over it; no restart is needed";
         if let Some((at, file)) = self.first_expiry(&in_use) {
-            let (left, file) = (at - (self.inner.context.clock.now().wall_ms / 1_000) as i64, file.display());
+            let (left, file) = (at - (self.context.clock.now().wall_ms / 1_000) as i64, file.display());
             if left <= 0 {
                 fails = true;
                 problems.push(format!("the certificate {file} has expired: {remedy}"));
@@ -209,7 +239,7 @@ impl Node {
                 problems.push(format!("the certificate {file} expires in {} hours: {remedy}", left / 3_600));
             }
         }
-        if let (Some(peer), Some(address)) = (self.peer_tls().first(), self.peer_address()) {
+        if let (Some(peer), Some(address)) = (self.peer_tls().first(), self.peers.peer_address()) {
             if let Some(file) = peer.contents.revoked_file() {
                 fails = true;
                 problems.push(format!("the certificate {} is revoked: {remedy}", file.display()));
@@ -232,11 +262,11 @@ impl Node {
 
     /// Warns if the peer port gives away what the ports for clients protect: any node may change anything.
     fn open_peer_port(&self) -> Option<Problem> {
-        let address = self.inner.context.net.as_ref()?.address();
+        let address = self.context.net.as_ref()?.address();
         let (clients, peers) = (self.client_tls(), self.peer_tls());
         let Some(peer) = peers.first() else {
-            let needs_certificates = self.inner.tls_ports.lock().iter().any(|port| port.has_authorities());
-            return (self.has_rules() || needs_certificates).then(|| {
+            let needs_certificates = self.tls_ports.lock().iter().any(|port| port.has_authorities());
+            return (self.catalog.has_rules() || needs_certificates).then(|| {
                 Problem::Warning(format!(
                     "clients must authenticate, but any program that reaches the peer port {address} can \
                      read and change all data: start all nodes with --peer-ca or --auto-tls"
@@ -244,7 +274,7 @@ impl Node {
             });
         };
         let is_shared = clients.iter().any(|client| client.contents.has_authority_of(&peer.contents));
-        (is_shared && self.inner.config.peer_names.is_empty()).then(|| {
+        (is_shared && self.config.peer_names.is_empty()).then(|| {
             Problem::Warning(
                 "a client's certificate also passes as that of a node, because --client-ca and --peer-ca \
                  share an authority: give nodes an authority of their own, or list them in --peer-names"
@@ -281,8 +311,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::NodeConfig;
     use crate::node::upkeep::periodic::PeriodicThread;
+    use crate::{Node, NodeConfig};
 
     async fn faulty_task() {
         panic!("with a secret");
@@ -294,14 +324,14 @@ mod tests {
         let config = NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "a") };
         let node = Node::open(config).await.unwrap();
         let check = || node.checks().into_iter().find(|check| check.name == "tasks").unwrap();
-        node.spawn(async {}).await.unwrap();
-        let cancelled = node.spawn(tokio::time::sleep(Duration::from_secs(3_600)));
+        node.parts.lifecycle.spawn(async {}).await.unwrap();
+        let cancelled = node.parts.lifecycle.spawn(tokio::time::sleep(Duration::from_secs(3_600)));
         cancelled.abort();
         cancelled.await.unwrap_err();
         assert_eq!((check().fails, &*check().problem), (false, ""));
 
-        node.spawn(faulty_task()).await.unwrap_err();
-        let context = node.inner.context.clone();
+        node.parts.lifecycle.spawn(faulty_task()).await.unwrap_err();
+        let context = node.parts.context.clone();
         PeriodicThread::start("faulty thread", context, |_| panic!("with a secret")).unwrap().stop();
         let HealthCheck { fails, problem, .. } = check();
         assert!(fails && problem.contains("(faulty thread, node::health::tests::faulty_task)"), "{problem}");

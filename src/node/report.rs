@@ -6,21 +6,29 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
-use super::Node;
+use super::base::Base;
+use super::health::Health;
+use super::local_catalog::LocalCatalog;
+use super::metrics::MachineUsage;
+use super::peers::Peers;
+use super::replica::context::NodeContext;
+use super::replica::machine::QueryExecutor;
+use super::replica::raft_loop::RaftRequest;
+use super::replica::registry::Registry;
+use super::router::Router;
+use super::rpc::{RpcMethod, RpcResult};
+use super::types::{Behind, DiskUse, NodeOverview, NodeReport, ReplicaLog, ReplicaReport};
 use crate::catalog::Catalog;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, NodeId, ReplicaId};
-use crate::node::metrics::MachineUsage;
-use crate::node::replica::machine::QueryExecutor;
-use crate::node::replica::raft_loop::RaftRequest;
-use crate::node::rpc::{RpcMethod, RpcResult};
-use crate::node::types::{Behind, DiskUse, NodeOverview, NodeReport, ReplicaLog, ReplicaReport};
 use crate::raft::{GroupStatus, Role};
+use crate::storage::directory::Directory;
 
 /// Timeout for the report of another node.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -28,10 +36,35 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Timeout for measuring disk use: a disk that hangs must not delay the rest of the report.
 const DISK_PATIENCE: Duration = Duration::from_secs(1);
 
-impl Node {
+/// Builds this node's reports and metrics, and collects the reports of other nodes.
+pub(in crate::node) struct Reports {
+    id: NodeId,
+    directory: Arc<Directory>,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    catalog: Arc<LocalCatalog>,
+    peers: Arc<Peers>,
+    router: Arc<Router>,
+    health: Arc<Health>,
+}
+
+impl Reports {
+    pub fn new(base: &Base, router: &Arc<Router>, health: &Arc<Health>) -> Reports {
+        Reports {
+            id: base.id,
+            directory: base.directory.clone(),
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            catalog: base.catalog.clone(),
+            peers: base.peers.clone(),
+            router: router.clone(),
+            health: health.clone(),
+        }
+    }
+
     /// All nodes of the cluster, by name, each with its own report.
     pub async fn survey(&self) -> Vec<NodeOverview> {
-        let asked = self.members().into_iter().map(|member| async move {
+        let asked = self.peers.members().into_iter().map(|member| async move {
             let report = self.report_of(member.node).await.map_err(|why| why.to_string());
             NodeOverview { member, report }
         });
@@ -39,11 +72,8 @@ impl Node {
     }
 
     /// All replicas of a machine, each with the state of its log as its node reports it.
-    ///
-    /// # Errors
-    /// `NotFound`.
     pub async fn replicas(&self, machine: &str) -> Result<Vec<ReplicaReport>, Error> {
-        let record = self.find(machine).await?.record.clone();
+        let record = self.router.find(machine).await?.record.clone();
         let asked = record.replicas.iter().map(|replica| async {
             let node = replica.node();
             let log = self.replica_log_of(node, record.group()).await.map_err(|why| why.to_string());
@@ -53,10 +83,10 @@ impl Node {
     }
 
     async fn report_of(&self, node: NodeId) -> Result<NodeReport, Error> {
-        if node == self.id() {
+        if node == self.id {
             return Ok(self.report().await);
         }
-        let wall_ms = || self.inner.context.clock.now().wall_ms;
+        let wall_ms = || self.context.clock.now().wall_ms;
         let sent_ms = wall_ms();
         match self.ask_for_report(node, RpcMethod::Report(())).await? {
             // Earlier releases do not report their clock.
@@ -71,12 +101,8 @@ impl Node {
     }
 
     /// The state of a node's replica in the log of a group.
-    pub(in crate::node) async fn replica_log_of(
-        &self,
-        node: NodeId,
-        group: GroupId,
-    ) -> Result<ReplicaLog, Error> {
-        if node == self.id() {
+    pub async fn replica_log_of(&self, node: NodeId, group: GroupId) -> Result<ReplicaLog, Error> {
+        if node == self.id {
             return self.replica_log(group).await;
         }
         match self.ask_for_report(node, RpcMethod::ReplicaLog(group.0)).await? {
@@ -86,7 +112,7 @@ impl Node {
     }
 
     async fn ask_for_report(&self, node: NodeId, question: RpcMethod) -> Result<RpcResult, Error> {
-        self.ask(node, question, PATIENCE).await.map_err(|why| match why {
+        self.router.ask(node, question, PATIENCE).await.map_err(|why| match why {
             Error::NotLeader { .. } => Error::Unavailable("it cannot be reached".into()),
             Error::Unknown(_) => Error::Unavailable("it does not answer".into()),
             why => why,
@@ -96,36 +122,33 @@ impl Node {
     /// The report of this node.
     pub async fn report(&self) -> NodeReport {
         let (waiter, told) = oneshot::channel();
-        self.inner.context.raft_loop.send(RaftRequest::Survey { waiter });
+        self.context.raft_loop.send(RaftRequest::Survey { waiter });
         // Empty if the node has failed: its raft loop has stopped, and it leads nothing.
         let groups = told.await.unwrap_or_default();
         let leading = groups.iter().filter(|(_, status)| status.standing.role == Role::Leader);
         let unapplied = groups.iter().map(|(_, status)| status.committed.0.saturating_sub(status.applied.0));
-        let machines = self.inner.registry.all();
+        let machines = self.registry.all();
         let replicas = machines.iter().filter_map(|machine| machine.replica());
         NodeReport {
-            uptime_ms: self.inner.context.clock.elapsed_ns() / 1_000_000,
+            uptime_ms: self.context.clock.elapsed_ns() / 1_000_000,
             groups: groups.len() as u64,
             leading: leading.count() as u64,
             asleep: groups.iter().filter(|(_, status)| !status.awake).count() as u64,
             halted: replicas.filter(|replica| replica.halted().is_some()).count() as u64,
             unapplied: unapplied.max().unwrap_or(0),
-            behind: behind(&self.inner.catalog.load(), &groups),
+            behind: behind(&self.catalog.load(), &groups),
             disk: Some(self.disk_use().await),
-            checks: self.checks(),
-            clock_ms: self.inner.context.clock.now().wall_ms,
+            checks: self.health.checks(),
+            clock_ms: self.context.clock.now().wall_ms,
             clock_offset_ms: 0,
         }
     }
 
     /// The state of this node's replica in the log of its group.
-    ///
-    /// # Errors
-    /// `Unavailable` if the replica is not open here.
     pub async fn replica_log(&self, group: GroupId) -> Result<ReplicaLog, Error> {
-        let machine = self.inner.registry.by_group(group);
+        let machine = self.registry.by_group(group);
         let halted = machine.and_then(|machine| machine.info().replica).and_then(|replica| replica.halted);
-        let Some(status) = self.group_status(group).await else {
+        let Some(status) = self.router.group_status(group).await else {
             let why = halted.unwrap_or_else(|| "it is not open there yet".into());
             return Err(Error::Unavailable(why));
         };
@@ -142,10 +165,10 @@ impl Node {
     }
 
     /// The figures of each replica on this node, by the name of its machine, the oldest machine first.
-    pub(super) fn machine_usage(&self) -> Vec<(String, MachineUsage)> {
-        let context = &self.inner.context;
+    fn machine_usage(&self) -> Vec<(String, MachineUsage)> {
+        let context = &self.context;
         let mut usage = BTreeMap::new();
-        for machine in self.inner.registry.all().iter() {
+        for machine in self.registry.all().iter() {
             let Ok(open) = &machine.open else { continue };
             let group = open.replica.group;
             let saved_bytes = match &open.queries {
@@ -161,10 +184,10 @@ impl Node {
     }
 
     async fn disk_use(&self) -> DiskUse {
-        let directory = &self.inner.directory;
+        let directory = &self.directory;
         let (log, state) = (directory.log(), directory.state());
         let (snapshots, modules) = (directory.snapshots(), directory.modules());
-        let free_bytes = self.inner.context.state.free_bytes();
+        let free_bytes = self.context.state.free_bytes();
         let look = tokio::task::spawn_blocking(move || DiskUse {
             log_bytes: size(&log),
             state_bytes: size(&state),
@@ -176,6 +199,16 @@ impl Node {
             Ok(Ok(used)) => used,
             Ok(Err(_)) | Err(_) => DiskUse { free_bytes, ..DiskUse::default() },
         }
+    }
+
+    /// The node's metrics in the Prometheus text format.
+    pub async fn metrics(&self) -> String {
+        let report = self.report().await;
+        let queued = self.context.watch_budget.bytes();
+        self.context.metrics.watch_queue_bytes.set(queued as i64);
+        let peers = self.context.net.as_ref().map(|net| net.counters()).unwrap_or_default();
+        self.health.update_health_metrics();
+        self.context.metrics.text(&report, &peers, self.machine_usage())
     }
 }
 

@@ -154,28 +154,40 @@ fn sizes_of_files_are_caught_and_tests_do_not_count() {
         rules::check(&Source::read(path, text)).iter().map(|finding| finding.rule).collect()
     };
     let code = "//! A file.\n".to_owned() + &"fn f() {}\n".repeat(1_000);
-    assert_eq!(rules_of("src/node/long.rs", &code), ["long file"]);
+    assert_eq!(rules_of("src/node/replica/long.rs", &code), ["long file"]);
     assert_eq!(rules_of("src/main.rs", &code), ["long file"]);
-    assert_eq!(rules_of("src/node/tests/long.rs", &code), [""; 0]);
+    assert_eq!(rules_of("src/node/replica/tests/long.rs", &code), [""; 0]);
     let reason = code.replace("//! A file.", "//! A file.\n//!\n//! tidy: long file: it is one table.");
-    assert_eq!(rules_of("src/node/long.rs", &reason), [""; 0]);
+    assert_eq!(rules_of("src/node/replica/long.rs", &reason), [""; 0]);
     let tests = "//! A file.\n#[cfg(test)]\nmod tests {\n".to_owned() + &"fn f() {}\n".repeat(1_000) + "}\n";
-    assert_eq!(rules_of("src/node/long.rs", &tests), [""; 0]);
+    assert_eq!(rules_of("src/node/replica/long.rs", &tests), [""; 0]);
 }
 
 #[test]
 fn parts_of_the_node_depend_on_each_other_in_one_direction() {
-    let text = "//! A file.\nuse crate::node::requests::route;\nuse super::super::leases::expiry;\n\
+    let text = "//! A file.\nuse crate::node::router::find;\nuse super::super::leases::expiry;\n\
         use crate::node::Node;\nuse super::applier::Applier;\nuse crate::node::rpc::RpcMethod;\n\
-        #[cfg(test)]\nmod tests {\n    use crate::node::requests::route;\n}\n";
+        #[cfg(test)]\nmod tests {\n    use crate::node::router::find;\n}\n";
     let found = |path: &str| -> Vec<usize> {
         rules::check(&Source::read(path, text)).iter().map(|finding| finding.line).collect()
     };
-    assert_eq!(found("src/node/replica/workers.rs"), [2, 3]);
-    assert_eq!(found("src/node/replica/mod.rs"), [2], "`super::super` is the crate there");
-    assert_eq!(found("src/node/rpc/mod.rs"), [2]);
-    assert_eq!(found("src/node/requests/sessions.rs"), [0; 0]);
-    assert_eq!(found("src/node/startup.rs"), [0; 0]);
+    assert_eq!(found("src/node/replica/workers.rs"), [2, 3, 4]);
+    assert_eq!(found("src/node/replica/mod.rs"), [2, 4], "`super::super` is the crate there");
+    assert_eq!(found("src/node/rpc/mod.rs"), [2, 4]);
+    assert_eq!(found("src/node/watches/remote.rs"), [3, 4], "parts of one layer do not use each other");
+    assert_eq!(found("src/node/backups/import.rs"), [4]);
+    assert_eq!(found("src/node/facade/leases.rs"), [0; 0]);
+    assert_eq!(found("src/node/unlisted.rs"), [1]);
+}
+
+#[test]
+fn only_the_facade_adds_methods_to_the_node() {
+    let text = "//! A file.\nimpl Node {}\nimpl JoinTarget for Node {}\nimpl NodeParts {}\n";
+    let found = |path: &str| -> Vec<usize> {
+        rules::check(&Source::read(path, text)).iter().map(|finding| finding.line).collect()
+    };
+    assert_eq!(found("src/node/leases/mod.rs"), [2, 3]);
+    assert_eq!(found("src/node/facade/leases.rs"), [0; 0]);
 }
 
 #[test]

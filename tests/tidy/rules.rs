@@ -187,22 +187,32 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("lib", &["*"]),
 ];
 
-/// The parts of `src/node`, each with the parts that it may use besides itself, [`NODE_SHARED`], and the node
-/// itself (`Node` and `Inner`). Files that are not listed connect the parts, and may use all of them.
-const NODE_ARROWS: &[(&str, &[&str])] = &[
-    ("backups", &["cluster", "upkeep", "replica", "modules"]),
-    ("requests", &["leases", "watches", "consistency", "cluster", "upkeep", "replica", "modules"]),
-    ("leases", &["cluster", "upkeep", "replica", "modules"]),
-    ("watches", &["cluster", "upkeep", "replica", "modules"]),
-    ("consistency", &["cluster", "upkeep", "replica", "modules"]),
-    ("cluster", &["replica", "modules"]),
-    ("upkeep", &["replica", "modules"]),
-    ("replica", &["modules"]),
-    ("modules", &[]),
+/// The files and folders of `src/node`, from the top down. Each may use those of later layers.
+const NODE_LAYERS: &[&[&str]] = &[
+    &["mod"],
+    &["facade"],
+    &["dispatch", "startup"],
+    &["parts"],
+    &["threads"],
+    &["backups"],
+    &["cluster"],
+    &["users"],
+    &["report"],
+    &["machines", "leases", "watches", "consistency", "upkeep", "health"],
+    &["commands", "modules"],
+    &["router"],
+    &["base"],
+    &["peers"],
+    &["local_catalog", "lifecycle"],
+    &["replica"],
+    &["module_cache"],
+    &NODE_SHARED,
 ];
-/// Parts of `src/node` that every other part may use. They use only each other.
-const NODE_SHARED: [&str; 8] =
-    ["config", "disk", "types", "rpc", "divergence", "background", "request_tracker", "metrics"];
+/// The lowest layer of `src/node`. Its files may also use each other.
+const NODE_SHARED: [&str; 9] =
+    ["config", "disk", "types", "requester", "rpc", "divergence", "background", "request_tracker", "metrics"];
+/// The only folder that may add methods to `Node`.
+const NODE_FACADE: &str = "src/node/facade/";
 
 /// An item of an external library, and the only files that may name it.
 struct Foreign {
@@ -347,6 +357,7 @@ pub fn check(source: &Source) -> Vec<Finding> {
     findings.reasons();
     findings.arrows();
     findings.node_arrows();
+    findings.node_methods();
     findings.libraries();
     findings.found.sort_by_key(|finding| finding.line);
     findings.found
@@ -557,8 +568,13 @@ impl Findings<'_> {
         let source = self.source;
         let Some(inside) = source.path.strip_prefix("src/node/") else { return };
         let part = inside.split('/').next().unwrap_or(inside).trim_end_matches(".rs");
-        let row = NODE_ARROWS.iter().find(|(name, _)| *name == part).map(|(_, may)| *may);
-        let Some(may) = row.or(NODE_SHARED.contains(&part).then_some(&[][..])) else { return };
+        let layer_of = |name: &str| NODE_LAYERS.iter().position(|layer| layer.contains(&name));
+        let Some(layer) = layer_of(part) else {
+            if part != "simulation" {
+                self.add(1, "arrow", format!("add node::{part} to NODE_LAYERS in tests/tidy/rules.rs"));
+            }
+            return;
+        };
         let own = directory_of_submodules(&source.path);
         let own: Vec<&str> = own.split('/').skip(1).collect();
         for path in source.paths() {
@@ -569,12 +585,30 @@ impl Findings<'_> {
                 "super" if supers <= own.len() => [&own[..own.len() - supers], &parts[supers..]].concat(),
                 _ => continue,
             };
-            let &["node", other, ..] = &target[..] else { continue };
-            let is_part = NODE_ARROWS.iter().any(|(name, _)| *name == other);
-            if is_part && other != part && !may.contains(&other) && !source.in_tests(path.line) {
+            let other = match target[..] {
+                ["node", "Node", ..] | ["Node", ..] => "facade",
+                ["node", other, ..] => other,
+                _ => continue,
+            };
+            let is_below = layer_of(other).is_none_or(|other| other > layer) || NODE_SHARED.contains(&other);
+            if other != part && !is_below && !source.in_tests(path.line) {
                 let what =
-                    format!("node::{part} must not use node::{other} (NODE_ARROWS in tests/tidy/rules.rs)");
+                    format!("node::{part} must not use node::{other} (NODE_LAYERS in tests/tidy/rules.rs)");
                 self.add(path.line, "arrow", what);
+            }
+        }
+    }
+
+    /// A method of `Node` can call every part, so the order of the parts would not hold for it.
+    fn node_methods(&mut self) {
+        let source = self.source;
+        if !source.path.starts_with("src/node/") || source.path.starts_with(NODE_FACADE) {
+            return;
+        }
+        for (at, token) in source.tokens.iter().enumerate() {
+            if matches!(token.text.as_str(), "impl" | "for") && source.starts_with(at + 1, &["Node", "{"]) {
+                let what = format!("only {NODE_FACADE} adds methods to Node: add this one to a part");
+                self.add(token.line, "facade", what);
             }
         }
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::Backups;
 use crate::backup::ExportStep;
 use crate::backup::messages::{ExportRequest, StepResponse};
 use crate::error::Error;
 use crate::id::{ClusterVersion, GroupId, NodeId};
-use crate::node::Node;
 use crate::node::rpc::RpcMethod;
 use crate::node::types::Consistency;
 
@@ -20,19 +20,20 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(12);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Node {
+impl Backups {
     /// Waits until the running archivers have all entries of a machine, on whichever replica they read.
-    pub(in crate::node) async fn await_archive(&self, group: GroupId) {
-        let catalog = self.inner.catalog.load_full();
+    pub async fn await_archive(&self, group: GroupId) {
+        let catalog = self.catalog.load_full();
         let Some(record) = catalog.machine_of(group).filter(|_| catalog.version() >= ClusterVersion::BACKUPS)
         else {
             return;
         };
-        let replicas = self.members().into_iter().filter(|member| member.reachable).map(|member| member.node);
-        let others = replicas.filter(|node| *node != self.id() && record.replica_on(*node).is_some());
+        let replicas =
+            self.peers.members().into_iter().filter(|member| member.reachable).map(|member| member.node);
+        let others = replicas.filter(|node| *node != self.id && record.replica_on(*node).is_some());
         let ask = |node: NodeId| {
             let request = ExportRequest { step: Some(ExportStep::AwaitArchive(group.0)) };
-            self.ask(node, RpcMethod::Export(request), ARCHIVE_TIMEOUT + ANSWER_TIMEOUT)
+            self.router.ask(node, RpcMethod::Export(request), ARCHIVE_TIMEOUT + ANSWER_TIMEOUT)
         };
         // A node whose archiver is late logs that itself. Nodes of release 0.2.0 refuse the step.
         let _ = tokio::join!(self.await_archive_here(group), join_all(others.map(ask)));
@@ -40,7 +41,7 @@ impl Node {
 
     /// Waits until the archivers that read a machine's log from this node have all of it.
     pub(super) async fn await_archive_here(&self, group: GroupId) -> Result<StepResponse, Error> {
-        let holds = &self.inner.context.log_holds;
+        let holds = &self.context.log_holds;
         if holds.archived(group).is_none() {
             return Ok(StepResponse::default());
         }
@@ -48,7 +49,7 @@ impl Node {
         let replica = machine.serving()?.replica.clone();
         let archived = async {
             // A machine without a majority has only what this replica has.
-            let _ = self.wait_consistent(&replica, Consistency::Linearizable).await;
+            let _ = self.router.wait_consistent(&replica, Consistency::Linearizable).await;
             let last = replica.read_state().head.index;
             while holds.archived(group).is_some_and(|archived| archived < last) {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -57,7 +58,7 @@ impl Node {
         if tokio::time::timeout(ARCHIVE_TIMEOUT, archived).await.is_err() {
             let machine = &machine.record.name;
             tracing::warn!(machine, "the machine is deleted before its last entries were archived");
-            self.inner.context.metrics.health.backup_archive_gaps.inc();
+            self.context.metrics.health.backup_archive_gaps.inc();
         }
         Ok(StepResponse::default())
     }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use super::batch_of;
 use super::transfers::{PIECES_MAX, Pipe, interrupted};
+use super::{Backups, batch_of};
 use crate::backup::messages::{
     ArchivedEntry, Cursor, LogSegment, Manifest, ReadLog, ReadMachine, SavedMachine, SavedModule, SavedRules,
     StepResponse,
@@ -21,10 +21,10 @@ use crate::error::{Error, Fault};
 use crate::id::{Digest, GroupId, Index};
 use crate::machine::batch::AppliedState;
 use crate::machine::view::Table;
+use crate::node::background;
 use crate::node::replica::machine::{Machine, QueryExecutor};
 use crate::node::types::Consistency;
 use crate::node::upkeep::resident_snapshots;
-use crate::node::{Node, background};
 
 /// The most bytes of entries in a segment of the log, unless it has only one.
 const SEGMENT_BYTES_MAX: usize = 8 << 20;
@@ -32,12 +32,12 @@ const SEGMENT_BYTES_MAX: usize = 8 << 20;
 /// Writes the data of a transfer. Blocks.
 type Producer = Box<dyn FnOnce(&mut dyn Write) -> Result<(), Error> + Send>;
 
-impl Node {
+impl Backups {
     /// Takes a step of a backup on this node.
-    pub(in crate::node) async fn export_here(&self, step: ExportStep) -> Result<StepResponse, Error> {
+    pub async fn export_here(self: &Arc<Self>, step: ExportStep) -> Result<StepResponse, Error> {
         match step {
             ExportStep::Describe(_) => {
-                self.confirm_catalog().await?;
+                self.router.confirm_catalog().await?;
                 Ok(StepResponse { manifest: Some(self.manifest()), ..StepResponse::default() })
             }
             ExportStep::Machine(request) => self.export_machine(request).await,
@@ -49,7 +49,7 @@ impl Node {
     }
 
     fn manifest(&self) -> Manifest {
-        let catalog = self.inner.catalog.load();
+        let catalog = self.catalog.load();
         let machines = catalog.machines.values().filter(|record| record.ready).map(|record| SavedMachine {
             name: record.name.clone(),
             group: record.group,
@@ -67,29 +67,29 @@ impl Node {
             roles: catalog.rules.roles.values().map(|role| role.encode_to_vec().into()).collect(),
         };
         Manifest {
-            cluster: self.cluster(),
+            cluster: self.peers.cluster(),
             cluster_version: catalog.version().0,
             machines: machines.collect(),
             modules: modules.collect(),
             rules: Some(rules),
-            wall_ms: self.inner.context.clock.now().wall_ms,
+            wall_ms: self.context.clock.now().wall_ms,
             ..Manifest::default()
         }
     }
 
     /// The machine of a group. Its errors make the asking node try another replica.
     pub(super) fn exported_machine(&self, group: GroupId) -> Result<Arc<Machine>, Error> {
-        let machine = self.inner.registry.by_group(group);
+        let machine = self.registry.by_group(group);
         let machine =
             machine.ok_or_else(|| Error::Unavailable("the machine is not open on this node".into()))?;
         machine.serving().map_err(|why| Error::Unavailable(why.to_string()))?;
         Ok(machine)
     }
 
-    async fn export_machine(&self, request: ReadMachine) -> Result<StepResponse, Error> {
-        let (context, machine) = (&self.inner.context, self.exported_machine(GroupId(request.group))?);
+    async fn export_machine(self: &Arc<Self>, request: ReadMachine) -> Result<StepResponse, Error> {
+        let (context, machine) = (&self.context, self.exported_machine(GroupId(request.group))?);
         let replica = machine.serving()?.replica.clone();
-        self.wait_consistent(&replica, Consistency::Linearizable).await?;
+        self.router.wait_consistent(&replica, Consistency::Linearizable).await?;
         let head = replica.read_state().head;
         let archiver = request.hold_log.then_some(request.archiver);
         if let Some(archiver) = archiver {
@@ -98,14 +98,14 @@ impl Node {
         if head.encode() == request.unless_head {
             return Ok(StepResponse { head: request.unless_head, ..StepResponse::default() });
         }
-        let node = self.clone();
-        let (head, producer) = background::run("backup", move || node.pin_state(&machine)).await??;
+        let backups = self.clone();
+        let (head, producer) = background::run("backup", move || backups.pin_state(&machine)).await??;
         Ok(StepResponse { head: head.encode().into(), ..self.begin_export(producer, archiver)? })
     }
 
     /// Takes a snapshot of a machine. Blocks while a resident guest saves its state.
     fn pin_state(&self, machine: &Machine) -> Result<(AppliedState, Producer), Error> {
-        let (context, open) = (&self.inner.context, machine.serving()?);
+        let (context, open) = (&self.context, machine.serving()?);
         let QueryExecutor::Resident(resident) = &open.queries else {
             let state = context.state.snapshot(open.replica.group);
             let head = state.view().get(Table::Head, AppliedState::KEY)?;
@@ -118,7 +118,7 @@ impl Node {
             };
             return Ok((AppliedState::decode(&head)?, Box::new(producer)));
         };
-        resident_snapshots::save(context, &self.inner.registry, open, resident)?;
+        resident_snapshots::save(context, &self.registry, open, resident)?;
         let _no_save_meanwhile = resident.saving();
         let mut snapshot = context.snapshots.read(open.replica.group, resident.saved())?;
         let head = snapshot.header().head;
@@ -136,9 +136,9 @@ impl Node {
     async fn export_module(&self, digest: &[u8]) -> Result<StepResponse, Error> {
         let digest =
             digest.try_into().map(Digest).map_err(|_| Error::Invalid("a digest has 32 bytes".into()))?;
-        let cache = self.inner.module_cache.clone();
+        let cache = self.module_cache.clone();
         if !cache.has(digest) {
-            self.fetch_module(digest, &self.other_nodes()).await?;
+            self.modules.fetch_module(digest, &self.peers.other_nodes()).await?;
         }
         let producer: Producer =
             Box::new(move |out| Ok(out.write_all(&cache.bytes(digest)?).map_err(not_copied)?));
@@ -162,22 +162,21 @@ impl Node {
     }
 
     async fn next_piece(&self, cursor: Cursor) -> Result<StepResponse, Error> {
-        let Pipe::Export(mut pieces, archiver) = self.inner.transfers.take(cursor)? else {
+        let Pipe::Export(mut pieces, archiver) = self.transfers.take(cursor)? else {
             return Err(interrupted());
         };
         if let Some(archiver) = archiver {
-            self.inner.context.log_holds.renew(archiver);
+            self.context.log_holds.renew(archiver);
         }
         let piece = pieces.recv().await.ok_or_else(interrupted)??;
         if !piece.data.is_empty() {
-            self.inner.transfers.put(cursor, piece.data.len(), Pipe::Export(pieces, archiver));
+            self.transfers.put(cursor, piece.data.len(), Pipe::Export(pieces, archiver));
         }
         Ok(piece)
     }
 
     async fn export_log(&self, request: ReadLog) -> Result<StepResponse, Error> {
-        let (context, group, after) =
-            (self.inner.context.clone(), GroupId(request.group), Index(request.after));
+        let (context, group, after) = (self.context.clone(), GroupId(request.group), Index(request.after));
         let applied = self.exported_machine(group)?.serving()?.replica.read_state().head.index;
         context.log_holds.advance(group, request.archiver, after, request.standby);
         if applied <= after || request.hold_only {

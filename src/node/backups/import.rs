@@ -8,14 +8,15 @@
 //! restore fails is deleted, at the latest when the node starts again.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
-use super::take_over;
 use super::transfers::{PIECES_MAX, Pipe, interrupted};
+use super::{Backups, take_over};
 use crate::access::{self, Enable, GrantChange, RoleRecord, RulesChange, SECRET_BYTES};
 use crate::backup::ImportStep;
 use crate::backup::messages::{
@@ -27,11 +28,12 @@ use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
 use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::view::Table;
-use crate::node::modules::kv_modules;
+use crate::node::background;
+use crate::node::module_cache::builtin::kv_modules;
 use crate::node::replica::machine::{NotOpen, memory_bytes_max};
 use crate::node::replica::registry::Registry;
+use crate::node::requester::Requester;
 use crate::node::types::{Push, World};
-use crate::node::{Node, background};
 use crate::storage::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
 use crate::storage::snapshot::{self, Header, Kind};
 use crate::time::{self, Clock};
@@ -45,53 +47,62 @@ const PART_BYTES_MAX: usize = 64 << 20;
 /// The archived log is written in parts of this many entries, so that other groups can write in between.
 const WRITE_ENTRIES: usize = 256;
 
-impl Node {
+impl Backups {
     /// Takes a step of a restore on this node.
-    pub(in crate::node) async fn import_here(&self, step: ImportStep) -> Result<StepResponse, Error> {
+    pub async fn import_here(
+        self: &Arc<Self>,
+        requester: &Requester,
+        step: ImportStep,
+    ) -> Result<StepResponse, Error> {
         match step {
             ImportStep::Machine(request) => {
-                return self.begin_import(|node, data| node.import_machine(request, data));
+                return self
+                    .begin_import(|backups, data| backups.import_machine(requester.clone(), request, data));
             }
             ImportStep::Module(module) => {
-                return self.begin_import(|node, data| node.import_module(module, data));
+                return self
+                    .begin_import(|backups, data| backups.import_module(requester.clone(), module, data));
             }
             ImportStep::Write(piece) => self.take_piece(piece).await?,
             ImportStep::Finish(cursor) => self.end_import(cursor, true).await?,
             ImportStep::Cancel(cursor) => drop(self.end_import(cursor, false).await),
-            ImportStep::Rules(rules) => self.import_rules(rules).await?,
+            ImportStep::Rules(rules) => self.import_rules(requester, rules).await?,
         }
         Ok(StepResponse::default())
     }
 
-    fn begin_import<F>(&self, work: impl FnOnce(Node, PieceReader) -> F) -> Result<StepResponse, Error>
+    fn begin_import<F>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<Backups>, PieceReader) -> F,
+    ) -> Result<StepResponse, Error>
     where
         F: Future<Output = Result<(), Error>> + Send + 'static,
     {
-        self.check_disks()?;
+        self.router.check_disks()?;
         let ((sender, pieces), (done, result)) = (mpsc::channel(PIECES_MAX), oneshot::channel());
         let begun = self.begin_transfer(Pipe::Import(sender, result))?;
         let work = Box::pin(work(self.clone(), PieceReader { pieces, rest: Bytes::new(), has_ended: false }));
         // The client may have gone away.
-        self.spawn(async move { drop(done.send(work.await)) });
+        self.lifecycle.spawn(async move { drop(done.send(work.await)) });
         Ok(begun)
     }
 
     async fn take_piece(&self, piece: Piece) -> Result<(), Error> {
-        self.check_disks()?;
+        self.router.check_disks()?;
         let (cursor, bytes) = (piece.cursor.unwrap_or_default(), piece.data.len());
-        let Pipe::Import(pieces, result) = self.inner.transfers.take(cursor)? else {
+        let Pipe::Import(pieces, result) = self.transfers.take(cursor)? else {
             return Err(interrupted());
         };
         if bytes > 0 && pieces.send(piece.data).await.is_err() {
             return Err(result.await.ok().and_then(Result::err).unwrap_or_else(interrupted));
         }
-        self.inner.transfers.put(cursor, bytes, Pipe::Import(pieces, result));
+        self.transfers.put(cursor, bytes, Pipe::Import(pieces, result));
         Ok(())
     }
 
     /// Ends the data of a transfer, and waits for the result.
     async fn end_import(&self, cursor: Cursor, is_complete: bool) -> Result<(), Error> {
-        let Pipe::Import(pieces, result) = self.inner.transfers.take(cursor)? else {
+        let Pipe::Import(pieces, result) = self.transfers.take(cursor)? else {
             return Err(interrupted());
         };
         if is_complete {
@@ -102,10 +113,15 @@ impl Node {
         result.await.map_err(|_| interrupted())?
     }
 
-    async fn import_module(self, module: SavedModule, data: PieceReader) -> Result<(), Error> {
+    async fn import_module(
+        self: Arc<Self>,
+        requester: Requester,
+        module: SavedModule,
+        data: PieceReader,
+    ) -> Result<(), Error> {
         let digest = module.digest[..].try_into().map(Digest).map_err(malformed)?;
         let (bytes, bytes_max) =
-            (module.component.unwrap_or_default().bytes, self.inner.config.limits.module_bytes_max);
+            (module.component.unwrap_or_default().bytes, self.config.limits.module_bytes_max);
         if bytes > bytes_max {
             return Err(Error::TooLarge(format!(
                 "the module {digest} has {bytes} bytes, the limit is {bytes_max}: raise \
@@ -117,16 +133,24 @@ impl Node {
             data.take(bytes + 1).read_to_end(&mut component).map(|_| component)
         };
         let component = background::run("restore", read).await?.map_err(malformed)?;
-        self.add_module(Push { digest, label: module.label, bytes: component.into() }).await.map(drop)
+        self.modules
+            .add_module(&requester, Push { digest, label: module.label, bytes: component.into() })
+            .await
+            .map(drop)
     }
 
-    async fn import_machine(self, request: RestoreMachine, data: PieceReader) -> Result<(), Error> {
+    async fn import_machine(
+        self: Arc<Self>,
+        requester: Requester,
+        request: RestoreMachine,
+        data: PieceReader,
+    ) -> Result<(), Error> {
         let saved = request.machine.unwrap_or_default();
         let (head, former) = (saved.head()?, MachineRecord::decode(saved.record).map_err(malformed)?);
         let module =
             head.module.filter(|_| head.index > Index(0)).ok_or_else(|| malformed("it has no module"))?;
-        self.check_version(head.settings.needed_version(), "the machine's settings").await?;
-        let kind = if self.find_module(module).await?.world == World::Resident {
+        self.catalog.check_version(head.settings.needed_version(), "the machine's settings").await?;
+        let kind = if self.modules.find_module(module).await?.world == World::Resident {
             Kind::Resident
         } else {
             Kind::Stored
@@ -137,14 +161,16 @@ impl Node {
             memory_bytes_max: memory_bytes_max(&former)? as u64,
             engine: String::new(),
             original_group: former.seed_group().0,
-            replicas: vec![ReplicaRecord { node: self.id().0, ..ReplicaRecord::default() }],
+            replicas: vec![ReplicaRecord { node: self.id.0, ..ReplicaRecord::default() }],
             restoring: true,
             ..former
         };
-        let record = MachineRecord::decode(self.change_catalog(Change::CreateMachine(record)).await?)
-            .map_err(malformed)?;
-        let (node, group, replica) =
-            (self.clone(), record.group(), record.replica_on(self.id()).unwrap_or_default());
+        let record = MachineRecord::decode(
+            self.router.change_catalog(&requester, Change::CreateMachine(record)).await?,
+        )
+        .map_err(malformed)?;
+        let (backups, group, replica) =
+            (self.clone(), record.group(), record.replica_on(self.id).unwrap_or_default());
         let header = Header {
             group,
             kind,
@@ -155,29 +181,30 @@ impl Node {
         };
         let install = move || {
             let mut data = data;
-            node.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
+            backups.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
             let mut log = receive_log(head.index, &mut data)?;
-            node.install_state(&header)?;
-            node.write_log(take_over(
+            backups.install_state(&header)?;
+            backups.write_log(take_over(
                 group,
                 &mut log,
                 replica,
-                (!request.keep_history).then(|| node.fork()),
+                (!request.keep_history).then(|| backups.fork()),
             ))?;
             Ok::<_, Error>(log)
         };
-        let restored =
-            async { self.open_restored(group, head, background::run("restore", install).await??).await };
+        let restored = async {
+            self.open_restored(&requester, group, head, background::run("restore", install).await??).await
+        };
         let restored = restored.await;
         if restored.is_err() {
-            self.discard_restore(group).await;
+            self.discard_restore(&requester, group).await;
         }
         restored
     }
 
     /// The batch that marks the fork of a restored machine, under the rules that all nodes support.
     fn fork(&self) -> Batch {
-        let (catalog, now_ms) = (self.inner.catalog.load(), Clock::start().now().wall_ms);
+        let (catalog, now_ms) = (self.catalog.load(), Clock::start().now().wall_ms);
         match catalog.version() >= ClusterVersion::OWNERS {
             true => Batch::compacting_fork(now_ms, kv_modules(&catalog)),
             false => Batch::fork(now_ms),
@@ -188,7 +215,7 @@ impl Node {
     fn receive_state(&self, header: &Header, content: &Content, data: &mut PieceReader) -> Result<(), Error> {
         let mut data =
             io::BufReader::with_capacity(256 << 10, Hashing(data.take(content.bytes), blake3::Hasher::new()));
-        let mut snapshot = self.inner.context.snapshots.create(header)?;
+        let mut snapshot = self.context.snapshots.create(header)?;
         while let [number] = read_array(&mut data)?
             && number != END_OF_ROWS
         {
@@ -206,7 +233,7 @@ impl Node {
 
     /// Moves the rows of a received state into the database. Blocks.
     fn install_state(&self, header: &Header) -> Result<(), Error> {
-        let (context, group, index) = (&self.inner.context, header.group, header.head.index);
+        let (context, group, index) = (&self.context, header.group, header.head.index);
         // The database compresses less well than the snapshot, and stops if a write fails.
         let needed = 2 * context.snapshots.file_bytes(group, index);
         if let Some(free) = context.state.free_bytes().filter(|free| *free < needed) {
@@ -224,14 +251,14 @@ impl Node {
 
     /// Writes the log of a group that is not open, and waits until it is durable. Blocks.
     fn write_log(&self, mut write: LogWrite) -> Result<(), Error> {
-        let context = &self.inner.context;
+        let context = &self.context;
         for part in std::mem::take(&mut write.entries).chunks(WRITE_ENTRIES) {
-            self.check_disks()?;
+            self.router.check_disks()?;
             context.log.write(vec![LogWrite { entries: part.to_vec(), ..write.clone() }])?;
             // RocksDB shows a synced write to readers only after the sync.
             while context.log_reader.entries(write.group, part[0].index, part[0].index.next(), 0)?.is_empty()
             {
-                if *self.inner.stopping.borrow() {
+                if *self.lifecycle.stopping.borrow() {
                     return Err(interrupted());
                 }
                 std::thread::sleep(Duration::from_millis(1));
@@ -241,59 +268,64 @@ impl Node {
     }
 
     /// Has an installed machine opened, and waits until it has applied its log.
-    async fn open_restored(&self, group: GroupId, head: AppliedState, log: GroupLog) -> Result<(), Error> {
+    async fn open_restored(
+        &self,
+        requester: &Requester,
+        group: GroupId,
+        head: AppliedState,
+        log: GroupLog,
+    ) -> Result<(), Error> {
         let last = log.hard_state.commit;
-        self.inner.startup_state.lock().insert(group, log, head);
-        self.change_catalog(Change::MachineReady(group.0)).await?;
-        self.confirm_catalog().await?;
+        self.reconciler.add_restored(group, log, head);
+        self.router.change_catalog(requester, Change::MachineReady(group.0)).await?;
+        self.router.confirm_catalog().await?;
         let opened = |registry: &Registry| match registry.by_group(group) {
-            _ if self.inner.catalog.load().machine_of(group).is_none() => Some(None),
+            _ if self.catalog.load().machine_of(group).is_none() => Some(None),
             Some(machine) if !matches!(machine.open, Err(NotOpen::Waiting)) => Some(Some(machine)),
             _ => None,
         };
-        let machine = self.inner.registry.wait(opened).await;
+        let machine = self.registry.wait(opened).await;
         let machine =
             machine.ok_or_else(|| Error::NotFound("the machine was deleted during its restore".into()))?;
         machine.serving()?.replica.wait_applied(last).await
     }
 
-    /// Runs a restore into this new node. If it does not succeed, the data directory cannot be served. Leases
-    /// do not expire until the node is opened again, because their holders cannot renew them before.
-    pub(crate) async fn all_or_nothing<T>(
+    /// Runs a restore into this new node, whose data directory cannot be served unless it succeeds.
+    pub async fn all_or_nothing<T>(
         &self,
         restore: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        self.inner.directory.mark_unfinished("its restore did not finish: empty it, and restore again")?;
-        self.pause_expiry();
+        self.directory.mark_unfinished("its restore did not finish: empty it, and restore again")?;
+        self.leases.pause_expiry();
         let restored = restore.await?;
-        self.inner.directory.mark_finished()?;
+        self.directory.mark_finished()?;
         Ok(restored)
     }
 
     /// Deletes a machine whose restore has failed.
-    async fn discard_restore(&self, group: GroupId) {
-        match self.remove(group).await {
+    async fn discard_restore(&self, requester: &Requester, group: GroupId) {
+        match self.machines.remove(requester, group).await {
             // It may have left the catalog before its state was installed.
-            Ok(()) => crate::node::cluster::reconcile::drop_group(&self.inner, group),
+            Ok(()) => self.reconciler.drop_group(group),
             Err(why) => tracing::warn!(%group, %why, "cannot delete a machine whose restore failed"),
         }
     }
 
     /// Returns a task that deletes the machines that this node was restoring when it stopped.
-    pub(in crate::node) fn discard_interrupted_restores(self) -> impl Future<Output = ()> {
-        let catalog = self.inner.catalog.load_full();
+    pub fn discard_interrupted_restores(self: Arc<Self>) -> impl Future<Output = ()> {
+        let catalog = self.catalog.load_full();
         async move {
             for record in catalog.machines.values() {
-                if record.restoring && record.replica_on(self.id()).is_some() {
+                if record.restoring && record.replica_on(self.id).is_some() {
                     tracing::warn!(machine = record.name, "deleting a machine whose restore was interrupted");
-                    self.discard_restore(record.group()).await;
+                    self.discard_restore(Requester::NONE, record.group()).await;
                 }
             }
         }
     }
 
     /// Adds users and roles. Their tokens are not valid here: backups do not contain the secret.
-    async fn import_rules(&self, rules: SavedRules) -> Result<(), Error> {
+    async fn import_rules(&self, requester: &Requester, rules: SavedRules) -> Result<(), Error> {
         let mut changes = Vec::new();
         for role in rules.roles {
             let RoleRecord { name, grants } = RoleRecord::decode(role).map_err(malformed)?;
@@ -310,12 +342,14 @@ impl Node {
             changes.push(RulesChange::AddUser(Message::decode(user).map_err(malformed)?));
         }
         for change in changes {
-            self.change_catalog(Change::Access(access::Change { action: Some(change) })).await?;
+            self.router
+                .change_catalog(requester, Change::Access(access::Change { action: Some(change) }))
+                .await?;
         }
         if rules.enabled {
             let secret =
                 std::iter::repeat_with(|| time::seed().to_be_bytes()).flatten().take(SECRET_BYTES).collect();
-            self.change_rules(RulesChange::Enable(Enable { secret, first: None })).await?;
+            self.users.change_rules(requester, RulesChange::Enable(Enable { secret, first: None })).await?;
         }
         Ok(())
     }
@@ -406,7 +440,7 @@ impl<R: Read> Read for Hashing<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::config::NodeConfig;
+    use crate::{Node, NodeConfig};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn leases_expire_only_after_the_restore_into_a_new_directory() {

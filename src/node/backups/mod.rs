@@ -2,7 +2,8 @@
 //!
 //! # Layout
 //! - `export`, `import`: the steps of a backup and of a restore; `transfers`: those in progress
-//! - `scheduled`: runs the node's schedule; `deletion`: lets archivers finish with a machine that is deleted
+//! - `scheduled`: records the events of the node's schedule
+//! - `deletion`: lets archivers finish with a machine that is deleted
 //! - `recover`: makes a cluster of one node from a data directory
 
 mod deletion;
@@ -10,62 +11,135 @@ mod export;
 mod import;
 pub mod recover;
 mod scheduled;
-pub(in crate::node) mod transfers;
+mod transfers;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 
+use self::transfers::Transfers;
+use super::base::Base;
+use super::cluster::reconcile::Reconciler;
+use super::config::NodeConfig;
+use super::leases::Leases;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::machines::Machines;
+use super::module_cache::ModuleCache;
+use super::modules::Modules;
+use super::peers::Peers;
+use super::replica::context::NodeContext;
+use super::replica::registry::Registry;
+use super::requester::Requester;
+use super::router::Router;
+use super::rpc::{RpcMethod, RpcResult};
+use super::users::Users;
 use crate::backup::messages::{ExportRequest, ImportRequest, Piece, StepResponse};
-use crate::backup::{BackupEndpoint, ExportStep, ImportStep};
+use crate::backup::{ExportStep, ImportStep};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, GroupId, Index, NodeId, ReplicaId, Term};
 use crate::machine::batch::Batch;
-use crate::node::Node;
-use crate::node::rpc::{RpcMethod, RpcResult};
+use crate::storage::directory::Directory;
 use crate::storage::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
 
 /// Timeout for a step on another node, which may have to install a large state.
 const STEP_PATIENCE: Duration = Duration::from_secs(3_600);
 
-impl BackupEndpoint for Node {
-    async fn export(&self, step: ExportStep) -> Result<StepResponse, Error> {
-        self.ready()?;
-        self.check_version(ClusterVersion::BACKUPS, "backups").await?;
+/// Takes the steps of backups and restores.
+pub(in crate::node) struct Backups {
+    id: NodeId,
+    config: Arc<NodeConfig>,
+    directory: Arc<Directory>,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    module_cache: Arc<ModuleCache>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    peers: Arc<Peers>,
+    router: Arc<Router>,
+    modules: Arc<Modules>,
+    machines: Arc<Machines>,
+    leases: Arc<Leases>,
+    users: Arc<Users>,
+    reconciler: Arc<Reconciler>,
+    pub transfers: Transfers,
+}
+
+impl Backups {
+    pub fn new(
+        base: &Base,
+        router: &Arc<Router>,
+        modules: &Arc<Modules>,
+        machines: &Arc<Machines>,
+        leases: &Arc<Leases>,
+        users: &Arc<Users>,
+        reconciler: &Arc<Reconciler>,
+    ) -> Backups {
+        Backups {
+            id: base.id,
+            config: base.config.clone(),
+            directory: base.directory.clone(),
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            module_cache: base.module_cache.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            peers: base.peers.clone(),
+            router: router.clone(),
+            modules: modules.clone(),
+            machines: machines.clone(),
+            leases: leases.clone(),
+            users: users.clone(),
+            reconciler: reconciler.clone(),
+            transfers: Transfers::default(),
+        }
+    }
+
+    /// Takes a step of a backup, here or on the node that has the data.
+    pub async fn export(self: &Arc<Self>, step: ExportStep) -> Result<StepResponse, Error> {
+        self.lifecycle.ready()?;
+        self.catalog.check_version(ClusterVersion::BACKUPS, "backups").await?;
         let forwarded = || RpcMethod::Export(ExportRequest { step: Some(step.clone()) });
         let group = match &step {
-            ExportStep::Read(cursor) if cursor.node != self.id().0 => {
-                return step_response(self.ask(NodeId(cursor.node), forwarded(), STEP_PATIENCE).await?);
+            ExportStep::Read(cursor) if cursor.node != self.id.0 => {
+                return step_response(
+                    self.router.ask(NodeId(cursor.node), forwarded(), STEP_PATIENCE).await?,
+                );
             }
             ExportStep::Machine(request) => request.group,
             ExportStep::Log(request) => request.group,
             _ => return Box::pin(self.export_here(step)).await,
         };
-        let serves =
-            self.inner.registry.by_group(GroupId(group)).is_some_and(|machine| machine.serving().is_ok());
-        let catalog = self.inner.catalog.load_full();
+        let serves = self.registry.by_group(GroupId(group)).is_some_and(|machine| machine.serving().is_ok());
+        let catalog = self.catalog.load_full();
         match catalog.machine_of(GroupId(group)) {
-            Some(record) if !serves && !self.replicas_elsewhere(record).is_empty() => {
-                step_response(self.ask_any(record, forwarded()).await?)
+            Some(record) if !serves && !self.peers.replicas_elsewhere(record).is_empty() => {
+                step_response(self.router.ask_any(record, forwarded()).await?)
             }
             _ => Box::pin(self.export_here(step)).await,
         }
     }
 
-    async fn import(&self, step: ImportStep) -> Result<StepResponse, Error> {
-        self.ready()?;
-        self.check_version(ClusterVersion::BACKUPS, "restores").await?;
+    /// Takes a step of a restore, here or on the node that began it.
+    pub async fn import(
+        self: &Arc<Self>,
+        requester: &Requester,
+        step: ImportStep,
+    ) -> Result<StepResponse, Error> {
+        self.lifecycle.ready()?;
+        self.catalog.check_version(ClusterVersion::BACKUPS, "restores").await?;
         match step {
             ImportStep::Write(Piece { cursor: Some(cursor), .. })
             | ImportStep::Finish(cursor)
             | ImportStep::Cancel(cursor)
-                if cursor.node != self.id().0 =>
+                if cursor.node != self.id.0 =>
             {
                 let forwarded = RpcMethod::Import(ImportRequest { step: Some(step) });
-                step_response(self.ask(NodeId(cursor.node), forwarded, STEP_PATIENCE).await?)
+                step_response(self.router.ask(NodeId(cursor.node), forwarded, STEP_PATIENCE).await?)
             }
-            step => Box::pin(self.import_here(step)).await,
+            step => Box::pin(self.import_here(requester, step)).await,
         }
     }
 }

@@ -1,28 +1,14 @@
-//! Runs the node's schedule of backups, and shows its news in the log, the metrics and the health checks.
+//! Shows the events of the node's schedule of backups in the log, the metrics and the health checks.
 
+use super::Backups;
+use crate::backup::ScheduleEvent;
 use crate::backup::messages::Manifest;
-use crate::backup::{Repository, Schedule, ScheduleEvent};
 use crate::error::Error;
-use crate::node::Node;
 
-impl Node {
-    /// Takes backups until the node stops. Failures show in the log, the metrics and the health checks.
-    pub fn schedule_backups(&self, repository: Repository, schedule: Schedule) {
-        tracing::info!(location = repository.location(), "backups are scheduled");
-        self.inner.context.metrics.health.backup_interval.set(schedule.every.as_secs() as i64);
-        let (node, mut stopping) = (self.clone(), self.inner.stopping.subscribe());
-        let task = self.spawn_to_end(async move {
-            let stop = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
-            let report = |event: ScheduleEvent| node.record_backup(event);
-            if let Err(why) = schedule.run_until(&node, &repository, node.id().0, &report, stop).await {
-                tracing::warn!(%why, "the backups may lack the last changes before the stop");
-            }
-        });
-        self.inner.tasks.lock().push(task);
-    }
-
-    fn record_backup(&self, event: ScheduleEvent) {
-        let metrics = &self.inner.context.metrics.health;
+impl Backups {
+    /// Records an event of the schedule.
+    pub fn record_backup(&self, event: ScheduleEvent) {
+        let metrics = &self.context.metrics.health;
         let succeeded = |backup: &Manifest| {
             *metrics.backup_error.lock() = None;
             metrics.backup_last_success.set((backup.moment_ms() / 1_000) as i64);
@@ -56,7 +42,7 @@ impl Node {
     }
 
     fn record_damage(&self, damage: &[Error]) {
-        let metrics = &self.inner.context.metrics.health;
+        let metrics = &self.context.metrics.health;
         metrics.backup_damaged.set(damage.len() as i64);
         let text = damage.first().map(|first| match damage.len() {
             1 => format!("not all backups can be restored: {first}"),

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+use super::Backups;
 use crate::backup::messages::{Cursor, StepResponse};
 use crate::error::Error;
-use crate::node::Node;
 use crate::time;
 
 /// A transfer without progress for between one and two of these times ends.
@@ -75,17 +75,17 @@ pub fn interrupted() -> Error {
     )
 }
 
-impl Node {
+impl Backups {
     /// Registers a transfer, and returns the response with its cursor.
     pub(super) fn begin_transfer(&self, pipe: Pipe) -> Result<StepResponse, Error> {
-        if self.inner.transfers.0.lock().len() >= TRANSFERS_MAX {
+        if self.transfers.0.lock().len() >= TRANSFERS_MAX {
             let text = format!(
                 "this node runs {TRANSFERS_MAX} backups and restores, which is the limit: try again later"
             );
             return Err(Error::Overloaded(text));
         }
-        let cursor = Cursor { node: self.id().0, transfer: time::seed(), offset: 0 };
-        self.inner.transfers.put(cursor, 0, pipe);
+        let cursor = Cursor { node: self.id.0, transfer: time::seed(), offset: 0 };
+        self.transfers.put(cursor, 0, pipe);
         Ok(StepResponse { cursor: Some(cursor), ..StepResponse::default() })
     }
 }

@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
+use super::ClusterMembership;
 use super::plan::{self, Wanted};
 use crate::id::{GroupId, NodeId, ReplicaId};
-use crate::node::Node;
 use crate::node::replica::Replica;
 use crate::raft::Role;
 
@@ -27,18 +27,17 @@ const REST: Duration = Duration::from_millis(50);
 /// Groups that are transferred at the same time.
 const AT_A_TIME: usize = 64;
 
-impl Node {
+impl ClusterMembership {
     /// Announces the shutdown, and transfers this node's leaderships, as far as other nodes can take them.
-    /// The node keeps serving: it forwards requests for groups that it does not lead.
     pub async fn hand_over_within(&self, patience: Duration) {
-        self.inner.request_tracker.start_draining();
-        if self.inner.context.net.is_none() || self.inner.context.failure().is_some() {
+        self.lifecycle.request_tracker.start_draining();
+        if self.context.net.is_none() || self.context.failure().is_some() {
             return;
         }
         let handing_over = async {
             let failed = Mutex::default();
             for _ in 0..TRIES {
-                let led = stream::iter(self.led_replicas());
+                let led = stream::iter(self.router.led_replicas());
                 let led = led.map(|(replica, _)| self.hand_over(replica, &failed));
                 let handed =
                     led.buffer_unordered(AT_A_TIME).fold(Handed::Nothing, async |all, one| all.max(one));
@@ -54,29 +53,6 @@ impl Node {
         }
     }
 
-    /// Refuses new requests from now on, with an error that says that they were not applied.
-    pub fn close_door(&self) {
-        self.inner.request_tracker.close();
-        // Wakes requests that wait for a leader, so that they end now.
-        self.inner.context.leader_wait.call();
-    }
-
-    /// Whether the node is about to stop.
-    pub fn is_leaving(&self) -> bool {
-        self.inner.request_tracker.is_leaving()
-    }
-
-    /// Waits until the node is about to stop.
-    pub async fn draining_started(&self) {
-        self.inner.request_tracker.draining_started().await;
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `draining_started`")]
-    pub async fn leaves(&self) {
-        self.draining_started().await;
-    }
-
     /// Transfers one leadership. Commands wait meanwhile, so a replica that has `failed` to take over is
     /// tried again only if there is no other.
     async fn hand_over(
@@ -85,7 +61,7 @@ impl Node {
         failed: &Mutex<HashSet<(GroupId, ReplicaId)>>,
     ) -> Handed {
         let group = replica.group;
-        let Some(status) = self.group_status(group).await else { return Handed::Nothing };
+        let Some(status) = self.router.group_status(group).await else { return Handed::Nothing };
         if status.standing.role != Role::Leader {
             return Handed::Nothing;
         }
@@ -95,7 +71,7 @@ impl Node {
             tracing::debug!(%group, "no other replica can lead the group now");
             return Handed::Nothing;
         };
-        if let Err(why) = self.transfer_here(group, to).await {
+        if let Err(why) = self.router.transfer_here(group, to).await {
             tracing::info!(%group, %to, %why, "cannot transfer the group's leadership");
             failed.lock().insert((group, to));
         }
@@ -105,10 +81,10 @@ impl Node {
 
     /// The replicas of a group on other nodes that can be reached.
     pub(super) fn reachable_replicas(&self, group: GroupId) -> Vec<Wanted> {
-        let Some(net) = &self.inner.context.net else { return Vec::new() };
+        let Some(net) = &self.context.net else { return Vec::new() };
         let heard = net.counters().peers.into_iter().filter(|peer| peer.connected && !peer.silent);
         let heard: Vec<NodeId> = heard.map(|peer| peer.node).collect();
-        let catalog = self.inner.catalog.load();
+        let catalog = self.catalog.load();
         let replicas: Vec<(NodeId, ReplicaId)> = match catalog.machine_of(group) {
             None => catalog.nodes.values().map(|node| (node.node(), node.replica())).collect(),
             Some(record) => {

@@ -3,7 +3,6 @@
 //! Promises: the node's id is durable before the cluster learns of it, so that a crash in between leaves one
 //! node and not two; nothing is opened before the cluster has admitted the node.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +11,10 @@ use futures_util::future::BoxFuture;
 use crate::catalog::FOUNDER;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, NodeId};
-use crate::net::{Net, NetConfig};
-use crate::node::cluster::peer_handler::NodePeerHandler;
+use crate::net::{Net, NetConfig, PeerHandler};
+use crate::node::background;
 use crate::node::config::{Join, NodeConfig};
 use crate::node::types::{JoinRequest, JoinResponse};
-use crate::node::{Node, background};
 use crate::storage::directory::{Contact, Directory, Identity};
 use crate::time::{self, Clock};
 
@@ -35,13 +33,12 @@ const GLANCE: Duration = Duration::from_secs(1);
 /// A data directory that belongs to a cluster, and the peer connections, if the node has any.
 pub struct Joined {
     pub directory: Directory,
-    pub peer_handler: Arc<NodePeerHandler>,
     pub net: Option<Arc<Net>>,
 }
 
 /// Locks the data directory, begins or joins a cluster if it belongs to none yet, and starts the peer
 /// connections.
-pub async fn enter(config: &NodeConfig) -> Result<Joined, Error> {
+pub async fn enter(config: &NodeConfig, peer_handler: Arc<dyn PeerHandler>) -> Result<Joined, Error> {
     let (root, name) = (config.data_dir.clone(), config.name.clone());
     let open = move || Directory::open(&root, &name);
     let mut directory = background::blocking("opening the data directory", open).await??;
@@ -51,7 +48,6 @@ pub async fn enter(config: &NodeConfig) -> Result<Joined, Error> {
     }
     let identity =
         directory.identity().cloned().ok_or_else(|| Fault::new("the data directory has no identity"))?;
-    let peer_handler = Arc::new(NodePeerHandler::default());
     let record_start = move || {
         let age = directory.begin_run(time::seed());
         (directory, age)
@@ -69,7 +65,7 @@ pub async fn enter(config: &NodeConfig) -> Result<Joined, Error> {
                 life: age.life,
                 ..NetConfig::new(identity.cluster, NodeId(identity.node), &peer.listen)
             };
-            Some(Arc::new(Net::start(listen, peer_handler.clone()).await?))
+            Some(Arc::new(Net::start(listen, peer_handler).await?))
         }
         None => None,
     };
@@ -81,14 +77,7 @@ pub async fn enter(config: &NodeConfig) -> Result<Joined, Error> {
         net.shutdown().await;
     }
     entered?;
-    Ok(Joined { directory, peer_handler, net })
-}
-
-impl Node {
-    /// Whether a data directory is that of the node that began, restored or recovered its cluster.
-    pub(crate) fn is_founder(data_dir: &Path) -> Result<bool, Error> {
-        Ok(Directory::identity_in(data_dir)?.is_some_and(|identity| identity.replica == FOUNDER.0))
-    }
+    Ok(Joined { directory, net })
 }
 
 /// Draws a new identity: in a new cluster, or in one that has yet to admit the node.

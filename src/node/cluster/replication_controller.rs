@@ -12,13 +12,19 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use tokio::sync::oneshot;
 
+use super::ClusterMembership;
 use super::plan::{self, MembershipPlan, Wanted};
 use crate::catalog::{Catalog, Change, ReplicaGone};
-use crate::error::Error;
 use crate::id::{GroupId, ReplicaId};
-use crate::node::inner::{Inner, Node};
+use crate::node::base::Base;
+use crate::node::lifecycle::Lifecycle;
+use crate::node::local_catalog::LocalCatalog;
+use crate::node::machines::Machines;
 use crate::node::replica::Replica;
+use crate::node::replica::context::NodeContext;
 use crate::node::replica::raft_loop::RaftRequest;
+use crate::node::requester::Requester;
+use crate::node::router::Router;
 use crate::raft::{GroupStatus, MembershipStep};
 use crate::time;
 
@@ -34,69 +40,89 @@ const CREATION_PATIENCE: Duration = Duration::from_secs(15);
 /// Groups that are handled at the same time, so that one without a majority does not delay the others.
 const AT_A_TIME: usize = 64;
 
-/// Runs until the node stops.
-pub async fn run(inner: Arc<Inner>) {
-    let node = Node::from(inner);
-    let mut catalog = node.inner.catalog_changes.subscribe();
-    let mut roles = node.inner.context.roles.subscribe();
-    let mut stopping = node.inner.stopping.subscribe();
-    // Groups that are as wanted, each with the term in which this node led it, and its module.
-    let mut settled = HashSet::new();
-    loop {
-        let has_unsettled = settled.len() < node.led_replicas().len();
-        let changed = tokio::select! {
-            changed = catalog.changed() => changed.is_ok().then_some(true),
-            changed = roles.changed() => changed.is_ok().then_some(false),
-            () = tokio::time::sleep(LOOK_INTERVAL), if has_unsettled => Some(false),
-            _ = stopping.wait_for(|stopping| *stopping) => None,
-        };
-        match changed {
-            None => return,
-            Some(true) => settled.clear(),
-            Some(false) => {}
-        }
-        let led = node.led_replicas();
-        let known = |replica: &Replica, term: u64| (replica.group, term, replica.read_state().head.module);
-        settled.retain(|settled| {
-            let is_settled = |(replica, term): &(Arc<Replica>, u64)| {
-                replica.halted().is_none() && known(replica, *term) == *settled
-            };
-            led.iter().any(is_settled)
-        });
-        let unsettled: Vec<_> =
-            led.into_iter().filter(|(replica, term)| !settled.contains(&known(replica, *term))).collect();
-        let looking = stream::iter(unsettled).map(|(replica, term)| {
-            let (node, found) = (node.clone(), known(&replica, term));
-            async move { node.reconcile_group(&replica).await.then_some(found) }
-        });
-        let mut looking = looking.buffer_unordered(AT_A_TIME);
-        while let Some(found) = looking.next().await {
-            settled.extend(found);
-        }
-    }
+/// Keeps the groups that this node leads in line with the catalog.
+pub(in crate::node) struct ReplicationController {
+    context: Arc<NodeContext>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    router: Arc<Router>,
+    machines: Arc<Machines>,
+    membership: Arc<ClusterMembership>,
 }
 
-impl Node {
-    /// The groups that this node leads, with their terms.
-    pub(in crate::node) fn led_replicas(&self) -> Vec<(Arc<Replica>, u64)> {
-        let led = |replica: Arc<Replica>| replica.leading_term().map(|term| (replica, term.0));
-        self.inner.registry.replicas().into_iter().filter_map(led).collect()
+impl ReplicationController {
+    pub fn new(
+        base: &Base,
+        router: &Arc<Router>,
+        machines: &Arc<Machines>,
+        membership: &Arc<ClusterMembership>,
+    ) -> ReplicationController {
+        ReplicationController {
+            context: base.context.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            router: router.clone(),
+            machines: machines.clone(),
+            membership: membership.clone(),
+        }
+    }
+
+    /// Runs until the node stops.
+    pub async fn run(self: Arc<Self>) {
+        let mut catalog = self.catalog.changes.subscribe();
+        let mut roles = self.context.roles.subscribe();
+        let mut stopping = self.lifecycle.stopping.subscribe();
+        // Groups that are as wanted, each with the term in which this node led it, and its module.
+        let mut settled = HashSet::new();
+        loop {
+            let has_unsettled = settled.len() < self.router.led_replicas().len();
+            let changed = tokio::select! {
+                changed = catalog.changed() => changed.is_ok().then_some(true),
+                changed = roles.changed() => changed.is_ok().then_some(false),
+                () = tokio::time::sleep(LOOK_INTERVAL), if has_unsettled => Some(false),
+                _ = stopping.wait_for(|stopping| *stopping) => None,
+            };
+            match changed {
+                None => return,
+                Some(true) => settled.clear(),
+                Some(false) => {}
+            }
+            let led = self.router.led_replicas();
+            let known =
+                |replica: &Replica, term: u64| (replica.group, term, replica.read_state().head.module);
+            settled.retain(|settled| {
+                let is_settled = |(replica, term): &(Arc<Replica>, u64)| {
+                    replica.halted().is_none() && known(replica, *term) == *settled
+                };
+                led.iter().any(is_settled)
+            });
+            let unsettled: Vec<_> =
+                led.into_iter().filter(|(replica, term)| !settled.contains(&known(replica, *term))).collect();
+            let looking = stream::iter(unsettled).map(|(replica, term)| {
+                let (controller, found) = (self.clone(), known(&replica, term));
+                async move { controller.reconcile_group(&replica).await.then_some(found) }
+            });
+            let mut looking = looking.buffer_unordered(AT_A_TIME);
+            while let Some(found) = looking.next().await {
+                settled.extend(found);
+            }
+        }
     }
 
     /// Takes the next step towards what the catalog wants. Returns true if there is none.
     async fn reconcile_group(&self, replica: &Replica) -> bool {
         let group = replica.group;
-        let Some(mut status) = self.group_status(group).await else { return false };
-        let catalog = self.inner.catalog.load_full();
+        let Some(mut status) = self.router.group_status(group).await else { return false };
+        let catalog = self.catalog.load_full();
         let Some(wanted) = wanted(&catalog, group) else { return true };
         if let Some(record) = catalog.machine_of(group).filter(|record| !record.ready) {
             // The node that creates it is still doing so, unless it is gone.
             let now_ms = {
-                let catalog_lane = &self.inner.catalog_replica;
-                catalog_lane.time_ms(&catalog_lane.read_state(), &self.inner.context.clock)
+                let catalog_lane = &self.catalog.replica;
+                catalog_lane.time_ms(&catalog_lane.read_state(), &self.context.clock)
             };
             if now_ms > record.created_ms + CREATION_PATIENCE.as_millis() as u64 {
-                self.end_creation(record.clone()).await;
+                self.machines.end_creation(record.clone()).await;
             }
             return false;
         }
@@ -107,14 +133,16 @@ impl Node {
             // A new leader that has not applied an entry of its term may have yet to apply upgrades that the
             // catalog knows already: it waits for those.
             let is_at_its_term = replica.role().is_some_and(|role| role.term == read_state.term);
-            if is_at_its_term && let Err(why) = self.note_upgraded(group, module).await {
+            if is_at_its_term
+                && let Err(why) = self.machines.note_upgraded(Requester::NONE, group, module).await
+            {
                 tracing::debug!(%group, %why, "cannot record an upgrade in the catalog; retrying later");
             }
             return false;
         }
         if let Some(gone) = gone(&catalog, group, &status) {
             let change = Change::ReplicaGone(ReplicaGone { group: group.0, replica: gone.0 });
-            if let Err(why) = self.change_catalog(change).await {
+            if let Err(why) = self.router.change_catalog(Requester::NONE, change).await {
                 tracing::debug!(%group, %why, "cannot record in the catalog that a replica is gone; retrying \
                     later");
             }
@@ -124,7 +152,7 @@ impl Node {
             self.leave_leadership(replica, &wanted, &status).await;
             return false;
         }
-        let reachable = self.reachable_replicas(group);
+        let reachable = self.membership.reachable_replicas(group);
         status.matched.retain(|(id, _)| reachable.iter().any(|other| other.replica == *id));
         match plan::next(&wanted, &status) {
             MembershipPlan::Done => true,
@@ -134,7 +162,7 @@ impl Node {
                 false
             }
             MembershipPlan::HandOver(to) => {
-                if let Err(why) = self.transfer_here(group, to).await {
+                if let Err(why) = self.router.transfer_here(group, to).await {
                     tracing::debug!(%group, %to, %why, "cannot transfer the group's leadership; retrying \
                         later");
                 }
@@ -145,12 +173,12 @@ impl Node {
 
     /// Has another replica lead in place of this one, which is halted.
     async fn leave_leadership(&self, replica: &Replica, wanted: &[Wanted], status: &GroupStatus) {
-        let (group, clock) = (replica.group, &self.inner.context.clock);
+        let (group, clock) = (replica.group, &self.context.clock);
         if !replica.may_leave_leadership(clock.now()) {
             return;
         }
         let Some(to) = plan::random_successor(wanted, status, time::seed()) else { return };
-        match self.transfer_here(group, to).await {
+        match self.router.transfer_here(group, to).await {
             Ok(()) => replica.left_leadership(clock.now()),
             Err(why) => tracing::debug!(%group, %to, %why, "cannot transfer the leadership of a halted \
                 replica; retrying later"),
@@ -160,43 +188,12 @@ impl Node {
     async fn change(&self, group: GroupId, steps: Vec<MembershipStep>) {
         tracing::info!(%group, ?steps, "changing the group's membership");
         let (waiter, told) = oneshot::channel();
-        self.inner.context.raft_loop.send(RaftRequest::Change { group, steps, waiter });
+        self.context.raft_loop.send(RaftRequest::Change { group, steps, waiter });
         match tokio::time::timeout(STEP_PATIENCE, told).await {
             Ok(Ok(Ok(_))) => {}
             Ok(Ok(Err(why))) => tracing::debug!(%group, %why, "cannot change the membership; retrying later"),
             // The node is stopping, or the group has no majority at the moment.
             Ok(Err(_)) | Err(_) => tracing::debug!(%group, "the membership change takes long"),
-        }
-    }
-
-    /// The status of a group on this node; `None` if it is not open.
-    pub(in crate::node) async fn group_status(&self, group: GroupId) -> Option<GroupStatus> {
-        let (waiter, told) = oneshot::channel();
-        self.inner.context.raft_loop.send(RaftRequest::Status { group, waiter });
-        told.await.ok().flatten()
-    }
-
-    /// Transfers the leadership of a group that this node leads to another replica.
-    pub(in crate::node) async fn transfer_here(&self, group: GroupId, to: ReplicaId) -> Result<(), Error> {
-        let (waiter, told) = oneshot::channel();
-        self.inner.context.raft_loop.send(RaftRequest::Transfer { group, to, waiter });
-        told.await.unwrap_or_else(|_| Err(Error::Unavailable("the node is stopping".into())))
-    }
-
-    /// Campaigns in a new group until it has a leader. The other founders open the group at about the same
-    /// time, and the client that creates the machine would wait long for an election timeout.
-    pub(in crate::node) async fn campaign_until_led(&self, replica: Arc<Replica>) {
-        const TRIES: u32 = 40;
-        const INTERVAL: Duration = Duration::from_millis(50);
-        for _ in 0..TRIES {
-            if replica.role().is_some_and(|role| role.leader.is_some()) || replica.halted().is_some() {
-                return;
-            }
-            self.inner
-                .context
-                .raft_loop
-                .send(RaftRequest::Shard(crate::raft::Input::Campaign { group: replica.group }));
-            tokio::time::sleep(INTERVAL).await;
         }
     }
 }

@@ -13,16 +13,18 @@
 //! old copies of all nodes together, which are a cluster that went back in time.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::ClusterMembership;
 use crate::catalog::{Catalog, Change, NodeRecord};
 use crate::error::Error;
 use crate::id::NodeId;
 use crate::net::{AdmissionError, DataAge};
-use crate::node::Node;
 use crate::node::background;
+use crate::node::requester::Requester;
 
 /// Time between two increments of the counter while the node runs.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -84,18 +86,18 @@ fn old_copy(node: NodeId, age: u64, known: u64) -> String {
     )
 }
 
-impl Node {
+impl ClusterMembership {
     /// Increments this node's rollback counter every minute, as long as it runs.
-    pub(in crate::node) async fn advance_counter(self) {
-        let Some(net) = self.inner.context.net.clone() else { return };
-        let mut stopping = self.inner.stopping.subscribe();
+    pub async fn advance_counter(self: Arc<Self>) {
+        let Some(net) = self.context.net.clone() else { return };
+        let mut stopping = self.lifecycle.stopping.subscribe();
         for count in 1_u64.. {
             tokio::select! {
                 () = tokio::time::sleep(INTERVAL) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
-            let inner = self.inner.clone();
-            let increment = move || inner.directory.increment_rollback_counter();
+            let directory = self.directory.clone();
+            let increment = move || directory.increment_rollback_counter();
             match background::blocking("incrementing the rollback counter", increment).await {
                 Ok(Ok(age)) => age.into_iter().for_each(|age| net.set_rollback_count(age.count)),
                 // Not fatal: it only becomes a little harder to detect an old copy.
@@ -112,11 +114,13 @@ impl Node {
 
     /// Records this node's present rollback counter in the catalog.
     async fn record_age(&self) -> Result<(), Error> {
-        let known = self.inner.catalog.load().nodes.get(&self.id()).cloned();
-        match (known, &self.inner.context.net) {
+        let known = self.catalog.load().nodes.get(&self.id).cloned();
+        match (known, &self.context.net) {
             (Some(known), Some(net)) => {
                 let DataAge { life, age, .. } = net.age();
-                self.change_catalog(Change::AddNode(NodeRecord { life, age, ..known })).await?;
+                self.router
+                    .change_catalog(Requester::NONE, Change::AddNode(NodeRecord { life, age, ..known }))
+                    .await?;
             }
             _ => tracing::debug!("this node is not in the catalog yet"),
         }

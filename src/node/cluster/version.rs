@@ -4,30 +4,29 @@
 //! after it, and nodes of those releases are rejected from then on, with the reason. Until then, each node
 //! can go back to the release before.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::ClusterMembership;
 use crate::catalog::{Catalog, Change};
-use crate::error::Error;
 use crate::id::ClusterVersion;
-use crate::node::Node;
+use crate::node::requester::Requester;
 
 /// Pause between two checks of what the nodes support.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a request that needs the next version waits for it.
-const PATIENCE: Duration = Duration::from_secs(5);
 
-impl Node {
+impl ClusterMembership {
     /// Raises the cluster's version as far as all nodes support it. Ends when there is no higher one.
-    pub(in crate::node) async fn raise_version(self) {
+    pub async fn raise_version(self: Arc<Self>) {
         loop {
-            let catalog = self.inner.catalog.load_full();
+            let catalog = self.catalog.load_full();
             let present = catalog.version();
             if present >= ClusterVersion::NEWEST {
                 return;
             }
             let next = self.supported_by_all(&catalog).filter(|next| *next > present);
-            if let Some(next) = next.filter(|_| self.inner.catalog_replica.is_leader()) {
-                match self.change_catalog(Change::RaiseVersion(next.0)).await {
+            if let Some(next) = next.filter(|_| self.catalog.replica.is_leader()) {
+                match self.router.change_catalog(Requester::NONE, Change::RaiseVersion(next.0)).await {
                     Ok(_) => {
                         tracing::info!(version = %next, "all nodes support the next cluster version: it \
                         is in use now, and earlier releases cannot join any more")
@@ -42,39 +41,13 @@ impl Node {
     /// The newest version that all nodes support. `None` while a node is not connected: it may return with an
     /// earlier release.
     fn supported_by_all(&self, catalog: &Catalog) -> Option<ClusterVersion> {
-        let peers = self.inner.context.net.as_ref().map(|net| net.counters().peers).unwrap_or_default();
-        let others = catalog.nodes.keys().filter(|node| **node != self.id());
+        let peers = self.context.net.as_ref().map(|net| net.counters().peers).unwrap_or_default();
+        let others = catalog.nodes.keys().filter(|node| **node != self.id);
         let supported = others.map(|node| {
             let peer = peers.iter().find(|peer| peer.node == *node && peer.connected)?;
             Some(peer.newest_version)
         });
         supported.chain([Some(ClusterVersion::NEWEST)]).min().flatten()
-    }
-
-    /// Waits for the cluster's version to rise to `needed`, which a new cluster does within seconds. `what`
-    /// needs it.
-    pub(in crate::node) async fn check_version(
-        &self,
-        needed: ClusterVersion,
-        what: &str,
-    ) -> Result<(), Error> {
-        if self.inner.catalog.load().version() >= needed {
-            return Ok(());
-        }
-        let mut changes = self.inner.catalog_changes.subscribe();
-        let is_supported = |_: &u64| self.inner.catalog.load().version() >= needed;
-        let risen = tokio::time::timeout(PATIENCE, changes.wait_for(is_supported)).await;
-        if matches!(risen, Ok(Ok(_))) {
-            return Ok(());
-        }
-        let catalog = self.inner.catalog.load();
-        let nodes = catalog.nodes.values().map(|node| format!("{} {}", node.name, node.version));
-        Err(Error::FailedPrecondition(format!(
-            "{what} need the cluster version {needed}, and this cluster has {}: it rises once every node is \
-             connected and runs a release that supports it. The nodes are {}",
-            catalog.version(),
-            nodes.collect::<Vec<_>>().join(", ")
-        )))
     }
 }
 

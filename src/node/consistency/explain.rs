@@ -8,10 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::ConsistencyChecker;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, NodeId};
 use crate::machine::batch::Batch;
-use crate::node::Node;
 use crate::node::background;
 use crate::node::divergence::{Effects, Explanation};
 use crate::node::replica::Replica;
@@ -28,19 +28,14 @@ const TRIES: u32 = 30;
 /// Pause between two attempts to find a leader after a halt.
 const TRY_INTERVAL: Duration = Duration::from_millis(500);
 
-impl Node {
+impl ConsistencyChecker {
     /// Explains why the replica of a machine on a node has halted, and where it diverged from its leader.
-    /// `node` is the node's name or id.
-    ///
-    /// # Errors
-    /// `NotFound` for the machine or the node; `FailedPrecondition` if the node has no replica, or it is not
-    /// halted; `Unavailable` if the node or the leader cannot be asked now.
     pub async fn explain_machine(&self, name: &str, node: &str) -> Result<Explanation, Error> {
         let (record, target) = self.replica_called(name, node).await?;
-        if target == self.id() {
+        if target == self.id {
             return self.explain_here(record.group()).await;
         }
-        let patience = COMPARE_PATIENCE + Duration::from_millis(self.inner.config.leader_wait_ms);
+        let patience = COMPARE_PATIENCE + Duration::from_millis(self.config.leader_wait_ms);
         match self.ask_replica(node, target, RpcMethod::Explain(record.group), patience).await? {
             RpcResult::Explained(explanation) => Ok(explanation),
             _ => Err(Error::Unknown("the node sent an unexpected answer".into())),
@@ -48,16 +43,16 @@ impl Node {
     }
 
     /// Explains the halt of this node's replica of a group.
-    pub(in crate::node) async fn explain_here(&self, group: GroupId) -> Result<Explanation, Error> {
+    pub async fn explain_here(&self, group: GroupId) -> Result<Explanation, Error> {
         let missing = || Error::Unavailable("the replica is not open on its node: try again".into());
-        let machine = self.inner.registry.by_group(group).ok_or_else(missing)?;
+        let machine = self.registry.by_group(group).ok_or_else(missing)?;
         let replica = machine.replica().ok_or_else(missing)?.clone();
         let (halted, note) = self.halt_of(replica.clone()).await?;
         let Some(why) = halted else {
             return Err(Error::FailedPrecondition(format!(
                 "the replica of {0:?} on the node {1} is not halted: there is nothing to explain. \
                  `statehouse machine verify {0}` compares it with the others now",
-                machine.record.name, self.inner.context.name
+                machine.record.name, self.context.name
             )));
         };
         match note {
@@ -76,8 +71,8 @@ impl Node {
     }
 
     /// Finds out why a replica that has just halted diverged, and stores the result.
-    pub(in crate::node) async fn explain_halt(self, group: GroupId) {
-        let machine = self.inner.registry.by_group(group);
+    pub async fn explain_halt(self: Arc<Self>, group: GroupId) {
+        let machine = self.registry.by_group(group);
         let Some(replica) = machine.as_ref().and_then(|machine| machine.replica()).cloned() else { return };
         for _ in 0..TRIES {
             let note = match self.halt_of(replica.clone()).await {
@@ -94,7 +89,7 @@ impl Node {
                     tracing::warn!(%group, differed = ?explanation.differed_index(), "the machine diverged \
                         from its leader: see `statehouse machine explain`");
                     if let Err(fault) = self.keep_explanation(replica, explanation).await {
-                        self.inner.context.fail(fault);
+                        self.context.fail(fault);
                     }
                     return;
                 }
@@ -107,7 +102,7 @@ impl Node {
 
     /// The reason why a replica is halted and the stored record of that halt, at one moment.
     async fn halt_of(&self, replica: Arc<Replica>) -> Result<(Option<String>, Option<HaltRecord>), Error> {
-        let context = self.inner.context.clone();
+        let context = self.context.clone();
         let read = move || {
             // Locked, because installing a snapshot deletes the record before it ends the halt.
             let _applier = replica.applier();
@@ -120,7 +115,7 @@ impl Node {
     /// Stores the explanation in the record of the same halt, unless a snapshot has replaced the state
     /// meanwhile.
     async fn keep_explanation(&self, replica: Arc<Replica>, explanation: Explanation) -> Result<(), Fault> {
-        let context = self.inner.context.clone();
+        let context = self.context.clone();
         let keep = move || {
             // Locked, so that no snapshot is installed meanwhile.
             let _applier = replica.applier();
@@ -143,8 +138,8 @@ impl Node {
         at: Index,
     ) -> Result<Explanation, Error> {
         let group = replica.group;
-        let leader = self.leader_node(group).await?;
-        if leader == self.id() {
+        let leader = self.router.leader_node(group).await?;
+        if leader == self.id {
             return Err(Error::Unavailable(
                 "the replica still leads, until another one takes over: try again".into(),
             ));
@@ -153,7 +148,7 @@ impl Node {
             Compare::new(replica.group, replica.applier().lockstep().passed())
         })
         .await?;
-        let compared = match self.ask(leader, RpcMethod::Compare(ours), COMPARE_PATIENCE).await {
+        let compared = match self.router.ask(leader, RpcMethod::Compare(ours), COMPARE_PATIENCE).await {
             Ok(RpcResult::Compared(compared)) => compared,
             Ok(_) => return Err(Error::Unknown("the leader sent an unexpected answer".into())),
             Err(Error::NotLeader { .. }) => {
@@ -167,9 +162,9 @@ impl Node {
 
     /// Answers another replica of a group that this node leads: where the two diverged, and what this one did
     /// there.
-    pub(in crate::node) async fn compare_here(&self, question: Compare) -> Result<Compared, Error> {
+    pub async fn compare_here(&self, question: Compare) -> Result<Compared, Error> {
         let missing = || Error::NotLeader { leader: None };
-        let machine = self.inner.registry.by_group(GroupId(question.group)).ok_or_else(missing)?;
+        let machine = self.registry.by_group(GroupId(question.group)).ok_or_else(missing)?;
         let replica = machine.serving()?.replica.clone();
         examine(replica, move |replica| {
             let applier = replica.applier();

@@ -6,6 +6,42 @@
 //! - `explain`: finds where a halted replica diverged
 //! - `reseed`: rebuilds it from the leader's state
 
-pub(in crate::node) mod explain;
-pub(in crate::node) mod reseed;
-pub(in crate::node) mod verify;
+mod explain;
+mod reseed;
+mod verify;
+
+use std::sync::Arc;
+
+use super::base::Base;
+use super::config::NodeConfig;
+use super::local_catalog::LocalCatalog;
+use super::modules::Modules;
+use super::replica::context::NodeContext;
+use super::replica::registry::Registry;
+use super::router::Router;
+use crate::id::NodeId;
+
+/// Verifies, explains and reseeds the replicas of machines.
+pub(in crate::node) struct ConsistencyChecker {
+    id: NodeId,
+    config: Arc<NodeConfig>,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    catalog: Arc<LocalCatalog>,
+    router: Arc<Router>,
+    modules: Arc<Modules>,
+}
+
+impl ConsistencyChecker {
+    pub fn new(base: &Base, router: &Arc<Router>, modules: &Arc<Modules>) -> ConsistencyChecker {
+        ConsistencyChecker {
+            id: base.id,
+            config: base.config.clone(),
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            catalog: base.catalog.clone(),
+            router: router.clone(),
+            modules: modules.clone(),
+        }
+    }
+}

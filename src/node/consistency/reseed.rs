@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::ConsistencyChecker;
 use crate::catalog::MachineRecord;
 use crate::error::Error;
 use crate::id::{GroupId, Index, NodeId, ReplicaId};
-use crate::node::Node;
 use crate::node::background;
 use crate::node::replica::Replica;
 use crate::node::replica::background_tasks::BackgroundTask;
@@ -29,14 +29,8 @@ const INSTALL_PATIENCE: Duration = Duration::from_secs(600);
 /// Pause between two checks whether the snapshot was refused.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Node {
-    /// Replaces the state of a machine's replica on a node with the leader's. `node` is the node's name or
-    /// id. Returns the index of the new state.
-    ///
-    /// # Errors
-    /// `NotFound` for the machine or the node; `FailedPrecondition` if the node has no replica, leads the
-    /// machine's group or has its only replica; `Unavailable` if it failed and can be tried again. The
-    /// replica then stays halted.
+impl ConsistencyChecker {
+    /// Replaces the state of a machine's replica on a node with the leader's.
     pub async fn reseed_machine(&self, name: &str, node: &str) -> Result<Index, Error> {
         let (record, target) = self.replica_called(name, node).await?;
         if record.replicas.len() < 2 {
@@ -45,7 +39,7 @@ impl Node {
                  a backup, or delete the machine"
             )));
         }
-        if target == self.id() {
+        if target == self.id {
             return self.reseed_here(record.group()).await;
         }
         let answer = self.ask_replica(node, target, RpcMethod::Reseed(record.group), RESEED_PATIENCE).await?;
@@ -53,15 +47,15 @@ impl Node {
     }
 
     /// Finds a machine, and the node of one of its replicas by name or id.
-    pub(in crate::node) async fn replica_called(
+    pub(super) async fn replica_called(
         &self,
         name: &str,
         node: &str,
     ) -> Result<(MachineRecord, NodeId), Error> {
-        let record = self.find(name).await?.record.clone();
-        let target = self.member(node)?.node();
+        let record = self.router.find(name).await?.record.clone();
+        let target = self.catalog.member(node)?.node();
         if record.replica_on(target).is_none() {
-            let catalog = self.inner.catalog.load();
+            let catalog = self.catalog.load();
             let called = |node: NodeId| catalog.nodes.get(&node).map_or(node.to_string(), |n| n.name.clone());
             let nodes: Vec<String> = record.replicas.iter().map(|r| called(r.node())).collect();
             return Err(Error::FailedPrecondition(format!(
@@ -75,14 +69,14 @@ impl Node {
 
     /// Sends a node a request about its replica. `called` is the name or id that the client gave for the
     /// node.
-    pub(in crate::node) async fn ask_replica(
+    pub(super) async fn ask_replica(
         &self,
         called: &str,
         node: NodeId,
         question: RpcMethod,
         patience: Duration,
     ) -> Result<RpcResult, Error> {
-        match self.ask(node, question, patience).await {
+        match self.router.ask(node, question, patience).await {
             Err(Error::NotLeader { .. }) => Err(Error::Unavailable(format!(
                 "the node {called:?} cannot be reached from here: try again when `statehouse member list` \
                  shows that it is"
@@ -92,24 +86,24 @@ impl Node {
     }
 
     /// Replaces the state of this node's replica of a group with the leader's.
-    pub(in crate::node) async fn reseed_here(&self, group: GroupId) -> Result<Index, Error> {
+    pub async fn reseed_here(&self, group: GroupId) -> Result<Index, Error> {
         let missing = || Error::Unavailable("the replica is not open on its node: try again".into());
-        let machine = self.inner.registry.by_group(group).ok_or_else(missing)?;
+        let machine = self.registry.by_group(group).ok_or_else(missing)?;
         let replica = machine.replica().ok_or_else(missing)?.clone();
-        let leader = self.leader_node(group).await?;
-        if leader == self.id() {
+        let leader = self.router.leader_node(group).await?;
+        if leader == self.id {
             return Err(Error::FailedPrecondition(format!(
                 "this node leads {0:?}, and the leader's state is what the other replicas are compared with. \
                  Transfer the leadership first: statehouse member transfer-leader --machine {0} --to NODE",
                 machine.record.name
             )));
         }
-        let status = self.group_status(group).await.ok_or_else(missing)?;
+        let status = self.router.group_status(group).await.ok_or_else(missing)?;
         let mut installs = replica.installs();
         installs.mark_unchanged();
         self.stop_applying(replica.clone()).await?;
         let request = RpcMethod::SnapshotRequest(SnapshotRequest { group: group.0, to: status.replica.0 });
-        match self.ask(leader, request, RESEED_PATIENCE).await {
+        match self.router.ask(leader, request, RESEED_PATIENCE).await {
             Ok(_) => {}
             Err(Error::NotLeader { .. }) => {
                 return Err(still_halted("the leader cannot be reached, or has changed"));
@@ -122,7 +116,7 @@ impl Node {
                 if changed.is_ok() {
                     return true;
                 }
-                if !self.inner.context.incoming.lock().contains(&group)
+                if !self.context.incoming.lock().contains(&group)
                     && !matches!(installs.has_changed(), Ok(true))
                 {
                     return false;
@@ -137,7 +131,7 @@ impl Node {
 
     /// Stops a replica from applying entries, also after a restart. The record of an earlier halt is kept.
     async fn stop_applying(&self, replica: std::sync::Arc<Replica>) -> Result<(), Error> {
-        let context = self.inner.context.clone();
+        let context = self.context.clone();
         let stop = move || {
             let mut applier = replica.applier();
             if context.state.halted_note(replica.group)?.is_some() {
@@ -155,19 +149,14 @@ impl Node {
 
     /// Sends the present state of a group that this node leads to another node's replica. The state is at an
     /// index that the other replica has certainly not applied.
-    pub(in crate::node) async fn seed(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        to: ReplicaId,
-    ) -> Result<(), Error> {
+    pub async fn seed(&self, node: NodeId, group: GroupId, to: ReplicaId) -> Result<(), Error> {
         let missing = || Error::NotLeader { leader: None };
-        let machine = self.inner.registry.by_group(group).ok_or_else(missing)?;
+        let machine = self.registry.by_group(group).ok_or_else(missing)?;
         let term = machine.serving()?.replica.leading_term().ok_or_else(missing)?;
         let least = self.beacon_here(group).await?;
         let (waiter, told) = oneshot::channel();
         let wanted = SnapshotWanted { group, to, node, term, least };
-        self.inner.context.background_tasks.tell(BackgroundTask::Seed(wanted, waiter));
+        self.context.background_tasks.tell(BackgroundTask::Seed(wanted, waiter));
         told.await.unwrap_or_else(|_| Err(Error::Unavailable("the leader is stopping".into())))
     }
 }

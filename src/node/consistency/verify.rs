@@ -1,10 +1,11 @@
 //! Compares the replicas of a machine on demand.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::ConsistencyChecker;
 use crate::error::Error;
 use crate::id::{GroupId, Index, NodeId, StateHash};
-use crate::node::Node;
 use crate::node::modules::Quorum;
 use crate::node::replica::consistency_check;
 use crate::node::replica::machine::NotOpen;
@@ -21,26 +22,21 @@ const DECISION_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for another node's answer, in addition to the time that it may wait for its replica.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
-impl Node {
-    /// Has the leader write its hash to the machine's log, waits until every replica has applied that entry,
-    /// and returns the state of each. A replica that differs has halted. Replicas that still compile the
-    /// module are waited for.
-    ///
-    /// # Errors
-    /// `NotFound`; `Unavailable` without a leader.
+impl ConsistencyChecker {
+    /// Compares the state of each replica of a machine with the leader's.
     pub async fn verify_machine(&self, name: &str) -> Result<Verified, Error> {
-        let record = self.find(name).await?.record.clone();
+        let record = self.router.find(name).await?.record.clone();
         let group = record.group();
-        match self.wait_replicas_compiled(record.module()?, &record, Quorum::Reachable).await {
+        match self.modules.wait_replicas_compiled(record.module()?, &record, Quorum::Reachable).await {
             // A replica that cannot compile the module says so below.
             Err(Error::Invalid(_)) => {}
             waited => waited?,
         }
-        let leader = self.leader_node(group).await?;
-        let index = if leader == self.id() {
+        let leader = self.router.leader_node(group).await?;
+        let index = if leader == self.id {
             self.beacon_here(group).await?
         } else {
-            let asked = self.ask(leader, RpcMethod::Beacon(group.0), ANSWER_PATIENCE).await?;
+            let asked = self.router.ask(leader, RpcMethod::Beacon(group.0), ANSWER_PATIENCE).await?;
             asked.applied()?.index
         };
         let standings =
@@ -55,26 +51,26 @@ impl Node {
 
     /// Writes this replica's hash to the log of a group that it leads, and waits until it has applied the
     /// entry.
-    pub(in crate::node) async fn beacon_here(&self, group: GroupId) -> Result<Index, Error> {
+    pub async fn beacon_here(&self, group: GroupId) -> Result<Index, Error> {
         let closed = || Error::NotLeader { leader: None };
-        let machine = self.inner.registry.by_group(group).ok_or_else(closed)?;
+        let machine = self.registry.by_group(group).ok_or_else(closed)?;
         let head = machine.serving()?.replica.read_state().head;
-        Ok(self.propose_here(group, &consistency_check::beacon(&head)).await?.applied.index)
+        Ok(self.router.propose_here(group, &consistency_check::beacon(&head)).await?.applied.index)
     }
 
     /// Has the group's leader write its hash to the log until this replica has applied the batch at `index`.
     /// An input of that batch ran out of budget here; the hash check shows that the leader completed it.
-    pub(in crate::node) async fn await_decision(self, group: GroupId, index: Index) {
+    pub async fn await_decision(self: Arc<Self>, group: GroupId, index: Index) {
         loop {
             tokio::time::sleep(DECISION_INTERVAL).await;
-            let machine = self.inner.registry.by_group(group);
+            let machine = self.registry.by_group(group);
             let Some(replica) = machine.as_ref().and_then(|machine| machine.replica()) else { return };
             if replica.read_state().head.index >= index || replica.halted().is_some() {
                 return;
             }
-            let leader = replica.role().and_then(|role| role.leader).filter(|leader| *leader != self.id());
+            let leader = replica.role().and_then(|role| role.leader).filter(|leader| *leader != self.id);
             if let Some(leader) = leader
-                && let Err(why) = self.ask(leader, RpcMethod::Beacon(group.0), ANSWER_PATIENCE).await
+                && let Err(why) = self.router.ask(leader, RpcMethod::Beacon(group.0), ANSWER_PATIENCE).await
             {
                 tracing::debug!(%group, %leader, %why, "no hash check from the leader yet");
             }
@@ -87,12 +83,12 @@ impl Node {
         group: GroupId,
         index: Index,
     ) -> Result<(Index, StateHash), Error> {
-        let standing = if node == self.id() {
+        let standing = if node == self.id {
             self.applied_hash_here(group, index).await?
         } else {
-            let patience = Duration::from_millis(self.inner.config.read_wait_ms) + ANSWER_PATIENCE;
+            let patience = Duration::from_millis(self.config.read_wait_ms) + ANSWER_PATIENCE;
             let question = RpcMethod::GetHash(LogPosition { group: group.0, index: index.0 });
-            match self.ask(node, question, patience).await {
+            match self.router.ask(node, question, patience).await {
                 Ok(RpcResult::Standing(standing)) => standing,
                 Ok(_) => {
                     return Err(Error::Unknown("the node sent an unexpected answer".into()));
@@ -110,16 +106,12 @@ impl Node {
     }
 
     /// The state of this node's replica once it has applied `index`, or has halted.
-    pub(in crate::node) async fn applied_hash_here(
-        &self,
-        group: GroupId,
-        index: Index,
-    ) -> Result<AppliedHash, Error> {
+    pub async fn applied_hash_here(&self, group: GroupId, index: Index) -> Result<AppliedHash, Error> {
         let clock = Clock::start();
-        let patience_ns = self.inner.config.read_wait_ms * 1_000_000;
+        let patience_ns = self.config.read_wait_ms * 1_000_000;
         loop {
             let missing = || Error::Unavailable("the replica is not open on its node".into());
-            let machine = self.inner.registry.by_group(group).ok_or_else(missing)?;
+            let machine = self.registry.by_group(group).ok_or_else(missing)?;
             let info = machine.info().replica.ok_or_else(missing)?;
             // A replica opens a moment after its module is compiled.
             let is_opening = matches!(machine.open, Err(NotOpen::Waiting)) && !machine.record.restoring;

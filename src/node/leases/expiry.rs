@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::Leases;
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::machine::batch::{Act, Expire};
 use crate::machine::lease;
-use crate::node::Node;
 use crate::node::replica::machine::Machine;
 
 /// How often machines with leases are checked.
@@ -53,12 +53,12 @@ struct Due {
     none_before_ms: u64,
 }
 
-impl Node {
+impl Leases {
     /// Expires leases until the node stops.
-    pub(in crate::node) async fn end_leases(self) {
+    pub async fn end_leases(self: Arc<Self>) {
         let known = Known::default();
         loop {
-            let machines = self.inner.registry.all();
+            let machines = self.registry.all();
             let leasing: Vec<_> = machines.iter().filter(|machine| has_leases(machine)).cloned().collect();
             let groups: Vec<GroupId> = leasing.iter().map(|machine| machine.record.group()).collect();
             known.lock().retain(|group, looked| looked.busy || groups.contains(group));
@@ -75,15 +75,15 @@ impl Node {
     }
 
     /// Ends no more leases until the node is opened again. Its next term then extends them.
-    pub(in crate::node) fn pause_expiry(&self) {
-        self.inner.is_expiry_paused.store(true, Ordering::Release);
+    pub fn pause_expiry(&self) {
+        self.is_expiry_paused.store(true, Ordering::Release);
     }
 
     /// Starts to end the due leases of a machine, unless that is already in progress.
-    fn end_leases_of(&self, machine: &Arc<Machine>, known: &Known) {
+    fn end_leases_of(self: &Arc<Self>, machine: &Arc<Machine>, known: &Known) {
         let group = machine.record.group();
         let looked = *known.lock().entry(group).or_default();
-        if looked.busy || self.inner.is_expiry_paused.load(Ordering::Acquire) {
+        if looked.busy || self.is_expiry_paused.load(Ordering::Acquire) {
             return;
         }
         let due = match self.due_leases(machine, looked.none_before_ms) {
@@ -93,19 +93,19 @@ impl Node {
                 known.lock().remove(&group);
                 return;
             }
-            Err(fault) => return self.inner.context.fail(fault),
+            Err(fault) => return self.context.fail(fault),
         };
         if due.ids.is_empty() {
             known.lock().insert(group, ExpiryCheck { busy: false, none_before_ms: due.none_before_ms });
             return;
         }
         known.lock().insert(group, ExpiryCheck { busy: true, ..looked });
-        let (node, machine, known) = (self.clone(), machine.clone(), known.clone());
+        let (leases, machine, known) = (self.clone(), machine.clone(), known.clone());
         // The task ends by itself, at the latest when the node stops.
-        drop(self.spawn(async move {
-            match node.end_due(&machine, due).await {
+        drop(self.lifecycle.spawn(async move {
+            match leases.end_due(&machine, due).await {
                 Ok(()) => {}
-                Err(Error::Fault(fault)) => node.inner.context.fail(fault),
+                Err(Error::Fault(fault)) => leases.context.fail(fault),
                 // The new leader retries, or this node at its next check.
                 Err(why) => tracing::debug!(%group, %why, "could not expire leases"),
             }
@@ -118,7 +118,7 @@ impl Node {
         while !due.ids.is_empty() {
             let Due { ids, last_ms, .. } = due;
             let operation = Act::Expire(Expire { leases: ids.clone() }).into();
-            self.propose_here(machine.record.group(), &operation).await?;
+            self.router.propose_here(machine.record.group(), &operation).await?;
             due = match self.due_leases(machine, last_ms)? {
                 // The same ids: the log's clock may be slightly behind the clock that found them.
                 Some(next) if next.ids != ids => next,
@@ -135,8 +135,7 @@ impl Node {
             return Ok(None);
         }
         let read_state = parts.replica.read_state();
-        let (view, now_ms) =
-            (&*read_state.view, parts.replica.time_ms(&read_state, &self.inner.context.clock));
+        let (view, now_ms) = (&*read_state.view, parts.replica.time_ms(&read_state, &self.context.clock));
         let ids = lease::due_since(view, none_before_ms, now_ms, EXPIRE_MAX)?;
         let last = ids.last().map(|&id| lease::find_in(view, id)).transpose()?.flatten();
         let last_ms = last.map_or(none_before_ms, |lease| lease.due_ms);

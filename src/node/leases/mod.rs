@@ -5,19 +5,33 @@
 //!
 //! # Layout
 //! - `renewals`: sends renewals in batches; `renewal_batch`: those that wait; `recent_renewals`: a cache
-//! - `expiry`: ends expired leases
+//! - `expiry`: ends expired leases; `sessions`: opens and closes sessions
 
-pub(in crate::node) mod expiry;
+mod expiry;
 pub mod recent_renewals;
 pub(in crate::node) mod renewal_batch;
-pub(in crate::node) mod renewals;
+mod renewals;
+mod sessions;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 
-use super::Node;
+use self::recent_renewals::RecentRenewals;
+use self::renewal_batch::RenewalBatcher;
+use super::base::Base;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::replica::ReadState;
+use super::replica::context::NodeContext;
+use super::replica::machine::{Machine, NotOpen};
+use super::replica::registry::Registry;
+use super::requester::Requester;
+use super::router::Router;
+use super::rpc::{LeaseQuery, RpcMethod};
+use super::types::{Consistency, LeaseInfo, LeasePage};
 use crate::catalog::Catalog;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Revision};
@@ -25,12 +39,7 @@ use crate::machine::batch::{Act, Grant, Operation};
 use crate::machine::lease::{self, CHOSEN_ID_MAX, Lease, TTL_MS_MAX};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::session;
-use crate::node::replica::machine::{Machine, NotOpen};
-use crate::node::rpc::{LeaseQuery, RpcMethod};
-use crate::node::types::{Consistency, LeaseInfo, LeasePage};
 use crate::time;
-
-use super::replica::ReadState;
 
 /// Limit on the leases of one page.
 const PAGE_MAX: usize = 1_000;
@@ -41,41 +50,57 @@ const KEY_BYTES_SHOWN_MAX: usize = 1 << 20;
 /// Limit on the leases that one request renews.
 pub const RENEW_MAX: usize = 100_000;
 
+/// Serves the leases and sessions of clients, and expires those of the machines that this node leads.
+pub(in crate::node) struct Leases {
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    router: Arc<Router>,
+    renewals: RenewalBatcher,
+    renewed: RecentRenewals,
+    /// Whether leases are kept beyond their end, because their holders cannot reach this node.
+    is_expiry_paused: AtomicBool,
+}
+
 /// Changes of leases.
-impl Node {
-    /// Grants a lease for `ttl_ms` milliseconds and returns its id. The client may choose any id that no
-    /// lease has; 0 leaves the choice to the node.
-    ///
-    /// # Errors
-    /// `Invalid` for a time out of range, `AlreadyExists` for the id of a live lease, `LimitReached` if the
-    /// machine has as many leases as it may, and those of [`apply`](Node::apply).
-    pub async fn grant_lease(&self, machine: &str, ttl_ms: u64, id: u64) -> Result<u64, Error> {
-        self.grant_lease_at(machine, ttl_ms, id).await.map(|(id, _)| id)
+impl Leases {
+    pub fn new(base: &Base, router: &Arc<Router>) -> Leases {
+        Leases {
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            router: router.clone(),
+            renewals: RenewalBatcher::default(),
+            renewed: RecentRenewals::default(),
+            is_expiry_paused: AtomicBool::new(false),
+        }
     }
 
-    /// Grants a lease. Returns its id and the machine's revision.
-    ///
-    /// # Errors
-    /// See [`grant_lease`](Node::grant_lease).
+    /// Grants a lease.
     pub async fn grant_lease_at(
         &self,
+        requester: &Requester,
         machine: &str,
         ttl_ms: u64,
         id: u64,
     ) -> Result<(u64, Revision), Error> {
         check_ttl(ttl_ms)?;
-        let found = self.find_ready(machine).await?;
+        let found = self.router.find_ready(machine).await?;
         let asked = if id == 0 { drawn_id() } else { id };
         let grant = Grant { ttl_ms, id: asked };
         if asked > CHOSEN_ID_MAX {
-            check_version(asked, &self.inner.catalog.load())?;
+            check_version(asked, &self.catalog.load())?;
         }
-        let mut applied = self.propose(found.record.group(), grant_of(grant).into()).await?;
+        let mut applied =
+            self.router.propose(requester, found.record.group(), grant_of(grant).into()).await?;
         let is_in_use = applied.outcome == Outcome::Host(HostCode::LeaseInUse);
         // `Grant` also refuses the id of an ended lease if the machine once assigned it by counting.
         if is_in_use && !self.has_lease(machine, asked).await? {
-            check_version(asked, &self.inner.catalog.load())?;
-            applied = self.propose(found.record.group(), Act::GrantAs(grant).into()).await?;
+            check_version(asked, &self.catalog.load())?;
+            applied =
+                self.router.propose(requester, found.record.group(), Act::GrantAs(grant).into()).await?;
         }
         match &applied.outcome {
             Outcome::Ok(answer) => {
@@ -95,44 +120,36 @@ impl Node {
         }
     }
 
-    /// Renews leases. Returns for each, in order, the milliseconds that it has left; 0 if it does not exist
-    /// or belongs to the machine itself. Renewals of many clients share one operation. For a
-    /// lease that was renewed a moment ago, only the remaining time is returned.
-    ///
-    /// # Errors
-    /// `TooLarge` for more than [`RENEW_MAX`] leases, and those of [`apply`](Node::apply). Renewing twice
-    /// does no harm.
-    pub async fn renew_leases(&self, machine: &str, leases: &[u64]) -> Result<Vec<u64>, Error> {
+    /// Renews leases.
+    pub async fn renew_leases(
+        self: &Arc<Self>,
+        requester: &Requester,
+        machine: &str,
+        leases: &[u64],
+    ) -> Result<Vec<u64>, Error> {
         if leases.len() > RENEW_MAX {
             return Err(Error::TooLarge(format!(
                 "the request renews {} leases, the limit is {RENEW_MAX}: split it",
                 leases.len()
             )));
         }
-        let found = self.find_ready(machine).await?;
-        let _inside = self.enter()?;
+        let found = self.router.find_ready(machine).await?;
+        let _inside = self.lifecycle.enter()?;
         match self.cached_remaining(&found, leases).await {
             Some(left_ms) => Ok(left_ms),
-            None => self.renew_gathered(found.record.group(), leases).await,
+            None => self.renew_gathered(requester, found.record.group(), leases).await,
         }
     }
 
-    /// Ends a lease. The machine gets the end as an input and decides what it means.
-    ///
-    /// # Errors
-    /// `NotFound` if the lease does not exist or belongs to the machine itself, and those of
-    /// [`apply`](Node::apply).
-    pub async fn revoke_lease(&self, machine: &str, id: u64) -> Result<(), Error> {
-        self.revoke_lease_at(machine, id).await.map(drop)
-    }
-
     /// Ends a lease and returns the machine's revision after it.
-    ///
-    /// # Errors
-    /// See [`revoke_lease`](Node::revoke_lease).
-    pub async fn revoke_lease_at(&self, machine: &str, id: u64) -> Result<Revision, Error> {
-        let found = self.find_ready(machine).await?;
-        let applied = self.propose(found.record.group(), Act::Revoke(id).into()).await?;
+    pub async fn revoke_lease_at(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        id: u64,
+    ) -> Result<Revision, Error> {
+        let found = self.router.find_ready(machine).await?;
+        let applied = self.router.propose(requester, found.record.group(), Act::Revoke(id).into()).await?;
         match &applied.outcome {
             Outcome::Ok(_) => Ok(applied.revision),
             Outcome::Host(code) => Err(refused(&found, *code, id)),
@@ -142,20 +159,13 @@ impl Node {
 }
 
 /// Reads of leases.
-impl Node {
+impl Leases {
     /// A lease, with the first thousand of its attached keys.
-    ///
-    /// # Errors
-    /// `NotFound` if the lease does not exist, and those of [`query`](Node::query).
     pub async fn lease(&self, machine: &str, id: u64) -> Result<LeaseInfo, Error> {
         self.lease_after(machine, id, None).await
     }
 
-    /// A lease, with all its attached keys. They are read page by page, so keys that are attached or detached
-    /// meanwhile may be missing or included.
-    ///
-    /// # Errors
-    /// See [`lease`](Node::lease). `NotFound` also if the lease ends meanwhile.
+    /// A lease, with all its attached keys.
     pub async fn lease_with_all_keys(&self, machine: &str, id: u64) -> Result<LeaseInfo, Error> {
         let mut lease = self.lease(machine, id).await?;
         while lease.more_keys {
@@ -174,15 +184,14 @@ impl Node {
         Ok(lease)
     }
 
-    /// The user of the session `id`; empty if it has none, is another lease, or does not exist. An owner
-    /// never changes, so a lease that this node's replica has needs no round trip to the leader.
-    pub(crate) async fn session_owner(&self, machine: &str, id: u64) -> Result<String, Error> {
-        if let Ok(parts) = self.find_ready(machine).await?.serving() {
+    /// The user of the session `id`; empty if it has none, is another lease, or does not exist.
+    pub async fn session_owner(&self, machine: &str, id: u64) -> Result<String, Error> {
+        if let Ok(parts) = self.router.find_ready(machine).await?.serving() {
             let read_state = parts.replica.read_state();
             let view = &*read_state.view;
             let owner = lease::find_in(view, id)
                 .and_then(|lease| lease.map(|_| session::owner_in(view, id)).transpose());
-            if let Some(owner) = owner.map_err(|fault| self.stop_after_fault(fault.into()))? {
+            if let Some(owner) = owner.map_err(|fault| self.lifecycle.stop_after_fault(fault.into()))? {
                 return Ok(owner);
             }
         }
@@ -206,41 +215,38 @@ impl Node {
     }
 
     /// A machine's leases after the id `after`, in order, at most `limit` (0: a full page).
-    ///
-    /// # Errors
-    /// See [`query`](Node::query).
     pub async fn leases(&self, machine: &str, after: u64, limit: u32) -> Result<LeasePage, Error> {
         let machine = machine.to_owned();
         self.leases_anywhere(LeaseQuery { machine, id: None, after, limit, keys_after: None }).await
     }
 
     async fn leases_anywhere(&self, words: LeaseQuery) -> Result<LeasePage, Error> {
-        let _inside = self.enter()?;
-        let found = self.find_ready(&words.machine).await?;
+        let _inside = self.lifecycle.enter()?;
+        let found = self.router.find_ready(&words.machine).await?;
         match &found.open {
             Err(NotOpen::Elsewhere | NotOpen::Waiting) => {
-                self.ask_any(&found.record, RpcMethod::Leases(words)).await?.leases()
+                self.router.ask_any(&found.record, RpcMethod::Leases(words)).await?.leases()
             }
             _ => self.leases_of(&found, &words).await,
         }
     }
 
     /// Reads leases for another node, from this node's replica.
-    pub(super) async fn leases_here(&self, words: &LeaseQuery) -> Result<LeasePage, Error> {
-        let found = self.find_ready(&words.machine).await?;
+    pub async fn leases_here(&self, words: &LeaseQuery) -> Result<LeasePage, Error> {
+        let found = self.router.find_ready(&words.machine).await?;
         self.leases_of(&found, words).await
     }
 
     async fn leases_of(&self, found: &Arc<Machine>, words: &LeaseQuery) -> Result<LeasePage, Error> {
         let replica = found.serving()?.replica.clone();
-        self.wait_consistent(&replica, Consistency::Linearizable).await?;
+        self.router.wait_consistent(&replica, Consistency::Linearizable).await?;
         let read_state = replica.read_state();
-        let now_ms = replica.time_ms(&read_state, &self.inner.context.clock);
+        let now_ms = replica.time_ms(&read_state, &self.context.clock);
         let page = match words.id {
             Some(id) => one(&read_state, id, words.keys_after.as_deref(), now_ms),
             None => some(&read_state, words.after, words.limit, now_ms),
         };
-        page.map_err(|fault| self.stop_after_fault(fault.into()))
+        page.map_err(|fault| self.lifecycle.stop_after_fault(fault.into()))
     }
 }
 
@@ -287,7 +293,7 @@ fn info(read_state: &ReadState, id: u64, lease: &Lease, now_ms: u64) -> Result<L
 }
 
 /// Checks that a time to live is within the limits.
-pub(super) fn check_ttl(ttl_ms: u64) -> Result<(), Error> {
+fn check_ttl(ttl_ms: u64) -> Result<(), Error> {
     if (1..=TTL_MS_MAX).contains(&ttl_ms) {
         return Ok(());
     }
@@ -302,7 +308,7 @@ pub(super) fn check_ttl(ttl_ms: u64) -> Result<(), Error> {
 const DRAWN_IDS: Range<u64> = 100_000_000_000_000..1_000_000_000_000_000;
 
 /// A random id for a new lease. It is written to the log, so every replica uses the same.
-pub(super) fn drawn_id() -> u64 {
+fn drawn_id() -> u64 {
     DRAWN_IDS.start + time::seed() % (DRAWN_IDS.end - DRAWN_IDS.start)
 }
 

@@ -8,19 +8,21 @@
 //! Promises: each request gets the result for its own leases, in its own order; if the sending task ends
 //! early, the requests are dropped and their callers get an error. Must never hold a lock while it waits.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
 use tokio::sync::oneshot;
 
+use super::Leases;
 use super::renewal_batch::{LEASES_MAX, RenewalResult, Request, tell};
 use crate::error::Error;
 use crate::id::GroupId;
 use crate::machine::batch::{Act, Renew, RenewOutcome};
 use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome};
-use crate::node::Node;
 use crate::node::replica::machine::Machine;
+use crate::node::requester::Requester;
 use crate::node::types::Consistency;
 use crate::time::Clock;
 
@@ -36,7 +38,7 @@ const TRIES_MAX: u32 = 3;
 /// Guard of a group's sending task. If the task ends early, the waiting requests are dropped, and their
 /// callers get an error.
 struct RenewalTaskGuard {
-    node: Node,
+    leases: Arc<Leases>,
     group: GroupId,
     done: bool,
 }
@@ -44,50 +46,51 @@ struct RenewalTaskGuard {
 impl Drop for RenewalTaskGuard {
     fn drop(&mut self) {
         if !self.done {
-            self.node.inner.renewals.drop_waiting(self.group);
+            self.leases.renewals.drop_waiting(self.group);
         }
     }
 }
 
-impl Node {
+impl Leases {
     /// The remaining time of each lease, if all exist and were renewed recently through this node.
-    pub(in crate::node) async fn cached_remaining(
-        &self,
-        machine: &Machine,
-        leases: &[u64],
-    ) -> Option<Vec<u64>> {
+    pub(super) async fn cached_remaining(&self, machine: &Machine, leases: &[u64]) -> Option<Vec<u64>> {
         let group = machine.record.group();
-        let clock = &self.inner.context.clock;
-        self.inner.renewed.left_ms(group, leases, clock.now().monotonic_ms)?;
+        let clock = &self.context.clock;
+        self.renewed.left_ms(group, leases, clock.now().monotonic_ms)?;
         // A lease may have been revoked meanwhile, through another node. Errors are ignored here: the renewal
         // that follows reports them.
         let replica = &machine.serving().ok()?.replica;
-        self.wait_consistent(replica, Consistency::Lease).await.ok()?;
+        self.router.wait_consistent(replica, Consistency::Lease).await.ok()?;
         let view = &replica.read_state().view;
         let mut found = None;
         for &id in leases {
             if found != Some(id) {
                 let lease = lease::find_in(&**view, id).ok()??;
                 // Another lease may have been granted under the same id, for a shorter time.
-                if !self.inner.renewed.was_for(group, id, lease.ttl_ms) {
+                if !self.renewed.was_for(group, id, lease.ttl_ms) {
                     return None;
                 }
                 found = Some(id);
             }
         }
-        self.inner.renewed.left_ms(group, leases, clock.now().monotonic_ms)
+        self.renewed.left_ms(group, leases, clock.now().monotonic_ms)
     }
 
     /// Renews leases of a group. Returns for each its new time to live in milliseconds; 0 if there is no such
     /// lease, or it belongs to the machine.
-    pub(in crate::node) async fn renew_gathered(&self, group: GroupId, leases: &[u64]) -> RenewalResult {
+    pub(super) async fn renew_gathered(
+        self: &Arc<Self>,
+        requester: &Requester,
+        group: GroupId,
+        leases: &[u64],
+    ) -> RenewalResult {
         let mut answers = Vec::new();
         for part in leases.chunks(LEASES_MAX) {
             let (told, answer) = oneshot::channel();
-            if self.inner.renewals.add(group, Request { leases: part.to_vec(), told }) {
-                let duty = RenewalTaskGuard { node: self.clone(), group, done: false };
+            if self.renewals.add(group, Request { leases: part.to_vec(), told }) {
+                let duty = RenewalTaskGuard { leases: self.clone(), group, done: false };
                 // The task ends by itself, at the latest when the node stops.
-                drop(self.spawn(run_batches(duty)));
+                drop(self.lifecycle.spawn(run_batches(duty, requester.clone())));
             }
             answers.push(answer);
         }
@@ -99,13 +102,13 @@ impl Node {
         Ok(ttls_ms)
     }
 
-    async fn renew_together(&self, group: GroupId, leases: Vec<u64>) -> RenewalResult {
-        let began_ms = self.inner.context.clock.now().monotonic_ms;
+    async fn renew_together(&self, requester: &Requester, group: GroupId, leases: Vec<u64>) -> RenewalResult {
+        let began_ms = self.context.clock.now().monotonic_ms;
         let act = Act::Renew(Renew { leases: leases.clone() });
         let mut tries = 0;
         let applied = loop {
             tries += 1;
-            match self.propose(group, act.clone().into()).await {
+            match self.router.propose(requester, group, act.clone().into()).await {
                 Err(Error::Unknown(why)) if tries < TRIES_MAX => {
                     tracing::debug!(%group, why, "renewing leases again, because the outcome is unknown");
                 }
@@ -115,7 +118,7 @@ impl Node {
         match applied.outcome {
             Outcome::Ok(answer) => match RenewOutcome::decode(answer) {
                 Ok(RenewOutcome { ttls_ms }) if ttls_ms.len() == leases.len() => {
-                    self.inner.renewed.note(group, began_ms, &leases, &ttls_ms);
+                    self.renewed.note(group, began_ms, &leases, &ttls_ms);
                     Ok(ttls_ms)
                 }
                 _ => Err(Error::Unknown("unexpected answer to a lease renewal".into())),
@@ -126,18 +129,17 @@ impl Node {
     }
 }
 
-/// Sends the waiting renewals of a group until there are none.
-async fn run_batches(mut duty: RenewalTaskGuard) {
-    let node = duty.node.clone();
+/// Sends the waiting renewals of a group until there are none, in the name of the first requester.
+async fn run_batches(mut duty: RenewalTaskGuard, requester: Requester) {
     loop {
         let clock = Clock::start();
-        let Some(mut requests) = node.inner.renewals.take(duty.group) else {
+        let Some(mut requests) = duty.leases.renewals.take(duty.group) else {
             duty.done = true;
             return;
         };
         let leases = requests.iter_mut().flat_map(|request| request.leases.iter().copied()).collect();
-        tell(requests, node.renew_together(duty.group, leases).await);
-        if node.inner.renewals.count(duty.group) > FEW {
+        tell(requests, duty.leases.renew_together(&requester, duty.group, leases).await);
+        if duty.leases.renewals.count(duty.group) > FEW {
             tokio::time::sleep(GATHER.saturating_sub(Duration::from_nanos(clock.elapsed_ns()))).await;
         }
     }

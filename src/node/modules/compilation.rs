@@ -6,15 +6,17 @@
 //! Must never wait for a node that cannot be reached, or report success while the needed nodes still compile.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use super::Modules;
 use super::replication::RETRY_INTERVAL;
 use crate::catalog::MachineRecord;
 use crate::error::Error;
 use crate::id::{Digest, NodeId};
-use crate::node::inner::Node;
+use crate::node::replica::machine::{Machine, NotOpen};
 use crate::node::rpc::{RpcMethod, RpcResult};
 use crate::node::{background, request_tracker};
 use crate::time::Clock;
@@ -38,11 +40,11 @@ pub(in crate::node) enum Quorum {
     Reachable,
 }
 
-impl Node {
+impl Modules {
     /// Waits until the nodes with a replica of a machine have compiled a module. See
-    /// [`wait_compiled`](Node::wait_compiled).
-    pub(in crate::node) async fn wait_replicas_compiled(
-        &self,
+    /// [`wait_compiled`](Self::wait_compiled).
+    pub async fn wait_replicas_compiled(
+        self: &Arc<Self>,
         digest: Digest,
         record: &MachineRecord,
         quorum: Quorum,
@@ -57,13 +59,13 @@ impl Node {
     /// # Errors
     /// `Invalid` if needed nodes cannot compile the module; `Unavailable` if they take too long, or this node
     /// stops.
-    pub(in crate::node) async fn wait_compiled(
-        &self,
+    pub(super) async fn wait_compiled(
+        self: &Arc<Self>,
         digest: Digest,
         nodes: BTreeSet<NodeId>,
         quorum: Quorum,
     ) -> Result<(), Error> {
-        if self.inner.context.net.is_none() {
+        if self.context.net.is_none() {
             return Ok(());
         }
         let (clock, majority) = (Clock::start(), nodes.len() / 2 + 1);
@@ -77,7 +79,7 @@ impl Node {
                 match result {
                     Ok(()) => compiled += 1,
                     Err(why @ (Error::Invalid(_) | Error::TooLarge(_))) => {
-                        failures.push(format!("on node {}, {why}", self.node_name(node)));
+                        failures.push(format!("on node {}, {why}", self.catalog.node_name(node)));
                     }
                     Err(why) => tracing::warn!(%node, %digest, %why, "a node has not compiled a module"),
                 }
@@ -91,8 +93,8 @@ impl Node {
             } else if compiled >= majority || waited > last_reached + CONNECT_TIMEOUT {
                 break;
             }
-            self.check_alive()?;
-            if self.inner.request_tracker.is_closed() {
+            self.lifecycle.check_alive()?;
+            if self.lifecycle.request_tracker.is_closed() {
                 return Err(request_tracker::stopping());
             }
             if waited > COMPILE_TIMEOUT {
@@ -110,12 +112,12 @@ impl Node {
     }
 
     /// Has a node compile a module. Asks again as long as the node cannot be reached.
-    async fn compile_on(&self, node: NodeId, digest: Digest) -> Result<(), Error> {
-        if node == self.id() {
+    async fn compile_on(self: &Arc<Self>, node: NodeId, digest: Digest) -> Result<(), Error> {
+        if node == self.id {
             return self.compile_module(node, digest).await.map(drop);
         }
         loop {
-            match self.ask(node, RpcMethod::CompileModule(digest.0.to_vec()), COMPILE_TIMEOUT).await {
+            match self.router.ask(node, RpcMethod::CompileModule(digest.0.to_vec()), COMPILE_TIMEOUT).await {
                 Err(Error::NotLeader { .. } | Error::Unknown(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
                 answer => return answer.map(drop),
             }
@@ -124,24 +126,15 @@ impl Node {
 
     /// The names of those among `nodes` that can be reached.
     fn reachable_names(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
-        let members = self.members().into_iter();
+        let members = self.peers.members().into_iter();
         members.filter(|member| member.reachable && nodes.contains(&member.node)).map(|it| it.name).collect()
     }
 
-    fn node_name(&self, node: NodeId) -> String {
-        let catalog = self.inner.catalog.load();
-        catalog.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.clone())
-    }
-
     /// Fetches a module, from the node `from` if that has it, and answers once it is compiled.
-    pub(in crate::node) async fn compile_module(
-        &self,
-        from: NodeId,
-        digest: Digest,
-    ) -> Result<RpcResult, Error> {
-        let mut sources = self.other_nodes();
+    pub async fn compile_module(self: &Arc<Self>, from: NodeId, digest: Digest) -> Result<RpcResult, Error> {
+        let mut sources = self.peers.other_nodes();
         sources.retain(|node| *node != from);
-        if from != self.id() {
+        if from != self.id {
             sources.insert(0, from);
         }
         self.fetch_module(digest, &sources).await?;
@@ -151,17 +144,24 @@ impl Node {
 
     /// Compiles a module that machines may soon run here. It has normal priority, because a client or a
     /// replica waits for it, and other compilations wait behind it.
-    pub(super) async fn compile_ahead(&self, digest: Digest) -> Result<(), Error> {
-        let inner = self.inner.clone();
-        let compile = move || inner.module_cache.compile_ahead(digest);
+    pub(super) async fn compile_ahead(self: &Arc<Self>, digest: Digest) -> Result<(), Error> {
+        // The thread keeps the data directory locked through `modules`.
+        let modules = self.clone();
+        let compile = move || modules.module_cache.compile_ahead(digest);
         match background::run_at_normal_priority("compilation", compile).await {
             // The caller that needs the module reports the error.
             Ok(compiled) => compiled
                 .inspect_err(|why| tracing::debug!(%digest, %why, "cannot compile a module in advance")),
             Err(fault) => {
-                self.inner.context.fail(fault.clone());
+                self.context.fail(fault.clone());
                 Err(fault.into())
             }
         }
+    }
+
+    /// Waits until this node has fetched and compiled the modules of its machines.
+    pub async fn modules_compiled(&self) {
+        let is_open = |machine: &Arc<Machine>| !matches!(machine.open, Err(NotOpen::Waiting));
+        self.registry.wait(|registry| registry.all().iter().all(is_open).then_some(())).await;
     }
 }

@@ -1,62 +1,42 @@
 //! Finds the interfaces of typed machines, and keeps them parsed.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-use tokio::sync::OnceCell;
-
+use super::Modules;
 use crate::error::Error;
 use crate::id::Digest;
 use crate::interface::Interface;
-use crate::node::{Node, background};
+use crate::node::background;
 use crate::wasm::validate;
 
-/// The interface of one module, once it is read. Concurrent requests wait for the same reading.
-type InterfaceCell = OnceCell<Option<Arc<Interface>>>;
-
-/// The interfaces that were asked for. It has at most one entry for each module of the catalog.
-#[derive(Default)]
-pub struct InterfaceCache(RwLock<HashMap<Digest, Arc<InterfaceCell>>>);
-
-impl InterfaceCache {
-    /// Forgets the interface of a module that was removed.
-    pub fn remove(&self, module: Digest) {
-        self.0.write().remove(&module);
-    }
-}
-
-/// Interfaces.
-impl Node {
-    /// The interface of a machine; `None` if it has no types. Cheap after the first call for a module, also
-    /// without a replica here. For a moment after an upgrade through another node, it may be the former one.
-    ///
-    /// # Errors
-    /// `NotFound`; `Unavailable` if the machine is being created, or its module cannot be fetched.
-    pub(crate) async fn interface(&self, machine: &str) -> Result<Option<Arc<Interface>>, Error> {
-        let module = self.find_ready(machine).await?.module;
+impl Modules {
+    /// The interface of a machine; `None` if it has no types.
+    pub async fn interface(self: &Arc<Self>, machine: &str) -> Result<Option<Arc<Interface>>, Error> {
+        let module = self.router.find_ready(machine).await?.module;
         self.cached_interface(module).await
     }
 
-    /// Like [`interface`](Self::interface), but reflects every upgrade that was acknowledged before the call.
-    /// Costs a linearizable read of the catalog.
-    pub(crate) async fn confirmed_interface(&self, machine: &str) -> Result<Option<Arc<Interface>>, Error> {
-        let found = self.find_ready(machine).await?;
-        if self.inner.context.net.is_some() {
-            self.confirm_catalog().await?;
+    /// The interface of a machine, after every upgrade that was acknowledged before the call.
+    pub async fn confirmed_interface(
+        self: &Arc<Self>,
+        machine: &str,
+    ) -> Result<Option<Arc<Interface>>, Error> {
+        let found = self.router.find_ready(machine).await?;
+        if self.context.net.is_some() {
+            self.router.confirm_catalog().await?;
         }
-        let recorded = self.inner.catalog.load().machines.get(machine).map(|record| record.module());
+        let recorded = self.catalog.load().machines.get(machine).map(|record| record.module());
         self.cached_interface(recorded.transpose()?.unwrap_or(found.module)).await
     }
 
     /// The interface of a module that no machine needs to run yet.
-    pub(crate) async fn module_interface(&self, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
+    pub async fn module_interface(self: &Arc<Self>, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
         self.find_module(module).await?;
         self.cached_interface(module).await
     }
 
-    async fn cached_interface(&self, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
-        let cells = &self.inner.module_cache.interfaces.0;
+    async fn cached_interface(self: &Arc<Self>, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
+        let cells = &self.module_cache.interfaces;
         if let Some(interface) = cells.read().get(&module).and_then(|cell| cell.get()) {
             return Ok(interface.clone());
         }
@@ -65,12 +45,12 @@ impl Node {
         Box::pin(cell.get_or_try_init(|| self.read_interface(module))).await.cloned()
     }
 
-    async fn read_interface(&self, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
-        self.fetch_module(module, &self.other_nodes()).await.map_err(|why| match why {
+    async fn read_interface(self: &Arc<Self>, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
+        self.fetch_module(module, &self.peers.other_nodes()).await.map_err(|why| match why {
             Error::TooLarge(_) | Error::Fault(_) => why,
             _ => Error::Unavailable(format!("cannot fetch the module {module} for its interface: {why}")),
         })?;
-        let cache = self.inner.module_cache.clone();
+        let cache = self.module_cache.clone();
         let read = move || cache.bytes(module).map(|component| validate::interface(&component));
         let parsed = background::blocking("reading an interface", read).await??;
         // Earlier releases did not check the section, and the modules that they accepted must keep running.
@@ -87,9 +67,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::NodeConfig;
     use crate::machine::outcome::Outcome;
+    use crate::node::requester::Requester;
     use crate::node::types::Push;
+    use crate::{Node, NodeConfig};
 
     #[tokio::test]
     async fn an_invalid_interface_from_an_earlier_release_does_not_stop_its_machine() {
@@ -101,7 +82,7 @@ mod tests {
         let node = Node::open(config()).await.unwrap();
         assert!(matches!(node.push_module(push()).await, Err(Error::Invalid(_))));
         // The restore of a backup adds modules in this way.
-        let module = node.add_module(push()).await.unwrap();
+        let module = node.parts.modules.add_module(Requester::NONE, push()).await.unwrap();
         node.create_machine("notes", module.digest, "".into()).await.unwrap();
         node.shutdown().await;
         drop(node);

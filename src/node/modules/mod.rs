@@ -1,115 +1,142 @@
 //! Uploads modules to the cluster, and finds them.
 //!
 //! # Layout
-//! - `builtin`: recognizes `builtin:kv`
-//! - `cache`: checks, stores, compiles and loads modules; `components`: the modules of one machine
 //! - `compilation`: compiles modules ahead of their use, and waits for other nodes to do so
 //! - `interfaces`: the interfaces of typed machines
 //! - `replication`: copies modules to a majority before the catalog names them, and fetches missing ones
 
-mod builtin;
-pub(in crate::node) mod cache;
 mod compilation;
-pub(in crate::node) mod components;
 mod interfaces;
-pub(in crate::node) mod replication;
+mod replication;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub(in crate::node) use self::builtin::{is_builtin_kv, is_kv, kv_modules, outdated_machines};
-pub(in crate::node) use self::compilation::Quorum;
-use super::Node;
+use super::background;
+use super::base::Base;
+use super::config::NodeConfig;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::module_cache::{ModuleCache, builtin};
+use super::peers::Peers;
+use super::replica::context::NodeContext;
+use super::replica::registry::Registry;
+use super::requester::Requester;
+use super::router::Router;
+use super::types::{ModuleInfo, Push, World};
 use crate::catalog::{Change, ModuleRecord};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest, LogTime};
-use crate::node::background;
-use crate::node::types::{ModuleInfo, Push, World};
+use crate::id::{ClusterVersion, Digest, LogTime, NodeId};
 use crate::wasm::validate;
 
-/// Modules.
-impl Node {
+pub(in crate::node) use self::compilation::Quorum;
+
+/// Uploads modules, copies them between nodes, and has them compiled.
+pub(in crate::node) struct Modules {
+    id: NodeId,
+    config: Arc<NodeConfig>,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    module_cache: Arc<ModuleCache>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    peers: Arc<Peers>,
+    router: Arc<Router>,
+}
+
+impl Modules {
+    pub fn new(base: &Base, router: &Arc<Router>) -> Modules {
+        Modules {
+            id: base.id,
+            config: base.config.clone(),
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            module_cache: base.module_cache.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            peers: base.peers.clone(),
+            router: router.clone(),
+        }
+    }
+
     /// Uploads a module: checks it, stores it on a majority of the nodes, compiles it and adds it to the
-    /// catalog. The digest in the answer is that of the component. It differs from the given one if a core
-    /// module was sent. Labels that begin with `builtin:` are reserved.
-    pub async fn push_module(&self, push: Push) -> Result<ModuleInfo, Error> {
+    /// catalog.
+    pub async fn push_module(
+        self: &Arc<Self>,
+        requester: &Requester,
+        push: Push,
+    ) -> Result<ModuleInfo, Error> {
         builtin::check_label(&push.label, push.digest)?;
         let bytes = push.bytes.clone();
         let interface =
             background::blocking("checking an interface", move || validate::interface(&bytes)).await?;
         interface.map_err(|why| Error::Invalid(why.to_string()))?;
-        self.add_module(push).await
+        self.add_module(requester, push).await
     }
 
     /// Uploads a module with any label and interface, which a backup of an earlier release may have.
-    pub(in crate::node) async fn add_module(&self, push: Push) -> Result<ModuleInfo, Error> {
-        self.check_alive()?;
-        self.check_disks()?;
-        let (inner, label) = (self.inner.clone(), push.label);
-        let take = move || inner.module_cache.take(push.digest, push.bytes);
-        let taken = background::blocking("storing a module", take).await??;
-        self.check_version(taken.needed_version, "modules that import `identity`").await?;
-        if taken.is_composed {
-            self.check_version(ClusterVersion::COMPOSITION, "components with several memories").await?;
+    pub async fn add_module(
+        self: &Arc<Self>,
+        requester: &Requester,
+        push: Push,
+    ) -> Result<ModuleInfo, Error> {
+        self.lifecycle.check_alive()?;
+        self.router.check_disks()?;
+        let (modules, label) = (self.clone(), push.label);
+        let store = move || modules.module_cache.store(push.digest, push.bytes);
+        let stored = background::blocking("storing a module", store).await??;
+        if let Some(import) = stored.newest_import {
+            let what = format!("modules that import `{}`", import.name);
+            self.catalog.check_version(import.since, &what).await?;
         }
-        self.replicate_module(taken.digest).await?;
-        let nodes = self.other_nodes().into_iter().chain([self.id()]);
-        self.wait_compiled(taken.digest, nodes.collect(), Quorum::Majority).await?;
+        if stored.is_composed {
+            self.catalog
+                .check_version(ClusterVersion::COMPOSITION, "components with several memories")
+                .await?;
+        }
+        self.replicate_module(stored.digest).await?;
+        let nodes = self.peers.other_nodes().into_iter().chain([self.id]);
+        self.wait_compiled(stored.digest, nodes.collect(), Quorum::Majority).await?;
         // Nodes of earlier releases would drop the kind from the record.
-        let has_kind = self.inner.catalog.load().version() >= ClusterVersion::OWNERS;
+        let has_kind = self.catalog.load().version() >= ClusterVersion::OWNERS;
         let record = ModuleRecord {
-            digest: taken.digest.0.to_vec(),
-            bytes: taken.bytes,
-            resident: taken.world == World::Resident,
+            digest: stored.digest.0.to_vec(),
+            bytes: stored.bytes,
+            resident: stored.world == World::Resident,
             label,
             pushed_ms: 0,
-            is_kv: has_kind && builtin::is_known_kv(taken.digest),
+            is_kv: has_kind && builtin::is_known_kv(stored.digest),
         };
-        self.change_catalog(Change::RegisterModule(record)).await?;
-        self.catch_up().await?;
-        self.module(taken.digest)
+        self.router.change_catalog(requester, Change::RegisterModule(record)).await?;
+        self.router.catch_up().await?;
+        self.module(stored.digest)
     }
 
-    /// The digest of a built-in module, which is uploaded at its first use. The only one is `kv`.
-    pub async fn builtin(&self, name: &str) -> Result<Digest, Error> {
+    /// The digest of a built-in module, which is uploaded at its first use.
+    pub async fn builtin(self: &Arc<Self>, requester: &Requester, name: &str) -> Result<Digest, Error> {
         if name != "kv" {
             return Err(Error::NotFound(format!("no built-in module is called {name:?}; there is `kv`")));
         }
         let digest = Digest::of(builtin::KV);
-        if self.inner.catalog.load().modules.contains_key(&digest) {
+        if self.catalog.load().modules.contains_key(&digest) {
             return Ok(digest);
         }
         let push = Push { digest, label: builtin::KV_LABEL.into(), bytes: Bytes::from_static(builtin::KV) };
-        Ok(self.push_module(push).await?.digest)
-    }
-
-    /// Whether a machine runs `builtin:kv`, of any release.
-    pub fn is_kv(&self, machine: &str) -> bool {
-        let catalog = self.inner.catalog.load();
-        let module = catalog.machines.get(machine).and_then(|machine| machine.module().ok());
-        module.is_some_and(|module| is_kv(&catalog, module))
+        Ok(self.push_module(requester, push).await?.digest)
     }
 
     /// All modules, by digest.
     pub fn modules(&self) -> Vec<ModuleInfo> {
-        self.inner
-            .catalog
-            .load()
-            .modules
-            .iter()
-            .map(|(digest, record)| self.module_info(*digest, record))
-            .collect()
+        self.catalog.load().modules.iter().map(|(digest, record)| self.module_info(*digest, record)).collect()
     }
 
-    /// One module. Updates the catalog first if the module is not known here: it may just have been pushed to
-    /// another node.
-    ///
-    /// # Errors
-    /// `NotFound`; `Unavailable` if the module is not known here and the catalog has no leader.
+    /// One module.
     pub async fn find_module(&self, digest: Digest) -> Result<ModuleInfo, Error> {
-        self.check_alive()?;
+        self.lifecycle.check_alive()?;
         match self.module(digest) {
-            Err(Error::NotFound(_)) if self.inner.context.net.is_some() => {
-                self.confirm_catalog().await?;
+            Err(Error::NotFound(_)) if self.context.net.is_some() => {
+                self.router.confirm_catalog().await?;
                 self.module(digest)
             }
             known => known,
@@ -118,7 +145,7 @@ impl Node {
 
     /// One module, as this node knows it.
     pub fn module(&self, digest: Digest) -> Result<ModuleInfo, Error> {
-        let catalog = self.inner.catalog.load();
+        let catalog = self.catalog.load();
         let record = catalog.modules.get(&digest).ok_or_else(|| {
             Error::NotFound(format!("no module {digest}; `statehouse module list` shows those there are"))
         })?;
@@ -132,7 +159,7 @@ impl Node {
             world: if record.resident { World::Resident } else { World::Stored },
             label: builtin::label(digest, record),
             pushed: LogTime(record.pushed_ms),
-            compiled: self.inner.module_cache.is_compiled(digest),
+            compiled: self.module_cache.is_compiled(digest),
         }
     }
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use super::Modules;
 use crate::error::Error;
 use crate::id::{Digest, GroupId, NodeId};
 use crate::net::{DownloadError, DownloadTarget, FileId, Net};
 use crate::node::background;
-use crate::node::inner::{Inner, Node};
 use crate::node::rpc::{RpcMethod, RpcResult};
 
 /// Timeout for storing a module on a majority of the nodes.
@@ -24,13 +24,38 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Attempts in a row to resume an interrupted download without progress, before the next node is asked.
 const RESUMES_MAX: u32 = 5;
 
-impl Node {
+impl Modules {
+    /// Fetches and compiles, in the background, the modules that machines of this node need, and has the
+    /// machines opened afterwards. `readying` has the tasks that are running.
+    pub fn ready_modules(self: &Arc<Self>, readying: &mut HashMap<Digest, tokio::task::JoinHandle<()>>) {
+        readying.retain(|_, task| !task.is_finished());
+        if self.context.net.is_none() {
+            return;
+        }
+        let catalog = self.catalog.load_full();
+        for machine in catalog.machines.values().filter(|machine| machine.replica_on(self.id).is_some()) {
+            let Ok(digest) = machine.module() else { continue };
+            if readying.contains_key(&digest) || self.module_cache.is_settled(digest) {
+                continue;
+            }
+            let modules = self.clone();
+            let make_ready = async move {
+                modules.fetch_for_certain(digest).await;
+                // If it cannot be compiled, opening the machine reports that.
+                let _ = modules.compile_ahead(digest).await;
+                modules.catalog.changes.send_modify(|count| *count += 1);
+            };
+            let task = self.lifecycle.spawn(make_ready);
+            readying.insert(digest, task);
+        }
+    }
+
     /// Copies a module from this node to others, until a majority has it.
     ///
     /// # Errors
     /// `Unavailable` names how many have it and how many are needed.
-    pub(in crate::node) async fn replicate_module(&self, digest: Digest) -> Result<(), Error> {
-        let others = self.other_nodes();
+    pub(super) async fn replicate_module(self: &Arc<Self>, digest: Digest) -> Result<(), Error> {
+        let others = self.peers.other_nodes();
         let needed = others.len().div_ceil(2);
         let mut asking: FuturesUnordered<_> =
             others.into_iter().map(|node| self.clone().push_until_stored(node, digest)).collect();
@@ -52,25 +77,18 @@ impl Node {
         }
         // The other nodes get it too, but this call does not wait for them. A node that misses it fetches it
         // when needed.
-        self.spawn(async move {
+        self.lifecycle.spawn(async move {
             let rest = async { while asking.next().await.is_some() {} };
             let _ = tokio::time::timeout(SPREAD_PATIENCE, rest).await;
         });
         Ok(())
     }
 
-    /// The other nodes, except those that are being removed.
-    pub(in crate::node) fn other_nodes(&self) -> Vec<NodeId> {
-        let catalog = self.inner.catalog.load();
-        let nodes = catalog.nodes.values().filter(|node| !node.leaving).map(|node| node.node());
-        nodes.filter(|node| *node != self.id()).collect()
-    }
-
     /// Asks a node to store a module, until it has.
-    async fn push_until_stored(self, node: NodeId, digest: Digest) {
+    async fn push_until_stored(self: Arc<Self>, node: NodeId, digest: Digest) {
         loop {
             let question = RpcMethod::TakeModule(digest.0.to_vec());
-            match self.ask(node, question, SPREAD_PATIENCE).await {
+            match self.router.ask(node, question, SPREAD_PATIENCE).await {
                 Ok(_) => return,
                 Err(why) => tracing::debug!(%node, %digest, %why, "a node has not stored a module yet; \
                     retrying"),
@@ -80,32 +98,28 @@ impl Node {
     }
 
     /// Stores a module that was pushed to another node, and begins to compile it.
-    pub(in crate::node) async fn take_module(
-        &self,
-        from: NodeId,
-        digest: Digest,
-    ) -> Result<RpcResult, Error> {
+    pub async fn take_module(self: &Arc<Self>, from: NodeId, digest: Digest) -> Result<RpcResult, Error> {
         self.fetch_module(digest, &[from]).await?;
-        self.inner.module_cache.try_again(digest);
-        let node = self.clone();
-        drop(self.spawn(async move { drop(node.compile_ahead(digest).await) }));
+        self.module_cache.try_again(digest);
+        let modules = self.clone();
+        drop(self.lifecycle.spawn(async move { drop(modules.compile_ahead(digest).await) }));
         Ok(RpcResult::Done(()))
     }
 
     /// Fetches a module from the first of `nodes` that has it, unless it is stored here.
-    pub(in crate::node) async fn fetch_module(&self, digest: Digest, nodes: &[NodeId]) -> Result<(), Error> {
-        if self.inner.module_cache.has(digest) {
+    pub async fn fetch_module(self: &Arc<Self>, digest: Digest, nodes: &[NodeId]) -> Result<(), Error> {
+        if self.module_cache.has(digest) {
             return Ok(());
         }
-        let net = self.inner.context.net.as_ref().ok_or_else(|| {
+        let net = self.context.net.as_ref().ok_or_else(|| {
             Error::NotFound(format!("the module {digest} is not on this node, and it has no peers to ask"))
         })?;
         let mut last = Error::NotFound(format!("no other node has the module {digest}"));
         for node in nodes {
-            match fetch(net, *node, digest, self.inner.config.limits.module_bytes_max).await {
+            match fetch(net, *node, digest, self.config.limits.module_bytes_max).await {
                 Ok(bytes) => {
-                    let inner = self.inner.clone();
-                    let store = move || inner.module_cache.put(digest, &bytes);
+                    let modules = self.clone();
+                    let store = move || modules.module_cache.put(digest, &bytes);
                     return background::blocking("storing a module", store).await?;
                 }
                 Err(why) => {
@@ -118,10 +132,10 @@ impl Node {
     }
 
     /// Fetches a module from any other node, however long that takes.
-    async fn fetch_for_certain(&self, digest: Digest) {
+    async fn fetch_for_certain(self: &Arc<Self>, digest: Digest) {
         loop {
-            let catalog = self.inner.catalog.load_full();
-            let others: Vec<NodeId> = catalog.nodes.keys().copied().filter(|id| *id != self.id()).collect();
+            let catalog = self.catalog.load_full();
+            let others: Vec<NodeId> = catalog.nodes.keys().copied().filter(|id| *id != self.id).collect();
             match self.fetch_module(digest, &others).await {
                 Ok(()) => return,
                 Err(why) => tracing::warn!(%digest, %why, "cannot fetch a module; retrying"),
@@ -131,16 +145,16 @@ impl Node {
     }
 
     /// Fetches a module that a machine waits for, and resumes the machine.
-    pub(in crate::node) async fn fetch_for(self, group: GroupId, digest: Digest) {
+    pub async fn fetch_for(self: Arc<Self>, group: GroupId, digest: Digest) {
         self.fetch_for_certain(digest).await;
         self.resume_machine(group);
     }
 
     /// Has a machine apply the entries that it could not apply before.
-    pub(in crate::node) fn resume_machine(&self, group: GroupId) {
-        let machine = self.inner.registry.by_group(group);
+    pub fn resume_machine(&self, group: GroupId) {
+        let machine = self.registry.by_group(group);
         if let Some(replica) = machine.as_ref().and_then(|machine| machine.replica()) {
-            self.inner.context.resume(replica);
+            self.context.resume(replica);
         }
     }
 }
@@ -180,30 +194,5 @@ impl DownloadTarget for ModuleBytes {
     async fn write(&mut self, piece: Bytes) -> Result<(), TooLarge> {
         self.bytes.extend_from_slice(&piece);
         Ok(())
-    }
-}
-
-/// Fetches and compiles, in the background, the modules that machines of this node need, and has the machines
-/// opened afterwards. `readying` has the tasks that are running.
-pub fn ready_modules(inner: &Arc<Inner>, readying: &mut HashMap<Digest, tokio::task::JoinHandle<()>>) {
-    readying.retain(|_, task| !task.is_finished());
-    if inner.context.net.is_none() {
-        return;
-    }
-    let catalog = inner.catalog.load_full();
-    for machine in catalog.machines.values().filter(|machine| machine.replica_on(inner.id()).is_some()) {
-        let Ok(digest) = machine.module() else { continue };
-        if readying.contains_key(&digest) || inner.module_cache.is_settled(digest) {
-            continue;
-        }
-        let node = Node::from(inner.clone());
-        let make_ready = async move {
-            node.fetch_for_certain(digest).await;
-            // If it cannot be compiled, opening the machine reports that.
-            let _ = node.compile_ahead(digest).await;
-            node.inner.catalog_changes.send_modify(|count| *count += 1);
-        };
-        let task = Node::from(inner.clone()).spawn(make_ready);
-        readying.insert(digest, task);
     }
 }

@@ -17,7 +17,7 @@ use crate::machine::guest::Ending;
 use crate::machine::resident::{Halt, Reader};
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
-use crate::node::modules::components::MachineComponents;
+use crate::node::module_cache::components::MachineComponents;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::stored_queries::StoredQueries;
 use crate::node::types::{MachineInfo, QueryResponse, ReplicaInfo, World};

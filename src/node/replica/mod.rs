@@ -9,7 +9,7 @@
 //!   ones
 //! - `consistency_check`: compares hashes with the leader; `halt_record`: the stored reason of a halt
 //! - `leader_wait`: holds requests while their group has no leader
-//! - `replay_source`: what resident machines are rebuilt from; `rehearsal`: tests their upgrades
+//! - `replay_source`: what resident machines are rebuilt from
 //! - `recovery`: finishes snapshot installs after a crash
 
 pub(in crate::node) mod applier;
@@ -26,7 +26,6 @@ pub(in crate::node) mod raft_loop;
 pub(in crate::node) mod read_time;
 pub(in crate::node) mod recovery;
 pub(in crate::node) mod registry;
-pub(in crate::node) mod rehearsal;
 pub(in crate::node) mod replay_source;
 pub(in crate::node) mod stored_queries;
 pub(in crate::node) mod workers;

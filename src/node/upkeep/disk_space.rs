@@ -9,16 +9,22 @@ use futures_util::future::join_all;
 
 use super::periodic::PeriodicThread;
 use crate::error::{Error, Fault};
+use crate::id::NodeId;
 use crate::kv::Call;
 use crate::kv::messages::StatusRequest;
 use crate::machine::batch::{Act, Operation};
 use crate::machine::outcome::Outcome;
-use crate::node::Node;
+use crate::node::base::Base;
+use crate::node::commands::Commands;
 use crate::node::config::NodeConfig;
 use crate::node::disk::{DiskLevel, LevelTracker};
-use crate::node::modules::is_builtin_kv;
+use crate::node::local_catalog::LocalCatalog;
+use crate::node::module_cache::builtin::is_builtin_kv;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::Machine;
+use crate::node::replica::registry::Registry;
+use crate::node::requester::Requester;
+use crate::node::router::Router;
 use crate::node::rpc::RpcMethod;
 use crate::node::types::Consistency;
 use crate::storage::space::{DiskSpace, Reserve};
@@ -102,18 +108,41 @@ pub fn start_reclaimer(context: Arc<NodeContext>) -> Result<PeriodicThread, Faul
     })
 }
 
-impl Node {
+/// The tasks that run while a disk is full: alarms to the other nodes, and compactions.
+pub(in crate::node) struct DiskUpkeep {
+    id: NodeId,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    catalog: Arc<LocalCatalog>,
+    router: Arc<Router>,
+    commands: Arc<Commands>,
+}
+
+impl DiskUpkeep {
+    pub fn new(base: &Base, router: &Arc<Router>, commands: &Arc<Commands>) -> DiskUpkeep {
+        DiskUpkeep {
+            id: base.id,
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            catalog: base.catalog.clone(),
+            router: router.clone(),
+            commands: commands.clone(),
+        }
+    }
+
     /// Sends alarms to the other nodes while this node's disk is full.
-    pub(in crate::node) async fn send_disk_alarms(self) {
+    pub async fn send_disk_alarms(self: Arc<Self>) {
         loop {
             tokio::time::sleep(ALARM_INTERVAL).await;
-            let level = self.inner.context.disks.own();
+            let level = self.context.disks.own();
             if level >= DiskLevel::Full {
-                let catalog = self.inner.catalog.load_full();
-                let others = catalog.nodes.keys().filter(|node| **node != self.id());
+                let catalog = self.catalog.load_full();
+                let others = catalog.nodes.keys().filter(|node| **node != self.id);
                 // A node that misses an alarm gets the next one.
                 join_all(
-                    others.map(|node| self.ask(*node, RpcMethod::DiskAlarm(level.into()), ALARM_INTERVAL)),
+                    others.map(|node| {
+                        self.router.ask(*node, RpcMethod::DiskAlarm(level.into()), ALARM_INTERVAL)
+                    }),
                 )
                 .await;
             }
@@ -122,13 +151,13 @@ impl Node {
 
     /// While a disk is full, finishes the compactions of the key-value machines that this node leads. They
     /// otherwise remove their history in steps, with later writes.
-    pub(in crate::node) async fn finish_compactions(self) {
+    pub async fn finish_compactions(self: Arc<Self>) {
         loop {
             tokio::time::sleep(ALARM_INTERVAL).await;
-            if self.full_disks().is_empty() {
+            if self.router.full_disks().is_empty() {
                 continue;
             }
-            for machine in self.inner.registry.all().iter().filter(|machine| is_builtin_kv(machine.module)) {
+            for machine in self.registry.all().iter().filter(|machine| is_builtin_kv(machine.module)) {
                 if let Err(why) = self.finish_compaction(machine).await {
                     tracing::debug!(machine = machine.record.name, %why, "cannot finish a compaction; \
                         retrying");
@@ -143,7 +172,12 @@ impl Node {
         loop {
             let head = replica.read_state().head;
             let local = Consistency::Local { min_index: head.index };
-            let answer = self.query(&machine.record.name, request.clone(), local).await?.outcome.ok();
+            let answer = self
+                .commands
+                .query(Requester::NONE, &machine.record.name, request.clone(), local)
+                .await?
+                .outcome
+                .ok();
             let status = answer.and_then(|answer| StatusRequest::answer(&answer).ok()).unwrap_or_default();
             let compacted = u64::try_from(status.compact_revision).unwrap_or(0);
             let operation = match status.compacting {
@@ -151,8 +185,10 @@ impl Node {
                 true => Operation::command(request.clone()),
                 false => return Ok(()),
             };
-            if !matches!(self.propose_here(replica.group, &operation).await?.applied.outcome, Outcome::Ok(_))
-            {
+            if !matches!(
+                self.router.propose_here(replica.group, &operation).await?.applied.outcome,
+                Outcome::Ok(_)
+            ) {
                 return Ok(());
             }
         }

@@ -1,14 +1,13 @@
 //! Work in the background that keeps a node small and quick to restart.
 //!
 //! # Layout
-//! - `periodic`: the threads; `background_tasks`: runs tasks that other threads have queued
+//! - `periodic`: the threads
 //! - `checkpoint`: flushes state and truncates the log; `resident_snapshots`: snapshots resident machines
 //! - `snapshot_transfer`: sends snapshots to replicas that are behind the log
 //! - `retention`: trims event history; `key_expiry`: deletes expired idempotency keys
 //! - `machine_gc`: deletes the state of removed machines
 //! - `disk_space`: watches the disk, and frees space when it is full
 
-pub(in crate::node) mod background_tasks;
 pub(in crate::node) mod checkpoint;
 pub(in crate::node) mod disk_space;
 mod key_expiry;

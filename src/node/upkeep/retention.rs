@@ -95,6 +95,7 @@ mod tests {
     use crate::machine::event;
     use crate::node::Node;
     use crate::node::config::NodeConfig;
+    use crate::node::requester::Requester;
     use crate::node::types::{KeySpan, WatchSpec, Watched};
 
     async fn put(node: &Node, number: u64) {
@@ -104,7 +105,7 @@ mod tests {
 
     /// The first revision whose events are kept, and the first whose events are there.
     fn kept(node: &Node) -> (Revision, Option<Revision>) {
-        let replica = node.inner.registry.get("kv").unwrap().replica().unwrap().clone();
+        let replica = node.parts.registry.get("kv").unwrap().replica().unwrap().clone();
         let read_state = replica.read_state();
         let mut there = None;
         event::visit_from(&*read_state.view, Revision(1), &mut |event| {
@@ -129,8 +130,8 @@ mod tests {
         node.create_machine("kv", kv, Bytes::new()).await.unwrap();
         let mut watch = node.watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();
         let settings = Settings { history_revisions: Some(40), ..Settings::default() };
-        let group = node.inner.registry.get("kv").unwrap().record.group();
-        node.propose(group, Act::Configure(settings).into()).await.unwrap();
+        let group = node.parts.registry.get("kv").unwrap().record.group();
+        node.parts.router.propose(Requester::NONE, group, Act::Configure(settings).into()).await.unwrap();
         for number in 0..200 {
             put(&node, number).await;
             // A watch that keeps up misses nothing.

@@ -20,10 +20,15 @@ use crate::machine::batch::AppliedState;
 use crate::machine::view::Table;
 use crate::net::{DownloadError, DownloadTarget, FileId};
 use crate::node::background;
-use crate::node::inner::{Inner, Node};
+use crate::node::base::Base;
+use crate::node::lifecycle::Lifecycle;
+use crate::node::local_catalog::LocalCatalog;
 use crate::node::replica::Replica;
+use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::QueryExecutor;
 use crate::node::replica::raft_loop::RaftRequest;
+use crate::node::replica::registry::Registry;
+use crate::node::router::Router;
 use crate::node::rpc::{RpcMethod, SnapshotOffer};
 use crate::raft::{Input, SnapshotHead, SnapshotWanted};
 use crate::storage::snapshot::{Header, Kind, Staging, write_rows};
@@ -39,7 +44,7 @@ const HEAD_TRIES: u32 = 100;
 
 /// The snapshots that this node is sending.
 #[derive(Default)]
-pub(super) struct OutgoingSnapshots {
+struct OutgoingSnapshots {
     to: Mutex<HashSet<(GroupId, ReplicaId)>>,
     /// One file for each group at a time.
     of_group: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
@@ -47,7 +52,7 @@ pub(super) struct OutgoingSnapshots {
 
 impl OutgoingSnapshots {
     /// Returns false if a snapshot is already on its way to the replica.
-    pub(super) fn begin(&self, wanted: &SnapshotWanted) -> bool {
+    fn begin(&self, wanted: &SnapshotWanted) -> bool {
         self.to.lock().insert((wanted.group, wanted.to))
     }
 
@@ -55,16 +60,56 @@ impl OutgoingSnapshots {
         self.to.lock().remove(&(wanted.group, wanted.to));
     }
 
-    pub(super) fn turn(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
+    fn turn(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
         self.of_group.lock().entry(group).or_default().clone()
     }
 }
 
+/// Sends snapshots to other nodes, and receives theirs.
+pub(in crate::node) struct SnapshotTransfers {
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    router: Arc<Router>,
+    outgoing: OutgoingSnapshots,
+}
+
 /// Sending.
-impl Node {
-    pub(super) async fn send_snapshot(self, wanted: SnapshotWanted, under_way: Arc<OutgoingSnapshots>) {
+impl SnapshotTransfers {
+    pub fn new(base: &Base, router: &Arc<Router>) -> SnapshotTransfers {
+        SnapshotTransfers {
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            router: router.clone(),
+            outgoing: OutgoingSnapshots::default(),
+        }
+    }
+
+    /// Starts to send a snapshot, unless one is already on its way to the replica.
+    pub fn start_sending(self: &Arc<Self>, wanted: SnapshotWanted) {
+        if self.outgoing.begin(&wanted) {
+            self.lifecycle.spawn(self.clone().send_snapshot(wanted));
+        }
+    }
+
+    /// Sends a snapshot that replaces the state of a halted replica, and reports the result to `waiter`.
+    pub async fn send_seed(
+        self: Arc<Self>,
+        wanted: SnapshotWanted,
+        waiter: oneshot::Sender<Result<(), Error>>,
+    ) {
+        let turn = self.outgoing.turn(wanted.group);
+        let _of_group = turn.lock().await;
+        // Fails if the caller is gone.
+        let _ = waiter.send(self.make_and_offer(&wanted, true).await.map(drop));
+    }
+
+    async fn send_snapshot(self: Arc<Self>, wanted: SnapshotWanted) {
         let SnapshotWanted { group, to, node, .. } = wanted;
-        let turn = under_way.turn(group);
+        let turn = self.outgoing.turn(group);
         let _of_group = turn.lock().await;
         let sent = self.make_and_offer(&wanted, false).await;
         let arrived = match sent {
@@ -78,21 +123,21 @@ impl Node {
                 false
             }
         };
-        under_way.end(&wanted);
-        self.inner.context.raft_loop.send(RaftRequest::Shard(Input::SnapshotSent { group, to, arrived }));
+        self.outgoing.end(&wanted);
+        self.context.raft_loop.send(RaftRequest::Shard(Input::SnapshotSent { group, to, arrived }));
     }
 
-    pub(super) async fn make_and_offer(&self, wanted: &SnapshotWanted, reseed: bool) -> Result<Index, Error> {
+    async fn make_and_offer(self: &Arc<Self>, wanted: &SnapshotWanted, reseed: bool) -> Result<Index, Error> {
         let SnapshotWanted { group, to, node, term, least } = *wanted;
         let (head, shard_head) = self.make_snapshot(group, least, reseed).await?;
         tracing::info!(%group, %node, index = %head.index, reseed, "sending a snapshot to another replica");
-        let from = self.group_status(group).await.map(|status| status.replica);
+        let from = self.router.group_status(group).await.map(|status| status.replica);
         let from = from.ok_or_else(|| Error::Unavailable("the group was closed".into()))?;
         let mut offer = SnapshotOffer::new(group, (from, to), term, &shard_head, head.time);
         offer.reseed = reseed;
-        let told = self.ask(node, RpcMethod::TakeSnapshot(offer), TRANSFER_PATIENCE).await;
-        let inner = self.inner.clone();
-        let delete = move || inner.context.snapshots.drop_outgoing(group, head.index);
+        let told = self.router.ask(node, RpcMethod::TakeSnapshot(offer), TRANSFER_PATIENCE).await;
+        let context = self.context.clone();
+        let delete = move || context.snapshots.drop_outgoing(group, head.index);
         background::blocking("deleting a sent snapshot", delete).await??;
         told.map(|_| head.index)
     }
@@ -101,16 +146,16 @@ impl Node {
     /// Otherwise it may be earlier while this replica catches up after a fault: it may need the receiver's
     /// vote to do so.
     async fn make_snapshot(
-        &self,
+        self: &Arc<Self>,
         group: GroupId,
         least: Index,
         reseed: bool,
     ) -> Result<(AppliedState, SnapshotHead), Error> {
         let (replica, resident, engine) = match group {
             // The catalog's own code is the same in all releases.
-            GroupId::CATALOG => (self.inner.catalog_replica.clone(), false, String::new()),
+            GroupId::CATALOG => (self.catalog.replica.clone(), false, String::new()),
             group => {
-                let machine = self.inner.registry.by_group(group);
+                let machine = self.registry.by_group(group);
                 let machine = machine.ok_or_else(|| Error::NotFound("the machine was deleted".into()))?;
                 let parts = machine.serving()?;
                 let resident = matches!(parts.queries, QueryExecutor::Resident(_));
@@ -120,16 +165,16 @@ impl Node {
         if reseed {
             replica.wait_applied(least).await?;
         }
-        let node = self.clone();
+        let snapshot_transfers = self.clone();
         let make = move || match resident {
-            true => node.write_resident(&replica, least),
-            false => node.write_stored(&replica, engine),
+            true => snapshot_transfers.write_resident(&replica, least),
+            false => snapshot_transfers.write_stored(&replica, engine),
         };
         background::run("snapshot", make).await?
     }
 
     fn write_stored(&self, replica: &Replica, engine: String) -> Result<(AppliedState, SnapshotHead), Error> {
-        let context = &self.inner.context;
+        let context = &self.context;
         let state = context.state.snapshot(replica.group);
         let row = state.view().get(Table::Head, AppliedState::KEY)?;
         let row = row.ok_or_else(|| Error::Unavailable("the machine has no state yet".into()))?;
@@ -152,7 +197,7 @@ impl Node {
     /// Uses a resident machine's last snapshot, which is where its log begins: it serves every replica that
     /// is behind the log. Makes a new one if that is older than `least`.
     fn write_resident(&self, replica: &Replica, least: Index) -> Result<(AppliedState, SnapshotHead), Error> {
-        let context = &self.inner.context;
+        let context = &self.context;
         let index = match context.snapshots.latest(replica.group)?.filter(|index| *index >= least) {
             Some(index) => index,
             None => self.save_resident(replica.group)?,
@@ -164,7 +209,7 @@ impl Node {
     }
 
     fn save_resident(&self, group: GroupId) -> Result<Index, Error> {
-        let Inner { context, registry, .. } = &*self.inner;
+        let (context, registry) = (&self.context, &self.registry);
         let machine = registry.by_group(group);
         let machine = machine.ok_or_else(|| Error::NotFound("the machine was deleted".into()))?;
         let parts = machine.serving()?;
@@ -179,7 +224,7 @@ impl Node {
     fn shard_head(&self, group: GroupId, index: Index) -> Result<SnapshotHead, Error> {
         for _ in 0..HEAD_TRIES {
             let (waiter, told) = oneshot::channel();
-            self.inner.context.raft_loop.send(RaftRequest::SnapshotHead { group, index, waiter });
+            self.context.raft_loop.send(RaftRequest::SnapshotHead { group, index, waiter });
             match told.blocking_recv() {
                 Ok(Some(head)) => return Ok(head),
                 Ok(None) => std::thread::sleep(Duration::from_millis(10)),
@@ -191,22 +236,18 @@ impl Node {
 }
 
 /// Receiving.
-impl Node {
+impl SnapshotTransfers {
     /// Downloads a snapshot that another node offers, and passes it to the raft loop.
-    pub(in crate::node) async fn take_snapshot(
-        &self,
-        from: NodeId,
-        offer: SnapshotOffer,
-    ) -> Result<(), Error> {
+    pub async fn take_snapshot(&self, from: NodeId, offer: SnapshotOffer) -> Result<(), Error> {
         let group = GroupId(offer.group);
-        let own = self.group_status(group).await.map(|status| status.replica);
+        let own = self.router.group_status(group).await.map(|status| status.replica);
         if own != Some(ReplicaId(offer.to)) {
             return Err(Error::FailedPrecondition(format!(
                 "the snapshot is for replica {} of group {group}, which is not on this node",
                 offer.to
             )));
         }
-        let turn = IncomingSnapshotGuard::take(&self.inner.context.incoming, group)?;
+        let turn = IncomingSnapshotGuard::take(&self.context.incoming, group)?;
         if offer.reseed {
             self.check_reseed(group, Index(offer.index))?;
         }
@@ -214,7 +255,7 @@ impl Node {
         // From here on, the group is marked until the snapshot is installed, or deleted because it is not
         // needed.
         turn.keep();
-        self.inner.context.raft_loop.send(RaftRequest::Shard(Input::SnapshotReceived {
+        self.context.raft_loop.send(RaftRequest::Shard(Input::SnapshotReceived {
             group,
             from: ReplicaId(offer.from),
             term: Term(offer.term),
@@ -225,10 +266,23 @@ impl Node {
         Ok(())
     }
 
+    /// Deletes a received snapshot that is not needed.
+    pub async fn drop_staged(&self, group: GroupId, index: Index) {
+        let context = self.context.clone();
+        let drop_staged = move || {
+            context.incoming.lock().remove(&group);
+            context.snapshots.drop_staged(group, index)
+        };
+        let dropped = background::blocking("deleting a received snapshot", drop_staged).await;
+        if let Err(fault) = dropped.flatten() {
+            self.context.fail(fault);
+        }
+    }
+
     /// Checks that the replica is halted before `index`. That cannot change meanwhile: only a snapshot ends
     /// it, and the caller has marked the group as receiving one.
     fn check_reseed(&self, group: GroupId, index: Index) -> Result<(), Error> {
-        let machine = self.inner.registry.by_group(group);
+        let machine = self.registry.by_group(group);
         let replica = machine.as_ref().and_then(|machine| machine.replica());
         let at = replica
             .filter(|replica| replica.halted().is_some())
@@ -245,15 +299,15 @@ impl Node {
     async fn fetch_snapshot(&self, from: NodeId, offer: &SnapshotOffer) -> Result<(), Error> {
         let (group, index) = (GroupId(offer.group), Index(offer.index));
         let alone = || Error::FailedPrecondition("this node has no peers".into());
-        let net = self.inner.context.net.clone().ok_or_else(alone)?;
-        let inner = self.inner.clone();
-        let begin = move || inner.context.snapshots.begin_staging(group, index);
+        let net = self.context.net.clone().ok_or_else(alone)?;
+        let context = self.context.clone();
+        let begin = move || context.snapshots.begin_staging(group, index);
         let mut staging = background::blocking("creating a snapshot file", begin).await??;
         let name = FileId::Snapshot { group, index };
         match net.download(from, name, &mut staging, RESUMES_MAX).await {
             Ok(()) => {}
             Err(DownloadError::Target(fault)) => {
-                self.inner.context.fail(fault.clone());
+                self.context.fail(fault.clone());
                 return Err(fault.into());
             }
             Err(DownloadError::Transfer(why)) => {

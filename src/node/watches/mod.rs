@@ -10,28 +10,40 @@
 //! - `remote`: watches of machines without a replica here; `limits`: counts watches
 
 pub(in crate::node) mod limits;
-pub(in crate::node) mod remote;
+mod remote;
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use crate::kv::Call;
-use crate::kv::messages::{RangeRequest, StatusRequest};
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinHandle;
 
+use self::limits::WatchLimits;
 use self::remote::RemoteWatch;
-use super::Node;
+use super::base::Base;
+use super::commands::Commands;
+use super::config::NodeConfig;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::module_cache::builtin;
+use super::modules::Modules;
+use super::peers::Peers;
 use super::replica::Replica;
+use super::replica::context::NodeContext;
+use super::replica::machine::{Machine, NotOpen};
+use super::replica::registry::Registry;
+use super::requester::Requester;
+use super::router::Router;
+use super::types::{Consistency, WatchEvent, WatchEvents, WatchSpec, Watched};
 use crate::error::{Error, Fault};
 use crate::id::{Index, LogTime, Revision};
+use crate::kv::Call;
+use crate::kv::messages::{RangeRequest, StatusRequest};
 use crate::limit::Permit;
 use crate::machine::event::Event;
-use crate::node::replica::machine::{Machine, NotOpen};
-use crate::node::types::{Consistency, WatchEvent, WatchEvents, WatchSpec, Watched};
 use crate::watch::watcher::ProgressHandle;
 use crate::watch::{RevisionEvents, Selection, Step, Watcher};
 
@@ -40,19 +52,20 @@ const KEEPS_HISTORY: &str = "builtin:kv";
 
 /// An open watch, for the metrics and the node's limits.
 struct WatchPermit {
-    node: Node,
+    context: Arc<NodeContext>,
     _of_limit: Permit,
 }
 
 impl Drop for WatchPermit {
     fn drop(&mut self) {
-        self.node.inner.context.metrics.watches.dec();
+        self.context.metrics.watches.dec();
     }
 }
 
 /// A watch of a machine. Ends when it is dropped.
 pub struct Watch {
-    node: Node,
+    server: Arc<WatchServer>,
+    requester: Requester,
     machine: String,
     source: EventSource,
     first: Revision,
@@ -100,31 +113,70 @@ impl WatchAsker {
     }
 }
 
-/// Watches.
-impl Node {
+/// Opens the watches of clients, and answers the polls of other nodes.
+pub(in crate::node) struct WatchServer {
+    config: Arc<NodeConfig>,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    peers: Arc<Peers>,
+    router: Arc<Router>,
+    modules: Arc<Modules>,
+    commands: Arc<Commands>,
+    limits: WatchLimits,
+}
+
+impl WatchServer {
+    pub fn new(
+        base: &Base,
+        router: &Arc<Router>,
+        modules: &Arc<Modules>,
+        commands: &Arc<Commands>,
+    ) -> WatchServer {
+        WatchServer {
+            config: base.config.clone(),
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            peers: base.peers.clone(),
+            router: router.clone(),
+            modules: modules.clone(),
+            commands: commands.clone(),
+            limits: WatchLimits::new(base.config.watches_max, base.config.remote_watches_max),
+        }
+    }
+
     /// Watches a machine.
-    ///
-    /// # Errors
-    /// `Compacted` if events from its first revision on are no longer kept, or if that revision is before a
-    /// compaction of a `builtin:kv` machine; `Invalid` for a future revision, or if the machine keeps no
-    /// previous values and they are requested; `Overloaded` above the limit on watches; `NotFound`;
-    /// `Unavailable`.
-    pub async fn watch(&self, machine: &str, spec: WatchSpec) -> Result<Watch, Error> {
-        let _inside = self.enter()?;
+    pub async fn watch(
+        self: &Arc<Self>,
+        requester: &Requester,
+        machine: &str,
+        spec: WatchSpec,
+    ) -> Result<Watch, Error> {
+        let _inside = self.lifecycle.enter()?;
         let permit = self.take_watch_permit()?;
         let mut remote_permit = None;
-        let found = self.find_ready(machine).await?;
+        let found = self.router.find_ready(machine).await?;
         if spec.previous {
             self.check_keeps_history(&found)?;
         }
         let from = spec.from.map(|from| from.max(Revision::FIRST.next()));
         if let Some(from) = from {
-            self.check_not_compacted(&found, from).await?;
+            self.check_not_compacted(requester, &found, from).await?;
         }
         let source = match &found.open {
             Err(NotOpen::Elsewhere | NotOpen::Waiting) => {
                 remote_permit = Some(self.take_remote_permit()?);
-                let begun = RemoteWatch::begin(self.clone(), machine, spec.selection, from).await?;
+                let begun = RemoteWatch::begin(
+                    self.router.clone(),
+                    self.peers.clone(),
+                    machine,
+                    spec.selection,
+                    from,
+                )
+                .await?;
                 EventSource::Elsewhere(Box::new(begun))
             }
             _ => EventSource::Here(Box::new(self.watch_here(&found, spec.selection, from).await?)),
@@ -134,21 +186,22 @@ impl Node {
             EventSource::Elsewhere(watch) => watch.next_revision(),
         };
         Ok(Watch {
-            node: self.clone(),
+            server: self.clone(),
+            requester: requester.clone(),
             machine: machine.to_owned(),
             source,
             first,
-            idle: spec.progress.then(|| Duration::from_millis(self.inner.config.watch_progress_ms)),
+            idle: spec.progress.then(|| Duration::from_millis(self.config.watch_progress_ms)),
             previous: spec.previous,
             told: None,
-            stopping: self.inner.stopping.subscribe(),
+            stopping: self.lifecycle.stopping.subscribe(),
             _permits: (permit, remote_permit),
         })
     }
 
     /// Watches a machine that has a replica here.
-    pub(super) async fn watch_here(
-        &self,
+    async fn watch_here(
+        self: &Arc<Self>,
         machine: &Machine,
         selection: Selection,
         from: Option<Revision>,
@@ -167,12 +220,12 @@ impl Node {
         let watcher = Watcher::new(replica.hub().clone(), selection, first);
         let asker = watcher.asker();
         let (watcher, reading) = (Some(watcher), None);
-        Ok(LocalWatch { node: self.clone(), replica, watcher, reading, asker, first, _permit: permit })
+        Ok(LocalWatch { server: self.clone(), replica, watcher, reading, asker, first, _permit: permit })
     }
 
     /// Ends the watches that wait for their queues, because the node stops.
-    pub(in crate::node) fn end_watches(&self) {
-        self.inner.registry.replicas().iter().for_each(|replica| replica.hub().end(&stopped()));
+    pub fn end_watches(&self) {
+        self.registry.replicas().iter().for_each(|replica| replica.hub().end(&stopped()));
     }
 
     /// The first revision of a watch that was requested from `from` on.
@@ -181,8 +234,8 @@ impl Node {
         let Some(from) = from else { return Ok(next()) };
         if from > next() {
             // The client may know revisions from another replica that this one has yet to apply.
-            let point = self.read_point(replica.group, false).await?;
-            self.wait_applied(replica, point.index).await?;
+            let point = self.router.read_point(replica.group, false).await?;
+            self.router.wait_applied(replica, point.index).await?;
         }
         let (read_state, next) = (replica.read_state(), next());
         if from > next {
@@ -199,7 +252,7 @@ impl Node {
     }
 
     fn take_watch_permit(&self) -> Result<WatchPermit, Error> {
-        let limit = &self.inner.watch_limits.all;
+        let limit = &self.limits.all;
         let permit = limit.take(1).map_err(|open| {
             Error::Overloaded(format!(
                 "this node serves {open} watches, the limit is {}: end some, use another node, or raise \
@@ -207,12 +260,12 @@ impl Node {
                 limit.max()
             ))
         })?;
-        self.inner.context.metrics.watches.inc();
-        Ok(WatchPermit { node: self.clone(), _of_limit: permit })
+        self.context.metrics.watches.inc();
+        Ok(WatchPermit { context: self.context.clone(), _of_limit: permit })
     }
 
     fn take_remote_permit(&self) -> Result<Permit, Error> {
-        let limit = &self.inner.watch_limits.remote;
+        let limit = &self.limits.remote;
         limit.take(1).map_err(|open| {
             Error::Overloaded(format!(
                 "this node serves {open} watches of machines without a replica here, the limit is {}: watch \
@@ -224,13 +277,19 @@ impl Node {
 
     /// Refuses a watch that begins before the machine's last compaction, as reads of such revisions are
     /// refused. The state of the nearest replica decides, as in etcd.
-    async fn check_not_compacted(&self, machine: &Machine, from: Revision) -> Result<(), Error> {
+    async fn check_not_compacted(
+        &self,
+        requester: &Requester,
+        machine: &Machine,
+        from: Revision,
+    ) -> Result<(), Error> {
         if !self.keeps_history(machine) {
             return Ok(());
         }
         let name = &machine.record.name;
         let consistency = Consistency::Local { min_index: Index(0) };
-        let answered = self.query(name, StatusRequest {}.to_envelope().into(), consistency).await?;
+        let answered =
+            self.commands.query(requester, name, StatusRequest {}.to_envelope().into(), consistency).await?;
         let answer = answered.outcome.map_err(|refusal| {
             Error::Guest(format!("cannot read the compacted revision of {name:?}: {}", refusal.message))
         })?;
@@ -241,7 +300,7 @@ impl Node {
     }
 
     fn keeps_history(&self, machine: &Machine) -> bool {
-        super::modules::is_kv(&self.inner.catalog.load(), machine.module)
+        builtin::is_kv(&self.catalog.load(), machine.module)
     }
 
     fn check_keeps_history(&self, machine: &Machine) -> Result<(), Error> {
@@ -252,13 +311,20 @@ impl Node {
             "previous values are available for machines of {KEEPS_HISTORY} only, and {:?} runs {}: watch it \
              without them",
             machine.record.name,
-            self.module(machine.module).map_or_else(|_| machine.module.to_string(), |module| module.label)
+            self.modules
+                .module(machine.module)
+                .map_or_else(|_| machine.module.to_string(), |module| module.label)
         )))
     }
 
     /// The value of a key before an event, read from the machine; `None` if the key did not exist, or the
     /// value is no longer kept.
-    async fn value_before(&self, machine: &str, event: &Event) -> Result<Option<Bytes>, Error> {
+    async fn value_before(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        event: &Event,
+    ) -> Result<Option<Bytes>, Error> {
         let revision = i64::try_from(event.revision.0 - 1).map_err(|_| {
             Error::Invalid(format!("revision {} is too large for {KEEPS_HISTORY}", event.revision))
         })?;
@@ -267,7 +333,8 @@ impl Node {
         }
         let request = RangeRequest { key: event.key.to_vec(), revision, ..RangeRequest::default() };
         let consistency = Consistency::Local { min_index: Index(event.index) };
-        let answered = self.query(machine, request.to_envelope().into(), consistency).await?;
+        let answered =
+            self.commands.query(requester, machine, request.to_envelope().into(), consistency).await?;
         // The machine refuses revisions that were compacted.
         let Ok(answer) = answered.outcome else { return Ok(None) };
         let found = RangeRequest::answer(&answer).map_err(|why| unreadable(machine, &why))?;
@@ -316,7 +383,8 @@ impl Watch {
     /// Polls for the next item without a future. Returns `None` if it takes more than the watch's queue: then
     /// [`next`](Watch::next) gets it.
     pub(crate) fn poll_queue(&mut self, waker: &Waker) -> Option<Poll<Result<Watched, Error>>> {
-        let is_plain = !self.previous && self.idle.is_none() && !self.node.inner.request_tracker.is_closed();
+        let is_plain =
+            !self.previous && self.idle.is_none() && !self.server.lifecycle.request_tracker.is_closed();
         let (true, EventSource::Here(local)) = (is_plain, &mut self.source) else { return None };
         let Poll::Ready(step) = local.watcher.as_mut()?.poll(waker) else { return Some(Poll::Pending) };
         Some(Poll::Ready(match step {
@@ -331,7 +399,7 @@ impl Watch {
     async fn values_before(&self) -> Result<Vec<Option<Bytes>>, Error> {
         let mut previous = Vec::new();
         for event in self.told.iter().flat_map(|revised| &revised.events) {
-            previous.push(self.node.value_before(&self.machine, event).await?);
+            previous.push(self.server.value_before(&self.requester, &self.machine, event).await?);
         }
         Ok(previous)
     }
@@ -374,7 +442,7 @@ impl EventSource {
 
 /// A watch of a machine that has a replica here.
 pub(super) struct LocalWatch {
-    node: Node,
+    server: Arc<WatchServer>,
     replica: Arc<Replica>,
     /// `None` while it reads from disk, on another thread.
     watcher: Option<Watcher>,
@@ -404,7 +472,7 @@ impl LocalWatch {
                 let (watcher, read) =
                     ended.map_err(|e| Fault::new(format!("reading history panicked: {e}")))?;
                 self.watcher = Some(watcher);
-                read.map_err(|why| self.node.stop_after_fault(why))?;
+                read.map_err(|why| self.server.lifecycle.stop_after_fault(why))?;
             }
             let Some(watcher) = &mut self.watcher else {
                 return Err(Fault::new("the watch has ended: reading history panicked").into());
@@ -425,7 +493,7 @@ impl LocalWatch {
         {
             return watcher.read(read_state.history_view());
         }
-        let permit = self.node.inner.watch_limits.reads.clone().acquire_owned().await;
+        let permit = self.server.limits.reads.clone().acquire_owned().await;
         let permit: OwnedSemaphorePermit = permit.map_err(|_| stopped())?;
         if let Some(mut watcher) = self.watcher.take() {
             let replica = self.replica.clone();

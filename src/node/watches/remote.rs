@@ -10,13 +10,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::sync::Notify;
 
+use super::{SourceUpdate, WatchServer};
 use crate::error::Error;
 use crate::id::Revision;
 use crate::machine::event::Event;
-use crate::node::Node;
+use crate::node::peers::Peers;
 use crate::node::replica::machine::NotOpen;
+use crate::node::router::Router;
 use crate::node::rpc::{RpcMethod, RpcResult, WatchPoll, WatchPollResponse};
-use crate::node::watches::SourceUpdate;
 use crate::watch::{RevisionEvents, Selection};
 
 /// How long the other node waits for events, in milliseconds.
@@ -36,7 +37,8 @@ const ROUNDS_MAX: u32 = 25;
 
 /// A watch of a machine without a replica here.
 pub(in crate::node) struct RemoteWatch {
-    node: Node,
+    router: Arc<Router>,
+    peers: Arc<Peers>,
     machine: String,
     selection: Selection,
     next: Revision,
@@ -52,16 +54,18 @@ impl RemoteWatch {
     /// Starts a watch at a node that has a replica.
     ///
     /// # Errors
-    /// See [`Node::watch`].
+    /// See [`Node::watch`](crate::Node::watch).
     pub async fn begin(
-        node: Node,
+        router: Arc<Router>,
+        peers: Arc<Peers>,
         machine: &str,
         selection: Selection,
         from: Option<Revision>,
     ) -> Result<RemoteWatch, Error> {
         let next = from.unwrap_or_default();
         let mut watch = RemoteWatch {
-            node,
+            router,
+            peers,
             machine: machine.to_owned(),
             selection,
             next,
@@ -136,11 +140,11 @@ impl RemoteWatch {
             if round > 0 {
                 tokio::time::sleep(PAUSE).await;
             }
-            let machine = self.node.find(&self.machine).await?;
-            for node in self.node.replicas_elsewhere(&machine.record) {
+            let machine = self.router.find(&self.machine).await?;
+            for node in self.peers.replicas_elsewhere(&machine.record) {
                 let words = WatchPoll::new(&self.machine, &self.selection, self.next, wait_ms);
                 let patience = Duration::from_millis(wait_ms) + PATIENCE;
-                match self.node.ask(node, RpcMethod::Watch(words), patience).await {
+                match self.router.ask(node, RpcMethod::Watch(words), patience).await {
                     Ok(answer) => return answer.watched(),
                     Err(
                         why @ (Error::NotLeader { .. }
@@ -161,10 +165,10 @@ impl RemoteWatch {
     }
 }
 
-impl Node {
+impl WatchServer {
     /// Answers another node's request for the next events of a watch.
-    pub(in crate::node) async fn watch_for_other(&self, words: WatchPoll) -> Result<RpcResult, Error> {
-        let found = self.find_ready(&words.machine).await?;
+    pub async fn watch_for_other(self: &Arc<Self>, words: WatchPoll) -> Result<RpcResult, Error> {
+        let found = self.router.find_ready(&words.machine).await?;
         if matches!(&found.open, Err(NotOpen::Elsewhere | NotOpen::Waiting)) {
             return Err(Error::NotLeader { leader: None });
         }
@@ -173,7 +177,7 @@ impl Node {
         let (mut told, mut bytes, mut next, mut complete) = (Vec::new(), 0, begun, false);
         let wait = Duration::from_millis(words.wait_ms.min(WAIT_MS));
         let mut over = std::pin::pin!(tokio::time::sleep(wait));
-        let mut leaves = std::pin::pin!(self.draining_started());
+        let mut leaves = std::pin::pin!(self.lifecycle.draining_started());
         while !complete && bytes < ANSWER_BYTES {
             let word = tokio::select! {
                 biased;

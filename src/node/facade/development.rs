@@ -1,0 +1,78 @@
+//! Operations for the single node of `statehouse module dev`, which gets a new module at every save.
+//!
+//! Must never remove a module that a machine runs, or that a restart needs to replay the log.
+
+use std::collections::BTreeSet;
+
+use super::Node;
+use crate::catalog::RemoveModule;
+use crate::error::Error;
+use crate::id::{ClusterVersion, Digest, GroupId};
+use crate::machine::batch::Operation;
+use crate::node::background;
+use crate::node::parts::NodeParts;
+use crate::node::replica::machine::QueryExecutor;
+use crate::node::types::{ModuleInfo, Push};
+use crate::node::upkeep::{checkpoint, resident_snapshots};
+
+/// Development.
+impl Node {
+    /// Uploads a component together with its compiled `code`, so that the node does not compile it again. The
+    /// code is native, and must come from this program's compiler.
+    pub(crate) async fn push_compiled(&self, push: Push, code: Vec<u8>) -> Result<ModuleInfo, Error> {
+        // A machine that is created in the first moments of a cluster would keep the first release's rules.
+        self.parts.catalog.check_version(ClusterVersion::NEWEST, "machines in development").await?;
+        let (cache, digest) = (self.parts.module_cache.clone(), push.digest);
+        background::blocking("storing compiled code", move || cache.put_compiled(digest, &code)).await??;
+        self.push_module(push).await
+    }
+
+    /// Removes the modules with this label that no machine runs.
+    ///
+    /// # Errors
+    /// `FailedPrecondition` on a node with peers, whose replicas may be behind; the error of a resident
+    /// machine that cannot be saved.
+    pub(crate) async fn remove_unused_modules(&self, label: &str) -> Result<(), Error> {
+        if self.parts.context.net.is_some() {
+            return Err(Error::FailedPrecondition("only a node without peers can remove modules".into()));
+        }
+        let used: BTreeSet<Digest> = self.machines().iter().map(|machine| machine.module).collect();
+        let catalog = self.parts.catalog.load_full();
+        let modules = catalog.modules.iter();
+        let unused = modules.filter(|(digest, record)| record.label == label && !used.contains(digest));
+        let unused: Vec<Digest> = unused.map(|(digest, _)| *digest).collect();
+        if unused.is_empty() {
+            return Ok(());
+        }
+        self.parts.catalog.check_version(RemoveModule::VERSION, "removals of modules").await?;
+        let parts = self.parts.clone();
+        background::blocking("saving the machines", move || save_machines(&parts)).await??;
+        for module in unused {
+            self.parts
+                .router
+                .propose(&self.requester, GroupId::CATALOG, Operation::command(RemoveModule::command(module)))
+                .await?;
+            self.parts.router.catch_up().await?;
+            // The catalog keeps a module that a client has begun to use meanwhile.
+            if !self.parts.catalog.load().modules.contains_key(&module) {
+                let cache = self.parts.module_cache.clone();
+                background::blocking("removing a module", move || cache.remove(module)).await??;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Makes the present state of every machine durable, so that nothing replays earlier entries. Blocks.
+fn save_machines(parts: &NodeParts) -> Result<(), Error> {
+    for machine in parts.registry.all().iter() {
+        let open = machine.serving()?;
+        // Waits until the batch that is being applied is written.
+        drop(open.replica.applier());
+        if let QueryExecutor::Resident(resident) = &open.queries {
+            resident_snapshots::save(&parts.context, &parts.registry, open, resident)?;
+            resident.reset_reader();
+        }
+    }
+    Ok(checkpoint::checkpoint(&parts.context, &parts.registry)?)
+}

@@ -1,0 +1,335 @@
+//! Creates, upgrades, describes and deletes machines.
+//!
+//! # Layout
+//! - `settings`: changes their settings
+
+mod settings;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+
+use self::settings::check_world;
+use super::base::Base;
+use super::config::NodeConfig;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::modules::{Modules, Quorum};
+use super::replica::machine::{Machine, NotOpen};
+use super::replica::registry::Registry;
+use super::requester::Requester;
+use super::router::Router;
+use super::types::{MachineInfo, ReplicaInfo};
+use crate::catalog::{Change, MachineRecord, MachineUpgraded};
+use crate::error::{Error, Fault};
+use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
+use crate::machine::batch::{Act, Operation, Upgrade};
+use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::settings::Settings;
+use crate::wasm::rules;
+
+/// Manages machines, from their creation to their deletion.
+pub(in crate::node) struct Machines {
+    config: Arc<NodeConfig>,
+    registry: Arc<Registry>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    router: Arc<Router>,
+    modules: Arc<Modules>,
+}
+
+impl Machines {
+    pub fn new(base: &Base, router: &Arc<Router>, modules: &Arc<Modules>) -> Machines {
+        Machines {
+            config: base.config.clone(),
+            registry: base.registry.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            router: router.clone(),
+            modules: modules.clone(),
+        }
+    }
+
+    /// Creates a machine with settings other than the defaults.
+    pub async fn create_settled(
+        self: &Arc<Self>,
+        requester: &Requester,
+        name: &str,
+        module: Digest,
+        configuration: Bytes,
+        replicas: u32,
+        settings: Option<Settings>,
+    ) -> Result<MachineInfo, Error> {
+        settings.unwrap_or_default().check().map_err(Error::Invalid)?;
+        crate::catalog::check_name(name).map_err(Error::Invalid)?;
+        crate::catalog::check_replicas(replicas).map_err(Error::Invalid)?;
+        self.router.check_disks()?;
+        if let Some(settings) = &settings {
+            self.catalog.check_version(settings.needed_version(), "these settings").await?;
+            check_world(settings, self.modules.find_module(module).await?.world)?;
+        }
+        let limit = self.config.memory_bytes_max;
+        // Nodes of the first release know only its own names for the rules of a machine.
+        let (engine, memory_bytes_max) = match self.catalog.load().version() {
+            ClusterVersion::FIRST => (rules::name(limit), 0),
+            _ => (String::new(), limit as u64),
+        };
+        // Nodes of earlier releases would drop it from the record.
+        let is_known = self.catalog.load().version() >= ClusterVersion::IDENTITY;
+        let creator = if is_known { requester.name() } else { "" };
+        let record = MachineRecord {
+            creator: creator.to_owned(),
+            replicas_wanted: replicas,
+            name: name.to_owned(),
+            module: module.0.to_vec(),
+            configuration,
+            input_fuel: self.config.input_fuel,
+            engine,
+            memory_bytes_max,
+            settings,
+            ..MachineRecord::default()
+        };
+        let (machines, requester) = (self.clone(), requester.clone());
+        // In a task of its own, so that it finishes even if the caller is dropped.
+        let created = tokio::spawn(async move {
+            let answer = machines.router.change_catalog(&requester, Change::CreateMachine(record)).await?;
+            let record = MachineRecord::decode(answer)
+                .map_err(|e| Fault::new(format!("the catalog's answer does not decode: {e}")))?;
+            machines.create_compiled(&requester, record).await.map_err(begun)
+        });
+        created.await.map_err(|e| Fault::new(format!("creating a machine panicked: {e}")))?
+    }
+
+    /// Finishes a creation once enough replicas have compiled the module to elect a leader. Deletes the
+    /// machine if they cannot compile it.
+    async fn create_compiled(
+        &self,
+        requester: &Requester,
+        record: MachineRecord,
+    ) -> Result<MachineInfo, Error> {
+        let group = record.group();
+        self.registry.wait(|registry| registry.by_group(group)).await;
+        match self.modules.wait_replicas_compiled(record.module()?, &record, Quorum::Majority).await {
+            Err(unfit @ Error::Invalid(_)) => return self.remove(requester, group).await.and(Err(unfit)),
+            waited => waited?,
+        }
+        let known = self.registry.by_group(group);
+        let known = known.ok_or_else(|| Error::NotFound("the machine was deleted".into()))?;
+        self.finish_creation(requester, &known, record).await
+    }
+
+    /// Finishes an interrupted creation.
+    pub async fn end_creation(&self, record: MachineRecord) {
+        let name = record.name.clone();
+        let known = self.registry.wait(|registry| registry.by_group(record.group())).await;
+        if let Err(why) = self.finish_creation(Requester::NONE, &known, record).await {
+            tracing::warn!(machine = name, %why, "could not finish an interrupted machine creation");
+        }
+    }
+
+    /// Proposes the machine's first input and records the result in the catalog.
+    async fn finish_creation(
+        &self,
+        requester: &Requester,
+        known: &Machine,
+        record: MachineRecord,
+    ) -> Result<MachineInfo, Error> {
+        let (group, module) = (record.group(), record.module()?);
+        let created = match &known.open {
+            // There is no other replica that could open it: retries would never end.
+            Err(NotOpen::Broken(why)) if record.replicas.len() == 1 => Err(why.clone()),
+            _ => {
+                let creation = Operation::create_settled(module, record.configuration, record.settings);
+                // Another node may finish an interrupted creation.
+                let creator = Requester::user(record.creator.into());
+                self.router.propose_explained(&creator, group, creation).await
+            }
+        };
+        let failure = match created.map(|told| (told.applied.outcome, told.reason)) {
+            Ok((Outcome::Ok(_), _)) => {
+                self.router.change_catalog(requester, Change::MachineReady(record.group)).await?;
+                // Wait until this node serves it. If it was deleted meanwhile, the look-up below says so.
+                let settled = |registry: &Registry| match registry.by_group(group) {
+                    Some(machine) => machine.record.ready.then_some(()),
+                    None => Some(()),
+                };
+                self.registry.wait(settled).await;
+                // The replica here may lag, or be on another node.
+                let settings = Settings::default().with(&record.settings.unwrap_or_default());
+                return Ok(self.router.find_local(&record.name)?.info_with(Some(settings)));
+            }
+            Ok((Outcome::Refused(refusal), _)) => Error::Invalid(format!(
+                "the machine refused its configuration with code {}: {}",
+                refusal.code, refusal.message
+            )),
+            Ok((Outcome::Host(code), reason)) => Error::Guest(format!(
+                "the machine could not be created: its first input {}",
+                ended(code, reason)
+            )),
+            Err(unknown @ (Error::Unknown(_) | Error::Unavailable(_))) => return Err(unknown),
+            Err(why) => why,
+        };
+        self.remove(requester, group).await?;
+        Err(failure)
+    }
+
+    /// Upgrades a machine to another module, on every replica from the same log index on.
+    pub async fn upgrade_machine(
+        self: &Arc<Self>,
+        requester: &Requester,
+        name: &str,
+        module: Digest,
+        argument: Bytes,
+    ) -> Result<(MachineInfo, Bytes), Error> {
+        let info = self.modules.find_module(module).await?;
+        let found = self.router.find_ready(name).await?;
+        if info.world != found.world {
+            return Err(Error::Invalid(format!(
+                "the machine {name:?} has the world `{}`, and the module {module} has `{}`: a machine keeps \
+                 its world; create a new one",
+                found.world.name(),
+                info.world.name()
+            )));
+        }
+        // The machine keeps serving meanwhile. A replica that compiled at the upgrade's index would not.
+        self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
+        let (machines, group, name) = (self.clone(), found.record.group(), name.to_owned());
+        let requester = requester.clone();
+        // In a task of its own, so that it finishes even if the caller is dropped.
+        let upgraded = tokio::spawn(async move {
+            let upgrade = Upgrade { module: module.0.to_vec(), argument };
+            let told =
+                machines.router.propose_explained(&requester, group, Act::Upgrade(upgrade).into()).await?;
+            let answer = match told.applied.outcome {
+                Outcome::Ok(answer) => answer,
+                failed => return Err(not_upgraded(&name, failed, told.reason)),
+            };
+            match machines.note_upgraded(&requester, group, module).await {
+                Ok(()) => {
+                    let known = |registry: &Registry| match registry.by_group(group) {
+                        Some(machine) => (machine.module == module).then_some(()),
+                        None => Some(()),
+                    };
+                    machines.registry.wait(known).await;
+                }
+                // The leader of the machine's group records it too.
+                Err(why) => tracing::debug!(%group, %why, "cannot record an upgrade in the catalog"),
+            }
+            Ok((MachineInfo { module, ..machines.find_machine(&name).await? }, answer))
+        });
+        upgraded.await.map_err(|e| Fault::new(format!("upgrading a machine panicked: {e}")))?
+    }
+
+    /// Records in the catalog which module a machine runs.
+    pub async fn note_upgraded(
+        &self,
+        requester: &Requester,
+        group: GroupId,
+        module: Digest,
+    ) -> Result<(), Error> {
+        let upgraded = MachineUpgraded { group: group.0, module: module.0.to_vec() };
+        self.router.change_catalog(requester, Change::MachineUpgraded(upgraded)).await.map(drop)
+    }
+
+    /// All machines, by name.
+    pub fn machines(&self) -> Vec<MachineInfo> {
+        self.registry.all().iter().map(|machine| machine.info()).collect()
+    }
+
+    /// One machine, with its settings.
+    pub async fn find_machine(&self, name: &str) -> Result<MachineInfo, Error> {
+        let found = self.router.find(name).await?;
+        let info = found.info();
+        if info.settings.is_some() || !found.record.ready {
+            return Ok(info);
+        }
+        // If no replica can be asked, the rest is still returned.
+        Ok(found.info_with(self.router.settings_of(&found, Index(0)).await.ok()))
+    }
+
+    /// One machine, as this node knows it.
+    pub fn machine(&self, name: &str) -> Result<MachineInfo, Error> {
+        self.lifecycle.check_alive()?;
+        Ok(self.router.find_local(name)?.info())
+    }
+
+    /// State of this node's replica of a machine; `None` if it has none.
+    pub fn replica(&self, name: &str) -> Result<Option<ReplicaInfo>, Error> {
+        Ok(self.router.find_local(name)?.replica_info())
+    }
+
+    /// The Raft term of this node's replica of a machine.
+    pub fn term(&self, name: &str) -> Option<Term> {
+        Some(self.registry.get(name)?.replica()?.role()?.term)
+    }
+
+    /// Removes a machine from the catalog and waits until it is closed here.
+    pub async fn remove(&self, requester: &Requester, group: GroupId) -> Result<(), Error> {
+        self.router.change_catalog(requester, Change::RemoveMachine(group.0)).await?;
+        let gone = |registry: &Registry| registry.by_group(group).is_none().then_some(());
+        self.registry.wait(gone).await;
+        Ok(())
+    }
+}
+
+/// Error of a creation that stopped after the catalog had recorded the machine. It continues in the
+/// background, so the error must not say that it was not done.
+fn begun(why: Error) -> Error {
+    match why {
+        Error::Unavailable(_) | Error::NotLeader { .. } | Error::Overloaded(_) => Error::Unknown(format!(
+            "the machine is in the catalog, and its creation continues in the background: see `statehouse \
+             machine show`. It was interrupted because: {why}"
+        )),
+        why => why,
+    }
+}
+
+/// Error of an upgrade that was not applied.
+fn not_upgraded(name: &str, outcome: Outcome, reason: Option<String>) -> Error {
+    match outcome {
+        Outcome::Refused(refusal) => Error::Invalid(format!(
+            "the new component refused with code {}: {}; the machine {name:?} keeps its present one",
+            refusal.code, refusal.message
+        )),
+        Outcome::Host(HostCode::NotCreated) => Error::NotFound(format!("machine {name:?} was not created")),
+        Outcome::Host(code) => Error::Guest(format!(
+            "the machine {name:?} keeps its present component, because the upgrade {}",
+            ended(code, reason)
+        )),
+        Outcome::Ok(_) => Error::Fault(Fault::new("a successful upgrade was handled as a failed one")),
+    }
+}
+
+/// Describes how the host ended an input, with the reason if it is known.
+fn ended(code: HostCode, reason: Option<String>) -> String {
+    let how = match code {
+        HostCode::Trapped => "trapped".to_owned(),
+        HostCode::Exhausted => "used up its budget".to_owned(),
+        other => format!("ended as {other:?}"),
+    };
+    match reason {
+        Some(reason) => format!("{how}: {reason}"),
+        None => format!("{how}; see the log of the node that leads the machine"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_creation_that_goes_on_is_never_told_as_not_done() {
+        let passing = [
+            Error::Unavailable("no leader".into()),
+            Error::NotLeader { leader: None },
+            Error::Overloaded("full".into()),
+        ];
+        for why in passing {
+            let told = begun(why.clone());
+            assert!(matches!(&told, Error::Unknown(text) if text.contains(&why.to_string())), "{told:?}");
+        }
+        let refused = begun(Error::Invalid("its configuration".into()));
+        assert!(matches!(refused, Error::Invalid(_)), "{refused:?}");
+    }
+}

@@ -1,0 +1,51 @@
+//! Changes the settings of machines through their logs.
+//!
+//! Promises: settings that are read after a change include the change.
+
+use super::Machines;
+use crate::error::Error;
+use crate::machine::batch::Act;
+use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::settings::Settings;
+use crate::node::requester::Requester;
+use crate::node::types::{MachineInfo, World};
+
+/// Checks that a machine of this world can have the settings.
+pub(super) fn check_world(change: &Settings, world: World) -> Result<(), Error> {
+    if world == World::Stored || change.state_bytes_max.unwrap_or_default() == 0 {
+        return Ok(());
+    }
+    Err(Error::Invalid(
+        "the setting `state_bytes_max` is for machines of the world `stored`: this one keeps its state in \
+         its own memory, which `guests.memory_bytes_max` limits"
+            .into(),
+    ))
+}
+
+impl Machines {
+    /// Changes the settings of a machine that `change` names; zero resets a setting to its default.
+    pub async fn configure_machine(
+        &self,
+        requester: &Requester,
+        name: &str,
+        change: Settings,
+    ) -> Result<MachineInfo, Error> {
+        change.check().map_err(Error::Invalid)?;
+        let found = self.router.find_ready(name).await?;
+        check_world(&change, found.world)?;
+        self.catalog.check_version(change.needed_version(), "these settings").await?;
+        let applied =
+            self.router.propose(requester, found.record.group(), Act::Configure(change).into()).await?;
+        match applied.outcome {
+            Outcome::Ok(_) => {}
+            Outcome::Host(HostCode::NotCreated) => {
+                return Err(Error::Unavailable(format!("the machine {name:?} is being created: try again")));
+            }
+            outcome => {
+                return Err(Error::FailedPrecondition(format!("changing settings ended as {outcome:?}")));
+            }
+        }
+        let settings = Some(self.router.settings_of(&found, applied.index).await?);
+        Ok(found.info_with(settings))
+    }
+}

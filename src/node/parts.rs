@@ -1,0 +1,126 @@
+//! Builds the parts of a node, each from those below it, and owns them.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use super::backups::Backups;
+use super::base::Base;
+use super::cluster::ClusterMembership;
+use super::cluster::reconcile::Reconciler;
+use super::cluster::replication_controller::ReplicationController;
+use super::commands::Commands;
+use super::config::NodeConfig;
+use super::consistency::ConsistencyChecker;
+use super::health::Health;
+use super::leases::Leases;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::machines::Machines;
+use super::module_cache::ModuleCache;
+use super::modules::Modules;
+use super::peers::Peers;
+use super::replica::context::NodeContext;
+use super::replica::open::StartupState;
+use super::replica::registry::Registry;
+use super::report::Reports;
+use super::router::Router;
+use super::threads::Threads;
+use super::upkeep::disk_space::DiskUpkeep;
+use super::upkeep::machine_gc::Removal;
+use super::upkeep::snapshot_transfer::SnapshotTransfers;
+use super::users::Users;
+use super::watches::WatchServer;
+use crate::error::Error;
+use crate::id::NodeId;
+use crate::storage::directory::Directory;
+use crate::thread_safe::thread_safe;
+
+/// The parts of a running node, from the bottom up. All clones of a [`Node`](super::Node) share them.
+pub(in crate::node) struct NodeParts {
+    pub id: NodeId,
+    pub config: Arc<NodeConfig>,
+    pub directory: Arc<Directory>,
+    pub context: Arc<NodeContext>,
+    pub registry: Arc<Registry>,
+    pub module_cache: Arc<ModuleCache>,
+    pub catalog: Arc<LocalCatalog>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub peers: Arc<Peers>,
+    pub router: Arc<Router>,
+    pub modules: Arc<Modules>,
+    pub commands: Arc<Commands>,
+    pub machines: Arc<Machines>,
+    pub leases: Arc<Leases>,
+    pub watches: Arc<WatchServer>,
+    pub consistency: Arc<ConsistencyChecker>,
+    pub snapshot_transfers: Arc<SnapshotTransfers>,
+    pub disk_upkeep: Arc<DiskUpkeep>,
+    pub health: Arc<Health>,
+    pub reports: Arc<Reports>,
+    pub users: Arc<Users>,
+    pub membership: Arc<ClusterMembership>,
+    pub reconciler: Arc<Reconciler>,
+    pub controller: Arc<ReplicationController>,
+    pub backups: Arc<Backups>,
+    pub threads: Mutex<Option<Threads>>,
+    /// The startup task, which opens the machines.
+    pub startup_task: Mutex<Option<JoinHandle<Result<(), Error>>>>,
+}
+
+thread_safe!(NodeParts: id, config, directory, context, registry, module_cache, catalog, lifecycle, peers,
+    router, modules, commands, machines, leases, watches, consistency, snapshot_transfers, disk_upkeep,
+    health, reports, users, membership, reconciler, controller, backups, threads, startup_task);
+
+impl NodeParts {
+    /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
+    pub fn new(base: Base, threads: Threads, removal: Arc<Removal>, found: StartupState) -> NodeParts {
+        let router = Arc::new(Router::new(&base));
+        let modules = Arc::new(Modules::new(&base, &router));
+        let commands = Arc::new(Commands::new(&base, &router));
+        let machines = Arc::new(Machines::new(&base, &router, &modules));
+        let leases = Arc::new(Leases::new(&base, &router));
+        let watches = Arc::new(WatchServer::new(&base, &router, &modules, &commands));
+        let consistency = Arc::new(ConsistencyChecker::new(&base, &router, &modules));
+        let snapshot_transfers = Arc::new(SnapshotTransfers::new(&base, &router));
+        let disk_upkeep = Arc::new(DiskUpkeep::new(&base, &router, &commands));
+        let health = Arc::new(Health::new(&base));
+        let reports = Arc::new(Reports::new(&base, &router, &health));
+        let users = Arc::new(Users::new(&base, &router, &reports));
+        let membership = Arc::new(ClusterMembership::new(&base, &router));
+        let reconciler = Arc::new(Reconciler::new(&base, &router, &modules, removal, found));
+        let controller = Arc::new(ReplicationController::new(&base, &router, &machines, &membership));
+        let backups =
+            Arc::new(Backups::new(&base, &router, &modules, &machines, &leases, &users, &reconciler));
+        NodeParts {
+            id: base.id,
+            config: base.config,
+            directory: base.directory,
+            context: base.context,
+            registry: base.registry,
+            module_cache: base.module_cache,
+            catalog: base.catalog,
+            lifecycle: base.lifecycle,
+            peers: base.peers,
+            router,
+            modules,
+            commands,
+            machines,
+            leases,
+            watches,
+            consistency,
+            snapshot_transfers,
+            disk_upkeep,
+            health,
+            reports,
+            users,
+            membership,
+            reconciler,
+            controller,
+            backups,
+            threads: Mutex::new(Some(threads)),
+            startup_task: Mutex::default(),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Passes the addresses of the nodes from the catalog to the peer connections and the Raft groups, and
+//! finds nodes that have moved.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use super::Peers;
+use crate::catalog::{Catalog, MachineRecord};
+use crate::id::{GroupId, NodeId, ReplicaId};
+use crate::node::config::Join;
+use crate::node::replica::raft_loop::RaftRequest;
+use crate::raft::Input;
+
+/// Pause between two searches for nodes that have moved.
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Peers {
+    /// Asks the nodes of `--join` for the present addresses of the members that this node cannot reach. If
+    /// all nodes have moved, no catalog has these addresses. Runs until it is dropped.
+    pub async fn discover(&self, join: Option<Join>) -> Infallible {
+        let (Some(net), Some(join)) = (&self.context.net, join) else {
+            return std::future::pending().await;
+        };
+        loop {
+            tokio::time::sleep(DISCOVERY_INTERVAL).await;
+            for member in join.0.reachable_members(self.cluster).await {
+                net.relocate(member.node, member.peer_address);
+            }
+        }
+    }
+
+    /// Updates the peer connections with the addresses of the catalog's nodes, and the groups that are open
+    /// here with the node of each replica.
+    pub fn locate_all(&self, before: &Catalog, now: &Catalog) {
+        let Some(net) = &self.context.net else { return };
+        for gone in now.removed.difference(&before.removed) {
+            net.locate(*gone, None);
+        }
+        for node in now.nodes.values().filter(|node| !node.peer_address.is_empty()) {
+            net.locate(node.node(), Some(node.peer_address.clone()));
+        }
+        let mut orders: Vec<RaftRequest> = Vec::new();
+        for node in now.nodes.values().filter(|node| before.nodes.get(&node.node()) != Some(*node)) {
+            orders.push(locate(GroupId::CATALOG, node.replica(), node.node()));
+        }
+        for machine in now.machines.values() {
+            let known =
+                before.machines.get(machine.name.as_str()).is_some_and(|b| b.replicas == machine.replicas);
+            if !known && machine.replica_on(self.id).is_some() {
+                orders
+                    .extend(replicas(machine).map(|(replica, node)| locate(machine.group(), replica, node)));
+            }
+        }
+        if !orders.is_empty() {
+            self.context.raft_loop.send_all(orders);
+        }
+    }
+}
+
+fn locate(group: GroupId, replica: ReplicaId, node: NodeId) -> RaftRequest {
+    RaftRequest::Shard(Input::Locate { group, replica, node })
+}
+
+/// A machine's replicas with their nodes.
+pub fn replicas(machine: &MachineRecord) -> impl Iterator<Item = (ReplicaId, NodeId)> {
+    machine.replicas.iter().map(|replica| (replica.replica(), replica.node()))
+}

@@ -1,0 +1,61 @@
+//! Tests upgrades of resident machines in separate instances, before they go into the log.
+//!
+//! In an upgrade, the present component saves the state and the new one restores it, and no command is
+//! applied meanwhile. A component that loops there would block the machine until its time is up. So both
+//! calls are tried before, and the caller learns what failed.
+
+use super::Router;
+use crate::error::Error;
+use crate::id::GroupId;
+use crate::machine::batch::Upgrade;
+use crate::machine::resident::Halt;
+use crate::node::background;
+use crate::node::replica::machine::QueryExecutor;
+
+impl Router {
+    /// Tests an upgrade of a machine that this node leads. For other machines, their leader does it.
+    ///
+    /// # Errors
+    /// `Guest` if the state cannot be saved or restored, with the reason.
+    pub(super) async fn rehearse_upgrade(&self, group: GroupId, upgrade: &Upgrade) -> Result<(), Error> {
+        let (Some(module), Some(machine)) = (upgrade.module(), self.registry.by_group(group)) else {
+            return Ok(());
+        };
+        if !machine.replica().is_some_and(|replica| replica.is_leader()) {
+            return Ok(());
+        }
+        let _of_node = self.long_queries.acquire().await;
+        let (name, context) = (machine.record.name.clone(), self.context.clone());
+        let rehearse = move || -> Result<Result<(), Halt>, Error> {
+            let parts = machine.serving()?;
+            Ok(match &parts.queries {
+                QueryExecutor::Resident(resident) => {
+                    resident.rehearse_upgrade(&parts.replica, &context, module)
+                }
+                QueryExecutor::Stored(_) => Ok(()),
+            })
+        };
+        let rehearsed = background::blocking("testing an upgrade", rehearse).await?;
+        let failed = |why| {
+            Error::Guest(format!(
+                "the machine {name:?} was not upgraded and keeps its present component: {why}"
+            ))
+        };
+        match rehearsed? {
+            Ok(()) => Ok(()),
+            Err(Halt::CannotSave(why)) => {
+                Err(failed(format!("the present component cannot save its state: {why}")))
+            }
+            Err(Halt::CannotRestore(why)) => Err(failed(why)),
+            Err(Halt::Fault(_)) if self.context.is_interrupted() => {
+                Err(Error::Unavailable("the node is stopping; the machine was not upgraded".into()))
+            }
+            Err(why) => {
+                // The log may have been truncated after a new snapshot meanwhile. The upgrade does not depend
+                // on the test.
+                tracing::warn!(machine = name, ?why, "cannot test an upgrade in advance");
+                Ok(())
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Changes users and roles in the catalog.
+//!
+//! Promises: when a change returns, every node that can be reached decides by it.
+//!
+//! # Layout
+//! - `usage`: counts the commands and watches of users with limits
+
+mod usage;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use self::usage::UserUsage;
+use super::base::Base;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::replica::context::NodeContext;
+use super::report::Reports;
+use super::requester::Requester;
+use super::router::Router;
+use crate::access::{self, RulesChange};
+use crate::catalog::Change;
+use crate::error::Error;
+use crate::id::{ClusterVersion, GroupId, Index, NodeId};
+
+/// How long a change waits for nodes to apply it.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a login waits for the leader to confirm the rules. Operators also log in to repair a cluster that
+/// has no leader.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two looks at a node.
+const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Changes users and roles, and enforces the limits of users on this node.
+pub(in crate::node) struct Users {
+    id: NodeId,
+    context: Arc<NodeContext>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    router: Arc<Router>,
+    reports: Arc<Reports>,
+    user_usage: UserUsage,
+}
+
+impl Users {
+    pub fn new(base: &Base, router: &Arc<Router>, reports: &Arc<Reports>) -> Users {
+        Users {
+            id: base.id,
+            context: base.context.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            router: router.clone(),
+            reports: reports.clone(),
+            user_usage: UserUsage::default(),
+        }
+    }
+
+    /// Waits until this node has every change of users and roles that any node had applied before the call.
+    pub async fn confirm_rules(&self) -> bool {
+        let Ok(_inside) = self.lifecycle.enter() else { return false };
+        matches!(tokio::time::timeout(CONFIRM_TIMEOUT, self.router.confirm_catalog()).await, Ok(Ok(())))
+    }
+
+    /// Changes users or roles, and waits until the other nodes apply the change.
+    pub async fn change_rules(
+        &self,
+        requester: &Requester,
+        action: RulesChange,
+    ) -> Result<Vec<String>, Error> {
+        let (version, what) = match &action {
+            RulesChange::LimitUser(limits) if limits.leases_max.or(limits.state_bytes_max).is_some() => {
+                (ClusterVersion::BACKUPS, "limits on the leases and the state of users")
+            }
+            RulesChange::LimitUser(_) => (ClusterVersion::LIMITS, "limits of users"),
+            _ => (ClusterVersion::USERS, "users"),
+        };
+        self.catalog.check_version(version, what).await?;
+        let change = Change::Access(access::Change { action: Some(action) });
+        let (_, index) = self.router.change_catalog_at(requester, change).await?;
+        self.router.wait_applied(&self.catalog.replica, index).await?;
+        let catalog = self.catalog.load_full();
+        let others = catalog.nodes.values().filter(|node| node.node() != self.id);
+        let late = others.map(|node| async {
+            let applied = tokio::time::timeout(APPLY_TIMEOUT, self.wait_applied_at(node.node(), index)).await;
+            applied.is_err().then(|| node.name.clone())
+        });
+        Ok(join_all(late).await.into_iter().flatten().collect())
+    }
+
+    /// Waits until a node has applied the catalog's log up to `index`.
+    async fn wait_applied_at(&self, node: NodeId, index: Index) {
+        loop {
+            match self.reports.replica_log_of(node, GroupId::CATALOG).await {
+                Ok(log) if log.applied >= index.0 => return,
+                Ok(_) | Err(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Limits of users: counts their commands and watches on this node.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::Users;
+use crate::error::Error;
+use crate::limit::{Limit, Permit, Rate};
+
+/// The usage of all users with limits, by name.
+#[derive(Default)]
+pub struct UserUsage {
+    users: Mutex<HashMap<String, Arc<UserCounters>>>,
+}
+
+struct UserCounters {
+    commands: Rate,
+    watches: Limit,
+}
+
+impl UserUsage {
+    fn of(&self, name: &str) -> Arc<UserCounters> {
+        let mut users = self.users.lock();
+        if let Some(usage) = users.get(name) {
+            return usage.clone();
+        }
+        let usage = Arc::new(UserCounters { commands: Rate::default(), watches: Limit::new(usize::MAX) });
+        users.insert(name.to_owned(), usage.clone());
+        usage
+    }
+}
+
+impl Users {
+    /// Counts a command of a user.
+    pub fn count_command(&self, user: &str) -> Result<(), Error> {
+        let Some(rate) = self.catalog.checked_user(user).and_then(|user| user.command_rate) else {
+            return Ok(());
+        };
+        let now_ns = self.context.clock.elapsed_ns();
+        if self.user_usage.of(user).commands.take(rate, now_ns) {
+            return Ok(());
+        }
+        Err(Error::LimitReached(format!(
+            "the user {user:?} may send {rate} commands a second to a node: send fewer, or raise the limit \
+             with `statehouse user limit`"
+        )))
+    }
+
+    /// Counts an open watch of a user, until the permit is dropped.
+    pub fn count_watch(&self, user: &str) -> Result<Option<Permit>, Error> {
+        let Some(watches_max) = self.catalog.checked_user(user).and_then(|user| user.watches_max) else {
+            return Ok(None);
+        };
+        let permit = self.user_usage.of(user).watches.take_up_to(1, watches_max);
+        permit.map(Some).map_err(|open| {
+            Error::LimitReached(format!(
+                "the user {user:?} has {open} watches on this node, the limit is {watches_max}: end some, or \
+                 raise the limit with `statehouse user limit`"
+            ))
+        })
+    }
+}
