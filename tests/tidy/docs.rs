@@ -26,7 +26,8 @@ fn missing(page: &str) -> Vec<String> {
             let cells: Vec<&str> = row.split('|').collect();
             let path = cells[1].trim().trim_matches('`');
             let source = fs::read_to_string(project.join(path)).unwrap_or_default();
-            let is_defined = |name: &&str| ["(", "<"].iter().any(|end| source.contains(&format!("fn {name}{end}")));
+            let is_defined =
+                |name: &&str| ["(", "<"].iter().any(|end| source.contains(&format!("fn {name}{end}")));
             let absent = names(cells[2]).filter(|name| !is_defined(name));
             missing.extend(absent.map(|name| format!("fn {name} in {path}")));
         }
