@@ -33,7 +33,7 @@ impl Node {
     /// lease that was renewed a moment ago, only the remaining time is returned.
     ///
     /// # Errors
-    /// `TooLarge` for more than [`RENEW_MAX`] leases, and those of [`apply`](Node::apply). Renewing twice
+    /// `TooLarge` for more than 100,000 leases, and those of [`apply`](Node::apply). Renewing twice
     /// does no harm.
     pub async fn renew_leases(&self, machine: &str, leases: &[u64]) -> Result<Vec<u64>, Error> {
         self.parts.leases.renew_leases(&self.requester, machine, leases).await
