@@ -66,7 +66,7 @@ test-guests: prepare ## build machines in Rust, Go, JavaScript, TypeScript, Pyth
 	tests/guests/install
 	files=$$($(GO_PATH) gofmt -l src guests/templates tests/cli) && [ -z "$$files" ] || \
 		{ echo "run gofmt -w on: $$files"; exit 1; }
-	$(CARGO_TEST) --test cli -- --include-ignored languages:: gallery::the_counter stock::
+	$(CARGO_TEST) --test cli -- --include-ignored languages:: gallery::the_counter stock_toolchains::
 
 .PHONY: test-bindings
 test-bindings: ## check that the C and Go bindings in guests/templates are current
@@ -118,7 +118,7 @@ test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
 
 .PHONY: test-disks
 test-disks: prepare ## fill small and large disks, and free them by deleting (as root)
-	$(CARGO_TEST) --test cli -- --ignored full_disk operated::locations
+	$(CARGO_TEST) --test cli -- --ignored full_disk operations::locations
 
 .PHONY: test-console
 test-console: prepare ## drive the console in headless Chromium

@@ -53,14 +53,14 @@ fn created() -> (AppliedState, Arc<MemoryView>, Box<dyn Guest>) {
 }
 
 fn bench(criterion: &mut Criterion) {
-    let (head, view, mut guest) = created();
+    let (applied_state, view, mut guest) = created();
     let mut group = criterion.benchmark_group("put of 256 bytes");
     for count in [1, 10, 100, 1_000] {
         group.throughput(Throughput::Elements(count as u64));
         let batch = Batch::of_commands(2, puts(count));
         group.bench_with_input(BenchmarkId::new("guest", count), &batch, |bencher, batch| {
             bencher.iter(|| {
-                apply::stored(&head, Index(2), black_box(batch), view.clone(), guest.as_mut())
+                apply::stored(&applied_state, Index(2), black_box(batch), view.clone(), guest.as_mut())
                     .expect("the input is applied")
             });
         });

@@ -43,7 +43,7 @@ const LOADED: Duration = Duration::from_secs(4);
 /// The number of machines that are created to measure the memory of one.
 const MACHINES: usize = 20;
 /// Timeout for requests to the node; longer than the compilation of any component.
-const PATIENCE: Duration = Duration::from_secs(300);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The number of pairs of batches in which a typed transfer is compared with a plain one.
 const PAIRS: usize = 2_000;
@@ -241,7 +241,7 @@ async fn memory_bytes(node: &Node, client: &Client, digest: Digest, subject: &Su
 async fn measure(subject: &Subject) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Node::start(directory.path());
-    let client = node.client().with_timeout(PATIENCE);
+    let client = node.client().with_timeout(REQUEST_TIMEOUT);
     let stop = Arc::new(AtomicBool::new(false));
     let other = tokio::spawn(use_another(node.client(), stop.clone()));
 

@@ -119,12 +119,12 @@ async fn create_bank(node: &Node) {
 }
 
 /// Prints the median and the range.
-fn report(what: &str, decimals: usize, values: impl Iterator<Item = f64>) {
+fn report(label: &str, decimals: usize, values: impl Iterator<Item = f64>) {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     let last = values.len() - 1;
     let median = f64::midpoint(values[last / 2], values[last.div_ceil(2)]);
-    println!("{what:<28} {median:>9.decimals$}   ({:.decimals$} to {:.decimals$})", values[0], values[last]);
+    println!("{label:<28} {median:>9.decimals$}   ({:.decimals$} to {:.decimals$})", values[0], values[last]);
 }
 
 #[tokio::main(worker_threads = 2)]

@@ -17,7 +17,7 @@ const SLEEP_AFTER_TICKS: usize = 10;
 
 /// Three nodes with a simulated disk and network that take no time.
 struct Cluster {
-    shards: Vec<MultiRaft>,
+    multi_rafts: Vec<MultiRaft>,
     groups: u64,
     now: Now,
     packets: VecDeque<(NodeId, PeerOut)>,
@@ -28,8 +28,12 @@ impl Cluster {
     fn new(groups: u64, sleep_after_ticks: usize) -> Cluster {
         let config = |node| MultiRaftConfig { sleep_after_ticks, ..MultiRaftConfig::new(NodeId(node), node) };
         let shards = (1..=NODES).map(|node| MultiRaft::new(config(node))).collect();
-        let mut cluster =
-            Cluster { shards, groups, now: Now { monotonic_ms: 0, wall_ms: 1 }, packets: VecDeque::new() };
+        let mut cluster = Cluster {
+            multi_rafts: shards,
+            groups,
+            now: Now { monotonic_ms: 0, wall_ms: 1 },
+            packets: VecDeque::new(),
+        };
         let voters = (1..=NODES).map(replica).map(|replica| replica.0).collect();
         let membership = Membership { voters, ..Membership::default() };
         for group in (0..groups).map(GroupId) {
@@ -55,7 +59,7 @@ impl Cluster {
         let mut inputs = vec![input];
         while !inputs.is_empty() {
             let mut out = Output::default();
-            self.shards[node as usize - 1].handle(self.now, inputs.drain(..), &mut out);
+            self.multi_rafts[node as usize - 1].handle(self.now, inputs.drain(..), &mut out);
             let synced = |(group, number)| Input::Persisted { group, number };
             inputs.extend(out.log.iter().map(|write| synced((write.group, write.number))));
             for job in out.apply {
@@ -80,8 +84,11 @@ impl Cluster {
 
     fn awake(&self) -> usize {
         let groups = (0..self.groups).map(GroupId);
-        let awake = |shard: &MultiRaft, group| shard.group_status(group).is_some_and(|status| status.awake);
-        groups.map(|group| self.shards.iter().filter(|shard| awake(shard, group)).count()).sum()
+        let awake =
+            |multi_raft: &MultiRaft, group| multi_raft.group_status(group).is_some_and(|status| status.awake);
+        groups
+            .map(|group| self.multi_rafts.iter().filter(|multi_raft| awake(multi_raft, group)).count())
+            .sum()
     }
 }
 

@@ -78,7 +78,7 @@ async fn keep(client: Client, leases: Vec<u64>, in_message: usize, end: Instant)
 async fn keep_all(cluster: &Cluster, leases: &[u64], in_message: usize, time: Duration) {
     let (begun, before) = (Instant::now(), cpu_us(cluster));
     let end = begun + time;
-    let keepers: Vec<_> = leases
+    let renewers: Vec<_> = leases
         .chunks(leases.len().div_ceil(STREAMS))
         .enumerate()
         .map(|(number, part)| {
@@ -87,8 +87,8 @@ async fn keep_all(cluster: &Cluster, leases: &[u64], in_message: usize, time: Du
         })
         .collect();
     let mut late = 0;
-    for keeper in keepers {
-        late += keeper.await.expect("a keeper does not panic");
+    for renewer in renewers {
+        late += renewer.await.expect("a renewer does not panic");
     }
     let cores = (cpu_us(cluster) - before) as f64 / begun.elapsed().as_micros() as f64;
     let live = cluster.nodes[0].client().leases("kv").await.expect("a list").len();

@@ -85,7 +85,7 @@ fn put_natively(memory: &mut Memory, commands: &[Bytes]) {
 
 /// The machine as a component, with its state in memory.
 struct Component {
-    head: AppliedState,
+    applied_state: AppliedState,
     view: Arc<MemoryView>,
     guest: Box<dyn Guest>,
     pool: QueryPool,
@@ -95,15 +95,16 @@ impl Component {
     fn created() -> Component {
         let module = kv::module();
         let (guest, pool) = (module.guest([0; 32], GuestSettings::default()), module.queries([0; 32]));
-        let mut made = Component { head: AppliedState::default(), view: Arc::default(), guest, pool };
+        let mut made =
+            Component { applied_state: AppliedState::default(), view: Arc::default(), guest, pool };
         let operations = vec![Operation::create(kv::digest(), Bytes::new())];
         made.keep(&Batch { time_ms: WRITTEN_MS, operations, begins_term: true, ..Batch::default() });
         made
     }
 
     fn apply(&mut self, batch: &Batch) -> apply::Applied {
-        let index = Index(self.head.index.0 + 1);
-        apply::stored(&self.head, index, batch, self.view.clone(), self.guest.as_mut())
+        let index = Index(self.applied_state.index.0 + 1);
+        apply::stored(&self.applied_state, index, batch, self.view.clone(), self.guest.as_mut())
             .expect("the input is applied")
     }
 
@@ -113,16 +114,16 @@ impl Component {
         for write in applied.writes {
             rows.put(write.table, write.key, write.value);
         }
-        self.head = applied.head;
+        self.applied_state = applied.head;
         self.view = Arc::new(rows);
     }
 
     fn query(&self, request: &[u8]) -> Bytes {
-        let revision = self.head.revision.0;
-        let view = QueryView { index: self.head.index.0, time: READ_MS, revision };
-        let frame = CallState::for_query(self.view.clone(), view, &self.head);
+        let revision = self.applied_state.revision.0;
+        let view = QueryView { index: self.applied_state.index.0, time: READ_MS, revision };
+        let call_state = CallState::for_query(self.view.clone(), view, &self.applied_state);
         let budget = Budget::new(1_000_000_000, std::time::Duration::from_secs(5));
-        match self.pool.query(frame, view, request, budget).1 {
+        match self.pool.query(call_state, view, request, budget).1 {
             Ending::Answer(answer) => answer,
             other => panic!("{other:?}"),
         }

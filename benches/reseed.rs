@@ -60,7 +60,7 @@ async fn fill(client: &Client, values: u64) {
 
 /// Puts at a steady rate until `during` completes. Prints the latencies, and returns the result of `during`.
 async fn measure<T>(
-    what: &str,
+    label: &str,
     cluster: &Cluster,
     (values, rate): (u64, u64),
     during: impl Future<Output = T>,
@@ -72,7 +72,7 @@ async fn measure<T>(
         (result, begun.elapsed())
     };
     let (took_us, (result, time)) = tokio::join!(load(cluster, values, rate, &stop), until);
-    report(what, time, took_us);
+    report(label, time, took_us);
     result
 }
 
@@ -101,11 +101,12 @@ async fn load(cluster: &Cluster, values: u64, rate: u64, stop: &AtomicBool) -> V
     took_us
 }
 
-fn report(what: &str, time: Duration, mut took_us: Vec<u32>) {
+fn report(label: &str, time: Duration, mut took_us: Vec<u32>) {
     took_us.sort_unstable();
     let at = |share: f64| f64::from(took_us[(share * (took_us.len() - 1) as f64) as usize]) / 1_000.0;
     println!(
-        "{what:<12} {:>7.0} puts/s   p50 {:>7.2} ms   p99 {:>8.2} ms   p99.9 {:>8.2} ms   slowest {:>8.2} ms",
+        "{label:<12} {:>7.0} puts/s   p50 {:>7.2} ms   p99 {:>8.2} ms   p99.9 {:>8.2} ms   slowest {:>8.2} \
+         ms",
         took_us.len() as f64 / time.as_secs_f64(),
         at(0.5),
         at(0.99),

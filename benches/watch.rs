@@ -139,8 +139,8 @@ fn concerned() {
         let mut watchers: Vec<Watcher> = (0..count).map(|_| machine.watch(span())).collect();
         let drain = || {
             for watcher in &mut watchers {
-                let told = watcher.poll(Waker::noop());
-                assert!(matches!(told, Poll::Ready(Ok(Step::Events(_)))), "the watcher keeps up");
+                let polled = watcher.poll(Waker::noop());
+                assert!(matches!(polled, Poll::Ready(Ok(Step::Events(_)))), "the watcher keeps up");
                 assert!(watcher.poll(Waker::noop()).is_pending());
             }
         };
@@ -149,17 +149,17 @@ fn concerned() {
     }
 }
 
-fn shown(what: &str, mut all: Vec<Duration>) {
+fn shown(label: &str, mut all: Vec<Duration>) {
     all.sort();
     let at = |part: f64| all[(all.len() as f64 * part) as usize].as_nanos() as f64 / 1e3;
-    println!("{what}: median {:.1} us, p99 {:.1} us", at(0.5), at(0.99));
+    println!("{label}: median {:.1} us, p99 {:.1} us", at(0.5), at(0.99));
 }
 
 /// Measures the time from publishing an applied batch until a task receives its event.
 async fn delivery() {
     let mut machine = Machine::new(one_key);
     let mut watcher = machine.watch(KeySpan::all());
-    let (received, told) = std::sync::mpsc::channel();
+    let (received, arrivals) = std::sync::mpsc::channel();
     tokio::spawn(async move {
         while let Ok(Step::Events(_)) = std::future::poll_fn(|context| watcher.poll(context.waker())).await {
             if received.send(Instant::now()).is_err() {
@@ -174,7 +174,7 @@ async fn delivery() {
             let rows = machine.batch();
             let begun = Instant::now();
             machine.publish(&rows);
-            all.push(told.recv().expect("the task is running") - begun);
+            all.push(arrivals.recv().expect("the task is running") - begun);
         }
         all
     };
@@ -196,14 +196,14 @@ async fn node_with_kv(directory: &tempfile::TempDir) -> Node {
 async fn beside_the_writer(subscribers: usize, puts: usize) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = node_with_kv(&directory).await;
-    let (told, mut received) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
     for _ in 0..subscribers {
         let span = KeySpan::key("k").expect("a short key");
         let mut watch = node.watch("kv", WatchSpec::of(span)).await.expect("the watch begins");
-        let told = told.clone();
+        let sender = sender.clone();
         tokio::spawn(async move {
             while let Ok(Watched::Events(_)) = watch.next().await {
-                if told.send(Instant::now()).is_err() {
+                if sender.send(Instant::now()).is_err() {
                     return;
                 }
             }

@@ -39,19 +39,19 @@ async fn watch(client: Client, span: KeySpan, seen: mpsc::UnboundedSender<Seen>)
     let mut watch = client.watch("kv", WatchSpec::of(span)).await.expect("the watch begins");
     tokio::spawn(async move {
         loop {
-            if let Watched::Events(told) = watch.next().await.expect("the watch continues") {
+            if let Watched::Events(batch) = watch.next().await.expect("the watch continues") {
                 let now = Instant::now();
                 // The receiver is dropped when the bench ends.
-                told.events.into_iter().for_each(|event| drop(seen.send((event.key, event.kind, now))));
+                batch.events.into_iter().for_each(|event| drop(seen.send((event.key, event.kind, now))));
             }
         }
     });
 }
 
-fn tell(what: &str, mut took: Vec<Duration>) {
+fn report(label: &str, mut took: Vec<Duration>) {
     took.sort_unstable();
     println!(
-        "{what}: {} seen, median {:.1?}, p99 {:.1?}, the last {:.1?}",
+        "{label}: {} seen, median {:.1?}, p99 {:.1?}, the last {:.1?}",
         took.len(),
         took[took.len() / 2],
         took[took.len() * 99 / 100],
@@ -85,7 +85,7 @@ async fn ends(cluster: &Cluster) {
             took.push(at.saturating_duration_since(due[&key]));
         }
     }
-    tell("ends of leases after their deadline, at each of three nodes", took);
+    report("ends of leases after their deadline, at each of three nodes", took);
 }
 
 /// Measures the time from sending a write until the watcher of its key receives it. A thousand watchers, of a
@@ -118,7 +118,7 @@ async fn writes(cluster: &Cluster) {
         took.push(at.saturating_duration_since(sent));
     }
     writing.await.expect("the writer does not panic");
-    tell("writes seen by the watcher of their key, 1,000 watchers at three nodes", took);
+    report("writes seen by the watcher of their key, 1,000 watchers at three nodes", took);
 }
 
 #[tokio::main(worker_threads = 2)]

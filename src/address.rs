@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_named_with_what_is_missing() {
+    fn an_invalid_address_is_quoted_with_its_missing_part() {
         for (text, words) in [
             ("", "host:port is expected"),
             ("nowhere", "host:port is expected"),
@@ -180,8 +180,8 @@ mod tests {
             ("2001:db8::face", "[2001:db8::face]:7070"),
             ("[::1]", "host:port is expected"),
         ] {
-            let told = host_and_port(text).unwrap_err();
-            assert!(told.contains(&format!("{text:?}")) && told.contains(words), "{text:?}: {told}");
+            let message = host_and_port(text).unwrap_err();
+            assert!(message.contains(&format!("{text:?}")) && message.contains(words), "{text:?}: {message}");
         }
     }
 
@@ -201,8 +201,8 @@ mod tests {
             ("https://http://a:1", "is unknown"),
             ("https://a:99999", "a port from 0"),
         ] {
-            let told = server(text).unwrap_err();
-            assert!(told.contains(&format!("{text:?}")) && told.contains(words), "{text:?}: {told}");
+            let message = server(text).unwrap_err();
+            assert!(message.contains(&format!("{text:?}")) && message.contains(words), "{text:?}: {message}");
         }
     }
 
@@ -227,8 +227,8 @@ mod tests {
             ("a b", "a name or an IP address"),
             ("https://a", "https:// does not belong here"),
         ] {
-            let told = advertised(text).unwrap_err();
-            assert!(told.contains(&format!("{text:?}")) && told.contains(words), "{text:?}: {told}");
+            let message = advertised(text).unwrap_err();
+            assert!(message.contains(&format!("{text:?}")) && message.contains(words), "{text:?}: {message}");
         }
     }
 }

@@ -70,12 +70,12 @@ impl<T> Receiver<T> {
         self.len() == 0
     }
 
-    /// Waits for items, at most for `patience`. Then appends up to `count_max` of them to `taken`.
-    pub fn take(&self, taken: &mut Vec<T>, count_max: usize, patience: Duration) {
+    /// Waits for items, at most for `timeout`. Then appends up to `count_max` of them to `taken`.
+    pub fn take(&self, taken: &mut Vec<T>, count_max: usize, timeout: Duration) {
         let mut contents = self.queue.contents.lock();
         if contents.items.is_empty() {
             contents.sleepers += 1;
-            if self.queue.filled.wait_for(&mut contents, patience).timed_out() {
+            if self.queue.filled.wait_for(&mut contents, timeout).timed_out() {
                 contents.sleepers -= 1;
             }
         }
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleeper_wakes_for_what_is_sent() {
+    fn a_send_wakes_a_sleeping_receiver() {
         let (sender, receiver) = new();
         let thread = std::thread::spawn(move || {
             let mut taken = Vec::new();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_will_receive_is_dropped_and_later_sends_are_told() {
+    fn without_receivers_queued_items_are_dropped_and_later_sends_fail() {
         let (sender, receiver) = new();
         let copy = receiver.clone();
         let answer = Arc::new(());

@@ -814,7 +814,7 @@ mod tests {
     }
 
     #[test]
-    fn all_mistakes_are_told_at_once_with_their_lines() {
+    fn all_mistakes_are_reported_at_once_with_their_lines() {
         let found = errors(
             "nam = 'x'\nbootstrap = 'yes'\nname = 'a b'\n[listen]\nclient = '7070'\nhtpp = \
              'x:1'\n[limits]\ncommand_bytes_max = 1\nmodule_bytes = 5\nread_wait_ms = \
@@ -822,22 +822,22 @@ mod tests {
         );
         let lines: Vec<usize> = found.iter().map(|(line, _)| *line).collect();
         assert_eq!(lines, [1, 2, 3, 5, 6, 8, 9, 10, 11, 13, 15, 16], "{found:#?}");
-        let told = |line: usize, parts: &[&str]| {
+        let assert_mistake = |line: usize, parts: &[&str]| {
             let (_, message) = found.iter().find(|(l, _)| *l == line).expect("a message for the line");
             parts.iter().for_each(|part| assert!(message.contains(part), "{message:?} lacks {part:?}"));
         };
-        told(1, &["`nam`", "name", "data_dir"]);
-        told(2, &["`bootstrap`", "string", "true or false"]);
-        told(3, &["\"a b\""]);
-        told(5, &["listen.client", "\"7070\"", "host:port"]);
-        told(6, &["`listen.htpp`", "client, peer, http"]);
-        told(8, &["`limits.command_bytes_max` is 1", "1024", "16777216"]);
-        told(9, &["`limits.module_bytes`", "module_bytes_max"]);
-        told(10, &["-3"]);
-        told(11, &["`gusts`", "[guests]"]);
-        told(13, &["`storage.flush_bytes`", "float", "whole number"]);
-        told(15, &["`audit.reads`", "true or false"]);
-        told(16, &["`audit.files`", "file, reads, keys, file_bytes_max"]);
+        assert_mistake(1, &["`nam`", "name", "data_dir"]);
+        assert_mistake(2, &["`bootstrap`", "string", "true or false"]);
+        assert_mistake(3, &["\"a b\""]);
+        assert_mistake(5, &["listen.client", "\"7070\"", "host:port"]);
+        assert_mistake(6, &["`listen.htpp`", "client, peer, http"]);
+        assert_mistake(8, &["`limits.command_bytes_max` is 1", "1024", "16777216"]);
+        assert_mistake(9, &["`limits.module_bytes`", "module_bytes_max"]);
+        assert_mistake(10, &["-3"]);
+        assert_mistake(11, &["`gusts`", "[guests]"]);
+        assert_mistake(13, &["`storage.flush_bytes`", "float", "whole number"]);
+        assert_mistake(15, &["`audit.reads`", "true or false"]);
+        assert_mistake(16, &["`audit.files`", "file, reads, keys, file_bytes_max"]);
     }
 
     #[test]

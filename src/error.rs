@@ -17,19 +17,19 @@ pub(crate) const REPAIR: &str = "In a cluster, remove this node (statehouse memb
 /// A failure of this computer. The operation was neither done nor refused. Never replicated.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    what: Arc<str>,
+    message: Arc<str>,
 }
 
 impl Fault {
-    /// Creates a fault. `what` names the file or value, and the remedy.
-    pub fn new(what: impl Into<String>) -> Fault {
-        Fault { what: what.into().into() }
+    /// Creates a fault. `message` names the file or value, and the remedy.
+    pub fn new(message: impl Into<String>) -> Fault {
+        Fault { message: message.into().into() }
     }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)
+        f.write_str(&self.message)
     }
 }
 

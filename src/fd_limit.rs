@@ -54,7 +54,7 @@ pub struct ConnectionLimit {
     /// How to allow more connections, for the log.
     remedy: &'static str,
     /// Whether it was logged that the limit is reached.
-    is_told: Arc<AtomicBool>,
+    is_logged: Arc<AtomicBool>,
 }
 
 /// A permit for one connection, returned when it is dropped.
@@ -63,7 +63,7 @@ pub struct ConnectionPermit(#[expect(dead_code, reason = "held for its drop")] O
 impl ConnectionLimit {
     /// Allows `max` connections at a time. The log message at the limit ends with `remedy`.
     pub fn new(max: usize, remedy: &'static str) -> ConnectionLimit {
-        ConnectionLimit { free: Arc::new(Semaphore::new(max)), max, remedy, is_told: Arc::default() }
+        ConnectionLimit { free: Arc::new(Semaphore::new(max)), max, remedy, is_logged: Arc::default() }
     }
 
     /// The limit on client connections, shared by all nodes of this process.
@@ -82,8 +82,8 @@ impl ConnectionLimit {
     /// Returns a permit, or `None` at the limit. Logs once when the limit is reached.
     pub fn take(&self) -> Option<ConnectionPermit> {
         let place = self.free.clone().try_acquire_owned().ok().map(ConnectionPermit);
-        let was_told = self.is_told.swap(place.is_none(), Ordering::Relaxed);
-        if place.is_none() && !was_told {
+        let was_logged = self.is_logged.swap(place.is_none(), Ordering::Relaxed);
+        if place.is_none() && !was_logged {
             let ConnectionLimit { max, remedy, .. } = self;
             tracing::warn!("the limit of {max} connections is reached, new ones are closed; {remedy}");
         }

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_reads_back_what_it_prints() {
+    fn a_printed_digest_parses_back() {
         let digest = Digest::of(b"module");
         assert_eq!(digest.to_string().parse::<Digest>().unwrap(), digest);
     }

@@ -34,19 +34,19 @@ pub mod commands;
 /// Rows that are read between two looks at the clock.
 const ROWS_PER_CHECK: u32 = 256;
 
-/// Answers a query from `view`, of a machine with the applied state `head`, within `time`.
+/// Answers a query from `view`, of a machine with the applied state `applied_state`, within `time`.
 pub fn query(
     view: &Arc<dyn View>,
     seen: QueryView,
-    head: &AppliedState,
+    applied_state: &AppliedState,
     request: &[u8],
     time: Duration,
     key_counts: &KeyCounts,
 ) -> Ending {
     let host = ViewHost {
         view: &**view,
-        calls: CallState::for_query(view.clone(), seen, head),
-        history_first: head.history_first,
+        calls: CallState::for_query(view.clone(), seen, applied_state),
+        history_first: applied_state.history_first,
         key_counts,
         clock: Clock::start(),
         time,

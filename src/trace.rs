@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_traced_or_no_context_is_told_apart_from_what_is() {
+    fn unsampled_and_malformed_contexts_are_not_traced() {
         let newer = TEXT.replacen("00", "01", 1) + "-more";
         assert!(newer.parse::<TraceContext>().is_ok());
         for text in [
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_exporter_what_is_within_a_span_has_the_same_context() {
+    fn without_an_exporter_a_span_keeps_the_context_of_its_parent() {
         let context: TraceContext = TEXT.parse().unwrap();
         let (span, within) = context.request("command", "kv");
         assert_eq!(within, context);

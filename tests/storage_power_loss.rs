@@ -302,16 +302,16 @@ fn log_entry(group: u64, index: u64) -> Entry {
 type Acknowledged = BTreeMap<u64, (u64, u64)>;
 
 /// Checks that a log has everything that was acknowledged, and nothing that was not written.
-fn check_log(groups: &BTreeMap<GroupId, GroupLog>, acknowledged: &Acknowledged, what: &str) {
+fn check_log(groups: &BTreeMap<GroupId, GroupLog>, acknowledged: &Acknowledged, label: &str) {
     for (&group, &(last, vote)) in acknowledged {
-        let log = groups.get(&GroupId(group)).unwrap_or_else(|| panic!("{what}: group {group} is gone"));
+        let log = groups.get(&GroupId(group)).unwrap_or_else(|| panic!("{label}: group {group} is gone"));
         let end = log.entries.last().map_or(log.start.0, |entry| entry.index);
-        assert!(end.0 >= last, "{what}: group {group} ends at {end}, but {last} was acknowledged");
-        assert!(log.hard_state.vote >= vote, "{what}: group {group} lost its vote {vote}");
+        assert!(end.0 >= last, "{label}: group {group} ends at {end}, but {last} was acknowledged");
+        assert!(log.hard_state.vote >= vote, "{label}: group {group} lost its vote {vote}");
         for entry in &log.entries {
-            assert_eq!(entry, &log_entry(group, entry.index.0), "{what}");
+            assert_eq!(entry, &log_entry(group, entry.index.0), "{label}");
         }
-        assert!(log.start.0.0 <= last, "{what}: group {group} was truncated beyond entry {last}");
+        assert!(log.start.0.0 <= last, "{label}: group {group} was truncated beyond entry {last}");
     }
 }
 
@@ -354,10 +354,10 @@ fn every_acknowledged_entry_survives_a_power_failure_at_any_moment() {
     thread.stop().unwrap();
     assert_eq!(acknowledged.len() as u64, GROUPS);
     let mut behind_the_sync = 0;
-    each_outcome(place.path(), &frozen, |restored, acknowledged, what| {
+    each_outcome(place.path(), &frozen, |restored, acknowledged, label| {
         let opened = LogDb::open_sized(&restored.join("log"), SMALL_LOG);
-        let (_, groups) = opened.unwrap_or_else(|e| panic!("{what}: {e}"));
-        check_log(&groups, acknowledged, &what);
+        let (_, groups) = opened.unwrap_or_else(|e| panic!("{label}: {e}"));
+        check_log(&groups, acknowledged, &label);
         behind_the_sync += usize::from(acknowledged.values().any(|&(last, _)| last > 0));
     });
     assert!(behind_the_sync >= 3 * 23, "only {behind_the_sync} failures came after an acknowledgement");
@@ -391,7 +391,7 @@ fn a_log_cut_below_its_last_sync_does_not_open() {
     frozen.durable.bytes.insert(wal, Arc::new(frozen.durable.bytes[&wal][..cut].to_vec()));
     frozen.restore(&place.path().join("restored"), None);
     match LogDb::open(&place.path().join("restored/log")) {
-        Err(Error::Damaged(what)) => assert!(what.contains("group 1 ends at index 19"), "{what}"),
+        Err(Error::Damaged(problem)) => assert!(problem.contains("group 1 ends at index 19"), "{problem}"),
         other => panic!("a lost entry was not noticed: {:?}", other.map(|(_, groups)| groups)),
     }
 }
@@ -451,12 +451,12 @@ fn a_log_opens_that_lost_nothing_but_truncations_that_came_alone() {
 }
 
 #[test]
-fn after_a_sync_failed_the_log_reports_nothing_more_and_tells_the_node_once() {
+fn after_a_failed_sync_the_log_acknowledges_nothing_more_and_reports_the_fault_once() {
     let place = tempfile::tempdir().unwrap();
     let disk = Disk::under(place.path(), "disk");
     let (log, _) = LogDb::open(&disk.root.join("log")).unwrap();
-    let ((done, reports), (told, faults)) = (mpsc::channel(), mpsc::channel());
-    let on_failure = move |fault: Fault| told.send(fault.to_string()).unwrap();
+    let ((done, reports), (fault_sender, faults)) = (mpsc::channel(), mpsc::channel());
+    let on_failure = move |fault: Fault| fault_sender.send(fault.to_string()).unwrap();
     let thread = LogThread::start(log, move |pairs| done.send(pairs).unwrap(), on_failure).unwrap();
     let write = |index| {
         let entries = vec![log_entry(1, index)];
@@ -482,7 +482,7 @@ fn after_a_sync_failed_the_log_reports_nothing_more_and_tells_the_node_once() {
 }
 
 #[test]
-fn a_full_disk_stops_the_state_and_a_restart_finds_what_was_durable() {
+fn a_full_disk_stops_the_state_and_a_restart_finds_the_durable_rows() {
     let place = tempfile::tempdir().unwrap();
     let disk = Disk::under(place.path(), "disk");
     let path = disk.root.join("state");
@@ -490,7 +490,8 @@ fn a_full_disk_stops_the_state_and_a_restart_finds_what_was_durable() {
     write_batch(&state, 1, 1);
     state.flush().unwrap();
     write_batch(&state, 1, 2);
-    let (view, head) = (state.view(GroupId(1)), AppliedState { index: Index(3), ..AppliedState::default() });
+    let (view, applied_state) =
+        (state.view(GroupId(1)), AppliedState { index: Index(3), ..AppliedState::default() });
     disk.break_down(".sst", Call::Write, ENOSPC);
     let fault = state.flush().unwrap_err().to_string();
     assert!(disk.mend() > 0, "no error was injected");
@@ -498,7 +499,7 @@ fn a_full_disk_stops_the_state_and_a_restart_finds_what_was_durable() {
     assert_eq!(state.durable(GroupId(1)), Index(1), "a batch that was not flushed is reported as durable");
     assert_eq!(view.get(Table::Head, AppliedState::KEY).unwrap_err().to_string(), fault);
     assert_eq!(
-        state.write(GroupId(1), [(Table::Store, b"k", Some(b"v"))], &head).unwrap_err().to_string(),
+        state.write(GroupId(1), [(Table::Store, b"k", Some(b"v"))], &applied_state).unwrap_err().to_string(),
         fault
     );
     assert_eq!(state.flush().unwrap_err().to_string(), fault);
@@ -519,30 +520,30 @@ fn write_batch(state: &StateDb, group: u64, index: u64) {
         (Table::Events, now.clone(), Some(now.clone())),
         (Table::Leases, b"last".to_vec(), (!index.is_multiple_of(3)).then_some(now)),
     ];
-    let head = AppliedState { index: Index(index), ..AppliedState::default() };
-    state.write(GroupId(group), rows, &head).unwrap();
+    let applied_state = AppliedState { index: Index(index), ..AppliedState::default() };
+    state.write(GroupId(group), rows, &applied_state).unwrap();
 }
 
 /// Checks that the machine has exactly the rows of the batch at `index`.
-fn check_machine(state: &StateDb, group: u64, index: u64, what: &str) {
+fn check_machine(state: &StateDb, group: u64, index: u64, label: &str) {
     let view = state.view(GroupId(group));
     let now = index.to_be_bytes().to_vec();
     assert_eq!(
         view.get(Table::Store, b"last").unwrap().as_ref(),
         Some(&now),
-        "{what}: the store of group {group}"
+        "{label}: the store of group {group}"
     );
     let lease = (!index.is_multiple_of(3)).then_some(now);
-    assert_eq!(view.get(Table::Leases, b"last").unwrap(), lease, "{what}: the leases of group {group}");
+    assert_eq!(view.get(Table::Leases, b"last").unwrap(), lease, "{label}: the leases of group {group}");
     let mut events = 0;
     let all = Span { start: b"", end: None };
     let visit = &mut |key: &[u8], value: &[u8]| {
         events += 1;
-        assert_eq!((key, value), (&u64::to_be_bytes(events)[..], &u64::to_be_bytes(events)[..]), "{what}");
+        assert_eq!((key, value), (&u64::to_be_bytes(events)[..], &u64::to_be_bytes(events)[..]), "{label}");
         ControlFlow::Continue(())
     };
     view.scan(Table::Events, all, Direction::Forward, visit).unwrap();
-    assert_eq!(events, index, "{what}: the events of group {group}");
+    assert_eq!(events, index, "{label}: the events of group {group}");
 }
 
 /// Small, so that files are written and compacted all the time, not only by explicit flushes.
@@ -568,17 +569,17 @@ fn after_a_power_failure_each_machine_has_exactly_the_rows_of_a_head_no_older_th
     }
     drop(state);
     let mut beyond_the_flush = 0;
-    each_outcome(place.path(), &frozen, |restored, durable, what| {
+    each_outcome(place.path(), &frozen, |restored, durable, label| {
         let opened = StateDb::open(&restored.join("state"), SMALL_STATE);
-        let (state, opened) = opened.unwrap_or_else(|e| panic!("{what}: {e}"));
-        for (group, head) in &opened.heads {
-            check_machine(&state, group.0, head.index.0, &what);
-            beyond_the_flush += usize::from(Some(&head.index) > durable.get(group));
+        let (state, opened) = opened.unwrap_or_else(|e| panic!("{label}: {e}"));
+        for (group, applied_state) in &opened.heads {
+            check_machine(&state, group.0, applied_state.index.0, &label);
+            beyond_the_flush += usize::from(Some(&applied_state.index) > durable.get(group));
         }
         for (group, index) in durable {
             assert!(
                 opened.heads[group].index >= *index,
-                "{what}: group {group} is behind its flush at {index}"
+                "{label}: group {group} is behind its flush at {index}"
             );
         }
     });
@@ -642,17 +643,17 @@ fn replace_under_power_failures(make: impl FnOnce(&StateDb)) {
     frozen.push((disk.freeze(), true));
     drop(state);
     let mut interrupted = 0;
-    each_outcome(place.path(), &frozen, |restored, &finished, what| {
+    each_outcome(place.path(), &frozen, |restored, &finished, label| {
         let (state, opened) = StateDb::open(&restored.join("state"), SMALL_STATE).unwrap();
-        match opened.heads.get(&GroupId(1)).map(|head| head.index.0) {
-            Some(index @ 90) => check_machine(&state, 1, index, &what),
+        match opened.heads.get(&GroupId(1)).map(|applied_state| applied_state.index.0) {
+            Some(index @ 90) => check_machine(&state, 1, index, &label),
             Some(index) => {
-                assert!(index == 21 && !finished, "{what}: head {index}");
-                check_machine(&state, 1, index, &what);
+                assert!(index == 21 && !finished, "{label}: head {index}");
+                check_machine(&state, 1, index, &label);
             }
             None => {
-                assert!(!finished, "{what}: a finished replacement is gone");
-                assert_eq!(opened.interrupted, BTreeMap::from([(GroupId(1), Index(90))]), "{what}");
+                assert!(!finished, "{label}: a finished replacement is gone");
+                assert_eq!(opened.interrupted, BTreeMap::from([(GroupId(1), Index(90))]), "{label}");
                 interrupted += 1;
             }
         }
@@ -675,12 +676,12 @@ fn at_every_sync_files_are_whole_or_not_there() {
     let digest = upload.finish(None).unwrap();
     modules.store_artefact(digest, "1", b"native code").unwrap();
     let snapshots = Snapshots::open(&directory.snapshots()).unwrap();
-    let head = AppliedState { index: Index(5), ..AppliedState::default() };
+    let applied_state = AppliedState { index: Index(5), ..AppliedState::default() };
     let (group, term) = (GroupId(3), Term(1));
     let header = Header {
         group,
         kind: Kind::Resident,
-        head,
+        head: applied_state,
         term,
         membership: Membership::default(),
         engine: String::new(),
@@ -692,16 +693,16 @@ fn at_every_sync_files_are_whole_or_not_there() {
     let history: Vec<_> = disk.history().into_iter().map(|frozen| (frozen, ())).collect();
     assert!(history.len() > 10, "only {} syncs were seen", history.len());
     let mut last = [false; 4];
-    each_outcome(place.path(), &history, |restored, (), what| {
+    each_outcome(place.path(), &history, |restored, (), label| {
         let data = restored.join("data");
-        let directory = Directory::open(&data, "n1").unwrap_or_else(|e| panic!("{what}: {e}"));
-        assert!(directory.identity().is_none_or(|found| *found == identity), "{what}");
+        let directory = Directory::open(&data, "n1").unwrap_or_else(|e| panic!("{label}: {e}"));
+        assert!(directory.identity().is_none_or(|found| *found == identity), "{label}");
         let mut there = [directory.identity().is_some(), false, false, false];
         if there[0] {
-            (there[1], there[2], there[3]) = check_files(&directory, digest, &what);
+            (there[1], there[2], there[3]) = check_files(&directory, digest, &label);
         }
         let lost = last.iter().zip(&there).any(|(before, now)| *before && !now);
-        assert!(!lost, "{what}: a durable file is gone: {last:?}, {there:?}");
+        assert!(!lost, "{label}: a durable file is gone: {last:?}, {there:?}");
         last = there;
     });
     assert_eq!(last, [true; 4], "not all files were durable in the end");
@@ -709,33 +710,33 @@ fn at_every_sync_files_are_whole_or_not_there() {
 
 /// Whether the module, the artefact and the snapshot exist. Each one that does has the contents that were
 /// written.
-fn check_files(directory: &Directory, digest: Digest, what: &str) -> (bool, bool, bool) {
+fn check_files(directory: &Directory, digest: Digest, label: &str) -> (bool, bool, bool) {
     let modules = Modules::open(&directory.modules(), 1 << 20).unwrap();
     let module = match modules.load(digest) {
         Ok(bytes) => {
-            assert_eq!(bytes, b"a component", "{what}");
+            assert_eq!(bytes, b"a component", "{label}");
             true
         }
         Err(Error::NotFound(_)) => false,
-        Err(e) => panic!("{what}: {e}"),
+        Err(e) => panic!("{label}: {e}"),
     };
     let artefact = match modules.artefact(digest, "1").unwrap() {
         Artefact::Ready(path) => {
-            assert_eq!(std::fs::read(path).unwrap(), b"native code", "{what}");
+            assert_eq!(std::fs::read(path).unwrap(), b"native code", "{label}");
             true
         }
         Artefact::Absent => false,
-        Artefact::Removed(why) => panic!("{what}: {why}"),
+        Artefact::Removed(why) => panic!("{label}: {why}"),
     };
     let snapshot = match Snapshots::open(&directory.snapshots()).unwrap().read(GroupId(3), Index(5)) {
         Ok(snapshot) => {
             let mut guest = Vec::new();
-            snapshot.guest().read_to_end(&mut guest).unwrap_or_else(|e| panic!("{what}: {e}"));
-            assert_eq!(guest, b"the guest's state", "{what}");
+            snapshot.guest().read_to_end(&mut guest).unwrap_or_else(|e| panic!("{label}: {e}"));
+            assert_eq!(guest, b"the guest's state", "{label}");
             true
         }
         Err(Error::NotFound(_)) => false,
-        Err(e) => panic!("{what}: {e}"),
+        Err(e) => panic!("{label}: {e}"),
     };
     (module, artefact, snapshot)
 }

@@ -127,13 +127,13 @@ pub async fn stream(target: &impl Target, kind: Kind, under_way: usize, time: Du
 }
 
 /// Prints one row of the table.
-pub fn report(what: &str, target: &impl Target, cpu_before_us: u64, time: Duration, mut took_us: Vec<u32>) {
+pub fn report(label: &str, target: &impl Target, cpu_before_us: u64, time: Duration, mut took_us: Vec<u32>) {
     took_us.sort_unstable();
     let count = took_us.len();
     let at = |share: f64| f64::from(took_us[(share * (count - 1) as f64) as usize]) / 1_000.0;
     let cpu_us = (target.cpu_us() - cpu_before_us) as f64 / count as f64;
     println!(
-        "{what:<34} {:>9.0}/s   p50 {:>7.2} ms   p99 {:>7.2} ms   servers' CPU {cpu_us:>5.1} us each",
+        "{label:<34} {:>9.0}/s   p50 {:>7.2} ms   p99 {:>7.2} ms   servers' CPU {cpu_us:>5.1} us each",
         count as f64 / time.as_secs_f64(),
         at(0.5),
         at(0.99),

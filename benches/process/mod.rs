@@ -95,7 +95,7 @@ impl Node {
     }
 
     fn spawn(command: &mut Command, data_dir: &Path) -> Node {
-        let node = harness::process::Node::start_telling(command, Stdio::null());
+        let node = harness::process::Node::start_with_stderr(command, Stdio::null());
         let authorities = if is_secure() { vec![data_dir.join("tls/ca.pem")] } else { Vec::new() };
         Node { node, token: None, tls: TlsFiles { authorities, ..TlsFiles::default() } }
     }
@@ -133,7 +133,7 @@ impl Node {
 const NODES: usize = 3;
 
 /// Timeout for starting a cluster.
-const PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Three nodes with a kv machine, which the first node leads.
 pub struct Cluster {
@@ -151,8 +151,8 @@ impl Cluster {
         let client = cluster.nodes[0].client();
         // Compilation runs at low priority. On a busy computer it may take longer than the nodes wait for
         // each other, but the machine is created nevertheless.
-        let patient = client.clone().with_timeout(PATIENCE * 5);
-        if let Err(why) = patient.create_machine("kv", "builtin:kv", "").await {
+        let long_client = client.clone().with_timeout(START_TIMEOUT * 5);
+        if let Err(why) = long_client.create_machine("kv", "builtin:kv", "").await {
             println!("{why}");
         }
         let begun = Instant::now();
@@ -164,7 +164,10 @@ impl Cluster {
             if led.is_ok() && replica.is_some_and(|replica| replica.leader == Some(own)) {
                 return cluster;
             }
-            assert!(begun.elapsed() < PATIENCE, "the first node does not lead after {PATIENCE:?}: {led:?}");
+            assert!(
+                begun.elapsed() < START_TIMEOUT,
+                "the first node does not lead after {START_TIMEOUT:?}: {led:?}"
+            );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }

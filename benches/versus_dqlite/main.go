@@ -21,8 +21,8 @@ const (
 	insertRow = "INSERT INTO items(client, body) VALUES (?, ?)"
 	countRows = "SELECT count(*) FROM items"
 	warmUp    = time.Second
-	// patience limits each wait for a cluster. The longest one is for three nodes that compile SQLite.
-	patience = 10 * time.Minute
+	// waitTimeout limits each wait for a cluster. The longest one is for three nodes that compile SQLite.
+	waitTimeout = 10 * time.Minute
 )
 
 var (

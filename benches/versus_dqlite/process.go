@@ -48,7 +48,7 @@ func sleep(ctx context.Context, duration time.Duration) {
 
 // waitFor repeats an attempt until it succeeds.
 func waitFor(ctx context.Context, attempt func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for {
 		if err := attempt(ctx); err == nil || ctx.Err() != nil {

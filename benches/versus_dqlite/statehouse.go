@@ -51,7 +51,7 @@ func (c *statehouseCluster) start(ctx context.Context) (err error) {
 func (c *statehouseCluster) stop() { c.kill() }
 
 func (c *statehouseCluster) run(ctx context.Context, arguments ...string) (string, error) {
-	options := []string{"--endpoints", c.endpoint, "--timeout", patience.String()}
+	options := []string{"--endpoints", c.endpoint, "--timeout", waitTimeout.String()}
 	var errors strings.Builder
 	command := exec.CommandContext(ctx, *program, append(options, arguments...)...)
 	command.Stderr = &errors

@@ -13,7 +13,7 @@ use crate::harness::etcd::{etcd_command, ready_addresses, tools};
 use crate::harness::process::{LoggedProcess, directory, free_ports};
 
 /// Timeout for starting the nodes.
-const PATIENCE: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Pause between two checks of a condition.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -100,8 +100,8 @@ async fn replicated(client: &Client, nodes: usize) {
             return;
         }
         assert!(
-            begun.elapsed() < PATIENCE,
-            "fewer than {nodes} replicas agree after {PATIENCE:?}: {verified:?}"
+            begun.elapsed() < START_TIMEOUT,
+            "fewer than {nodes} replicas agree after {START_TIMEOUT:?}: {verified:?}"
         );
         tokio::time::sleep(PAUSE).await;
     }
@@ -110,7 +110,7 @@ async fn replicated(client: &Client, nodes: usize) {
 /// Waits for a leader, and returns its address.
 async fn leader(addresses: &[String]) -> String {
     let begun = Instant::now();
-    while begun.elapsed() < PATIENCE {
+    while begun.elapsed() < START_TIMEOUT {
         for address in addresses {
             let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
             let Ok(channel) = endpoint.connect().await else { continue };
@@ -123,5 +123,5 @@ async fn leader(addresses: &[String]) -> String {
         }
         tokio::time::sleep(PAUSE).await;
     }
-    panic!("no node leads after {PATIENCE:?}");
+    panic!("no node leads after {START_TIMEOUT:?}");
 }

@@ -47,13 +47,13 @@ pub const GRANTS_MAX: usize = 1_000;
 /// Maximum size of all keys in a role's grants together.
 pub const GRANT_KEYS_BYTES_MAX: usize = 64 << 10;
 
-/// Checks the name of a user or a role. `what` is `user` or `role`. The error contains the rules.
-pub fn check_name(what: &str, name: &str) -> Result<(), String> {
+/// Checks the name of a user or a role. `subject` is `user` or `role`. The error contains the rules.
+pub fn check_name(subject: &str, name: &str) -> Result<(), String> {
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control) {
         return Ok(());
     }
     Err(format!(
-        "the name of a {what} has 1 to {NAME_BYTES_MAX} bytes and no control characters; this one has {} \
+        "the name of a {subject} has 1 to {NAME_BYTES_MAX} bytes and no control characters; this one has {} \
          bytes",
         name.len()
     ))

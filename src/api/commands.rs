@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_over_the_limit_is_told_its_size_and_the_limit() {
+    fn an_oversized_query_fails_with_its_size_and_the_limit() {
         assert!(check_query(&[0; 100], 100).is_ok());
         let error = check_query(&[0; 101], 100).unwrap_err();
         assert!(matches!(&error, Error::TooLarge(text) if text.contains("101") && text.contains("100")));

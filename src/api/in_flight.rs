@@ -176,9 +176,9 @@ mod tests {
         let begin = move |id: u64| {
             let log = log.clone();
             let future = async move {
-                let (done, told) = oneshot::channel();
+                let (done, released) = oneshot::channel();
                 log.lock().push((id, Some(done)));
-                told.await.expect("the test answers");
+                released.await.expect("the test answers");
                 id
             };
             (10, future)
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stopping_server_answers_what_it_began_and_says_that_the_rest_was_not_done() {
+    async fn a_stopping_server_finishes_started_requests_and_refuses_the_rest_as_not_done() {
         let mut rig = rig(2, 1 << 20);
         rig.send(0..5);
         assert!(rig.look().await.is_none());

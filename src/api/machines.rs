@@ -25,13 +25,13 @@ impl MachinesService {
     }
 
     /// Rejects a configuration or an upgrade's argument that is larger than a command may be.
-    fn check_size(&self, what: &str, bytes: usize) -> Result<(), Error> {
+    fn check_size(&self, subject: &str, bytes: usize) -> Result<(), Error> {
         let bytes_max = self.context.limits.command_bytes_max;
         if bytes as u64 <= bytes_max {
             return Ok(());
         }
         Err(Error::TooLarge(format!(
-            "the {what} has {bytes} bytes, the limit is {bytes_max}: send the rest as commands, or raise \
+            "the {subject} has {bytes} bytes, the limit is {bytes_max}: send the rest as commands, or raise \
              `limits.command_bytes_max`"
         )))
     }

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_wants_to_join_is_checked() {
+    fn a_join_request_is_validated() {
         let request = |node, name: &str, peer_address: &str| v1::JoinRequest {
             node,
             name: name.into(),

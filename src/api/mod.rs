@@ -217,7 +217,7 @@ struct Port {
 
 impl Port {
     async fn bind(
-        what: &str,
+        subject: &str,
         address: &str,
         tls: Option<&TlsFiles>,
         protocols: &'static [&'static str],
@@ -225,7 +225,7 @@ impl Port {
     ) -> Result<Port, Error> {
         let tls = tls.map(|files| TlsServer::new(files.clone(), protocols, certificate)).transpose()?;
         let listener = TcpListener::bind(address).await.map_err(|e| {
-            let text = format!("cannot listen on {address} ({what}): {e}; choose another address");
+            let text = format!("cannot listen on {address} ({subject}): {e}; choose another address");
             Error::FailedPrecondition(text)
         })?;
         Ok(Port { listener, tls: tls.map(Arc::new) })
@@ -436,8 +436,8 @@ impl Running {
         self.stop_within(stop_wait).await;
     }
 
-    /// Like [`stop`](Running::stop), but waits up to `patience` for requests in flight.
-    pub async fn stop_within(self, patience: Duration) {
+    /// Like [`stop`](Running::stop), but waits up to `timeout` for requests in flight.
+    pub async fn stop_within(self, timeout: Duration) {
         // Without a receiver there is nothing left to stop.
         let _ = self.stop.send(true);
         let aborts: Vec<_> = self.tasks.iter().map(JoinHandle::abort_handle).collect();
@@ -448,8 +448,8 @@ impl Running {
                 }
             }
         };
-        if tokio::time::timeout(patience, ended).await.is_err() {
-            let waited_ms = patience.as_millis() as u64;
+        if tokio::time::timeout(timeout, ended).await.is_err() {
+            let waited_ms = timeout.as_millis() as u64;
             tracing::warn!(waited_ms, "requests are still under way; their connections are closed");
             aborts.iter().for_each(tokio::task::AbortHandle::abort);
         }

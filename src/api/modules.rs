@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_becomes_what_was_announced() {
+    fn an_upload_yields_the_announced_module() {
         let mut upload = Upload::begin(header(3), 10).unwrap();
         upload.add(b"ab").unwrap();
         upload.add(b"").unwrap();

@@ -25,11 +25,11 @@ use crate::node::types::Consistency;
 use crate::time::Clock;
 
 /// After this time the node counts as ready anyway: its other machines may serve.
-const PATIENCE: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// If the machine is still missing after this time, the log says how to create it. Before that, another node
 /// may be creating it.
-const CREATION_PATIENCE: Duration = Duration::from_secs(10);
+const CREATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -88,8 +88,8 @@ pub async fn follow(
             node.modules_compiled().await;
             node.replicas_caught_up().await;
         };
-        if tokio::time::timeout(PATIENCE, caught_up).await.is_err() {
-            let waited_s = PATIENCE.as_secs();
+        if tokio::time::timeout(READY_TIMEOUT, caught_up).await.is_err() {
+            let waited_s = READY_TIMEOUT.as_secs();
             tracing::warn!(
                 waited_s,
                 "machines on this node are still being fetched, compiled or brought up to date; the node \
@@ -109,7 +109,7 @@ pub async fn follow(
 
 async fn first_answer(node: &Node, machine: &str) {
     let begun = Clock::start();
-    let mut was_told = false;
+    let mut was_logged = false;
     let read = RangeRequest { key: b"health".into(), count_only: true, ..RangeRequest::default() };
     loop {
         let why = match node.query(machine, read.to_envelope().into(), Consistency::Linearizable).await {
@@ -120,16 +120,16 @@ async fn first_answer(node: &Node, machine: &str) {
             Ok(_) => return,
         };
         let waited = Duration::from_nanos(begun.elapsed_ns());
-        if waited > CREATION_PATIENCE && !was_told && matches!(why, Error::NotFound(_)) {
-            was_told = true;
+        if waited > CREATION_TIMEOUT && !was_logged && matches!(why, Error::NotFound(_)) {
+            was_logged = true;
             tracing::warn!(
                 "the etcd API needs the machine {machine:?}, which does not exist: create it with \
                  `statehouse machine create {machine} --module builtin:kv`, or name another one with \
                  --machine"
             );
         }
-        if waited > PATIENCE {
-            let waited_s = PATIENCE.as_secs();
+        if waited > READY_TIMEOUT {
+            let waited_s = READY_TIMEOUT.as_secs();
             tracing::warn!(machine, waited_s, %why, "the machine behind the etcd API does not answer yet; \
                 the node counts as ready");
             return;

@@ -30,7 +30,7 @@ pub enum WatchUpdate {
     /// The watch has begun, with this revision.
     Began(Revision),
     /// Events, or progress.
-    Told(Watched),
+    Delivered(Watched),
     /// The watch has ended, or could not begin.
     Ended(Error),
 }
@@ -239,7 +239,7 @@ impl DrivenWatch {
             }
             DrivenWatch::Moving => unreachable!("a watch moves only within a poll"),
         };
-        Poll::Ready(next.map_or_else(WatchUpdate::Ended, WatchUpdate::Told))
+        Poll::Ready(next.map_or_else(WatchUpdate::Ended, WatchUpdate::Delivered))
     }
 
     fn begin_waiting(&mut self) {

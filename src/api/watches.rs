@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::node::types::{WatchSpec, Watched};
 use crate::proto::v1::watch_request::Request as Asked;
-use crate::proto::v1::watch_response::Response as Told;
+use crate::proto::v1::watch_response::Response as WatchReply;
 use crate::proto::v1::watches_server::Watches;
 use crate::proto::v1::{self, WatchResponse};
 use crate::proto::{status, watches};
@@ -86,14 +86,14 @@ impl<R> WatchStream<R>
 where
     R: Stream<Item = Result<v1::WatchRequest, Status>> + Unpin,
 {
-    fn tell(&mut self, id: u64, told: Told) {
-        self.responses.push_back(WatchResponse { id, response: Some(told) });
+    fn respond(&mut self, id: u64, response: WatchReply) {
+        self.responses.push_back(WatchResponse { id, response: Some(response) });
     }
 
     /// Reports that a watch has ended, or could not begin.
     fn cancel(&mut self, id: u64, why: Option<&Error>) {
         let failure = why.map(status::to_failure);
-        self.tell(id, Told::Canceled(v1::WatchCanceled { failure }));
+        self.respond(id, WatchReply::Canceled(v1::WatchCanceled { failure }));
     }
 
     fn take(&mut self, request: v1::WatchRequest) {
@@ -164,13 +164,15 @@ where
     fn handle_update(&mut self, id: u64, update: WatchUpdate) {
         match update {
             WatchUpdate::Began(revision) => {
-                self.tell(id, Told::Created(v1::WatchCreated { revision: revision.0 }));
+                self.respond(id, WatchReply::Created(v1::WatchCreated { revision: revision.0 }));
             }
-            WatchUpdate::Told(Watched::Events(events)) => {
-                watches::fragments(events).into_iter().for_each(|part| self.tell(id, Told::Events(part)));
+            WatchUpdate::Delivered(Watched::Events(events)) => {
+                watches::fragments(events)
+                    .into_iter()
+                    .for_each(|part| self.respond(id, WatchReply::Events(part)));
             }
-            WatchUpdate::Told(Watched::Progress(revision)) => {
-                self.tell(id, Told::Progress(v1::WatchProgress { revision: revision.0 }));
+            WatchUpdate::Delivered(Watched::Progress(revision)) => {
+                self.respond(id, WatchReply::Progress(v1::WatchProgress { revision: revision.0 }));
             }
             WatchUpdate::Ended(why) => {
                 self.rights.remove(id);

@@ -150,14 +150,18 @@ struct Restorer<'a, C> {
 
 impl<C: BackupEndpoint> Restorer<'_, C> {
     async fn machine(&mut self, machine: SavedMachine) -> Result<RestoredMachine, Error> {
-        let head = machine.head()?;
-        if let Some(module) = head.module {
+        let applied_state = machine.head()?;
+        if let Some(module) = applied_state.module {
             self.module(&module.0).await?;
         }
         let request =
             RestoreMachine { machine: Some(machine.clone()), keep_history: self.options.keep_history };
         let mut cursor = self.cluster.import(ImportStep::Machine(request)).await?.cursor.unwrap_or_default();
-        let mut restored = RestoredMachine { name: machine.name, index: head.index.0, time_ms: head.time.0 };
+        let mut restored = RestoredMachine {
+            name: machine.name,
+            index: applied_state.index.0,
+            time_ms: applied_state.time.0,
+        };
         let sent = async {
             self.send_content(&mut cursor, &restored.name, &machine.state.unwrap_or_default()).await?;
             self.send_log(&mut cursor, machine.group, &mut restored).await
@@ -266,7 +270,7 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
     fn has_entries_after(&self, group: u64, index: u64) -> bool {
         let series = self.inventory.backups.iter().filter(|other| other.is_in_series_with(self.backup));
         let mut states = series.flat_map(|backup| &backup.machines).filter(|machine| machine.group == group);
-        states.any(|machine| machine.head().is_ok_and(|head| head.index.0 > index))
+        states.any(|machine| machine.head().is_ok_and(|applied_state| applied_state.index.0 > index))
             || self.segments.of(self.backup.cluster, group).iter().any(|name| name.last > index)
             || self.covered_indexes(group).any(|(_, last)| last > index)
     }

@@ -202,8 +202,12 @@ impl<C: BackupEndpoint> Saver<'_, C> {
         let present = describe(self.cluster).await?;
         (manifest.modules, manifest.wall_ms) = (present.modules, present.wall_ms);
         if !manifest.only.is_empty() && matches!(self.log, LogUse::None) {
-            let used =
-                manifest.machines.first().map(SavedMachine::head).transpose()?.and_then(|head| head.module);
+            let used = manifest
+                .machines
+                .first()
+                .map(SavedMachine::head)
+                .transpose()?
+                .and_then(|applied_state| applied_state.module);
             manifest.modules.retain(|module| used.is_some_and(|used| used.0 == *module.digest));
         }
         for SavedModule { digest, label, component } in &mut manifest.modules {

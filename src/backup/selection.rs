@@ -54,9 +54,9 @@ impl RestoreOptions {
                 RestorePoint::Latest => true,
                 RestorePoint::Backup(id) => backup.id() == *id,
                 RestorePoint::Time(time_ms) => backup.moment_ms() <= *time_ms,
-                RestorePoint::Index(index) => {
-                    machines.iter().all(|machine| machine.head().is_ok_and(|head| head.index.0 <= *index))
-                }
+                RestorePoint::Index(index) => machines
+                    .iter()
+                    .all(|machine| machine.head().is_ok_and(|applied_state| applied_state.index.0 <= *index)),
             };
             let is_of_cluster = self.cluster.is_none_or(|cluster| cluster == backup.cluster);
             is_early_enough && is_of_cluster && (self.machine.is_none() || !machines.is_empty())

@@ -1,4 +1,4 @@
-//! Tests of the repository without a cluster. `tests/cli/operated` has whole backups and restores.
+//! Tests of the repository without a cluster. `tests/cli/operations` has whole backups and restores.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -20,8 +20,8 @@ fn repository() -> (tempfile::TempDir, Repository) {
 
 /// A backup at `time_ms` whose only machine has that number as its index.
 fn backup(cluster: u64, time_ms: u64) -> Manifest {
-    let head = AppliedState { index: Index(time_ms), ..AppliedState::default() }.encode().into();
-    let machine = SavedMachine { name: "kv".into(), group: 1, head, ..SavedMachine::default() };
+    let head_row = AppliedState { index: Index(time_ms), ..AppliedState::default() }.encode().into();
+    let machine = SavedMachine { name: "kv".into(), group: 1, head: head_row, ..SavedMachine::default() };
     Manifest { cluster, time_ms, machines: vec![machine], ..Manifest::default() }
 }
 

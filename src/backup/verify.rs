@@ -108,10 +108,11 @@ fn holes_without_coverage<'a>(
     let (mut states, mut oldest) = (HashSet::new(), BTreeMap::new());
     for backup in &inventory.backups {
         for machine in &backup.machines {
-            let Ok(head) = machine.head() else { continue };
-            states.insert((backup.cluster, machine.group, head.index.0));
+            let Ok(applied_state) = machine.head() else { continue };
+            states.insert((backup.cluster, machine.group, applied_state.index.0));
             // A backup of one machine counts only if there is no other: it may be older than the archive.
-            let start = (!backup.only.is_empty(), head.index.0, backup.wall_ms == 0, machine.name.as_str());
+            let start =
+                (!backup.only.is_empty(), applied_state.index.0, backup.wall_ms == 0, machine.name.as_str());
             let known = oldest.entry((backup.cluster, machine.group)).or_insert(start);
             *known = start.min(*known);
         }

@@ -219,8 +219,8 @@ impl<S: Source> Versions<'_, S> {
     }
 }
 
-fn unexpected_bytes(what: &str, bytes: &[u8]) -> Error {
-    Error::Content(format!("the file has no valid {what} {}", bytes.escape_ascii()))
+fn unexpected_bytes(subject: &str, bytes: &[u8]) -> Error {
+    Error::Content(format!("the file has no valid {subject} {}", bytes.escape_ascii()))
 }
 
 /// The result of checking the checksum of a file.

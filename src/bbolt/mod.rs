@@ -76,8 +76,8 @@ pub enum Error {
 }
 
 impl Error {
-    fn damaged(page: u64, what: impl Into<String>) -> Error {
-        Error::Damaged { page, what: what.into() }
+    fn damaged(page: u64, problem: impl Into<String>) -> Error {
+        Error::Damaged { page, what: problem.into() }
     }
 }
 

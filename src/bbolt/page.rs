@@ -89,7 +89,7 @@ impl Page {
     /// Parses a page with its overflow pages. `number` is its position in the file. Inline pages have no
     /// position and contain the number 0.
     pub fn parse(number: u64, bytes: Vec<u8>, inline: bool) -> Result<Page, Error> {
-        let damaged = |what: String| Error::damaged(number, what);
+        let damaged = |problem: String| Error::damaged(number, problem);
         if bytes.len() < HEADER_BYTES {
             return Err(damaged(format!("it has {} bytes, fewer than a header", bytes.len())));
         }
@@ -118,8 +118,8 @@ impl Page {
         match (1..self.elements.len()).find(|index| self.key(index - 1) >= self.key(*index)) {
             None => Ok(()),
             Some(index) => {
-                let what = format!("the key of element {index} is not greater than the one before it");
-                Err(Error::damaged(self.number, what))
+                let problem = format!("the key of element {index} is not greater than the one before it");
+                Err(Error::damaged(self.number, problem))
             }
         }
     }

@@ -145,17 +145,17 @@ impl<S: Source> Database<S> {
     fn page(&self, number: u64) -> Result<Page, Error> {
         let Meta { page_bytes, end, .. } = self.meta;
         if number < 2 || number >= end {
-            let what = format!(
+            let problem = format!(
                 "another page refers to it, but the pages of trees are 2 to {}",
                 end.saturating_sub(1)
             );
-            return Err(Error::damaged(number, what));
+            return Err(Error::damaged(number, problem));
         }
         let io = |source| Error::Io { page: number, source };
         let fits = |offset: &u64| offset.checked_add(page_bytes).is_some_and(|end| end <= self.size);
         let Some(offset) = number.checked_mul(page_bytes).filter(fits) else {
-            let what = format!("the file ends before it, after {} bytes", self.size);
-            return Err(Error::damaged(number, what));
+            let problem = format!("the file ends before it, after {} bytes", self.size);
+            return Err(Error::damaged(number, problem));
         };
         // Both sizes fit: a page has at most 64 KiB, with its overflow pages 1 GiB.
         let mut bytes = vec![0; page_bytes as usize];
@@ -163,8 +163,8 @@ impl<S: Source> Database<S> {
         let more = u64::from(overflow(&bytes[..HEADER_BYTES]));
         let length = (more + 1) * page_bytes;
         if number + more >= end || offset + length > self.size || length > EXTENT_BYTES_MAX {
-            let what = format!("it claims {more} overflow pages, which is too many");
-            return Err(Error::damaged(number, what));
+            let problem = format!("it claims {more} overflow pages, which is too many");
+            return Err(Error::damaged(number, problem));
         }
         if more > 0 {
             bytes.resize(length as usize, 0);
@@ -242,8 +242,8 @@ impl<S: Source> Cursor<'_, S> {
             .then(|| (leaf.page.key(0), left.key(left.count() - 1)));
         match first_and_last {
             Some((first, last)) if first <= last => {
-                let what = format!("its keys are not greater than those of page {}", left.number());
-                Err(Error::damaged(leaf.page.number(), what))
+                let problem = format!("its keys are not greater than those of page {}", left.number());
+                Err(Error::damaged(leaf.page.number(), problem))
             }
             _ => Ok(()),
         }
@@ -283,8 +283,8 @@ impl<S: Source> Cursor<'_, S> {
         self.frames.truncate(level);
         self.pages_read += 1;
         if level >= DEPTH_MAX || self.pages_read > self.database.meta.end {
-            let what = "the tree has a cycle: the path to this page is longer than the file allows";
-            return Err(Error::damaged(number, what));
+            let problem = "the tree has a cycle: the path to this page is longer than the file allows";
+            return Err(Error::damaged(number, problem));
         }
         let page = match (&self.root, child) {
             (Root::Inline(page, bytes), None) => Page::parse(*page, bytes.clone(), true)?,

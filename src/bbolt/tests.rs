@@ -65,7 +65,7 @@ fn shapes(numbers: &mut Numbers) -> BTreeMap<Vec<u8>, Entries> {
 }
 
 #[test]
-fn what_was_written_is_read_in_order_and_found_by_key() {
+fn written_pairs_are_read_in_order_and_found_by_key() {
     let buckets = shapes(&mut Numbers(1));
     let database = Database::open(write(&buckets)).unwrap();
     for (name, entries) in &buckets {
@@ -104,7 +104,7 @@ fn every_count_of_entries_makes_a_tree_that_reads_back() {
 }
 
 #[test]
-fn what_does_not_fit_or_comes_out_of_order_is_not_written() {
+fn oversized_or_unordered_pairs_are_not_written() {
     let mut writer = Writer::new(Memory::new(Vec::new())).unwrap();
     let unfit = |result: Result<(), Error>| matches!(result, Err(Error::Unfit(_)));
     assert!(unfit(writer.put(b"k", b"")), "without a bucket");
@@ -203,7 +203,7 @@ fn a_tree_that_leads_back_into_itself_ends() {
 }
 
 #[test]
-fn what_is_no_database_is_called_so() {
+fn a_file_that_is_not_a_database_is_reported_as_such() {
     for file in [Vec::new(), b"PK\x03\x04".to_vec(), vec![0; 10_000], vec![0xff; 10_000]] {
         assert!(matches!(Database::open(file), Err(Error::Foreign(_))));
     }
@@ -249,9 +249,9 @@ fn history() -> Vec<u8> {
 #[test]
 fn the_living_version_of_each_key_is_found() {
     let file = EtcdFile::open(history()).unwrap();
-    let mut told = 0;
-    let index = file.index(|versions| told = versions).unwrap();
-    assert_eq!((told, index.versions, index.revision), (8, 8, 1_000));
+    let mut progress = 0;
+    let index = file.index(|versions| progress = versions).unwrap();
+    assert_eq!((progress, index.versions, index.revision), (8, 8, 1_000));
     let living = |created, main| {
         let written = Revision { main, sub: 0 };
         Living { created, written, lease: 0, bytes: 10 }
@@ -273,9 +273,9 @@ fn a_saved_snapshot_is_known_by_its_checksum() {
     assert_eq!(checksum(&file, |_| ()).unwrap(), Checksum::None);
     let sum = sha2::Sha256::digest(&file);
     file.extend_from_slice(&sum);
-    let mut told = 0;
-    assert_eq!(checksum(&file, |bytes| told = bytes).unwrap(), Checksum::Right);
-    assert_eq!(told, file.len() as u64 - 32);
+    let mut progress = 0;
+    assert_eq!(checksum(&file, |bytes| progress = bytes).unwrap(), Checksum::Right);
+    assert_eq!(progress, file.len() as u64 - 32);
     EtcdFile::open(file.clone()).unwrap().index(|_| ()).unwrap();
     file[9_000] ^= 1;
     assert_eq!(checksum(&file, |_| ()).unwrap(), Checksum::Wrong);
@@ -298,7 +298,7 @@ fn a_snapshot_that_etcd_made_is_read() {
 }
 
 #[test]
-fn a_snapshot_for_etcd_has_what_was_added_in_the_order_of_revisions() {
+fn a_snapshot_for_etcd_has_the_added_keys_in_revision_order() {
     let leases = [Lease { id: 3, ttl_s: 9, remaining_s: 0 }, Lease { id: 8, ttl_s: 10, remaining_s: 0 }];
     let about = About { revision: 40, index: 7, term: 2, version: "3.7.0", leases: &leases };
     let mut snapshot = Snapshot::new(tempfile::tempfile().unwrap());

@@ -125,8 +125,8 @@ impl<W: Write + Seek> Writer<W> {
     }
 }
 
-fn unfit(what: &str, name: &[u8], why: &str) -> Error {
-    Error::Unfit(format!("the {what} \"{}\" {why}", name.escape_ascii()))
+fn unfit(subject: &str, name: &[u8], why: &str) -> Error {
+    Error::Unfit(format!("the {subject} \"{}\" {why}", name.escape_ascii()))
 }
 
 /// Appends pages to the file and numbers them.

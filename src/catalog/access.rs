@@ -37,7 +37,7 @@ pub(super) fn change(store: &mut Store, context: Context, change: Change) -> Res
         None => return refuse(RefusalCode::Malformed, "not a change of users and roles"),
     }
     let Rules { store, settings, .. } = rules;
-    store.frame.set(keys::ACCESS.to_vec(), settings.encode_to_vec())?;
+    store.call_state.set(keys::ACCESS.to_vec(), settings.encode_to_vec())?;
     Ok(Bytes::new())
 }
 
@@ -104,7 +104,7 @@ impl Rules<'_, '_> {
     fn put_user(&mut self, user: &UserRecord) -> Result<(), ChangeError> {
         let before = self.find_user(&user.name)?;
         self.count_administrators(before.as_ref(), Some(user))?;
-        Ok(self.store.frame.set(row(keys::USERS, &user.name), user.encode_to_vec())?)
+        Ok(self.store.call_state.set(row(keys::USERS, &user.name), user.encode_to_vec())?)
     }
 
     fn count_administrators(
@@ -150,7 +150,7 @@ impl Rules<'_, '_> {
         let user = self.user(name)?;
         self.count_administrators(Some(&user), None)?;
         self.settings.users -= 1;
-        Ok(self.store.frame.delete(row(keys::USERS, name))?)
+        Ok(self.store.call_state.delete(row(keys::USERS, name))?)
     }
 
     fn limit_user(&mut self, limits: &UserLimits) -> Result<(), ChangeError> {
@@ -181,8 +181,8 @@ impl Rules<'_, '_> {
     fn revoke_role(&mut self, name: &str, role: &str) -> Result<(), ChangeError> {
         let mut user = self.user(name)?;
         let Some(place) = user.roles.iter().position(|own| own == role) else {
-            let what = format!("the user {name:?} does not have the role {role:?}");
-            return refuse(RefusalCode::UnknownRole, what);
+            let message = format!("the user {name:?} does not have the role {role:?}");
+            return refuse(RefusalCode::UnknownRole, message);
         };
         user.roles.remove(place);
         self.put_user(&user)
@@ -210,7 +210,7 @@ impl Rules<'_, '_> {
     }
 
     fn put_role(&mut self, role: &RoleRecord) -> Result<(), ChangeError> {
-        Ok(self.store.frame.set(row(keys::ROLES, &role.name), role.encode_to_vec())?)
+        Ok(self.store.call_state.set(row(keys::ROLES, &role.name), role.encode_to_vec())?)
     }
 
     fn remove_role(&mut self, name: &str) -> Result<(), ChangeError> {
@@ -225,7 +225,7 @@ impl Rules<'_, '_> {
             }
         }
         self.settings.roles -= 1;
-        Ok(self.store.frame.delete(row(keys::ROLES, name))?)
+        Ok(self.store.call_state.delete(row(keys::ROLES, name))?)
     }
 
     fn change_grants(&mut self, change: GrantChange) -> Result<(), ChangeError> {

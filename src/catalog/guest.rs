@@ -30,9 +30,9 @@ impl Guest for CatalogGuest {
 struct CatalogInstance;
 
 impl Instance for CatalogInstance {
-    fn apply(&mut self, mut frame: CallState, context: Context, input: &Input) -> (CallState, Ending) {
+    fn apply(&mut self, mut call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
         let result = match input {
-            Input::Command(bytes) => change(&mut frame, context, bytes),
+            Input::Command(bytes) => change(&mut call_state, context, bytes),
             Input::Created(_) | Input::LeaseEnded { .. } | Input::Upgraded { .. } => Ok(Bytes::new()),
         };
         let ending = match result {
@@ -40,32 +40,32 @@ impl Instance for CatalogInstance {
             Err(ChangeError::Refused(code, message)) => {
                 Ending::Refused(Refusal { code: code as u32, message })
             }
-            Err(ChangeError::Call(CallError::Limit(what))) => Ending::Trapped(what),
+            Err(ChangeError::Call(CallError::Limit(reason))) => Ending::Trapped(reason),
             Err(ChangeError::Call(CallError::Fault(fault))) => Ending::Fault(fault),
         };
-        (frame, ending)
+        (call_state, ending)
     }
 
     fn scale_budget(&mut self, _factor: u32) {
         // Native code has no fuel.
     }
 
-    fn query(&mut self, frame: CallState, _view: QueryView, _request: &[u8]) -> (CallState, Ending) {
-        (frame, Ending::Trapped("the catalog is read from the node's copy".into()))
+    fn query(&mut self, call_state: CallState, _view: QueryView, _request: &[u8]) -> (CallState, Ending) {
+        (call_state, Ending::Trapped("the catalog is read from the node's copy".into()))
     }
 
-    fn save(&mut self, frame: CallState) -> (CallState, Ending) {
-        (frame, Ending::Trapped("the catalog keeps its state in the store".into()))
+    fn save(&mut self, call_state: CallState) -> (CallState, Ending) {
+        (call_state, Ending::Trapped("the catalog keeps its state in the store".into()))
     }
 
-    fn restore(&mut self, frame: CallState) -> (CallState, Ending) {
-        (frame, Ending::Trapped("the catalog keeps its state in the store".into()))
+    fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
+        (call_state, Ending::Trapped("the catalog keeps its state in the store".into()))
     }
 }
 
-fn change(frame: &mut CallState, context: Context, bytes: &Bytes) -> Result<Bytes, ChangeError> {
+fn change(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Result<Bytes, ChangeError> {
     let command = Command::decode(bytes.clone()).ok().and_then(|command| command.change);
-    let store = &mut Store { frame };
+    let store = &mut Store { call_state };
     store.migrate_index()?;
     match command {
         Some(Change::RegisterModule(record)) => register_module(store, context, record),
@@ -100,12 +100,12 @@ fn register_module(
     mut record: ModuleRecord,
 ) -> Result<Bytes, ChangeError> {
     if record.digest.len() != 32 {
-        let what = format!("a digest of {} bytes; 32 are needed", record.digest.len());
-        return refuse(RefusalCode::Malformed, what);
+        let message = format!("a digest of {} bytes; 32 are needed", record.digest.len());
+        return refuse(RefusalCode::Malformed, message);
     }
     if !store.has_module(&record.digest)? {
         record.pushed_ms = context.time;
-        store.frame.set(keys::key(keys::MODULES, &record.digest), record.encode_to_vec())?;
+        store.call_state.set(keys::key(keys::MODULES, &record.digest), record.encode_to_vec())?;
     }
     Ok(Bytes::new())
 }

@@ -15,16 +15,16 @@ pub(super) fn create(
     context: Context,
     mut record: MachineRecord,
 ) -> Result<Bytes, ChangeError> {
-    check_name(&record.name).or_else(|what| refuse(RefusalCode::BadName, what))?;
-    check_replicas(record.replicas_wanted).or_else(|what| refuse(RefusalCode::Malformed, what))?;
+    check_name(&record.name).or_else(|message| refuse(RefusalCode::BadName, message))?;
+    check_replicas(record.replicas_wanted).or_else(|message| refuse(RefusalCode::Malformed, message))?;
     if store.machine(&record.name)?.is_some() {
-        let what =
+        let message =
             format!("there is a machine {:?} already; choose another name or delete it first", record.name);
-        return refuse(RefusalCode::NameTaken, what);
+        return refuse(RefusalCode::NameTaken, message);
     }
     if !store.has_module(&record.module)? {
-        let what = format!("no module {}; push it first", hex::encode(&record.module));
-        return refuse(RefusalCode::UnknownModule, what);
+        let message = format!("no module {}; push it first", hex::encode(&record.module));
+        return refuse(RefusalCode::UnknownModule, message);
     }
     record.group = store.next_id(keys::LAST_GROUP)?;
     record.created_ms = context.time;

@@ -38,7 +38,7 @@ impl RemoveModule {
 
     pub(super) fn apply(&self, store: &mut Store) -> Result<Bytes, ChangeError> {
         if store.machines()?.iter().all(|machine| machine.module != self.digest) {
-            store.frame.delete(keys::key(keys::MODULES, &self.digest))?;
+            store.call_state.delete(keys::key(keys::MODULES, &self.digest))?;
         }
         Ok(Bytes::new())
     }

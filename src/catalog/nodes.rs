@@ -76,20 +76,20 @@ fn check_distinct(
 ) -> Result<(), ChangeError> {
     for other in nodes.iter().filter(|other| other.node != asked.node) {
         if other.name == asked.name {
-            let what = format!(
+            let message = format!(
                 "there is a node called {:?} already, with the id {}: give this one another --name. If the \
                  other one has lost its data, remove it first: statehouse member remove {}",
                 asked.name, other.node, asked.name
             );
-            return refuse(RefusalCode::NameTaken, what);
+            return refuse(RefusalCode::NameTaken, message);
         }
         if !may_share_address && !asked.peer_address.is_empty() && other.peer_address == asked.peer_address {
-            let what = format!(
+            let message = format!(
                 "the node {:?} has the peer address {} already: give this one another --peer address, or \
                  remove the other one: statehouse member remove {}",
                 other.name, asked.peer_address, other.name
             );
-            return refuse(RefusalCode::AddressTaken, what);
+            return refuse(RefusalCode::AddressTaken, message);
         }
     }
     Ok(())
@@ -109,11 +109,11 @@ pub(super) fn remove(store: &mut Store, node: u64) -> Result<Bytes, ChangeError>
     };
     let staying = store.nodes()?.iter().filter(|other| !other.leaving && other.node != node).count();
     if staying == 0 {
-        let what = format!(
+        let message = format!(
             "{:?} is the last node of the cluster and cannot be removed: everything would be lost",
             record.name
         );
-        return refuse(RefusalCode::LastNode, what);
+        return refuse(RefusalCode::LastNode, message);
     }
     record.leaving = true;
     store.put_node(&record)?;
@@ -140,8 +140,9 @@ pub(super) fn promote(store: &mut Store, node: u64) -> Result<Bytes, ChangeError
         return refuse(RefusalCode::NodeRemoved, format!("the node {:?} is leaving", record.name));
     }
     if voters(&store.nodes()?) >= VOTERS_MAX {
-        let what = format!("{VOTERS_MAX} nodes vote already, which is the limit: remove one of them first");
-        return refuse(RefusalCode::VotersFull, what);
+        let message =
+            format!("{VOTERS_MAX} nodes vote already, which is the limit: remove one of them first");
+        return refuse(RefusalCode::VotersFull, message);
     }
     record.voter = true;
     store.put_node(&record)?;
@@ -182,7 +183,7 @@ pub(super) fn recover(store: &mut Store, survivor: &Survivor) -> Result<Bytes, C
         store.put_machine(&machine)?;
     }
     for digest in &survivor.lost_modules {
-        store.frame.delete(keys::key(keys::MODULES, digest))?;
+        store.call_state.delete(keys::key(keys::MODULES, digest))?;
     }
     store.raise_version(ClusterVersion::OWNERS)?;
     Ok(Bytes::new())

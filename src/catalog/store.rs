@@ -25,38 +25,38 @@ impl From<CallError> for ChangeError {
 }
 
 /// Refuses a command. The message is part of the state hash, so it must not change between versions.
-pub(super) fn refuse<T>(code: RefusalCode, what: impl Into<String>) -> Result<T, ChangeError> {
-    Err(ChangeError::Refused(code, what.into()))
+pub(super) fn refuse<T>(code: RefusalCode, message: impl Into<String>) -> Result<T, ChangeError> {
+    Err(ChangeError::Refused(code, message.into()))
 }
 
 /// The rows of the catalog during a command.
 pub(super) struct Store<'f> {
-    pub(super) frame: &'f mut CallState,
+    pub(super) call_state: &'f mut CallState,
 }
 
 impl Store<'_> {
     pub(super) fn has_module(&self, digest: &[u8]) -> Result<bool, ChangeError> {
-        Ok(self.frame.get(&keys::key(keys::MODULES, digest))?.is_some())
+        Ok(self.call_state.get(&keys::key(keys::MODULES, digest))?.is_some())
     }
 
     pub(super) fn machine(&self, name: &str) -> Result<Option<MachineRecord>, ChangeError> {
-        read(self.frame.get(&keys::key(keys::MACHINES, name.as_bytes()))?)
+        read(self.call_state.get(&keys::key(keys::MACHINES, name.as_bytes()))?)
     }
 
     pub(super) fn put_machine(&mut self, record: &MachineRecord) -> Result<(), ChangeError> {
         let before = self.machine(&record.name)?;
         self.count_replicas(before.as_ref(), Some(record))?;
         if before.is_none() {
-            self.frame
+            self.call_state
                 .set(keys::key(keys::NAMES, &record.group.to_be_bytes()), record.name.clone().into())?;
         }
-        Ok(self.frame.set(keys::key(keys::MACHINES, record.name.as_bytes()), record.encode_to_vec())?)
+        Ok(self.call_state.set(keys::key(keys::MACHINES, record.name.as_bytes()), record.encode_to_vec())?)
     }
 
     pub(super) fn delete_machine(&mut self, record: &MachineRecord) -> Result<(), ChangeError> {
         self.count_replicas(Some(record), None)?;
-        self.frame.delete(keys::key(keys::NAMES, &record.group.to_be_bytes()))?;
-        Ok(self.frame.delete(keys::key(keys::MACHINES, record.name.as_bytes()))?)
+        self.call_state.delete(keys::key(keys::NAMES, &record.group.to_be_bytes()))?;
+        Ok(self.call_state.delete(keys::key(keys::MACHINES, record.name.as_bytes()))?)
     }
 
     /// All machines, by name. There may be ten thousand, so only changes of nodes use this, which are rare.
@@ -65,15 +65,15 @@ impl Store<'_> {
     }
 
     pub(super) fn machine_of(&self, group: u64) -> Result<Option<MachineRecord>, ChangeError> {
-        let Some(name) = self.frame.get(&keys::key(keys::NAMES, &group.to_be_bytes()))? else {
+        let Some(name) = self.call_state.get(&keys::key(keys::NAMES, &group.to_be_bytes()))? else {
             return Ok(None);
         };
-        read(self.frame.get(&keys::key(keys::MACHINES, &name))?)
+        read(self.call_state.get(&keys::key(keys::MACHINES, &name))?)
     }
 
     /// Number of replicas on a node that are not being removed.
     pub(super) fn replica_count(&self, node: u64) -> Result<u64, ChangeError> {
-        let row = self.frame.get(&keys::key(keys::REPLICA_COUNTS, &node.to_be_bytes()))?;
+        let row = self.call_state.get(&keys::key(keys::REPLICA_COUNTS, &node.to_be_bytes()))?;
         Ok(row.map_or(Ok(0), |count| count[..].try_into().map(u64::from_be_bytes)).map_err(|_| damaged())?)
     }
 
@@ -93,8 +93,8 @@ impl Store<'_> {
             let count = if after.contains(node) { Some(count + 1) } else { count.checked_sub(1) };
             let key = keys::key(keys::REPLICA_COUNTS, &node.to_be_bytes());
             match count.ok_or_else(damaged)? {
-                0 => self.frame.delete(key)?,
-                count => self.frame.set(key, count.to_be_bytes().to_vec())?,
+                0 => self.call_state.delete(key)?,
+                count => self.call_state.set(key, count.to_be_bytes().to_vec())?,
             }
         }
         Ok(())
@@ -102,14 +102,14 @@ impl Store<'_> {
 
     /// Creates the replica counts and the names by group, which a catalog from an earlier version lacks.
     pub(super) fn migrate_index(&mut self) -> Result<(), ChangeError> {
-        if self.frame.get(keys::INDEXED)?.is_some() {
+        if self.call_state.get(keys::INDEXED)?.is_some() {
             return Ok(());
         }
         for record in self.machines()? {
             self.count_replicas(None, Some(&record))?;
-            self.frame.set(keys::key(keys::NAMES, &record.group.to_be_bytes()), record.name.into())?;
+            self.call_state.set(keys::key(keys::NAMES, &record.group.to_be_bytes()), record.name.into())?;
         }
-        Ok(self.frame.set(keys::INDEXED.to_vec(), vec![1])?)
+        Ok(self.call_state.set(keys::INDEXED.to_vec(), vec![1])?)
     }
 
     /// All nodes, by id.
@@ -118,56 +118,56 @@ impl Store<'_> {
     }
 
     pub(super) fn node(&self, node: u64) -> Result<Option<NodeRecord>, ChangeError> {
-        read(self.frame.get(&keys::key(keys::NODES, &node.to_be_bytes()))?)
+        read(self.call_state.get(&keys::key(keys::NODES, &node.to_be_bytes()))?)
     }
 
     pub(super) fn put_node(&mut self, record: &NodeRecord) -> Result<(), ChangeError> {
-        Ok(self.frame.set(keys::key(keys::NODES, &record.node.to_be_bytes()), record.encode_to_vec())?)
+        Ok(self.call_state.set(keys::key(keys::NODES, &record.node.to_be_bytes()), record.encode_to_vec())?)
     }
 
     /// Removes a node and keeps its id as removed.
     pub(super) fn tombstone_node(&mut self, record: &NodeRecord) -> Result<(), ChangeError> {
         let id = record.node.to_be_bytes();
-        self.frame.delete(keys::key(keys::NODES, &id))?;
-        Ok(self.frame.set(keys::key(keys::REMOVED_NODES, &id), record.name.clone().into_bytes())?)
+        self.call_state.delete(keys::key(keys::NODES, &id))?;
+        Ok(self.call_state.set(keys::key(keys::REMOVED_NODES, &id), record.name.clone().into_bytes())?)
     }
 
     pub(super) fn is_buried(&self, node: NodeId) -> Result<bool, ChangeError> {
-        Ok(self.frame.get(&keys::key(keys::REMOVED_NODES, &node.0.to_be_bytes()))?.is_some())
+        Ok(self.call_state.get(&keys::key(keys::REMOVED_NODES, &node.0.to_be_bytes()))?.is_some())
     }
 
     /// The cluster's version.
     pub(super) fn version(&self) -> Result<ClusterVersion, ChangeError> {
-        let Some(row) = self.frame.get(keys::VERSION)? else { return Ok(ClusterVersion::FIRST) };
+        let Some(row) = self.call_state.get(keys::VERSION)? else { return Ok(ClusterVersion::FIRST) };
         Ok(ClusterVersion(u64::from_be_bytes(row[..].try_into().map_err(|_| damaged())?)))
     }
 
     /// Raises the cluster's version, if `version` is higher.
     pub(super) fn raise_version(&mut self, version: ClusterVersion) -> Result<(), ChangeError> {
         if version > self.version()? {
-            self.frame.set(keys::VERSION.to_vec(), version.0.to_be_bytes().to_vec())?;
+            self.call_state.set(keys::VERSION.to_vec(), version.0.to_be_bytes().to_vec())?;
         }
         Ok(())
     }
 
     /// Increments the counter in `row` and returns it.
     pub(super) fn next_id(&mut self, row: &[u8]) -> Result<u64, ChangeError> {
-        let last = self.frame.get(row)?;
+        let last = self.call_state.get(row)?;
         let next = 1 + last.and_then(|b| b[..].try_into().ok()).map_or(0, u64::from_be_bytes);
-        self.frame.set(row.to_vec(), next.to_be_bytes().to_vec())?;
+        self.call_state.set(row.to_vec(), next.to_be_bytes().to_vec())?;
         Ok(next)
     }
 
     /// The record at a key.
     pub(super) fn record<R: Message + Default>(&self, key: &[u8]) -> Result<Option<R>, ChangeError> {
-        read(self.frame.get(key)?)
+        read(self.call_state.get(key)?)
     }
 
     /// All records of a kind.
     pub(super) fn all<R: Message + Default>(&self, prefix: u8) -> Result<Vec<R>, ChangeError> {
         let (mut records, mut start) = (Vec::new(), vec![prefix]);
         loop {
-            let pairs = self.frame.scan(&start, Some(&[prefix + 1]), 0, Direction::Forward)?;
+            let pairs = self.call_state.scan(&start, Some(&[prefix + 1]), 0, Direction::Forward)?;
             let Some((last, _)) = pairs.last() else { return Ok(records) };
             start = [last.as_slice(), &[0]].concat();
             for (_, bytes) in pairs {

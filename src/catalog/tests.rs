@@ -22,15 +22,18 @@ use crate::machine::view::{Direction, MemoryView, Span, Table, View, Visitor};
 
 /// The catalog's state machine on an in-memory view, with the node's copy of the catalog.
 struct Bench {
-    head: AppliedState,
+    applied_state: AppliedState,
     rows: MemoryView,
     copy: Catalog,
 }
 
 impl Bench {
     fn new() -> Bench {
-        let mut bench =
-            Bench { head: AppliedState::default(), rows: MemoryView::default(), copy: Catalog::default() };
+        let mut bench = Bench {
+            applied_state: AppliedState::default(),
+            rows: MemoryView::default(),
+            copy: Catalog::default(),
+        };
         bench.operation(Operation::create(CATALOG_MODULE, Bytes::new()));
         bench
     }
@@ -47,9 +50,9 @@ impl Bench {
     fn operation(&mut self, operation: Operation) -> Outcome {
         let batch = Batch { time_ms: 5, operations: vec![operation], ..Batch::default() };
         let view = Arc::new(self.rows.clone());
-        let index = self.head.index.next();
-        let applied = apply::stored(&self.head, index, &batch, view, &mut CatalogGuest).unwrap();
-        self.head = applied.head;
+        let index = self.applied_state.index.next();
+        let applied = apply::stored(&self.applied_state, index, &batch, view, &mut CatalogGuest).unwrap();
+        self.applied_state = applied.head;
         self.copy.absorb(&applied.writes).unwrap();
         for write in applied.writes {
             self.rows.put(write.table, write.key, write.value);
@@ -201,8 +204,13 @@ fn one_more_machine_costs_the_same_however_many_there_are() {
         let operations = changes.map(|change| Operation::command(change.command())).into();
         let view = Arc::new(Counting { rows: bench.rows.clone(), seen: AtomicUsize::new(0) });
         let batch = Batch { time_ms: 5, operations, ..Batch::default() };
-        let applied =
-            apply::stored(&bench.head, bench.head.index.next(), &batch, view.clone(), &mut CatalogGuest);
+        let applied = apply::stored(
+            &bench.applied_state,
+            bench.applied_state.index.next(),
+            &batch,
+            view.clone(),
+            &mut CatalogGuest,
+        );
         assert!(applied.unwrap().outcomes.iter().all(|first| matches!(first.outcome, Outcome::Ok(_))));
         view.seen.load(Ordering::Relaxed)
     };
@@ -256,7 +264,7 @@ fn replicas_go_where_the_fewest_are() {
 }
 
 #[test]
-fn machines_grow_to_what_was_asked_for_as_nodes_join() {
+fn machines_grow_to_their_wanted_replica_count_as_nodes_join() {
     let mut bench = Bench::of_nodes(1);
     bench.create("a", 3);
     assert_eq!(bench.places("a"), [(1, false)]);
@@ -348,7 +356,7 @@ fn the_last_node_cannot_go_and_unknown_ones_are_named() {
 }
 
 #[test]
-fn seven_nodes_vote_and_a_free_vote_goes_to_who_joined_first() {
+fn seven_nodes_vote_and_a_free_vote_goes_to_the_oldest_learner() {
     let mut bench = Bench::of_nodes(9);
     let voters = |bench: &Bench| -> Vec<u64> {
         bench.copy.nodes.values().filter(|node| node.voter && !node.leaving).map(|node| node.node).collect()
@@ -362,7 +370,7 @@ fn seven_nodes_vote_and_a_free_vote_goes_to_who_joined_first() {
 }
 
 #[test]
-fn a_created_machine_is_told_where_it_is() {
+fn creating_a_machine_returns_its_placement() {
     let mut bench = Bench::of_nodes(3);
     let Outcome::Ok(answer) = bench.create("a", 3) else { panic!("it was refused") };
     let record = MachineRecord::decode(answer).unwrap();

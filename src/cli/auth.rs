@@ -72,9 +72,9 @@ impl Auth {
                 if global.json {
                     output::json(&json!({ "enabled": enabled, "user": user }))?;
                 } else {
-                    let who = user.map_or_else(|| "no user".into(), |user| format!("the user {user}"));
+                    let identity = user.map_or_else(|| "no user".into(), |user| format!("the user {user}"));
                     output::line(match enabled {
-                        true => format!("requests are checked; this client is {who}"),
+                        true => format!("requests are checked; this client is {identity}"),
                         false => "requests are not checked: every client may do everything".into(),
                     })?;
                 }
@@ -90,7 +90,9 @@ pub fn changed(global: &Global, late_nodes: &[String]) -> anyhow::Result<()> {
         output::json(&json!({ "done": true, "late_nodes": late_nodes }))?;
     } else if !late_nodes.is_empty() {
         let nodes = late_nodes.join(", ");
-        output::tell(format_args!("warning: cannot reach {nodes}; until then the former rules apply there"));
+        output::notice(format_args!(
+            "warning: cannot reach {nodes}; until then the former rules apply there"
+        ));
     }
     Ok(())
 }
@@ -102,7 +104,7 @@ pub fn write_rescue_token(node: &Node, path: &Path) -> anyhow::Result<()> {
     let administrators = rules.users.values().filter(|user| user.roles.iter().any(|role| role == ROOT));
     let chosen = administrators.min_by_key(|user| user.name != ROOT).filter(|_| rules.settings.enabled);
     let Some(user) = chosen.map(|user| &user.name) else {
-        output::tell("warning: --rescue-token writes no token, because users are not enabled");
+        output::notice("warning: --rescue-token writes no token, because users are not enabled");
         return Ok(());
     };
     let expires_ms = Clock::start().now().wall_ms + RESCUE_TOKEN_TTL.as_millis() as u64;
@@ -117,7 +119,7 @@ pub fn write_rescue_token(node: &Node, path: &Path) -> anyhow::Result<()> {
     };
     let path =
         write().with_context(|| format!("cannot write the file of --rescue-token, {}", path.display()))?;
-    output::tell(format_args!(
+    output::notice(format_args!(
         "warning: {} has a token of the administrator {user:?}, valid for an hour: set a password with it, \
          and start the node without --rescue-token the next time",
         path.display()

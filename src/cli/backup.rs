@@ -97,8 +97,8 @@ impl Backup {
         let schedule =
             Schedule { options, every: Duration::from_millis(every_ms), archive_log: self.archive_log };
         let report = |event: ScheduleEvent| match event {
-            ScheduleEvent::StandingBy => output::tell("another program takes these backups; standing by"),
-            ScheduleEvent::Resumed(last) => output::tell(format_args!("the last backup is {}", last.id())),
+            ScheduleEvent::StandingBy => output::notice("another program takes these backups; standing by"),
+            ScheduleEvent::Resumed(last) => output::notice(format_args!("the last backup is {}", last.id())),
             // Backups continue if nobody reads the output.
             ScheduleEvent::Saved(summary) => drop(print(global, &repository, summary)),
             ScheduleEvent::Failed(why) => tracing::error!(%why, "a backup failed; retrying"),
@@ -126,11 +126,11 @@ impl Backup {
         let (Some(first), Some(last)) = (ids.first(), ids.last()) else {
             anyhow::bail!("{location} has no such backup: see `statehouse backup {location} --list`");
         };
-        let what = match ids.len() {
+        let subject = match ids.len() {
             1 => format!("the backup {first}"),
             count => format!("{count} backups, from {first} to {last},"),
         };
-        let question = format!("Delete {what} in {location}? This cannot be undone.");
+        let question = format!("Delete {subject} in {location}? This cannot be undone.");
         let is_confirmed = self.yes || (std::io::stdin().is_terminal() && confirm(&question)?);
         anyhow::ensure!(is_confirmed, "nothing was deleted: confirm on a terminal, or give --yes");
         let warnings = Vec::from_iter(repository.delete_backups(&ids).await?);
@@ -138,14 +138,14 @@ impl Backup {
             return Ok(output::json(&json!({ "deleted": ids, "location": location, "warnings": warnings }))?);
         }
         warn(&warnings);
-        Ok(output::line(format_args!("deleted {what} in {location}"))?)
+        Ok(output::line(format_args!("deleted {subject} in {location}"))?)
     }
 }
 
 /// Prints warnings to standard error.
 pub fn warn(warnings: &[String]) {
     for warning in warnings {
-        output::tell(format_args!("warning: {}", output::printable_lines(warning)));
+        output::notice(format_args!("warning: {}", output::printable_lines(warning)));
     }
 }
 

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_told_where_the_node_can_be_reached() {
+    fn clients_get_urls_at_which_the_node_is_reachable() {
         let (all, local, own) = ("0.0.0.0:2379", "127.0.0.1:2379", "10.0.0.1:2379");
         for (bound, advertise, due) in [
             (own, None, own),

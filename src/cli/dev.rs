@@ -158,12 +158,12 @@ fn welcome(daemons: &[Daemon], as_json: bool) -> anyhow::Result<()> {
         _ => format!("http://{http}/"),
     };
     let http = http_addresses.join(",");
-    let what = match daemons.len() {
+    let subject = match daemons.len() {
         1 => "node is ready".to_owned(),
         nodes => format!("{nodes} nodes are ready"),
     };
-    output::tell(format_args!(
-        "{what}: client {client}, http {http}{served}, data {}\n\
+    output::notice(format_args!(
+        "{subject}: client {client}, http {http}{served}, data {}\n\
          The console is at {console}\n\
          There is a machine called `{MACHINE}`. In another terminal, try\n{endpoints}  \
          statehouse kv put colour green\n  \

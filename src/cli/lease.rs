@@ -181,7 +181,7 @@ fn show(lease: &LeaseInfo) -> anyhow::Result<()> {
         output::line(format_args!("key        {}", output::printable(key)))?;
     }
     if lease.more_keys {
-        output::tell(format_args!("the lease has more keys than these {}", lease.keys.len()));
+        output::notice(format_args!("the lease has more keys than these {}", lease.keys.len()));
     }
     Ok(())
 }

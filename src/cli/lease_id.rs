@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_reads_back() {
+    fn a_printed_id_parses_back() {
         for id in
             [1, 10, 16, 999_999_999_999_999, 1_234_567_890_123_456, i64::MAX as u64, 1 << 63, u64::MAX - 4]
         {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_two_ids_is_refused_with_both() {
+    fn an_ambiguous_id_is_refused_with_both_readings() {
         for text in ["1234567890123456", "-123456789012345", "-1234567890123456"] {
             let why = parse(text).unwrap_err();
             let offered: Vec<u64> = why.split([' ', ',']).filter_map(|word| parse(word).ok()).collect();
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_id_is_named() {
+    fn an_invalid_id_is_quoted_in_the_error() {
         for text in ["", "x", "694d9b1e", "0x", "+5", "1.0", "99999999999999999999", "694d9b1e3d0a7c0a7"] {
             assert!(parse(text).unwrap_err().contains(&format!("{text:?}")), "{text}");
         }

@@ -125,8 +125,8 @@ pub fn prepare_for(data_dir: &Path) -> Result<(), Usage> {
 }
 
 /// Prints how to go on with a data directory that was restored or recovered.
-pub fn tell_how_to_start(data_dir: &Path, name: &str) {
-    output::tell(format_args!(
+pub fn explain_how_to_start(data_dir: &Path, name: &str) {
+    output::notice(format_args!(
         "Done. Start the node with its usual options, but without --join:\n  statehouse serve --data-dir {} \
          --name {name}\nThen let the other nodes join it, each with an empty data directory.",
         std::path::absolute(data_dir).as_deref().unwrap_or(data_dir).display()

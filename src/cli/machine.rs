@@ -533,22 +533,22 @@ fn show_whole(
 }
 
 fn replica_json(replica: &ReplicaReport, names: &Names) -> Value {
-    let mut told = json!({
+    let mut object = json!({
         "node": replica.node.to_string(),
         "name": names.name(replica.node),
         "failure": replica.log.as_ref().err(),
     });
     if let Ok(log) = &replica.log {
-        told["term"] = json!(log.term);
-        told["role"] = json!(log.role);
-        told["log_start"] = json!(log.start);
-        told["log_last"] = json!(log.last);
-        told["committed_index"] = json!(log.committed);
-        told["applied_index"] = json!(log.applied);
-        told["asleep"] = json!(log.asleep);
-        told["halted"] = json!(log.halted);
+        object["term"] = json!(log.term);
+        object["role"] = json!(log.role);
+        object["log_start"] = json!(log.start);
+        object["log_last"] = json!(log.last);
+        object["committed_index"] = json!(log.committed);
+        object["applied_index"] = json!(log.applied);
+        object["asleep"] = json!(log.asleep);
+        object["halted"] = json!(log.halted);
     }
-    told
+    object
 }
 
 fn show(global: &Global, machine: &MachineInfo, names: &Names) -> anyhow::Result<()> {

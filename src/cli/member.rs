@@ -73,7 +73,7 @@ impl Member {
                 let (cluster, members) = client.members().await?;
                 return list(global, cluster, &members);
             }
-            Member::Add { name } => return tell_how_to_add(global, &name, &client.members().await?.1),
+            Member::Add { name } => return explain_how_to_add(global, &name, &client.members().await?.1),
             Member::Update { name, peer } => client.update_member(&name, &peer).await?,
             Member::Promote { name } => client.promote_member(&name).await?,
             Member::Remove { name } => client.remove_member(&name).await?,
@@ -142,7 +142,7 @@ pub fn member_json(member: &MemberInfo) -> serde_json::Value {
 }
 
 /// Prints the command that adds a node. A node adds itself when it starts with `--join`.
-fn tell_how_to_add(global: &Global, name: &str, members: &[MemberInfo]) -> anyhow::Result<()> {
+fn explain_how_to_add(global: &Global, name: &str, members: &[MemberInfo]) -> anyhow::Result<()> {
     if members.iter().any(|member| member.name == name) {
         anyhow::bail!(
             "the cluster already has a node {name:?}: choose another name, or remove that node first"

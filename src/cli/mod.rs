@@ -284,11 +284,11 @@ fn refuse_arguments(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
     let text = secrets::hide_in_usage(error, arguments);
     // If the stream is closed, there is nowhere left to print to.
     if error.use_stderr() && arguments.iter().any(|argument| argument == "--json") {
-        tell_as_json("USAGE", text.strip_prefix("error: ").unwrap_or(&text).trim_end());
+        print_json_error("USAGE", text.strip_prefix("error: ").unwrap_or(&text).trim_end());
     } else if text == error.to_string() {
         let _ = error.print();
     } else if error.use_stderr() {
-        output::tell(text.trim_end());
+        output::notice(text.trim_end());
     } else {
         let _ = output::line(text.trim_end());
     }
@@ -436,7 +436,7 @@ impl Global {
             return Ok(client);
         }
         let trace = TraceContext::new(std::array::from_fn(|_| time::seed()));
-        output::tell(format_args!("trace {}", trace.trace_id()));
+        output::notice(format_args!("trace {}", trace.trace_id()));
         Ok(client.with_trace(trace))
     }
 }
@@ -458,16 +458,16 @@ fn fail(global: &Global, error: &anyhow::Error) -> ExitCode {
                 None if usage => "USAGE",
                 None => "FAILED",
             };
-            tell_as_json(reason, &message);
+            print_json_error(reason, &message);
         } else {
-            output::tell(format_args!("error: {message}"));
+            output::notice(format_args!("error: {message}"));
         }
     }
     ExitCode::from(if usage { 2 } else { 1 })
 }
 
-fn tell_as_json(reason: &str, message: &str) {
-    output::tell(serde_json::json!({ "error": { "reason": reason, "message": message } }));
+fn print_json_error(reason: &str, message: &str) {
+    output::notice(serde_json::json!({ "error": { "reason": reason, "message": message } }));
 }
 
 /// Returns the whole command line, for completions and tests.
@@ -597,7 +597,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_ends_with_2() {
+    fn usage_errors_exit_with_2() {
         for line in [
             "statehouse",
             "statehouse servee",

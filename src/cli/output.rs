@@ -23,7 +23,7 @@ pub fn line(text: impl std::fmt::Display) -> io::Result<()> {
 
 /// Prints a message to standard error. Write errors are ignored, because a node must not stop when its
 /// terminal is closed.
-pub fn tell(text: impl std::fmt::Display) {
+pub fn notice(text: impl std::fmt::Display) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 

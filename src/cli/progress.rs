@@ -70,6 +70,6 @@ fn print_lines(step: &str, ended: &Receiver<()>) {
     while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         elapsed += pause;
         pause = LINE_INTERVAL;
-        output::tell(format_args!("{step} ({} s so far)", elapsed.as_secs()));
+        output::notice(format_args!("{step} ({} s so far)", elapsed.as_secs()));
     }
 }

@@ -44,7 +44,7 @@ impl Recover {
         let name = recovery.node.clone();
         recovery.recover()?;
         if !global.json {
-            lifecycle::tell_how_to_start(&self.data_dir, &name);
+            lifecycle::explain_how_to_start(&self.data_dir, &name);
         }
         Ok(())
     }

@@ -93,7 +93,7 @@ impl Restore {
         node.shutdown().await;
         print(global, &repository, &restored?)?;
         if !global.json {
-            lifecycle::tell_how_to_start(&std::path::absolute(&data_dir)?, name);
+            lifecycle::explain_how_to_start(&std::path::absolute(&data_dir)?, name);
         }
         Ok(())
     }

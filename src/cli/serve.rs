@@ -264,7 +264,7 @@ fn announce(daemon: &Daemon, as_json: bool) -> anyhow::Result<()> {
     let (name, data) = (status.name, status.data_dir.display());
     let client = addresses.client;
     let etcd = etcd.map(|etcd| format!(", etcd {etcd}")).unwrap_or_default();
-    output::tell(format_args!("node {name} is ready: client {client}{peer}{http}{etcd}, data {data}"));
+    output::notice(format_args!("node {name} is ready: client {client}{peer}{http}{etcd}, data {data}"));
     Ok(())
 }
 

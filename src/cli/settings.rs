@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_values_that_cannot_be_are_told_with_those_that_can() {
+    fn invalid_names_and_values_are_refused_with_the_valid_ones() {
         for (text, words) in [
             ("leases_max", "NAME=VALUE"),
             ("leases=5", "leases_max, sessions_max"),
@@ -195,8 +195,8 @@ mod tests {
             ("history_bytes=1TB", "64MiB"),
             ("history_bytes=99999999999GiB", "up to 1PiB"),
         ] {
-            let told = assignment(text).unwrap_err();
-            assert!(told.contains(words), "{text}: {told}");
+            let message = assignment(text).unwrap_err();
+            assert!(message.contains(words), "{text}: {message}");
         }
     }
 
@@ -211,10 +211,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_default_is_marked() {
+    fn default_values_are_marked() {
         let settings = Settings { history_ms: Some(5), ..Settings::default() };
-        let told = as_json(&settings, &settings);
-        assert_eq!(told["history_age_ms"], json!({ "value": 5, "default": false }));
-        assert_eq!(told["session_window"], json!({ "value": 256, "default": true }));
+        let object = as_json(&settings, &settings);
+        assert_eq!(object["history_age_ms"], json!({ "value": 5, "default": false }));
+        assert_eq!(object["session_window"], json!({ "value": 256, "default": true }));
     }
 }

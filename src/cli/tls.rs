@@ -91,9 +91,9 @@ pub fn with_made(file: ConfigFile, data_dir: &Path, listen: &Listen) -> anyhow::
     let begins = file.bootstrap == Some(true) || (is_founder && file.join.is_empty());
     let made = AutoTls::make(&directory, node, &hosts(listen), begins)?;
     if is_founder {
-        output::tell("made a new authority: clients and the other nodes need its files");
+        output::notice("made a new authority: clients and the other nodes need its files");
     }
-    output::tell(format_args!("clients trust this cluster with --ca {}", made.authority.display()));
+    output::notice(format_args!("clients trust this cluster with --ca {}", made.authority.display()));
     let tls = TlsSettings {
         cert: Some(made.certificate),
         key: Some(made.key),

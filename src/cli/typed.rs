@@ -54,7 +54,7 @@ pub async fn suggest_call(client: &Client, machine: &str, outcome: &Outcome) {
     if matches!(outcome, Outcome::Refused(refusal) if refusal.code == BAD_CALL_CODE)
         && interface(client, machine, true).await.is_ok()
     {
-        output::tell(format_args!(
+        output::notice(format_args!(
             "note: this machine is typed: use `statehouse call {machine} FUNCTION ARGUMENTS`; `statehouse \
              machine describe {machine}` lists the functions"
         ));

@@ -71,7 +71,7 @@ impl Watch {
         let mut left = self.limit.unwrap_or(u64::MAX);
         while left > 0 {
             match watch.next().await? {
-                Watched::Events(told) => left -= shown_as.show(&told, left)?,
+                Watched::Events(batch) => left -= shown_as.show(&batch, left)?,
                 Watched::Progress(revision) => shown_as.show_progress(revision)?,
             }
         }
@@ -109,14 +109,14 @@ struct Shape {
 
 impl Shape {
     /// Prints at most `limit` events of a revision, and returns how many it printed.
-    fn show(&self, told: &WatchEvents, limit: u64) -> anyhow::Result<u64> {
-        let events = told.events.iter().take(usize::try_from(limit).unwrap_or(usize::MAX));
+    fn show(&self, batch: &WatchEvents, limit: u64) -> anyhow::Result<u64> {
+        let events = batch.events.iter().take(usize::try_from(limit).unwrap_or(usize::MAX));
         let mut shown = 0;
         for event in events {
             if self.json {
-                output::json(&self.event_json(told, event)?)?;
+                output::json(&self.event_json(batch, event)?)?;
             } else {
-                output::line(self.event_line(told.revision, event)?)?;
+                output::line(self.event_line(batch.revision, event)?)?;
             }
             shown += 1;
         }
@@ -149,11 +149,11 @@ impl Shape {
         }
     }
 
-    fn event_json(&self, told: &WatchEvents, event: &WatchEvent) -> anyhow::Result<Value> {
+    fn event_json(&self, batch: &WatchEvents, event: &WatchEvent) -> anyhow::Result<Value> {
         let mut value = json!({
-            "revision": told.revision.0,
-            "index": told.index.0,
-            "time_ms": told.time.0,
+            "revision": batch.revision.0,
+            "index": batch.index.0,
+            "time_ms": batch.time.0,
             "type": kind(event.kind),
             "key": bytes_json(&event.key),
         });
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
     use crate::id::{Index, LogTime};
 
-    fn told(kind: EventKind, value: &[u8], previous: Option<&[u8]>) -> WatchEvents {
+    fn watch_events(kind: EventKind, value: &[u8], previous: Option<&[u8]>) -> WatchEvents {
         let (key, value) = (Bytes::from_static(b"a\tb"), Bytes::copy_from_slice(value));
         let previous = previous.map(Bytes::copy_from_slice);
         let events = vec![WatchEvent { kind, key, value, previous }];
@@ -204,30 +204,30 @@ mod tests {
 
     #[test]
     fn events_of_any_machine_are_a_line_or_an_object() {
-        let told = told(EventKind::Put, b"x\xff", None);
+        let batch = watch_events(EventKind::Put, b"x\xff", None);
         let shape = Shape { kv: false, json: false };
-        assert_eq!(shape.event_line(told.revision, &told.events[0]).unwrap(), "4\tput\ta\\tb\tx\\xff");
+        assert_eq!(shape.event_line(batch.revision, &batch.events[0]).unwrap(), "4\tput\ta\\tb\tx\\xff");
         let due = json!({
             "revision": 4, "index": 9, "time_ms": 11, "type": "put", "key": "a\tb", "value": {"hex": "78ff"},
         });
-        assert_eq!(shape.event_json(&told, &told.events[0]).unwrap(), due);
+        assert_eq!(shape.event_json(&batch, &batch.events[0]).unwrap(), due);
     }
 
     #[test]
-    fn events_of_the_kv_machine_show_what_was_put() {
+    fn events_of_the_kv_machine_show_the_stored_value() {
         let pair = KeyValue { key: b"k".into(), value: b"new".into(), version: 2, ..KeyValue::default() };
         let before = KeyValue { value: b"old".into(), version: 1, ..pair.clone() };
-        let told = told(EventKind::Put, &pair.encode_to_vec(), Some(&before.encode_to_vec()));
+        let batch = watch_events(EventKind::Put, &pair.encode_to_vec(), Some(&before.encode_to_vec()));
         let shape = Shape { kv: true, json: false };
-        let line = shape.event_line(told.revision, &told.events[0]).unwrap();
+        let line = shape.event_line(batch.revision, &batch.events[0]).unwrap();
         assert_eq!(line, "4\tput\ta\\tb\tnew\tbefore: old");
-        let shown = shape.event_json(&told, &told.events[0]).unwrap();
+        let shown = shape.event_json(&batch, &batch.events[0]).unwrap();
         assert_eq!((&shown["value"], &shown["version"]), (&json!("new"), &json!(2)));
         assert_eq!((&shown["previous"]["value"], &shown["previous"]["version"]), (&json!("old"), &json!(1)));
-        assert!(shape.event_line(told.revision, &told_of_garbage()).is_err());
+        assert!(shape.event_line(batch.revision, &garbage_event()).is_err());
     }
 
-    fn told_of_garbage() -> WatchEvent {
+    fn garbage_event() -> WatchEvent {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"\xff"));
         WatchEvent { kind: EventKind::Put, key, value, previous: None }
     }

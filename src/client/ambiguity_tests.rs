@@ -109,7 +109,7 @@ async fn receive(stream: &mut TcpStream) -> std::io::Result<(u8, u32)> {
 }
 
 /// Returns the error of a command that its first node fails in this way, and whether the second was asked.
-async fn told(way: Way) -> (Error, bool) {
+async fn failure_after(way: Way) -> (Error, bool) {
     let (first, second) =
         (FailingNode::start(way).await, FailingNode::start(Way::Reset(REFUSED_STREAM)).await);
     let client = Client::new([&first.address, &second.address]).unwrap();
@@ -119,16 +119,16 @@ async fn told(way: Way) -> (Error, bool) {
 }
 
 #[tokio::test]
-async fn what_a_node_did_not_look_at_is_tried_at_the_next() {
+async fn a_request_that_a_node_did_not_process_is_tried_at_the_next() {
     for way in [Way::Reset(REFUSED_STREAM), Way::GoAway { reason: NO_ERROR, looks_at_it: false }] {
-        let (error, went_on) = told(way).await;
+        let (error, went_on) = failure_after(way).await;
         assert!(matches!(error, Error::Unavailable(_)), "{way:?}: {error:?}");
         assert!(went_on, "{way:?}: it gave up with {error:?}");
     }
 }
 
 #[tokio::test]
-async fn what_a_node_may_have_done_is_never_sent_again() {
+async fn a_request_that_a_node_may_have_applied_is_never_sent_again() {
     let ways = [
         Way::Reset(INTERNAL_ERROR),
         Way::Reset(CANCEL),
@@ -138,7 +138,7 @@ async fn what_a_node_may_have_done_is_never_sent_again() {
         Way::Close,
     ];
     for way in ways {
-        let (error, went_on) = told(way).await;
+        let (error, went_on) = failure_after(way).await;
         assert!(matches!(error, Error::Unknown(_) | Error::DeadlineExceeded(_)), "{way:?}: {error:?}");
         assert!(!went_on, "{way:?}: it was sent twice");
     }

@@ -9,24 +9,24 @@ use crate::error::Error;
 use crate::proto::v1::backups_client::BackupsClient;
 
 /// The least timeout for a step in which a resident machine may have to save its state.
-const SAVE_PATIENCE: Duration = Duration::from_secs(600);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The least timeout for a step in which a node installs a state and replays a log.
-const INSTALL_PATIENCE: Duration = Duration::from_secs(24 * 3_600);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 impl BackupEndpoint for Client {
     async fn export(&self, step: ExportStep) -> Result<StepResponse, Error> {
-        let patience = if matches!(step, ExportStep::Machine(_)) { SAVE_PATIENCE } else { Duration::ZERO };
+        let timeout = if matches!(step, ExportStep::Machine(_)) { SAVE_TIMEOUT } else { Duration::ZERO };
         let call = |channel, message| async move {
             BackupsClient::new(channel).max_decoding_message_size(STEP_BYTES_MAX).export(message).await
         };
-        let client = self.clone().with_timeout(self.timeout.max(patience));
+        let client = self.clone().with_timeout(self.timeout.max(timeout));
         client.call(RetryPolicy::Always, ExportRequest { step: Some(step) }, call).await
     }
 
     async fn import(&self, step: ImportStep) -> Result<StepResponse, Error> {
         let is_long = matches!(step, ImportStep::Finish(_) | ImportStep::Rules(_));
         let call = |channel, message| async move { BackupsClient::new(channel).import(message).await };
-        let client = self.clone().with_timeout(if is_long { INSTALL_PATIENCE } else { self.timeout });
+        let client = self.clone().with_timeout(if is_long { INSTALL_TIMEOUT } else { self.timeout });
         client.call(RetryPolicy::IfNotDone, ImportRequest { step: Some(step) }, call).await
     }
 }

@@ -14,7 +14,7 @@ use crate::proto::v1;
 use crate::time::Clock;
 
 /// How long a command waits for the cluster's version to rise, which a new cluster's does within seconds.
-const VERSION_PATIENCE: Duration = Duration::from_secs(5);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two checks of the cluster's version.
 const VERSION_PAUSE: Duration = Duration::from_millis(100);
 
@@ -58,9 +58,9 @@ impl Client {
     ) -> Result<(Applied, Option<String>), Error> {
         let idempotency_key = Some(key.to_owned());
         let message = v1::ApplyRequest { machine: machine.into(), command, numbered: None, idempotency_key };
-        let (what, mut tries) = ("the command with an idempotency key", Retry::within(self.timeout));
+        let (request, mut tries) = ("the command with an idempotency key", Retry::within(self.timeout));
         while let Err(why) = self.clone().with_timeout(tries.next()).check_keys_supported().await {
-            tries.again(what, why).await?;
+            tries.again(request, why).await?;
         }
         loop {
             let client = self.clone().with_timeout(tries.next());
@@ -69,8 +69,8 @@ impl Client {
                     let reason = Some(std::mem::take(&mut answer.reason)).filter(|reason| !reason.is_empty());
                     return Ok((answer.try_into()?, reason));
                 }
-                Ok(Err(why)) => tries.again(what, why).await?,
-                Err(_) => return Err(tries.late_under_way(what)),
+                Ok(Err(why)) => tries.again(request, why).await?,
+                Err(_) => return Err(tries.late_under_way(request)),
             }
         }
     }
@@ -87,7 +87,7 @@ impl Client {
             })?;
             if status.cluster_version >= needed {
                 self.nodes.supports_keys.store(true, Ordering::Relaxed);
-            } else if Duration::from_nanos(clock.elapsed_ns()) < VERSION_PATIENCE {
+            } else if Duration::from_nanos(clock.elapsed_ns()) < VERSION_TIMEOUT {
                 tokio::time::sleep(VERSION_PAUSE).await;
             } else {
                 return Err(Error::FailedPrecondition(format!(

@@ -47,7 +47,7 @@ impl Leaders {
     }
 
     /// Stores the address of a machine's leader, which an answer contained.
-    pub fn told(&self, machine: &str, address: &str) {
+    pub fn set_leader(&self, machine: &str, address: &str) {
         let now_ms = self.clock.now().monotonic_ms;
         let mut known = self.known.lock();
         known.left_alone.retain(|_, until_ms| *until_ms > now_ms);
@@ -82,22 +82,22 @@ mod tests {
     async fn the_last_word_counts_and_machines_of_a_node_share_its_connection() {
         let leaders = Leaders::new(None);
         assert!(leaders.of("a").is_none());
-        leaders.told("a", "127.0.0.1:1");
-        leaders.told("b", "127.0.0.1:1");
+        leaders.set_leader("a", "127.0.0.1:1");
+        leaders.set_leader("b", "127.0.0.1:1");
         assert!(Arc::ptr_eq(&leaders.of("a").unwrap(), &leaders.of("b").unwrap()));
-        leaders.told("a", "127.0.0.1:2");
+        leaders.set_leader("a", "127.0.0.1:2");
         assert_eq!(leaders.of("a").unwrap().address, "127.0.0.1:2");
-        leaders.told("b", "nowhere");
+        leaders.set_leader("b", "nowhere");
         assert_eq!(leaders.of("b").unwrap().address, "127.0.0.1:1");
     }
 
     #[tokio::test]
-    async fn who_gave_no_answer_is_left_alone() {
+    async fn an_unresponsive_node_is_avoided() {
         let leaders = Leaders::new(None);
-        leaders.told("a", "127.0.0.1:1");
-        leaders.told("b", "127.0.0.1:2");
+        leaders.set_leader("a", "127.0.0.1:1");
+        leaders.set_leader("b", "127.0.0.1:2");
         leaders.mark_unreachable("127.0.0.1:1");
-        leaders.told("a", "127.0.0.1:1");
+        leaders.set_leader("a", "127.0.0.1:1");
         assert!(leaders.of("a").is_none());
         assert!(leaders.of("b").is_some());
     }
@@ -106,7 +106,7 @@ mod tests {
     async fn hints_are_bounded_in_number() {
         let leaders = Leaders::new(None);
         for machine in 0..=MACHINES_MAX {
-            leaders.told(&machine.to_string(), "127.0.0.1:1");
+            leaders.set_leader(&machine.to_string(), "127.0.0.1:1");
         }
         assert!(leaders.of("0").is_none() && leaders.of(&MACHINES_MAX.to_string()).is_some());
     }

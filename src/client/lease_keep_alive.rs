@@ -35,7 +35,7 @@ pub struct KeptLease {
     machine: String,
     id: u64,
     ended: watch::Receiver<Option<Error>>,
-    keeper: AbortHandle,
+    renewer: AbortHandle,
 }
 
 impl Client {
@@ -53,10 +53,10 @@ impl Client {
         let clock = Clock::start();
         let id = self.grant_lease(machine, ttl, id).await?;
         let (sender, ended) = watch::channel(None);
-        let keeper = Keeper { client: self.clone(), machine: machine.to_owned(), id, ttl, clock };
-        let keeper =
-            tokio::spawn(async move { sender.send_replace(Some(keeper.keep().await)) }).abort_handle();
-        Ok(KeptLease { client: self.clone(), machine: machine.to_owned(), id, ended, keeper })
+        let renewer = Renewer { client: self.clone(), machine: machine.to_owned(), id, ttl, clock };
+        let renewer =
+            tokio::spawn(async move { sender.send_replace(Some(renewer.keep().await)) }).abort_handle();
+        Ok(KeptLease { client: self.clone(), machine: machine.to_owned(), id, ended, renewer })
     }
 }
 
@@ -86,7 +86,7 @@ impl KeptLease {
     /// # Errors
     /// Network errors: the lease then expires by itself.
     pub async fn revoke(self) -> Result<(), Error> {
-        self.keeper.abort();
+        self.renewer.abort();
         match self.client.revoke_lease(&self.machine, self.id).await {
             Err(Error::NotFound(_)) => Ok(()),
             ended => ended,
@@ -96,7 +96,7 @@ impl KeptLease {
 
 impl Drop for KeptLease {
     fn drop(&mut self) {
-        self.keeper.abort();
+        self.renewer.abort();
     }
 }
 
@@ -108,7 +108,7 @@ impl fmt::Debug for KeptLease {
 }
 
 /// The task that renews a lease.
-struct Keeper {
+struct Renewer {
     client: Client,
     machine: String,
     id: u64,
@@ -117,7 +117,7 @@ struct Keeper {
     clock: Clock,
 }
 
-impl Keeper {
+impl Renewer {
     fn now(&self) -> Duration {
         Duration::from_nanos(self.clock.elapsed_ns())
     }

@@ -14,7 +14,7 @@ use crate::proto::v1::members_client::MembersClient;
 use crate::proto::v1::nodes_client::NodesClient;
 
 /// How long a search for nodes that have moved waits for each address.
-const DISCOVERY_PATIENCE: Duration = Duration::from_secs(2);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// The cluster's id, and its nodes by name.
@@ -59,8 +59,8 @@ impl Client {
     pub async fn replicas(&self, machine: &str) -> Result<Vec<ReplicaReport>, Error> {
         let call = |channel, message| async move { MachinesClient::new(channel).replicas(message).await };
         let message = v1::ReplicasRequest { name: machine.into() };
-        let told = self.call(RetryPolicy::Always, message, call).await?;
-        Ok(told.replicas.into_iter().map(Into::into).collect())
+        let response = self.call(RetryPolicy::Always, message, call).await?;
+        Ok(response.replicas.into_iter().map(Into::into).collect())
     }
 
     /// Removes the node with this name or id from the cluster.
@@ -116,7 +116,7 @@ impl JoinTarget for Client {
     /// Asks every address, because the first that answers may be that of the searching node itself.
     fn reachable_members(&self, cluster: u64) -> BoxFuture<'_, Vec<MemberInfo>> {
         let asked = self.nodes.nodes.iter().map(move |peer| {
-            tokio::time::timeout(DISCOVERY_PATIENCE, async move {
+            tokio::time::timeout(DISCOVERY_TIMEOUT, async move {
                 self.log_in().await?;
                 let mut members = MembersClient::new(self.connection(peer));
                 members.list(self.request(v1::ListMembersRequest {})).await.map_err(|why| peer.error(&why))

@@ -10,8 +10,8 @@ mod leader_cache;
 mod lease_keep_alive;
 mod leases;
 mod members;
-mod patient;
 mod peer;
+mod retries;
 mod session;
 mod stream;
 mod upload;
@@ -268,7 +268,7 @@ impl Client {
         let leader = leaders.of(&machine);
         let answer = self.call_first(leader.as_deref(), RetryPolicy::IfNotDone, message, call).await?;
         if let Some(address) = answer.metadata().get(LEADER).and_then(|text| text.to_str().ok()) {
-            leaders.told(&machine, address);
+            leaders.set_leader(&machine, address);
         }
         Ok(answer.into_inner())
     }
@@ -462,8 +462,8 @@ impl Client {
     pub async fn reseed_machine(&self, name: &str, node: &str) -> Result<Index, Error> {
         let message = v1::ReseedMachineRequest { name: name.into(), node: node.into() };
         let call = |channel, message| async move { MachinesClient::new(channel).reseed(message).await };
-        let patient = self.clone().with_timeout(RESEED_TIMEOUT);
-        Ok(Index(patient.call(RetryPolicy::Always, message, call).await?.applied_index))
+        let long_client = self.clone().with_timeout(RESEED_TIMEOUT);
+        Ok(Index(long_client.call(RetryPolicy::Always, message, call).await?.applied_index))
     }
 
     /// Explains why a machine's replica on a node, given by name or id, has halted, and where it diverged

@@ -46,8 +46,8 @@ pub struct SessionOptions {
 
 impl Default for SessionOptions {
     fn default() -> SessionOptions {
-        let (ttl, patience) = (Duration::from_secs(30), Duration::from_secs(30));
-        SessionOptions { ttl, patience, in_flight_max: u64::MAX }
+        let (ttl, timeout) = (Duration::from_secs(30), Duration::from_secs(30));
+        SessionOptions { ttl, patience: timeout, in_flight_max: u64::MAX }
     }
 }
 
@@ -58,8 +58,8 @@ impl SessionOptions {
     }
 
     /// Changes the time limit of each command.
-    pub fn with_patience(self, patience: Duration) -> SessionOptions {
-        SessionOptions { patience, ..self }
+    pub fn with_patience(self, timeout: Duration) -> SessionOptions {
+        SessionOptions { patience: timeout, ..self }
     }
 
     /// Changes the limit on commands in flight.
@@ -120,7 +120,7 @@ impl SessionOptions {
 pub struct Session {
     inner: Arc<Inner>,
     /// The task that keeps it alive.
-    keeper: AbortHandle,
+    renewer: AbortHandle,
     /// The runtime on which it was opened.
     runtime: Handle,
     closed: bool,
@@ -130,7 +130,7 @@ struct Inner {
     client: Client,
     machine: String,
     id: u64,
-    patience: Duration,
+    timeout: Duration,
     numbers: Numbers,
     /// Number of retries of commands.
     repeated: AtomicU64,
@@ -152,40 +152,40 @@ impl Client {
     ///
     /// # Errors
     /// `Invalid` for a time to live out of range; `NotFound`; `LimitReached` if the machine has as many
-    /// sessions as it may; `Unavailable` if no node opened it within `patience`. Must be called within a
+    /// sessions as it may; `Unavailable` if no node opened it within `timeout`. Must be called within a
     /// tokio runtime.
     pub async fn session(&self, machine: &str, options: SessionOptions) -> Result<Session, Error> {
         self.session_within(machine, options, options.patience).await
     }
 
-    /// Opens a session within `patience`.
+    /// Opens a session within `timeout`.
     async fn session_within(
         &self,
         machine: &str,
         options: SessionOptions,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Session, Error> {
         let client = if self.leaders.is_some() { self.clone() } else { self.clone().with_leader_hints() };
-        let (what, mut tries) = (format!("opening a session of {machine:?}"), Retry::within(patience));
+        let (request, mut tries) = (format!("opening a session of {machine:?}"), Retry::within(timeout));
         let opened = loop {
             let opening = client.clone().with_timeout(tries.next());
             match opening.open_session(machine, options.ttl).await {
                 Ok(opened) => break opened,
                 // A retry may open a second session, which expires by itself.
-                Err(why) => tries.again(&what, why).await?,
+                Err(why) => tries.again(&request, why).await?,
             }
         };
         let inner = Arc::new(Inner {
             client,
             machine: machine.to_owned(),
             id: opened.session,
-            patience: options.patience,
+            timeout: options.patience,
             numbers: Numbers::new(opened.window.min(options.in_flight_max)),
             repeated: AtomicU64::new(0),
         });
         let runtime = Handle::current();
-        let keeper = runtime.spawn(keep_alive(inner.clone(), opened.ttl)).abort_handle();
-        Ok(Session { inner, keeper, runtime, closed: false })
+        let renewer = runtime.spawn(keep_alive(inner.clone(), opened.ttl)).abort_handle();
+        Ok(Session { inner, renewer, runtime, closed: false })
     }
 }
 
@@ -195,7 +195,7 @@ impl Session {
         self.inner.id
     }
 
-    /// Sends a command until its outcome is known, for at most the `patience` of the options.
+    /// Sends a command until its outcome is known, for at most the `timeout` of the options.
     ///
     /// ```no_run
     /// # async fn example(session: statehouse::Session) -> Result<(), statehouse::Error> {
@@ -208,10 +208,10 @@ impl Session {
     /// # Errors
     /// Those of [`apply_within`](Session::apply_within).
     pub async fn apply(&self, command: impl Into<Bytes>) -> Result<Applied, Error> {
-        self.apply_within(command, self.inner.patience).await
+        self.apply_within(command, self.inner.timeout).await
     }
 
-    /// Sends a command until its outcome is known, for at most `patience`.
+    /// Sends a command until its outcome is known, for at most `timeout`.
     ///
     /// ```no_run
     /// # async fn example(session: statehouse::Session) -> Result<(), statehouse::Error> {
@@ -229,29 +229,25 @@ impl Session {
     /// is over, and it was certainly not applied. `SessionExpired`: it was not applied now, but an earlier
     /// attempt may have been. `Unknown`: the last attempt failed with another error, but an earlier one may
     /// have been applied. All others: it was not applied.
-    pub async fn apply_within(
-        &self,
-        command: impl Into<Bytes>,
-        patience: Duration,
-    ) -> Result<Applied, Error> {
-        Ok(self.apply_retrying(command.into(), &mut Retry::within(patience)).await?.0)
+    pub async fn apply_within(&self, command: impl Into<Bytes>, timeout: Duration) -> Result<Applied, Error> {
+        Ok(self.apply_retrying(command.into(), &mut Retry::within(timeout)).await?.0)
     }
 
     /// Sends a command for as long as `tries` allows.
     async fn apply_retrying(&self, command: Bytes, tries: &mut Retry) -> Result<Explained, Error> {
-        let (inner, patience) = (&self.inner, tries.patience());
+        let (inner, timeout) = (&self.inner, tries.timeout());
         let number = tokio::time::timeout(tries.left(), inner.numbers.next()).await;
-        let number = number.map_err(|_| inner.no_room(patience))?.map_err(|_| inner.ended())?;
-        let what = format!("command {} of session {}", number.number, inner.id);
+        let number = number.map_err(|_| inner.no_room(timeout))?.map_err(|_| inner.ended())?;
+        let request = format!("command {} of session {}", number.number, inner.id);
         loop {
             let sending = inner.send(number.number, command.clone(), tries.next());
             let why = match tokio::time::timeout(tries.left(), sending).await {
                 Ok(Ok(applied)) => return Ok(applied),
                 Ok(Err(why)) => why,
-                Err(_) => return Err(tries.late_under_way(&what)),
+                Err(_) => return Err(tries.late_under_way(&request)),
             };
-            tracing::debug!(what, %why, "an attempt to send a command failed");
-            tries.again(&what, why).await?;
+            tracing::debug!(what = request, %why, "an attempt to send a command failed");
+            tries.again(&request, why).await?;
             inner.repeated.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -272,14 +268,14 @@ impl Session {
     /// `SessionExpired` if it had already ended; network errors, after which it expires by itself.
     pub async fn close(mut self) -> Result<(), Error> {
         self.closed = true;
-        self.keeper.abort();
+        self.renewer.abort();
         self.inner.close().await
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.keeper.abort();
+        self.renewer.abort();
         if self.closed || self.has_ended() {
             return;
         }
@@ -301,9 +297,9 @@ impl fmt::Debug for Session {
 
 impl Inner {
     /// Sends a command once, and acknowledges the outcomes that have arrived by now.
-    async fn send(&self, number: u64, command: Bytes, patience: Duration) -> Result<Explained, Error> {
+    async fn send(&self, number: u64, command: Bytes, timeout: Duration) -> Result<Explained, Error> {
         let numbered = SequenceInfo { session: self.id, number, acknowledged: self.numbers.acknowledged() };
-        let client = self.client.clone().with_timeout(patience);
+        let client = self.client.clone().with_timeout(timeout);
         let sent = client.apply_explained(&self.machine, command, Some(numbered)).await;
         if matches!(sent, Err(Error::SessionExpired(_))) {
             self.numbers.end();
@@ -313,14 +309,14 @@ impl Inner {
 
     async fn close(&self) -> Result<(), Error> {
         self.numbers.end();
-        let (what, mut tries) = (format!("closing session {}", self.id), Retry::within(self.patience));
+        let (request, mut tries) = (format!("closing session {}", self.id), Retry::within(self.timeout));
         loop {
             let client = self.client.clone().with_timeout(tries.next());
             match client.close_session(&self.machine, self.id).await {
                 // An earlier attempt closed it.
                 Err(Error::NotFound(_)) if tries.failed() > 0 => return Ok(()),
                 Err(Error::NotFound(_)) => return Err(self.ended()),
-                Err(why) => tries.again(&what, why).await?,
+                Err(why) => tries.again(&request, why).await?,
                 Ok(()) => return Ok(()),
             }
         }
@@ -334,12 +330,12 @@ impl Inner {
         ))
     }
 
-    fn no_room(&self, patience: Duration) -> Error {
+    fn no_room(&self, timeout: Duration) -> Error {
         Error::Unavailable(format!(
             "session {} has reached its limit of commands in flight, and none ended within {} ms: the \
              command was not sent",
             self.id,
-            patience.as_millis()
+            timeout.as_millis()
         ))
     }
 }
@@ -348,7 +344,7 @@ impl Inner {
 /// without an answer cannot know.
 async fn keep_alive(inner: Arc<Inner>, ttl: Duration) {
     let interval = ttl / RENEWALS;
-    let what = format!("keeping session {} alive", inner.id);
+    let request = format!("keeping session {} alive", inner.id);
     loop {
         tokio::time::sleep(interval).await;
         let mut tries = Retry::within(ttl);
@@ -360,7 +356,7 @@ async fn keep_alive(inner: Arc<Inner>, ttl: Duration) {
                 Ok(_) => break,
                 Err(why) => why,
             };
-            if let Err(why) = tries.again(&what, why).await {
+            if let Err(why) = tries.again(&request, why).await {
                 tracing::warn!(session = inner.id, %why, "cannot keep a session alive; retrying");
                 break;
             }

@@ -12,7 +12,7 @@ use crate::id::Revision;
 use crate::node::types::{WatchSpec, Watched};
 use crate::proto::status;
 use crate::proto::v1::watch_request::Request as Asked;
-use crate::proto::v1::watch_response::Response as Told;
+use crate::proto::v1::watch_response::Response;
 use crate::proto::v1::watches_client::WatchesClient;
 use crate::proto::v1::{self, WatchRequest};
 use crate::proto::watches::{self, Fragments};
@@ -100,9 +100,9 @@ impl ClientWatch {
             }
             let Some(open) = &mut self.open else { continue };
             match open.next().await {
-                Ok(told) => {
-                    self.advance(&told);
-                    return Ok(told);
+                Ok(update) => {
+                    self.advance(&update);
+                    return Ok(update);
                 }
                 Err(why) => {
                     let failed = self.open.take();
@@ -121,8 +121,8 @@ impl ClientWatch {
         }
     }
 
-    fn advance(&mut self, told: &Watched) {
-        let up_to = match told {
+    fn advance(&mut self, update: &Watched) {
+        let up_to = match update {
             Watched::Events(events) => events.revision,
             Watched::Progress(revision) => {
                 self.progress_wanted = false;
@@ -231,7 +231,7 @@ impl OpenWatch {
     /// Waits until the watch has begun, and returns its first revision.
     async fn began(&mut self) -> Result<Revision, Error> {
         match self.response().await? {
-            Told::Created(v1::WatchCreated { revision }) => Ok(Revision(revision)),
+            Response::Created(v1::WatchCreated { revision }) => Ok(Revision(revision)),
             _ => Err(unexpected()),
         }
     }
@@ -239,27 +239,27 @@ impl OpenWatch {
     async fn next(&mut self) -> Result<Watched, Error> {
         loop {
             match self.response().await? {
-                Told::Events(events) => {
+                Response::Events(events) => {
                     if let Some(events) = self.fragments.take(events)? {
                         return Ok(Watched::Events(events));
                     }
                 }
-                Told::Progress(v1::WatchProgress { revision }) => {
+                Response::Progress(v1::WatchProgress { revision }) => {
                     return Ok(Watched::Progress(Revision(revision)));
                 }
-                Told::Created(_) | Told::Canceled(_) => return Err(unexpected()),
+                Response::Created(_) | Response::Canceled(_) => return Err(unexpected()),
             }
         }
     }
 
-    async fn response(&mut self) -> Result<Told, Error> {
+    async fn response(&mut self) -> Result<Response, Error> {
         let response = self.responses.message().await.map_err(|e| status::from_status(&e, &self.address))?;
         let ended = || Error::Unavailable(format!("{} ended the watch without a reason", self.address));
         match response.ok_or_else(ended)?.response {
-            Some(Told::Canceled(v1::WatchCanceled { failure: Some(failure) })) => {
+            Some(Response::Canceled(v1::WatchCanceled { failure: Some(failure) })) => {
                 Err(status::from_failure(failure))
             }
-            Some(told) => Ok(told),
+            Some(update) => Ok(update),
             None => Err(unexpected()),
         }
     }

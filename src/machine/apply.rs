@@ -92,13 +92,13 @@ impl From<Fault> for BatchError {
 /// decide alone that they did. `guest` is the machine's component or, if the batch is an upgrade, the new
 /// one.
 pub fn stored(
-    head: &AppliedState,
+    applied_state: &AppliedState,
     index: Index,
     batch: &Batch,
     view: Arc<dyn View>,
     guest: &mut dyn Guest,
 ) -> Result<Applied, Fault> {
-    match run_stored(head, index, (batch, false), view, guest, &BatchPlan::default()) {
+    match run_stored(applied_state, index, (batch, false), view, guest, &BatchPlan::default()) {
         Ok(applied) => Ok(applied),
         Err(BatchError::Fault(fault)) => Err(fault),
         Err(BatchError::Died { .. } | BatchError::Overran { .. }) => {
@@ -110,19 +110,19 @@ pub fn stored(
 /// Applies a batch of a stored machine as the log has planned it. If one of its inputs runs out of fuel or
 /// stack, the batch has no effect.
 pub fn stored_agreed(
-    head: &AppliedState,
+    applied_state: &AppliedState,
     index: Index,
     batch: &Batch,
     view: Arc<dyn View>,
     guest: &mut dyn Guest,
     plan: &BatchPlan,
 ) -> Result<Applied, BatchError> {
-    run_stored(head, index, (batch, true), view, guest, plan)
+    run_stored(applied_state, index, (batch, true), view, guest, plan)
 }
 
 /// `agreed`: whether an input that runs out of fuel or stack needs a decision in the log.
 fn run_stored(
-    head: &AppliedState,
+    applied_state: &AppliedState,
     index: Index,
     (batch, agreed): (&Batch, bool),
     view: Arc<dyn View>,
@@ -135,9 +135,9 @@ fn run_stored(
         true => Runner::OneByOne(guest),
         false => Runner::Together { guest, instance: None, calls: 0 },
     };
-    let ended = match BatchRun::new(head, index, batch, view.clone(), runner, terms).all(batch) {
+    let ended = match BatchRun::new(applied_state, index, batch, view.clone(), runner, terms).all(batch) {
         Err(Abort::Again(guest)) => {
-            BatchRun::new(head, index, batch, view, Runner::OneByOne(guest), terms).all(batch)
+            BatchRun::new(applied_state, index, batch, view, Runner::OneByOne(guest), terms).all(batch)
         }
         ended => ended,
     };
@@ -150,7 +150,7 @@ fn run_stored(
 /// Applies a batch of a resident machine, and skips the inputs in `settled`. `instance` is the machine's or,
 /// if the batch is an upgrade, one of the new component that has restored the machine's state.
 pub fn resident(
-    head: &AppliedState,
+    applied_state: &AppliedState,
     index: Index,
     batch: &Batch,
     view: Arc<dyn View>,
@@ -159,7 +159,7 @@ pub fn resident(
 ) -> Result<Applied, BatchError> {
     let terms = Terms { failed: settled, budget_factor: 1, agreed: batch.has_agreed_endings() };
     let runner = Runner::Resident { instance };
-    BatchRun::new(head, index, batch, view, runner, terms).all(batch).map_err(|abort| match abort {
+    BatchRun::new(applied_state, index, batch, view, runner, terms).all(batch).map_err(|abort| match abort {
         Abort::Stop(stop) => stop,
         Abort::Again(_) => unreachable!("a resident instance is never run one by one"),
     })
@@ -224,7 +224,7 @@ pub(super) struct BatchRun<'a> {
     /// The offset of the next input.
     offset: u32,
     /// `None` while the guest has it.
-    frame: Option<CallState>,
+    call_state: Option<CallState>,
     /// The size of the machine's state, if it has a limit.
     size: Option<StateSize>,
     runner: Runner<'a>,
@@ -234,28 +234,28 @@ pub(super) struct BatchRun<'a> {
 
 impl<'a> BatchRun<'a> {
     fn new(
-        head: &AppliedState,
+        applied_state: &AppliedState,
         index: Index,
         batch: &Batch,
         view: Arc<dyn View>,
         runner: Runner<'a>,
         terms: Terms<'a>,
     ) -> BatchRun<'a> {
-        let time_ms = batch.time_ms.max(head.time.0);
-        let term_began = if batch.begins_term { LogTime(time_ms) } else { head.term_began };
+        let time_ms = batch.time_ms.max(applied_state.time.0);
+        let term_began = if batch.begins_term { LogTime(time_ms) } else { applied_state.term_began };
         BatchRun {
-            before: *head,
+            before: *applied_state,
             index,
             time_ms,
             term_began_ms: term_began.0,
             version: ClusterVersion(batch.version),
-            module: head.module,
+            module: applied_state.module,
             is_alone: batch.operations.len() == 1,
-            revision: head.revision,
-            history_first: head.history_first,
-            settings: head.settings,
+            revision: applied_state.revision,
+            history_first: applied_state.history_first,
+            settings: applied_state.settings,
             offset: 0,
-            frame: Some(CallState::for_batch(view, &AppliedState { term_began, ..*head })),
+            call_state: Some(CallState::for_batch(view, &AppliedState { term_began, ..*applied_state })),
             size: None,
             runner,
             terms,
@@ -266,8 +266,8 @@ impl<'a> BatchRun<'a> {
     fn all(mut self, batch: &Batch) -> Result<Applied, Abort<'a>> {
         let mut outcomes = Vec::with_capacity(batch.operations.len());
         self.read_size()?;
-        self.frame().read_owners()?;
-        self.frame().expect_inputs(batch.operations.len());
+        self.call_state().read_owners()?;
+        self.call_state().expect_inputs(batch.operations.len());
         for operations in batch.operations.chunks(PREFETCHED_OPERATIONS) {
             self.prefetch(operations);
             for operation in operations {
@@ -285,10 +285,10 @@ impl<'a> BatchRun<'a> {
             }
         }
         self.write_size()?;
-        let frame = self.frame.take().expect("the frame is back after every call");
-        let (overlay, leases, event_bytes) = frame.finish();
+        let call_state = self.call_state.take().expect("the call state is back after every call");
+        let (overlay, leases, event_bytes) = call_state.finish();
         let writes = overlay.into_writes();
-        let mut head = AppliedState {
+        let mut applied_state = AppliedState {
             index: self.index,
             time: LogTime(self.time_ms),
             revision: self.revision,
@@ -300,12 +300,12 @@ impl<'a> BatchRun<'a> {
             event_bytes,
             settings: self.settings,
         };
-        head.hash = chain::next(&head, &outcomes, &writes);
+        applied_state.hash = chain::next(&applied_state, &outcomes, &writes);
         let one_by_one = matches!(self.runner, Runner::OneByOne(_));
         if let Runner::Together { guest, instance: Some(instance), .. } = self.runner {
             guest.retire(instance);
         }
-        Ok(Applied { outcomes, writes, head, notes: self.notes, one_by_one })
+        Ok(Applied { outcomes, writes, head: applied_state, notes: self.notes, one_by_one })
     }
 
     /// Prefetches the rows that commands will read, so that their cache misses overlap.
@@ -321,9 +321,9 @@ impl<'a> BatchRun<'a> {
     /// Sets the user and the quota for the inputs of an operation.
     fn begin_operation(&mut self, operation: &Operation) {
         let quota = operation.quota.as_deref().filter(|_| operation.is_charged());
-        let frame = self.frame();
-        frame.set_user(operation.input_user());
-        frame.set_quota(quota.copied().unwrap_or_default());
+        let call_state = self.call_state();
+        call_state.set_user(operation.input_user());
+        call_state.set_quota(quota.copied().unwrap_or_default());
     }
 
     /// The outcome of an operation, at the current index and revision.
@@ -425,7 +425,7 @@ impl<'a> BatchRun<'a> {
     fn configure(&mut self, change: &Settings) -> Outcome {
         self.settings = self.settings.with(change);
         let settings = self.settings;
-        self.frame().set_limits(&settings);
+        self.call_state().set_limits(&settings);
         if self.settings.state_bytes_max.is_none() {
             self.size = None;
         } else if !self.is_resident() {
@@ -469,12 +469,12 @@ impl<'a> BatchRun<'a> {
 
     /// The writes so far and the lease counters, for the host's own operations.
     pub(super) fn host_rows(&mut self) -> (&mut Overlay, &mut LeaseCounts) {
-        self.frame().host_rows()
+        self.call_state().host_rows()
     }
 
     /// The call state, between two calls.
-    pub(super) fn frame(&mut self) -> &mut CallState {
-        self.frame.as_mut().expect("the frame is here between calls")
+    pub(super) fn call_state(&mut self) -> &mut CallState {
+        self.call_state.as_mut().expect("the call state is here between calls")
     }
 
     /// Runs one input with a savepoint.
@@ -491,29 +491,29 @@ impl<'a> BatchRun<'a> {
         let context =
             Context { index: self.index.0, offset, time: self.time_ms, revision: self.revision.next().0 };
         let (ending, overflowed) = self.call(context, &input)?;
-        let frame = self.frame.as_mut().expect("the frame is back after every call");
-        self.notes.extend(frame.take_log_lines().into_iter().map(|line| Note::Line(offset, line)));
+        let call_state = self.call_state.as_mut().expect("the call state is back after every call");
+        self.notes.extend(call_state.take_log_lines().into_iter().map(|line| Note::Line(offset, line)));
         match ending {
             Ending::Answer(answer) => {
-                if !self.is_resident() && !self.frame().charge_rows()? {
+                if !self.is_resident() && !self.call_state().charge_rows()? {
                     return Ok(self.undo(HostCode::UserStateFull));
                 }
                 if !self.fits(&input)? {
                     return Ok(self.undo(HostCode::StateFull));
                 }
-                let frame = self.frame.as_mut().expect("the frame is back after every call");
-                if frame.events() > 0 {
+                let call_state = self.call_state.as_mut().expect("the call state is back after every call");
+                if call_state.events() > 0 {
                     self.revision = self.revision.next();
                 }
                 Ok(Outcome::Ok(answer))
             }
             // The guest cannot tell the user's limit from the machine's, so its message would mislead.
-            Ending::Refused(_) if frame.is_over_lease_quota() => {
-                frame.rollback();
+            Ending::Refused(_) if call_state.is_over_lease_quota() => {
+                call_state.rollback();
                 Ok(Outcome::Host(HostCode::TooManyUserLeases))
             }
             Ending::Refused(refusal) => {
-                frame.rollback();
+                call_state.rollback();
                 Ok(Outcome::Refused(refusal))
             }
             Ending::Trapped(why) if overflowed && self.terms.agreed => {
@@ -531,8 +531,8 @@ impl<'a> BatchRun<'a> {
     /// Calls the guest in the instance that the runner has for this input. Also returns whether the call
     /// overflowed its stack.
     fn call(&mut self, context: Context, input: &Input) -> Result<(Ending, bool), Abort<'a>> {
-        let mut frame = self.frame.take().expect("the frame is here between calls");
-        frame.begin(context);
+        let mut call_state = self.call_state.take().expect("the call state is here between calls");
+        call_state.begin(context);
         let budget_factor = self.terms.budget_factor;
         let mut own;
         let instance: &mut dyn Instance = match &mut self.runner {
@@ -550,16 +550,16 @@ impl<'a> BatchRun<'a> {
             Runner::Resident { instance, .. } => *instance,
             Runner::Moving => unreachable!("a runner moves only between two inputs"),
         };
-        let (frame, ending) = instance.apply(frame, context, input);
+        let (call_state, ending) = instance.apply(call_state, context, input);
         let overflowed = instance.overflowed();
-        self.frame = Some(frame);
+        self.call_state = Some(call_state);
         Ok((ending, overflowed))
     }
 
     /// Undoes an input that the guest accepted, and drops the instance that may remember it. Only stored
     /// machines have such limits, because the memory of a resident one cannot be rolled back.
     fn undo(&mut self, code: HostCode) -> Outcome {
-        self.frame().rollback();
+        self.call_state().rollback();
         // `calls` keeps counting: after a later trap, all inputs must run again one by one, as they do on a
         // replica that learns from the log to run them so.
         if self.version >= ClusterVersion::FRESH_AFTER_UNDO
@@ -576,10 +576,10 @@ impl<'a> BatchRun<'a> {
         let (Some(size), Some(limit)) = (&mut self.size, self.settings.state_bytes_max) else {
             return Ok(true);
         };
-        let frame = self.frame.as_mut().expect("the frame is back after every call");
-        let bytes = size.after_input(frame.host_rows().0)?;
+        let call_state = self.call_state.as_mut().expect("the call state is back after every call");
+        let bytes = size.after_input(call_state.host_rows().0)?;
         let is_growing = matches!(input, Input::Command(_)) && bytes > size.bytes;
-        if is_growing && bytes > state_size::allowed(limit, frame.has_put()) {
+        if is_growing && bytes > state_size::allowed(limit, call_state.has_put()) {
             return Ok(false);
         }
         size.bytes = bytes;
@@ -600,7 +600,7 @@ impl<'a> BatchRun<'a> {
 
     /// Rolls back an input that the host ended. The instance is dead.
     fn ended(&mut self, offset: u32, code: HostCode, why: String) -> Result<Outcome, Abort<'a>> {
-        self.frame.as_mut().expect("the frame is back after every call").rollback();
+        self.call_state.as_mut().expect("the call state is back after every call").rollback();
         match std::mem::replace(&mut self.runner, Runner::Moving) {
             Runner::Together { guest, calls, .. } if calls > 1 => return Err(Abort::Again(guest)),
             // The first input ran alone in a fresh instance, so it is the faulty one. The others run as they

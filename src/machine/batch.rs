@@ -317,16 +317,16 @@ impl Batch {
         }
     }
 
-    /// The component that applies the batch to a machine at `head`. `None` if the machine was not created,
-    /// and this batch does not create it.
-    pub fn component(&self, head: &AppliedState) -> Option<Digest> {
+    /// The component that applies the batch to a machine at `applied_state`. `None` if the machine was not
+    /// created, and this batch does not create it.
+    pub fn component(&self, applied_state: &AppliedState) -> Option<Digest> {
         let created = || {
             self.operations.iter().find_map(|operation| match &operation.act {
                 Some(Act::Create(create)) => create.module(),
                 _ => None,
             })
         };
-        match head.module {
+        match applied_state.module {
             Some(present) => Some(self.upgrade().unwrap_or(present)),
             None => created(),
         }

@@ -159,16 +159,16 @@ pub struct CallState {
 
 /// Functions for the host.
 impl CallState {
-    /// The call state for the inputs of a batch over `view`, of a machine with the applied state `head`.
-    pub fn for_batch(view: Arc<dyn View>, head: &AppliedState) -> CallState {
-        CallState::new(view, Purpose::Apply, head)
+    /// The call state for the inputs of a batch over `view`, of a machine at `applied_state`.
+    pub fn for_batch(view: Arc<dyn View>, applied_state: &AppliedState) -> CallState {
+        CallState::new(view, Purpose::Apply, applied_state)
     }
 
-    /// The call state for one query of `view`, of a machine with the applied state `head`.
-    pub fn for_query(view: Arc<dyn View>, at: QueryView, head: &AppliedState) -> CallState {
-        let mut frame = CallState::new(view, Purpose::Query, head);
-        frame.context = Context { index: at.index, offset: 0, time: at.time, revision: at.revision };
-        frame
+    /// The call state for one query of `view`, of a machine at `applied_state`.
+    pub fn for_query(view: Arc<dyn View>, at: QueryView, applied_state: &AppliedState) -> CallState {
+        let mut call_state = CallState::new(view, Purpose::Query, applied_state);
+        call_state.context = Context { index: at.index, offset: 0, time: at.time, revision: at.revision };
+        call_state
     }
 
     /// The same for a request of `user`.
@@ -196,21 +196,21 @@ impl CallState {
         }
     }
 
-    fn new(view: Arc<dyn View>, purpose: Purpose, head: &AppliedState) -> CallState {
-        let in_force = head.settings.in_force();
+    fn new(view: Arc<dyn View>, purpose: Purpose, applied_state: &AppliedState) -> CallState {
+        let in_force = applied_state.settings.in_force();
         CallState {
             overlay: Overlay::over(view),
-            events: EventRows::after(head.event_bytes),
+            events: EventRows::after(applied_state.event_bytes),
             purpose,
             context: Context::default(),
             usage: Usage::default(),
             log_lines: Vec::new(),
-            leases: head.leases,
-            leases_saved: head.leases,
+            leases: applied_state.leases,
+            leases_saved: applied_state.leases,
             leases_max: in_force.leases_max,
             write_bytes_max: in_force.input_write_bytes as usize,
-            input_fuel: head.settings.input_fuel,
-            term_began_ms: head.term_began.0,
+            input_fuel: applied_state.settings.input_fuel,
+            term_began_ms: applied_state.term_began.0,
             user: String::new(),
             owners: Owners::default(),
             save_to: None,
@@ -597,8 +597,8 @@ impl CallState {
     }
 }
 
-fn check(what: &str, value: usize, max: usize) -> Result<(), CallError> {
-    if value <= max { Ok(()) } else { Err(CallError::Limit(format!("{what}: {value}, at most {max}"))) }
+fn check(subject: &str, value: usize, max: usize) -> Result<(), CallError> {
+    if value <= max { Ok(()) } else { Err(CallError::Limit(format!("{subject}: {value}, at most {max}"))) }
 }
 
 fn check_key(key: &[u8]) -> Result<(), CallError> {

@@ -9,19 +9,26 @@ use super::outcome::{Outcome, OutcomeAt};
 use super::overlay::Write;
 use crate::id::StateHash;
 
-/// The hash after a batch. `head` is the applied state after it, but still with the hash from before it.
-pub fn next(head: &AppliedState, outcomes: &[OutcomeAt], writes: &[Write]) -> StateHash {
+/// The hash after a batch. `applied_state` is the one after it, but still with the hash from before it.
+pub fn next(applied_state: &AppliedState, outcomes: &[OutcomeAt], writes: &[Write]) -> StateHash {
     let size: usize = writes.iter().map(|w| 16 + w.key.len() + w.value.as_ref().map_or(0, |v| v.len())).sum();
     let mut text = Text(Vec::with_capacity(128 + size + 32 * outcomes.len()));
-    text.0.extend_from_slice(&head.hash.0);
-    text.number(head.index.0);
-    text.number(head.time.0);
-    text.number(head.revision.0);
-    let LeaseCounts { last, live, sessions } = head.leases;
-    let numbers = [last, live, sessions, head.term_began.0, head.history_first.0, head.event_bytes];
+    text.0.extend_from_slice(&applied_state.hash.0);
+    text.number(applied_state.index.0);
+    text.number(applied_state.time.0);
+    text.number(applied_state.revision.0);
+    let LeaseCounts { last, live, sessions } = applied_state.leases;
+    let numbers = [
+        last,
+        live,
+        sessions,
+        applied_state.term_began.0,
+        applied_state.history_first.0,
+        applied_state.event_bytes,
+    ];
     numbers.into_iter().for_each(|number| text.number(number));
-    text.bytes(&head.settings.encode_to_vec());
-    text.bytes(head.module.as_ref().map_or(&[], |digest| digest.0.as_slice()));
+    text.bytes(&applied_state.settings.encode_to_vec());
+    text.bytes(applied_state.module.as_ref().map_or(&[], |digest| digest.0.as_slice()));
     text.number(outcomes.len() as u64);
     for first in outcomes {
         text.number(first.index.0);

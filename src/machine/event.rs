@@ -510,8 +510,8 @@ mod tests {
                         rows.rollback();
                     } else if !values.is_empty() {
                         revision += 1;
-                        let told = |(ordinal, size): (usize, &usize)| (revision, ordinal as u32, *size);
-                        expected.extend(values.iter().enumerate().map(told));
+                        let position = |(ordinal, size): (usize, &usize)| (revision, ordinal as u32, *size);
+                        expected.extend(values.iter().enumerate().map(position));
                     }
                 }
                 written.push(rows);

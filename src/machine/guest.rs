@@ -111,24 +111,24 @@ impl Guest for Nobody {
 }
 
 impl Instance for Nobody {
-    fn apply(&mut self, frame: CallState, _: Context, _: &Input) -> (CallState, Ending) {
+    fn apply(&mut self, call_state: CallState, _: Context, _: &Input) -> (CallState, Ending) {
         let mistake = "internal error: an input reached a machine that was not created; please report this \
             bug";
-        (frame, Ending::Fault(Fault::new(mistake)))
+        (call_state, Ending::Fault(Fault::new(mistake)))
     }
 
     fn scale_budget(&mut self, _: u32) {}
 
-    fn query(&mut self, frame: CallState, _: QueryView, _: &[u8]) -> (CallState, Ending) {
-        (frame, not_created())
+    fn query(&mut self, call_state: CallState, _: QueryView, _: &[u8]) -> (CallState, Ending) {
+        (call_state, not_created())
     }
 
-    fn save(&mut self, frame: CallState) -> (CallState, Ending) {
-        (frame, not_created())
+    fn save(&mut self, call_state: CallState) -> (CallState, Ending) {
+        (call_state, not_created())
     }
 
-    fn restore(&mut self, frame: CallState) -> (CallState, Ending) {
-        (frame, not_created())
+    fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
+        (call_state, not_created())
     }
 }
 
@@ -168,13 +168,13 @@ pub trait Guest: Send {
 /// again.
 pub trait Instance: Send {
     /// Applies one input, with a budget of its own. The returned call state has the guest's changes.
-    fn apply(&mut self, frame: CallState, context: Context, input: &Input) -> (CallState, Ending);
+    fn apply(&mut self, call_state: CallState, context: Context, input: &Input) -> (CallState, Ending);
 
     /// Gives each further input `factor` times the usual fuel.
     fn scale_budget(&mut self, factor: u32);
 
     /// Runs one query, with a budget of its own.
-    fn query(&mut self, frame: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending);
+    fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending);
 
     /// Whether the last call trapped because its stack was full. Another engine may have room for it.
     fn overflowed(&self) -> bool {
@@ -189,9 +189,9 @@ pub trait Instance: Send {
 
     /// For resident machines: writes the whole state, in chunks, to the sink of the call state. `Answer` is
     /// empty on success; a guest's own error is `Refused` with code 0.
-    fn save(&mut self, frame: CallState) -> (CallState, Ending);
+    fn save(&mut self, call_state: CallState) -> (CallState, Ending);
 
     /// For resident machines: restores the state from the source of the call state. `Answer` is empty on
     /// success.
-    fn restore(&mut self, frame: CallState) -> (CallState, Ending);
+    fn restore(&mut self, call_state: CallState) -> (CallState, Ending);
 }

@@ -34,9 +34,9 @@ impl<'a> BatchRun<'a> {
                 chosen
             }
         };
-        self.frame().charge_lease(id)?;
+        self.call_state().charge_lease(id)?;
         if is_session {
-            let user = self.frame().user().unwrap_or_default().to_owned();
+            let user = self.call_state().user().unwrap_or_default().to_owned();
             self.admit(id, &user)?;
         }
         Ok(granted(id))
@@ -62,7 +62,7 @@ impl<'a> BatchRun<'a> {
             return Ok(Outcome::Host(HostCode::LeaseInUse));
         }
         lease::insert_as(overlay, tally, grant.id, lease);
-        self.frame().charge_lease(grant.id)?;
+        self.call_state().charge_lease(grant.id)?;
         Ok(granted(grant.id))
     }
 
@@ -85,7 +85,7 @@ impl<'a> BatchRun<'a> {
             Some(HostCode::TooManyLeases)
         } else if is_session && tally.sessions >= settings.sessions_max {
             Some(HostCode::TooManySessions)
-        } else if !self.frame().may_grant()? {
+        } else if !self.call_state().may_grant()? {
             Some(HostCode::TooManyUserLeases)
         } else {
             None
@@ -167,7 +167,7 @@ impl<'a> BatchRun<'a> {
     }
 
     fn end(&mut self, id: u64, lease: &Lease) -> Result<(), Abort<'a>> {
-        let keys = self.frame().remove_lease(id, lease)?;
+        let keys = self.call_state().remove_lease(id, lease)?;
         self.input(Input::LeaseEnded { lease: id, keys })?;
         Ok(())
     }

@@ -125,7 +125,7 @@ impl From<Halt> for BatchFailure {
 /// An instance with its applied state.
 struct InstanceAt<'h> {
     instance: Box<dyn Instance>,
-    head: &'h AppliedState,
+    applied_state: &'h AppliedState,
     budget: BudgetFactors,
 }
 
@@ -178,7 +178,7 @@ impl Resident {
     /// Applies the batch at `index`, rebuilding the instance each time it dies.
     pub fn apply(
         &mut self,
-        head: &AppliedState,
+        applied_state: &AppliedState,
         index: Index,
         batch: &Batch,
         view: Arc<dyn View>,
@@ -189,11 +189,11 @@ impl Resident {
             let plan = self.plans.of(index);
             let (mut instance, stack) = match self.instance.take() {
                 Some(instance) => (instance, 1),
-                None => self.rebuild_as(head, history, plan.budget_factor)?,
+                None => self.rebuild_as(applied_state, history, plan.budget_factor)?,
             };
             let budget = BudgetFactors { fuel: plan.budget_factor, stack };
             instance.scale_budget(budget.fuel);
-            let at = InstanceAt { instance, head, budget };
+            let at = InstanceAt { instance, applied_state, budget };
             match self.step(at, index, batch, view.clone(), &plan.failed) {
                 Ok((mut applied, mut instance)) => {
                     instance.scale_budget(1);
@@ -223,15 +223,16 @@ impl Resident {
         view: Arc<dyn View>,
         settled: &FailedInputs,
     ) -> Result<(Applied, Box<dyn Instance>), BatchFailure> {
-        let InstanceAt { mut instance, head, budget } = at;
+        let InstanceAt { mut instance, applied_state, budget } = at;
         let agreed = batch.has_agreed_endings();
-        match (head.module, batch.upgrade()) {
+        match (applied_state.module, batch.upgrade()) {
             (Some(present), Some(next)) if !settled.contains_key(&0) => {
                 let state = upgrade::save(instance.as_mut(), view.clone(), agreed)?;
                 drop(instance);
                 let mut upgraded = self.made(next, budget)?;
                 upgrade::restore(upgraded.as_mut(), &state, view.clone(), agreed)?;
-                let applied = apply::resident(head, index, batch, view.clone(), upgraded.as_mut(), settled)?;
+                let applied =
+                    apply::resident(applied_state, index, batch, view.clone(), upgraded.as_mut(), settled)?;
                 if matches!(applied.outcomes[..], [OutcomeAt { outcome: Outcome::Ok(_), .. }]) {
                     return Ok((applied, upgraded));
                 }
@@ -241,15 +242,15 @@ impl Resident {
             }
             (None, _) => {
                 // The machine does not exist yet: this batch may create its first instance.
-                instance = match batch.component(head) {
+                instance = match batch.component(applied_state) {
                     Some(module) => self.made(module, budget)?,
                     None => Box::new(Nobody),
                 };
-                let applied = apply::resident(head, index, batch, view, instance.as_mut(), settled)?;
+                let applied = apply::resident(applied_state, index, batch, view, instance.as_mut(), settled)?;
                 Ok((applied, instance))
             }
             _ => {
-                let applied = apply::resident(head, index, batch, view, instance.as_mut(), settled)?;
+                let applied = apply::resident(applied_state, index, batch, view, instance.as_mut(), settled)?;
                 Ok((applied, instance))
             }
         }
@@ -266,16 +267,16 @@ impl Resident {
     /// that the hash is the same. Also returns how much stack it has.
     fn rebuild_as(
         &mut self,
-        head: &AppliedState,
+        applied_state: &AppliedState,
         history: &dyn History,
         stack: u32,
     ) -> Result<(Box<dyn Instance>, u32), Halt> {
-        let ((instance, rebuilt, _), stack) = self.rebuild_with(history, head.index, stack)?;
-        if rebuilt.hash != head.hash {
+        let ((instance, rebuilt, _), stack) = self.rebuild_with(history, applied_state.index, stack)?;
+        if rebuilt.hash != applied_state.hash {
             return Err(Halt::CannotRestore(format!(
                 "replaying its log up to index {} gives the hash {}, but the machine has {}: its guest does \
                  not compute the same from the same inputs",
-                head.index, rebuilt.hash, head.hash
+                applied_state.index, rebuilt.hash, applied_state.hash
             )));
         }
         Ok((instance, stack))
@@ -312,10 +313,10 @@ impl Resident {
         stack: u32,
     ) -> Result<Rebuilt, RebuildError> {
         let budget = BudgetFactors { fuel: REPLAY_BUDGET_FACTOR, stack };
-        let (mut instance, mut head, mut rows) = self.restore(history, budget)?;
-        for (index, batch, settled) in replay(history, head.index, up_to)? {
+        let (mut instance, mut applied_state, mut rows) = self.restore(history, budget)?;
+        for (index, batch, settled) in replay(history, applied_state.index, up_to)? {
             let view = Arc::new(std::mem::take(&mut rows));
-            let at = InstanceAt { instance, head: &head, budget };
+            let at = InstanceAt { instance, applied_state: &applied_state, budget };
             let applied = match self.step(at, index, &batch, view.clone(), &settled) {
                 Ok((applied, next)) => {
                     instance = next;
@@ -329,34 +330,34 @@ impl Resident {
                     BatchFailure::Died { offset, why, .. }
                     | BatchFailure::Overran { offset, overrun: Overrun { why, .. } },
                 ) => {
-                    let what = "which succeeded when it was first applied, failed in a replay";
-                    let why = format!("input {offset} of batch {index}, {what}: {why}");
+                    let problem = "which succeeded when it was first applied, failed in a replay";
+                    let why = format!("input {offset} of batch {index}, {problem}: {why}");
                     return Err(Halt::CannotRestore(why).into());
                 }
             };
             rows = alone(view)?;
-            head = applied.head;
+            applied_state = applied.head;
             keep_host_rows(&mut rows, applied);
         }
         instance.scale_budget(1);
-        Ok((instance, head, rows))
+        Ok((instance, applied_state, rows))
     }
 
     /// Restores the last snapshot in an instance with this budget. A slower node must be able to restore what
     /// another one restored in time.
     fn restore(&mut self, history: &dyn History, budget: BudgetFactors) -> Result<Rebuilt, Halt> {
-        let Some(Saved { head, rows, state }) = history.saved()? else {
+        let Some(Saved { head: applied_state, rows, state }) = history.saved()? else {
             return Ok((Box::new(Nobody), AppliedState::default(), MemoryView::default()));
         };
-        let mut instance = match head.module {
+        let mut instance = match applied_state.module {
             Some(module) => self.made(module, budget)?,
             None => Box::new(Nobody),
         };
         let view = Arc::new(rows);
-        let (frame, ending) = instance.restore(CallState::for_restore(view.clone(), state));
-        drop(frame);
+        let (call_state, ending) = instance.restore(CallState::for_restore(view.clone(), state));
+        drop(call_state);
         match ending {
-            Ending::Answer(_) => Ok((instance, head, alone(view)?)),
+            Ending::Answer(_) => Ok((instance, applied_state, alone(view)?)),
             Ending::Fault(fault) => Err(Halt::Fault(fault)),
             Ending::Refused(refusal) => Err(Halt::CannotRestore(refusal.message)),
             Ending::Trapped(why) | Ending::Exhausted(why) => Err(Halt::CannotRestore(why)),
@@ -425,7 +426,7 @@ pub struct Reader {
 /// A reader's instance with its applied state.
 struct ReaderAt {
     instance: Box<dyn Instance>,
-    head: AppliedState,
+    applied_state: AppliedState,
     rows: MemoryView,
     /// Whether a query or save ran in it, which may have changed its memory.
     touched: bool,
@@ -469,14 +470,14 @@ impl Reader {
     ) -> Result<(AppliedState, Ending), Halt> {
         let at = self.catch_up(history, up_to)?;
         let was_touched = at.touched;
-        let (head, ending, was_full) = self.query_in(at, time_ms, request);
+        let (applied_state, ending, was_full) = self.query_in(at, time_ms, request);
         if was_touched && (was_full || matches!(ending, Ending::Trapped(_))) {
             self.at = None;
             let fresh = self.catch_up(history, up_to)?;
-            let (head, ending, _) = self.query_in(fresh, time_ms, request);
-            return Ok((head, ending));
+            let (applied_state, ending, _) = self.query_in(fresh, time_ms, request);
+            return Ok((applied_state, ending));
         }
-        Ok((head, ending))
+        Ok((applied_state, ending))
     }
 
     /// Runs one query in this instance. Also returns whether one of its memories or tables was full.
@@ -487,23 +488,23 @@ impl Reader {
         (user, request): (&str, &[u8]),
     ) -> (AppliedState, Ending, bool) {
         let seen = QueryView {
-            index: at.head.index.0,
-            time: time_ms.max(at.head.time.0),
-            revision: at.head.revision.0,
+            index: at.applied_state.index.0,
+            time: time_ms.max(at.applied_state.time.0),
+            revision: at.applied_state.revision.0,
         };
         let view = Arc::new(std::mem::take(&mut at.rows));
-        let frame = CallState::for_query(view.clone(), seen, &at.head).with_user(user);
-        let (mut frame, ending) = at.instance.query(frame, seen, request);
-        self.log_lines = frame.take_log_lines();
-        drop(frame);
-        let (head, was_full) = (at.head, at.instance.was_full());
+        let call_state = CallState::for_query(view.clone(), seen, &at.applied_state).with_user(user);
+        let (mut call_state, ending) = at.instance.query(call_state, seen, request);
+        self.log_lines = call_state.take_log_lines();
+        drop(call_state);
+        let (applied_state, was_full) = (at.applied_state, at.instance.was_full());
         if matches!(ending, Ending::Answer(_) | Ending::Refused(_))
             && !was_full
             && let Some(rows) = Arc::into_inner(view)
         {
             self.at = Some(ReaderAt { rows, touched: true, ..at });
         }
-        (head, ending, was_full)
+        (applied_state, ending, was_full)
     }
 
     /// Has the guest save its state as of `up_to` to a sink, which `sink_of` creates from the applied state
@@ -517,12 +518,12 @@ impl Reader {
     ) -> Result<AppliedState, Halt> {
         self.at = self.at.take().filter(|at| !at.touched);
         let mut at = self.catch_up(history, up_to)?;
-        let sink = sink_of(&at.head, &at.rows)?;
+        let sink = sink_of(&at.applied_state, &at.rows)?;
         let view = Arc::new(std::mem::take(&mut at.rows));
-        let (mut frame, ending) = at.instance.save(CallState::for_save(view.clone(), sink));
-        frame.finish_save()?;
-        drop(frame);
-        let head = at.head;
+        let (mut call_state, ending) = at.instance.save(CallState::for_save(view.clone(), sink));
+        call_state.finish_save()?;
+        drop(call_state);
+        let applied_state = at.applied_state;
         match ending {
             Ending::Answer(_) => {}
             Ending::Fault(fault) => return Err(Halt::Fault(fault)),
@@ -532,19 +533,19 @@ impl Reader {
         if let Some(rows) = Arc::into_inner(view) {
             self.at = Some(ReaderAt { rows, touched: true, ..at });
         }
-        Ok(head)
+        Ok(applied_state)
     }
 
     /// Brings the instance to `up_to`. Rebuilds it if it died, is past that index, or is behind the start of
     /// the log.
     fn catch_up(&mut self, history: &dyn History, up_to: Index) -> Result<ReaderAt, Halt> {
-        if let Some(at) = self.at.take().filter(|at| at.head.index <= up_to)
+        if let Some(at) = self.at.take().filter(|at| at.applied_state.index <= up_to)
             && let Some(at) = self.feed(at, history, up_to)?
         {
             return Ok(at);
         }
-        let (instance, head, rows) = self.resident.rebuild(history, up_to)?;
-        Ok(ReaderAt { instance, head, rows, touched: false })
+        let (instance, applied_state, rows) = self.resident.rebuild(history, up_to)?;
+        Ok(ReaderAt { instance, applied_state, rows, touched: false })
     }
 
     /// Replays the log up to `up_to` in the instance. `None` if the instance died, or if the log no longer
@@ -555,12 +556,12 @@ impl Reader {
         history: &dyn History,
         up_to: Index,
     ) -> Result<Option<ReaderAt>, Halt> {
-        let Ok(batches) = replay(history, at.head.index, up_to) else { return Ok(None) };
+        let Ok(batches) = replay(history, at.applied_state.index, up_to) else { return Ok(None) };
         for (index, batch, settled) in batches {
             let view = Arc::new(std::mem::take(&mut at.rows));
             let standing = InstanceAt {
                 instance: at.instance,
-                head: &at.head,
+                applied_state: &at.applied_state,
                 budget: BudgetFactors { fuel: 1, stack: 1 },
             };
             let (applied, instance) =
@@ -570,9 +571,9 @@ impl Reader {
                     Err(_) => return Ok(None),
                 };
             let Some(mut rows) = Arc::into_inner(view) else { return Ok(None) };
-            let head = applied.head;
+            let applied_state = applied.head;
             keep_host_rows(&mut rows, applied);
-            at = ReaderAt { instance, head, rows, touched: at.touched };
+            at = ReaderAt { instance, applied_state, rows, touched: at.touched };
         }
         Ok(Some(at))
     }

@@ -39,14 +39,14 @@ struct HistoryLimits {
 
 impl HistoryLimits {
     /// The limits at `now_ms`, each raised by `more` eighths.
-    fn of(head: &AppliedState, now_ms: u64, more: u64) -> HistoryLimits {
-        let kept = head.settings.in_force();
+    fn of(applied_state: &AppliedState, now_ms: u64, more: u64) -> HistoryLimits {
+        let kept = applied_state.settings.in_force();
         let with_more = |kept: u64| kept.saturating_add((kept / 8).saturating_mul(more));
         let revisions = with_more(kept.history_revisions);
         HistoryLimits {
-            first: Revision(head.revision.next().0.saturating_sub(revisions)),
+            first: Revision(applied_state.revision.next().0.saturating_sub(revisions)),
             since_ms: now_ms.saturating_sub(with_more(kept.history_ms)),
-            after_bytes: head.event_bytes.saturating_sub(with_more(kept.history_bytes)),
+            after_bytes: applied_state.event_bytes.saturating_sub(with_more(kept.history_bytes)),
         }
     }
 
@@ -56,25 +56,25 @@ impl HistoryLimits {
     }
 }
 
-/// Checks the history of a machine with the applied state `head` and the tables `view`, at the log time
+/// Checks the history of a machine at `applied_state`, with the tables `view`, at the log time
 /// `now_ms`.
-pub fn look(view: &dyn View, head: &AppliedState, now_ms: u64) -> Result<Found, Fault> {
-    let Some(first) = first_row(view, head)? else {
+pub fn look(view: &dyn View, applied_state: &AppliedState, now_ms: u64) -> Result<Found, Fault> {
+    let Some(first) = first_row(view, applied_state)? else {
         return Ok(Found::Within { until_ms: u64::MAX });
     };
-    if !can_skip_row(view, head, &first, &HistoryLimits::of(head, now_ms, 1))? {
-        let kept_ms = head.settings.in_force().history_ms;
+    if !can_skip_row(view, applied_state, &first, &HistoryLimits::of(applied_state, now_ms, 1))? {
+        let kept_ms = applied_state.settings.in_force().history_ms;
         let until_ms = first.time_ms.saturating_add(kept_ms).saturating_add(kept_ms / 8).saturating_add(1);
         return Ok(Found::Within { until_ms });
     }
-    let cut = first_kept(view, head, first, &HistoryLimits::of(head, now_ms, 0))?;
+    let cut = first_kept(view, applied_state, first, &HistoryLimits::of(applied_state, now_ms, 0))?;
     Ok(Found::Cut(cut))
 }
 
 /// The first row with events that are kept.
-fn first_row(view: &dyn View, head: &AppliedState) -> Result<Option<RowHead>, Fault> {
-    let first = head.history_first;
-    if first > head.revision {
+fn first_row(view: &dyn View, applied_state: &AppliedState) -> Result<Option<RowHead>, Fault> {
+    let first = applied_state.history_first;
+    if first > applied_state.revision {
         return Ok(None);
     }
     // The revision of a fork has no events: the row before it is not kept.
@@ -89,11 +89,11 @@ fn first_row(view: &dyn View, head: &AppliedState) -> Result<Option<RowHead>, Fa
 /// Whether all of a row can be discarded.
 fn can_skip_row(
     view: &dyn View,
-    head: &AppliedState,
+    applied_state: &AppliedState,
     row: &RowHead,
     bounds: &HistoryLimits,
 ) -> Result<bool, Fault> {
-    let next = event::row_after(view, row.first)?.map_or(head.revision.next(), |next| next.first);
+    let next = event::row_after(view, row.first)?.map_or(applied_state.revision.next(), |next| next.first);
     Ok(bounds.can_skip(row, next))
 }
 
@@ -101,17 +101,17 @@ fn can_skip_row(
 /// search, because the rows to discard come before all others. `low` is one of them.
 fn first_kept(
     view: &dyn View,
-    head: &AppliedState,
+    applied_state: &AppliedState,
     low: RowHead,
     bounds: &HistoryLimits,
 ) -> Result<Revision, Fault> {
     // All rows up to the one that holds `gone` are discarded. The one that begins with `kept` stays, if there
     // is one.
-    let (mut gone, mut kept) = (low.first, head.revision.next());
+    let (mut gone, mut kept) = (low.first, applied_state.revision.next());
     while gone.next() < kept {
         let middle = Revision(gone.0 + (kept.0 - gone.0) / 2);
         match event::row_holding(view, middle)?.filter(|row| row.first > gone) {
-            Some(row) if can_skip_row(view, head, &row, bounds)? => gone = middle,
+            Some(row) if can_skip_row(view, applied_state, &row, bounds)? => gone = middle,
             Some(row) => kept = row.first,
             // `middle` is in the same row as `gone`.
             None => gone = middle,
@@ -136,19 +136,20 @@ mod tests {
     /// and the milliseconds since the batch before.
     fn machine(batches: &[(u8, u16, u16)], settings: Settings) -> (MemoryView, AppliedState, Vec<Row>) {
         let (mut view, mut rows) = (MemoryView::default(), Vec::new());
-        let mut head = AppliedState { settings, ..AppliedState::default() };
+        let mut applied_state = AppliedState { settings, ..AppliedState::default() };
         let mut time_ms = 1_000_000;
         for &(revisions, bytes, later_ms) in batches {
             time_ms += u64::from(later_ms);
-            let mut events = EventRows::after(head.event_bytes);
+            let mut events = EventRows::after(applied_state.event_bytes);
             for _ in 0..revisions {
-                head.revision = head.revision.next();
+                applied_state.revision = applied_state.revision.next();
                 events.savepoint();
-                let context = Context { index: 1, offset: 0, time: time_ms, revision: head.revision.0 };
+                let context =
+                    Context { index: 1, offset: 0, time: time_ms, revision: applied_state.revision.0 };
                 events.push(&context, EventKind::Put, b"k".to_vec(), vec![b'v'; usize::from(bytes)]);
             }
-            let before = head.event_bytes;
-            head.event_bytes = events.bytes();
+            let before = applied_state.event_bytes;
+            applied_state.event_bytes = events.bytes();
             for (number, (key, row)) in events.into_rows().enumerate() {
                 let first = u64::from_be_bytes(key[..].try_into().unwrap());
                 let bytes_before = if number == 0 { before } else { u64::MAX };
@@ -156,7 +157,7 @@ mod tests {
                 view.put(Table::Events, key, Some(row));
             }
         }
-        (view, head, rows)
+        (view, applied_state, rows)
     }
 
     fn keep(revisions: u64, ms: u64, bytes: u64) -> Settings {
@@ -175,8 +176,8 @@ mod tests {
         // Forty rows of one revision and about 100 bytes, ten milliseconds apart.
         let batches = [(1, 93, 10); 40];
         let look_at = |settings, later_ms| {
-            let (view, head, rows) = machine(&batches, settings);
-            look(&view, &head, rows[39].1 + later_ms).unwrap()
+            let (view, applied_state, rows) = machine(&batches, settings);
+            look(&view, &applied_state, rows[39].1 + later_ms).unwrap()
         };
         assert_eq!(look_at(keep(16, LONG, LONG), 0), Found::Cut(Revision(26)));
         assert_eq!(look_at(keep(36, LONG, LONG), 0), Found::Within { until_ms: 1_000_011 + LONG / 8 * 9 });
@@ -191,11 +192,11 @@ mod tests {
 
     #[test]
     fn a_machine_without_history_is_left_alone_for_ever() {
-        let (view, head, _) = machine(&[], keep(1, 1, 1));
-        assert_eq!(look(&view, &head, LONG).unwrap(), Found::Within { until_ms: u64::MAX });
-        let (view, mut head, _) = machine(&[(3, 10, 10)], keep(1, 1, 1));
-        head.history_first = head.revision.next();
-        assert_eq!(look(&view, &head, LONG).unwrap(), Found::Within { until_ms: u64::MAX });
+        let (view, applied_state, _) = machine(&[], keep(1, 1, 1));
+        assert_eq!(look(&view, &applied_state, LONG).unwrap(), Found::Within { until_ms: u64::MAX });
+        let (view, mut applied_state, _) = machine(&[(3, 10, 10)], keep(1, 1, 1));
+        applied_state.history_first = applied_state.revision.next();
+        assert_eq!(look(&view, &applied_state, LONG).unwrap(), Found::Within { until_ms: u64::MAX });
     }
 
     proptest! {
@@ -205,23 +206,24 @@ mod tests {
             (revisions, ms, bytes) in (1..100_u64, 1..1_000_u64, 1..6_000_u64),
             (trimmed, later_ms) in (0..40_u64, 0..200_u64),
         ) {
-            let (view, mut head, rows) = machine(&batches, keep(revisions, ms, bytes));
-            head.history_first = Revision((trimmed + 1).min(head.revision.next().0));
+            let (view, mut applied_state, rows) = machine(&batches, keep(revisions, ms, bytes));
+            applied_state.history_first = Revision((trimmed + 1).min(applied_state.revision.next().0));
             let now_ms = rows.last().unwrap().1 + later_ms;
-            let next = |number: usize| rows.get(number + 1).map_or(head.revision.next().0, |row| row.0);
+            let end = applied_state.revision.next().0;
+            let next = |number: usize| rows.get(number + 1).map_or(end, |row| row.0);
             let over = |number: usize, eighths: u64| {
                 let more = |kept: u64| kept + kept / 8 * eighths;
                 let (_, time_ms, bytes_before) = rows[number];
-                next(number) + more(revisions) <= head.revision.next().0
+                next(number) + more(revisions) <= end
                     || time_ms + more(ms) < now_ms
-                    || bytes_before + more(bytes) < head.event_bytes
+                    || bytes_before + more(bytes) < applied_state.event_bytes
             };
-            let kept = (0..rows.len()).find(|number| next(*number) > head.history_first.0);
-            match (look(&view, &head, now_ms).unwrap(), kept) {
+            let kept = (0..rows.len()).find(|number| next(*number) > applied_state.history_first.0);
+            match (look(&view, &applied_state, now_ms).unwrap(), kept) {
                 (Found::Cut(cut), Some(first)) => {
                     prop_assert!(over(first, 1));
                     let due = (first..rows.len()).find(|number| !over(*number, 0));
-                    prop_assert_eq!(cut.0, due.map_or(head.revision.next().0, |number| rows[number].0));
+                    prop_assert_eq!(cut.0, due.map_or(end, |number| rows[number].0));
                 }
                 (Found::Cut(cut), None) => panic!("there is no history, but a trim at {cut}"),
                 (Found::Within { until_ms }, Some(first)) => {
@@ -235,8 +237,8 @@ mod tests {
 
     #[test]
     fn the_row_that_holds_the_first_kept_revision_stays() {
-        let (view, head, rows) = machine(&[(3, 10, 10), (3, 10, 10)], Settings::default());
-        assert_eq!((rows[0].0, rows[1].0, head.revision), (2, 5, Revision(7)));
+        let (view, applied_state, rows) = machine(&[(3, 10, 10), (3, 10, 10)], Settings::default());
+        assert_eq!((rows[0].0, rows[1].0, applied_state.revision), (2, 5, Revision(7)));
         for (first, end) in [(1, 2), (2, 2), (4, 2), (5, 5), (7, 5), (8, 5)] {
             assert_eq!(
                 event::rows_end(&view, Revision(first)).unwrap(),

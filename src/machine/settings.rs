@@ -414,8 +414,11 @@ mod tests {
             setting.settle(&mut most, setting.max);
             assert!(most.check().is_ok());
             setting.settle(&mut most, setting.max + 1);
-            let told = most.check().unwrap_err();
-            assert!(told.contains(setting.name) && told.contains(&setting.max.to_string()), "{told}");
+            let message = most.check().unwrap_err();
+            assert!(
+                message.contains(setting.name) && message.contains(&setting.max.to_string()),
+                "{message}"
+            );
         }
         assert!(Setting::named("leases").is_none());
     }
@@ -433,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_keeps_what_it_does_not_name_and_a_zero_takes_a_setting_back() {
+    fn a_change_keeps_unnamed_settings_and_zero_resets_a_setting() {
         let settled = Settings { leases_max: Some(7), session_window: Some(9), ..Settings::default() };
         let change = Settings { leases_max: Some(0), history_ms: Some(5), ..Settings::default() };
         let now = settled.with(&change);

@@ -28,20 +28,20 @@ impl Stored {
     /// Applies the batch at `index`.
     pub fn apply(
         &mut self,
-        head: &AppliedState,
+        applied_state: &AppliedState,
         index: Index,
         batch: &Batch,
         view: Arc<dyn View>,
     ) -> Result<Applied, Halt> {
         if !batch.has_agreed_endings() {
-            return self.apply_alone(head, index, batch, view);
+            return self.apply_alone(applied_state, index, batch, view);
         }
         let plan = self.plans.of(index);
-        let guest: &mut dyn Guest = match batch.component(head) {
+        let guest: &mut dyn Guest = match batch.component(applied_state) {
             Some(module) => self.component(module)?,
             None => &mut Nobody,
         };
-        apply::stored_agreed(head, index, batch, view, guest, &plan).map_err(|error| match error {
+        apply::stored_agreed(applied_state, index, batch, view, guest, &plan).map_err(|error| match error {
             BatchError::Fault(fault) => Halt::Fault(fault),
             BatchError::Overran { offset, overrun } => {
                 self.plans.overran(index, offset, overrun);
@@ -54,16 +54,16 @@ impl Stored {
     /// Applies the batch at `index`, and decides without the log that an input ran out of fuel or stack.
     pub(crate) fn apply_alone(
         &mut self,
-        head: &AppliedState,
+        applied_state: &AppliedState,
         index: Index,
         batch: &Batch,
         view: Arc<dyn View>,
     ) -> Result<Applied, Halt> {
-        let guest: &mut dyn Guest = match batch.component(head) {
+        let guest: &mut dyn Guest = match batch.component(applied_state) {
             Some(module) => self.component(module)?,
             None => &mut Nobody,
         };
-        Ok(apply::stored(head, index, batch, view, guest)?)
+        Ok(apply::stored(applied_state, index, batch, view, guest)?)
     }
 
     /// The plans of the batches that are not applied yet.
@@ -119,8 +119,8 @@ mod tests {
     ) -> Result<String, u32> {
         let mut batch = Batch::of_commands(2, inputs.iter().map(|input| Bytes::from(input.to_string())));
         batch.version = version.0;
-        let (stored, head) = machine;
-        match stored.apply(head, INDEX, &batch, Arc::new(MemoryView::default())) {
+        let (stored, applied_state) = machine;
+        match stored.apply(applied_state, INDEX, &batch, Arc::new(MemoryView::default())) {
             Ok(applied) => {
                 let word = |outcome: &Outcome| match outcome {
                     Outcome::Ok(answer) => String::from_utf8_lossy(answer).into_owned(),

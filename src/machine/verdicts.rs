@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_reads_what_the_former_left_and_tries_again_before_it_decides() {
+    fn a_new_leader_reads_its_predecessors_entries_and_retries_before_it_decides() {
         let mut replica = stopped();
         assert_eq!(replica.next(Some(Term(5))), Next::Wait, "more entries of the former leader may follow");
         replica.read(Term(5), None, &mut Plans::default());

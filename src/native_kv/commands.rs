@@ -97,12 +97,12 @@ impl NativeInstance {
     /// Makes a call into the component.
     fn call(
         &mut self,
-        frame: CallState,
+        call_state: CallState,
         call: impl FnOnce(&mut dyn Instance, CallState) -> (CallState, Ending),
     ) -> (CallState, Ending) {
         match self.of_component() {
-            Ok(instance) => call(instance, frame),
-            Err(fault) => (frame, Ending::Fault(fault)),
+            Ok(instance) => call(instance, call_state),
+            Err(fault) => (call_state, Ending::Fault(fault)),
         }
     }
 }
@@ -116,26 +116,26 @@ impl Drop for NativeInstance {
 }
 
 impl Instance for NativeInstance {
-    fn apply(&mut self, mut frame: CallState, context: Context, input: &Input) -> (CallState, Ending) {
+    fn apply(&mut self, mut call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
         if let Input::Command(command) = input
             && self.budget_factor == 1
             && command.len() < WORK_MAX
-            && frame.input_fuel().is_none_or(|fuel| fuel >= INPUT_FUEL_MIN)
+            && call_state.input_fuel().is_none_or(|fuel| fuel >= INPUT_FUEL_MIN)
         {
-            if let Some(ending) = apply(&mut frame, context, command) {
-                return (frame, ending);
+            if let Some(ending) = apply(&mut call_state, context, command) {
+                return (call_state, ending);
             }
-            frame.rollback();
+            call_state.rollback();
         }
-        self.call(frame, |instance, frame| instance.apply(frame, context, input))
+        self.call(call_state, |instance, call_state| instance.apply(call_state, context, input))
     }
 
     fn scale_budget(&mut self, factor: u32) {
         self.budget_factor = factor;
     }
 
-    fn query(&mut self, frame: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
-        self.call(frame, |instance, frame| instance.query(frame, view, request))
+    fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
+        self.call(call_state, |instance, call_state| instance.query(call_state, view, request))
     }
 
     fn overflowed(&self) -> bool {
@@ -146,19 +146,19 @@ impl Instance for NativeInstance {
         self.instance.as_ref().is_some_and(|instance| instance.was_full())
     }
 
-    fn save(&mut self, frame: CallState) -> (CallState, Ending) {
-        self.call(frame, |instance, frame| instance.save(frame))
+    fn save(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.call(call_state, |instance, call_state| instance.save(call_state))
     }
 
-    fn restore(&mut self, frame: CallState) -> (CallState, Ending) {
-        self.call(frame, |instance, frame| instance.restore(frame))
+    fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.call(call_state, |instance, call_state| instance.restore(call_state))
     }
 }
 
 /// Applies a command natively. Without an ending, the component must apply it.
-fn apply(frame: &mut CallState, context: Context, command: &[u8]) -> Option<Ending> {
+fn apply(call_state: &mut CallState, context: Context, command: &[u8]) -> Option<Ending> {
     let mut host = CommandHost {
-        calls: frame,
+        calls: call_state,
         work: Cell::new(command.len()),
         gave_up: Cell::new(false),
         fault: RefCell::default(),

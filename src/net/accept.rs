@@ -87,7 +87,7 @@ impl PeerListener {
 
     /// Serves one connection, from the handshake to its end.
     async fn receive(self, stream: TcpStream, address: SocketAddr, place: OwnedSemaphorePermit) {
-        let patience = Duration::from_millis(self.context.config.connect_timeout_ms);
+        let timeout = Duration::from_millis(self.context.config.connect_timeout_ms);
         let greeted = async {
             let stream = PeerStream::accept(stream, self.context.tls.as_ref()).await?;
             let mut socket = Socket::new(stream, PAYLOAD_BYTES_MAX);
@@ -95,9 +95,8 @@ impl PeerListener {
             Ok::<_, ConnectionError>((socket, hello))
         };
         let waited_ms = self.context.config.connect_timeout_ms;
-        let greeted = tokio::time::timeout(patience, greeted)
-            .await
-            .unwrap_or(Err(ConnectionError::Quiet { waited_ms }));
+        let greeted =
+            tokio::time::timeout(timeout, greeted).await.unwrap_or(Err(ConnectionError::Quiet { waited_ms }));
         let (socket, hello) = match greeted {
             Ok(greeted) => greeted,
             Err(trouble) => {
@@ -110,7 +109,7 @@ impl PeerListener {
         let trouble = match self.examine(&hello) {
             Ok(admission) => {
                 drop(place);
-                self.serve_admitted(socket, hello, admission, patience).await
+                self.serve_admitted(socket, hello, admission, timeout).await
             }
             Err(objection) => {
                 self.context.greetings_refused.fetch_add(1, Ordering::Relaxed);
@@ -120,7 +119,7 @@ impl PeerListener {
                     _ => tracing::warn!(%node, %address, %objection, "rejected a node"),
                 }
                 // A node that does not receive the reason tries again.
-                let _ = handshake::refuse(&socket, &self.context.me, &objection, patience).await;
+                let _ = handshake::refuse(&socket, &self.context.me, &objection, timeout).await;
                 return;
             }
         };
@@ -162,11 +161,11 @@ impl PeerListener {
         mut socket: Socket,
         hello: Hello,
         admission: Admission,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<ConnectionError> {
         let node = NodeId(hello.from);
         let (stay, replaced) = self.guests.enter(node, &admission, hello.incarnation);
-        if let Err(trouble) = handshake::welcome(&socket, &self.context.me, patience).await {
+        if let Err(trouble) = handshake::welcome(&socket, &self.context.me, timeout).await {
             return Some(trouble);
         }
         self.context.host.announced(node, &hello.address);
@@ -276,7 +275,7 @@ impl ConnectionHandler<'_> {
             }
             counted = socket.received_bytes;
             while self.running.try_join_next().is_some() {}
-            self.say_farewell();
+            self.send_goodbye();
             tokio::select! {
                 filled = socket.fill() => {
                     if let Err(trouble) = filled {
@@ -294,7 +293,7 @@ impl ConnectionHandler<'_> {
 
     /// Sends the farewell when this node is shutting down and all accepted requests are answered. The peer
     /// then closes the connection, so that no data in transit is lost.
-    fn say_farewell(&mut self) {
+    fn send_goodbye(&mut self) {
         if self.leaves == DrainPhase::Answering && self.running.is_empty() {
             self.leaves = DrainPhase::Said;
             // If it cannot be queued, the peer notices the end of the connection instead.
@@ -498,8 +497,8 @@ impl PeerConnections {
 }
 
 impl ConnectionTable {
-    fn disconnect(&mut self, why: &str, whom: impl Fn(&PeerConnection) -> bool) {
-        for (_, guest) in self.guests.extract_if(|_, guest| whom(guest)) {
+    fn disconnect(&mut self, why: &str, selects: impl Fn(&PeerConnection) -> bool) {
+        for (_, guest) in self.guests.extract_if(|_, guest| selects(guest)) {
             // The connection may have ended already.
             let _ = guest.disconnect.send(why.into());
         }

@@ -114,13 +114,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_suits_most_works_and_all_mistakes_are_told_at_once() {
+    fn the_defaults_are_valid_and_all_mistakes_are_reported_at_once() {
         let good = NetConfig::new(1, NodeId(2), "127.0.0.1:0");
         good.check().unwrap();
         let bad = NetConfig { frame_bytes_max: 1, silent_after_ms: 500, asks_max: 0, ..good };
-        let told = bad.check().unwrap_err().to_string();
+        let message = bad.check().unwrap_err().to_string();
         for part in ["frame_bytes_max is 1", "silent_after_ms is 500", "beat_ms is 300", "asks_max is 0"] {
-            assert!(told.contains(part), "{part:?} is not in {told:?}");
+            assert!(message.contains(part), "{part:?} is not in {message:?}");
         }
     }
 }

@@ -166,7 +166,7 @@ impl Download {
         let mut out = BytesMut::new();
         frame::put(&mut out, FrameKind::Fetch, &FetchFrame::new(name, offset));
         let mut download = Download { socket, context, total_bytes: u64::MAX, offset };
-        write_all(download.socket.stream(), &out, download.patience()).await?;
+        write_all(download.socket.stream(), &out, download.timeout()).await?;
         let frame = download.frame().await?;
         if frame.kind != FrameKind::Found {
             return Err(ConnectionError::Misplaced(frame.kind).into());
@@ -197,13 +197,13 @@ impl Download {
         if frame.kind != FrameKind::Piece {
             return Err(ConnectionError::Misplaced(frame.kind).into());
         }
-        let wrong = |what: String| FetchError::Broken(format!("the node sent {what}"));
+        let wrong = |problem: String| FetchError::Broken(format!("the node sent {problem}"));
         let (place, piece) = read_piece(frame.payload).ok_or_else(|| wrong("an empty piece".into()))?;
         let left = self.total_bytes - self.offset;
         if place != self.offset || piece.len() as u64 > left {
             let (bytes, end) = (piece.len(), self.total_bytes);
-            let what = format!("{bytes} bytes at offset {place}, not those from {}", self.offset);
-            return Err(wrong(format!("{what} to {end}")));
+            let problem = format!("{bytes} bytes at offset {place}, not those from {}", self.offset);
+            return Err(wrong(format!("{problem} to {end}")));
         }
         self.offset += piece.len() as u64;
         self.context.bulk_received_bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
@@ -213,10 +213,10 @@ impl Download {
     /// Receives the next frame that is not a keepalive. A frame that ends the transfer is returned as an
     /// error.
     async fn frame(&mut self) -> Result<Frame, FetchError> {
-        let patience = self.patience();
+        let timeout = self.timeout();
         loop {
-            let frame = tokio::time::timeout(patience, self.socket.frame());
-            let waited_ms = patience.as_millis() as u64;
+            let frame = tokio::time::timeout(timeout, self.socket.frame());
+            let waited_ms = timeout.as_millis() as u64;
             let frame = frame.await.map_err(|_| ConnectionError::Quiet { waited_ms })??;
             match frame.kind {
                 FrameKind::Heartbeat => {}
@@ -234,7 +234,7 @@ impl Download {
         }
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         Duration::from_millis(self.context.config.bulk_patience_ms)
     }
 }

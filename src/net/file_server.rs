@@ -192,17 +192,17 @@ impl FileServer {
         mut socket: Socket,
         node: NodeId,
     ) -> Result<(), ConnectionError> {
-        let patience = Duration::from_millis(self.context.config.connect_timeout_ms);
+        let timeout = Duration::from_millis(self.context.config.connect_timeout_ms);
         let waited_ms = self.context.config.connect_timeout_ms;
-        let frame = tokio::time::timeout(patience, socket.frame())
+        let frame = tokio::time::timeout(timeout, socket.frame())
             .await
             .map_err(|_| ConnectionError::Quiet { waited_ms })??;
         if frame.kind != FrameKind::Fetch {
             return Err(ConnectionError::Misplaced(frame.kind));
         }
-        let wish: FetchFrame = decode("a request for a file", frame.payload)?;
-        match self.open(&socket, node, &wish).await? {
-            Ok(file) => self.send(&socket, file, wish.offset).await,
+        let request: FetchFrame = decode("a request for a file", frame.payload)?;
+        match self.open(&socket, node, &request).await? {
+            Ok(file) => self.send(&socket, file, request.offset).await,
             Err(withheld) => self.write(&socket, FrameKind::Withheld, &withheld).await,
         }
     }
@@ -212,16 +212,16 @@ impl FileServer {
         &self,
         socket: &Socket,
         node: NodeId,
-        wish: &FetchFrame,
+        request: &FetchFrame,
     ) -> Result<Result<OpenFile, WithheldFrame>, ConnectionError> {
-        let Some(name) = wish.name() else {
+        let Some(name) = request.name() else {
             let text = "this node does not know the requested kind of file";
             return Ok(Err(WithheldFrame::new(MISSING, text)));
         };
         let host = self.context.host.clone();
         let opening = tokio::task::spawn_blocking(move || host.open_bulk(node, name).and_then(OpenFile::new));
         let opened = self.with_keepalive(socket, opening).await?;
-        let offset = wish.offset;
+        let offset = request.offset;
         Ok(match opened {
             Ok(Ok(pages)) if offset > pages.total_bytes => {
                 let total_bytes = pages.total_bytes;
@@ -252,7 +252,7 @@ impl FileServer {
                     return self.write(socket, FrameKind::Withheld, &WithheldFrame::new(FAILED, &text)).await;
                 }
             };
-            write_all(socket.stream(), &buffer, self.patience()).await?;
+            write_all(socket.stream(), &buffer, self.timeout()).await?;
             self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
             offset += bytes as u64;
         }
@@ -263,17 +263,17 @@ impl FileServer {
     async fn with_keepalive<T>(
         &self,
         socket: &Socket,
-        what: impl Future<Output = T>,
+        future: impl Future<Output = T>,
     ) -> Result<T, ConnectionError> {
         let beat = Duration::from_millis(self.context.config.beat_ms);
-        let mut what = std::pin::pin!(what);
+        let mut future = std::pin::pin!(future);
         loop {
-            match tokio::time::timeout(beat, &mut what).await {
+            match tokio::time::timeout(beat, &mut future).await {
                 Ok(done) => return Ok(done),
                 Err(_) => {
                     let mut out = BytesMut::new();
                     frame::begin(&mut out).end(&mut out, FrameKind::Heartbeat);
-                    write_all(socket.stream(), &out, self.patience()).await?;
+                    write_all(socket.stream(), &out, self.timeout()).await?;
                 }
             }
         }
@@ -287,10 +287,10 @@ impl FileServer {
     ) -> Result<(), ConnectionError> {
         let mut out = BytesMut::new();
         frame::put(&mut out, kind, message);
-        write_all(socket.stream(), &out, self.patience()).await
+        write_all(socket.stream(), &out, self.timeout()).await
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         Duration::from_millis(self.context.config.bulk_patience_ms)
     }
 }

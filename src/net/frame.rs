@@ -284,7 +284,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_cut_short_waits_for_the_rest(
+        fn a_partial_frame_waits_for_the_rest(
             frames in any_frames(), at in any::<prop::sample::Index>()
         ) {
             let bytes = written(&frames);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_over_the_limit_is_told_before_its_bytes_come() {
+    fn a_length_over_the_limit_is_refused_before_the_payload_arrives() {
         let mut decoder = Decoder::new(LIMIT);
         decoder.room().extend_from_slice(&(LIMIT as u32 + 1).to_le_bytes());
         assert_eq!(decoder.next(), Ok(None));

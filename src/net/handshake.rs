@@ -302,11 +302,11 @@ pub(super) async fn greet(
     advertised: &str,
     to: NodeId,
     purpose: Purpose,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<HelloResponse, ConnectError> {
     let mut out = BytesMut::from(&MAGIC[..]);
     frame::put(&mut out, FrameKind::Greeting, &Hello { address: advertised.into(), ..me.hello(to, purpose) });
-    write_all(socket.stream(), &out, patience).await?;
+    write_all(socket.stream(), &out, timeout).await?;
     let frame = socket.frame().await.map_err(|error| match error {
         ConnectionError::Frame(FrameError::TooLong { bytes, .. }) if bytes & 0xffff == TLS_ALERT => {
             ConnectionError::Tls(
@@ -345,7 +345,7 @@ pub(super) async fn receive(socket: &mut Socket) -> Result<Hello, ConnectionErro
 pub(super) async fn welcome(
     socket: &Socket,
     me: &Identity,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), ConnectionError> {
     let mut out = BytesMut::new();
     let frame_bytes_max = me.frame_bytes_max as u64;
@@ -355,7 +355,7 @@ pub(super) async fn welcome(
         FrameKind::Welcome,
         &HelloResponse { frame_bytes_max, newest_version, incarnation: me.incarnation },
     );
-    write_all(socket.stream(), &out, patience).await
+    write_all(socket.stream(), &out, timeout).await
 }
 
 /// Rejects a connection, with the reason.
@@ -363,16 +363,19 @@ pub(super) async fn refuse(
     socket: &Socket,
     me: &Identity,
     objection: &RejectReason,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), ConnectionError> {
     let mut out = BytesMut::new();
     frame::put(&mut out, FrameKind::Refusal, &me.refusal(objection));
-    write_all(socket.stream(), &out, patience).await
+    write_all(socket.stream(), &out, timeout).await
 }
 
-/// Decodes a message. The error calls it `what`.
-pub(super) fn decode<M: Message + Default>(what: &'static str, payload: Bytes) -> Result<M, ConnectionError> {
-    M::decode(payload).map_err(|error| ConnectionError::Malformed { what, error })
+/// Decodes a message. The error calls it `expected`.
+pub(super) fn decode<M: Message + Default>(
+    expected: &'static str,
+    payload: Bytes,
+) -> Result<M, ConnectionError> {
+    M::decode(payload).map_err(|error| ConnectionError::Malformed { expected, error })
 }
 
 #[cfg(test)]
@@ -384,7 +387,7 @@ mod tests {
     const OTHER: Identity = Identity { cluster: 7, node: NodeId(2), incarnation: 6, ..ME };
 
     #[test]
-    fn each_objection_reaches_the_other_as_what_it_means_there() {
+    fn each_rejection_reaches_the_peer_as_the_matching_refusal() {
         let hello = OTHER.hello(ME.node, Purpose::Link);
         assert_eq!(ME.check(&hello), Ok(Purpose::Link));
         let removed = "node 2 was removed";
@@ -417,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_fits_into_what_is_read_before_the_welcome() {
+    fn a_refusal_fits_the_size_limit_of_the_handshake() {
         let frame = ME.refusal(&RejectReason::Removed("\u{10ffff}".repeat(5_000)));
         assert!(frame.encoded_len() <= PAYLOAD_BYTES_MAX, "{}", frame.encoded_len());
     }

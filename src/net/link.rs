@@ -111,7 +111,7 @@ impl Link {
     }
 
     /// Reports this node's rollback counter. If it cannot be sent now, the next handshake contains it.
-    pub(super) fn tell_age(&self, age: u64) {
+    pub(super) fn send_rollback_count(&self, age: u64) {
         let send_queue = self.send_queue.load();
         if !send_queue.is_closed() {
             let _ = send_queue.push(Outgoing::Age(age));
@@ -165,8 +165,8 @@ impl Link {
         }
     }
 
-    /// Sends a request to the node, and waits for the response no longer than `patience`.
-    pub(super) async fn ask(&self, request: Bytes, patience: Duration) -> Result<Bytes, RpcError> {
+    /// Sends a request to the node, and waits for the response no longer than `timeout`.
+    pub(super) async fn ask(&self, request: Bytes, timeout: Duration) -> Result<Bytes, RpcError> {
         let bytes_max = self.context.config.frame_bytes_max - ENVELOPE_BYTES;
         if request.len() > bytes_max {
             let text = format!("its size is {} bytes, and the limit is {bytes_max}", request.len());
@@ -179,15 +179,15 @@ impl Link {
         if let Err(error) = send_queue.push(Outgoing::Ask { id, request }) {
             return Err(RpcError::NotSent(error.to_string()));
         }
-        match tokio::time::timeout(patience, answer).await {
+        match tokio::time::timeout(timeout, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(RpcError::Unknown("the connection was closed".into())),
             Err(_) if asked.send_queue.withdraw(id) => {
-                let text = format!("it was still queued after {} ms", patience.as_millis());
+                let text = format!("it was still queued after {} ms", timeout.as_millis());
                 Err(RpcError::NotSent(text))
             }
             Err(_) => {
-                let text = format!("no response arrived within {} ms", patience.as_millis());
+                let text = format!("no response arrived within {} ms", timeout.as_millis());
                 Err(RpcError::Unknown(text))
             }
         }
@@ -196,12 +196,12 @@ impl Link {
     /// Keeps the connection open, until the link is closed.
     async fn keep(self: Arc<Link>) {
         let mut backoff = Backoff::default();
-        let mut told = None;
+        let mut logged = None;
         loop {
             let began_ms = self.context.clock.now().monotonic_ms;
             match self.connect().await {
                 Ok((socket, welcome)) => {
-                    told = None;
+                    logged = None;
                     let trouble = self.run_connection(socket, welcome).await;
                     match trouble {
                         ConnectionError::GoAway => {
@@ -221,7 +221,7 @@ impl Link {
                     if matches!(error, ConnectError::Refused(HandshakeRefusal::Busy(_))) {
                         backoff.shorten(PAUSE_BUSY_MS);
                     }
-                    self.not_connected(error, &mut told);
+                    self.not_connected(error, &mut logged);
                 }
             }
             tokio::select! {
@@ -270,20 +270,20 @@ impl Link {
         trouble
     }
 
-    fn not_connected(&self, error: ConnectError, told: &mut Option<HandshakeRefusal>) {
+    fn not_connected(&self, error: ConnectError, logged: &mut Option<HandshakeRefusal>) {
         let why = error.to_string();
-        let news = self.state.lock().trouble.as_ref() != Some(&why);
-        if news {
+        let is_new = self.state.lock().trouble.as_ref() != Some(&why);
+        if is_new {
             tracing::warn!(node = %self.node, address = self.address, error = why, "cannot connect to peer");
         }
         let text = format!("node {} cannot be reached at {}: {why}", self.node, self.address);
         self.send_queue.load().close(&text.into());
         self.set_standing(false, Some(why));
         if let ConnectError::Refused(refusal) = error
-            && told.as_ref() != Some(&refusal)
+            && logged.as_ref() != Some(&refusal)
         {
             self.context.host.turned_away(self.node, refusal.clone());
-            *told = Some(refusal);
+            *logged = Some(refusal);
         }
     }
 
@@ -339,17 +339,17 @@ pub(super) async fn connect(
     address: &str,
     purpose: Purpose,
 ) -> Result<(Socket, HelloResponse), ConnectError> {
-    let patience = Duration::from_millis(context.config.connect_timeout_ms);
+    let timeout = Duration::from_millis(context.config.connect_timeout_ms);
     let connecting = async {
         let stream = TcpStream::connect(address).await.map_err(ConnectionError::NotConnected)?;
         let stream = PeerStream::connect(stream, context.tls.as_ref(), address::host(address)).await?;
         let mut socket = Socket::new(stream, PAYLOAD_BYTES_MAX);
         let welcome =
-            handshake::greet(&mut socket, &context.me(), &context.advertised, to, purpose, patience).await?;
+            handshake::greet(&mut socket, &context.me(), &context.advertised, to, purpose, timeout).await?;
         Ok((socket, welcome))
     };
     let waited_ms = context.config.connect_timeout_ms;
-    tokio::time::timeout(patience, connecting).await.map_err(|_| ConnectionError::Quiet { waited_ms })?
+    tokio::time::timeout(timeout, connecting).await.map_err(|_| ConnectionError::Quiet { waited_ms })?
 }
 
 fn send_queue(context: &Context, traffic: &Arc<Traffic>) -> Arc<SendQueue> {

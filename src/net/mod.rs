@@ -265,7 +265,7 @@ impl Net {
     pub fn set_rollback_count(&self, age: u64) {
         self.context.age.store(age, Ordering::Relaxed);
         for link in self.peers.all() {
-            link.tell_age(age);
+            link.send_rollback_count(age);
         }
     }
 
@@ -344,11 +344,11 @@ impl Net {
         }
     }
 
-    /// Sends a request to another node, and waits for the response no longer than `patience`, whatever the
+    /// Sends a request to another node, and waits for the response no longer than `timeout`, whatever the
     /// state of the connection.
-    pub async fn ask(&self, to: NodeId, request: Bytes, patience: Duration) -> Result<Bytes, RpcError> {
+    pub async fn ask(&self, to: NodeId, request: Bytes, timeout: Duration) -> Result<Bytes, RpcError> {
         match self.peers.get(to) {
-            Some(link) => link.ask(request, patience).await,
+            Some(link) => link.ask(request, timeout).await,
             None => Err(RpcError::NotSent(format!("this node does not know the address of node {to}"))),
         }
     }

@@ -194,14 +194,14 @@ mod tests {
     fn requests_are_bounded_in_number_and_bytes_and_free_their_room_when_they_end() {
         let rpcs = rpcs();
         let (first, mut answer) = rpcs.begin(500).unwrap();
-        let told = rpcs.begin(1).unwrap_err().to_string();
-        assert!(told.contains("500 bytes") && told.contains("limit of 100"), "{told}");
+        let error = rpcs.begin(1).unwrap_err().to_string();
+        assert!(error.contains("500 bytes") && error.contains("limit of 100"), "{error}");
         rpcs.finish(first, Ok("yes".into()));
         assert_eq!(answer.try_recv().unwrap(), Ok("yes".into()));
         let _second = rpcs.begin(50).unwrap();
         let (third, _) = rpcs.begin(50).unwrap();
-        let told = rpcs.begin(0).unwrap_err();
-        assert!(!told.perhaps_done() && told.to_string().contains("2 requests"), "{told}");
+        let error = rpcs.begin(0).unwrap_err();
+        assert!(!error.perhaps_done() && error.to_string().contains("2 requests"), "{error}");
         rpcs.forget(third);
         rpcs.begin(50).unwrap();
     }

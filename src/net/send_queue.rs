@@ -210,8 +210,8 @@ impl SendQueue {
     /// Writes what is queued, unless another thread is writing already.
     pub(super) fn flush(&self) {
         for _ in 0..TURNS_MAX {
-            let Some(turn) = self.take_turn() else { return };
-            if !self.write(turn) {
+            let Some(write) = self.take_turn() else { return };
+            if !self.write(write) {
                 return;
             }
         }
@@ -248,8 +248,8 @@ impl SendQueue {
 
     /// Writes a turn as far as the socket accepts it. Returns true if that was everything: then any thread
     /// may write next. Otherwise the pump writes the rest.
-    fn write(&self, turn: SocketWrite) -> bool {
-        let SocketWrite { stream, bytes_max, mut batch, mut buffer } = turn;
+    fn write(&self, write: SocketWrite) -> bool {
+        let SocketWrite { stream, bytes_max, mut batch, mut buffer } = write;
         let mut packer =
             Packer { out: &mut buffer, bytes_max, open: None, rpcs: &self.rpcs, traffic: &self.traffic };
         batch.drain(..).for_each(|out| packer.put(out));
@@ -310,8 +310,8 @@ impl SendQueue {
                 }
                 self.end_turn(VecDeque::new(), left);
             }
-            let Some(turn) = self.take_turn() else { return Ok(()) };
-            self.write(turn);
+            let Some(write) = self.take_turn() else { return Ok(()) };
+            self.write(write);
             // Lets other tasks on this thread run.
             tokio::task::yield_now().await;
         }
@@ -442,8 +442,9 @@ impl Packer<'_> {
         match out {
             Outgoing::Message(group, message) => self.put_message(group, message),
             Outgoing::Ask { id, request } if request.len() + ENVELOPE_BYTES > self.bytes_max => {
-                let what = format!("its size is {} bytes", request.len());
-                let text = format!("{what}, and the peer accepts frames of {} bytes at most", self.bytes_max);
+                let problem = format!("its size is {} bytes", request.len());
+                let text =
+                    format!("{problem}, and the peer accepts frames of {} bytes at most", self.bytes_max);
                 self.rpcs.finish(id, Err(RpcError::NotSent(text)));
             }
             Outgoing::Ask { id, request } => self.put_frame(FrameKind::Ask, &AskFrame { id, request }),

@@ -28,8 +28,8 @@ pub(super) enum ConnectionError {
     Frame(#[from] FrameError),
     #[error("the peer sent {0}")]
     Wire(#[from] WireError),
-    #[error("the peer sent {what} that cannot be decoded: {error}")]
-    Malformed { what: &'static str, error: prost::DecodeError },
+    #[error("the peer sent {expected} that cannot be decoded: {error}")]
+    Malformed { expected: &'static str, error: prost::DecodeError },
     #[error("the peer sent an unexpected frame of the kind {0:?}")]
     Misplaced(FrameKind),
     #[error("the other side does not speak Statehouse's peer protocol")]
@@ -109,18 +109,18 @@ impl Socket {
     }
 }
 
-/// Writes all bytes. Fails if the peer accepts none of them within `patience`.
+/// Writes all bytes. Fails if the peer accepts none of them within `timeout`.
 pub(super) async fn write_all(
     stream: &PeerStream,
     mut bytes: &[u8],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), ConnectionError> {
-    let quiet = |_| ConnectionError::Quiet { waited_ms: patience.as_millis() as u64 };
+    let quiet = |_| ConnectionError::Quiet { waited_ms: timeout.as_millis() as u64 };
     while !bytes.is_empty() {
         match stream.try_write(bytes) {
             Ok(written) => bytes = &bytes[written..],
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                tokio::time::timeout(patience, stream.writable()).await.map_err(quiet)??;
+                tokio::time::timeout(timeout, stream.writable()).await.map_err(quiet)??;
             }
             Err(error) => return Err(error.into()),
         }

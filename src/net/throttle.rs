@@ -48,7 +48,7 @@ mod tests {
     const SECOND_NS: u64 = 1_000_000_000;
 
     #[test]
-    fn a_full_bucket_goes_at_once_and_what_follows_at_the_rate() {
+    fn a_full_bucket_goes_at_once_and_later_bytes_at_the_rate() {
         let mut throttle = Throttle::new(1_000, 500);
         assert_eq!(throttle.take(0, 500), 0);
         assert_eq!(throttle.take(0, 1_000), SECOND_NS);

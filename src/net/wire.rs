@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_version_does_not_know_is_refused_by_its_number() {
+    fn unknown_kinds_are_refused_by_their_number() {
         let refused = |row: MessageHeader, entry: Option<EntryRow>| {
             let mut payload = BytesMut::new();
             row.encode_length_delimited(&mut payload).unwrap();
@@ -543,23 +543,23 @@ mod tests {
         let entry = EntryRow { kind: 2, ..EntryRow::default() };
         assert_eq!(refused(append.clone(), Some(entry)), WireError::UnknownEntry(2));
         let beyond = MessageHeader { index: u64::MAX, ..append };
-        let told = WireError::BeyondIndexes { previous: u64::MAX, count: 1 };
-        assert_eq!(refused(beyond, None), told);
+        let expected = WireError::BeyondIndexes { previous: u64::MAX, count: 1 };
+        assert_eq!(refused(beyond, None), expected);
         let stray = MessageHeader { kind: SLEEP, entries: 1, ..MessageHeader::default() };
         assert_eq!(refused(stray, Some(EntryRow::default())), WireError::StrayEntries(SLEEP));
     }
 
     #[test]
-    fn what_cannot_be_sent_is_told_with_its_size_or_place() {
-        let told = cut(append_of(entries(1, 1_000)), 900).unwrap_err();
-        assert_eq!(told, Unsendable::TooLarge { bytes: 1_000 + 128 + 32, bytes_max: 900 });
-        let told = cut(append_of(entries(3, 1_000)), 900).unwrap_err();
-        assert_eq!(told, Unsendable::TooLarge { bytes: 1_000 + 32, bytes_max: 900 });
+    fn an_unsendable_message_is_reported_with_its_size_or_position() {
+        let error = cut(append_of(entries(1, 1_000)), 900).unwrap_err();
+        assert_eq!(error, Unsendable::TooLarge { bytes: 1_000 + 128 + 32, bytes_max: 900 });
+        let error = cut(append_of(entries(3, 1_000)), 900).unwrap_err();
+        assert_eq!(error, Unsendable::TooLarge { bytes: 1_000 + 32, bytes_max: 900 });
         let mut gapped = entries(3, 1);
         gapped.remove(1);
         let mut out = BytesMut::new();
-        let told = put(&mut out, GroupId(1), append_of(gapped)).unwrap_err();
-        assert_eq!(told, Unsendable::Gap { expected: Index(9), found: Index(10) });
+        let error = put(&mut out, GroupId(1), append_of(gapped)).unwrap_err();
+        assert_eq!(error, Unsendable::Gap { expected: Index(9), found: Index(10) });
         assert!(out.is_empty());
     }
 

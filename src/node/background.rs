@@ -68,15 +68,15 @@ fn without_closures(name: &str) -> String {
     path.split("::").filter(|part| !["", "statehouse"].contains(part)).collect::<Vec<_>>().join("::")
 }
 
-/// Runs `work`, which may block, on a thread of tokio's pool. `what` says in the error what panicked.
+/// Runs `work`, which may block, on a thread of tokio's pool. `subject` says in the error what panicked.
 ///
 /// # Errors
 /// A fault if `work` panics.
 pub async fn blocking<T: Send + 'static>(
-    what: &str,
+    subject: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Fault> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| Fault::new(format!("{what} panicked: {e}")))
+    tokio::task::spawn_blocking(work).await.map_err(|e| Fault::new(format!("{subject} panicked: {e}")))
 }
 
 /// Runs `work` on a low-priority thread called `name`.
@@ -102,14 +102,14 @@ pub async fn run_at_normal_priority<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Fault> {
-    let (done, told) = oneshot::channel();
+    let (done, reply) = oneshot::channel();
     let run = move || {
         // The caller may have gone away.
         let _ = done.send(work());
     };
     let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(run);
     spawned.map_err(|e| Fault::new(format!("cannot start the {name} thread: {e}")))?;
-    told.await.map_err(|_| Fault::new(format!("the {name} thread panicked")))
+    reply.await.map_err(|_| Fault::new(format!("the {name} thread panicked")))
 }
 
 /// Blocks until `work` has run on a low-priority thread called `name`.
@@ -134,7 +134,7 @@ mod tests {
     use crate::priority::NICENESS;
 
     #[tokio::test]
-    async fn a_thread_of_its_own_gives_way_and_a_panic_is_told() {
+    async fn a_background_thread_has_low_priority_and_its_panic_is_reported() {
         let niceness = || rustix::process::getpriority_process(None);
         let (own, other) = (niceness().unwrap(), run("test", niceness).await.unwrap().unwrap());
         assert_eq!(other, (own + NICENESS).min(19));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_keeps_its_own_priority() {
+    fn the_waiting_thread_keeps_its_priority() {
         let niceness = || rustix::process::getpriority_process(None).unwrap();
         let own = niceness();
         assert_eq!(run_and_wait("test", niceness).unwrap(), (own + NICENESS).min(19));

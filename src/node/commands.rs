@@ -84,9 +84,9 @@ impl Commands {
         );
         let clock = self.context.clock;
         let begun_ns = clock.elapsed_ns();
-        let told = self.router.route(group, &operation).await;
+        let result = self.router.route(group, &operation).await;
         self.context.metrics.stages.command.observe(seconds(clock.elapsed_ns() - begun_ns));
-        told.map(|OutcomeWithReason { applied, reason }| (applied, reason))
+        result.map(|OutcomeWithReason { applied, reason }| (applied, reason))
     }
 
     /// Sends a command with an idempotency key.

@@ -292,8 +292,8 @@ impl Effects {
         }
         self.differing_rows(leader, &mut found);
         let numbers = NUMBERS.into_iter().zip(self.numbers.iter().zip(&leader.numbers));
-        for (what, (&here, &there)) in numbers.filter(|(_, (here, there))| here != there) {
-            found.push(difference(what, Side::of_number(here), Side::of_number(there)));
+        for (subject, (&here, &there)) in numbers.filter(|(_, (here, there))| here != there) {
+            found.push(difference(subject, Side::of_number(here), Side::of_number(there)));
         }
         if self.settings != leader.settings {
             found.push(difference("settings", self.settings, leader.settings));
@@ -310,7 +310,7 @@ impl Effects {
         let place = |row: &RowDigest| (row.table, row.key.clone());
         let end = |of: &Effects| of.rows.last().filter(|_| of.left_off > 0).map(place);
         let ends = [end(self), end(leader)];
-        let told = |at: &(u32, Vec<u8>)| ends.iter().flatten().all(|end| at <= end);
+        let is_listed = |at: &(u32, Vec<u8>)| ends.iter().flatten().all(|end| at <= end);
         let (mut ours, mut theirs) = (self.rows.iter().peekable(), leader.rows.iter().peekable());
         loop {
             let at = match (ours.peek(), theirs.peek()) {
@@ -320,7 +320,7 @@ impl Effects {
             };
             let here = ours.next_if(|row| place(row) == at).map_or(Side::default(), |row| row.side);
             let there = theirs.next_if(|row| place(row) == at).map_or(Side::default(), |row| row.side);
-            if here != there && told(&at) {
+            if here != there && is_listed(&at) {
                 let key = Some(at.1);
                 found.push(Difference { key, ..difference(table_name(at.0), here, there) });
             }
@@ -328,8 +328,8 @@ impl Effects {
     }
 }
 
-fn difference(what: &str, here: Side, leader: Side) -> Difference {
-    Difference { what: what.into(), key: None, offset: None, here, leader }
+fn difference(subject: &str, here: Side, leader: Side) -> Difference {
+    Difference { what: subject.into(), key: None, offset: None, here, leader }
 }
 
 fn table_name(table: u32) -> &'static str {
@@ -367,16 +367,16 @@ mod tests {
     }
 
     fn applied(answers: &[&str], writes: Vec<Write>) -> Applied {
-        let head = AppliedState { time: LogTime(5), ..AppliedState::default() };
+        let applied_state = AppliedState { time: LogTime(5), ..AppliedState::default() };
         let answer = |text: &&str| OutcomeAt {
-            index: head.index,
-            revision: head.revision,
+            index: applied_state.index,
+            revision: applied_state.revision,
             outcome: Outcome::Ok(Bytes::copy_from_slice(text.as_bytes())),
         };
         Applied {
             outcomes: answers.iter().map(answer).collect(),
             writes,
-            head,
+            head: applied_state,
             notes: Vec::new(),
             one_by_one: false,
         }
@@ -395,30 +395,33 @@ mod tests {
         let ours = applied(&["x"], vec![same.clone(), write(Table::Store, "c", Some("3"))]);
         let theirs =
             applied(&["x"], vec![write(Table::Store, "a", None), same, write(Table::Store, "c", Some("30"))]);
-        let told = compared(&ours, &theirs, Some(6));
+        let comparison = compared(&ours, &theirs, Some(6));
         let found: Vec<_> =
-            told.differences.iter().map(|d| (d.what.as_str(), d.key.clone().unwrap())).collect();
+            comparison.differences.iter().map(|d| (d.what.as_str(), d.key.clone().unwrap())).collect();
         assert_eq!(found, [("write", b"a".to_vec()), ("write", b"c".to_vec())]);
-        assert_eq!(told.differences[0].here, Side::default(), "not written here");
-        assert!(told.differences[0].leader.deleted);
-        assert_eq!(told.differences[1].leader.bytes, Some(2));
-        assert_eq!((told.agreed_index(), told.differed_index()), (Some(Index(6)), Some(Index(7))));
-        assert_eq!(told.unknown, "");
+        assert_eq!(comparison.differences[0].here, Side::default(), "not written here");
+        assert!(comparison.differences[0].leader.deleted);
+        assert_eq!(comparison.differences[1].leader.bytes, Some(2));
+        assert_eq!(
+            (comparison.agreed_index(), comparison.differed_index()),
+            (Some(Index(6)), Some(Index(7)))
+        );
+        assert_eq!(comparison.unknown, "");
     }
 
     #[test]
-    fn outcomes_events_and_the_clock_are_told_apart() {
+    fn differences_in_outcomes_events_and_the_clock_are_distinguished() {
         let ours = applied(&["x", "y"], vec![write(Table::Events, "\u{1}", Some("e"))]);
         let mut theirs = applied(&["x", "z"], vec![write(Table::Events, "\u{1}", Some("f"))]);
         theirs.head.time = LogTime(6);
-        let told = compared(&ours, &theirs, Some(6));
-        let found: Vec<_> = told.differences.iter().map(|d| (d.what.as_str(), d.offset)).collect();
+        let comparison = compared(&ours, &theirs, Some(6));
+        let found: Vec<_> = comparison.differences.iter().map(|d| (d.what.as_str(), d.offset)).collect();
         assert_eq!(found, [("outcome", Some(1)), ("event", None), ("clock", None)]);
-        assert_eq!(told.differences[2].leader.number, Some(6));
+        assert_eq!(comparison.differences[2].leader.number, Some(6));
     }
 
     #[test]
-    fn what_is_not_known_is_said() {
+    fn an_incomplete_comparison_names_its_gaps() {
         let (one, other) = (applied(&["x"], vec![]), applied(&["y"], vec![]));
         assert!(compared(&one, &one, None).unknown.contains("they differed before it"));
         assert!(compared(&one, &other, None).unknown.contains("is not known"));
@@ -427,13 +430,17 @@ mod tests {
             applied(&[], keys.map(|key| write(Table::Store, &key, Some(value))).collect())
         };
         let (ours, theirs) = (large("1"), large("2"));
-        let told = compared(&ours, &theirs, Some(6));
-        assert_eq!(told.differences.len(), DIFFERENCES_MAX);
-        assert!(told.more > 10_000 && told.unknown.is_empty(), "{} more", told.more);
+        let comparison = compared(&ours, &theirs, Some(6));
+        assert_eq!(comparison.differences.len(), DIFFERENCES_MAX);
+        assert!(comparison.more > 10_000 && comparison.unknown.is_empty(), "{} more", comparison.more);
         let mut late = large("1");
         late.writes.last_mut().unwrap().value = None;
-        let told = compared(&ours, &late, Some(6));
-        assert!(told.differences.is_empty() && told.unknown.contains("were left off"), "{}", told.unknown);
+        let comparison = compared(&ours, &late, Some(6));
+        assert!(
+            comparison.differences.is_empty() && comparison.unknown.contains("were left off"),
+            "{}",
+            comparison.unknown
+        );
     }
 
     #[test]

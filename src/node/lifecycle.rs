@@ -144,7 +144,7 @@ impl Lifecycle {
     }
 
     /// Refuses new requests from now on, with an error that says that they were not applied.
-    pub fn close_door(&self) {
+    pub fn refuse_requests(&self) {
         self.request_tracker.close();
         // Wakes requests that wait for a leader, so that they end now.
         self.context.leader_wait.call();

@@ -31,10 +31,10 @@ use crate::raft::{GroupStatus, Role};
 use crate::storage::directory::Directory;
 
 /// Timeout for the report of another node.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for measuring disk use: a disk that hangs must not delay the rest of the report.
-const DISK_PATIENCE: Duration = Duration::from_secs(1);
+const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Builds this node's reports and metrics, and collects the reports of other nodes.
 pub(in crate::node) struct Reports {
@@ -112,7 +112,7 @@ impl Reports {
     }
 
     async fn ask_for_report(&self, node: NodeId, question: RpcMethod) -> Result<RpcResult, Error> {
-        self.router.ask(node, question, PATIENCE).await.map_err(|why| match why {
+        self.router.ask(node, question, REPORT_TIMEOUT).await.map_err(|why| match why {
             Error::NotLeader { .. } => Error::Unavailable("it cannot be reached".into()),
             Error::Unknown(_) => Error::Unavailable("it does not answer".into()),
             why => why,
@@ -121,10 +121,10 @@ impl Reports {
 
     /// The report of this node.
     pub async fn report(&self) -> NodeReport {
-        let (waiter, told) = oneshot::channel();
+        let (waiter, reply) = oneshot::channel();
         self.context.raft_loop.send(RaftRequest::Survey { waiter });
         // Empty if the node has failed: its raft loop has stopped, and it leads nothing.
-        let groups = told.await.unwrap_or_default();
+        let groups = reply.await.unwrap_or_default();
         let leading = groups.iter().filter(|(_, status)| status.standing.role == Role::Leader);
         let unapplied = groups.iter().map(|(_, status)| status.committed.0.saturating_sub(status.applied.0));
         let machines = self.registry.all();
@@ -195,7 +195,7 @@ impl Reports {
             modules_bytes: size(&modules),
             free_bytes,
         });
-        match tokio::time::timeout(DISK_PATIENCE, look).await {
+        match tokio::time::timeout(DISK_TIMEOUT, look).await {
             Ok(Ok(used)) => used,
             Ok(Err(_)) | Err(_) => DiskUse { free_bytes, ..DiskUse::default() },
         }
@@ -298,8 +298,8 @@ mod tests {
         catalog.insert_machine(record);
         let groups =
             [leads(GroupId::CATALOG, 9, &[(2, 9)]), leads(GroupId(3), 100, &[(6, 40), (7, 99), (8, 0)])];
-        let told = behind(&catalog, &groups);
-        assert_eq!(told, [Behind { node: 20, entries: 60 }, Behind { node: 30, entries: 1 }]);
+        let lagging = behind(&catalog, &groups);
+        assert_eq!(lagging, [Behind { node: 20, entries: 60 }, Behind { node: 30, entries: 1 }]);
     }
 
     #[test]

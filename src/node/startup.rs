@@ -165,29 +165,29 @@ const SLEEP_AFTER_TICKS: usize = 50;
 const OPERATION_OVERHEAD_BYTES: usize = 64 << 10;
 
 fn raft_config(config: &NodeConfig, directory: &Directory) -> MultiRaftConfig {
-    let mut shard = MultiRaftConfig::new(directory.node().unwrap_or_default(), time::seed());
-    shard.tick_ms = config.tick_ms;
-    shard.lag_entries_max = config.log_keep_entries;
-    shard.lag_bytes_max = config.log_keep_bytes;
+    let mut raft_config = MultiRaftConfig::new(directory.node().unwrap_or_default(), time::seed());
+    raft_config.tick_ms = config.tick_ms;
+    raft_config.lag_entries_max = config.log_keep_entries;
+    raft_config.lag_bytes_max = config.log_keep_bytes;
     let command_bytes_max = usize::try_from(config.limits.command_bytes_max).unwrap_or(usize::MAX);
-    shard.batch_bytes_max =
-        shard.batch_bytes_max.max(command_bytes_max.saturating_add(OPERATION_OVERHEAD_BYTES));
+    raft_config.batch_bytes_max =
+        raft_config.batch_bytes_max.max(command_bytes_max.saturating_add(OPERATION_OVERHEAD_BYTES));
     // The peer connections report a silent node, so quiesced groups need no heartbeats.
-    shard.sleep_after_ticks = if config.peer.is_some() { SLEEP_AFTER_TICKS } else { 0 };
-    shard
+    raft_config.sleep_after_ticks = if config.peer.is_some() { SLEEP_AFTER_TICKS } else { 0 };
+    raft_config
 }
 
 fn start_log(
     log: LogDb,
     stages: Stages,
-    orders: RaftHandle,
+    raft_loop: RaftHandle,
     failure: watch::Sender<Option<Fault>>,
 ) -> Result<LogThread, Fault> {
     let log = log.observed_by(move |write| stages.log_written(write.bytes, write.took_ns));
-    let stop = orders.clone();
+    let stop = raft_loop.clone();
     let on_done = move |done: Vec<(GroupId, u64)>| {
-        let persisted = |(group, number)| RaftRequest::Shard(Input::Persisted { group, number });
-        orders.send_all(done.into_iter().map(persisted));
+        let persisted = |(group, number)| RaftRequest::Input(Input::Persisted { group, number });
+        raft_loop.send_all(done.into_iter().map(persisted));
     };
     let on_failure = move |fault: Fault| record_failure(&failure, &stop, fault);
     LogThread::start(log, on_done, on_failure)

@@ -32,7 +32,7 @@ impl Threads {
         self.snapshotter.stop();
         self.checkpointer.stop();
         self.raft_loop.end();
-        join("order", self.raft_thread);
+        join("raft", self.raft_thread);
         self.workers.stop();
         self.removal.stop();
         self.state.end_compactions();

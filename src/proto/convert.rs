@@ -17,8 +17,8 @@ use crate::node::types::{
 };
 
 /// The error for a message that lacks something, or has an unknown value.
-pub(super) fn unexpected_response(what: impl std::fmt::Display) -> Error {
-    Error::Invalid(format!("unexpected message: {what}; client and node may be of different versions"))
+pub(super) fn unexpected_response(subject: impl std::fmt::Display) -> Error {
+    Error::Invalid(format!("unexpected message: {subject}; client and node may be of different versions"))
 }
 
 fn digest(text: &str) -> Result<Digest, Error> {

@@ -39,9 +39,9 @@ impl TryFrom<v1::ExplainMachineResponse> for Explanation {
 
 impl From<Difference> for v1::EffectDifference {
     fn from(difference: Difference) -> v1::EffectDifference {
-        let Difference { what, key, offset, here, leader } = difference;
+        let Difference { what: subject, key, offset, here, leader } = difference;
         v1::EffectDifference {
-            what,
+            what: subject,
             key: key.map(Into::into),
             operation: offset,
             here: Some(here.into()),
@@ -54,9 +54,9 @@ impl TryFrom<v1::EffectDifference> for Difference {
     type Error = Error;
 
     fn try_from(message: v1::EffectDifference) -> Result<Difference, Error> {
-        let v1::EffectDifference { what, key, operation, here, leader } = message;
+        let v1::EffectDifference { what: subject, key, operation, here, leader } = message;
         let (here, leader) = (here.unwrap_or_default().try_into()?, leader.unwrap_or_default().try_into()?);
-        Ok(Difference { what, key: key.map(Into::into), offset: operation, here, leader })
+        Ok(Difference { what: subject, key: key.map(Into::into), offset: operation, here, leader })
     }
 }
 

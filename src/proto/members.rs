@@ -151,10 +151,10 @@ impl From<NodeOverview> for v1::SurveyedNode {
 
 impl From<v1::SurveyedNode> for NodeOverview {
     fn from(message: v1::SurveyedNode) -> NodeOverview {
-        let untold = || message.failure.unwrap_or_else(|| "the node sent no report".into());
+        let no_report = || message.failure.unwrap_or_else(|| "the node sent no report".into());
         NodeOverview {
             member: message.member.unwrap_or_default().into(),
-            report: message.report.ok_or_else(untold),
+            report: message.report.ok_or_else(no_report),
         }
     }
 }
@@ -171,7 +171,7 @@ impl From<ReplicaReport> for v1::ReplicaReport {
 
 impl From<v1::ReplicaReport> for ReplicaReport {
     fn from(message: v1::ReplicaReport) -> ReplicaReport {
-        let untold = || message.failure.unwrap_or_else(|| "the node sent no report".into());
-        ReplicaReport { node: NodeId(message.node), log: message.log.ok_or_else(untold) }
+        let no_report = || message.failure.unwrap_or_else(|| "the node sent no report".into());
+        ReplicaReport { node: NodeId(message.node), log: message.log.ok_or_else(no_report) }
     }
 }

@@ -51,8 +51,8 @@ pub fn create(id: u64, machine: &str, spec: &WatchSpec) -> v1::CreateWatch {
 }
 
 /// The messages of a revision: one, or several if it is large.
-pub fn fragments(told: WatchEvents) -> Vec<v1::WatchEvents> {
-    let WatchEvents { revision, index, time, events } = told;
+pub fn fragments(batch: WatchEvents) -> Vec<v1::WatchEvents> {
+    let WatchEvents { revision, index, time, events } = batch;
     let mut messages: Vec<v1::WatchEvents> = Vec::with_capacity(1);
     let mut bytes = 0;
     for event in events {
@@ -118,22 +118,22 @@ impl Fragments {
     pub fn take(&mut self, message: v1::WatchEvents) -> Result<Option<WatchEvents>, Error> {
         let v1::WatchEvents { revision, index, time_ms, events, more } = message;
         let (revision, index, time) = (Revision(revision), Index(index), LogTime(time_ms));
-        let mut told =
+        let mut batch =
             self.begun.take().unwrap_or_else(|| WatchEvents { revision, index, time, events: Vec::new() });
-        if told.revision != revision {
+        if batch.revision != revision {
             return Err(unexpected_response(format_args!(
                 "events of revision {revision} among those of {}",
-                told.revision
+                batch.revision
             )));
         }
         for event in events {
-            told.events.push(event.try_into()?);
+            batch.events.push(event.try_into()?);
         }
         if more {
-            self.begun = Some(told);
+            self.begun = Some(batch);
             return Ok(None);
         }
-        Ok(Some(told))
+        Ok(Some(batch))
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn told(sizes: &[usize]) -> WatchEvents {
+    fn watch_events(sizes: &[usize]) -> WatchEvents {
         let event = |(number, size): (usize, &usize)| WatchEvent {
             kind: if number % 2 == 0 { EventKind::Put } else { EventKind::Delete },
             key: Bytes::from(number.to_string()),
@@ -162,15 +162,15 @@ mod tests {
             (vec![400 * KIB; 5], 3),
             (vec![2_048 * KIB, 1, 2_048 * KIB], 3),
         ] {
-            let told = told(&sizes);
-            let messages = fragments(told.clone());
+            let batch = watch_events(&sizes);
+            let messages = fragments(batch.clone());
             assert_eq!(messages.len(), fragments_due, "{sizes:?}");
             let marks: Vec<bool> = messages.iter().map(|message| message.more).collect();
             assert!(marks[..marks.len() - 1].iter().all(|more| *more) && !marks[marks.len() - 1]);
             let mut back = Fragments::default();
             let whole: Vec<_> =
                 messages.into_iter().filter_map(|message| back.take(message).unwrap()).collect();
-            assert_eq!(whole, [told]);
+            assert_eq!(whole, [batch]);
         }
     }
 

@@ -18,10 +18,10 @@ use crate::raft::{MultiRaft, MultiRaftConfig};
 use crate::storage::entry::{GroupLog, Membership};
 use crate::time::Now;
 
+mod commit_broadcast;
 mod faults;
 mod leases;
 mod membership;
-mod news;
 mod sleep;
 mod snapshots;
 mod transfers;
@@ -43,7 +43,7 @@ fn config(node: u64) -> MultiRaftConfig {
 }
 
 struct Member {
-    shard: MultiRaft,
+    multi_raft: MultiRaft,
     disk: Disk,
     state: State,
 }
@@ -92,8 +92,8 @@ impl Cluster {
                 flushed: [(G, State::default())].into(),
                 ..Disk::default()
             };
-            let shard = MultiRaft::new(config(node));
-            cluster.members.insert(node, Member { shard, disk, state: State::default() });
+            let multi_raft = MultiRaft::new(config(node));
+            cluster.members.insert(node, Member { multi_raft, disk, state: State::default() });
             let start = GroupStart {
                 group: G,
                 replica: replica(node),
@@ -116,7 +116,7 @@ impl Cluster {
         while !inputs.is_empty() {
             let member = self.members.get_mut(&node).unwrap();
             let mut out = Output::default();
-            member.shard.handle(self.now, inputs, &mut out);
+            member.multi_raft.handle(self.now, inputs, &mut out);
             assert!(out.quarantined.is_empty(), "{:?}", out.quarantined);
             inputs = self.follow(node, out);
         }
@@ -169,7 +169,7 @@ impl Cluster {
     }
 
     fn due_ms(&self) -> Option<u64> {
-        self.members.values().filter_map(|member| member.shard.due_ms()).min()
+        self.members.values().filter_map(|member| member.multi_raft.due_ms()).min()
     }
 
     /// Delivers messages until none is left.
@@ -228,7 +228,7 @@ impl Cluster {
     fn restart(&mut self, node: u64) {
         let nodes = self.members.keys().map(|&other| (replica(other), NodeId(other))).collect();
         let member = self.members.get_mut(&node).unwrap();
-        member.shard = MultiRaft::new(config(node));
+        member.multi_raft = MultiRaft::new(config(node));
         let (log, applied) = (member.disk.logs[&G].clone(), member.state.applied);
         let time_floor = LogTime(0);
         let start = GroupStart { group: G, replica: replica(node), log, applied, time_floor, nodes };
@@ -250,7 +250,7 @@ impl Cluster {
     }
 
     fn status(&self, node: u64) -> GroupStatus {
-        self.members[&node].shard.group_status(G).unwrap()
+        self.members[&node].multi_raft.group_status(G).unwrap()
     }
 
     fn applied(&self, node: u64) -> Index {

@@ -125,7 +125,7 @@ impl MultiRaftConfig {
     }
 
     /// How long a voter keeps its promise to a leader that fell silent.
-    pub(super) fn loyal_ms(&self) -> u64 {
+    pub(super) fn promise_ms(&self) -> u64 {
         self.tick_ms * self.election_ticks as u64
     }
 
@@ -133,9 +133,9 @@ impl MultiRaftConfig {
     pub(super) fn lease_ms(&self) -> u64 {
         #[cfg(test)]
         if self.bug == Some(Bug::IgnoreDrift) {
-            return self.loyal_ms();
+            return self.promise_ms();
         }
-        leader_lease::lease_ms(self.loyal_ms(), self.clock_drift_percent_max)
+        leader_lease::lease_ms(self.promise_ms(), self.clock_drift_percent_max)
     }
 
     /// How long a round of reads waits for its confirmation before it is sent again.

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_back_and_written_again_counts_once() {
+    fn rewritten_entries_count_once() {
         let mut log = of(&[1_000; 50]);
         (31..=50).rev().for_each(|index| log.pop(index, 1_000));
         (31..=50).for_each(|index| log.push(index, 1_000));

@@ -56,10 +56,10 @@ pub(super) struct Group {
     reads: Reads,
     /// The lease of this replica as a leader, and its promise as a voter.
     lease: LeaderLease,
-    loyalty: VotePromise,
+    vote_promise: VotePromise,
     clock: LogClock,
     unsynced: Unsynced<eraftpb::Message>,
-    news: CommitBroadcast,
+    commit_broadcast: CommitBroadcast,
     /// The membership as of the last change handed out to be applied, with the index of that change.
     membership: (Index, Membership),
     /// The last entry handed out to be applied.
@@ -85,7 +85,7 @@ pub(super) struct Group {
     /// The role, term and leader reported last.
     announced: Option<RoleChange>,
     /// Appends that wait for entries from the log.
-    wishes: Vec<MissingEntries>,
+    missing_entries: Vec<MissingEntries>,
     /// Whether the group is on the list of groups to process.
     pub(super) touched: bool,
     /// Whether the group is in the set of groups that get ticks.
@@ -116,8 +116,8 @@ impl Group {
     ///
     /// The state on disk may be ahead of the membership on disk. The changes between them are put into force
     /// and written at once: the log drops their entries as soon as the state holds them.
-    pub(super) fn open(start: GroupStart, turn: &mut StepContext) -> Result<Group, String> {
-        let (config, now) = (turn.config, turn.now);
+    pub(super) fn open(start: GroupStart, context: &mut StepContext) -> Result<Group, String> {
+        let (config, now) = (context.config, context.now);
         let hard_state = startup_check::check(&start)?;
         let late_changes = startup_check::unrecorded_changes(&start);
         let GroupStart { group, replica, log, applied, time_floor, nodes } = start;
@@ -125,9 +125,10 @@ impl Group {
             hard_state: startup_check::to_engine(hard_state),
             conf_state: membership::to_engine(&log.membership.1),
         };
-        let loyalty = VotePromise::at_start(&log, now.monotonic_ms, config.loyal_ms());
+        let vote_promise = VotePromise::at_start(&log, now.monotonic_ms, config.promise_ms());
         #[cfg(test)]
-        let loyalty = if config.bug == Some(Bug::VoteAfterRestart) { VotePromise::none() } else { loyalty };
+        let vote_promise =
+            if config.bug == Some(Bug::VoteAfterRestart) { VotePromise::none() } else { vote_promise };
         let seed = [config.seed, group.0, replica.0];
         let engine = engine_config(replica, applied, config);
         let mut cache = LogCache::new(initial, log.start, time_floor, log.entries);
@@ -144,10 +145,10 @@ impl Group {
             proposals: Proposals::default(),
             reads: Reads::new(replica, config.seed),
             lease: LeaderLease::default(),
-            loyalty,
+            vote_promise,
             clock: LogClock::default(),
             unsynced: Unsynced::new(hard_state.term),
-            news: CommitBroadcast::default(),
+            commit_broadcast: CommitBroadcast::default(),
             membership: log.membership,
             delivered: applied,
             applied,
@@ -161,7 +162,7 @@ impl Group {
             led_by: (hard_state.term.0, raft::INVALID_ID),
             election_timeout: ElectionTimeout::new(seed, config.election_ticks, hard_state.term.0),
             announced: None,
-            wishes: Vec::new(),
+            missing_entries: Vec::new(),
             touched: false,
             awake: false,
         };
@@ -172,7 +173,7 @@ impl Group {
         #[cfg(test)]
         let is_changed = is_changed && config.bug != Some(Bug::ForgetLateChange);
         if is_changed {
-            group.write_membership(turn);
+            group.write_membership(context);
         }
         group.set_election_timeout();
         group.evict(config);
@@ -196,16 +197,16 @@ impl Group {
     }
 
     /// Handles the report that all writes up to `number` are synced.
-    pub(super) fn persisted(&mut self, number: u64, turn: &mut StepContext) {
-        self.install_staged(number, turn);
+    pub(super) fn persisted(&mut self, number: u64, context: &mut StepContext) {
+        self.install_staged(number, context);
         if let Some(synced) = self.unsynced.synced(number) {
-            self.after_sync(synced, turn);
-            self.evict(turn.config);
+            self.after_sync(synced, context);
+            self.evict(context.config);
         }
     }
 
-    fn after_sync(&mut self, synced: Synced<eraftpb::Message>, turn: &mut StepContext) {
-        self.send(synced.messages, turn);
+    fn after_sync(&mut self, synced: Synced<eraftpb::Message>, context: &mut StepContext) {
+        self.send(synced.messages, context);
         self.node.on_persist_ready(synced.ready);
     }
 
@@ -224,7 +225,7 @@ impl Group {
     }
 
     /// Handles a message from another replica.
-    pub(super) fn step(&mut self, from: NodeId, message: PeerMessage, turn: &StepContext) {
+    pub(super) fn step(&mut self, from: NodeId, message: PeerMessage, step_context: &StepContext) {
         if message.to != self.replica {
             return;
         }
@@ -238,8 +239,8 @@ impl Group {
         // A replica never moves: its first known node, from the catalog or from a message, stays right.
         self.nodes.entry(message.from).or_insert(from);
         if self.is_stale_rejection(&message)
-            || self.breaks_vote_promise(&message, turn)
-            || (self.is_question_for_another(&message) && !turn.config.passes_questions_on())
+            || self.breaks_vote_promise(&message, step_context)
+            || (self.is_question_for_another(&message) && !step_context.config.passes_questions_on())
         {
             return;
         }
@@ -250,7 +251,7 @@ impl Group {
         // The engine refuses responses from replicas that have left the group: they need no answer.
         let _ = to_engine_message(message).map(|message| self.node.step(message));
         if leader == Some((self.node.raft.term, self.node.raft.leader_id)) {
-            self.loyalty.renew(turn.now.monotonic_ms, turn.config.loyal_ms());
+            self.vote_promise.renew(step_context.now.monotonic_ms, step_context.config.promise_ms());
         }
         self.set_election_timeout();
     }
@@ -274,96 +275,99 @@ impl Group {
     /// Handles entries that were read from the log, and resumes the appends that waited for them.
     pub(super) fn loaded(&mut self, from: Index, entries: Vec<Entry>) {
         let (granted, open) =
-            std::mem::take(&mut self.wishes).into_iter().partition(|wish| wish.from == from);
-        self.wishes = open;
+            std::mem::take(&mut self.missing_entries).into_iter().partition(|missing| missing.from == from);
+        self.missing_entries = open;
         if entries.first().is_some_and(|first| first.index == from) {
             self.node.mut_store().insert_fetched(entries);
         }
         let granted: Vec<MissingEntries> = granted;
-        for wish in granted {
-            self.node.on_entries_fetched(wish.context);
+        for missing in granted {
+            self.node.on_entries_fetched(missing.context);
         }
         self.node.mut_store().clear_fetched();
     }
 
     /// Handles a tick.
-    pub(super) fn tick(&mut self, turn: &mut StepContext) {
-        let now_ms = turn.now.monotonic_ms;
+    pub(super) fn tick(&mut self, context: &mut StepContext) {
+        let now_ms = context.now.monotonic_ms;
         // A sole voter needs no election timeout, only heartbeats to its learners.
         let waits_for_others = !self.alone() || (self.leads() && self.has_peers());
         if waits_for_others
-            && !self.would_campaign_early(turn)
-            && !self.holds_back(turn.config.election_ticks)
+            && !self.would_campaign_early(context)
+            && !self.holds_back(context.config.election_ticks)
         {
             self.node.tick();
             self.set_election_timeout();
         }
-        let wait_ms = turn.config.wait_ms;
+        let wait_ms = context.config.wait_ms;
         let leading = self.leads().then_some(Term(self.node.raft.term));
         let given_up = self.proposals.give_up_doubt(now_ms, wait_ms, leading);
-        turn.out.refused.extend(given_up.into_iter().map(|id| (id, ProposeError::Unknown)));
+        context.out.refused.extend(given_up.into_iter().map(|id| (id, ProposeError::Unknown)));
         let expired = self.reads.expire(now_ms, wait_ms);
-        self.answer(expired, Err(ReadError::NoLeader { waited_ms: wait_ms }), turn);
-        self.reads.retry(now_ms, turn.config.read_retry_ms());
+        self.answer(expired, Err(ReadError::NoLeader { waited_ms: wait_ms }), context);
+        self.reads.retry(now_ms, context.config.read_retry_ms());
         self.rest();
     }
 
     // Processing.
 
     /// Does all the work that the inputs of a call made possible.
-    pub(super) fn process_ready(&mut self, turn: &mut StepContext) {
+    pub(super) fn process_ready(&mut self, context: &mut StepContext) {
         self.touched = false;
         if self.alone() {
             self.campaign_alone();
         }
-        self.take_readies(turn);
-        self.end_transfer(turn);
-        self.fall_asleep(turn);
-        self.evict(turn.config);
-        self.ask_for_entries(turn);
-        self.announce(turn);
+        self.take_readies(context);
+        self.end_transfer(context);
+        self.fall_asleep(context);
+        self.evict(context.config);
+        self.ask_for_entries(context);
+        self.announce(context);
     }
 
-    fn take_readies(&mut self, turn: &mut StepContext) {
+    fn take_readies(&mut self, context: &mut StepContext) {
         loop {
-            self.notice_leadership(turn);
-            self.propose_batches(turn);
-            self.issue_reads(turn);
+            self.notice_leadership(context);
+            self.propose_batches(context);
+            self.issue_reads(context);
             if !self.node.has_ready() {
-                self.broadcast_commit(turn);
+                self.broadcast_commit(context);
             }
             if !self.node.has_ready() {
                 break;
             }
-            self.take_ready(turn);
+            self.take_ready(context);
         }
     }
 
     /// Handles a change of term or leader: a leader starts its log clock, others refuse commands.
-    fn notice_leadership(&mut self, turn: &mut StepContext) {
+    fn notice_leadership(&mut self, context: &mut StepContext) {
         let term = Term(self.node.raft.term);
         let led_by = (term.0, self.node.raft.leader_id);
         if std::mem::replace(&mut self.led_by, led_by) != led_by && led_by.1 != raft::INVALID_ID {
             // The former leader will not answer the pending reads: ask the new one.
-            self.reads.retry(turn.now.monotonic_ms, 0);
+            self.reads.retry(context.now.monotonic_ms, 0);
         }
         if !self.leads() {
             let leader = self.leader_node();
             let refused = self.proposals.give_up_gathered();
-            turn.out.refused.extend(refused.into_iter().map(|id| (id, ProposeError::NotLeader { leader })));
-            self.proposals.mark_uncertain(turn.now.monotonic_ms);
+            context
+                .out
+                .refused
+                .extend(refused.into_iter().map(|id| (id, ProposeError::NotLeader { leader })));
+            self.proposals.mark_uncertain(context.now.monotonic_ms);
         } else if self.clock.term() != term {
-            self.clock.start(term, turn.now, self.node.store().last_stamp());
-            self.news.lead(self.committed());
+            self.clock.start(term, context.now, self.node.store().last_stamp());
+            self.commit_broadcast.lead(self.committed());
         }
     }
 
     /// Proposes the gathered commands, unless enough batches are in progress. An operation that the machine
     /// waits for is always proposed.
-    fn propose_batches(&mut self, turn: &mut StepContext) {
-        let unsynced = turn.config.batches_in_flight_max.saturating_sub(self.unsynced.batches());
+    fn propose_batches(&mut self, context: &mut StepContext) {
+        let unsynced = context.config.batches_in_flight_max.saturating_sub(self.unsynced.batches());
         let mut free =
-            turn.config.batches_unapplied_max.saturating_sub(self.proposals.unapplied()).min(unsynced);
+            context.config.batches_unapplied_max.saturating_sub(self.proposals.unapplied()).min(unsynced);
         if !self.leads() || self.node.raft.lead_transferee.is_some() {
             return;
         }
@@ -373,26 +377,30 @@ impl Group {
             let held_bytes = batch.held_bytes();
             self.proposals.sent(index, term, batch.ids.clone(), held_bytes);
             let begins_term = self.clock.is_fresh();
-            let time_ms = self.clock.stamp(turn.now).0;
-            let version = turn.config.version.0;
+            let time_ms = self.clock.stamp(context.now).0;
+            let version = context.config.version.0;
             let mut data =
                 Batch { time_ms, operations: batch.operations, begins_term, version }.encode_to_vec();
-            WallOffset::append(&mut data, time_ms, turn.now);
+            WallOffset::append(&mut data, time_ms, context.now);
             if self.node.propose(Vec::new(), data).is_ok() {
                 self.unsynced.add_batch();
                 let committed = self.committed();
-                self.news.appended(committed, turn.now.monotonic_ms, turn.config.news_delay_ms);
-                turn.out.proposed.push(Proposed { group: self.id, index, term, ids: batch.ids });
+                self.commit_broadcast.appended(
+                    committed,
+                    context.now.monotonic_ms,
+                    context.config.news_delay_ms,
+                );
+                context.out.proposed.push(Proposed { group: self.id, index, term, ids: batch.ids });
             } else {
                 // This replica is being removed from the group it still leads.
                 let refuse = |id| (id, ProposeError::NotLeader { leader: None });
-                turn.out.refused.extend(self.proposals.not_sent().into_iter().map(refuse));
+                context.out.refused.extend(self.proposals.not_sent().into_iter().map(refuse));
             }
         }
     }
 
     /// Processes one `Ready` of the engine: what it wants written, sent and applied.
-    fn take_ready(&mut self, turn: &mut StepContext) {
+    fn take_ready(&mut self, context: &mut StepContext) {
         let mut ready = self.node.ready();
         let number = ready.number();
         let mut now = ready.take_messages();
@@ -408,7 +416,7 @@ impl Group {
         self.node.advance_append_async(ready);
         let early = self.node.raft.term > self.unsynced.durable_term().0;
         #[cfg(test)]
-        let early = early && turn.config.bug != Some(Bug::SpeakInUnsyncedTerm);
+        let early = early && context.config.bug != Some(Bug::SpeakInUnsyncedTerm);
         if early {
             // A sole voter leads before its vote for itself is on disk. If it sent entries of that term and
             // then crashed, it could lead the same term again with other entries.
@@ -416,18 +424,18 @@ impl Group {
         }
         #[cfg(test)]
         {
-            let hurried = match turn.config.bug {
+            let hurried = match context.config.bug {
                 Some(Bug::AcknowledgeBeforeSync) => MessageType::MsgAppendResponse,
                 Some(Bug::VoteBeforeSync) => MessageType::MsgRequestVoteResponse,
                 _ => MessageType::MsgUnreachable,
             };
             now.extend(after_sync.extract_if(.., |message| message.get_msg_type() == hurried));
         }
-        self.send(now, turn);
-        self.write(number, must_sync, &entries, after_sync, turn);
-        self.emit_committed(&committed, turn);
+        self.send(now, context);
+        self.write(number, must_sync, &entries, after_sync, context);
+        self.emit_committed(&committed, context);
         for point in read_points {
-            self.confirm_round(&point.request_ctx, Index(point.index), turn);
+            self.confirm_round(&point.request_ctx, Index(point.index), context);
         }
     }
 
@@ -438,12 +446,12 @@ impl Group {
         must_sync: bool,
         entries: &[eraftpb::Entry],
         messages: Vec<eraftpb::Message>,
-        turn: &mut StepContext,
+        context: &mut StepContext,
     ) {
         if must_sync {
-            *turn.last_write += 1;
-            let (number, term) = (*turn.last_write, Term(self.node.raft.term));
-            turn.out.log.push(LogWrite {
+            *context.last_write += 1;
+            let (number, term) = (*context.last_write, Term(self.node.raft.term));
+            context.out.log.push(LogWrite {
                 group: self.id,
                 number,
                 entries: entries.iter().map(from_engine).collect(),
@@ -451,15 +459,15 @@ impl Group {
                 ..LogWrite::default()
             });
         } else if let Some(synced) = self.unsynced.follow(ready, messages) {
-            self.after_sync(synced, turn);
+            self.after_sync(synced, context);
         }
     }
 
-    fn send(&self, messages: Vec<eraftpb::Message>, turn: &mut StepContext) {
+    fn send(&self, messages: Vec<eraftpb::Message>, context: &mut StepContext) {
         for message in messages {
             assert_eq!(message.from, self.replica.0, "a replica sends messages only in its own name");
             if message.get_msg_type() == MessageType::MsgSnapshot {
-                self.offer_snapshot(&message, turn);
+                self.offer_snapshot(&message, context);
                 continue;
             }
             let to = ReplicaId(message.to);
@@ -468,23 +476,23 @@ impl Group {
                 && let Some(mut message) = from_engine_message(message)
             {
                 if let PeerBody::ReadIndexReply { time, .. } = &mut message.body {
-                    *time = self.log_time(turn.now).unwrap_or_default();
+                    *time = self.log_time(context.now).unwrap_or_default();
                 }
-                turn.out.messages.push(PeerOut { to, group: self.id, message });
+                context.out.messages.push(PeerOut { to, group: self.id, message });
             }
         }
     }
 
     /// Hands committed entries to the apply worker.
-    fn emit_committed(&mut self, committed: &[eraftpb::Entry], turn: &mut StepContext) {
+    fn emit_committed(&mut self, committed: &[eraftpb::Entry], context: &mut StepContext) {
         let Some(last) = committed.last() else { return };
         for entry in committed {
             let lost = self.proposals.commit(Index(entry.index), Term(entry.term));
-            turn.out.refused.extend(lost.into_iter().map(|id| (id, ProposeError::Lost)));
+            context.out.refused.extend(lost.into_iter().map(|id| (id, ProposeError::Lost)));
             if entry.get_entry_type() == EntryType::EntryConfChangeV2
                 && self.change_membership(Index(entry.index), &entry.data)
             {
-                self.write_membership(turn);
+                self.write_membership(context);
             }
         }
         self.delivered = Index(last.index);
@@ -492,21 +500,21 @@ impl Group {
         // campaign before that, but a machine may need an exhaustion decision from a leader before it applies
         // anything (found by simulation, seed 126).
         self.node.advance_apply_to(last.index);
-        turn.out.apply.push(ApplyJob {
+        context.out.apply.push(ApplyJob {
             group: self.id,
             snapshot: None,
             entries: committed.iter().map(from_engine).collect(),
         });
-        self.reseed_if_due(turn);
+        self.reseed_if_due(context);
     }
 
     /// Writes the membership in force. It is synced before any later write, in particular before the log
     /// drops the entries that the membership came from.
-    fn write_membership(&mut self, turn: &mut StepContext) {
-        *turn.last_write += 1;
-        turn.out.log.push(LogWrite {
+    fn write_membership(&mut self, context: &mut StepContext) {
+        *context.last_write += 1;
+        context.out.log.push(LogWrite {
             group: self.id,
-            number: *turn.last_write,
+            number: *context.last_write,
             membership: Some(self.membership.clone()),
             ..LogWrite::default()
         });
@@ -520,25 +528,30 @@ impl Group {
     }
 
     /// Requests entries that the engine wants to send but that are no longer in memory, once for each range.
-    fn ask_for_entries(&mut self, turn: &mut StepContext) {
-        for wish in self.node.mut_store().take_wishes() {
-            let twins = self.wishes.iter().filter(|other| other.from == wish.from).count();
+    fn ask_for_entries(&mut self, context: &mut StepContext) {
+        for missing in self.node.mut_store().take_missing_entries() {
+            let twins = self.missing_entries.iter().filter(|other| other.from == missing.from).count();
             if twins == 0 {
-                let (group, from, to) = (self.id, wish.from, wish.to);
-                turn.out.load.push(LogLoad { group, from, to, bytes_max: turn.config.append_bytes_max });
+                let (group, from, to) = (self.id, missing.from, missing.to);
+                context.out.load.push(LogLoad {
+                    group,
+                    from,
+                    to,
+                    bytes_max: context.config.append_bytes_max,
+                });
             }
             // The engine asks again at every heartbeat. One waiting append for each replica is enough.
             if twins < self.node.raft.prs().iter().len() {
-                self.wishes.push(wish);
+                self.missing_entries.push(missing);
             }
         }
     }
 
-    fn announce(&mut self, turn: &mut StepContext) {
+    fn announce(&mut self, context: &mut StepContext) {
         let standing = self.standing();
         if self.announced != Some(standing) {
             self.announced = Some(standing);
-            turn.out.roles.push(standing);
+            context.out.roles.push(standing);
         }
     }
 

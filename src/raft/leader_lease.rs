@@ -22,11 +22,11 @@ use crate::storage::entry::GroupLog;
 /// Clocks are read in whole milliseconds, on both sides.
 const ROUNDING_MS: u64 = 2;
 
-/// The duration of a lease if voters keep their promise for `loyal_ms` and any clock may be `drift_percent`
+/// The duration of a lease if voters keep their promise for `promise_ms` and any clock may be `drift_percent`
 /// fast or slow: the leader's may be slow while a voter's is fast.
-pub(super) fn lease_ms(loyal_ms: u64, drift_percent: u64) -> u64 {
+pub(super) fn lease_ms(promise_ms: u64, drift_percent: u64) -> u64 {
     let drift_percent = drift_percent.min(100);
-    (loyal_ms * (100 - drift_percent) / (100 + drift_percent)).saturating_sub(ROUNDING_MS)
+    (promise_ms * (100 - drift_percent) / (100 + drift_percent)).saturating_sub(ROUNDING_MS)
 }
 
 /// The lease of a leader.
@@ -77,9 +77,9 @@ impl VotePromise {
     /// The promise after a start. What was promised before is unknown, so the longest promise is assumed. A
     /// replica that never wrote anything has promised nothing: it answers no leader before that leader's term
     /// is synced.
-    pub(super) fn at_start(log: &GroupLog, now_ms: u64, loyal_ms: u64) -> VotePromise {
+    pub(super) fn at_start(log: &GroupLog, now_ms: u64, promise_ms: u64) -> VotePromise {
         let is_new = log.hard_state.term == Term(0) && log.start.0.0 == 0 && log.entries.is_empty();
-        VotePromise { until_ms: if is_new { 0 } else { now_ms + loyal_ms } }
+        VotePromise { until_ms: if is_new { 0 } else { now_ms + promise_ms } }
     }
 
     /// No promise.
@@ -89,8 +89,8 @@ impl VotePromise {
     }
 
     /// Renews the promise: the leader has sent a message that will be answered.
-    pub(super) fn renew(&mut self, now_ms: u64, loyal_ms: u64) {
-        self.until_ms = self.until_ms.max(now_ms + loyal_ms);
+    pub(super) fn renew(&mut self, now_ms: u64, promise_ms: u64) {
+        self.until_ms = self.until_ms.max(now_ms + promise_ms);
     }
 
     /// Whether the promise is in force.
@@ -106,13 +106,13 @@ mod tests {
     use crate::storage::entry::HardState;
 
     #[test]
-    fn a_slow_leaders_lease_ends_before_a_fast_voters_loyalty() {
-        for (loyal_ms, drift_percent) in [(1_000, 0), (1_000, 5), (150, 5), (10_000, 20), (1_000, 99)] {
-            let lease_ms = lease_ms(loyal_ms, drift_percent);
+    fn a_slow_leaders_lease_ends_before_a_fast_voters_promise() {
+        for (promise_ms, drift_percent) in [(1_000, 0), (1_000, 5), (150, 5), (10_000, 20), (1_000, 99)] {
+            let lease_ms = lease_ms(promise_ms, drift_percent);
             // Real time, in hundredths of a millisecond. Each reading is off by up to a millisecond.
             let lease_at_most = (lease_ms + 1) * 10_000 / (100 - drift_percent);
-            let loyal_at_least = (loyal_ms - 1) * 10_000 / (100 + drift_percent);
-            assert!(lease_at_most <= loyal_at_least, "{loyal_ms} ms, {drift_percent} %");
+            let promised_at_least = (promise_ms - 1) * 10_000 / (100 + drift_percent);
+            assert!(lease_at_most <= promised_at_least, "{promise_ms} ms, {drift_percent} %");
         }
         assert_eq!(lease_ms(1_000, 5), 902);
         assert_eq!((lease_ms(1_000, 100), lease_ms(1, 0)), (0, 0), "no lease rather than a wrong one");
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn who_offers_the_leadership_has_no_lease_until_the_next_term() {
+    fn a_leader_that_offers_a_transfer_has_no_lease_until_the_next_term() {
         let mut lease = LeaderLease::default();
         lease.extend(Term(3), 100, 900);
         lease.forfeit(Term(3));
@@ -149,10 +149,11 @@ mod tests {
         let new = GroupLog::default();
         assert!(!VotePromise::at_start(&new, 10, 1_000).binds(10));
         let voted = HardState { term: Term(1), vote: 7, commit: Index(0) };
-        let mut loyalty = VotePromise::at_start(&GroupLog { hard_state: voted, ..new.clone() }, 10, 1_000);
-        assert!(loyalty.binds(1_009) && !loyalty.binds(1_010));
+        let mut vote_promise =
+            VotePromise::at_start(&GroupLog { hard_state: voted, ..new.clone() }, 10, 1_000);
+        assert!(vote_promise.binds(1_009) && !vote_promise.binds(1_010));
         assert!(VotePromise::at_start(&GroupLog { start: (Index(4), Term(2)), ..new }, 10, 1_000).binds(10));
-        loyalty.renew(500, 1_000);
-        assert!(loyalty.binds(1_499) && !loyalty.binds(1_500));
+        vote_promise.renew(500, 1_000);
+        assert!(vote_promise.binds(1_499) && !vote_promise.binds(1_500));
     }
 }

@@ -53,7 +53,7 @@ pub(super) struct LogCache {
     /// The last index that the state includes: where a snapshot would end.
     applied: u64,
     /// Filled by the engine's reads, which have only a shared reference.
-    wishes: RefCell<Vec<MissingEntries>>,
+    missing_entries: RefCell<Vec<MissingEntries>>,
 }
 
 impl LogCache {
@@ -75,7 +75,7 @@ impl LogCache {
             runs: VecDeque::from([(start.0.0, start.1.0)]),
             loaded: Vec::new(),
             applied: start.0.0,
-            wishes: RefCell::default(),
+            missing_entries: RefCell::default(),
         };
         for entry in entries {
             cache.push(to_engine(entry));
@@ -190,8 +190,8 @@ impl LogCache {
     }
 
     /// Takes the requests for entries that the engine did not find in memory.
-    pub(super) fn take_wishes(&mut self) -> Vec<MissingEntries> {
-        self.wishes.take()
+    pub(super) fn take_missing_entries(&mut self) -> Vec<MissingEntries> {
+        self.missing_entries.take()
     }
 
     /// Provides the engine with entries that were read from the log.
@@ -250,7 +250,7 @@ impl raft::Storage for LogCache {
             return Err(Error::Store(StorageError::Unavailable));
         }
         let (from, to) = (Index(low), Index(high.min(self.evicted + 1) - 1));
-        self.wishes.borrow_mut().push(MissingEntries { from, to, context });
+        self.missing_entries.borrow_mut().push(MissingEntries { from, to, context });
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }
 
@@ -393,12 +393,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_evicted_is_wished_for_and_then_lent() {
+    fn evicted_entries_are_requested_and_then_lent() {
         let mut log = log((0, 0), &[1, 1, 1, 1]);
         log.evict(Index(3), 0);
         assert!(matches!(read(&log, 2, 5), Err(Error::Store(StorageError::LogTemporarilyUnavailable))));
-        let wishes = log.take_wishes();
-        assert_eq!((wishes[0].from, wishes[0].to), (Index(2), Index(3)));
+        let missing_entries = log.take_missing_entries();
+        assert_eq!((missing_entries[0].from, missing_entries[0].to), (Index(2), Index(3)));
         log.insert_fetched(vec![entry(2, 1), entry(3, 1)]);
         assert_eq!(read(&log, 2, 5).unwrap(), [2, 3]);
         assert_eq!(read(&log, 3, 4).unwrap(), [3]);

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_this_process_may_say_has_no_words() {
+    fn local_messages_have_no_wire_form() {
         for local in [MessageType::MsgHup, MessageType::MsgPropose, MessageType::MsgSnapStatus] {
             let mut message = eraftpb::Message::default();
             message.set_msg_type(local);

@@ -73,25 +73,25 @@ impl MultiRaft {
             Input::Propose { group, id, operation, bytes } => self.propose(group, id, operation, bytes, out),
             Input::Read { group, id, lease } => self.read(now, group, (id, lease), out),
             Input::Persisted { group, number } => {
-                self.touch(now, group, out, |group, turn| group.persisted(number, turn));
+                self.touch(now, group, out, |group, context| group.persisted(number, context));
             }
             Input::Applied { group, index } => {
                 self.touch(now, group, out, |group, _| group.applied_to(index))
             }
             Input::Truncate { group, to } => {
-                self.touch(now, group, out, |group, turn| group.truncate(to, turn))
+                self.touch(now, group, out, |group, context| group.truncate(to, context))
             }
             Input::Message { from, group, message } => {
-                self.touch(now, group, out, |group, turn| group.step(from, message, turn));
+                self.touch(now, group, out, |group, context| group.step(from, message, context));
             }
             Input::ChangeMembership { group, id, steps } => {
-                self.ask(now, group, id, out, |group, turn| group.change(id, &steps, turn));
+                self.ask(now, group, id, out, |group, context| group.change(id, &steps, context));
             }
             Input::Locate { group, replica, node } => {
                 self.touch(now, group, out, |group, _| group.locate(replica, node));
             }
             Input::Transfer { group, id, to } => {
-                self.ask(now, group, id, out, |group, turn| group.transfer(id, to, turn));
+                self.ask(now, group, id, out, |group, context| group.transfer(id, to, context));
             }
             Input::Loaded { group, from, entries } => {
                 self.touch(now, group, out, |group, _| group.loaded(from, entries));
@@ -138,9 +138,9 @@ impl MultiRaft {
         let held_before = group.held_bytes();
         let mark = Mark::of(out);
         let (last_write, deadlines) = (&mut self.last_write, &mut self.deadlines);
-        let mut turn = StepContext { config: &self.config, now, out, last_write, deadlines };
+        let mut context = StepContext { config: &self.config, now, out, last_write, deadlines };
         // Sound: of a group that panicked half way, only the lists of ids are used again.
-        let end = catch_unwind(AssertUnwindSafe(|| work(group, &mut turn)));
+        let end = catch_unwind(AssertUnwindSafe(|| work(group, &mut context)));
         match end {
             Ok(()) => {
                 self.held_bytes = self.held_bytes - held_before + group.held_bytes();
@@ -221,7 +221,7 @@ impl MultiRaft {
 
     fn snapshot_received(&mut self, now: Now, id: GroupId, received: ReceivedSnapshot, out: &mut Output) {
         if matches!(self.groups.get(&id), Some(Slot::Open(_))) {
-            self.touch(now, id, out, |group, turn| group.snapshot_received(received, turn));
+            self.touch(now, id, out, |group, context| group.snapshot_received(received, context));
         } else {
             out.unwanted.push((id, received.head.index));
         }
@@ -275,8 +275,8 @@ impl MultiRaft {
         self.close(id, out);
         let mark = Mark::of(out);
         let (last_write, deadlines) = (&mut self.last_write, &mut self.deadlines);
-        let mut turn = StepContext { config: &self.config, now, out, last_write, deadlines };
-        let opened = catch_unwind(AssertUnwindSafe(|| Group::open(start, &mut turn)))
+        let mut context = StepContext { config: &self.config, now, out, last_write, deadlines };
+        let opened = catch_unwind(AssertUnwindSafe(|| Group::open(start, &mut context)))
             .unwrap_or_else(|panic| Err(reason_of(panic.as_ref())));
         match opened {
             Ok(group) => {

@@ -41,13 +41,13 @@ fn read(id: u64) -> Input {
 
 /// The Raft core and its clocks.
 struct Bench {
-    shard: MultiRaft,
+    multi_raft: MultiRaft,
     now: Now,
 }
 
 impl Bench {
     fn new(config: MultiRaftConfig) -> Bench {
-        Bench { shard: MultiRaft::new(config), now: Now { monotonic_ms: 0, wall_ms: 1_000 } }
+        Bench { multi_raft: MultiRaft::new(config), now: Now { monotonic_ms: 0, wall_ms: 1_000 } }
     }
 
     fn with_group() -> (Bench, Output) {
@@ -66,7 +66,7 @@ impl Bench {
 
     fn handle(&mut self, inputs: impl IntoIterator<Item = Input>) -> Output {
         let mut out = Output::default();
-        self.shard.handle(self.now, inputs, &mut out);
+        self.multi_raft.handle(self.now, inputs, &mut out);
         out
     }
 
@@ -183,7 +183,7 @@ fn batches_respect_their_limits_and_the_order_of_commands() {
 }
 
 #[test]
-fn what_is_held_is_bounded_until_it_is_applied() {
+fn held_bytes_are_bounded_until_they_are_applied() {
     let limits = MultiRaftConfig { group_held_bytes_max: 3 * 84, ..config() };
     let mut bench = Bench::new(limits);
     let out = bench.handle([Input::Open(Box::new(new_group(G)))]);
@@ -193,7 +193,7 @@ fn what_is_held_is_bounded_until_it_is_applied() {
     let out = bench.sync(&out);
     assert_eq!(bench.propose(4..5).refused.len(), 1, "committed, not applied");
     bench.apply(&out);
-    assert_eq!(bench.shard.held_bytes(), 0);
+    assert_eq!(bench.multi_raft.held_bytes(), 0);
     assert!(bench.propose(5..6).refused.is_empty());
 }
 
@@ -210,7 +210,7 @@ fn all_groups_together_are_bounded_too() {
 }
 
 #[test]
-fn a_restart_recommits_what_the_log_kept() {
+fn a_restart_recommits_the_entries_of_the_log() {
     let mut bench = Bench::serving();
     let out = bench.propose(0..1);
     // The batch reaches the disk, its commit index does not.
@@ -237,7 +237,7 @@ fn a_restart_recommits_what_the_log_kept() {
 }
 
 #[test]
-fn a_membership_that_was_in_force_tells_what_is_committed() {
+fn a_stored_membership_raises_the_commit_index() {
     let mut start = new_group(G);
     let empty =
         |index| Entry { index: Index(index), term: Term(1), kind: EntryKind::Batch, data: Bytes::new() };
@@ -247,7 +247,7 @@ fn a_membership_that_was_in_force_tells_what_is_committed() {
     let committed = |start: &GroupStart| {
         let mut bench = Bench::new(config());
         bench.handle([Input::Open(Box::new(start.clone()))]);
-        bench.shard.group_status(G).unwrap().committed
+        bench.multi_raft.group_status(G).unwrap().committed
     };
     assert_eq!(committed(&start), Index(3));
     // A snapshot may come with a membership that is newer than the log that begins after it.
@@ -295,7 +295,7 @@ fn a_replica_leads_although_its_machine_has_not_applied_a_change_of_membership()
         bench.now.monotonic_ms += 100;
         bench.handle([Input::Tick]);
     }
-    let status = bench.shard.group_status(G).unwrap();
+    let status = bench.multi_raft.group_status(G).unwrap();
     assert_eq!((status.standing.role, status.applied), (Role::Leader, Index(0)));
 }
 
@@ -379,7 +379,7 @@ fn an_idle_group_of_one_sleeps_and_keeps_nothing_in_memory() {
     let out = bench.propose(0..10);
     let out = bench.sync(&out);
     bench.apply(&out);
-    let status = bench.shard.group_status(G).unwrap();
+    let status = bench.multi_raft.group_status(G).unwrap();
     assert!(!status.awake && status.serving);
     assert_eq!((status.cache_bytes, status.held_bytes), (0, 0));
     assert_eq!((status.last, status.applied, status.start), (Index(2), Index(2), Index(0)));
@@ -402,7 +402,7 @@ fn the_log_is_cut_where_it_is_applied_and_no_further() {
 }
 
 #[test]
-fn a_group_that_breaks_is_fenced_in_and_its_callers_are_told() {
+fn a_broken_group_is_isolated_and_its_callers_get_errors() {
     let mut bench = Bench::serving();
     let other = GroupId(8);
     let out = bench.handle([Input::Open(Box::new(new_group(other)))]);
@@ -420,7 +420,7 @@ fn a_group_that_breaks_is_fenced_in_and_its_callers_are_told() {
     );
     assert_eq!(out.proposed[0].ids, ids(4..5), "the other group continues");
     assert_eq!(out.log.len(), 1);
-    assert!(bench.shard.group_status(G).is_none());
+    assert!(bench.multi_raft.group_status(G).is_none());
     let out = bench.handle([read(1), Input::Tick]);
     assert!(matches!(&out.reads[0].point, Err(ReadError::Quarantined(_))));
     let out = bench.handle([Input::Open(Box::new(new_group(G)))]);
@@ -495,7 +495,7 @@ fn a_forgotten_groups_log_is_dropped() {
 fn the_clock_of_a_group_is_the_stamp_of_its_next_batch() {
     let mut bench = Bench::serving();
     bench.now = Now { monotonic_ms: 250, wall_ms: 77_000_000 };
-    assert_eq!(bench.shard.log_time(bench.now, G), Some(LogTime(1_250)));
+    assert_eq!(bench.multi_raft.log_time(bench.now, G), Some(LogTime(1_250)));
     let out = bench.propose(0..1);
     assert_eq!(batch_of(&out.log[0].entries[0]).time_ms, 1_250);
 }

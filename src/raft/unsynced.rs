@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_needs_no_write_waits_for_the_last_one_under_way() {
+    fn output_without_a_write_waits_for_the_last_pending_write() {
         let mut unsynced = Unsynced::new(Term(1));
         assert_eq!(unsynced.follow(1, vec!["a"]).unwrap().messages, ["a"], "nothing is under way");
         unsynced.push(10, 2, Term(2), vec!["b"]);

@@ -41,9 +41,9 @@ pub(super) fn write(root: &Path, file: &str, line: &str) -> io::Result<()> {
     new.persist(&root.join(file))
 }
 
-/// The error for a damaged file; `what` says what is wrong with it.
-pub(super) fn damaged(root: &Path, file: &'static str, what: &str) -> DirectoryError {
-    DirectoryError::Damaged { file, path: root.display().to_string(), what: what.to_owned() }
+/// The error for a damaged file; `problem` says what is wrong with it.
+pub(super) fn damaged(root: &Path, file: &'static str, problem: &str) -> DirectoryError {
+    DirectoryError::Damaged { file, path: root.display().to_string(), what: problem.to_owned() }
 }
 
 fn checksum(line: &str) -> String {

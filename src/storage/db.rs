@@ -407,8 +407,8 @@ impl ReadOnlyDb {
 fn check_list(name: &str, path: &Path) -> Result<(), Error> {
     match manifest::damage(path) {
         Ok(None) => Ok(()),
-        Ok(Some(what)) => {
-            Err(damaged(&format!("cannot open the {name} database in {}: {what}", path.display())))
+        Ok(Some(problem)) => {
+            Err(damaged(&format!("cannot open the {name} database in {}: {problem}", path.display())))
         }
         Err(e) => {
             Err(Fault::new(format!("reading the {name} database in {} failed: {e}", path.display())).into())
@@ -416,19 +416,19 @@ fn check_list(name: &str, path: &Path) -> Result<(), Error> {
     }
 }
 
-fn damaged(what: &str) -> Error {
-    Error::Damaged(format!("{what}. It is damaged. {REPAIR}"))
+fn damaged(problem: &str) -> Error {
+    Error::Damaged(format!("{problem}. It is damaged. {REPAIR}"))
 }
 
 fn open_error(name: &str, path: &Path, error: &rocksdb::Error) -> Error {
     let text = error.to_string();
     // RocksDB ends some of its messages with a full stop, and some not.
     let text = text.trim_end_matches('.');
-    let what = format!("cannot open the {name} database in {}: {text}", path.display());
+    let problem = format!("cannot open the {name} database in {}: {text}", path.display());
     match error.kind() {
-        ErrorKind::Corruption => damaged(&what),
+        ErrorKind::Corruption => damaged(&problem),
         _ => Error::Fault(Fault::new(format!(
-            "{what}. See to the disk (space, permissions, health), then start again"
+            "{problem}. See to the disk (space, permissions, health), then start again"
         ))),
     }
 }

@@ -235,11 +235,13 @@ pub enum DirectoryError {
 
 impl From<DirectoryError> for Error {
     fn from(error: DirectoryError) -> Error {
-        let what = error.to_string();
+        let problem = error.to_string();
         match error {
-            DirectoryError::InUse { .. } | DirectoryError::NotEmpty { .. } => Error::FailedPrecondition(what),
-            DirectoryError::Io { .. } => Error::Fault(Fault::new(what)),
-            _ => Error::Damaged(what),
+            DirectoryError::InUse { .. } | DirectoryError::NotEmpty { .. } => {
+                Error::FailedPrecondition(problem)
+            }
+            DirectoryError::Io { .. } => Error::Fault(Fault::new(problem)),
+            _ => Error::Damaged(problem),
         }
     }
 }
@@ -493,7 +495,7 @@ fn read_identity(root: &Path) -> Result<Option<(u32, Identity)>, DirectoryError>
     let Some(line) = checksummed_file::read(root, IDENTITY_FILE, "reading its identity")? else {
         return Ok(None);
     };
-    let damaged = |what| checksummed_file::damaged(root, IDENTITY_FILE, what);
+    let damaged = |problem| checksummed_file::damaged(root, IDENTITY_FILE, problem);
     let FormatOnly { format } = serde_json::from_str(&line).map_err(|_| damaged("it has no format"))?;
     let path = || root.display().to_string();
     if format > FORMAT_MAX {
@@ -571,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn no_other_user_can_reach_what_is_in_it_also_after_an_earlier_version_made_it_open() {
+    fn no_other_user_can_reach_its_files_even_if_an_earlier_version_left_it_open() {
         use std::os::unix::fs::{MetadataExt, PermissionsExt};
         let place = tempfile::tempdir().unwrap();
         let root = place.path().join("new/data");
@@ -601,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_free_when_the_last_who_reads_a_database_in_it_is_gone() {
+    fn it_is_unlocked_when_the_last_reader_of_its_databases_is_gone() {
         let place = established();
         let directory = Directory::open(place.path(), "n1").unwrap();
         let (log, _) = LogDb::open(&directory.log()).unwrap();
@@ -707,7 +709,10 @@ mod tests {
         std::fs::write(place.path().join("draft.tmp"), "text").unwrap();
         std::fs::create_dir(place.path().join("log")).unwrap();
         let error = Directory::open(place.path(), "n1").unwrap_err();
-        assert!(matches!(&error, DirectoryError::NotEmpty { what, .. } if what == "draft.tmp"), "{error}");
+        assert!(
+            matches!(&error, DirectoryError::NotEmpty { what: problem, .. } if problem == "draft.tmp"),
+            "{error}"
+        );
         assert_eq!(std::fs::read_dir(place.path()).unwrap().count(), 2);
     }
 

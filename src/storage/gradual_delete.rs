@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_reads_or_has_another_name_stays_whole() {
+    fn an_open_or_hard_linked_file_stays_whole() {
         let place = tempfile::tempdir().unwrap();
         let path = large_file(place.path());
         let other = place.path().join("other");

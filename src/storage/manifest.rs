@@ -76,16 +76,16 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_a_recycled_type_is_told_with_its_place_in_any_block() {
+    fn a_record_of_a_recycled_type_is_reported_with_its_position_in_any_block() {
         let first = [record(1, 100), record(2, (BLOCK_BYTES - 107 - 7) as u16)].concat();
         assert_eq!(first.len(), BLOCK_BYTES);
         assert_eq!(damage_of(&[&first[..], &record(4, 10), &record(1, 3)].concat()), None);
-        let what = damage_of(&[&first[..], &record(4, 10), &record(5, 3)].concat()).unwrap();
-        assert!(what.contains("MANIFEST-000005") && what.contains("byte 32785"), "{what}");
+        let problem = damage_of(&[&first[..], &record(4, 10), &record(5, 3)].concat()).unwrap();
+        assert!(problem.contains("MANIFEST-000005") && problem.contains("byte 32785"), "{problem}");
     }
 
     #[test]
-    fn a_missing_list_is_told() {
+    fn a_missing_manifest_is_detected() {
         let place = tempfile::tempdir().unwrap();
         std::fs::write(place.path().join("CURRENT"), "MANIFEST-000005\n").unwrap();
         assert!(damage(place.path()).unwrap().unwrap().contains("MANIFEST-000005, is missing"));

@@ -307,7 +307,7 @@ mod tests {
         let mut upload = modules.upload().unwrap();
         upload.write(&[0; 1_000]).unwrap();
         let error = upload.write(&[0]).unwrap_err();
-        assert!(matches!(&error, Error::TooLarge(what) if what.contains("1000")), "{error}");
+        assert!(matches!(&error, Error::TooLarge(problem) if problem.contains("1000")), "{error}");
         drop(upload);
         assert_eq!(names(&modules.directory), ["compiled"]);
     }
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_left_is_removed_at_the_next_open() {
+    fn leftovers_of_a_crash_are_removed_at_the_next_open() {
         let (place, modules) = modules();
         let digest = push(&modules, b"whole");
         std::fs::write(modules.directory.join("upload-0.tmp"), b"hal").unwrap();

@@ -150,8 +150,8 @@ mod tests {
         let whole = std::fs::read(&path).unwrap();
         for changed in flips(&whole).chain(cuts(&whole)) {
             std::fs::write(&path, &changed).unwrap();
-            let told = directory.begin_run(71).unwrap_err();
-            assert!(told.to_string().contains("/age is damaged"), "{told} for {changed:?}");
+            let error = directory.begin_run(71).unwrap_err();
+            assert!(error.to_string().contains("/age is damaged"), "{error} for {changed:?}");
         }
     }
 }

@@ -140,7 +140,8 @@ impl StateDb {
         let db = Arc::new(Db::open_state(directory, &families.collect::<Vec<_>>(), sizes)?);
         let places = KeyPrefixes::read(&db)?;
         let opened = read_heads(&db, &places)?;
-        let durable: BTreeMap<_, _> = opened.heads.iter().map(|(&group, head)| (group, head.index)).collect();
+        let durable: BTreeMap<_, _> =
+            opened.heads.iter().map(|(&group, applied_state)| (group, applied_state.index)).collect();
         let (buffers, _drain_thread) = WriteBehind::start(db.clone(), write_buffer_bytes / DRAIN_SHARE)?;
         let state = StateDb {
             db,
@@ -185,12 +186,12 @@ impl StateDb {
         &self,
         group: GroupId,
         writes: impl IntoIterator<Item = (Table, K, Option<V>)>,
-        head: &AppliedState,
+        applied_state: &AppliedState,
     ) -> Result<(), Fault> {
         let writes = Vec::from_iter(writes);
         let rows =
             writes.iter().map(|(table, key, value)| (*table, key.as_ref(), value.as_ref().map(V::as_ref)));
-        self.write_packed(group, Arc::new(PackedRows::new(rows)), head)
+        self.write_packed(group, Arc::new(PackedRows::new(rows)), applied_state)
     }
 
     /// The same as [`write`](Self::write), without a copy of the rows.
@@ -198,10 +199,10 @@ impl StateDb {
         &self,
         group: GroupId,
         rows: Arc<PackedRows>,
-        head: &AppliedState,
+        applied_state: &AppliedState,
     ) -> Result<(), Fault> {
         self.buffers.make_room()?;
-        let encoded = head.encode();
+        let encoded = applied_state.encode();
         let head_row = PackedRows::new(std::iter::once((Table::Head, AppliedState::KEY, Some(&*encoded))));
         let place = self.place(group);
         let mut version = place.version.write();
@@ -213,7 +214,7 @@ impl StateDb {
             self.cache.update(RowAt { table, key: &key, version: *version }, value);
         }
         self.buffers.push(generation, [rows, Arc::new(head_row)]);
-        self.progress.lock().written.insert(group, head.index);
+        self.progress.lock().written.insert(group, applied_state.index);
         Ok(())
     }
 
@@ -420,15 +421,15 @@ impl Replacement<'_> {
         file.put(&self.key, value)
     }
 
-    /// Replaces the rows, durably, so that the log may begin after `head`, the machine's new applied state.
+    /// Replaces the rows, durably, so that the log may begin after the machine's new `applied_state`.
     /// Existing snapshot views do not change. After a crash meanwhile, the machine has no applied state.
-    pub fn finish(mut self, head: &AppliedState) -> Result<(), Fault> {
+    pub fn finish(mut self, applied_state: &AppliedState) -> Result<(), Fault> {
         self.replace_rows()?;
         let mut changes = self.state.db.changes(&FAMILIES)?;
         changes.delete(family(Table::Head), &self.generation.key(REPLACING_KEY));
-        changes.put(family(Table::Head), &self.generation.key(AppliedState::KEY), &head.encode());
+        changes.put(family(Table::Head), &self.generation.key(AppliedState::KEY), &applied_state.encode());
         self.state.write_unbuffered(changes)?;
-        self.state.progress.lock().written.insert(self.generation.group(), head.index);
+        self.state.progress.lock().written.insert(self.generation.group(), applied_state.index);
         self.state.flush().map(|_| ())
     }
 
@@ -503,25 +504,25 @@ fn read_heads(db: &Db, places: &KeyPrefixes) -> Result<Opened, Error> {
     };
     let scanned = db.scan(scan, &mut |key, value| match take_head(&mut opened, places, key, value) {
         Ok(()) => ControlFlow::Continue(()),
-        Err(what) => {
-            damaged = Some(what);
+        Err(problem) => {
+            damaged = Some(problem);
             ControlFlow::Break(())
         }
     });
     let damage = match (scanned, damaged) {
         (Ok(()), None) => return Ok(opened),
         (Err(fault), _) => fault.to_string(),
-        (_, Some(what)) => what,
+        (_, Some(problem)) => problem,
     };
     Err(Error::Damaged(format!("{} is damaged: {damage}. {REPAIR}", db.describe())))
 }
 
 fn take_head(opened: &mut Opened, places: &KeyPrefixes, key: &[u8], value: &[u8]) -> Result<(), String> {
     let row = key.get(8..).ok_or("a key in it has no group")?;
-    let Some(group) = places.whose(key) else { return Ok(()) };
+    let Some(group) = places.group_of(key) else { return Ok(()) };
     if row == AppliedState::KEY {
-        let head = AppliedState::decode(value).map_err(|fault| format!("group {group}: {fault}"))?;
-        opened.heads.insert(group, head);
+        let applied_state = AppliedState::decode(value).map_err(|fault| format!("group {group}: {fault}"))?;
+        opened.heads.insert(group, applied_state);
     } else if row == REPLACING_KEY {
         let index = value.try_into().map_err(|_| format!("group {group} has an invalid `replacing` row"))?;
         opened.interrupted.insert(group, Index(u64::from_be_bytes(index)));

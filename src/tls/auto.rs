@@ -44,8 +44,8 @@ impl AutoTls {
     /// # Errors
     /// `FailedPrecondition` if there is no authority; `Invalid` if a file cannot be read or written.
     pub fn make(directory: &Path, node: &str, hosts: &[String], begins: bool) -> Result<AutoTls, Error> {
-        let failed = |what: &str, why: &dyn std::fmt::Display| {
-            Error::Invalid(format!("--auto-tls: cannot {what} in {}: {why}", directory.display()))
+        let failed = |subject: &str, why: &dyn std::fmt::Display| {
+            Error::Invalid(format!("--auto-tls: cannot {subject} in {}: {why}", directory.display()))
         };
         DirBuilder::new()
             .recursive(true)

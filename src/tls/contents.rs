@@ -36,8 +36,8 @@ impl TlsContents {
         let (mut roots, mut revocations) = (RootCertStore::empty(), Revocations::default());
         let mut authorities = Vec::new();
         for path in &files.authorities {
-            let unusable = |what: &str, why: &dyn std::fmt::Display| {
-                Error::Invalid(format!("{} has a {what} that cannot be used: {why}", path.display()))
+            let unusable = |subject: &str, why: &dyn std::fmt::Display| {
+                Error::Invalid(format!("{} has a {subject} that cannot be used: {why}", path.display()))
             };
             let (certificates, lists) = files::authorities(path)?;
             for certificate in &certificates {

@@ -144,7 +144,7 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
 }
 
 /// The error for a file without the expected section. Names the cause if it is a common one.
-fn lacks(path: &Path, what: &str, section: &str, bytes: &[u8]) -> Error {
+fn lacks(path: &Path, subject: &str, section: &str, bytes: &[u8]) -> Error {
     let path = path.display();
     let found = |text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
     let why = if bytes.iter().all(u8::is_ascii_whitespace) {
@@ -164,7 +164,7 @@ fn lacks(path: &Path, what: &str, section: &str, bytes: &[u8]) -> Error {
     } else {
         format!("a line `-----BEGIN {section}-----` is expected")
     };
-    Error::Invalid(format!("{path} has no {what}: {why}"))
+    Error::Invalid(format!("{path} has no {subject}: {why}"))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {

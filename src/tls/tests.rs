@@ -58,7 +58,7 @@ async fn greet_again(client: &TlsClient, host: &str, server: &TlsServer) -> Resu
 }
 
 #[tokio::test]
-async fn both_ends_check_each_other_and_say_what_is_wrong() {
+async fn both_ends_check_each_other_and_name_the_problem() {
     let directory = tempfile::tempdir().unwrap();
     let nodes = Authority::new(directory.path(), "nodes");
     let users = Authority::new(directory.path(), "users");

@@ -57,7 +57,7 @@ pub struct Host {
     make: MakeGuest,
     queries: QueryPool,
     behavior: Behavior,
-    head: AppliedState,
+    applied_state: AppliedState,
     rows: Arc<MemoryView>,
     journal: Journal,
     now_ms: u64,
@@ -131,8 +131,19 @@ impl Host {
     /// Creates a host whose instances come from `make`.
     pub fn of_guests(world: World, module: Digest, make: MakeGuest, queries: QueryPool, now_ms: u64) -> Host {
         let behavior = Behavior::begin(world, module, &make);
-        let (head, rows, journal) = (AppliedState::default(), Arc::default(), Journal::default());
-        Host { module, world, make, queries, behavior, head, rows, journal, now_ms, user: String::new() }
+        let (applied_state, rows, journal) = (AppliedState::default(), Arc::default(), Journal::default());
+        Host {
+            module,
+            world,
+            make,
+            queries,
+            behavior,
+            applied_state,
+            rows,
+            journal,
+            now_ms,
+            user: String::new(),
+        }
     }
 
     /// Creates the machine with its configuration, as its first input.
@@ -155,15 +166,15 @@ impl Host {
     /// # Errors
     /// `Guest` if the machine halts here, as it would on a node, because it cannot be rebuilt from its log.
     pub fn submit(&mut self, operations: Vec<Operation>) -> Result<Done, Error> {
-        let index = self.head.index.next();
-        let begins_term = self.head.index == Index(0);
+        let index = self.applied_state.index.next();
+        let begins_term = self.applied_state.index == Index(0);
         let version = match self.world {
             World::Stored => ClusterVersion::NEWEST.0,
             // Later versions would leave an overflow of the stack to a leader's decision.
             World::Resident => 0,
         };
         let batch = Batch { time_ms: self.now_ms, operations, begins_term, version };
-        let Applied { outcomes, writes, head, notes, .. } = self.run(index, &batch)?;
+        let Applied { outcomes, writes, head: applied_state, notes, .. } = self.run(index, &batch)?;
         let mut events = Vec::new();
         for write in writes.iter().filter(|write| write.table == Table::Events) {
             if let Some(row) = &write.value {
@@ -176,18 +187,18 @@ impl Host {
         for write in writes {
             rows.put(write.table, write.key, write.value);
         }
-        self.head = head;
+        self.applied_state = applied_state;
         if self.world == World::Resident {
             self.journal.push(index, batch);
         }
-        Ok(Done { outcomes, events, notes, head })
+        Ok(Done { outcomes, events, notes, head: applied_state })
     }
 
     fn run(&mut self, index: Index, batch: &Batch) -> Result<Applied, Error> {
         let view: Arc<dyn View> = self.rows.clone();
         let (resident, _) = match &mut self.behavior {
             Behavior::Stored(stored) => {
-                let applied = stored.apply_alone(&self.head, index, batch, view);
+                let applied = stored.apply_alone(&self.applied_state, index, batch, view);
                 stored.prepare();
                 return applied.map_err(halted);
             }
@@ -195,7 +206,7 @@ impl Host {
         };
         let past = Past { journal: &self.journal, rows: &self.rows };
         loop {
-            match resident.apply(&self.head, index, batch, view.clone(), &past) {
+            match resident.apply(&self.applied_state, index, batch, view.clone(), &past) {
                 Ok(mut applied) => {
                     resident.plans().applied(index, &mut applied);
                     return Ok(applied);
@@ -209,7 +220,7 @@ impl Host {
 
     /// Runs a query, without moving the clock.
     pub fn query(&mut self, request: &[u8]) -> Result<Answered, Error> {
-        let AppliedState { index, revision, .. } = self.head;
+        let AppliedState { index, revision, .. } = self.applied_state;
         let outcome = match self.ask(index.0, request)? {
             Ending::Answer(answer) => Ok(answer),
             Ending::Refused(refusal) => Err(refusal),
@@ -235,17 +246,20 @@ impl Host {
     ) -> Result<(Ending, Vec<LogLine>), Error> {
         Ok(match &mut self.behavior {
             Behavior::Stored(_) => {
-                let seen = QueryView { index, time: self.now_ms, revision: self.head.revision.0 };
-                let frame = CallState::for_query(self.rows.clone(), seen, &self.head).with_user(&self.user);
-                let (mut frame, ending) =
-                    self.queries.query(frame, seen, request, Budget::new(QUERY_FUEL, QUERY_TIME));
-                (ending, frame.take_log_lines())
+                let seen = QueryView { index, time: self.now_ms, revision: self.applied_state.revision.0 };
+                let call_state =
+                    CallState::for_query(self.rows.clone(), seen, &self.applied_state).with_user(&self.user);
+                let (mut call_state, ending) =
+                    self.queries.query(call_state, seen, request, Budget::new(QUERY_FUEL, QUERY_TIME));
+                (ending, call_state.take_log_lines())
             }
             Behavior::Resident(pair) => {
                 let past = Past { journal: &self.journal, rows: &self.rows };
                 let request = (self.user.as_str(), request);
-                let (_, ending) =
-                    pair.1.query_for(&past, self.head.index, self.now_ms, request).map_err(halted)?;
+                let (_, ending) = pair
+                    .1
+                    .query_for(&past, self.applied_state.index, self.now_ms, request)
+                    .map_err(halted)?;
                 (ending, pair.1.take_log_lines())
             }
         })
@@ -311,7 +325,7 @@ impl Host {
     /// `Guest` if a resident machine cannot save its state.
     pub fn snapshot(&mut self) -> Result<Snapshot, Error> {
         let mut rows = MemoryView::clone(&self.rows);
-        for key in failed_inputs::keys_up_to(&rows, self.head.index)? {
+        for key in failed_inputs::keys_up_to(&rows, self.applied_state.index)? {
             rows.put(Table::Head, key, None);
         }
         let state = match &mut self.behavior {
@@ -320,12 +334,12 @@ impl Host {
                 let past = Past { journal: &self.journal, rows: &self.rows };
                 let sink = Sink::default();
                 let to = sink.clone();
-                let saved = pair.1.save(&past, self.head.index, |_, _| Ok(Box::new(to)));
+                let saved = pair.1.save(&past, self.applied_state.index, |_, _| Ok(Box::new(to)));
                 saved.map_err(halted)?;
                 sink.take()
             }
         };
-        Ok(Snapshot { head: self.head, now_ms: self.now_ms, rows, state })
+        Ok(Snapshot { head: self.applied_state, now_ms: self.now_ms, rows, state })
     }
 
     /// Returns to a snapshot, in fresh instances. The clock returns to its time too.
@@ -347,7 +361,7 @@ impl Host {
             pair.0.rebuild(&past, snapshot.head.index).map_err(halted)?;
         }
         self.behavior = behavior;
-        (self.head, self.now_ms) = (snapshot.head, snapshot.now_ms);
+        (self.applied_state, self.now_ms) = (snapshot.head, snapshot.now_ms);
         (self.rows, self.journal) = (rows, journal);
         Ok(())
     }
@@ -357,7 +371,7 @@ impl Host {
 impl Host {
     /// The applied index, with the hash and revision there.
     pub fn head(&self) -> &AppliedState {
-        &self.head
+        &self.applied_state
     }
 
     /// The machine's clock.
@@ -372,7 +386,7 @@ impl Host {
 
     /// Whether the machine was created.
     pub fn is_created(&self) -> bool {
-        self.head.module.is_some()
+        self.applied_state.module.is_some()
     }
 
     /// All rows of all tables.
@@ -396,7 +410,7 @@ impl Host {
         for id in lease::ids_after(&*self.rows, 0, usize::MAX)? {
             let Some(lease) = lease::find_in(&*self.rows, id)? else { continue };
             let keys = lease::attached_in(&*self.rows, id, None, usize::MAX)?;
-            let remaining_ms = lease.end_ms(self.head.term_began.0).saturating_sub(self.now_ms);
+            let remaining_ms = lease.end_ms(self.applied_state.term_began.0).saturating_sub(self.now_ms);
             lines.push(LeaseLine { id, lease, remaining_ms, keys });
         }
         Ok(lines)

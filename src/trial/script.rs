@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_is_compared_line_by_line() {
+    fn output_is_compared_line_by_line() {
         let mut said = Said::default();
         said.say("2\tput\ta");
         said.say("");

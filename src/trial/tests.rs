@@ -75,7 +75,7 @@ fn a_snapshot_of_another_module_is_refused() {
 }
 
 #[test]
-fn what_is_no_component_is_refused_in_the_words_of_an_upload() {
+fn an_invalid_component_is_refused_with_the_message_of_an_upload() {
     let compiler = crate::wasm::Compiler::InProcess;
     let why = Inspected::of(b"(module)", &compiler).unwrap_err().to_string();
     assert!(why.contains("text format"), "{why}");
@@ -102,7 +102,7 @@ package wasi:clocks@0.2.6 {
 ";
 
 #[test]
-fn an_interface_of_wasi_with_other_types_is_refused_by_name_with_what_to_do() {
+fn a_wasi_interface_with_other_types_is_refused_by_name_with_a_remedy() {
     let items = "(import \"wasi:clocks/wall-clock@0.2.6\" \"now\" (func $now (result i64)))";
     let text = guest_text(items, "(drop (call $now)) (call $ok)", "(call $ok)");
     let compiler = crate::wasm::Compiler::InProcess;

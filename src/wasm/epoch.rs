@@ -104,10 +104,10 @@ mod tests {
 
     use super::*;
 
-    fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    fn wait_until(description: &str, mut holds: impl FnMut() -> bool) {
         let begun = Instant::now();
         while !holds() {
-            assert!(begun.elapsed() < Duration::from_secs(60), "timed out waiting until {what}");
+            assert!(begun.elapsed() < Duration::from_secs(60), "timed out waiting until {description}");
             std::thread::yield_now();
         }
     }

@@ -45,13 +45,13 @@ pub fn link_store(linker: &mut Linker<Data>) -> Result<()> {
     store.func_wrap("set", |mut caller: Caller, (key, value): (Vec<u8>, Vec<u8>)| {
         charge_call(&mut caller, key.len() + value.len())?;
         let data = caller.data_mut();
-        let done = data.frame()?.set(key, value);
+        let done = data.call_state()?.set(key, value);
         data.trap(done)
     })?;
     store.func_wrap("delete", |mut caller: Caller, (key,): (Vec<u8>,)| {
         charge_call(&mut caller, key.len())?;
         let data = caller.data_mut();
-        let done = data.frame()?.delete(key);
+        let done = data.call_state()?.delete(key);
         data.trap(done)
     })?;
     store.func_wrap("delete-span", |caller: Caller, (start, end): (Vec<u8>, Option<Vec<u8>>)| {
@@ -70,13 +70,13 @@ pub fn link_snapshot_stream(linker: &mut Linker<Data>) -> Result<()> {
     stream.func_wrap("write", |mut caller: Caller, (chunk,): (Vec<u8>,)| {
         charge_call(&mut caller, chunk.len())?;
         let data = caller.data_mut();
-        let done = data.frame()?.write_chunk(&chunk);
+        let done = data.call_state()?.write_chunk(&chunk);
         data.trap(done)
     })?;
     stream.func_wrap("read", |mut caller: Caller, (limit,): (u32,)| {
         charge_call(&mut caller, 0)?;
         let data = caller.data_mut();
-        let chunk = data.frame()?.read_chunk(limit);
+        let chunk = data.call_state()?.read_chunk(limit);
         let chunk = data.trap(chunk)?;
         charge(&mut caller, chunk.len() as u64 * BYTE_FUEL)?;
         Ok((chunk,))
@@ -86,9 +86,9 @@ pub fn link_snapshot_stream(linker: &mut Linker<Data>) -> Result<()> {
 fn get(mut caller: Caller, key: &WasmList<u8>) -> Result<(Option<Vec<u8>>,)> {
     charge_call(&mut caller, key.len())?;
     // The key is read in place, in the guest's memory; a value from disk is moved without a copy.
-    let found = match &caller.data().frame {
-        Some(frame) => frame.get(key.as_le_slice(&caller)),
-        None => return caller.data_mut().frame().map(|_| (None,)),
+    let found = match &caller.data().call_state {
+        Some(call_state) => call_state.get(key.as_le_slice(&caller)),
+        None => return caller.data_mut().call_state().map(|_| (None,)),
     };
     let value = caller.data_mut().trap(found)?.map(Vec::from);
     charge(&mut caller, value.as_ref().map_or(0, Vec::len) as u64 * BYTE_FUEL)?;
@@ -99,7 +99,7 @@ fn get_many(mut caller: Caller, keys: &[Vec<u8>]) -> Result<(Vec<Option<Vec<u8>>
     charge_call(&mut caller, keys.iter().map(Vec::len).sum())?;
     charge(&mut caller, keys.len() as u64 * ITEM_FUEL)?;
     let data = caller.data_mut();
-    let found = data.frame()?.get_many(keys);
+    let found = data.call_state()?.get_many(keys);
     let found = data.trap(found)?;
     let values: Vec<Option<Vec<u8>>> = found.into_iter().map(|value| value.map(Vec::from)).collect();
     let bytes: usize = values.iter().flatten().map(Vec::len).sum();
@@ -110,7 +110,7 @@ fn get_many(mut caller: Caller, keys: &[Vec<u8>]) -> Result<(Vec<Option<Vec<u8>>
 fn delete_span(mut caller: Caller, start: &[u8], end: Option<&[u8]>) -> Result<()> {
     charge_call(&mut caller, start.len() + end.map_or(0, <[u8]>::len))?;
     let data = caller.data_mut();
-    let deleted = data.frame()?.delete_span(start, end);
+    let deleted = data.call_state()?.delete_span(start, end);
     let deleted = data.trap(deleted)?;
     charge(&mut caller, deleted * ITEM_FUEL)
 }
@@ -124,7 +124,7 @@ fn scan(
 ) -> Result<(Vec<Pair>,)> {
     charge_call(&mut caller, start.len() + end.map_or(0, <[u8]>::len))?;
     let data = caller.data_mut();
-    let found = data.frame()?.scan(start, end, limit, direction);
+    let found = data.call_state()?.scan(start, end, limit, direction);
     let found = data.trap(found)?;
     let bytes: usize = found.iter().map(|(key, value)| key.len() + value.len()).sum();
     charge(&mut caller, found.len() as u64 * ITEM_FUEL + bytes as u64 * BYTE_FUEL)?;
@@ -140,7 +140,7 @@ fn link_events(linker: &mut Linker<Data>) -> Result<()> {
             WitEventKind::Delete => EventKind::Delete,
         };
         let data = caller.data_mut();
-        let done = data.frame()?.emit(kind, key, value);
+        let done = data.call_state()?.emit(kind, key, value);
         data.trap(done)
     })
 }
@@ -148,7 +148,7 @@ fn link_events(linker: &mut Linker<Data>) -> Result<()> {
 fn link_identity(linker: &mut Linker<Data>) -> Result<()> {
     let mut identity = linker.instance("statehouse:machine/identity@0.1.0")?;
     identity.func_wrap("user", |mut caller: Caller, ()| {
-        let user = caller.data_mut().frame()?.user().map(str::to_owned);
+        let user = caller.data_mut().call_state()?.user().map(str::to_owned);
         charge_call(&mut caller, user.as_ref().map_or(0, String::len))?;
         Ok((user,))
     })
@@ -159,31 +159,31 @@ fn link_leases(linker: &mut Linker<Data>) -> Result<()> {
     leases.func_wrap("grant", |mut caller: Caller, (ttl_ms,): (u64,)| {
         charge_call(&mut caller, 0)?;
         let data = caller.data_mut();
-        let granted = data.frame()?.grant(ttl_ms);
+        let granted = data.call_state()?.grant(ttl_ms);
         Ok((data.trap(granted)?.map_err(WitLeaseFailure::from),))
     })?;
     leases.func_wrap("revoke", |mut caller: Caller, (lease,): (u64,)| {
         charge_call(&mut caller, 0)?;
         let data = caller.data_mut();
-        let revoked = data.frame()?.revoke(lease);
+        let revoked = data.call_state()?.revoke(lease);
         Ok((data.trap(revoked)?.map_err(WitLeaseFailure::from),))
     })?;
     leases.func_wrap("attach", |mut caller: Caller, (lease, key): (u64, Vec<u8>)| {
         charge_call(&mut caller, key.len())?;
         let data = caller.data_mut();
-        let attached = data.frame()?.attach(lease, &key);
+        let attached = data.call_state()?.attach(lease, &key);
         Ok((data.trap(attached)?.map_err(WitLeaseFailure::from),))
     })?;
     leases.func_wrap("detach", |mut caller: Caller, (key,): (Vec<u8>,)| {
         charge_call(&mut caller, key.len())?;
         let data = caller.data_mut();
-        let done = data.frame()?.detach(&key);
+        let done = data.call_state()?.detach(&key);
         data.trap(done)
     })?;
     leases.func_wrap("remaining", |mut caller: Caller, (lease,): (u64,)| {
         charge_call(&mut caller, 0)?;
         let data = caller.data_mut();
-        let remaining = data.frame()?.remaining(lease);
+        let remaining = data.call_state()?.remaining(lease);
         Ok((data.trap(remaining)?.map_err(WitLeaseFailure::from),))
     })
 }
@@ -197,7 +197,7 @@ fn link_log(linker: &mut Linker<Data>) -> Result<()> {
             data.wasi.note_error(message.as_bytes());
             data.wasi.note_error(b"\n");
         }
-        let done = data.frame()?.log(level.into(), message);
+        let done = data.call_state()?.log(level.into(), message);
         data.trap(done)
     })
 }

@@ -191,19 +191,19 @@ impl WasmInstance {
     /// Calls `save` or `restore`, within its time limit.
     fn snapshot(
         &mut self,
-        frame: CallState,
+        call_state: CallState,
         name: &str,
         call: impl FnOnce(&resident::Resident, &mut Store<Data>) -> SnapshotResult + Send,
     ) -> (CallState, Ending) {
         let limit = self.settings.snapshot.saturating_mul(self.factor);
-        let (frame, ending) = self.live.snapshot(frame, Budget::of_time(limit), call);
+        let (call_state, ending) = self.live.snapshot(call_state, Budget::of_time(limit), call);
         let ending = match ending {
             Ending::Exhausted(_) => {
                 Ending::Exhausted(format!("`{name}` exceeded its time limit of {} s", limit.as_secs_f32()))
             }
             ending => ending,
         };
-        (frame, ending)
+        (call_state, ending)
     }
 }
 
@@ -218,24 +218,24 @@ pub(crate) fn take_fuel_used() -> u64 {
 }
 
 impl Instance for WasmInstance {
-    fn apply(&mut self, frame: CallState, context: Context, input: &Input) -> (CallState, Ending) {
-        let fuel = self.fuel_override.or(frame.input_fuel()).unwrap_or(self.settings.input_fuel);
+    fn apply(&mut self, call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
+        let fuel = self.fuel_override.or(call_state.input_fuel()).unwrap_or(self.settings.input_fuel);
         let budget = Budget { fuel: fuel.saturating_mul(self.factor.into()), epoch_ticks: NO_DEADLINE };
-        let (frame, mut ending) = self.live.apply(frame, context, input, budget);
+        let (call_state, mut ending) = self.live.apply(call_state, context, input, budget);
         INPUT_FUEL_USED.set(INPUT_FUEL_USED.get().wrapping_add(self.live.fuel_used));
         if let Ending::Exhausted(why) = &mut ending {
             let remedy = Setting::INPUT_FUEL.remedy(fuel);
             *why = shortened(format!("an input has {fuel} of fuel; {remedy}\n{why}"));
         }
-        (frame, ending)
+        (call_state, ending)
     }
 
     fn scale_budget(&mut self, factor: u32) {
         self.factor = factor;
     }
 
-    fn query(&mut self, frame: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
-        self.live.query(frame, view, request, self.settings.query)
+    fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
+        self.live.query(call_state, view, request, self.settings.query)
     }
 
     fn was_full(&self) -> bool {
@@ -246,12 +246,14 @@ impl Instance for WasmInstance {
         self.live.overflowed
     }
 
-    fn save(&mut self, frame: CallState) -> (CallState, Ending) {
-        self.snapshot(frame, "save", |exports, store| exports.statehouse_machine_snapshot().call_save(store))
+    fn save(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.snapshot(call_state, "save", |exports, store| {
+            exports.statehouse_machine_snapshot().call_save(store)
+        })
     }
 
-    fn restore(&mut self, frame: CallState) -> (CallState, Ending) {
-        self.snapshot(frame, "restore", |exports, store| {
+    fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.snapshot(call_state, "restore", |exports, store| {
             exports.statehouse_machine_snapshot().call_restore(store)
         })
     }
@@ -294,7 +296,7 @@ impl Live {
         fuel: u64,
     ) -> Result<Live, Fault> {
         let limiter = Limiter::new(memory_bytes_max);
-        let data = Data { frame: None, limiter, wasi: Wasi::new(seed), fault: None, epochs_left: 0 };
+        let data = Data { call_state: None, limiter, wasi: Wasi::new(seed), fault: None, epochs_left: 0 };
         let mut store = Store::new(module.engine().wasmtime(), data);
         store.limiter(|data| &mut data.limiter);
         let engine = module.engine().clone();
@@ -335,7 +337,7 @@ impl Live {
     /// Applies one input.
     pub fn apply(
         &mut self,
-        frame: CallState,
+        call_state: CallState,
         context: Context,
         input: &Input,
         budget: Budget,
@@ -343,7 +345,7 @@ impl Live {
         let occasion = RandomScope::Input(context.index, context.offset);
         let Context { index, offset, time, revision } = context;
         let context = wit::Context { index, offset, time, revision };
-        self.call(frame, budget, time, occasion, |exports, store| {
+        self.call(call_state, budget, time, occasion, |exports, store| {
             let keys: Vec<&[u8]>;
             let input = match input {
                 Input::Created(configuration) => wit::Input::Created(configuration),
@@ -368,14 +370,14 @@ impl Live {
     /// Runs one query.
     pub fn query(
         &mut self,
-        frame: CallState,
+        call_state: CallState,
         view: QueryView,
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending) {
         let QueryView { index, time, revision } = view;
         let view = wit::View { index, time, revision };
-        self.call(frame, budget, time, RandomScope::Query(index), |exports, store| {
+        self.call(call_state, budget, time, RandomScope::Query(index), |exports, store| {
             match exports {
                 Exported::Stored(it) => it.statehouse_machine_behavior().call_query(store, view, request),
                 Exported::Resident(it) => it.statehouse_machine_behavior().call_query(store, view, request),
@@ -388,11 +390,11 @@ impl Live {
     /// Calls `save` or `restore`.
     fn snapshot(
         &mut self,
-        frame: CallState,
+        call_state: CallState,
         budget: Budget,
         call: impl FnOnce(&resident::Resident, &mut Store<Data>) -> SnapshotResult + Send,
     ) -> (CallState, Ending) {
-        self.call(frame, budget, 0, RandomScope::Snapshot, |exports, store| match exports {
+        self.call(call_state, budget, 0, RandomScope::Snapshot, |exports, store| match exports {
             Exported::Resident(exports) => Ok(match call(exports, store)? {
                 Ok(()) => Ending::Answer(Bytes::new()),
                 Err(message) => Ending::Refused(Refusal { code: 0, message: shortened(message) }),
@@ -405,21 +407,23 @@ impl Live {
     /// again.
     fn call(
         &mut self,
-        mut frame: CallState,
+        mut call_state: CallState,
         budget: Budget,
         time_ms: u64,
         occasion: RandomScope,
         call: impl FnOnce(&Exported, &mut Store<Data>) -> wasmtime::Result<Ending> + Send,
     ) -> (CallState, Ending) {
         match &self.exports {
-            Exported::Broken(why) => return (frame, Ending::Trapped(why.clone())),
-            Exported::Dead => return (frame, Ending::Fault(Fault::new("a dead instance was called again"))),
+            Exported::Broken(why) => return (call_state, Ending::Trapped(why.clone())),
+            Exported::Dead => {
+                return (call_state, Ending::Fault(Fault::new("a dead instance was called again")));
+            }
             Exported::Stored(_) | Exported::Resident(_) => {}
         }
         let data = self.store.data_mut();
         data.limiter.begin();
         data.wasi.begin(time_ms, occasion);
-        data.frame = Some(frame);
+        data.call_state = Some(call_state);
         set_budget(&mut self.store, budget);
         let under_way = self.engine.call_begins();
         let result = self.engine.on_its_stack(|| call(&self.exports, &mut self.store));
@@ -432,8 +436,8 @@ impl Live {
         self.overflowed =
             result.as_ref().is_err_and(|error| error.downcast_ref() == Some(&Trap::StackOverflow));
         let data = self.store.data_mut();
-        frame = data.frame.take().expect("only this function takes the call state");
-        data.wasi.finish(&mut frame);
+        call_state = data.call_state.take().expect("only this function takes the call state");
+        data.wasi.finish(&mut call_state);
         let ending = match result {
             Ok(ending) => ending,
             Err(error) => ending_of(&error, data),
@@ -441,7 +445,7 @@ impl Live {
         if !matches!(ending, Ending::Answer(_) | Ending::Refused(_)) {
             self.exports = Exported::Dead;
         }
-        (frame, ending)
+        (call_state, ending)
     }
 
     /// Whether it can be called again.
@@ -508,8 +512,8 @@ fn ending_of(error: &wasmtime::Error, data: &mut Data) -> Ending {
     if let Some(fault) = data.fault.take().or_else(|| data.limiter.take_fault()) {
         return Ending::Fault(fault);
     }
-    if let Some(what) = fault_of(error) {
-        return Ending::Fault(Fault::new(what));
+    if let Some(message) = fault_of(error) {
+        return Ending::Fault(Fault::new(message));
     }
     match error.downcast_ref::<Trap>() {
         Some(Trap::OutOfFuel) => {

@@ -46,38 +46,38 @@ impl QueryPool {
     /// Runs one query. After `Exhausted`, it is safe to run it again with a larger budget.
     pub fn query(
         &self,
-        frame: CallState,
+        call_state: CallState,
         view: QueryView,
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending) {
         let Some(warm) = self.idle.lock().pop() else {
-            return self.query_fresh(frame, view, request, budget);
+            return self.query_fresh(call_state, view, request, budget);
         };
-        let (mut frame, ending, was_full) = self.query_in(warm, frame, view, request, budget);
+        let (mut call_state, ending, was_full) = self.query_in(warm, call_state, view, request, budget);
         let is_own_failure = matches!(ending, Ending::Exhausted(_) | Ending::Fault(_));
         if !is_own_failure && (was_full || matches!(ending, Ending::Trapped(_))) {
-            drop(frame.take_log_lines());
-            return self.query_fresh(frame, view, request, budget);
+            drop(call_state.take_log_lines());
+            return self.query_fresh(call_state, view, request, budget);
         }
-        (frame, ending)
+        (call_state, ending)
     }
 
     /// Runs one query in a new instance. For queries that take long anyway: in a used instance, the leftovers
     /// of earlier queries could use up their time.
     pub fn query_fresh(
         &self,
-        frame: CallState,
+        call_state: CallState,
         view: QueryView,
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending) {
         match self.make() {
             Ok(fresh) => {
-                let (frame, ending, _) = self.query_in(fresh, frame, view, request, budget);
-                (frame, ending)
+                let (call_state, ending, _) = self.query_in(fresh, call_state, view, request, budget);
+                (call_state, ending)
             }
-            Err(fault) => (frame, Ending::Fault(fault)),
+            Err(fault) => (call_state, Ending::Fault(fault)),
         }
     }
 
@@ -85,12 +85,12 @@ impl QueryPool {
     fn query_in(
         &self,
         mut warm: Warm,
-        frame: CallState,
+        call_state: CallState,
         view: QueryView,
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending, bool) {
-        let (frame, ending) = warm.live.query(frame, view, request, budget);
+        let (call_state, ending) = warm.live.query(call_state, view, request, budget);
         warm.uses += 1;
         let ending = match ending {
             Ending::Trapped(why) if warm.live.was_denied_memory() => {
@@ -105,7 +105,7 @@ impl QueryPool {
         if !was_full {
             self.keep(warm);
         }
-        (frame, ending, was_full)
+        (call_state, ending, was_full)
     }
 
     /// Drops the idle instances, for a machine that gets few queries.
@@ -189,7 +189,7 @@ mod tests {
     /// A guest that leaks 1 MiB with each query uses up its 256 MiB long before the instance is replaced
     /// because of its number of queries. No client notices, whether the guest then traps or refuses.
     #[test]
-    fn a_query_does_not_fail_for_what_earlier_ones_have_used_up() {
+    fn a_query_does_not_fail_because_earlier_ones_used_up_the_instance() {
         let full = "(call $refuse (i32.const 7) (i32.const 0) (i32.const 0))";
         let memory = "(i32.eq (i32.const -1) (memory.grow (i32.const 16)))";
         let table = "(i32.eq (i32.const -1) (table.grow $leak (ref.null func) (i32.const 500)))";

@@ -11,7 +11,7 @@ use crate::machine::call::{CallError, CallState};
 /// The data of an instance's store.
 pub struct Data {
     /// The call state. `None` between calls.
-    pub frame: Option<CallState>,
+    pub call_state: Option<CallState>,
     /// Limits on memory and tables.
     pub limiter: Limiter,
     /// The state of the WASI functions.
@@ -24,9 +24,9 @@ pub struct Data {
 
 impl Data {
     /// Returns the call state.
-    pub fn frame(&mut self) -> Result<&mut CallState> {
-        match &mut self.frame {
-            Some(frame) => Ok(frame),
+    pub fn call_state(&mut self) -> Result<&mut CallState> {
+        match &mut self.call_state {
+            Some(call_state) => Ok(call_state),
             None => bail!(
                 "a host function was called during instantiation; call it from `apply` or another export of \
                  the contract"
@@ -38,7 +38,7 @@ impl Data {
     pub fn trap<R>(&mut self, result: Result<R, CallError>) -> Result<R> {
         match result {
             Ok(value) => Ok(value),
-            Err(CallError::Limit(what)) => bail!("over a limit of the contract: {what}"),
+            Err(CallError::Limit(message)) => bail!("over a limit of the contract: {message}"),
             Err(CallError::Fault(fault)) => {
                 self.fault = Some(fault.clone());
                 bail!("this computer failed: {fault}")

@@ -100,9 +100,9 @@ pub fn command(bytes: &[u8]) -> Input {
 
 /// Applies one command to an empty state.
 pub fn apply_once(instance: &mut dyn Instance, bytes: &[u8]) -> (CallState, Ending) {
-    let mut frame = CallState::for_batch(empty_view(), &AppliedState::default());
-    frame.begin(context(0));
-    instance.apply(frame, context(0), &command(bytes))
+    let mut call_state = CallState::for_batch(empty_view(), &AppliedState::default());
+    call_state.begin(context(0));
+    instance.apply(call_state, context(0), &command(bytes))
 }
 
 pub fn query_frame() -> CallState {

@@ -46,8 +46,8 @@ fn a_put_is_read_back() {
     let get = RangeRequest { key: b"k".into(), ..Default::default() }.to_envelope();
     let pool = module.queries([0; 32]);
     for _ in 0..3 {
-        let frame = CallState::for_query(Arc::new(rows.clone()), seen, &applied.head);
-        let (_, ending) = pool.query(frame, seen, &get, Budget { fuel: 10_000_000, epoch_ticks: 100 });
+        let call_state = CallState::for_query(Arc::new(rows.clone()), seen, &applied.head);
+        let (_, ending) = pool.query(call_state, seen, &get, Budget { fuel: 10_000_000, epoch_ticks: 100 });
         let Ending::Answer(answer) = ending else { panic!("an answer was expected, not {ending:?}") };
         assert_eq!(RangeRequest::answer(&answer).unwrap().kvs[0].value, b"v");
     }

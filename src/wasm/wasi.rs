@@ -123,9 +123,9 @@ impl Wasi {
     }
 
     /// Ends a call. Incomplete lines are logged as they are.
-    pub fn finish(&mut self, frame: &mut CallState) {
+    pub fn finish(&mut self, call_state: &mut CallState) {
         for stream in [Stream::Stdout, Stream::Stderr] {
-            self.end_line(Some(frame), stream);
+            self.end_line(Some(call_state), stream);
         }
     }
 
@@ -152,13 +152,13 @@ impl Wasi {
         u64::from_le_bytes(bytes)
     }
 
-    fn print(&mut self, mut frame: Option<&mut CallState>, stream: Stream, bytes: &[u8]) {
+    fn print(&mut self, mut call_state: Option<&mut CallState>, stream: Stream, bytes: &[u8]) {
         if stream == Stream::Stderr {
             self.note_error(bytes);
         }
         for &byte in bytes {
             if byte == b'\n' || self.lines[stream as usize].len() == LOG_LINE_BYTES_MAX / 4 {
-                self.end_line(frame.as_deref_mut(), stream);
+                self.end_line(call_state.as_deref_mut(), stream);
             }
             if byte != b'\n' {
                 self.lines[stream as usize].push(byte);
@@ -169,11 +169,11 @@ impl Wasi {
     /// Logs the current line of `stream`. Lines over the contract's limit, and those printed during
     /// instantiation, are dropped without an error, because language runtimes print without checking whether
     /// they may.
-    fn end_line(&mut self, frame: Option<&mut CallState>, stream: Stream) {
+    fn end_line(&mut self, call_state: Option<&mut CallState>, stream: Stream) {
         let line = std::mem::take(&mut self.lines[stream as usize]);
-        if let Some(frame) = frame.filter(|_| !line.is_empty()) {
+        if let Some(call_state) = call_state.filter(|_| !line.is_empty()) {
             let level = if stream == Stream::Stderr { LogLevel::Warn } else { LogLevel::Info };
-            let _ = frame.log(level, String::from_utf8_lossy(&line).into_owned());
+            let _ = call_state.log(level, String::from_utf8_lossy(&line).into_owned());
         }
     }
 }
@@ -381,9 +381,12 @@ fn link_streams(instance: &mut LinkerInstance<Data>) -> Result<()> {
     resource::<InputStream>(instance, "input-stream")?;
     resource::<OutputStream>(instance, "output-stream")?;
     for name in ["[method]output-stream.write", "[method]output-stream.blocking-write-and-flush"] {
-        instance.func_wrap(name, |caller: Caller, (to, what): (Resource<OutputStream>, WasmList<u8>)| {
-            write(caller, &to, &what)
-        })?;
+        instance.func_wrap(
+            name,
+            |caller: Caller, (to, content): (Resource<OutputStream>, WasmList<u8>)| {
+                write(caller, &to, &content)
+            },
+        )?;
     }
     for name in ["[method]output-stream.flush", "[method]output-stream.blocking-flush"] {
         instance.func_wrap(name, |mut caller: Caller, (_,): (Resource<OutputStream>,)| {
@@ -420,12 +423,12 @@ fn link_streams(instance: &mut LinkerInstance<Data>) -> Result<()> {
     )
 }
 
-fn write(mut caller: Caller, to: &Resource<OutputStream>, what: &WasmList<u8>) -> Result<Written> {
-    charge_call(&mut caller, what.len())?;
-    let bytes = what.as_le_slice(&caller).to_vec();
+fn write(mut caller: Caller, to: &Resource<OutputStream>, content: &WasmList<u8>) -> Result<Written> {
+    charge_call(&mut caller, content.len())?;
+    let bytes = content.as_le_slice(&caller).to_vec();
     let stream = if to.rep() == Stream::Stderr as u32 { Stream::Stderr } else { Stream::Stdout };
-    let Data { frame, wasi, .. } = caller.data_mut();
-    wasi.print(frame.as_mut(), stream, &bytes);
+    let Data { call_state, wasi, .. } = caller.data_mut();
+    wasi.print(call_state.as_mut(), stream, &bytes);
     Ok((Ok(()),))
 }
 
@@ -461,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_what_a_call_says_of_errors_is_kept() {
+    fn the_tail_of_a_calls_standard_error_is_kept() {
         let mut wasi = Wasi::new([0; 32]);
         wasi.print(None, Stream::Stdout, b"not this");
         wasi.print(None, Stream::Stderr, b"panicked at ");

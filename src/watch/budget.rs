@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_taken_comes_back_and_never_goes_over_the_bound() {
+    fn taken_bytes_come_back_and_never_exceed_the_bound() {
         let budget = Budget::new(100);
         let first = budget.take_to_queue(50).unwrap();
         assert!(budget.take_to_queue(26).is_none() && budget.take_to_queue(usize::MAX).is_none());

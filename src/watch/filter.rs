@@ -49,10 +49,10 @@ impl KeySpan {
         let start = checked("start", start.into())?;
         let end = end.map(|end| checked("end", end)).transpose()?;
         if let Some(end) = end.as_ref().filter(|end| **end <= start) {
-            let what = if *end == start { "empty" } else { "inverted" };
+            let problem = if *end == start { "empty" } else { "inverted" };
             return Err(Error::Invalid(format!(
-                "the span from \"{}\" to \"{}\" is {what}: its end must come after its start in the order of \
-                 bytes; leave the end out to watch all keys from the start on",
+                "the span from \"{}\" to \"{}\" is {problem}: its end must come after its start in the order \
+                 of bytes; leave the end out to watch all keys from the start on",
                 start.escape_ascii(),
                 end.escape_ascii()
             )));
@@ -87,12 +87,12 @@ pub(super) fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
-fn checked(what: &str, key: Bytes) -> Result<Bytes, Error> {
+fn checked(subject: &str, key: Bytes) -> Result<Bytes, Error> {
     if key.len() <= KEY_BYTES_MAX {
         return Ok(key);
     }
     Err(Error::TooLarge(format!(
-        "the {what} of the watch has {} bytes, the limit is {KEY_BYTES_MAX}: watch a shorter one",
+        "the {subject} of the watch has {} bytes, the limit is {KEY_BYTES_MAX}: watch a shorter one",
         key.len()
     )))
 }
@@ -160,14 +160,14 @@ mod tests {
 
     #[test]
     fn a_span_without_keys_is_refused_and_named() {
-        let told = |start: &'static str, end: &'static str| {
+        let error_of = |start: &'static str, end: &'static str| {
             let error = KeySpan::range(start, Some(end.into())).unwrap_err();
             assert!(matches!(error, Error::Invalid(_)));
             error.to_string()
         };
-        let text = told("b", "a");
+        let text = error_of("b", "a");
         assert!(text.contains("inverted") && text.contains("\"b\"") && text.contains("\"a\""), "{text}");
-        assert!(told("b", "b").contains("empty"));
+        assert!(error_of("b", "b").contains("empty"));
         assert!(KeySpan::range("a", Some("b".into())).unwrap().contains(b"a\xff"));
         assert!(KeySpan::range("a", None).unwrap().contains(b"\xff"));
         let long = KeySpan::key(vec![b'k'; KEY_BYTES_MAX + 1]).unwrap_err();

@@ -34,9 +34,9 @@ struct World {
     hub: Arc<Hub>,
     budget: Arc<Budget>,
     /// Batches that are in the view but not published to the hub yet.
-    untold: VecDeque<(Revision, Rows)>,
+    unpublished: VecDeque<(Revision, Rows)>,
     /// The last revision that was published to the hub.
-    told: Revision,
+    published: Revision,
 }
 
 /// A flag that a watcher was woken.
@@ -54,7 +54,7 @@ struct Watching {
     watcher: Watcher,
     selection: Selection,
     from: Revision,
-    told: Vec<Event>,
+    received: Vec<Event>,
     woken: Arc<Woken>,
     idle: bool,
     wants_read: bool,
@@ -64,8 +64,8 @@ impl World {
     fn new(budget_bytes: usize) -> World {
         let budget = Budget::new(budget_bytes);
         let hub = Arc::new(Hub::new(Revision::FIRST, budget.clone(), BOUNDS, 7));
-        let (view, revision, untold) = (MemoryView::default(), Revision::FIRST, VecDeque::new());
-        World { view, revision, index: 0, hub, budget, untold, told: revision }
+        let (view, revision, unpublished) = (MemoryView::default(), Revision::FIRST, VecDeque::new());
+        World { view, revision, index: 0, hub, budget, unpublished, published: revision }
     }
 
     /// Applies a batch and publishes its state, but not to the hub.
@@ -86,22 +86,22 @@ impl World {
         for (key, row) in &rows {
             self.view.put(Table::Events, key.clone(), Some(row.clone()));
         }
-        self.untold.push_back((self.revision, rows));
+        self.unpublished.push_back((self.revision, rows));
     }
 
     /// Publishes the oldest missing batch to the hub.
-    fn tell(&mut self) {
-        if let Some((revision, rows)) = self.untold.pop_front() {
+    fn publish(&mut self) {
+        if let Some((revision, rows)) = self.unpublished.pop_front() {
             self.hub.publish(revision, rows.iter().map(|(key, row)| (&key[..], row)));
-            self.told = revision;
+            self.published = revision;
         }
     }
 
     /// Replaces the state with a snapshot that has the same history.
     fn install(&mut self) {
-        self.untold.clear();
+        self.unpublished.clear();
         self.hub.reset(self.revision);
-        self.told = self.revision;
+        self.published = self.revision;
     }
 
     fn events(&self, selection: &Selection, from: Revision) -> Vec<Event> {
@@ -119,7 +119,7 @@ impl World {
     fn watch(&self, selection: Selection, from: Revision) -> Watching {
         let watcher = Watcher::new(self.hub.clone(), selection.clone(), from);
         let woken = Arc::default();
-        Watching { watcher, selection, from, told: Vec::new(), woken, idle: false, wants_read: false }
+        Watching { watcher, selection, from, received: Vec::new(), woken, idle: false, wants_read: false }
     }
 
     fn read(&self, watching: &mut Watching) {
@@ -143,8 +143,8 @@ impl Watching {
             Poll::Ready(Ok(Step::Read)) => self.wants_read = true,
             Poll::Ready(Ok(Step::Events(revised))) => {
                 assert!(revised.events.iter().all(|event| event.revision == revised.revision));
-                assert!(self.told.last().is_none_or(|last| last.revision < revised.revision));
-                self.told.extend(revised.events);
+                assert!(self.received.last().is_none_or(|last| last.revision < revised.revision));
+                self.received.extend(revised.events);
             }
             Poll::Ready(Ok(Step::Progress(_))) => panic!("progress was not requested"),
             Poll::Ready(Err(why)) => panic!("{why}"),
@@ -155,7 +155,7 @@ impl Watching {
 #[derive(Clone, Debug)]
 enum Act {
     Write(Vec<Input>),
-    Tell,
+    Publish,
     Install,
     Begin { span: u8, puts: bool, deletes: bool, back: u64 },
     Step(usize, usize),
@@ -170,10 +170,10 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
         .prop_map(|(span, puts, deletes, back)| Act::Begin { span, puts, deletes, back });
     let act = prop_oneof![
         4 => proptest::collection::vec(input(), 1..4).prop_map(Act::Write),
-        4 => Just(Act::Tell),
+        4 => Just(Act::Publish),
         1 => Just(Act::Install),
         2 => begin,
-        6 => (0..6_usize, 1..5_usize).prop_map(|(who, steps)| Act::Step(who, steps)),
+        6 => (0..6_usize, 1..5_usize).prop_map(|(subject, steps)| Act::Step(subject, steps)),
         4 => (0..6_usize).prop_map(Act::Read),
         1 => (0..6_usize).prop_map(Act::Progress),
         1 => (0..6_usize).prop_map(Act::Leave),
@@ -197,12 +197,12 @@ fn ask(world: &World, watching: &mut Watching) -> Revision {
     watching.watcher.asker().want_progress();
     for _ in 0..10_000 {
         match watching.watcher.poll(Waker::noop()) {
-            Poll::Ready(Ok(Step::Events(revised))) => watching.told.extend(revised.events),
+            Poll::Ready(Ok(Step::Events(revised))) => watching.received.extend(revised.events),
             Poll::Ready(Ok(Step::Read)) => world.read(watching),
             Poll::Ready(Ok(Step::Progress(up_to))) => {
                 let due = world.events(&watching.selection, watching.from);
                 let due: Vec<Event> = due.into_iter().filter(|event| event.revision <= up_to).collect();
-                assert_eq!(watching.told, due, "up to {up_to}");
+                assert_eq!(watching.received, due, "up to {up_to}");
                 return up_to;
             }
             other => panic!("progress was requested: {other:?}"),
@@ -214,33 +214,33 @@ fn ask(world: &World, watching: &mut Watching) -> Revision {
 fn carry_out(act: Act, world: &mut World, all: &mut Vec<Watching>) {
     match act {
         Act::Write(inputs) => world.write(&inputs),
-        Act::Tell => world.tell(),
+        Act::Publish => world.publish(),
         Act::Install => world.install(),
         Act::Begin { span, puts, deletes, back } => {
             let from = Revision((world.revision.0 + 1).saturating_sub(back).max(2));
             all.push(world.watch(selection(span, puts, deletes), from));
         }
-        Act::Step(who, steps) => {
-            if let Some(watching) = all.get_mut(who) {
+        Act::Step(subject, steps) => {
+            if let Some(watching) = all.get_mut(subject) {
                 (0..steps).for_each(|_| watching.step());
             }
         }
-        Act::Read(who) => {
-            if let Some(watching) = all.get_mut(who).filter(|watching| watching.wants_read) {
+        Act::Read(subject) => {
+            if let Some(watching) = all.get_mut(subject).filter(|watching| watching.wants_read) {
                 world.read(watching);
             }
         }
-        Act::Progress(who) => {
-            if let Some(watching) = all.get_mut(who) {
+        Act::Progress(subject) => {
+            if let Some(watching) = all.get_mut(subject) {
                 if std::mem::take(&mut watching.wants_read) {
                     world.read(watching);
                 }
                 ask(world, watching);
             }
         }
-        Act::Leave(who) => {
-            if who < all.len() {
-                all.swap_remove(who);
+        Act::Leave(subject) => {
+            if subject < all.len() {
+                all.swap_remove(subject);
             }
         }
     }
@@ -260,18 +260,19 @@ proptest! {
             carry_out(act, &mut world, &mut all);
             for watching in &all {
                 let due = world.events(&watching.selection, watching.from);
-                prop_assert!(due.starts_with(&watching.told), "delivered {:?} of {due:?}", watching.told);
+                let received = &watching.received;
+                prop_assert!(due.starts_with(received), "delivered {received:?} of {due:?}");
             }
         }
         // An idle watcher that was not woken has delivered everything that was published to the hub.
         let waits = |watching: &&Watching| watching.idle && !watching.woken.0.load(Ordering::SeqCst);
         for watching in all.iter().filter(waits) {
             let due = world.events(&watching.selection, watching.from);
-            let due = due.into_iter().filter(|event| event.revision <= world.told).count();
-            prop_assert!(watching.told.len() >= due, "{} of {due} events", watching.told.len());
+            let due = due.into_iter().filter(|event| event.revision <= world.published).count();
+            prop_assert!(watching.received.len() >= due, "{} of {due} events", watching.received.len());
         }
-        while !world.untold.is_empty() {
-            world.tell();
+        while !world.unpublished.is_empty() {
+            world.publish();
         }
         for watching in &mut all {
             for _ in 0..10_000 {
@@ -283,7 +284,7 @@ proptest! {
                 }
             }
             prop_assert!(watching.idle, "the watcher does not become idle");
-            prop_assert_eq!(&watching.told, &world.events(&watching.selection, watching.from));
+            prop_assert_eq!(&watching.received, &world.events(&watching.selection, watching.from));
         }
         prop_assert_eq!(world.hub.present(), all.len());
         all.clear();
@@ -306,20 +307,20 @@ fn watchers_that_stop_reading_hold_no_memory() {
     let mut most = 0;
     for _ in 0..100 {
         world.write(&[vec![(0, false)]]);
-        world.tell();
+        world.publish();
         most = most.max(world.budget.bytes());
     }
     // Each of the queues would hold three revisions; they share the memory.
     assert!(most > 0 && most < 1_000, "{most} bytes");
     assert_eq!((world.hub.present(), world.budget.bytes()), (0, 0), "no watcher is synced any more");
     let last = &mut all[9_999];
-    while last.told.len() < 100 {
+    while last.received.len() < 100 {
         last.step();
         if last.wants_read {
             world.read(last);
         }
     }
-    assert_eq!(last.told, world.events(&last.selection, Revision(2)));
+    assert_eq!(last.received, world.events(&last.selection, Revision(2)));
 }
 
 #[test]
@@ -328,7 +329,7 @@ fn watchers_that_stop_reading_in_the_past_hold_a_revision_each_beyond_their_shar
     let mut world = World::new(64 << 10);
     for _ in 0..500 {
         world.write(&[vec![(0, false)]]);
-        world.tell();
+        world.publish();
     }
     let mut all: Vec<Watching> =
         (0..2_000).map(|_| world.watch(Selection::of(KeySpan::all()), Revision(2))).collect();
@@ -348,14 +349,14 @@ fn watchers_that_stop_reading_in_the_past_hold_a_revision_each_beyond_their_shar
     world.read(&mut present);
     present.step();
     world.write(&[vec![(0, false)]]);
-    world.tell();
+    world.publish();
     assert_eq!(world.hub.present(), 1);
     drop((all, present));
     assert_eq!(world.budget.bytes(), 0);
 }
 
 #[test]
-fn a_hub_that_ends_tells_its_watchers_why_and_those_who_come() {
+fn an_ended_hub_gives_its_reason_to_present_and_later_watchers() {
     let world = World::new(1 << 20);
     let mut watching = world.watch(Selection::of(KeySpan::all()), Revision(2));
     watching.step();
@@ -364,8 +365,8 @@ fn a_hub_that_ends_tells_its_watchers_why_and_those_who_come() {
     assert!(watching.idle);
     world.hub.end(&Error::Unavailable("halted".into()));
     assert!(watching.woken.0.load(Ordering::SeqCst));
-    let told = watching.watcher.poll(Waker::noop());
-    assert!(matches!(&told, Poll::Ready(Err(Error::Unavailable(why))) if why == "halted"), "{told:?}");
+    let polled = watching.watcher.poll(Waker::noop());
+    assert!(matches!(&polled, Poll::Ready(Err(Error::Unavailable(why))) if why == "halted"), "{polled:?}");
     let mut late = world.watch(Selection::of(KeySpan::all()), Revision(2));
     let first = Revision(2);
     let read = late.watcher.read(super::HistoryView { revision: world.revision, first, view: &world.view });
@@ -378,7 +379,7 @@ fn a_hub_that_ends_tells_its_watchers_why_and_those_who_come() {
 
 #[test]
 fn progress_waits_for_the_events_of_an_announced_revision() {
-    let endings: [fn(&mut World); 2] = [World::tell, World::install];
+    let endings: [fn(&mut World); 2] = [World::publish, World::install];
     for end_wait in endings {
         let mut world = World::new(1 << 20);
         let mut watching = world.watch(Selection::of(KeySpan::key("z").unwrap()), Revision(2));
@@ -394,7 +395,7 @@ fn progress_waits_for_the_events_of_an_announced_revision() {
 }
 
 #[test]
-fn history_that_is_gone_is_told_with_the_first_revision_that_is_kept() {
+fn trimmed_history_is_reported_with_the_first_kept_revision() {
     let mut world = World::new(1 << 20);
     world.write(&[vec![(0, false)], vec![(0, false)], vec![(0, false)]]);
     let read = |from| {
@@ -418,7 +419,7 @@ fn watchers_on_other_threads_get_exactly_their_events() {
     let follow = |key: u8, lazy: u64| {
         let selection = Selection::of(KeySpan::key(vec![key]).unwrap());
         let mut watcher = Watcher::new(hub.clone(), selection, Revision(2));
-        let (thread, mut told) = (std::thread::current(), Vec::new());
+        let (thread, mut delivered) = (std::thread::current(), Vec::new());
         struct Unpark(std::thread::Thread);
         impl Wake for Unpark {
             fn wake(self: Arc<Unpark>) {
@@ -426,11 +427,11 @@ fn watchers_on_other_threads_get_exactly_their_events() {
             }
         }
         let waker = Waker::from(Arc::new(Unpark(thread)));
-        while told.len() < BATCHES as usize / 2 {
+        while delivered.len() < BATCHES as usize / 2 {
             match watcher.poll(&waker) {
                 Poll::Pending => std::thread::park(),
                 Poll::Ready(step) => match step.unwrap() {
-                    Step::Events(revised) => told.push(revised.revision.0),
+                    Step::Events(revised) => delivered.push(revised.revision.0),
                     Step::Read => {
                         let published = published.lock();
                         let (view, revision) = (&published.0, published.1);
@@ -439,11 +440,11 @@ fn watchers_on_other_threads_get_exactly_their_events() {
                     Step::Progress(_) => panic!("progress was not requested"),
                 },
             }
-            if lazy > 0 && (told.len() as u64).is_multiple_of(lazy) {
+            if lazy > 0 && (delivered.len() as u64).is_multiple_of(lazy) {
                 std::thread::yield_now();
             }
         }
-        told
+        delivered
     };
     std::thread::scope(|scope| {
         let watching: Vec<_> = [(0, 0), (1, 0), (0, 7), (1, 100)]
@@ -466,10 +467,10 @@ fn watchers_on_other_threads_get_exactly_their_events() {
             hub.publish(revision, rows.iter().map(|(key, row)| (&key[..], row)));
         }
         for (key, watching) in watching {
-            let told = watching.join().expect("the watcher ends");
+            let delivered = watching.join().expect("the watcher ends");
             let due: Vec<u64> =
                 (1..=BATCHES).filter(|index| (index % 2) as u8 == key).map(|index| index + 1).collect();
-            assert_eq!(told, due);
+            assert_eq!(delivered, due);
         }
     });
 }

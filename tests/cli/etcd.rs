@@ -143,26 +143,26 @@ async fn keys_are_put_read_deleted_and_compacted_as_in_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_read_and_what_nobody_has_is_refused_in_etcds_words() {
+async fn undecodable_requests_and_unknown_methods_get_etcds_errors() {
     let directory = directory();
     let node = serve(directory.path());
     let channel = channel(&node.etcd[0]).await;
     let methods = calls::methods();
-    for (of, told) in calls::unreadable(&channel).await {
+    for (of, answer) in calls::unreadable(&channel).await {
         let streams = of.split(' ').next().and_then(|path| methods.get(path)).expect("a method");
         let due = match streams {
             true => "Internal grpc: failed to unmarshal the received message",
             false => "Internal grpc: error unmarshalling request",
         };
-        assert_eq!(told, due, "{of}");
+        assert_eq!(answer, due, "{of}");
     }
     // Only the machine decodes these fields, and so detects a wrong wire type.
     for (method, bytes) in [("Range", b"\x08\x01"), ("Put", b"\x08\x01"), ("Txn", b"\x08\x01")] {
         let path = format!("/etcdserverpb.KV/{method}");
-        let told = calls::said(&channel, &path, false, Bytes::from_static(bytes)).await;
-        assert!(told.starts_with("Internal grpc: error unmarshalling request: "), "{path}: {told}");
+        let answer = calls::said(&channel, &path, false, Bytes::from_static(bytes)).await;
+        assert!(answer.starts_with("Internal grpc: error unmarshalling request: "), "{path}: {answer}");
     }
-    for (path, told) in calls::unknown(&channel).await {
+    for (path, answer) in calls::unknown(&channel).await {
         let due = match path[1..].rsplit_once('/') {
             None => format!("malformed method name: {path:?}"),
             Some((service, method))
@@ -172,12 +172,12 @@ async fn what_does_not_read_and_what_nobody_has_is_refused_in_etcds_words() {
             }
             Some((service, _)) => format!("unknown service {service}"),
         };
-        assert_eq!(told, format!("Unimplemented {due}"), "{path}");
+        assert_eq!(answer, format!("Unimplemented {due}"), "{path}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn balancers_are_told_that_the_node_serves() {
+async fn health_checks_report_that_the_node_serves() {
     let directory = directory();
     let node = serve(directory.path());
     let mut health = HealthClient::new(channel(&node.etcd[0]).await);
@@ -192,7 +192,7 @@ async fn balancers_are_told_that_the_node_serves() {
     assert_eq!(first.status(), ServingStatus::ServiceUnknown);
     // An open stream does not delay the node's shutdown.
     node.signal(rustix::process::Signal::TERM);
-    assert!(unknown.next().await.is_none_or(|told| told.is_err()), "the stream ends");
+    assert!(unknown.next().await.is_none_or(|answer| answer.is_err()), "the stream ends");
     assert_eq!(node.end().0, Some(0));
 }
 
@@ -290,11 +290,11 @@ async fn watches_begin_in_the_past_now_or_in_the_future_and_say_how_far_they_are
     let created = watcher.next().await;
     assert!(created.created && !created.canceled, "{created:?}");
     assert_eq!((created.watch_id, created.header.expect("a header").revision), (0, 3));
-    let mut told = Vec::new();
-    while told.len() < 2 {
-        told.extend(watcher.next().await.events);
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        received.extend(watcher.next().await.events);
     }
-    let seen: Vec<_> = told
+    let seen: Vec<_> = received
         .iter()
         .map(|event| {
             let value = |kv: &statehouse::kv::messages::KeyValue| kv.value.clone();
@@ -382,7 +382,7 @@ async fn events_that_are_too_large_for_a_message_come_in_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_of_what_is_compacted_and_of_nothing_are_canceled() {
+async fn watches_of_compacted_revisions_and_empty_ranges_are_canceled() {
     let directory = directory();
     let node = serve(directory.path());
     let channel = channel(&node.etcd[0]).await;
@@ -515,8 +515,8 @@ async fn leadership_passes_on([one, two, three]: [&Channel; 3]) {
     let mut seen =
         ElectionClient::new(three.clone()).observe(asked.clone()).await.expect("seen").into_inner();
     let mut leader = async || {
-        let told = seen.next().await.expect("an open stream").expect("no error");
-        told.kv.expect("a leader").value
+        let answer = seen.next().await.expect("an open stream").expect("no error");
+        answer.kv.expect("a leader").value
     };
     assert_eq!(leader().await, b"first");
     let proclaim = election::ProclaimRequest { leader: first.clone(), value: "more".into() };

@@ -23,13 +23,13 @@ use crate::harness::process::{channel, page};
 use crate::harness::wait::Wait;
 
 /// Time limit for each wait.
-const PATIENCE: Duration = Duration::from_secs(60);
-const WAIT: Wait = Wait::up_to(PATIENCE).every_ms(50);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(50);
 
 const NO_LEADER: &str = "etcdserver: no leader";
 
 /// The answers of a stream, without their content.
-type Told = Pin<Box<dyn Stream<Item = Result<(), Status>>>>;
+type Answers = Pin<Box<dyn Stream<Item = Result<(), Status>>>>;
 
 /// Three nodes as processes, each with etcd's API and a replica of `kv`.
 struct Three {
@@ -113,8 +113,8 @@ fn watch() -> impl Stream<Item = pb::WatchRequest> + Send + 'static {
     on_and_on(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
 }
 
-/// The status that ends a stream, or `None` if it is still open after [`PATIENCE`].
-async fn end(mut stream: Told) -> Option<Status> {
+/// The status that ends a stream, or `None` if it is still open after [`TIMEOUT`].
+async fn end(mut stream: Answers) -> Option<Status> {
     let ended = async {
         loop {
             match stream.next().await.expect("a status at the end") {
@@ -123,11 +123,11 @@ async fn end(mut stream: Told) -> Option<Status> {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, ended).await.ok()
+    tokio::time::timeout(TIMEOUT, ended).await.ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_of_three_nodes_answers_what_needs_no_leader_and_says_what_does() {
+async fn the_last_of_three_nodes_answers_only_requests_that_need_no_leader() {
     only_the_last_is_left(0).await;
 }
 
@@ -154,7 +154,7 @@ async fn only_the_last_is_left(leader: usize) {
     let found = || async { three.kv(2).range(get(true)).await.expect("answered").into_inner().count == 1 };
     WAIT.until_async("the key is on the last node", async || found().await).await;
     let last = three.channels[2].clone();
-    let [renewed, watched, mut patient] = streams(&last).await;
+    let [renewed, watched, mut plain_watch] = streams(&last).await;
     let of_last = three.nodes.node(2).etcd[0].clone();
     let serves = (200, r#"{"health":"true","reason":""}"#.to_owned());
     assert_eq!(page(&of_last, "/health"), serves);
@@ -170,17 +170,17 @@ async fn only_the_last_is_left(leader: usize) {
         assert_eq!((status.code(), status.message()), (Code::Unavailable, NO_LEADER));
     }
     // A watch that does not demand a leader waits for one.
-    assert!(patient.next().now_or_never().is_none(), "the watch without this demand was ended");
+    assert!(plain_watch.next().now_or_never().is_none(), "the watch without this demand was ended");
     let cut_off = (503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#.to_owned());
     assert_eq!(page(&of_last, "/health"), cut_off);
     assert_eq!(page(&of_last, "/health?serializable=true"), serves);
-    what_wants_a_leader_is_refused(&last).await;
-    what_needs_no_leader_is_answered(&last).await;
-    what_waits_for_a_leader_times_out(&last).await;
+    requests_that_require_a_leader_are_refused(&last).await;
+    local_requests_are_answered(&last).await;
+    requests_that_wait_for_a_leader_time_out(&last).await;
 }
 
 /// Opens renewals and a watch that demand a leader, and a watch that does not. Each has received one answer.
-async fn streams(last: &Channel) -> [Told; 3] {
+async fn streams(last: &Channel) -> [Answers; 3] {
     let mut leases = LeaseClient::new(last.clone());
     let lease = leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.expect("granted");
     let renewal = pb::LeaseKeepAliveRequest { id: lease.into_inner().id };
@@ -189,14 +189,14 @@ async fn streams(last: &Channel) -> [Told; 3] {
     let mut watches = WatchClient::new(last.clone());
     let mut watched = watches.watch(led(watch())).await.expect("a stream").into_inner();
     assert!(watched.next().await.expect("an answer").expect("no error").created);
-    let mut patient = watches.watch(watch()).await.expect("a stream").into_inner();
-    assert!(patient.next().await.expect("an answer").expect("no error").created);
+    let mut plain_watch = watches.watch(watch()).await.expect("a stream").into_inner();
+    assert!(plain_watch.next().await.expect("an answer").expect("no error").created);
     let renewed = renewed.map(|answer| answer.map(drop));
-    let [watched, patient] = [watched, patient].map(|stream| stream.map(|answer| answer.map(drop)));
-    [Box::pin(renewed), Box::pin(watched), Box::pin(patient)]
+    let [watched, plain_watch] = [watched, plain_watch].map(|stream| stream.map(|answer| answer.map(drop)));
+    [Box::pin(renewed), Box::pin(watched), Box::pin(plain_watch)]
 }
 
-async fn what_wants_a_leader_is_refused(last: &Channel) {
+async fn requests_that_require_a_leader_are_refused(last: &Channel) {
     let mut kv = KvClient::new(last.clone());
     said(kv.range(led(get(true))).await, Code::Unavailable, NO_LEADER);
     said(kv.put(led(put())).await, Code::Unavailable, NO_LEADER);
@@ -206,7 +206,7 @@ async fn what_wants_a_leader_is_refused(last: &Channel) {
     said(watching, Code::Unavailable, NO_LEADER);
 }
 
-async fn what_needs_no_leader_is_answered(last: &Channel) {
+async fn local_requests_are_answered(last: &Channel) {
     let mut kv = KvClient::new(last.clone());
     let stale = kv.range(get(true)).await.expect("answered").into_inner();
     assert_eq!(stale.kvs[0].value, b"1");
@@ -217,7 +217,7 @@ async fn what_needs_no_leader_is_answered(last: &Channel) {
     assert_eq!(listed.into_inner().members.len(), 3);
 }
 
-async fn what_waits_for_a_leader_times_out(last: &Channel) {
+async fn requests_that_wait_for_a_leader_time_out(last: &Channel) {
     let kv = KvClient::new(last.clone());
     let leases = LeaseClient::new(last.clone());
     let (mut get_kv, mut txn_kv, mut put_kv) = (kv.clone(), kv.clone(), kv);
@@ -266,7 +266,7 @@ async fn leadership_moves_and_a_member_leaves() {
     })
     .await;
     three.kv(at).put(put()).await.expect("passed on to the new leader");
-    revocations_are_told_with_their_revision(&three, next, at).await;
+    revocations_return_their_revision(&three, next, at).await;
 
     let mut cluster = ClusterClient::new(three.channels[next].clone());
     let promoted = cluster.member_promote(pb::MemberPromoteRequest { id: ids[at] }).await;
@@ -287,7 +287,7 @@ async fn leadership_moves_and_a_member_leaves() {
 }
 
 /// Checks this at a follower, which may not have applied a revocation when it answers.
-async fn revocations_are_told_with_their_revision(three: &Three, leader: usize, follower: usize) {
+async fn revocations_return_their_revision(three: &Three, leader: usize, follower: usize) {
     let mut leases = LeaseClient::new(three.channels[follower].clone());
     let mut revision = 0;
     for _ in 0..50 {

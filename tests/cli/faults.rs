@@ -67,10 +67,10 @@ async fn fill(node: Node, words: &[&str]) -> usize {
     let (acknowledged, error) = put_until_it_fails(&node).await;
     assert!(acknowledged > 3, "the disk was full at put {acknowledged}: the test shows nothing");
     assert!(matches!(error, Error::Unknown(_) | Error::Fault(_)), "{error:?}");
-    let (code, told) = node.end();
-    assert_eq!(code, Some(1), "{told}");
+    let (code, stderr) = node.end();
+    assert_eq!(code, Some(1), "{stderr}");
     for word in words.iter().chain(&["everything it acknowledged is on disk"]) {
-        assert!(told.contains(word), "{word:?} is not in: {told}");
+        assert!(stderr.contains(word), "{word:?} is not in: {stderr}");
     }
     acknowledged
 }
@@ -119,8 +119,8 @@ fn clients_that_take_every_connection_do_not_end_the_node() {
     assert_eq!(node.page("/healthz"), (200, "ok\n".into()));
     drop(connections);
     node.run(["status"]).ok();
-    let told = node.stop();
-    assert_eq!(told.matches("the limit of 150 connections").count(), 1, "{told}");
+    let stderr = node.stop();
+    assert_eq!(stderr.matches("the limit of 150 connections").count(), 1, "{stderr}");
 }
 
 /// A small file system in memory, unmounted when the test ends.
@@ -232,14 +232,14 @@ async fn a_flipped_byte_in_the_state_is_never_an_answer_and_ends_the_node_with_1
     let mut serve = program();
     serve_arguments(&mut serve, directory.path());
     // A compaction at the start may find the damage before the first read.
-    let (code, told) = match Node::attempt(&mut serve, Stdio::piped(), |_| {}) {
+    let (code, stderr) = match Node::attempt(&mut serve, Stdio::piped(), |_| {}) {
         Ok(node) => ask_until_it_ends(node).await,
         Err(ended) => ended,
     };
-    assert_eq!(code, Some(1), "{told}");
+    assert_eq!(code, Some(1), "{stderr}");
     // No request waits for an answer that cannot come.
-    assert!(!told.contains("requests are still under way"), "{told}");
-    assert!(told.contains("state database") && told.contains("orruption"), "{told}");
+    assert!(!stderr.contains("requests are still under way"), "{stderr}");
+    assert!(stderr.contains("state database") && stderr.contains("orruption"), "{stderr}");
 }
 
 /// Reads the values of [`filled`] from a node with a damaged one until a read fails, and checks that no
@@ -270,7 +270,7 @@ async fn ask_until_it_ends(node: Node) -> (Option<i32>, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_byte_in_the_log_is_told_at_the_start() {
+async fn a_flipped_byte_in_the_log_is_reported_at_the_start() {
     let directory = directory();
     // A node that stops cleanly has little left in its log.
     filled(directory.path()).await.kill();
@@ -324,12 +324,12 @@ fn a_stopping_node_does_not_wait_for_a_guest_longer_than_configured() {
     let (node, client) = looping(directory.path(), 700);
     let begun = Instant::now();
     node.signal(Signal::TERM);
-    let (code, told) = node.end();
+    let (code, stderr) = node.end();
     let took = begun.elapsed();
-    assert_eq!(code, Some(0), "{told}");
+    assert_eq!(code, Some(0), "{stderr}");
     assert!(took > Duration::from_millis(600), "the node did not wait at all: {took:?}");
-    assert!(took < Duration::from_secs(10), "the node waited for {took:?}: {told}");
-    assert!(told.contains("interrupting guest code"), "{told}");
+    assert!(took < Duration::from_secs(10), "the node waited for {took:?}: {stderr}");
+    assert!(stderr.contains("interrupting guest code"), "{stderr}");
     let done = client.join().expect("a client");
     assert!(done.code == 1 && done.stdout.is_empty(), "the client reported success: {done:?}");
     // The command is in the log, and the machine keeps its fuel limit: after the next start the guest loops
@@ -352,8 +352,8 @@ fn a_second_signal_ends_the_node_at_once() {
     std::thread::sleep(Duration::from_millis(200));
     let begun = Instant::now();
     node.signal(Signal::INT);
-    let (code, told) = node.end();
-    assert_eq!(code, Some(130), "{told}");
+    let (code, stderr) = node.end();
+    assert_eq!(code, Some(130), "{stderr}");
     assert!(begun.elapsed() < Duration::from_secs(10), "the node took {:?} to end", begun.elapsed());
     assert_eq!(client.join().expect("a client").code, 1);
 }
@@ -380,7 +380,7 @@ fn a_node_whose_standard_error_nobody_reads_serves_on() {
     drop(nobody);
     let mut serve = program();
     serve_arguments(&mut serve, &directory.path().join("data"));
-    let node = Node::start_telling(&mut serve, pipe.into());
+    let node = Node::start_with_stderr(&mut serve, pipe.into());
     let guest = directory.path().join("attacker.wasm");
     fs::write(&guest, attacker()).expect("writable");
     node.run(["machine", "create", "attacker", "--module", guest.to_str().expect("text")]).ok();

@@ -11,7 +11,7 @@ use statehouse::config::{EtcdListen, Limits, Listen};
 use crate::harness::process::{Node, directory};
 
 /// Time limit for each frame from the server.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -66,7 +66,7 @@ struct Connection(TcpStream);
 impl Connection {
     fn open(address: &str) -> Connection {
         let mut stream = TcpStream::connect(address).expect("the node listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a time limit is possible");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a time limit is possible");
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").expect("sent");
         stream.write_all(&frame(SETTINGS, 0, 0, b"")).expect("sent");
         Connection(stream)

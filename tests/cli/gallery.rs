@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use statehouse::trial::script::{Ending, Line, Said};
 
-use super::languages::{SETTINGS_FILE, write_patient_settings};
+use super::languages::{SETTINGS_FILE, write_slow_compile_settings};
 use crate::harness::cluster::{ThreeNodes, ports, serve, wait_for_replicas};
 use crate::harness::process::{Done, Node, component, directory, program, run_with};
 
 /// Time limit for each wait for the cluster.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The machine's name.
 const MACHINE: &str = "tried";
@@ -35,7 +35,7 @@ impl Three {
             command.arg("--config").arg(root.join(SETTINGS_FILE));
             command
         });
-        write_patient_settings(nodes.directory.path());
+        write_slow_compile_settings(nodes.directory.path());
         nodes.restart(0);
         nodes.restart_all(1..3);
         let mut three = Three { nodes, turn: 0 };
@@ -75,7 +75,7 @@ impl Three {
         // A replica that was down may still be behind.
         let verified = loop {
             let verified = self.next().run(["machine", "verify", MACHINE]);
-            if verified.code == 0 || begun.elapsed() > PATIENCE {
+            if verified.code == 0 || begun.elapsed() > TIMEOUT {
                 break verified;
             }
             std::thread::sleep(Duration::from_millis(100));
@@ -162,12 +162,12 @@ impl Walk<'_> {
 
     fn ended(&mut self, done: &Done, ending: Ending) -> Result<(), String> {
         // A note may precede the error.
-        let told = done.stderr.split_once("error: ").map_or(&*done.stderr, |(_, error)| error).trim();
+        let message = done.stderr.split_once("error: ").map_or(&*done.stderr, |(_, error)| error).trim();
         let fits = match ending {
             Ending::Done => done.code == 0,
             Ending::Fails => done.code == 1,
             Ending::Refused(code) => {
-                done.code == 1 && told.starts_with(&format!("refused with code {code}:"))
+                done.code == 1 && message.starts_with(&format!("refused with code {code}:"))
             }
         };
         if !fits {
@@ -175,7 +175,7 @@ impl Walk<'_> {
         }
         match ending {
             Ending::Done => done.ok().split('\n').for_each(|line| self.said.say(line)),
-            _ => self.said.say(told),
+            _ => self.said.say(message),
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Walk<'_> {
             leases(three).iter().any(|lease| over.iter().any(|ended| ended["id"] == lease["id"]))
         };
         while lives(self.three) {
-            if begun.elapsed() > PATIENCE {
+            if begun.elapsed() > TIMEOUT {
                 return Err(format!("these leases do not end: {over:?}"));
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -352,7 +352,7 @@ fn the_job_queue_plays_its_scenario_and_a_completion_that_is_sent_again_counts_o
     }
     assert!(numbered(three.next(), "3", &complete)["refused"]["code"] == 2, "a new command is refused");
     three.nodes.restart(killed);
-    let told = counted(three.next());
-    assert_eq!(told, r#"{"added":4,"completed":3,"waiting":0}"#);
-    three.stand_together(&Sent::of("query", "{}"), &told);
+    let answer = counted(three.next());
+    assert_eq!(answer, r#"{"added":4,"completed":3,"waiting":0}"#);
+    three.stand_together(&Sent::of("query", "{}"), &answer);
 }

@@ -19,7 +19,7 @@ use tonic_types::StatusExt;
 use crate::harness::process::{Node, channel, component, directory};
 
 /// Time limit for each wait.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node with a machine `sum` that adds numbers, and a client of the node.
 async fn node_with_sum(directory: &tempfile::TempDir) -> (Node, Client) {
@@ -53,7 +53,7 @@ async fn a_thousand_commands_under_way_are_each_answered_once_and_applied_in_ord
             assert!(sums.insert(id, number(&applied.outcome)).is_none(), "two answers for {id}");
         }
     };
-    tokio::time::timeout(PATIENCE, receive).await.expect("all answers in time");
+    tokio::time::timeout(TIMEOUT, receive).await.expect("all answers in time");
     sending.await.unwrap();
     assert_eq!(sums.len(), 5_000);
     assert!(sums.iter().all(|(id, sum)| *sum == *id as i64 + 1), "applied in the order of sending");
@@ -179,7 +179,7 @@ async fn an_upload_must_keep_its_word() {
 }
 
 #[tokio::test]
-async fn an_upload_tells_how_far_it_is() {
+async fn an_upload_reports_its_progress() {
     let directory = directory();
     let node = Node::serve(directory.path(), &[]);
     let client = Client::connect([&node.client]).await.unwrap();
@@ -247,7 +247,7 @@ async fn a_stopping_node_loses_no_answer_that_it_gave() {
     });
     let (mut acknowledged, mut count) = (0, 0);
     let end = loop {
-        match tokio::time::timeout(PATIENCE, answers.next()).await.expect("an answer or the end") {
+        match tokio::time::timeout(TIMEOUT, answers.next()).await.expect("an answer or the end") {
             Ok(Some((_, Ok(applied)))) => {
                 acknowledged = acknowledged.max(number(&applied.outcome));
                 count += 1;
@@ -261,8 +261,8 @@ async fn a_stopping_node_loses_no_answer_that_it_gave() {
         }
     };
     assert!(matches!(&end, Error::Unavailable(text) if text.contains("stopping")), "{end:?}");
-    let (code, told) = node.end();
-    assert_eq!(code, Some(0), "{told}");
+    let (code, stderr) = node.end();
+    assert_eq!(code, Some(0), "{stderr}");
 
     let node = Node::serve(directory.path(), &[]);
     let client = Client::connect([&node.client]).await.unwrap();

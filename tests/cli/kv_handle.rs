@@ -17,12 +17,12 @@ use crate::harness::cluster::ThreeNodes;
 use crate::harness::process::{Node, directory};
 
 /// Time limit of each request and wait. Generous, because computers that run tests are busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The time to live of locks and leases that must not expire during a test.
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn client(node: &Node) -> Client {
-    Client::new([&node.client]).unwrap().with_timeout(PATIENCE)
+    Client::new([&node.client]).unwrap().with_timeout(TIMEOUT)
 }
 
 async fn pair(kv: &Kv, key: &str) -> KeyValue {
@@ -30,7 +30,7 @@ async fn pair(kv: &Kv, key: &str) -> KeyValue {
 }
 
 async fn next(watch: &mut KvWatch) -> Vec<Event> {
-    timeout(PATIENCE, watch.next()).await.expect("an event arrives").unwrap()
+    timeout(TIMEOUT, watch.next()).await.expect("an event arrives").unwrap()
 }
 
 /// Waits until exactly `count` keys begin with `prefix`.
@@ -40,7 +40,7 @@ async fn wait_for_keys(kv: &Kv, prefix: &str, count: i64) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, poll).await.unwrap_or_else(|_| panic!("{prefix} does not get {count} keys"));
+    timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("{prefix} does not get {count} keys"));
 }
 
 /// The ids of the open sessions of `kv`.
@@ -179,7 +179,7 @@ async fn a_write_moves_to_a_new_session_only_if_it_was_certainly_not_applied() {
     let directory = directory();
     let node = node_with_kv(&directory);
     let (direct, between) = (client(&node), Between::start(&node.client));
-    let kv = Client::new([&between.address]).unwrap().with_timeout(PATIENCE).kv("kv");
+    let kv = Client::new([&between.address]).unwrap().with_timeout(TIMEOUT).kv("kv");
     let end_session = async || direct.revoke_lease("kv", sessions(&direct).await[0]).await.unwrap();
     // Starts a write, and returns when it is applied and its answer is lost.
     #[allow(clippy::async_yields_async, reason = "the caller awaits the write later")]
@@ -221,8 +221,8 @@ async fn writes_a_watch_and_a_lock_outlast_a_killed_leader() {
     const WRITES: i64 = 50;
     let mut three = ThreeNodes::start();
     // The first node leads, and serves the watch.
-    let kv = Client::new(three.addresses()).unwrap().with_timeout(PATIENCE).kv("kv");
-    let lock = kv.lock("work", PATIENCE).await.unwrap();
+    let kv = Client::new(three.addresses()).unwrap().with_timeout(TIMEOUT).kv("kv");
+    let lock = kv.lock("work", TIMEOUT).await.unwrap();
     let mut watch = kv.watch(KeySpan::key("count").unwrap()).await.unwrap();
     let write = |kv: Kv| async move {
         for _ in 0..WRITES {
@@ -264,7 +264,7 @@ async fn two_contenders_hold_a_lock_in_turn() {
         }
     };
     for contender in [(); 2].map(|()| tokio::spawn(contend(client(&node).kv("kv")))) {
-        timeout(PATIENCE, contender).await.unwrap().unwrap();
+        timeout(TIMEOUT, contender).await.unwrap().unwrap();
     }
     let tokens = pair(&client(&node).kv("kv"), "tokens").await.value;
     assert_eq!(tokens.len(), 2 * TURNS * 8);
@@ -294,7 +294,7 @@ async fn a_lock_is_released_when_dropped_and_reports_its_loss() {
     assert!(!second.is_finished());
     let token = first.token();
     drop(first);
-    let second = timeout(PATIENCE, second).await.unwrap().unwrap();
+    let second = timeout(TIMEOUT, second).await.unwrap().unwrap();
     assert!(second.token() > token);
 
     // An operator breaks the lock, by its lease or by its key.
@@ -303,7 +303,7 @@ async fn a_lock_is_released_when_dropped_and_reports_its_loss() {
     let third = kv.lock("work", HOUR).await.unwrap();
     assert_eq!(kv.delete_prefix("work/").await.unwrap(), 1);
     for lock in [second, third] {
-        let why = timeout(PATIENCE, lock.lost()).await.unwrap();
+        let why = timeout(TIMEOUT, lock.lost()).await.unwrap();
         assert!(matches!(why, Error::NotFound(_)), "{why:?}");
         assert!(!kv.txn(TxnRequest::when([lock.fence()])).await.unwrap().succeeded);
         lock.unlock().await.unwrap();
@@ -311,7 +311,7 @@ async fn a_lock_is_released_when_dropped_and_reports_its_loss() {
 
     let cut_off = kv.lock("work", Duration::from_secs(3)).await.unwrap();
     node.kill();
-    let why = timeout(PATIENCE, cut_off.lost()).await.unwrap();
+    let why = timeout(TIMEOUT, cut_off.lost()).await.unwrap();
     assert!(matches!(&why, Error::Unavailable(text) if text.contains("could not be renewed")), "{why:?}");
 }
 

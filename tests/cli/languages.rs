@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::harness::process::{Done, Node, directory, program, run_with};
 use crate::harness::wait::Wait;
 
-mod edited;
+mod edits;
 mod go;
 mod identity;
 mod javascript;
@@ -114,8 +114,8 @@ fn build(project: &Path) -> String {
     let mut command = program();
     command.args(["--json", "module", "build"]);
     let output = in_project(&mut command, project, path()).output().expect("the program starts");
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "the build failed: {told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "the build failed: {stderr}");
     let built: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON value");
     let component = project.join("tally.component.wasm");
     assert_eq!(built["bytes"], std::fs::metadata(&component).expect("a component").len());
@@ -144,21 +144,22 @@ fn run_tests(project: &Path) {
         let mut command = Command::new("sh");
         command.args(["-e", "-c", &format!("{shell}{test}")]);
         let output = in_project(&mut command, project, path.clone()).output().expect("a shell");
-        let told =
-            [output.stdout, output.stderr].map(|told| String::from_utf8_lossy(&told).into_owned()).concat();
-        assert!(output.status.success(), "{test}: {told}");
+        let printed = [output.stdout, output.stderr]
+            .map(|printed| String::from_utf8_lossy(&printed).into_owned())
+            .concat();
+        assert!(output.status.success(), "{test}: {printed}");
         let none = ["running 0 tests", "no test files", "Ran 0 tests", "tests 0"];
-        let ran = test.contains("module run") || none.iter().all(|none| !told.contains(none));
-        assert!(ran, "{test} tested nothing: {told}");
+        let ran = test.contains("module run") || none.iter().all(|none| !printed.contains(none));
+        assert!(ran, "{test} tested nothing: {printed}");
     }
 }
 
-/// The file of [`write_patient_settings`].
+/// The file of [`write_slow_compile_settings`].
 pub const SETTINGS_FILE: &str = "settings.toml";
 
 /// Writes settings with more time for compiling, and returns their path. A JavaScript guest nearly reaches
 /// the default on a shared computer.
-pub fn write_patient_settings(directory: &Path) -> String {
+pub fn write_slow_compile_settings(directory: &Path) -> String {
     let settings = directory.join(SETTINGS_FILE);
     std::fs::write(&settings, "[guests]\ncompile_seconds_max = 600\n").expect("writable");
     settings.display().to_string()
@@ -175,7 +176,7 @@ fn the_counter_answers(language: &str) {
         assert!(!has_identity, "clusters of earlier releases could not run it");
         run_tests(&directory.path().join("tally"));
         drop(target);
-        let settings = write_patient_settings(directory.path());
+        let settings = write_slow_compile_settings(directory.path());
         let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
         create(&node, &component, world);
         follow(&node);
@@ -186,9 +187,9 @@ fn the_counter_answers(language: &str) {
 fn create(node: &Node, component: &str, world: &str) {
     let mut command = node.command(["--timeout", "900", "machine", "create", "tally", "--init", "40"]);
     let output = command.args(["--module", component]).output().expect("the program starts");
-    let told = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(told.contains(world), "{told}");
+    assert!(stdout.contains(world), "{stdout}");
 }
 
 fn follow(node: &Node) {
@@ -280,7 +281,7 @@ fn a_counter_in_python_answers_like_all_others() {
 }
 
 #[test]
-fn what_a_project_cannot_be_is_told_and_nothing_is_overwritten() {
+fn invalid_projects_are_refused_and_nothing_is_overwritten() {
     let directory = directory();
     let run = |arguments: &[&str]| {
         let mut command = program();
@@ -297,14 +298,14 @@ fn what_a_project_cannot_be_is_told_and_nothing_is_overwritten() {
     run(&["build", "tally"]).failed(1, &["Go 1.24", "missing", "https://go.dev/dl"]);
     run(&["new", "other", "--lang", "python"]).ok();
     run(&["build", "other"]).failed(1, &["componentize-py", ".venv/bin/pip install"]);
-    for (language, told) in [
+    for (language, expected) in [
         ("js", ["Node.js 20", "https://nodejs.org"]),
         ("ts", ["Node.js 20", "https://nodejs.org"]),
         ("c", ["a C compiler for WebAssembly", "pip install ziglang"]),
         ("zig", ["Zig 0.17 or newer", "https://ziglang.org"]),
     ] {
         run(&["new", language, "--lang", language]).ok();
-        run(&["build", language]).failed(1, &told);
+        run(&["build", language]).failed(1, &expected);
     }
     for language in ["c", "zig"] {
         let words = ["gen/resident.h", "the world `stored`", "change `world` in statehouse.toml"];
@@ -314,8 +315,8 @@ fn what_a_project_cannot_be_is_told_and_nothing_is_overwritten() {
 
 /// Tools that are too old or incomplete are reported like missing ones.
 #[test]
-fn tools_that_cannot_do_it_are_told_with_what_can() {
-    for (language, tool, says, told) in [
+fn unsuitable_tools_are_reported_with_suitable_ones() {
+    for (language, tool, says, expected) in [
         ("go", "go", "go1.23.4", ["Go 1.24", "https://go.dev/dl"]),
         ("js", "node", "v18.20.0", ["Node.js 20", "https://nodejs.org"]),
         ("zig", "zig", "0.16.0", ["Zig 0.17 or newer", "pip install ziglang==0.17.0"]),
@@ -329,7 +330,7 @@ fn tools_that_cannot_do_it_are_told_with_what_can() {
         new(directory.path(), language, "stored").ok();
         let mut build = program();
         build.args(["module", "build", "tally"]).current_dir(directory.path());
-        run_with(build.env("PATH", directory.path()), b"").failed(1, &told);
+        run_with(build.env("PATH", directory.path()), b"").failed(1, &expected);
     }
 }
 
@@ -383,7 +384,7 @@ fn run_build(command: &mut Command) -> Done {
 }
 
 #[test]
-fn an_import_that_a_crate_brings_is_told_with_its_line_and_the_way_to_it() {
+fn an_import_from_a_crate_is_reported_with_its_line_and_dependency_path() {
     let files = [
         ("Cargo.toml", "\n[dependencies.dialer]\npath = \"dialer\"\n"),
         ("src/lib.rs", "\n#[unsafe(no_mangle)]\nextern \"C\" fn call() -> i32 {\n    dialer::call()\n}\n"),
@@ -401,19 +402,19 @@ fn an_import_that_a_crate_brings_is_told_with_its_line_and_the_way_to_it() {
         ),
     ];
     let directory = directory();
-    let told = [
+    let expected = [
         "`dial` from `net`",
         "wires/src/lib.rs:3",
         "wires 0.3.1",
         "tally -> dialer -> wires",
         "do without it",
     ];
-    with_files(directory.path(), "rust", &files).failed(1, &told);
+    with_files(directory.path(), "rust", &files).failed(1, &expected);
 }
 
 #[test]
 #[ignore = "needs Go: make test-guests"]
-fn an_import_that_a_package_of_go_brings_is_told_with_its_line() {
+fn an_import_from_a_go_package_is_reported_with_its_line() {
     let files = [
         ("go.mod", "\nrequire example.com/wires v0.0.0\nreplace example.com/wires => ../wires\n"),
         (
@@ -429,6 +430,7 @@ fn an_import_that_a_package_of_go_brings_is_told_with_its_line() {
         ),
     ];
     let directory = directory();
-    let told = ["`dial` from `net`", "wires/wires.go:3", "the package example.com/wires", "do without it"];
-    with_files(directory.path(), "go", &files).failed(1, &told);
+    let expected =
+        ["`dial` from `net`", "wires/wires.go:3", "the package example.com/wires", "do without it"];
+    with_files(directory.path(), "go", &files).failed(1, &expected);
 }

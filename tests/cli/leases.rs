@@ -138,8 +138,8 @@ fn a_lease_that_nobody_keeps_alive_ends_and_one_that_is_kept_lives() {
     let node = node_with_kv(&directory);
     let grant = || node.run(["lease", "grant", "--ttl", "1s"]).ok().to_string();
     let (kept, left) = (grant(), grant());
-    let mut keeper = node.command(["lease", "keep-alive", &kept]);
-    let mut keeper = keeper.stderr(std::process::Stdio::piped()).spawn().expect("the program starts");
+    let mut renewer = node.command(["lease", "keep-alive", &kept]);
+    let mut renewer = renewer.stderr(std::process::Stdio::piped()).spawn().expect("the program starts");
     node.run(["kv", "put", "kept", "1", "--lease", &kept]).ok();
     node.run(["kv", "put", "left", "1", "--lease", &left]).ok();
     SOON.until("the lease that is not renewed ends", || node.run(["kv", "get", "left"]).code == 1);
@@ -147,12 +147,12 @@ fn a_lease_that_nobody_keeps_alive_ends_and_one_that_is_kept_lives() {
     assert_eq!(node.run(["kv", "get", "kept"]).ok(), "1");
     // Revoking the lease ends the command that keeps it alive.
     node.run(["lease", "revoke", &kept]).ok();
-    assert_eq!(wait(&mut keeper).code(), Some(1));
+    assert_eq!(wait(&mut renewer).code(), Some(1));
     node.run(["kv", "get", "kept"]).failed(1, &["kept"]);
 }
 
 #[test]
-fn leases_that_cannot_be_are_refused_with_what_can() {
+fn invalid_leases_are_refused_with_the_valid_range() {
     let directory = directory();
     let node = node_with_kv(&directory);
     node.run(["lease", "grant", "--ttl", "0s"]).failed(2, &["0s", "1ms"]);
@@ -165,7 +165,7 @@ fn leases_that_cannot_be_are_refused_with_what_can() {
 }
 
 #[test]
-fn one_lease_too_many_is_refused_with_the_limit_and_what_it_is_called() {
+fn one_lease_too_many_is_refused_with_the_limit_and_its_name() {
     let directory = directory();
     let node = node_with_kv(&directory);
     node.run(["machine", "set", "kv", "leases_max=2"]).ok();

@@ -39,9 +39,9 @@ fn token(file: &Path) -> u64 {
 }
 
 fn succeeded(file: &Path) -> bool {
-    let told: serde_json::Value =
+    let json: serde_json::Value =
         serde_json::from_slice(&std::fs::read(file).expect("written")).expect("JSON");
-    told["succeeded"].as_bool().expect("a boolean")
+    json["succeeded"].as_bool().expect("a boolean")
 }
 
 #[test]
@@ -80,13 +80,13 @@ fn a_paused_holder_loses_the_lock_and_its_write_is_refused() {
 
     signal(&first, Signal::CONT);
     let ended = first.wait_with_output().expect("the holder ends");
-    let told = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.code() == Some(1) && told.contains("lost"), "{ended:?}");
-    assert!(place.join("told").exists(), "the command did not receive SIGTERM: {told}");
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.code() == Some(1) && stderr.contains("lost"), "{ended:?}");
+    assert!(place.join("told").exists(), "the command did not receive SIGTERM: {stderr}");
 }
 
 #[test]
-fn who_waits_takes_the_lock_in_the_order_of_coming() {
+fn waiters_take_the_lock_in_order_of_arrival() {
     let (data, place) = (directory(), directory());
     let node = node_with_kv(&data);
     let place = place.path();

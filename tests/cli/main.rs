@@ -1,62 +1,62 @@
 //! End-to-end tests of the program: real processes, sockets and files, as a user or a script sees them.
 
-mod audited;
+mod audit;
 #[path = "../../src/tls/testing.rs"]
 mod authorities;
-mod cached;
-mod called;
 #[path = "../etcd/calls.rs"]
 #[expect(dead_code, reason = "the comparison with etcd uses the rest of it")]
 mod calls;
-mod checked;
-mod composed;
+mod compile_cache;
+mod composition;
 mod console;
-mod described;
-mod developed;
 mod etcd;
-mod etcd_reached;
-mod etcd_stopping;
+mod etcd_addresses;
+mod etcd_import;
+mod etcd_large;
+mod etcd_shutdown;
 mod etcd_three;
-mod exported;
 mod faults;
 mod first_release;
 mod frames;
 mod gallery;
 mod grpc;
+mod grpc_leases_and_watches;
 #[path = "../harness/mod.rs"]
 mod harness;
-mod hinted;
 mod http;
 mod identity;
-mod imported;
 mod input_limits;
 mod interfaces;
-mod kept;
-mod killed;
+mod killed_nodes;
+mod kv_export;
 mod kv_handle;
 mod languages;
-mod large;
+mod leader_hints;
 mod leases;
-mod limited;
 mod locks;
+mod machine_interfaces;
 mod memory;
-mod operated;
+mod module_check;
+mod module_dev;
+mod operations;
+mod quotas;
 mod refusals;
 mod released;
-mod secured;
 mod sessions;
 mod settings;
 mod soak;
-mod stock;
+mod stock_toolchains;
 mod terminal;
 #[path = "../../src/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "the tests inside the crate use the rest of it")]
 mod text;
-mod traced;
-mod typed;
-mod undone;
+mod tls;
+mod traces;
+mod typed_calls;
+mod undone_commands;
+mod user_input;
 mod users;
-mod watched;
+mod watches;
 
 use harness::process::{Done, Node, component, directory, program, run_with};
 use rustix::process::Signal;
@@ -122,9 +122,9 @@ fn a_development_node_has_a_machine_and_needs_no_settings() {
     assert!(directory.path().join("statehouse-data").is_dir());
     assert_eq!(node.run(["kv", "put", "a", "b"]).ok(), "2");
     node.signal(Signal::INT);
-    let (code, told) = node.end();
-    assert_eq!(code, Some(0), "{told}");
-    assert!(told.contains("statehouse kv put"), "the node suggests no first command: {told}");
+    let (code, stderr) = node.end();
+    assert_eq!(code, Some(0), "{stderr}");
+    assert!(stderr.contains("statehouse kv put"), "the node suggests no first command: {stderr}");
     assert_eq!(start().run(["kv", "get", "a"]).ok(), "b");
 }
 
@@ -133,12 +133,12 @@ fn sigterm_stops_a_node_cleanly() {
     let directory = directory();
     let node = Node::serve(directory.path(), &[]);
     node.run(["status"]).ok();
-    let told = node.stop();
-    assert!(!told.contains("ERROR") && !told.contains("WARN"), "{told}");
+    let stderr = node.stop();
+    assert!(!stderr.contains("ERROR") && !stderr.contains("WARN"), "{stderr}");
 }
 
 #[test]
-fn status_tells_how_the_node_is() {
+fn status_describes_the_node() {
     let directory = directory();
     let node = Node::serve(directory.path(), &["--name", "eins"]);
     node.run(["machine", "create", "k", "--module", "builtin:kv"]).ok();
@@ -152,7 +152,7 @@ fn status_tells_how_the_node_is() {
 }
 
 #[test]
-fn the_pages_for_those_who_watch() {
+fn the_health_and_metrics_pages_are_served() {
     let directory = directory();
     let node = Node::serve(directory.path(), &[]);
     assert_eq!(node.page("/healthz"), (200, "ok\n".into()));
@@ -231,8 +231,8 @@ fn everything_is_json_with_json() {
     assert_eq!(node.run(["machine", "delete", "kv", "--json"]).json(), json!({ "deleted": "kv" }));
     let gone = node.run(["kv", "get", "a", "--json"]);
     assert_eq!((gone.code, gone.stdout.len()), (1, 0));
-    let told: serde_json::Value = serde_json::from_str(&gone.stderr).expect("an error as JSON");
-    assert_eq!(told["error"]["reason"], "NOT_FOUND");
+    let json: serde_json::Value = serde_json::from_str(&gone.stderr).expect("an error as JSON");
+    assert_eq!(json["error"]["reason"], "NOT_FOUND");
 }
 
 #[test]

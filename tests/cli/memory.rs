@@ -52,10 +52,10 @@ fn a_node_without_memory_for_a_command_leaves_it_to_the_others_and_catches_up() 
         }
         let verified = three.node(1).run(["machine", "verify", "large"]);
         assert_eq!(verified.code, 1, "a replica has halted: {verified:?}");
-        let told = verified.text();
+        let stdout = verified.text();
         assert!(
-            told.contains("cannot allocate memory") && told.matches("in lockstep").count() == 2,
-            "{told}"
+            stdout.contains("cannot allocate memory") && stdout.matches("in lockstep").count() == 2,
+            "{stdout}"
         );
         limit_memory(three.node(short), None);
         wait_for_replicas(three.node(1), "large");

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use crate::harness::process::{Node, component, directory, program, run_with};
 
 #[test]
-fn what_is_not_understood_ends_with_2_and_points_to_the_help() {
+fn usage_errors_exit_with_2_and_point_to_the_help() {
     for line in ["", "servee", "apply x", "kv get", "query a b --consistency soon", "machine create x"] {
         let done = run_with(program().args(line.split_whitespace()), b"");
         done.failed(2, &["help"]);
@@ -17,13 +17,13 @@ fn what_is_not_understood_ends_with_2_and_points_to_the_help() {
 }
 
 #[test]
-fn a_line_that_is_not_understood_is_told_as_json_with_json() {
+fn usage_errors_are_json_with_json() {
     for line in ["--json nosuch", "kv get --json", "status --json --timeout 0", "apply k @ --json"] {
         let done = run_with(program().args(line.split_whitespace()), b"");
         assert_eq!((done.code, done.stdout.len()), (2, 0), "{done:?}");
-        let told: serde_json::Value = serde_json::from_str(&done.stderr).expect("an error as JSON");
-        assert_eq!(told["error"]["reason"], "USAGE", "{line}");
-        assert!(!told["error"]["message"].as_str().expect("text").starts_with("error"), "{told}");
+        let json: serde_json::Value = serde_json::from_str(&done.stderr).expect("an error as JSON");
+        assert_eq!(json["error"]["reason"], "USAGE", "{line}");
+        assert!(!json["error"]["message"].as_str().expect("text").starts_with("error"), "{json}");
     }
 }
 
@@ -57,9 +57,9 @@ fn output_that_cannot_be_written_is_a_failure_unless_nobody_reads_it() {
     let node = Node::serve(directory.path(), &[]);
     let full = std::fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
     let done = node.command(["status", "--json"]).stdout(full).output().expect("the program runs");
-    let told = String::from_utf8(done.stderr).expect("text");
-    assert_eq!(done.status.code(), Some(1), "{told}");
-    assert!(told.contains("cannot write to standard output"), "{told}");
+    let stderr = String::from_utf8(done.stderr).expect("text");
+    assert_eq!(done.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("cannot write to standard output"), "{stderr}");
     let (nobody, pipe) = std::io::pipe().expect("a pipe");
     drop(nobody);
     let done = node.command(["status"]).stdout(pipe).output().expect("the program runs");
@@ -116,7 +116,7 @@ fn unknown_and_taken_and_ill_formed_names() {
 }
 
 #[test]
-fn a_refusal_of_the_guest_is_told_with_its_code() {
+fn a_refusal_of_the_guest_is_reported_with_its_code() {
     let directory = directory();
     let node = Node::serve(directory.path(), &[]);
     node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
@@ -143,14 +143,14 @@ fn a_machine_is_upgraded_to_a_component_of_its_world_and_to_nothing_else() {
     upgrade("notes", "no-such.wasm").failed(2, &["no-such.wasm", "digest"]);
     let digest = node.run(["module", "push", &notes]).ok().to_owned();
     assert_eq!(upgrade("notes", &notes).ok(), format!("notes runs {digest}"));
-    let told =
+    let json =
         node.run(["machine", "upgrade", "notes", "--module", &digest, "--argument", "x", "--json"]).json();
-    assert_eq!(told["machine"]["module"], *digest);
+    assert_eq!(json["machine"]["module"], *digest);
     assert_eq!(node.run(["query", "notes", "a"]).ok(), "1");
 }
 
 #[test]
-fn what_is_no_component_is_refused_and_nothing_remains() {
+fn an_invalid_component_is_refused_and_nothing_remains() {
     let directory = directory();
     let node = Node::serve(&directory.path().join("data"), &[]);
     let whole = std::fs::read(component("notes")).unwrap();
@@ -177,7 +177,7 @@ fn what_is_no_component_is_refused_and_nothing_remains() {
 }
 
 #[test]
-fn what_is_over_a_limit_is_told_its_size_and_the_limit() {
+fn oversized_input_is_refused_with_its_size_and_the_limit() {
     let directory = directory();
     let path = directory.path().join("s.toml");
     let limits = "[limits]\nmodule_bytes_max = 20000\ncommand_bytes_max = 2000\nquery_bytes_max = 1500\n";
@@ -213,7 +213,7 @@ fn the_largest_command_that_can_be_allowed_reaches_the_machine() {
 }
 
 #[test]
-fn all_mistakes_of_a_configuration_are_told_at_once() {
+fn all_mistakes_of_a_configuration_are_reported_at_once() {
     let directory = directory();
     let path = directory.path().join("s.toml");
     std::fs::write(&path, "nam = 'x'\n[limits]\ncommand_bytes_max = 1\n[listen]\nclient = 7070\n").unwrap();
@@ -266,9 +266,9 @@ fn a_node_that_is_to_join_another_cluster_than_its_own_does_not_start() {
         command.args(["--join", address, "--data-dir"]).arg(own.path());
         Node::attempt(&mut command, Stdio::piped(), |_| {})
     };
-    let Err((code, told)) = join(&other.client) else { panic!("the node serves") };
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("belongs to the cluster") && told.contains("another --data-dir"), "{told}");
+    let Err((code, stderr)) = join(&other.client) else { panic!("the node serves") };
+    assert_eq!(code, Some(1), "{stderr}");
+    assert!(stderr.contains("belongs to the cluster") && stderr.contains("another --data-dir"), "{stderr}");
     // If no node answers at the address, the node starts without it.
     assert!(join("127.0.0.1:1").is_ok());
 }

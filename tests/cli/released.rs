@@ -236,7 +236,7 @@ fn composed_components_and_limits_of_inputs_wait_for_the_last_node() {
     let data = extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/0bf8cdc"), "cluster");
     let [node, _second] = start_nodes(data.path(), [0, 1]);
     let file = data.path().join("composed.wasm");
-    std::fs::write(&file, super::composed::composed(2)).expect("writable");
+    std::fs::write(&file, super::composition::composed(2)).expect("writable");
     let push = || node.run(["module", "push", file.to_str().expect("text")]);
     let set = || node.run(["machine", "set", "notes", "input_fuel=5000000000"]);
     std::thread::scope(|scope| {

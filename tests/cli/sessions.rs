@@ -43,8 +43,8 @@ fn add(node: &Node, session: &str, step: &str, place: [&str; 2]) -> Done {
 /// The reason in an error that was printed as JSON.
 fn reason(done: &Done) -> serde_json::Value {
     assert_eq!((done.code, done.stdout.len()), (1, 0), "{done:?}");
-    let told: serde_json::Value = serde_json::from_str(&done.stderr).expect("an error as JSON");
-    told["error"]["reason"].clone()
+    let json: serde_json::Value = serde_json::from_str(&done.stderr).expect("an error as JSON");
+    json["error"]["reason"].clone()
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_command_sent_again_has_its_first_outcome_and_is_applied_once_also_after_a_c
 }
 
 #[test]
-fn numbers_that_cannot_be_are_told_apart() {
+fn invalid_command_numbers_get_distinct_errors() {
     let directory = directory();
     let node = node_with_counter(&directory);
     let opened = node.run(["session", "open", "--machine", "sum", "--ttl", "1h", "--json"]).json();

@@ -6,21 +6,21 @@ use crate::harness::process::{program, run_with};
 fn replicas_that_fall_behind_the_log_are_reseeded_and_nothing_is_lost() {
     let mut command = program();
     command.args(["soak", "--cycles", "2", "--writes", "300", "--keep-entries", "20", "--json"]);
-    let told = run_with(&mut command, b"").json();
+    let report = run_with(&mut command, b"").json();
     assert_eq!(
-        (&told["well"], &told["divergences"], &told["missing_keys"]),
+        (&report["well"], &report["divergences"], &report["missing_keys"]),
         (&true.into(), &0.into(), &0.into())
     );
-    let count = |name: &str| told[name].as_u64().expect("a number");
-    assert_eq!((count("cycles"), count("writes") + count("unknown_fates") >= 600), (2, true), "{told}");
-    assert!(count("reseeds_started") >= 1, "{told}");
-    assert_eq!(count("reseeds_started"), count("reseeds_finished"), "{told}");
-    assert!(count("leader_changes") >= 1 && count("stale_leader_refusals") >= 1, "{told}");
-    assert!(count("largest_lag") > 20, "{told}");
+    let count = |name: &str| report[name].as_u64().expect("a number");
+    assert_eq!((count("cycles"), count("writes") + count("unknown_fates") >= 600), (2, true), "{report}");
+    assert!(count("reseeds_started") >= 1, "{report}");
+    assert_eq!(count("reseeds_started"), count("reseeds_finished"), "{report}");
+    assert!(count("leader_changes") >= 1 && count("stale_leader_refusals") >= 1, "{report}");
+    assert!(count("largest_lag") > 20, "{report}");
 }
 
 #[test]
-fn what_no_cluster_bears_is_refused_with_what_it_would() {
+fn impossible_options_are_refused_with_a_remedy() {
     let refused = |arguments: &[&str]| {
         let mut command = program();
         run_with(command.arg("soak").args(arguments), b"")

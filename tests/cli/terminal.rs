@@ -11,7 +11,7 @@ use super::text::slow_component;
 use crate::harness::process::{Node, component, directory, program, run_with, wait};
 
 /// Time limit for each wait. Generous, because modules are compiled.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The byte that a terminal sends at the end of the input (Ctrl-D).
 const END_OF_INPUT: u8 = 4;
@@ -82,7 +82,7 @@ impl Terminal {
     /// Waits until `text` is shown. Returns the output before it.
     #[track_caller]
     fn wait_for(&mut self, text: &str) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(at) = self.shown.find(text) {
                 let rest = self.shown.split_off(at + text.len());
@@ -101,7 +101,7 @@ impl Terminal {
     /// Waits for the program to end. Returns its exit code and the remaining output.
     fn end(mut self) -> (Option<i32>, String) {
         let status = wait(&mut self.child);
-        while let Ok(piece) = self.screen.recv_timeout(PATIENCE) {
+        while let Ok(piece) = self.screen.recv_timeout(TIMEOUT) {
             self.shown.push_str(&String::from_utf8_lossy(&piece));
         }
         (status.code(), self.shown)
@@ -109,7 +109,7 @@ impl Terminal {
 }
 
 #[test]
-fn a_prompt_answers_tells_what_failed_and_goes_on() {
+fn a_prompt_answers_reports_failures_and_continues() {
     let mut terminal = Terminal::start(program().args(["module", "run", &component("notes")]));
     let before = terminal.wait_for("notes.component.wasm: a stored machine in memory. Try `help`.\r\n> ");
     assert!(before.contains("compiling"), "progress is shown: {before:?}");
@@ -174,18 +174,18 @@ fn progress_is_shown_on_a_terminal_and_to_nobody_else() {
 }
 
 #[test]
-fn a_push_tells_on_a_terminal_that_the_node_compiles() {
+fn a_push_shows_on_a_terminal_that_the_node_compiles() {
     let directory = directory();
     let node = Node::serve(&directory.path().join("data"), &[]);
     let file = directory.path().join("slow.wasm");
     std::fs::write(&file, slow_component(1, 20_000)).expect("written");
     let push = ["module", "push", file.to_str().expect("text")];
     let mut terminal = Terminal::start(&mut node.command(push));
-    let told = "the node checks and compiles it";
-    let before = terminal.wait_for(told);
+    let message = "the node checks and compiles it";
+    let before = terminal.wait_for(message);
     assert!(before.contains("slow.wasm"), "the file is named first: {before:?}");
     // Progress is redrawn during the compilation.
-    terminal.wait_for(told);
+    terminal.wait_for(message);
     let (code, shown) = terminal.end();
     assert_eq!(code, Some(0), "{shown:?}");
     let last = shown.trim_end().lines().last().expect("the digest").to_owned();

@@ -177,7 +177,7 @@ fn rights_end_where_they_were_granted_to() {
 }
 
 #[test]
-fn guessing_a_password_slows_down_only_who_guesses() {
+fn guessing_a_password_slows_down_only_the_guesser() {
     let directory = directory();
     let node = serve(&directory);
     let root = enable(&node);

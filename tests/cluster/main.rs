@@ -1,21 +1,21 @@
 //! Clusters of several nodes in one process, over real sockets and real disks.
 
-mod compiled;
-mod diverged;
-mod exhausted;
-mod expiring;
-mod explained;
+mod compilation;
+mod divergence;
+mod exhaustion;
+mod expiry;
+mod explanations;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod old_copy;
-mod reseeded;
+mod reseeding;
 mod sessions;
 mod settings;
 mod shims;
+mod shutdown;
 mod snapshots;
-mod stopped;
-mod upgraded;
-mod watched;
+mod upgrades;
+mod watches;
 
 use std::time::Duration;
 
@@ -58,20 +58,23 @@ async fn a_machine_grows_to_three_replicas_as_nodes_join() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_tells_how_all_nodes_and_replicas_are() {
+async fn any_node_reports_the_status_of_all_nodes_and_replicas() {
     let mut cluster = Cluster::of(3).await;
     cluster.create_kv("kv", 3).await;
     let applied = cluster.node(0).apply("kv", put("k", "v")).await.unwrap();
     cluster.assert_lockstep("kv").await;
     for node in cluster.nodes() {
-        let told: Vec<_> = node.survey().await.into_iter().map(|node| node.report.unwrap()).collect();
-        assert_eq!(told.len(), 3);
-        assert!(told.iter().all(|report| report.groups == 2 && report.halted == 0), "{told:?}");
+        let reports: Vec<_> = node.survey().await.into_iter().map(|node| node.report.unwrap()).collect();
+        assert_eq!(reports.len(), 3);
+        assert!(reports.iter().all(|report| report.groups == 2 && report.halted == 0), "{reports:?}");
         // The groups of the catalog and of the machine have one leader each, which reports both followers.
-        assert_eq!(told.iter().map(|report| report.leading).sum::<u64>(), 2, "{told:?}");
+        assert_eq!(reports.iter().map(|report| report.leading).sum::<u64>(), 2, "{reports:?}");
         let known = |report: &NodeReport| report.leading == 0 || report.behind.len() == 2;
-        assert!(told.iter().all(known), "{told:?}");
-        assert!(told.iter().all(|report| report.disk.is_some_and(|disk| disk.log_bytes > 0)), "{told:?}");
+        assert!(reports.iter().all(known), "{reports:?}");
+        assert!(
+            reports.iter().all(|report| report.disk.is_some_and(|disk| disk.log_bytes > 0)),
+            "{reports:?}"
+        );
         // The Raft engine learns the applied index a moment after clients get their responses.
         let hearing = async {
             loop {
@@ -133,7 +136,7 @@ async fn two_of_three_go_on_and_the_third_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_is_told_so_and_its_replicas_move() {
+async fn a_removed_node_learns_of_its_removal_and_its_replicas_move() {
     let mut cluster = Cluster::of(4).await;
     cluster.create_kv("kv", 3).await;
     let applied = cluster.node(0).apply("kv", put("a", "1")).await.unwrap();
@@ -146,8 +149,8 @@ async fn a_removed_node_is_told_so_and_its_replicas_move() {
     let leaving = leaving.expect("three of four nodes have a replica");
     let stays = (leaving + 1) % 4;
     cluster.node(stays).remove_member(&format!("n{}", leaving + 1)).await.unwrap();
-    let told = tokio::time::timeout(Duration::from_secs(30), cluster.node(leaving).failed()).await;
-    assert!(told.expect("the node fails").to_string().contains("removed"), "the error gives no reason");
+    let failure = tokio::time::timeout(Duration::from_secs(30), cluster.node(leaving).failed()).await;
+    assert!(failure.expect("the node fails").to_string().contains("removed"), "the error gives no reason");
     cluster.stop(leaving).await;
     let here = |node: &statehouse::Node| serves(node, "kv");
     cluster.wait("the remaining nodes have the replicas", here).await;

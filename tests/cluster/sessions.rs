@@ -43,7 +43,7 @@ async fn have_lead(cluster: &Cluster, number: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_came_by_snapshot_and_one_that_restarted_tell_the_first_outcome() {
+async fn replicas_return_the_first_outcome_after_a_snapshot_and_after_a_restart() {
     let mut cluster = Cluster::with(3, |config| {
         config.flush_bytes = 64 << 10;
         config.log_keep_entries = 20;

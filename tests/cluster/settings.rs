@@ -8,7 +8,7 @@ use statehouse::machine::settings::Settings;
 use crate::harness::in_process::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_tells_and_changes_the_settings_of_a_machine() {
+async fn every_node_returns_and_changes_the_settings_of_a_machine() {
     let cluster = Cluster::of(3).await;
     let kv = cluster.node(0).builtin("kv").await.unwrap();
     let given = Settings { sessions_max: Some(5), ..Settings::default() };

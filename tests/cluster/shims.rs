@@ -13,7 +13,7 @@ use statehouse::machine::outcome::{HostCode, Outcome};
 use statehouse::node::Node;
 use statehouse::node::types::{Consistency, Push, QueryResponse};
 
-use super::upgraded::text;
+use super::upgrades::text;
 use crate::harness::in_process::{Cluster, serves};
 use crate::harness::wait::Wait;
 
@@ -21,10 +21,10 @@ const WORLD: &str = include_str!("../../src/wasm/testing/wasi.wit");
 
 /// Address of a shim's results in the guest's memory. The 8 bytes before it have the time of the input or
 /// query.
-const TOLD: usize = 128;
+const RESULTS_AT: usize = 128;
 
 /// Address at which a resident machine keeps the results of its last command, because queries overwrite those
-/// at [`TOLD`].
+/// at [`RESULTS_AT`].
 const KEPT: usize = 1_024;
 
 /// Request of a query that uses the shim itself. An empty request returns the results of the last command.
@@ -39,7 +39,7 @@ struct Shim {
     /// Imports and functions, one per line. `IN.`, `OUT.` and `FILE.` stand for the methods of three
     /// resources.
     items: &'static str,
-    /// Instructions for a command. They leave their results at [`TOLD`].
+    /// Instructions for a command. They leave their results at [`RESULTS_AT`].
     act: &'static str,
     /// Size of the results.
     bytes: usize,
@@ -48,24 +48,24 @@ struct Shim {
 
 enum Expected {
     /// The results satisfy this condition, which also gets the log's time in milliseconds.
-    Told(fn(u64, &[u8]) -> bool),
-    /// Like `Told`, and the results differ from command to command.
+    Satisfies(fn(u64, &[u8]) -> bool),
+    /// Like `Satisfies`, and the results differ from command to command.
     Chance(fn(u64, &[u8]) -> bool),
     /// The host ends the command with a trap.
     Trap,
 }
 
-fn number(told: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(told[at..at + 8].try_into().expect("eight bytes"))
+fn number(results: &[u8], at: usize) -> u64 {
+    u64::from_le_bytes(results[at..at + 8].try_into().expect("eight bytes"))
 }
 
-fn none(told: &[u8]) -> bool {
-    told.iter().all(|byte| *byte == 0)
+fn none(results: &[u8]) -> bool {
+    results.iter().all(|byte| *byte == 0)
 }
 
 /// Whether the result of a stream's function is the error `closed`.
-fn is_closed(told: &[u8]) -> bool {
-    told[0] == 1 && told[4] == 1
+fn is_closed(results: &[u8]) -> bool {
+    results[0] == 1 && results[4] == 1
 }
 
 const CLOCKS: &[Shim] = &[
@@ -76,10 +76,11 @@ const CLOCKS: &[Shim] = &[
         (import "wasi:clocks/wall-clock@0.2.6" "resolution" (func $resolution (param i32)))"#,
         act: "(call $now (i32.const 128)) (call $resolution (i32.const 144))",
         bytes: 28,
-        expected: Expected::Told(|time_ms, told| {
-            let nanoseconds = |at: usize| u64::from(u32::from_le_bytes(told[at..at + 4].try_into().unwrap()));
-            let now_ms = number(told, 0) * 1_000 + nanoseconds(8) / 1_000_000;
-            now_ms == time_ms && number(told, 16) == 0 && nanoseconds(24) == 1_000_000
+        expected: Expected::Satisfies(|time_ms, results| {
+            let nanoseconds =
+                |at: usize| u64::from(u32::from_le_bytes(results[at..at + 4].try_into().unwrap()));
+            let now_ms = number(results, 0) * 1_000 + nanoseconds(8) / 1_000_000;
+            now_ms == time_ms && number(results, 16) == 0 && nanoseconds(24) == 1_000_000
         }),
     },
     Shim {
@@ -91,8 +92,8 @@ const CLOCKS: &[Shim] = &[
             ;; It stands still during a call.
             (if (i64.ne (i64.load (i32.const 128)) (call $now)) (then unreachable))",
         bytes: 16,
-        expected: Expected::Told(|time_ms, told| {
-            number(told, 0) == time_ms * 1_000_000 && number(told, 8) == 1_000_000
+        expected: Expected::Satisfies(|time_ms, results| {
+            number(results, 0) == time_ms * 1_000_000 && number(results, 8) == 1_000_000
         }),
     },
     Shim {
@@ -112,7 +113,7 @@ const DRAW_TWICE: &str = "(i64.store (i32.const 128) (call $number))
 
 /// A shim that returns two random numbers.
 const fn chance(name: &'static str, items: &'static str, act: &'static str) -> Shim {
-    let expected = Expected::Chance(|_, told| number(told, 0) != number(told, 8));
+    let expected = Expected::Chance(|_, results| number(results, 0) != number(results, 8));
     Shim { name, items, act, bytes: 16, expected }
 }
 
@@ -150,7 +151,7 @@ const SURROUNDINGS: &[Shim] = &[
             (call $arguments (i32.const 256)) (i32.store (i32.const 132) (i32.load (i32.const 260)))
             (call $directory (i32.const 256)) (i32.store8 (i32.const 136) (i32.load8_u (i32.const 256)))",
         bytes: 9,
-        expected: Expected::Told(|_, told| none(told)),
+        expected: Expected::Satisfies(|_, results| none(results)),
     },
     Shim {
         name: "exit",
@@ -168,7 +169,7 @@ const SURROUNDINGS: &[Shim] = &[
         (import "wasi:cli/terminal-stderr@0.2.6" "get-terminal-stderr" (func $err (param i32)))"#,
         act: "(call $in (i32.const 128)) (call $out (i32.const 136)) (call $err (i32.const 144))",
         bytes: 24,
-        expected: Expected::Told(|_, told| [0, 8, 16].iter().all(|at| told[*at] == 0)),
+        expected: Expected::Satisfies(|_, results| [0, 8, 16].iter().all(|at| results[*at] == 0)),
     },
     Shim {
         name: "preopens",
@@ -176,7 +177,7 @@ const SURROUNDINGS: &[Shim] = &[
         (import "wasi:filesystem/preopens@0.2.6" "get-directories" (func $directories (param i32)))"#,
         act: "(call $directories (i32.const 256)) (i32.store (i32.const 128) (i32.load (i32.const 260)))",
         bytes: 4,
-        expected: Expected::Told(|_, told| none(told)),
+        expected: Expected::Satisfies(|_, results| none(results)),
     },
     Shim {
         name: "files",
@@ -215,8 +216,8 @@ const STREAMS: &[Shim] = &[
             (call $wait-and-read (global.get $in) (i64.const 100) (i32.const 140))
             (i32.store (i32.const 152) (call $ready (call $wait (global.get $in))))",
         bytes: 28,
-        expected: Expected::Told(|_, told| {
-            is_closed(told) && is_closed(&told[12..]) && told[24..] == [1, 0, 0, 0]
+        expected: Expected::Satisfies(|_, results| {
+            is_closed(results) && is_closed(&results[12..]) && results[24..] == [1, 0, 0, 0]
         }),
     },
     Shim {
@@ -233,8 +234,10 @@ const STREAMS: &[Shim] = &[
             (call $flush (global.get $out) (i32.const 156))
             (call $flush-and-wait (global.get $out) (i32.const 168))",
         bytes: 41,
-        expected: Expected::Told(|_, told| {
-            told[0] == 0 && number(told, 8) == 64 << 10 && [16, 28, 40].iter().all(|at| told[*at] == 0)
+        expected: Expected::Satisfies(|_, results| {
+            results[0] == 0
+                && number(results, 8) == 64 << 10
+                && [16, 28, 40].iter().all(|at| results[*at] == 0)
         }),
     },
     Shim {
@@ -244,7 +247,7 @@ const STREAMS: &[Shim] = &[
         (import "wasi:io/streams@0.2.6" "OUT.blocking-write-and-flush" (func $put (param i32 i32 i32 i32)))"#,
         act: "(call $put (call $stderr) (i32.const 520) (i32.const 8) (i32.const 128))",
         bytes: 1,
-        expected: Expected::Told(|_, told| none(told)),
+        expected: Expected::Satisfies(|_, results| none(results)),
     },
     Shim {
         name: "poll",
@@ -261,7 +264,7 @@ const STREAMS: &[Shim] = &[
             (i32.store (i32.const 132) (i32.load (i32.const 268)))
             (i32.store (i32.const 136) (i32.load (i32.load (i32.const 264))))",
         bytes: 12,
-        expected: Expected::Told(|_, told| told == [1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]),
+        expected: Expected::Satisfies(|_, results| results == [1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]),
     },
     Shim {
         name: "io-error",
@@ -280,25 +283,23 @@ fn shims() -> impl Iterator<Item = &'static Shim> {
 /// Creates a guest that answers each command with the log's time and the shim's results, and keeps both for
 /// queries.
 fn guest(shim: &Shim, world: World) -> Vec<u8> {
-    let (from, length) = (TOLD - 8, shim.bytes + 8);
+    let (from, length) = (RESULTS_AT - 8, shim.bytes + 8);
     let Kept { items, keep, answer } = kept(world, length);
     let imports =
         shim.items.replace("OUT.", "[method]output-stream.").replace("IN.", "[method]input-stream.");
     let imports = imports.replace("FILE.", "[method]descriptor.");
     let items = format!("{imports}\n{items}\n(data (i32.const 520) \"printed\\n\")");
-    let told = format!(
+    let act = format!(
         "(i64.store (i32.const {from}) (local.get $time)) {} KEEP
         (call $answer (i32.const {from}) (i32.const {length}))",
         shim.act
     );
-    let apply = format!(
-        "(if (i32.eqz (local.get $case)) (then (return (call $ok)))) {}",
-        told.replace("KEEP", &keep)
-    );
+    let apply =
+        format!("(if (i32.eqz (local.get $case)) (then (return (call $ok)))) {}", act.replace("KEEP", &keep));
     let query = format!(
         "(if (local.get $length) (then (return {}))) \
         {answer}",
-        block(&told.replace("KEEP", ""))
+        block(&act.replace("KEEP", ""))
     );
     let wit = WORLD.replace("machine/stored@", &format!("machine/{}@", world.name()));
     text::component_of(&text::guest_text(&items, &apply, &query), &[&wit], "guest")
@@ -312,14 +313,14 @@ fn block(instructions: &str) -> String {
 /// Code with which a guest keeps the results of a command.
 struct Kept {
     items: String,
-    /// Keeps `length` bytes, starting 8 bytes before [`TOLD`].
+    /// Keeps `length` bytes, starting 8 bytes before [`RESULTS_AT`].
     keep: String,
     /// Answers with the kept bytes, or with nothing if there was no command.
     answer: String,
 }
 
 fn kept(world: World, length: usize) -> Kept {
-    let from = TOLD - 8;
+    let from = RESULTS_AT - 8;
     let (items, keep, answer) = match world {
         World::Stored => (
             r#"
@@ -369,10 +370,10 @@ async fn use_shim(cluster: &Cluster, shim: &Shim, seen: &mut Vec<Vec<u8>>) {
     let applied = node.apply(shim.name, Bytes::from_static(b"go")).await.unwrap();
     let kept = match (&shim.expected, &applied.outcome) {
         (Expected::Trap, Outcome::Host(HostCode::Trapped)) => Bytes::new(),
-        (Expected::Told(holds) | Expected::Chance(holds), Outcome::Ok(answer)) => {
-            let (time, told) = answer.split_at(8);
-            assert!(holds(number(time, 0), told), "{} returned {told:?}", shim.name);
-            seen.push(told.to_vec());
+        (Expected::Satisfies(holds) | Expected::Chance(holds), Outcome::Ok(answer)) => {
+            let (time, results) = answer.split_at(8);
+            assert!(holds(number(time, 0), results), "{} returned {results:?}", shim.name);
+            seen.push(results.to_vec());
             answer.clone()
         }
         (_, outcome) => panic!("{}: unexpected outcome {outcome:?}", shim.name),
@@ -398,13 +399,13 @@ async fn query_shim(cluster: &Cluster, shim: &Shim, min_index: Index, seen: &mut
             match (&shim.expected, ask(node).await) {
                 (Expected::Trap, Err(Error::Guest(why))) if why.contains("trapped") => {}
                 (
-                    Expected::Told(holds) | Expected::Chance(holds),
+                    Expected::Satisfies(holds) | Expected::Chance(holds),
                     Ok(QueryResponse { index, outcome, .. }),
                 ) => {
                     let answer = outcome.expect("the guest does not refuse the query");
-                    let (time, told) = answer.split_at(8);
-                    assert!(holds(number(time, 0), told), "{} returned {told:?} in a query", shim.name);
-                    answers.push((index, told.to_vec()));
+                    let (time, results) = answer.split_at(8);
+                    assert!(holds(number(time, 0), results), "{} returned {results:?} in a query", shim.name);
+                    answers.push((index, results.to_vec()));
                 }
                 (_, answered) => panic!("{}: unexpected result of a query: {answered:?}", shim.name),
             }
@@ -416,7 +417,7 @@ async fn query_shim(cluster: &Cluster, shim: &Shim, min_index: Index, seen: &mut
             let is_clock = CLOCKS.iter().any(|clock| clock.name == shim.name);
             let agree = answers.windows(2).all(|pair| pair[0].1 == pair[1].1);
             assert!(is_clock || agree, "{}: queries of the same state return {answers:?}", shim.name);
-            seen.extend(answers.into_iter().map(|(_, told)| told).take(1));
+            seen.extend(answers.into_iter().map(|(_, results)| results).take(1));
             return;
         }
         assert!(tokio::time::Instant::now() < deadline, "{}: never at one index: {answers:?}", shim.name);
@@ -455,7 +456,7 @@ async fn wait_saved(cluster: &Cluster, number: usize) {
     wait.until_async("every machine has a snapshot", async || saved() == shims().count()).await;
 }
 
-async fn all_are_told_the_same(world: World) {
+async fn all_get_the_same_results(world: World) {
     let mut cluster = Cluster::with(3, |config| config.resident_snapshot_entries = 3).await;
     let mut seen: Vec<Vec<Vec<u8>>> = shims().map(|_| Vec::new()).collect();
     for shim in shims() {
@@ -493,13 +494,13 @@ async fn all_are_told_the_same(world: World) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_shim_tells_all_replicas_of_a_stored_machine_the_same() {
-    all_are_told_the_same(World::Stored).await;
+async fn every_shim_gives_all_replicas_of_a_stored_machine_the_same_results() {
+    all_get_the_same_results(World::Stored).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_shim_tells_all_replicas_of_a_resident_machine_the_same() {
-    all_are_told_the_same(World::Resident).await;
+async fn every_shim_gives_all_replicas_of_a_resident_machine_the_same_results() {
+    all_get_the_same_results(World::Resident).await;
 }
 
 #[test]

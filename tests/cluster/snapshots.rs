@@ -10,7 +10,7 @@ use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
 use statehouse::node::types::Consistency;
 
-use super::upgraded::{counts, keeps_letter, push};
+use super::upgrades::{counts, keeps_letter, push};
 use crate::harness::in_process::{Cluster, serves};
 
 /// Entries between two snapshots of a resident machine.

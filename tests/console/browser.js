@@ -13,7 +13,7 @@ const { chromium } = require("playwright-core");
 const { BINARY, CHROMIUM, SCREENSHOTS } = process.env;
 const PASSWORD = "correct horse";
 const MARKUP = "<img src=x onerror=alert(1)><b>bold</b>";
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 
 const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^STATEHOUSE_/.test(name)));
 const directory = fs.mkdtempSync(path.join(os.tmpdir(), "statehouse-console-"));
@@ -39,7 +39,7 @@ async function serve(name, ...options) {
 }
 
 function cli(line, input = "") {
-  const options = { env, input, encoding: "utf8", stdio: "pipe", timeout: PATIENCE_MS };
+  const options = { env, input, encoding: "utf8", stdio: "pipe", timeout: TIMEOUT_MS };
   return execFileSync(BINARY, line.split(" "), options).trim();
 }
 
@@ -89,7 +89,7 @@ describe("the console", () => {
     const names = "--host-resolver-rules=MAP console.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
     browser = await chromium.launch({ executablePath: CHROMIUM, args: [names, "--disable-gpu"] });
     page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
-    page.setDefaultTimeout(PATIENCE_MS);
+    page.setDefaultTimeout(TIMEOUT_MS);
     page.on("pageerror", (error) => faults.push(error.message));
     page.on("request", (request) => request.url().startsWith(`${origin}/`) || faults.push(request.url()));
     page.on("console", (line) => line.text().includes("Security Policy") && faults.push(line.text()));
@@ -164,7 +164,7 @@ describe("the console", () => {
     await inspect("events");
     await open("machines");
     const metrics = async () => (await fetch(`${origin}/metrics`)).text();
-    for (const end = Date.now() + PATIENCE_MS; !/^statehouse_watches 0$/m.test(await metrics()); ) {
+    for (const end = Date.now() + TIMEOUT_MS; !/^statehouse_watches 0$/m.test(await metrics()); ) {
       assert.ok(Date.now() < end, "the watch stays open");
     }
   });

@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 /// How long a server may take to answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An incomplete number; a length beyond the end; a field with the number 0; a field of an unknown type.
 const UNREADABLE: [&[u8]; 4] = [b"\xff", b"\x0a\x05k", b"\x00\x00", b"\x0f\x01"];
@@ -32,36 +32,36 @@ const UNKNOWN_FIELDS: &[u8] = b"\x80\x7d\x05\x8a\x7d\x02hi\x91\x7d12345678";
 const ANSWERED_OTHERWISE: [&str; 1] = ["/etcdserverpb.Maintenance/Downgrade"];
 
 /// The answers, by request.
-pub type Told = BTreeMap<String, String>;
+pub type Answers = BTreeMap<String, String>;
 
 /// The errors for unparsable messages: the code, and the text before that of the parser.
-pub async fn unreadable(channel: &Channel) -> Told {
-    let mut told = Told::new();
+pub async fn unreadable(channel: &Channel) -> Answers {
+    let mut answers = Answers::new();
     for (path, streams) in methods() {
         for bytes in UNREADABLE {
             let answer = said(channel, &path, streams, Bytes::from_static(bytes)).await;
             let words = answer.splitn(3, ": ").take(2).collect::<Vec<_>>().join(": ");
-            told.insert(format!("{path} {}", bytes.escape_ascii()), words);
+            answers.insert(format!("{path} {}", bytes.escape_ascii()), words);
         }
     }
-    told
+    answers
 }
 
 /// The errors for unknown methods and services.
-pub async fn unknown(channel: &Channel) -> Told {
-    let mut told = Told::new();
+pub async fn unknown(channel: &Channel) -> Answers {
+    let mut answers = Answers::new();
     let services = methods().into_keys().filter_map(|path| Some(path.rsplit_once('/')?.0.to_owned()));
     let of_each = services
         .flat_map(|service| ["/Nothing", "/", "", "/x/Range"].map(|behind| format!("{service}{behind}")));
     for path in of_each.chain(["/nobody.Service/Range".to_owned(), "/nothing".to_owned()]) {
-        told.insert(path.clone(), said(channel, &path, false, Bytes::new()).await);
+        answers.insert(path.clone(), said(channel, &path, false, Bytes::new()).await);
     }
-    told
+    answers
 }
 
 /// The answers to messages that have only unknown fields, apart from those that the method needs to answer.
-pub async fn padded(channel: &Channel) -> Told {
-    let mut told = Told::new();
+pub async fn padded(channel: &Channel) -> Answers {
+    let mut answers = Answers::new();
     for (path, streams) in methods() {
         if ANSWERED_OTHERWISE.contains(&&*path) {
             continue;
@@ -74,9 +74,9 @@ pub async fn padded(channel: &Channel) -> Told {
             _ => b"",
         };
         let message = Bytes::from([known, UNKNOWN_FIELDS].concat());
-        told.insert(path.clone(), said(channel, &path, streams, message).await);
+        answers.insert(path.clone(), said(channel, &path, streams, message).await);
     }
-    told
+    answers
 }
 
 /// The events of a watch whose client half-closes the stream after the creation.
@@ -86,7 +86,7 @@ pub async fn half_closed(channel: &Channel) -> Vec<Event> {
     let watching = WatchClient::new(channel.clone()).watch(stream::iter([create])).await;
     let mut answers = watching.expect("a stream").into_inner();
     let mut next = async || {
-        let answer = tokio::time::timeout(PATIENCE, answers.message()).await.expect("an answer in time");
+        let answer = tokio::time::timeout(TIMEOUT, answers.message()).await.expect("an answer in time");
         answer.expect("no error").expect("the stream goes on")
     };
     assert!(next().await.created);
@@ -100,7 +100,7 @@ pub async fn half_closed(channel: &Channel) -> Vec<Event> {
 }
 
 /// The requests that two servers answered differently, with both answers.
-pub fn differences(first: &Told, second: &Told) -> Vec<String> {
+pub fn differences(first: &Answers, second: &Answers) -> Vec<String> {
     assert!(first.len() > 30 && first.keys().eq(second.keys()), "the answers are incomplete");
     let both = first.iter().zip(second.values());
     both.filter(|((_, a), b)| a != b).map(|((of, a), b)| format!("{of}: {a:?}, {b:?}")).collect()
@@ -121,8 +121,8 @@ pub fn methods() -> BTreeMap<String, bool> {
 
 /// The code and the message of an error, or "an answer" once the first answer has arrived.
 pub async fn said(channel: &Channel, path: &str, streams: bool, message: Bytes) -> String {
-    let answered = tokio::time::timeout(PATIENCE, ask(channel, path, streams, message)).await;
-    match answered.unwrap_or_else(|_| panic!("{path}: no answer within {PATIENCE:?}")) {
+    let answered = tokio::time::timeout(TIMEOUT, ask(channel, path, streams, message)).await;
+    match answered.unwrap_or_else(|_| panic!("{path}: no answer within {TIMEOUT:?}")) {
         Ok(()) => "an answer".into(),
         Err(status) => format!("{:?} {}", status.code(), status.message()),
     }

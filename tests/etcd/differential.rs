@@ -23,7 +23,7 @@ const DIFFERENCES_MAX: usize = 20;
 const SAME_SHOWN: usize = 160;
 
 /// Timeout for the watches of both servers to become equal.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for a watch of past revisions to catch up. Longer than etcd needs.
 const CATCHES_UP: Duration = Duration::from_millis(250);
@@ -50,8 +50,8 @@ impl fmt::Display for Difference {
         writeln!(f, "{}", self.at)?;
         let (first, second) = (&self.first.1, &self.second.1);
         let same = first.bytes().zip(second.bytes()).take_while(|(a, b)| a == b).count();
-        for (name, told) in [&self.first, &self.second] {
-            writeln!(f, "  {name:>10}: {}", from(told, same.saturating_sub(SAME_SHOWN)))?;
+        for (name, answer) in [&self.first, &self.second] {
+            writeln!(f, "  {name:>10}: {}", from(answer, same.saturating_sub(SAME_SHOWN)))?;
         }
         Ok(())
     }
@@ -154,8 +154,12 @@ impl Comparison {
         let revisions = (of_first.revision, of_second.revision);
         let parted = matches!(revisions, (Some(first), Some(second)) if first != second);
         if of_first != of_second {
-            let told = readable(&format!("{request:?}"));
-            self.differ(format!("request {number}: {told}"), of_first.to_string(), of_second.to_string());
+            let request_text = readable(&format!("{request:?}"));
+            self.differ(
+                format!("request {number}: {request_text}"),
+                of_first.to_string(),
+                of_second.to_string(),
+            );
         }
         self.learn(&request, &of_first, watch);
         let enough = if self.run.fault.is_some() { 1 } else { DIFFERENCES_MAX };
@@ -227,7 +231,7 @@ impl Comparison {
     }
 
     async fn compare_stream(&mut self, stream: usize) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let lines = |side: &Side| side.watching[stream].lines();
         while lines(&self.sides[0]) != lines(&self.sides[1]) && Instant::now() < deadline {
             sleep(Duration::from_millis(20)).await;

@@ -12,7 +12,7 @@ use crate::harness::process::{Done, LoggedProcess, directory, run_with, wait};
 use crate::harness::wait::Wait;
 
 /// Timeout for the expected output of a command that runs until it is stopped.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Minimum number of digits of an id in the output of etcdctl. Hashes and the numbers of Raft have fewer.
 const ID_DIGITS_MIN: usize = 14;
@@ -74,7 +74,7 @@ impl Controlled<'_> {
     }
 
     /// The exit code and the output of a command, in comparable form.
-    fn told(&self, done: &Done) -> String {
+    fn normalized_output(&self, done: &Done) -> String {
         let stderr: String = done.stderr.lines().filter(|line| !is_log(line)).collect();
         let all = format!("exit {}\n{}{stderr}", done.code, shown(done.text()));
         let lines: Vec<String> =
@@ -270,10 +270,10 @@ pub fn same_commands(first: &Server, second: &Server, commands: Commands) -> Dif
 
 fn differ(first: &Controlled, second: &Controlled, arguments: &[&str], input: &str) -> Option<String> {
     let (of_first, of_second) = (first.run(arguments, input), second.run(arguments, input));
-    let told = (first.told(&of_first), second.told(&of_second));
-    (told.0 != told.1).then(|| {
+    let outputs = (first.normalized_output(&of_first), second.normalized_output(&of_second));
+    (outputs.0 != outputs.1).then(|| {
         let (a, b) = (first.server.name, second.server.name);
-        format!("etcdctl {arguments:?}\n--- {a}\n{}\n--- {b}\n{}\n", told.0, told.1)
+        format!("etcdctl {arguments:?}\n--- {a}\n{}\n--- {b}\n{}\n", outputs.0, outputs.1)
     })
 }
 
@@ -323,7 +323,7 @@ impl Running {
     /// Waits until its output ends with `text`.
     #[track_caller]
     fn says(&self, text: &str) {
-        Wait::up_to(PATIENCE).every_ms(10).until_ok(&format!("the output ends with {text:?}"), || {
+        Wait::up_to(TIMEOUT).every_ms(10).until_ok(&format!("the output ends with {text:?}"), || {
             let output = self.output();
             if output.ends_with(text) { Ok(()) } else { Err(output) }
         });
@@ -411,7 +411,7 @@ pub fn check_perf(server: &Server) {
     let mut bounded = Command::new("timeout");
     bounded.arg("300").arg(measure.get_program()).args(measure.get_args()).env_remove("ETCDCTL_ENDPOINTS");
     let done = bounded.output().expect("etcdctl starts");
-    let told = String::from_utf8_lossy(&done.stdout);
-    println!("{told}");
-    assert!(done.status.success() && told.contains("PASS: Throughput"), "{told} {done:?}");
+    let stdout = String::from_utf8_lossy(&done.stdout);
+    println!("{stdout}");
+    assert!(done.status.success() && stdout.contains("PASS: Throughput"), "{stdout} {done:?}");
 }

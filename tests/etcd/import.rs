@@ -16,7 +16,7 @@ use crate::harness::process::{Done, Node, Process, free_ports, run_with};
 use crate::harness::wait::Wait;
 
 /// Timeout for an etcd to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs etcdctl with `input` on standard input.
 fn ctl(endpoint: &str, arguments: &[&str], input: &str) -> Done {
@@ -131,11 +131,9 @@ impl Restored {
             _process: Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null())),
             endpoint: client,
         };
-        Wait::up_to(PATIENCE)
-            .every_ms(100)
-            .until(&format!("{etcd} answers on the restored snapshot"), || {
-                ctl(&restored.endpoint, &["endpoint", "health"], "").code == 0
-            });
+        Wait::up_to(TIMEOUT).every_ms(100).until(&format!("{etcd} answers on the restored snapshot"), || {
+            ctl(&restored.endpoint, &["endpoint", "health"], "").code == 0
+        });
         restored
     }
 }
@@ -214,7 +212,7 @@ fn no_key_outlives_its_lease_in_an_etcd_that_was_made_of_a_snapshot() {
     assert_eq!(ctl(&statehouse.address, &["snapshot", "save", file.to_str().unwrap()], "").code, 0);
     for version in VERSIONS {
         let etcd = Restored::start(version, &file, &directory.path().join(version.1), &[]);
-        Wait::up_to(PATIENCE)
+        Wait::up_to(TIMEOUT)
             .every_ms(200)
             .until(&format!("{}: keys end with their lease", version.1), || pairs(&etcd.endpoint).len() <= 1);
         assert_eq!(json_of(&etcd.endpoint, &["get", "stays"])["count"], json!(1));

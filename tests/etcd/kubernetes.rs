@@ -16,7 +16,7 @@ pub const PACKAGES: [(&str, usize); 4] =
     [("etcd3", 70), ("cacher", 135), ("registry", 50), ("reconcilers", 2)];
 
 /// Timeout of a package. Generous: computers that run tests are busy.
-const PATIENCE: &str = "20m";
+const TIMEOUT: &str = "20m";
 
 /// Runs all tests of a package.
 #[track_caller]
@@ -25,19 +25,19 @@ pub fn passes(package: &str, tests_min: usize) {
     let new = directory.path().join("new");
     compiled_once(&new);
     let mut command = Command::new(tool(&format!("kubernetes-{package}")));
-    command.args(["-test.v", "-test.parallel", "2", "-test.timeout", PATIENCE]);
+    command.args(["-test.v", "-test.parallel", "2", "-test.timeout", TIMEOUT]);
     command.env("STATEHOUSE", env!("CARGO_BIN_EXE_statehouse")).env("STATEHOUSE_NEW", &new);
     command.env("TMPDIR", directory.path()).current_dir(tools()).stdin(Stdio::null());
     // The test program has its own timeout, and ends its servers when it ends.
     let done = command.output().expect("the tests start");
-    let told = String::from_utf8_lossy(&done.stdout);
-    let results = |mark| told.lines().filter(|line| line.starts_with(mark)).collect::<Vec<_>>();
+    let stdout = String::from_utf8_lossy(&done.stdout);
+    let results = |mark| stdout.lines().filter(|line| line.starts_with(mark)).collect::<Vec<_>>();
     let (passed, failed) = (results("--- PASS: "), results("--- FAIL: "));
     println!("{package}: {} passed, {} failed, {:?}", passed.len(), failed.len(), results("--- SKIP: "));
     if !done.status.success() {
         let all = std::env::temp_dir().join(format!("kubernetes-{package}.log"));
         std::fs::write(&all, &done.stdout).expect("the directory is writable");
-        let end: Vec<&str> = told.lines().rev().take(20).collect();
+        let end: Vec<&str> = stdout.lines().rev().take(20).collect();
         panic!("{}; the whole output is in {}: {failed:#?} ... {end:#?}", done.status, all.display());
     }
     assert!(passed.len() >= tests_min, "only {} of at least {tests_min} tests passed", passed.len());

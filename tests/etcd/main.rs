@@ -16,6 +16,7 @@ mod answer;
 #[expect(dead_code, reason = "the tests of the command line use more of it")]
 mod authorities;
 mod calls;
+mod client_auth;
 mod clients;
 mod coredns;
 mod differential;
@@ -29,7 +30,6 @@ mod import;
 mod kubernetes;
 mod oversized;
 mod request;
-mod secured;
 mod streams;
 mod three;
 mod users;

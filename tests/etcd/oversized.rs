@@ -99,16 +99,16 @@ pub async fn differences(first: &Server, second: &Server) -> Vec<String> {
         {
             let due = format!("grpc: received message larger than max ({size} vs. {MESSAGE_BYTES_MAX})");
             let due = said(Err(Status::new(Code::ResourceExhausted, due)));
-            let mut told = Vec::new();
+            let mut answers = Vec::new();
             for channel in &channels {
                 let message = Padded::of(size);
-                told.push(match is_stream {
+                answers.push(match is_stream {
                     false => said(unary(channel, method, message).await),
                     true => said(streamed(channel, method, message).await),
                 });
             }
-            if told.iter().any(|told| *told != due) {
-                differences.push(format!("{method}, {size} bytes: {told:?}"));
+            if answers.iter().any(|answers| *answers != due) {
+                differences.push(format!("{method}, {size} bytes: {answers:?}"));
             }
         }
     }

@@ -71,16 +71,16 @@ impl Stubs {
     pub async fn send(&self, request: Request) -> Answer {
         let (mut kv, mut lease) = (self.kv.clone(), self.lease.clone());
         match request {
-            Request::Range(range) => told(kv.range(range).await),
+            Request::Range(range) => answer_of(kv.range(range).await),
             Request::RangeStream(range) => self.range_stream(range).await,
-            Request::Put(put) => told(kv.put(put).await),
-            Request::DeleteRange(delete) => told(kv.delete_range(delete).await),
-            Request::Txn(txn) => told(kv.txn(txn).await),
-            Request::Compact(compact) => told(kv.compact(compact).await),
-            Request::LeaseGrant(grant) => told(lease.lease_grant(grant).await),
-            Request::LeaseRevoke(revoke) => told(lease.lease_revoke(revoke).await),
-            Request::LeaseTimeToLive(ask) => told(lease.lease_time_to_live(ask).await),
-            Request::LeaseLeases => told(lease.lease_leases(LeaseLeasesRequest {}).await),
+            Request::Put(put) => answer_of(kv.put(put).await),
+            Request::DeleteRange(delete) => answer_of(kv.delete_range(delete).await),
+            Request::Txn(txn) => answer_of(kv.txn(txn).await),
+            Request::Compact(compact) => answer_of(kv.compact(compact).await),
+            Request::LeaseGrant(grant) => answer_of(lease.lease_grant(grant).await),
+            Request::LeaseRevoke(revoke) => answer_of(lease.lease_revoke(revoke).await),
+            Request::LeaseTimeToLive(ask) => answer_of(lease.lease_time_to_live(ask).await),
+            Request::LeaseLeases => answer_of(lease.lease_leases(LeaseLeasesRequest {}).await),
             Request::KeepAlive(ids) => self.keep_alive(ids).await,
             Request::Watch(..) | Request::CancelWatch(..) | Request::Settle(_) => {
                 unreachable!("watches have streams of their own")
@@ -112,7 +112,7 @@ impl Stubs {
         };
         let mut all = Answer::default();
         while let Some(answer) = stream.next().await {
-            all.add(told(answer.map(tonic::Response::new)));
+            all.add(answer_of(answer.map(tonic::Response::new)));
         }
         all
     }
@@ -125,7 +125,7 @@ fn join(joined: &mut RangeResponse, part: RangeResponse) {
     joined.kvs.extend(part.kvs);
 }
 
-fn told<M: Compared>(result: Result<tonic::Response<M>, Status>) -> Answer {
+fn answer_of<M: Compared>(result: Result<tonic::Response<M>, Status>) -> Answer {
     match result {
         Ok(answer) => answer.into_inner().answer(),
         Err(status) => failed(&status),

@@ -22,7 +22,7 @@ use crate::harness::etcd::Server;
 use crate::harness::process::memory_bytes;
 
 /// Timeout of one stream, and of the release of all sockets.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Streams on a connection, one after the other.
 const STREAMS_OF_A_CONNECTION: usize = 100;
@@ -52,7 +52,7 @@ pub async fn open_and_drop(server: &Server, streams: usize) {
         let channel = server.channel().await;
         for number in 0..STREAMS_OF_A_CONNECTION {
             let kind = one(server, &channel, number);
-            timeout(PATIENCE, kind).await.unwrap_or_else(|_| panic!("stream {number} does not end"));
+            timeout(TIMEOUT, kind).await.unwrap_or_else(|_| panic!("stream {number} does not end"));
         }
     }
 }
@@ -167,7 +167,7 @@ async fn broken_connection(server: &Server, number: usize) {
 
 /// Waits until a process has no more sockets than `before`, and returns its resources.
 pub async fn forgotten(process: u32, before: Held) -> Held {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let now = held(process);
         if now.sockets <= before.sockets || Instant::now() > deadline {
@@ -191,7 +191,7 @@ async fn the_server_cancels_a_call_at_its_deadline() {
             .body(())
             .expect("a request");
     let (response, _unsent_message) = sender.send_request(request, false).expect("the connection is open");
-    let response = timeout(PATIENCE, response).await.expect("in time").expect("a response");
+    let response = timeout(TIMEOUT, response).await.expect("in time").expect("a response");
     let status = tonic::Status::from_header_map(response.headers()).expect("a status");
     assert_eq!((status.code(), status.message()), (tonic::Code::Cancelled, "Timeout expired"));
 }

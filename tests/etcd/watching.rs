@@ -25,7 +25,7 @@ use tonic::transport::Channel;
 use super::answer::{Answer, readable};
 
 /// Timeout for a response that the server must send.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time between requests for progress: etcd does not answer them while a watch is behind.
 const ASK_AGAIN: Duration = Duration::from_millis(40);
@@ -42,13 +42,13 @@ pub struct Watching {
 
 #[derive(Default)]
 struct Seen {
-    told: Mutex<Told>,
+    responses: Mutex<Responses>,
     changed: Notify,
 }
 
 /// The responses on a stream.
 #[derive(Default)]
-struct Told {
+struct Responses {
     /// For each watch: its creation, its events and its end.
     lines: BTreeMap<i64, Vec<String>>,
     /// The answers to creations, in order: the id, and whether the watch was canceled at once.
@@ -82,7 +82,7 @@ impl Watching {
                 Ok(answers) => noting.receive(answers.into_inner()).await,
                 Err(status) => format!("{:?}: {}", status.code(), status.message()),
             };
-            noting.told.lock().expect("no thread panics while it holds the lock").ended = Some(ended);
+            noting.responses.lock().expect("no thread panics while it holds the lock").ended = Some(ended);
             noting.changed.notify_waiters();
         });
         Watching { requests, seen, task }
@@ -96,13 +96,13 @@ impl Watching {
     /// Creates a watch, and returns its id if it is live. `ends` is set if its first revision is compacted:
     /// the call then waits until the server cancels the watch.
     pub async fn create(&self, create: WatchCreateRequest, ends: bool) -> (Answer, Option<i64>) {
-        let known = self.seen.read(|told| told.created.len());
-        let before = self.seen.read(|told| told.canceled.clone());
+        let known = self.seen.read(|responses| responses.created.len());
+        let before = self.seen.read(|responses| responses.canceled.clone());
         self.send(RequestUnion::CreateRequest(create)).await;
-        let begun = self.seen.wait(|told| told.created.get(known).copied()).await;
+        let begun = self.seen.wait(|responses| responses.created.get(known).copied()).await;
         let Some((id, failed)) = begun else { return (self.silent("a creation"), None) };
         if ends && !failed {
-            let ended = |told: &Told| (told.canceled.get(&id) > before.get(&id)).then_some(());
+            let ended = |responses: &Responses| (responses.canceled.get(&id) > before.get(&id)).then_some(());
             if self.seen.wait(ended).await.is_none() {
                 return (self.silent("the end of a watch of a compacted revision"), None);
             }
@@ -116,9 +116,9 @@ impl Watching {
 
     /// Cancels a watch, and waits for its end if it is live.
     pub async fn cancel(&self, id: i64, live: bool) -> Answer {
-        let before = self.seen.read(|told| told.canceled.get(&id).copied());
+        let before = self.seen.read(|responses| responses.canceled.get(&id).copied());
         self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: id })).await;
-        let ended = |told: &Told| (told.canceled.get(&id).copied() > before).then_some(());
+        let ended = |responses: &Responses| (responses.canceled.get(&id).copied() > before).then_some(());
         if live && self.seen.wait(ended).await.is_none() {
             return self.silent("a cancellation");
         }
@@ -127,15 +127,15 @@ impl Watching {
 
     /// Waits until every watch of the stream has received all events up to `revision`.
     pub async fn settle(&self, revision: i64) -> Answer {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
-            let caught_up = |told: &Told| (told.progress >= revision).then_some(());
+            let caught_up = |responses: &Responses| (responses.progress >= revision).then_some(());
             let soon = deadline.min(Instant::now() + ASK_AGAIN);
             if self.seen.wait_until(soon, caught_up).await.is_some() {
                 return Answer::of("caught up".into());
             }
-            if self.seen.read(|told| told.ended.is_some()) {
+            if self.seen.read(|responses| responses.ended.is_some()) {
                 break;
             }
         }
@@ -143,41 +143,43 @@ impl Watching {
     }
 
     fn silent(&self, of: &str) -> Answer {
-        let ended = self.seen.read(|told| told.ended.clone());
-        Answer::of(format!("no response about {of} within {PATIENCE:?}; the stream: {ended:?}"))
+        let ended = self.seen.read(|responses| responses.ended.clone());
+        Answer::of(format!("no response about {of} within {TIMEOUT:?}; the stream: {ended:?}"))
     }
 
     /// The lines of each watch, for comparison.
     pub fn lines(&self) -> BTreeMap<i64, Vec<String>> {
-        self.seen.read(|told| told.lines.clone())
+        self.seen.read(|responses| responses.lines.clone())
     }
 
     /// The rules that this server broke.
     pub fn broken(&self) -> Vec<String> {
-        self.seen.read(|told| told.broken.clone())
+        self.seen.read(|responses| responses.broken.clone())
     }
 }
 
 impl Seen {
-    fn read<T>(&self, of: impl FnOnce(&Told) -> T) -> T {
-        of(&self.told.lock().expect("no thread panics while it holds the lock"))
+    fn read<T>(&self, of: impl FnOnce(&Responses) -> T) -> T {
+        of(&self.responses.lock().expect("no thread panics while it holds the lock"))
     }
 
-    async fn wait<T>(&self, what: impl Fn(&Told) -> Option<T>) -> Option<T> {
-        self.wait_until(Instant::now() + PATIENCE, what).await
+    async fn wait<T>(&self, extract: impl Fn(&Responses) -> Option<T>) -> Option<T> {
+        self.wait_until(Instant::now() + TIMEOUT, extract).await
     }
 
-    async fn wait_until<T>(&self, deadline: Instant, what: impl Fn(&Told) -> Option<T>) -> Option<T> {
+    async fn wait_until<T>(&self, deadline: Instant, extract: impl Fn(&Responses) -> Option<T>) -> Option<T> {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
             // Registered before the check, so that no change in between is missed.
             changed.as_mut().enable();
-            if let Some(found) = self.read(&what) {
+            if let Some(found) = self.read(&extract) {
                 return Some(found);
             }
-            if self.read(|told| told.ended.is_some()) || timeout_at(deadline, changed).await.is_err() {
-                return self.read(&what);
+            if self.read(|responses| responses.ended.is_some())
+                || timeout_at(deadline, changed).await.is_err()
+            {
+                return self.read(&extract);
             }
         }
     }
@@ -186,7 +188,7 @@ impl Seen {
         loop {
             match answers.next().await {
                 Some(Ok(response)) => {
-                    self.told.lock().expect("no thread panics while it holds the lock").note(response)
+                    self.responses.lock().expect("no thread panics while it holds the lock").note(response)
                 }
                 Some(Err(status)) => return format!("{:?}: {}", status.code(), status.message()),
                 None => return "closed".into(),
@@ -196,7 +198,7 @@ impl Seen {
     }
 }
 
-impl Told {
+impl Responses {
     fn note(&mut self, mut response: WatchResponse) {
         let id = response.watch_id;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -242,8 +244,8 @@ impl Told {
             self.broken.push(format!("watch {id}: an incomplete header: {head:?}"));
         }
         let of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        let told = response.events.iter().map(of);
-        if let Some(first) = told.clone().min() {
+        let reported = response.events.iter().map(of);
+        if let Some(first) = reported.clone().min() {
             let (last, partly) = self.last.get(&id).copied().unwrap_or_default();
             let progress = self.announced.get(&id).copied().unwrap_or_default();
             if first <= progress {
@@ -253,7 +255,7 @@ impl Told {
                 self.broken.push(format!("watch {id}: revision {first} in two responses"));
             }
         }
-        let highest = told.max().unwrap_or_default();
+        let highest = reported.max().unwrap_or_default();
         if highest > revision {
             self.broken
                 .push(format!("watch {id}: an event of revision {highest} in a response of {revision}"));

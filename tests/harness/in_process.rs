@@ -17,7 +17,7 @@ use statehouse::node::types::Consistency;
 use super::wait::Wait;
 
 /// Timeout of every wait. Long, because the computers that run the tests are slow and busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Cluster {
     members: Vec<Member>,
@@ -115,7 +115,7 @@ impl Cluster {
             .map(|member| self.config(&member.directory, &member.name, &member.peer_address))
             .collect();
         let opening = futures_util::future::join_all(configs.into_iter().map(Node::open));
-        let opened = tokio::time::timeout(PATIENCE, opening).await.expect("the nodes start in time");
+        let opened = tokio::time::timeout(TIMEOUT, opening).await.expect("the nodes start in time");
         for (member, node) in self.members.iter_mut().zip(opened) {
             member.node = Some(node.unwrap());
         }
@@ -136,7 +136,7 @@ impl Cluster {
                 }
             }
         };
-        let node = tokio::time::timeout(PATIENCE, opening).await.expect("the node starts in time");
+        let node = tokio::time::timeout(TIMEOUT, opening).await.expect("the node starts in time");
         self.members[number].node = Some(node);
     }
 
@@ -154,7 +154,7 @@ impl Cluster {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, failing).await.expect("the node fails in time")
+        tokio::time::timeout(TIMEOUT, failing).await.expect("the node fails in time")
     }
 
     pub async fn create_kv(&self, name: &str, replicas: u32) {
@@ -164,8 +164,8 @@ impl Cluster {
     }
 
     /// Waits until `holds` returns true for all running nodes.
-    pub async fn wait(&self, what: &str, holds: impl Fn(&Node) -> bool) {
-        Wait::up_to(PATIENCE).until_async(what, async || self.nodes().all(&holds)).await;
+    pub async fn wait(&self, description: &str, holds: impl Fn(&Node) -> bool) {
+        Wait::up_to(TIMEOUT).until_async(description, async || self.nodes().all(&holds)).await;
     }
 
     /// Waits until all replicas of a machine have applied the same index, and compares their hashes.
@@ -178,10 +178,10 @@ impl Cluster {
         let is_due = |node: &&Node| {
             self.nodes()
                 .filter_map(|any| any.machine(machine).ok())
-                .any(|told| told.replicas.contains(&node.id()))
+                .any(|info| info.replicas.contains(&node.id()))
         };
         let mut last = Vec::new();
-        for _ in 0..PATIENCE.as_millis() / 20 {
+        for _ in 0..TIMEOUT.as_millis() / 20 {
             last = self.nodes().filter_map(stands).collect();
             let complete = self.nodes().filter(is_due).all(|node| stands(node).is_some());
             let serving = last.iter().all(|(_, _, halted)| halted.is_none());

@@ -16,10 +16,10 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 /// Time limit for each wait. Generous, because computers that run tests are busy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time limit for a command, or a node's start. Both may compile a module.
-const COMPILE_PATIENCE: Duration = Duration::from_secs(900);
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A command that runs the program, without the settings of the user who runs the tests.
 pub fn program() -> Command {
@@ -76,7 +76,7 @@ pub fn run_with(command: &mut Command, input: &[u8]) -> Done {
     // Writing fails if the program ends without reading its input, which is no error here.
     let feeder = thread::spawn(move || stdin.write_all(&input));
     let (stdout, stderr) = (read_all(child.stdout.take()), read_all(child.stderr.take()));
-    let status = wait_within(&mut child, COMPILE_PATIENCE);
+    let status = wait_within(&mut child, COMPILE_TIMEOUT);
     let _ = feeder.join().expect("no panic");
     Done {
         code: status.code().unwrap_or(-1),
@@ -94,19 +94,19 @@ fn read_all(from: Option<impl Read + Send + 'static>) -> thread::JoinHandle<Vec<
     })
 }
 
-/// Waits for a process to end. After [`PATIENCE`] kills it and fails the test.
+/// Waits for a process to end. After [`TIMEOUT`] kills it and fails the test.
 pub fn wait(child: &mut Child) -> ExitStatus {
-    wait_within(child, PATIENCE)
+    wait_within(child, TIMEOUT)
 }
 
-fn wait_within(child: &mut Child, patience: Duration) -> ExitStatus {
-    let status = wait_or_kill(child, patience);
-    status.unwrap_or_else(|| panic!("process {} did not end within {patience:?}", child.id()))
+fn wait_within(child: &mut Child, timeout: Duration) -> ExitStatus {
+    let status = wait_or_kill(child, timeout);
+    status.unwrap_or_else(|| panic!("process {} did not end within {timeout:?}", child.id()))
 }
 
-/// Waits for a process to end. After `patience` kills it and returns `None`.
-fn wait_or_kill(child: &mut Child, patience: Duration) -> Option<ExitStatus> {
-    let deadline = Instant::now() + patience;
+/// Waits for a process to end. After `timeout` kills it and returns `None`.
+fn wait_or_kill(child: &mut Child, timeout: Duration) -> Option<ExitStatus> {
+    let deadline = Instant::now() + timeout;
     loop {
         if let Some(status) = child.try_wait().expect("our own child") {
             return Some(status);
@@ -246,15 +246,16 @@ impl Node {
 
     /// Starts a command that serves and prints its addresses as JSON, and waits until it is ready.
     pub fn start(command: &mut Command) -> Node {
-        Node::start_telling(command, Stdio::piped())
+        Node::start_with_stderr(command, Stdio::piped())
     }
 
     /// Like [`Node::start`], with standard error redirected to `stderr`.
-    pub fn start_telling(command: &mut Command, stderr: Stdio) -> Node {
+    pub fn start_with_stderr(command: &mut Command, stderr: Stdio) -> Node {
         Node::start_noting(command, stderr, |_| {})
     }
 
-    /// Like [`Node::start_telling`], and calls `begun` with the id of the process before the node is ready.
+    /// Like [`Node::start_with_stderr`], and calls `begun` with the id of the process before the node is
+    /// ready.
     pub fn start_noting(command: &mut Command, stderr: Stdio, begun: impl FnOnce(u32)) -> Node {
         match Node::attempt(command, stderr, begun) {
             Ok(node) => node,
@@ -284,15 +285,15 @@ impl Node {
             let _ = send.send(lines.next());
             lines.for_each(drop);
         });
-        let ready: Option<Value> = match first.recv_timeout(COMPILE_PATIENCE) {
+        let ready: Option<Value> = match first.recv_timeout(COMPILE_TIMEOUT) {
             Ok(Some(Ok(line))) => serde_json::from_str(&line).ok(),
             _ => None,
         };
         let Some(ready) = ready else {
             // The process closed its standard output because it is ending, or printed nothing in time.
             let code = wait_or_kill(&mut child, Duration::from_secs(5)).and_then(|status| status.code());
-            let told = stderr.join().expect("readable");
-            return Err((code, String::from_utf8_lossy(&told).into_owned()));
+            let logged = stderr.join().expect("readable");
+            return Err((code, String::from_utf8_lossy(&logged).into_owned()));
         };
         let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
         let address = |name: &str| text(&ready["ready"][name]);
@@ -331,8 +332,8 @@ impl Node {
     /// Waits for the process to end. Returns its exit code (`None` after a signal) and its standard error.
     pub fn end(mut self) -> (Option<i32>, String) {
         let status = wait(&mut self.process.0);
-        let told = self.stderr.take().expect("once").join().expect("readable");
-        (status.code(), String::from_utf8(told).expect("messages are text"))
+        let stderr = self.stderr.take().expect("once").join().expect("readable");
+        (status.code(), String::from_utf8(stderr).expect("messages are text"))
     }
 
     /// Stops the node with SIGTERM, and checks that it exits with code 0. Returns its standard error.
@@ -365,7 +366,7 @@ pub async fn channel(address: &str) -> Channel {
 /// Requests a page over plain HTTP from an address. Returns the status and the body.
 pub fn page(address: &str, path: &str) -> (u16, String) {
     let mut stream = std::net::TcpStream::connect(address).expect("HTTP is served");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a time limit is possible");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a time limit is possible");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").expect("sent");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("an answer in text");

@@ -28,8 +28,8 @@ use crate::harness::process::{Node, directory, program};
 use crate::harness::wait::Wait;
 
 /// Timeout of every wait. Generous: the computers that run the tests are slow and busy.
-pub const PATIENCE: Duration = Duration::from_secs(120);
-pub const WAIT: Wait = Wait::up_to(PATIENCE).every_ms(10);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+pub const WAIT: Wait = Wait::up_to(WAIT_TIMEOUT).every_ms(10);
 
 /// Nodes of a cluster.
 pub const NODES: usize = 3;
@@ -190,8 +190,8 @@ impl Cluster {
 
     /// The time of day, in seconds, of the first line in the log of a node, by its own clock.
     pub fn began_s(&self, node: usize) -> i64 {
-        let told = self.told(node);
-        let stamp = told.split_once(r#""timestamp":""#).expect("the log has a line").1;
+        let log = self.log_text(node);
+        let stamp = log.split_once(r#""timestamp":""#).expect("the log has a line").1;
         let part = |from: usize| stamp[from..from + 2].parse::<i64>().expect("a time of day");
         part(11) * 3_600 + part(14) * 60 + part(17)
     }
@@ -222,7 +222,7 @@ impl Cluster {
     }
 
     /// The whole log of a node.
-    pub fn told(&self, node: usize) -> String {
+    pub fn log_text(&self, node: usize) -> String {
         std::fs::read_to_string(self.members[node].data.with_extension("log")).expect("the node has a log")
     }
 
@@ -254,7 +254,7 @@ impl Cluster {
 
     /// The leader of the machine, according to the running nodes: the newest term counts.
     pub async fn leader(&self) -> usize {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let mut newest = None;
             for node in self.running() {
@@ -267,7 +267,7 @@ impl Cluster {
             let led = newest.and_then(|(_, id)| self.members.iter().position(|m| m.id == Some(id)));
             match led {
                 Some(node) if self.members[node].process.is_some() => return node,
-                _ => assert!(Instant::now() < deadline, "the machine has no leader after {PATIENCE:?}"),
+                _ => assert!(Instant::now() < deadline, "the machine has no leader after {WAIT_TIMEOUT:?}"),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -299,23 +299,23 @@ impl Cluster {
 
     /// Waits until all replicas have applied the same index, and checks that their hashes are equal.
     pub async fn together(&self) -> StateHash {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let mut stand: Vec<(Index, StateHash)> = Vec::new();
-            let mut told = Vec::new();
+            let mut machines = Vec::new();
             for node in 0..NODES {
                 let machine = self.client_of(node).machine(MACHINE).await;
                 // A halted replica does not count: it waits for its module, or has halted for good.
                 let replica = machine.as_ref().ok().and_then(|machine| machine.replica.clone());
                 let serving = replica.filter(|replica| replica.halted.is_none());
                 stand.extend(serving.map(|replica| (replica.applied, replica.hash)));
-                told.push(machine);
+                machines.push(machine);
             }
             if stand.len() == NODES && stand.iter().all(|(index, _)| *index == stand[0].0) {
                 assert!(stand.iter().all(|(_, hash)| *hash == stand[0].1), "the replicas differ: {stand:?}");
                 return stand[0].1;
             }
-            assert!(Instant::now() < deadline, "the replicas do not reach the same index: {told:?}");
+            assert!(Instant::now() < deadline, "the replicas do not reach the same index: {machines:?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }

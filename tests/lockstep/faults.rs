@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::cluster::{Cluster, MACHINE, NODES, PATIENCE, WAIT};
+use super::cluster::{Cluster, MACHINE, NODES, WAIT, WAIT_TIMEOUT};
 use super::links::Cut;
 use super::load::Load;
 use crate::harness::random::Random;
@@ -57,7 +57,7 @@ impl Fault {
     ];
 
     /// Injects the fault, and repairs it.
-    pub async fn befall(self, cluster: &mut Cluster, load: &mut Load, random: &mut Random) {
+    pub async fn inject(self, cluster: &mut Cluster, load: &mut Load, random: &mut Random) {
         let leader = cluster.leader().await;
         let follower = (leader + 1 + random.below(NODES as u64 - 1) as usize) % NODES;
         under_load(load).await;
@@ -105,12 +105,12 @@ async fn under_load(load: &Load) {
 pub async fn go_on(load: &Load, although: &str) {
     let (begun, before) = (Instant::now(), load.recorder.acknowledged_writes());
     while load.recorder.acknowledged_writes() < before + WRITES {
-        if begun.elapsed() > PATIENCE {
+        if begun.elapsed() > WAIT_TIMEOUT {
             let written = load.recorder.acknowledged_writes() - before;
-            let told = load.recorder.errors();
-            let last = &told[told.len().saturating_sub(5)..];
+            let errors = load.recorder.errors();
+            let last = &errors[errors.len().saturating_sub(5)..];
             panic!(
-                "only {written} of {WRITES} writes within {PATIENCE:?} although {although}; last errors: \
+                "only {written} of {WRITES} writes within {WAIT_TIMEOUT:?} although {although}; last errors: \
                  {last:#?}"
             );
         }

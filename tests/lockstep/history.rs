@@ -19,7 +19,7 @@ use todc_utils::specifications::Specification;
 pub type Value = u64;
 
 /// Time limit of the search on one key. A search that does not end in time is a failure.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An operation on one key, with its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,10 +175,15 @@ impl Recorder {
             let (send, verdict) = mpsc::channel();
             // After the time limit, nothing receives the verdict.
             std::thread::spawn(move || send.send(WGLChecker::<Register>::is_linearizable(history)));
-            match verdict.recv_timeout(PATIENCE) {
+            match verdict.recv_timeout(SEARCH_TIMEOUT) {
                 Ok(true) => {}
-                Ok(false) => return Err(format!("key {key} is not linearizable:\n{}", told(&events))),
-                Err(_) => return Err(format!("key {key}: no verdict in {PATIENCE:?}:\n{}", told(&events))),
+                Ok(false) => return Err(format!("key {key} is not linearizable:\n{}", describe(&events))),
+                Err(_) => {
+                    return Err(format!(
+                        "key {key}: no verdict in {SEARCH_TIMEOUT:?}:\n{}",
+                        describe(&events)
+                    ));
+                }
             }
         }
         Ok(())
@@ -197,7 +202,7 @@ fn history(events: &[Event]) -> History<Operation> {
     History::from_actions(moments.into_iter().map(|(_, action)| action).collect())
 }
 
-fn told(events: &[Event]) -> String {
+fn describe(events: &[Event]) -> String {
     let mut text = String::new();
     for Event { operation, called, returned, .. } in events {
         let returned = returned.map_or("?".to_owned(), |returned| returned.to_string());
@@ -254,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_is_held_to_what_it_said() {
+    fn a_swap_must_agree_with_its_reported_result() {
         let done = Some(Swapped::Done);
         assert!(verdict(&[(write(1), 0, Some(1)), (swap(1, 2, done), 2, Some(3))]));
         assert!(!verdict(&[(write(1), 0, Some(1)), (swap(3, 2, done), 2, Some(3))]));

@@ -87,7 +87,7 @@ async fn cycles_of_faults_lose_nothing_and_every_history_is_linearizable() {
         let mut load = Load::start(&cluster, cycle * KEYS..(cycle + 1) * KEYS, &mut random);
         for fault in &faults {
             let begun = Instant::now();
-            fault.befall(&mut cluster, &mut load, &mut random).await;
+            fault.inject(&mut cluster, &mut load, &mut random).await;
             *met.entry(*fault).or_insert(0) += 1;
             eprintln!("cycle {cycle}: {fault:?} in {:.1} s", begun.elapsed().as_secs_f64());
         }
@@ -153,7 +153,7 @@ async fn a_read_of_a_copy_behind_a_cut_is_stale_and_caught_and_no_linearizable_r
 /// Commands of sessions are applied exactly once while leaders are killed, links are cut and all nodes are
 /// restarted.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_counter_is_what_its_sessions_were_told_whatever_befalls_the_nodes() {
+async fn a_counter_matches_the_answers_to_its_sessions_under_all_faults() {
     let _alone = alone().await;
     let (mut random, mut cluster) = (Random::new(4), Cluster::start().await);
     let mut load = Load::start(&cluster, 0..KEYS, &mut random);
@@ -170,7 +170,7 @@ async fn a_counter_is_what_its_sessions_were_told_whatever_befalls_the_nodes() {
     ];
     for fault in faults {
         let begun = Instant::now();
-        fault.befall(&mut cluster, &mut load, &mut random).await;
+        fault.inject(&mut cluster, &mut load, &mut random).await;
         counters.go_on().await;
         let repeated = counters.repeated();
         eprintln!("{fault:?} in {:.1} s; sent again so far: {repeated}", begun.elapsed().as_secs_f64());
@@ -227,7 +227,7 @@ async fn clocks_an_hour_apart_harm_nobody() {
         }
         go_on(&load, "only the clocks are wrong").await;
     }
-    Fault::KillLeader.befall(&mut cluster, &mut load, &mut random).await;
+    Fault::KillLeader.inject(&mut cluster, &mut load, &mut random).await;
     load.end().await;
     cluster.together().await;
     load.read_everywhere(&cluster).await;
@@ -260,7 +260,10 @@ async fn a_killed_leader_is_missed_for_less_than_two_seconds_in_the_median() {
                     if let Ok(applied) = client.apply(MACHINE, put.clone()).await {
                         return applied;
                     }
-                    assert!(killed.elapsed() < cluster::PATIENCE, "two of three nodes acknowledge no write");
+                    assert!(
+                        killed.elapsed() < cluster::WAIT_TIMEOUT,
+                        "two of three nodes acknowledge no write"
+                    );
                 }
             })
         });
@@ -339,9 +342,9 @@ async fn a_full_disk_stops_its_node_and_no_other() {
             break;
         }
     }
-    let (ended, told) = (ended.expect("a node stops when its disk is full"), cluster.told(full));
-    assert_eq!(ended.code(), Some(1), "{told}");
-    assert!(told.contains("File too large") && told.contains("see to the disk"), "{told}");
+    let (ended, log) = (ended.expect("a node stops when its disk is full"), cluster.log_text(full));
+    assert_eq!(ended.code(), Some(1), "{log}");
+    assert!(log.contains("File too large") && log.contains("see to the disk"), "{log}");
     fill(&cluster, leader, 5).await;
     // With free space, the node starts again and catches up.
     cluster.begin(&[full]);

@@ -141,9 +141,9 @@ fn from_the_first(selection: Selection) -> WatchSpec {
     WatchSpec { selection, from: Some(first), ..WatchSpec::of(KeySpan::all()) }
 }
 
-fn seen_of(told: WatchEvents) -> impl Iterator<Item = Seen> {
-    told.events.into_iter().map(move |event| {
-        (told.revision.0, event.kind == EventKind::Put, event.key.to_vec(), event.value.to_vec())
+fn seen_of(batch: WatchEvents) -> impl Iterator<Item = Seen> {
+    batch.events.into_iter().map(move |event| {
+        (batch.revision.0, event.kind == EventKind::Put, event.key.to_vec(), event.value.to_vec())
     })
 }
 
@@ -153,9 +153,9 @@ async fn history_of(client: &Client, last: u64) -> Vec<Seen> {
     let mut watch = client.watch(MACHINE, all).await.expect("the cluster is healthy");
     let mut history = Vec::new();
     loop {
-        let Watched::Events(told) = watch.next().await.expect("the cluster is healthy") else { continue };
-        let revision = told.revision.0;
-        history.extend(seen_of(told));
+        let Watched::Events(batch) = watch.next().await.expect("the cluster is healthy") else { continue };
+        let revision = batch.revision.0;
+        history.extend(seen_of(batch));
         if revision >= last {
             return history;
         }
@@ -202,7 +202,7 @@ async fn watch(client: Client, selection: Selection, seen: Arc<Mutex<Vec<Seen>>>
     let mut watch = client.watch(MACHINE, from_the_first(selection)).await.expect("the cluster is healthy");
     loop {
         match watch.next().await {
-            Ok(Watched::Events(told)) => seen.lock().extend(seen_of(told)),
+            Ok(Watched::Events(batch)) => seen.lock().extend(seen_of(batch)),
             Ok(Watched::Progress(_)) => {}
             // Nodes may be down for a while: the next call tries again.
             Err(Error::Unavailable(_)) => {}

@@ -14,7 +14,7 @@ use statehouse::machine::outcome::Outcome;
 use statehouse::node::types::Consistency;
 use tokio::task::JoinHandle;
 
-use super::cluster::{Cluster, MACHINE, PATIENCE};
+use super::cluster::{Cluster, MACHINE, WAIT_TIMEOUT};
 
 /// Sessions, and commands in flight in each.
 const SESSIONS: usize = 4;
@@ -46,7 +46,7 @@ impl Counters {
             clients: Vec::new(),
         };
         // No session expires, and no command times out, during any fault.
-        let options = SessionOptions::default().with_ttl(2 * PATIENCE).with_patience(2 * PATIENCE);
+        let options = SessionOptions::default().with_ttl(2 * WAIT_TIMEOUT).with_patience(2 * WAIT_TIMEOUT);
         for first in 0..SESSIONS {
             let client = cluster.client_from(first);
             let session = Arc::new(client.session(MACHINE, options).await.expect("the cluster is healthy"));
@@ -83,8 +83,8 @@ async fn go_on(acknowledged: &AtomicU64) {
     let (begun, before) = (Instant::now(), acknowledged.load(Ordering::SeqCst));
     while acknowledged.load(Ordering::SeqCst) < before + COMMANDS {
         assert!(
-            begun.elapsed() < PATIENCE,
-            "fewer than {COMMANDS} commands were acknowledged within {PATIENCE:?}"
+            begun.elapsed() < WAIT_TIMEOUT,
+            "fewer than {COMMANDS} commands were acknowledged within {WAIT_TIMEOUT:?}"
         );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -122,7 +122,7 @@ pub struct Askers {
 impl Askers {
     pub fn start(cluster: &Cluster, node: usize) -> Askers {
         let mut askers = Askers { acknowledged: Arc::default(), stop: Arc::default(), askers: Vec::new() };
-        let client = cluster.client_of(node).with_timeout(PATIENCE);
+        let client = cluster.client_of(node).with_timeout(WAIT_TIMEOUT);
         for _ in 0..ASKERS {
             let (client, acknowledged) = (client.clone(), askers.acknowledged.clone());
             askers.askers.push(tokio::spawn(ask(client, acknowledged, askers.stop.clone())));
@@ -147,7 +147,8 @@ impl Askers {
 
 async fn ask(client: Client, acknowledged: Arc<AtomicU64>, stop: Arc<AtomicBool>) {
     let put = PutRequest { key: KEY.into(), value: b"x".to_vec(), ..Default::default() }.to_envelope();
-    let session = client.open_session(MACHINE, 2 * PATIENCE).await.expect("the cluster is healthy").session;
+    let session =
+        client.open_session(MACHINE, 2 * WAIT_TIMEOUT).await.expect("the cluster is healthy").session;
     for number in 1.. {
         if stop.load(Ordering::SeqCst) {
             return;

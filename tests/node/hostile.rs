@@ -23,12 +23,13 @@ const ATTACKS: [(&str, HostCode); 7] = [
     ("negative length of a list", HostCode::Trapped),
 ];
 
-async fn attack(node: &Node, what: &'static str) -> Outcome {
-    node.apply("attacker", Bytes::from_static(what.as_bytes())).await.unwrap().outcome
+async fn attack(node: &Node, attack_name: &'static str) -> Outcome {
+    node.apply("attacker", Bytes::from_static(attack_name.as_bytes())).await.unwrap().outcome
 }
 
-async fn ask(node: &Node, what: &'static str) -> Result<(), Error> {
-    let asked = node.query("attacker", Bytes::from_static(what.as_bytes()), Consistency::Linearizable).await;
+async fn ask(node: &Node, attack_name: &'static str) -> Result<(), Error> {
+    let asked =
+        node.query("attacker", Bytes::from_static(attack_name.as_bytes()), Consistency::Linearizable).await;
     asked.map(|answered| drop(answered.outcome.unwrap()))
 }
 
@@ -44,16 +45,16 @@ async fn hostile_modules_are_refused_at_upload_and_leave_nothing() {
     let mut lying = b"\0asm\x0d\0\x01\0".to_vec();
     // A core module whose list of types claims to have 268,435,455 entries.
     section(&mut lying, 1, b"\0asm\x01\0\0\0\x01\x05\xff\xff\xff\x7f\x60");
-    for (what, bytes, words) in [
+    for (label, bytes, words) in [
         ("a start function that loops", stored(&guest_text(loops, "(call $ok)", "(call $ok)")), "fuel"),
         ("memory over the limit", with_memory("(memory (export \"memory\") 4097)"), "at most 268435456"),
         ("shared memory", with_memory("(memory (export \"memory\") 1 2 shared)"), "shared"),
         ("a compile bomb", wrapped(&many_functions(100_001, "")), "at most 100000 are allowed"),
         ("a list whose length lies", lying, "268435455 core types"),
     ] {
-        let error = push(&node, &bytes).await.expect_err(what);
-        assert!(matches!(error, Error::Invalid(_)), "{what}: {error:?}");
-        assert!(error.to_string().contains(words), "{what}: {error}");
+        let error = push(&node, &bytes).await.expect_err(label);
+        assert!(matches!(error, Error::Invalid(_)), "{label}: {error:?}");
+        assert!(error.to_string().contains(words), "{label}: {error}");
     }
     assert!(node.modules().is_empty());
     let left = std::fs::read_dir(directory.path().join("modules")).unwrap();
@@ -72,11 +73,11 @@ async fn attacks_end_with_a_code_and_leave_the_machine_and_its_neighbour_whole()
     let node = Node::open(config(&directory)).await.unwrap();
     create_kv(&node).await;
     create(&node, "attacker", &attacker()).await;
-    for (what, code) in ATTACKS {
-        assert_eq!(attack(&node, what).await, Outcome::Host(code), "{what}");
-        let error = ask(&node, what).await.expect_err(what);
-        assert!(matches!(error, Error::Guest(_)), "{what}: {error:?}");
-        must_put(&node, what, "v").await;
+    for (attack_name, code) in ATTACKS {
+        assert_eq!(attack(&node, attack_name).await, Outcome::Host(code), "{attack_name}");
+        let error = ask(&node, attack_name).await.expect_err(attack_name);
+        assert!(matches!(error, Error::Guest(_)), "{attack_name}: {error:?}");
+        must_put(&node, attack_name, "v").await;
     }
     assert!(matches!(attack(&node, "write").await, Outcome::Ok(_)), "a command may write");
     let error = ask(&node, "write").await.expect_err("a write in a query").to_string();
@@ -108,7 +109,7 @@ async fn slowest_of(node: &Node, rounds: usize) -> Duration {
 /// Minimum time for which a looping guest occupies a thread. The other machines must not wait for it.
 const LOOP: Duration = Duration::from_secs(4);
 
-fn patient_config(directory: &tempfile::TempDir) -> NodeConfig {
+fn unlimited_fuel_config(directory: &tempfile::TempDir) -> NodeConfig {
     let forever = 1_000_000_000_000;
     let time = LOOP.as_millis() as u64;
     NodeConfig { input_fuel: forever, query_fuel: forever, query_time_ms: time, ..config(directory) }
@@ -117,7 +118,7 @@ fn patient_config(directory: &tempfile::TempDir) -> NodeConfig {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_looping_command_and_many_looping_queries_do_not_hold_up_the_neighbours() {
     let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(patient_config(&directory)).await.unwrap();
+    let node = Node::open(unlimited_fuel_config(&directory)).await.unwrap();
     create_kv(&node).await;
     create(&node, "attacker", &attacker()).await;
     let counter = include_bytes!("../../guests/counter/counter.component.wasm");

@@ -68,7 +68,7 @@ async fn renewals_that_arrive_together_are_few_operations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_that_was_renewed_a_moment_ago_is_told_what_is_left_without_the_log() {
+async fn a_recently_renewed_lease_gets_its_remaining_time_without_the_log() {
     let (_directory, node) = node_with_kv().await;
     let lease = grant_many(&node, 1, 600_000).await[0];
     let before = applied(&node);
@@ -136,7 +136,7 @@ async fn leases_that_end_together_do_so_soon_and_commands_get_in_between() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_keys_of_a_lease_are_told_however_many_there_are() {
+async fn all_keys_of_a_lease_are_listed_however_many_there_are() {
     let (_directory, node) = node_with_kv().await;
     let lease = grant_many(&node, 1, 600_000).await[0];
     let put = |number: usize| PutRequest {

@@ -1,18 +1,18 @@
 //! A node as a library: opened in a directory of its own, used, stopped, opened again.
 
-mod bound;
-mod crowd;
-mod deleted;
+mod bound_settings;
+mod deletion;
 mod examples;
-mod exhausted;
+mod exhaustion;
 mod former_programs;
 mod guests;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod hostile;
-mod interrupted;
+mod interrupted_install;
 mod leases;
-mod restored;
+mod looping_machines;
+mod restores;
 mod service;
 mod slow_save;
 mod wasi;
@@ -36,7 +36,7 @@ fn config(directory: &tempfile::TempDir) -> NodeConfig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_put_is_there_after_a_stop_and_a_start() {
+async fn puts_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::open(config(&directory)).await.unwrap();
     let kv = node.builtin("kv").await.unwrap();
@@ -92,7 +92,7 @@ async fn a_resident_machine_counts_on_from_its_snapshot_and_the_log() {
 }
 
 /// The error's text.
-fn told<T: std::fmt::Debug>(result: Result<T, statehouse::error::Error>) -> String {
+fn error_text<T: std::fmt::Debug>(result: Result<T, statehouse::error::Error>) -> String {
     result.unwrap_err().to_string()
 }
 
@@ -104,24 +104,24 @@ async fn bad_requests_are_named_and_change_nothing() {
     node.create_machine("kv", kv, Bytes::new()).await.unwrap();
     let before = node.machine("kv").unwrap();
 
-    assert!(told(node.apply("no", Bytes::new()).await).contains("\"no\""));
+    assert!(error_text(node.apply("no", Bytes::new()).await).contains("\"no\""));
     let large = Bytes::from(vec![0; (2 << 20) + 1]);
-    let error = told(node.apply("kv", large).await);
+    let error = error_text(node.apply("kv", large).await);
     assert!(error.contains("2097153") && error.contains("2097152"), "{error}");
-    assert!(told(node.create_machine("kv", kv, Bytes::new()).await).contains("already"));
-    assert!(told(node.create_machine("A B", kv, Bytes::new()).await).contains("\"A B\""));
+    assert!(error_text(node.create_machine("kv", kv, Bytes::new()).await).contains("already"));
+    assert!(error_text(node.create_machine("A B", kv, Bytes::new()).await).contains("\"A B\""));
     let unknown = Digest::of(b"unknown");
-    assert!(told(node.create_machine("x", unknown, Bytes::new()).await).contains(&unknown.to_string()));
-    let refused = told(node.create_machine("x", kv, Bytes::from_static(b"junk")).await);
+    assert!(error_text(node.create_machine("x", unknown, Bytes::new()).await).contains(&unknown.to_string()));
+    let refused = error_text(node.create_machine("x", kv, Bytes::from_static(b"junk")).await);
     assert!(refused.contains("refused its configuration"), "{refused}");
     assert!(node.machine("x").is_err(), "a machine that refused its first input exists");
-    assert!(told(node.builtin("no").await).contains("kv"));
-    assert!(told(node.delete_machine("no").await).contains("\"no\""));
+    assert!(error_text(node.builtin("no").await).contains("kv"));
+    assert!(error_text(node.delete_machine("no").await).contains("\"no\""));
 
     let push = |bytes: &'static [u8], digest| Push { digest, label: "bad".into(), bytes: bytes.into() };
-    let error = told(node.push_module(push(b"junk", Digest::of(b"junk"))).await);
+    let error = error_text(node.push_module(push(b"junk", Digest::of(b"junk"))).await);
     assert!(error.contains("not a WebAssembly component"), "{error}");
-    let error = told(node.push_module(push(b"junk", unknown)).await);
+    let error = error_text(node.push_module(push(b"junk", unknown)).await);
     assert!(error.contains("corrupted in transit"), "{error}");
     assert_eq!(node.modules().len(), 1);
     assert_eq!(node.machine("kv").unwrap(), before);
@@ -133,11 +133,11 @@ async fn a_data_directory_that_cannot_be_used_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().display().to_string();
     let without = NodeConfig { bootstrap: false, ..config(&directory) };
-    let error = told(Node::open(without).await.map(drop));
+    let error = error_text(Node::open(without).await.map(drop));
     assert!(error.contains("--bootstrap") && error.contains(&path), "{error}");
 
     let node = Node::open(config(&directory)).await.unwrap();
-    let error = told(Node::open(config(&directory)).await.map(drop));
+    let error = error_text(Node::open(config(&directory)).await.map(drop));
     assert!(error.contains("in use") && error.contains(&path), "{error}");
     let kv = node.builtin("kv").await.unwrap();
     node.create_machine("kv", kv, Bytes::new()).await.unwrap();
@@ -145,7 +145,7 @@ async fn a_data_directory_that_cannot_be_used_is_named() {
     drop(node);
 
     let other = NodeConfig { name: "other".into(), ..config(&directory) };
-    let error = told(Node::open(other).await.map(drop));
+    let error = error_text(Node::open(other).await.map(drop));
     assert!(error.contains("\"other\"") || error.contains("other"), "{error}");
 
     let module = directory.path().join("modules").join(format!("{kv}.wasm"));
@@ -153,7 +153,7 @@ async fn a_data_directory_that_cannot_be_used_is_named() {
     bytes[1_000] ^= 1;
     std::fs::write(&module, bytes).unwrap();
     let node = Node::open(config(&directory)).await.unwrap();
-    let error = told(node.apply("kv", put("k", "v")).await);
+    let error = error_text(node.apply("kv", put("k", "v")).await);
     assert!(error.contains(&kv.to_string()), "the error does not name the damaged module: {error}");
     node.shutdown().await;
 }

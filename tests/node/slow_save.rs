@@ -11,7 +11,7 @@ use statehouse::node::types::Consistency;
 use super::guests::*;
 
 /// Far less than the minute after which the host ends `save`.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A `save` that the host ends after a minute.
 const LOOP: &str = "(loop (br 0)) unreachable";
@@ -86,9 +86,9 @@ async fn a_machine_answers_while_it_is_saved() {
     WAIT.until_async("the guest saves itself", async || saving()).await;
     for _ in 0..3 {
         let answered = node.query("slow", Bytes::new(), Consistency::Linearizable);
-        tokio::time::timeout(PATIENCE, answered).await.expect("the query is answered in time").unwrap();
+        tokio::time::timeout(TIMEOUT, answered).await.expect("the query is answered in time").unwrap();
         let applied = node.apply("slow", Bytes::new());
-        tokio::time::timeout(PATIENCE, applied).await.expect("the command is applied in time").unwrap();
+        tokio::time::timeout(TIMEOUT, applied).await.expect("the command is applied in time").unwrap();
     }
     assert!(saving(), "`save` has ended too early for this test");
     node.shutdown_within(Duration::from_millis(100)).await;
@@ -105,7 +105,7 @@ async fn a_machine_goes_on_while_an_upgrade_of_it_waits_for_a_save_that_loops() 
         let applied = node.apply("slow", Bytes::new());
         tokio::select! {
             upgraded = &mut upgrading => panic!("the upgrade ended: {upgraded:?}"),
-            applied = tokio::time::timeout(PATIENCE, applied) => drop(applied.expect("in time").unwrap()),
+            applied = tokio::time::timeout(TIMEOUT, applied) => drop(applied.expect("in time").unwrap()),
         }
     }
     let (_, upgraded) = tokio::join!(node.shutdown_within(Duration::from_millis(100)), upgrading);

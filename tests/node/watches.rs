@@ -17,14 +17,14 @@ use statehouse::node::watches::Watch;
 use super::guests::*;
 
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn from(span: KeySpan, revision: u64) -> WatchSpec {
     WatchSpec { from: Some(Revision(revision)), ..WatchSpec::of(span) }
 }
 
 async fn next(watch: &mut Watch) -> Watched {
-    tokio::time::timeout(PATIENCE, watch.next()).await.expect("the next item arrives in time").unwrap()
+    tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the next item arrives in time").unwrap()
 }
 
 async fn events(watch: &mut Watch) -> WatchEvents {
@@ -52,7 +52,7 @@ async fn node_with_kv(directory: &tempfile::TempDir) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_comes_first_then_what_happens_and_nothing_is_missed_in_between() {
+async fn history_comes_before_live_events_and_nothing_is_missed_in_between() {
     const WRITES: u64 = 2_000;
     let directory = tempfile::tempdir().unwrap();
     let node = node_with_kv(&directory).await;
@@ -73,10 +73,10 @@ async fn history_comes_first_then_what_happens_and_nothing_is_missed_in_between(
             let mut watch = node.watch("kv", from(KeySpan::key("k").unwrap(), begun)).await.unwrap();
             assert_eq!(watch.first(), Revision(begun));
             for revision in begun..WRITES + 2 {
-                let told = events(&mut watch).await;
-                assert_eq!((told.revision, told.events.len()), (Revision(revision), 1));
-                assert_eq!(value(&told.events[0].value), (revision - 2).to_string());
-                assert!(told.index.0 > 0 && told.time.0 > 0);
+                let batch = events(&mut watch).await;
+                assert_eq!((batch.revision, batch.events.len()), (Revision(revision), 1));
+                assert_eq!(value(&batch.events[0].value), (revision - 2).to_string());
+                assert!(batch.index.0 > 0 && batch.time.0 > 0);
             }
         }));
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -89,7 +89,7 @@ async fn history_comes_first_then_what_happens_and_nothing_is_missed_in_between(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_tells_what_it_is_about_and_nothing_else() {
+async fn a_watch_delivers_only_the_selected_events() {
     let directory = tempfile::tempdir().unwrap();
     let node = node_with_kv(&directory).await;
     let selection = |span, puts, deletes| Selection::new(span, puts, deletes).unwrap();
@@ -105,8 +105,9 @@ async fn a_watch_tells_what_it_is_about_and_nothing_else() {
     }
     delete(&node, "user/1").await;
 
-    let told = [events(&mut puts).await, events(&mut puts).await];
-    let values: Vec<_> = told.iter().map(|told| (told.revision.0, value(&told.events[0].value))).collect();
+    let delivered = [events(&mut puts).await, events(&mut puts).await];
+    let values: Vec<_> =
+        delivered.iter().map(|delivered| (delivered.revision.0, value(&delivered.events[0].value))).collect();
     assert_eq!(values, [(2, "x".to_owned()), (6, "w".to_owned())]);
     let deleted = events(&mut deletes).await;
     assert_eq!((deleted.revision, deleted.events[0].kind), (Revision(7), EventKind::Delete));
@@ -125,22 +126,22 @@ async fn a_watch_tells_what_it_is_about_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_for_it_is_told_now_and_then_up_to_where_it_has_everything() {
+async fn a_watch_gets_periodic_progress_if_it_asks_for_it() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::open(NodeConfig { watch_progress_ms: 50, ..config(&directory) }).await.unwrap();
     create_kv(&node).await;
     let spec = WatchSpec { progress: true, ..WatchSpec::of(KeySpan::key("silent").unwrap()) };
     let mut watch = node.watch("kv", spec).await.unwrap();
-    let mut told = Revision(0);
+    let mut progress = Revision(0);
     for number in 0..3 {
         must_put(&node, "loud", &number.to_string()).await;
         // An earlier progress notification may still be queued.
-        while told < Revision(number + 2) {
+        while progress < Revision(number + 2) {
             let Watched::Progress(revision) = next(&mut watch).await else {
                 panic!("the watched key has no events")
             };
-            assert!(revision >= told);
-            told = revision;
+            assert!(revision >= progress);
+            progress = revision;
         }
     }
     node.shutdown().await;
@@ -223,19 +224,19 @@ async fn watches_that_cannot_be_are_refused_with_the_reason() {
     let all = || WatchSpec::of(KeySpan::all());
     let refused =
         async |machine: &str, spec: WatchSpec| node.watch(machine, spec).await.err().expect("refused");
-    let told = refused("kv", from(KeySpan::all(), 4)).await;
-    assert!(matches!(told, Error::Invalid(_)), "{told:?}");
-    let text = told.to_string();
+    let error = refused("kv", from(KeySpan::all(), 4)).await;
+    assert!(matches!(error, Error::Invalid(_)), "{error:?}");
+    let text = error.to_string();
     assert!(["revision 4", "at 2", "at 3"].iter().all(|part| text.contains(part)), "{text}");
-    let told = refused("nobody", all()).await;
-    assert!(matches!(told, Error::NotFound(_)), "{told:?}");
-    let told = refused("notes", WatchSpec { previous: true, ..all() }).await;
-    assert!(matches!(&told, Error::Invalid(text) if text.contains("builtin:kv")), "{told:?}");
+    let error = refused("nobody", all()).await;
+    assert!(matches!(error, Error::NotFound(_)), "{error:?}");
+    let error = refused("notes", WatchSpec { previous: true, ..all() }).await;
+    assert!(matches!(&error, Error::Invalid(text) if text.contains("builtin:kv")), "{error:?}");
     let both =
         [node.watch("kv", from(KeySpan::all(), 3)).await.unwrap(), node.watch("kv", all()).await.unwrap()];
-    let told = refused("kv", all()).await;
+    let error = refused("kv", all()).await;
     let named = |text: &str| text.contains("2 watches") && text.contains("limits.watches_max");
-    assert!(matches!(&told, Error::Overloaded(text) if named(text)), "{told:?}");
+    assert!(matches!(&error, Error::Overloaded(text) if named(text)), "{error:?}");
     drop(both);
     node.watch("kv", all()).await.unwrap();
     node.shutdown().await;
@@ -251,11 +252,11 @@ async fn a_watch_ends_when_its_machine_is_deleted_or_its_node_stops() {
     let mut stopped = node.watch("other", WatchSpec::of(KeySpan::all())).await.unwrap();
     let ended = tokio::spawn(async move { deleted.next().await });
     node.delete_machine("kv").await.unwrap();
-    let told = tokio::time::timeout(PATIENCE, ended).await.expect("the watch ends").unwrap().unwrap_err();
-    assert!(matches!(&told, Error::Unavailable(text) if text.contains("deleted")), "{told:?}");
+    let error = tokio::time::timeout(TIMEOUT, ended).await.expect("the watch ends").unwrap().unwrap_err();
+    assert!(matches!(&error, Error::Unavailable(text) if text.contains("deleted")), "{error:?}");
     assert!(matches!(node.watch("kv", WatchSpec::of(KeySpan::all())).await.err(), Some(Error::NotFound(_))));
     let ended = tokio::spawn(async move { stopped.next().await });
     node.shutdown().await;
-    let told = tokio::time::timeout(PATIENCE, ended).await.expect("the watch ends").unwrap().unwrap_err();
-    assert!(matches!(told, Error::Unavailable(_)), "{told:?}");
+    let error = tokio::time::timeout(TIMEOUT, ended).await.expect("the watch ends").unwrap().unwrap_err();
+    assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
 }

@@ -11,6 +11,7 @@ mod features;
 mod interfaces;
 mod rules;
 mod source;
+mod vocabulary;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -203,7 +204,7 @@ fn a_type_name_may_be_used_twice_but_not_three_times() {
     sources.push(source("src/d.rs", "trait Step {}\n"));
     let found = rules::repeated_type_names(&sources);
     assert_eq!(found.len(), 1);
-    assert!(found[0].what.contains("src/a.rs:2, src/b.rs:2, src/d.rs:2"), "{}", found[0]);
+    assert!(found[0].message.contains("src/a.rs:2, src/b.rs:2, src/d.rs:2"), "{}", found[0]);
 }
 
 #[test]

@@ -337,12 +337,12 @@ pub struct Finding {
     pub path: String,
     pub line: usize,
     pub rule: &'static str,
-    pub what: String,
+    pub message: String,
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}: {}", self.path, self.line, self.rule, self.what)
+        write!(f, "{}:{}: {}: {}", self.path, self.line, self.rule, self.message)
     }
 }
 
@@ -381,8 +381,8 @@ pub fn repeated_type_names(sources: &[Source]) -> Vec<Finding> {
         let all: Vec<String> =
             places.iter().map(|(source, line)| format!("{}:{line}", source.path)).collect();
         let (source, line) = places[0];
-        let what = format!("{} types are called {name}: rename some of {}", places.len(), all.join(", "));
-        Finding { path: source.path.clone(), line, rule: "name", what }
+        let message = format!("{} types are called {name}: rename some of {}", places.len(), all.join(", "));
+        Finding { path: source.path.clone(), line, rule: "name", message }
     };
     repeated.map(finding).collect()
 }
@@ -411,8 +411,8 @@ struct Findings<'a> {
 }
 
 impl Findings<'_> {
-    fn add(&mut self, line: usize, rule: &'static str, what: String) {
-        self.found.push(Finding { path: self.source.path.clone(), line, rule, what });
+    fn add(&mut self, line: usize, rule: &'static str, message: String) {
+        self.found.push(Finding { path: self.source.path.clone(), line, rule, message });
     }
 
     fn header(&mut self) {
@@ -459,8 +459,9 @@ impl Findings<'_> {
             let lines = last - first + 1;
             if lines >= FUNCTION_LINES_MAX && !source.comments_at(first).contains("tidy: long function: ") {
                 let name = &source.tokens[at + 1].text;
-                let what = format!("{name} has {lines} lines, under {FUNCTION_LINES_MAX} expected: split it");
-                self.add(first, "long function", what);
+                let message =
+                    format!("{name} has {lines} lines, under {FUNCTION_LINES_MAX} expected: split it");
+                self.add(first, "long function", message);
             }
         }
     }
@@ -514,8 +515,8 @@ impl Findings<'_> {
                         && source.starts_with(at + 1, &["(", ")"])
                         && !source.in_tests(token.line) =>
                 {
-                    let what = "use expect(\"why this cannot fail\"), or return an error";
-                    self.add(token.line, "reason", what.into());
+                    let reason = "use expect(\"why this cannot fail\"), or return an error";
+                    self.add(token.line, "reason", reason.into());
                 }
                 "expect" if is_method && !source.in_tests(token.line) => {
                     let message = source.tokens.get(at + 2).and_then(|token| token.literal.as_ref());
@@ -554,11 +555,11 @@ impl Findings<'_> {
                 || may.contains(name)
                 || with_file.is_some_and(|file| may.contains(&file.as_str()));
             if !allowed && !source.in_tests(path.line) {
-                let what = format!(
+                let message = format!(
                     "{module} must not use {}: it may use {may:?} (ARROWS in tests/tidy/rules.rs)",
                     target.join("::")
                 );
-                self.add(path.line, "arrow", what);
+                self.add(path.line, "arrow", message);
             }
         }
     }
@@ -592,9 +593,9 @@ impl Findings<'_> {
             };
             let is_below = layer_of(other).is_none_or(|other| other > layer) || NODE_SHARED.contains(&other);
             if other != part && !is_below && !source.in_tests(path.line) {
-                let what =
+                let message =
                     format!("node::{part} must not use node::{other} (NODE_LAYERS in tests/tidy/rules.rs)");
-                self.add(path.line, "arrow", what);
+                self.add(path.line, "arrow", message);
             }
         }
     }
@@ -607,8 +608,8 @@ impl Findings<'_> {
         }
         for (at, token) in source.tokens.iter().enumerate() {
             if matches!(token.text.as_str(), "impl" | "for") && source.starts_with(at + 1, &["Node", "{"]) {
-                let what = format!("only {NODE_FACADE} adds methods to Node: add this one to a part");
-                self.add(token.line, "facade", what);
+                let message = format!("only {NODE_FACADE} adds methods to Node: add this one to a part");
+                self.add(token.line, "facade", message);
             }
         }
     }
@@ -623,8 +624,8 @@ impl Findings<'_> {
                 && !in_tests
                 && IMPURE.iter().any(|impure| parts.starts_with(impure))
             {
-                let what = format!("{module} is pure: it must not use {}", parts.join("::"));
-                self.add(path.line, "library", what);
+                let message = format!("{module} is pure: it must not use {}", parts.join("::"));
+                self.add(path.line, "library", message);
                 continue;
             }
             let may = |foreign: &&Foreign| {
@@ -634,13 +635,13 @@ impl Findings<'_> {
             let broken =
                 FOREIGN.iter().filter(|foreign| names(foreign.path, &parts)).find(|foreign| !may(foreign));
             if let Some(foreign) = broken {
-                let what = format!(
+                let message = format!(
                     "{} may be named only in {:?}: {}",
                     parts.join("::"),
                     foreign.only_in,
                     foreign.instead
                 );
-                self.add(path.line, "library", what);
+                self.add(path.line, "library", message);
             }
         }
     }
@@ -660,7 +661,7 @@ fn comment_words(comment: &str) -> usize {
 }
 
 /// The words of a name, in lower case: of `snake_case` and of `CamelCase`.
-fn words(name: &str) -> impl Iterator<Item = String> {
+pub fn words(name: &str) -> impl Iterator<Item = String> {
     let mut words = vec![String::new()];
     for c in name.chars() {
         if c == '_' || c == '.' || c.is_uppercase() {

@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_tells_what_was_noted_and_a_canceled_request_has_one_too() {
+    async fn a_line_has_the_noted_fields_and_a_canceled_request_has_one_too() {
         let directory = tempfile::tempdir().unwrap();
         let log = log(&directory, false, true);
         let answer = async {

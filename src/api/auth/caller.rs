@@ -150,20 +150,20 @@ impl Caller {
         }
     }
 
-    /// Checks a request. `machine` is empty if it is about the cluster, `what` describes it.
+    /// Checks a request. `machine` is empty if it is about the cluster, `action` describes it.
     fn demand(
         &self,
         node: &Node,
         machine: &str,
         is_allowed: impl FnOnce(User<'_>) -> bool,
-        what: fmt::Arguments<'_>,
+        action: fmt::Arguments<'_>,
     ) -> Result<(), Refusal> {
         audit::note_machine(machine);
         if self.decide(node, is_allowed)? {
             return Ok(());
         }
         let user = self.name().unwrap_or_default();
-        Err(Refusal::Denied(format!("the user {user:?} has no role that grants this: {what}")))
+        Err(Refusal::Denied(format!("the user {user:?} has no role that grants this: {action}")))
     }
 
     /// Checks that the client is a user.
@@ -179,8 +179,8 @@ impl Caller {
             Right::Monitor => self.demand(node, "", is_allowed, format_args!("monitor the cluster")),
             Right::Upload => self.demand(node, "", is_allowed, format_args!("upload modules")),
             _ => {
-                let what = format_args!("{} the machine {machine:?}", right.name());
-                self.demand(node, machine, is_allowed, what)
+                let action = format_args!("{} the machine {machine:?}", right.name());
+                self.demand(node, machine, is_allowed, action)
             }
         }
     }

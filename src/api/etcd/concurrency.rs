@@ -139,16 +139,16 @@ impl LockQueue {
         Ok(QueueEntry { key, revision: found.create_revision, value: found.value })
     }
 
-    /// Waits until no key of the name is left that was created before that of `turn`. Returns the header of
+    /// Waits until no key of the name is left that was created before that of `entry`. Returns the header of
     /// the answer that showed it.
     ///
     /// # Errors
     /// The entry's own key is gone, because its lease has ended.
-    pub async fn wait(&self, name: &[u8], turn: &QueueEntry) -> Result<Option<ResponseHeader>, Status> {
+    pub async fn wait(&self, name: &[u8], entry: &QueueEntry) -> Result<Option<ResponseHeader>, Status> {
         let prefix = prefix(name);
         loop {
             let before = RangeRequest {
-                max_create_revision: turn.revision - 1,
+                max_create_revision: entry.revision - 1,
                 ..by_creation(&prefix, SortOrder::Descend)
             };
             let found = self.range(&before).await?;
@@ -156,10 +156,10 @@ impl LockQueue {
             let Some(last) = found.kvs.into_iter().next() else { break };
             self.wait_deleted(last.key, header.unwrap_or_default().revision).await?;
         }
-        let own = RangeRequest { key: turn.key.clone(), ..RangeRequest::default() };
+        let own = RangeRequest { key: entry.key.clone(), ..RangeRequest::default() };
         let found = self.range(&own).await?;
         match found.kvs.first() {
-            Some(own) if own.create_revision == turn.revision => Ok(found.header),
+            Some(own) if own.create_revision == entry.revision => Ok(found.header),
             _ => Err(Status::unknown("mutex: session is expired")),
         }
     }
@@ -178,14 +178,14 @@ impl LockQueue {
         }
     }
 
-    /// Waits for `turn` to be first, and leaves the queue if that fails or the client goes away.
+    /// Waits for `entry` to be first, and leaves the queue if that fails or the client goes away.
     pub async fn wait_or_leave(
         &self,
         name: &[u8],
-        turn: &QueueEntry,
+        entry: &QueueEntry,
     ) -> Result<Option<ResponseHeader>, Status> {
-        let mut place = QueueEntryGuard { store: Some(self.clone()), key: turn.key.clone() };
-        let waited = self.wait(name, turn).await;
+        let mut place = QueueEntryGuard { store: Some(self.clone()), key: entry.key.clone() };
+        let waited = self.wait(name, entry).await;
         if waited.is_ok() {
             place.store = None;
         }

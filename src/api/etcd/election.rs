@@ -34,12 +34,12 @@ impl Election for ElectionService {
         let store = LockQueue(self.0.called_by(request.extensions()));
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
         let lease = store.lease(lease).await?;
-        let turn = store.take_place(&name, &value, lease).await?;
-        if turn.value != *value {
-            store.proclaim(&turn.key, turn.revision, lease, &value).await?;
+        let entry = store.take_place(&name, &value, lease).await?;
+        if entry.value != *value {
+            store.proclaim(&entry.key, entry.revision, lease, &value).await?;
         }
-        let header = self.0.until_stop(store.wait_or_leave(&name, &turn)).await?;
-        let QueueEntry { key, revision, .. } = turn;
+        let header = self.0.until_stop(store.wait_or_leave(&name, &entry)).await?;
+        let QueueEntry { key, revision, .. } = entry;
         let leader = pb::LeaderKey { name, key: key.into(), rev: revision, lease };
         Ok(Response::new(pb::CampaignResponse { header, leader: Some(leader) }))
     }
@@ -72,13 +72,13 @@ impl Election for ElectionService {
             store: LockQueue(self.0.called_by(request.extensions())),
             prefix: prefix(&request.get_ref().name),
             watch: None,
-            told: None,
+            last_reported: None,
         };
-        let told = stream::try_unfold(observer, |mut observer| async move {
+        let leaders = stream::try_unfold(observer, |mut observer| async move {
             let leader = observer.next().await?;
             Ok::<_, Status>(Some((leader, observer)))
         });
-        Ok(Response::new(Box::pin(told)))
+        Ok(Response::new(Box::pin(leaders)))
     }
 
     async fn resign(
@@ -132,7 +132,7 @@ struct Observer {
     /// Begins at the revision after the last read.
     watch: Option<Watch>,
     /// The key and revision that were reported last.
-    told: Option<(Vec<u8>, i64)>,
+    last_reported: Option<(Vec<u8>, i64)>,
 }
 
 impl Observer {
@@ -140,16 +140,18 @@ impl Observer {
         loop {
             let found = self.store.first(&self.prefix).await?;
             let (header, leader) = (found.header, found.kvs.into_iter().next());
-            if let Some(kv) = leader.filter(|kv| self.is_news(kv)) {
-                self.told = Some((kv.key.clone(), kv.mod_revision));
+            if let Some(kv) = leader.filter(|kv| self.is_unreported(kv)) {
+                self.last_reported = Some((kv.key.clone(), kv.mod_revision));
                 return Ok(pb::LeaderResponse { header, kv: Some(kv) });
             }
             self.wait(header.unwrap_or_default().revision).await?;
         }
     }
 
-    fn is_news(&self, kv: &KeyValue) -> bool {
-        self.told.as_ref().is_none_or(|(key, revision)| *key != kv.key || *revision != kv.mod_revision)
+    fn is_unreported(&self, kv: &KeyValue) -> bool {
+        self.last_reported
+            .as_ref()
+            .is_none_or(|(key, revision)| *key != kv.key || *revision != kv.mod_revision)
     }
 
     /// Waits for a change of the keys after the revision `seen`.

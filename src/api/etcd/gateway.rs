@@ -225,9 +225,9 @@ impl Lines {
             answer = self.answers.next() => match answer {
                 Some(answer) => Some(answer),
                 // An error in the requests also ends the answers, and may arrive at the same time.
-                None => self.complained.take().and_then(|mut told| told.try_recv().ok()).map(Err),
+                None => self.complained.take().and_then(|mut receiver| receiver.try_recv().ok()).map(Err),
             },
-            complaint = told(&mut self.complained) => Some(Err(complaint)),
+            complaint = next_complaint(&mut self.complained) => Some(Err(complaint)),
         };
         let line = answer?.and_then(|message| {
             let mut line = b"{\"result\":".to_vec();
@@ -241,9 +241,9 @@ impl Lines {
 }
 
 /// Waits for an error in the client's requests; forever if there is none.
-async fn told(complained: &mut Option<oneshot::Receiver<Status>>) -> Status {
-    if let Some(told) = complained
-        && let Ok(complaint) = told.await
+async fn next_complaint(complained: &mut Option<oneshot::Receiver<Status>>) -> Status {
+    if let Some(receiver) = complained
+        && let Ok(complaint) = receiver.await
     {
         return complaint;
     }

@@ -287,8 +287,8 @@ mod tests {
             (SortTarget::Value, SortOrder::None, 0, "beacd", false),
             (SortTarget::Value, SortOrder::None, 2, "ba", true),
         ] {
-            let told = sorted(&request(target, order, limit));
-            assert_eq!(told, (keys.to_owned(), more), "{target:?} {order:?} {limit}");
+            let found = sorted(&request(target, order, limit));
+            assert_eq!(found, (keys.to_owned(), more), "{target:?} {order:?} {limit}");
         }
         let filtered = RangeRequest { min_mod_revision: 1, ..request(SortTarget::Value, SortOrder::None, 2) };
         assert_eq!(sorted(&filtered), ("be".into(), true));

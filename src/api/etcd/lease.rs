@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_of_a_lease_a_moment_after_its_renewal_are_all_its_seconds() {
+    fn a_lease_has_its_full_ttl_just_after_a_renewal() {
         for seconds in (2..200).chain([100_000, 1_000_000_000]) {
             let ms = lifetime_ms(seconds);
             let left_ms = ms - cache_ttl_ms(ms);

@@ -18,9 +18,9 @@ impl Lock for LockService {
         let store = LockQueue(self.0.called_by(request.extensions()));
         let pb::LockRequest { name, lease } = request.into_inner();
         let lease = store.lease(lease).await?;
-        let turn = store.take_place(&name, b"", lease).await?;
-        let header = self.0.until_stop(store.wait_or_leave(&name, &turn)).await?;
-        Ok(Response::new(pb::LockResponse { header, key: turn.key.into() }))
+        let entry = store.take_place(&name, b"", lease).await?;
+        let header = self.0.until_stop(store.wait_or_leave(&name, &entry)).await?;
+        Ok(Response::new(pb::LockResponse { header, key: entry.key.into() }))
     }
 
     async fn unlock(

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_came_before_is_served_and_nothing_behind_is_read() {
+    async fn messages_before_an_oversized_one_are_served_and_later_ones_are_not_read() {
         let [fine, large] = [messages(&[4]), messages(&[MESSAGE_BYTES_MAX + 1])];
         let all = [&fine[..], &large].concat();
         let mut body = Bounded::new(Body::from(all));

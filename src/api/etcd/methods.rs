@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_is_found_and_what_is_none_is_named() {
+    fn every_method_is_found_and_unknown_ones_are_named() {
         let methods = Methods::of_etcd();
         for (path, form) in [
             ("/etcdserverpb.KV/Range", Form::Single),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_does_not_read_is_put_in_other_words() {
+    fn only_decoding_errors_are_reworded() {
         let unread = <() as prost::Message>::decode(&b"\xff"[..]).expect_err("half a number");
         let status = Form::Single.to_etcd_status(Status::internal(unread.to_string()));
         assert!(status.message().starts_with("grpc: error unmarshalling request: "), "{status:?}");

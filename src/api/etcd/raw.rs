@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_is_refused() {
+    fn a_malformed_answer_is_refused() {
         for odd in [&b""[..], b"\x0a\x05", b"\x12\x00", b"\x0a\x02\xff\xff", b"\xff"] {
             assert!(Answer::complete(Bytes::copy_from_slice(odd), |header| header).is_err(), "{odd:?}");
         }

@@ -25,7 +25,7 @@ use crate::api::ending::Until;
 use crate::error::Error;
 
 /// Name of the metadata that requires a leader.
-pub const WISH: &str = "hasleader";
+pub const METADATA_KEY: &str = "hasleader";
 /// Value that the metadata must have.
 pub const GRANTED: &str = "true";
 
@@ -36,7 +36,7 @@ const LOOKS_MAX: u32 = 3;
 
 /// Whether a call requires a leader.
 pub fn is_wanted(headers: &http::HeaderMap) -> bool {
-    headers.get(WISH).is_some_and(|wish| wish == GRANTED)
+    headers.get(METADATA_KEY).is_some_and(|value| value == GRANTED)
 }
 
 impl EtcdContext {
@@ -138,9 +138,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_right_word_is_a_wish() {
-        let headers = |wish: &str| {
-            http::HeaderMap::from_iter([(WISH.parse().expect("a name"), wish.parse().expect("a value"))])
+    fn only_the_exact_value_requires_a_leader() {
+        let headers = |value: &str| {
+            http::HeaderMap::from_iter([(
+                METADATA_KEY.parse().expect("a name"),
+                value.parse().expect("a value"),
+            )])
         };
         assert!(is_wanted(&headers("true")));
         for other in ["false", "", "True"] {

@@ -64,18 +64,18 @@ pub async fn take(
         term: replica.map_or(1, |replica| replica.term.0.max(1)),
         leases: etcd.stored_leases().await?,
     };
-    let (tell, told) = mpsc::channel(WAITING_MAX);
+    let (inputs, receiver) = mpsc::channel(WAITING_MAX);
     let (send, chunks) = mpsc::channel(WAITING_MAX);
     let directory = etcd.node().status().data_dir;
     let failed = send.clone();
     tokio::spawn(async move {
-        if let Err(why) = tell_keys(&etcd, revision, &tell).await {
+        if let Err(why) = send_keys(&etcd, revision, &inputs).await {
             // Fails only if the client has gone.
             let _ = failed.send(Err(why)).await;
         }
     });
     tokio::task::spawn_blocking(move || {
-        if let Err(why) = write(&directory, head, told, &send) {
+        if let Err(why) = write(&directory, head, receiver, &send) {
             let text = format!("a snapshot in {} failed: {why}", directory.display());
             let _ = send.blocking_send(Err(Status::unavailable(status::ours(text))));
         }
@@ -83,19 +83,19 @@ pub async fn take(
     Ok(stream::unfold(chunks, |mut chunks| async { Some((chunks.recv().await?, chunks)) }))
 }
 
-async fn tell_keys(
+async fn send_keys(
     etcd: &EtcdContext,
     revision: i64,
-    tell: &mpsc::Sender<WriterInput>,
+    inputs: &mpsc::Sender<WriterInput>,
 ) -> Result<(), Status> {
     let mut pages = Pages::of_all(etcd, revision).await?;
     while let Some(page) = pages.next().await? {
-        if tell.send(WriterInput::Keys(page.kvs)).await.is_err() {
+        if inputs.send(WriterInput::Keys(page.kvs)).await.is_err() {
             return Ok(());
         }
     }
     // Fails only if the thread has failed, which then reports that itself.
-    let _ = tell.send(WriterInput::End).await;
+    let _ = inputs.send(WriterInput::End).await;
     Ok(())
 }
 
@@ -103,12 +103,12 @@ async fn tell_keys(
 fn write(
     directory: &Path,
     mut head: SnapshotMetadata,
-    mut told: mpsc::Receiver<WriterInput>,
+    mut receiver: mpsc::Receiver<WriterInput>,
     send: &mpsc::Sender<Result<SnapshotResponse, Status>>,
 ) -> Result<(), io::Error> {
     let mut snapshot = Snapshot::new(tempfile::tempfile_in(directory)?);
     loop {
-        match told.blocking_recv() {
+        match receiver.blocking_recv() {
             Some(WriterInput::Keys(keys)) => {
                 for key in keys {
                     // In etcd, only leases have a time to live, not keys.

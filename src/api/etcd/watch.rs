@@ -187,7 +187,7 @@ where
         self.etcd.replica().map_or(0, |replica| revision_of(replica.revision))
     }
 
-    fn tell(&mut self, revision: i64, answer: WatchAnswer) {
+    fn respond(&mut self, revision: i64, answer: WatchAnswer) {
         let header = Some(self.etcd.header_at(revision));
         self.answers.push_back(WatchAnswer { header, ..answer });
     }
@@ -195,7 +195,7 @@ where
     /// Reports that a watch was not created.
     fn refuse(&mut self, why: String) {
         let refused = WatchAnswer { watch_id: NO_WATCH, created: true, canceled: true, ..Default::default() };
-        self.tell(self.revision(), WatchAnswer { cancel_reason: why, ..refused });
+        self.respond(self.revision(), WatchAnswer { cancel_reason: why, ..refused });
     }
 
     fn take(&mut self, request: &[u8]) {
@@ -215,7 +215,7 @@ where
                 self.forget(watch_id);
                 self.answers.retain(|answer| answer.watch_id != watch_id);
                 let canceled = WatchAnswer { watch_id, canceled: true, ..WatchAnswer::default() };
-                self.tell(self.revision(), canceled);
+                self.respond(self.revision(), canceled);
             }
             Some(RequestUnion::ProgressRequest(_)) => self.ask_progress(),
             // Ignored, as in etcd.
@@ -297,7 +297,7 @@ where
             self.round = None;
             if let Some(revision) = revision {
                 for _ in 0..asked {
-                    self.tell(revision, WatchAnswer { watch_id: NO_WATCH, ..WatchAnswer::default() });
+                    self.respond(revision, WatchAnswer { watch_id: NO_WATCH, ..WatchAnswer::default() });
                 }
             }
         }
@@ -323,7 +323,7 @@ where
                 self.answers.retain(|answer| answer.watch_id != id);
                 let canceled = WatchAnswer { watch_id: id, canceled: true, ..WatchAnswer::default() };
                 let cancel_reason = status::watch::not_allowed(&refusal);
-                self.tell(self.revision(), WatchAnswer { cancel_reason, ..canceled });
+                self.respond(self.revision(), WatchAnswer { cancel_reason, ..canceled });
             }
         }
     }
@@ -348,14 +348,14 @@ where
                     Some(replica) => revision_of(replica.revision),
                     None => revision_of(first) - 1,
                 };
-                self.tell(revision, WatchAnswer { watch_id: id, created: true, ..WatchAnswer::default() });
+                self.respond(revision, WatchAnswer { watch_id: id, created: true, ..WatchAnswer::default() });
             }
-            WatchUpdate::Told(Watched::Events(events)) => return self.pass_on(id, events),
-            WatchUpdate::Told(Watched::Progress(revision)) => {
+            WatchUpdate::Delivered(Watched::Events(events)) => return self.pass_on(id, events),
+            WatchUpdate::Delivered(Watched::Progress(revision)) => {
                 let revision = revision_of(revision);
                 let asked = self.settle(id, Some(revision));
                 if !asked && self.options_of(id).progress {
-                    self.tell(revision, WatchAnswer { watch_id: id, ..WatchAnswer::default() });
+                    self.respond(revision, WatchAnswer { watch_id: id, ..WatchAnswer::default() });
                 }
             }
             WatchUpdate::Ended(why) => self.ended(id, &why),
@@ -368,15 +368,15 @@ where
     }
 
     /// Returns the answer with the events of a revision, or queues its fragments.
-    fn pass_on(&mut self, id: i64, told: WatchEvents) -> Option<WatchAnswer> {
-        let (options, revision) = (self.options_of(id), revision_of(told.revision));
+    fn pass_on(&mut self, id: i64, batch: WatchEvents) -> Option<WatchAnswer> {
+        let (options, revision) = (self.options_of(id), revision_of(batch.revision));
         if options.silent || revision < options.start {
             return None;
         }
-        let events = told.events.into_iter().map(EventBytes::from).collect();
+        let events = batch.events.into_iter().map(EventBytes::from).collect();
         let whole = WatchAnswer { watch_id: id, events, ..WatchAnswer::default() };
         if options.fragment {
-            fragments(whole).into_iter().for_each(|part| self.tell(revision, part));
+            fragments(whole).into_iter().for_each(|part| self.respond(revision, part));
             return None;
         }
         Some(WatchAnswer { header: Some(self.etcd.header_at(revision)), ..whole })
@@ -389,11 +389,11 @@ where
             Error::Compacted { first, .. } => {
                 if !began {
                     let created = WatchAnswer { watch_id: id, created: true, ..WatchAnswer::default() };
-                    self.tell(self.revision(), created);
+                    self.respond(self.revision(), created);
                 }
                 let compact_revision = revision_of(*first);
                 let canceled = WatchAnswer { watch_id: id, canceled: true, ..WatchAnswer::default() };
-                self.tell(0, WatchAnswer { compact_revision, ..canceled });
+                self.respond(0, WatchAnswer { compact_revision, ..canceled });
             }
             Error::Invalid(_) | Error::TooLarge(_) | Error::Overloaded(_) if !began => {
                 self.refuse(status::ours(why));

@@ -123,10 +123,10 @@ impl HttpConnection {
     }
 }
 
-fn take(limit: &Limit, what: &str) -> Result<Permit, Error> {
+fn take(limit: &Limit, subject: &str) -> Result<Permit, Error> {
     limit.take(1).map_err(|used| {
         Error::Overloaded(format!(
-            "the HTTP port has {used} {what} in progress, the limit is {}: use another node, or raise \
+            "the HTTP port has {used} {subject} in progress, the limit is {}: use another node, or raise \
              `limits.http_connections_max` and the limit on open files",
             limit.max()
         ))

@@ -333,7 +333,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(20);
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
     /// Authorities that real clients were seen to send.
     const AUTHORITIES: [&str; 6] = [
@@ -400,7 +400,7 @@ mod tests {
         let mut requests = Vec::new();
         for _ in 0..count {
             // A request that the library resets never comes.
-            let accepted = tokio::time::timeout(PATIENCE, server.accept()).await.expect("a request in time");
+            let accepted = tokio::time::timeout(TIMEOUT, server.accept()).await.expect("a request in time");
             let (request, _) = accepted.expect("the connection is open").expect("no error");
             let authority = request.uri().authority().map(ToString::to_string).unwrap_or_default();
             let x = request.headers().get("x").map(|value| value.to_str().expect("text").to_owned());

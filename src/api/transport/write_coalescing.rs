@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_one_part_or_is_another_protocol_leaves_with_its_flush() {
+    async fn single_part_responses_and_other_protocols_are_written_at_their_flush() {
         let (mut gathering, _far) = connection(b"PRI * HTTP/2.0", 1 << 16).await;
         frame(&mut gathering, b"head", &[7; 300]).await;
         gathering.write_all(b"trailers").await.unwrap();

@@ -73,8 +73,12 @@ impl Fixture {
         });
         match tokio::time::timeout(Duration::from_secs(20), next).await.expect("the set wakes its task") {
             Some((id, WatchUpdate::Began(_))) => format!("{id} began"),
-            Some((id, WatchUpdate::Told(Watched::Events(events)))) => format!("{id} at {}", events.revision),
-            Some((id, WatchUpdate::Told(Watched::Progress(revision)))) => format!("{id} up to {revision}"),
+            Some((id, WatchUpdate::Delivered(Watched::Events(events)))) => {
+                format!("{id} at {}", events.revision)
+            }
+            Some((id, WatchUpdate::Delivered(Watched::Progress(revision)))) => {
+                format!("{id} up to {revision}")
+            }
             Some((id, WatchUpdate::Ended(Error::Unavailable(_)))) => format!("{id} unavailable"),
             Some((_, WatchUpdate::Ended(why))) => panic!("{why}"),
             None => "empty".into(),

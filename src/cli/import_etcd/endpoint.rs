@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_put_aside_is_read_back_without_keys_of_ended_leases() {
+    fn spooled_keys_are_read_back_without_those_of_ended_leases() {
         let pair = |key: &str, create_revision, lease| KeyValue {
             key: key.into(),
             value: format!("value of {key}").into(),

@@ -79,7 +79,7 @@ impl ImportEtcd {
                 ended = target.keep_alive(&source) => return Err(ended),
             }
         };
-        self.tell(global, &source, &compared)
+        self.report(global, &source, &compared)
     }
 
     async fn read(&self, global: &Global) -> anyhow::Result<ImportData> {
@@ -111,7 +111,12 @@ impl ImportEtcd {
         endpoint::read(Dialer::new(tls).peer(address)?, global.timeout).await
     }
 
-    fn tell(&self, global: &Global, source: &ImportData, compared: &verify::Compared) -> anyhow::Result<()> {
+    fn report(
+        &self,
+        global: &Global,
+        source: &ImportData,
+        compared: &verify::Compared,
+    ) -> anyhow::Result<()> {
         let (keys, leases, hash) = (source.keys.len(), source.leases.len(), compared.hash.to_hex());
         if global.json {
             output::json(&json!({
@@ -138,7 +143,7 @@ impl ImportEtcd {
             (compared.others, "other keys were in the machine already, and are unchanged"),
         ];
         for (count, text) in notes.into_iter().filter(|(count, _)| *count > 0) {
-            output::tell(format_args!("{count} {text}"));
+            output::notice(format_args!("{count} {text}"));
         }
         Ok(())
     }

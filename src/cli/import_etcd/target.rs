@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_acknowledged_is_what_is_answered_from_the_first_on() {
+    fn only_a_gapless_prefix_of_answers_is_acknowledged() {
         let mut under_way = UnderWay { first: 0, answered: VecDeque::from([false; 5]) };
         for (answered, first) in [(1, 0), (4, 0), (0, 2), (0, 2), (9, 2), (2, 3), (3, 5)] {
             under_way.answer(answered);
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_does_not_fit_is_found_before_anything_is_written() {
+    async fn oversized_data_is_found_before_anything_is_written() {
         let client = Client::new(["127.0.0.1:1"]).unwrap();
         let target = Target { client, machine: "kv".into(), merge: false };
         let source = |key: Vec<u8>, bytes: usize, ttl: u64| {

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_tells_apart_where_keys_values_and_leases_end() {
+    fn the_hash_distinguishes_where_keys_values_and_leases_end() {
         let hash = |key: &[u8], value: &[u8], lease| {
             let mut hasher = Hasher::new();
             add(&mut hasher, key, value, lease);

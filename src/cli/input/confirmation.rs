@@ -14,7 +14,7 @@ pub fn confirm(question: &str) -> anyhow::Result<bool> {
     io::stdin().lock().read_until(b'\n', &mut answer).context("cannot read standard input")?;
     if !answer.ends_with(b"\n") {
         // Ctrl-D leaves the cursor on the line of the question.
-        output::tell("");
+        output::notice("");
     }
     Ok(matches!(answer.to_ascii_lowercase().trim_ascii(), b"y" | b"yes"))
 }

@@ -130,16 +130,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_or_too_little_or_too_much_is_named() {
+    fn invalid_and_out_of_range_durations_are_quoted_in_the_error() {
         for text in ["", "s", "-1s", "1.5h", "10 s", "10S", "ten", "30s1m", "1m1m", "1m30", "1mm"] {
-            let told = ttl_ms(text).unwrap_err();
-            assert!(told.contains(&format!("{text:?}")) && told.contains("1m30s"), "{told}");
+            let message = ttl_ms(text).unwrap_err();
+            assert!(message.contains(&format!("{text:?}")) && message.contains("1m30s"), "{message}");
         }
-        let told = ttl_ms("10").unwrap_err();
-        assert!(told.contains("\"10\" has no unit") && told.contains("10s"), "{told}");
+        let message = ttl_ms("10").unwrap_err();
+        assert!(message.contains("\"10\" has no unit") && message.contains("10s"), "{message}");
         for text in ["0s", "3651d", "99999999999999999999ms", "315360000001ms", "3650d1ms"] {
-            let told = ttl_ms(text).unwrap_err();
-            assert!(told.contains(text) && told.contains("3650d"), "{told}");
+            let message = ttl_ms(text).unwrap_err();
+            assert!(message.contains(text) && message.contains("3650d"), "{message}");
         }
     }
 }

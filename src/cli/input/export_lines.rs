@@ -124,8 +124,8 @@ impl ExportLines {
             None => return,
         };
         match as_json {
-            true => output::tell(json!({ "warning": warning })),
-            false => output::tell(format_args!("warning: {warning}")),
+            true => output::notice(json!({ "warning": warning })),
+            false => output::notice(format_args!("warning: {warning}")),
         }
     }
 }

@@ -41,8 +41,8 @@ impl<'v> Found<'v> {
         Found { value, place: String::new() }
     }
 
-    /// Returns an error: `what` was expected here.
-    pub fn expected<T>(&self, what: &str) -> Result<T, Usage> {
+    /// Returns an error: `expected` was expected here.
+    pub fn expected<T>(&self, expected: &str) -> Result<T, Usage> {
         let place = if self.place.is_empty() { "the document".into() } else { format!("`{}`", self.place) };
         let found = match self.value {
             Value::Null => "null".into(),
@@ -52,7 +52,7 @@ impl<'v> Found<'v> {
             Value::Array(_) => "an array".into(),
             Value::Object(_) => "an object".into(),
         };
-        Err(Usage(format!("{place} must be {what}, and is {found}")))
+        Err(Usage(format!("{place} must be {expected}, and is {found}")))
     }
 
     /// Returns an object, and fails if it has other keys than `keys`.
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_mistake_is_told_with_its_place() {
+    fn the_first_mistake_is_reported_with_its_position() {
         let read = |text: &str| -> Result<Vec<Vec<u8>>, Usage> {
             let value = parse(text)?;
             let object = Found::document(&value).object(&["list", "n"])?;
@@ -172,7 +172,7 @@ mod tests {
         let found = read(r#"{"list": [{"key": "a"}, {"key": {"hex": "00fF"}}], "n": -1}"#).unwrap();
         assert_eq!(found, [vec![b'a'], vec![0, 255]]);
         assert_eq!(read("{}").unwrap(), Vec::<Vec<u8>>::new());
-        for (text, told) in [
+        for (text, expected) in [
             ("", "EOF while parsing a value at line 1 column 0"),
             ("[]", "the document must be an object, and is an array"),
             (r#"{"lst": []}"#, "`lst` is unknown; valid keys: `list`, `n`"),
@@ -189,7 +189,7 @@ mod tests {
             ),
             (r#"{"list": [{"key": "a", "key": "b"}]}"#, "`list[0].key` is there twice; write it once"),
         ] {
-            assert_eq!(read(text).unwrap_err().to_string(), told, "{text}");
+            assert_eq!(read(text).unwrap_err().to_string(), expected, "{text}");
         }
     }
 

@@ -32,7 +32,7 @@ pub fn of_login(user: &str) -> anyhow::Result<String> {
 /// Reads the password of the first administrator, who goes on to log in with it.
 pub fn of_first_user(user: &str) -> anyhow::Result<String> {
     if let Some(password) = variable()? {
-        output::tell(format_args!("using the password in {VARIABLE} for {user}"));
+        output::notice(format_args!("using the password in {VARIABLE} for {user}"));
         return Ok(password);
     }
     if io::stdin().is_terminal() { ask_twice(user) } else { line()?.ok_or_else(missing) }

@@ -189,7 +189,7 @@ mod tests {
         for byte in 0..=255 {
             assert_eq!(read(&[byte]), [byte], "a single byte");
         }
-        let told = as_typed(b"\xff\xfe5\0\n\0".to_vec(), "a.conf").unwrap_err().to_string();
-        assert!(told.contains("a.conf is UTF-16"), "{told}");
+        let message = as_typed(b"\xff\xfe5\0\n\0".to_vec(), "a.conf").unwrap_err().to_string();
+        assert!(message.contains("a.conf is UTF-16"), "{message}");
     }
 }

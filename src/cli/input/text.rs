@@ -190,11 +190,11 @@ mod tests {
     #[test]
     fn other_encodings_are_named_with_the_remedy() {
         for utf16 in [&b"\xff\xfe{\0}\0"[..], b"\xfe\xff\0{\0}", b"{\0}\0", b"\0{\0}", b"\xff\xfe"] {
-            let told = decode(utf16.to_vec(), "a.json").unwrap_err().to_string();
-            assert!(told.contains("a.json is UTF-16") && told.contains("iconv"), "{told}");
+            let message = decode(utf16.to_vec(), "a.json").unwrap_err().to_string();
+            assert!(message.contains("a.json is UTF-16") && message.contains("iconv"), "{message}");
         }
-        let told = decode(b"a\nk\xe4se".to_vec(), "a.toml").unwrap_err().to_string();
-        assert!(told.contains("a.toml is not UTF-8: line 2 has the byte 0xe4"), "{told}");
+        let message = decode(b"a\nk\xe4se".to_vec(), "a.toml").unwrap_err().to_string();
+        assert!(message.contains("a.toml is not UTF-8: line 2 has the byte 0xe4"), "{message}");
     }
 
     #[test]
@@ -211,10 +211,10 @@ mod tests {
 
     #[test]
     fn a_file_has_a_limit() {
-        let told = read_all(std::io::repeat(b'x'), "x").unwrap_err().to_string();
-        assert!(told.contains("67108864 bytes"), "{told}");
+        let message = read_all(std::io::repeat(b'x'), "x").unwrap_err().to_string();
+        assert!(message.contains("67108864 bytes"), "{message}");
         let endless = std::io::BufReader::new(std::io::repeat(b'x'));
-        let told = Lines::of(endless).next().unwrap().unwrap_err().to_string();
-        assert!(told.contains("line 1 of standard input has more than 67108864 bytes"), "{told}");
+        let message = Lines::of(endless).next().unwrap().unwrap_err().to_string();
+        assert!(message.contains("line 1 of standard input has more than 67108864 bytes"), "{message}");
     }
 }

@@ -66,8 +66,8 @@ impl KvExport {
             output::json(&trailer)?;
         }
         match global.json {
-            true => output::tell(trailer),
-            false => output::tell(format_args!("keys exported at revision {}: {keys}", pages.revision())),
+            true => output::notice(trailer),
+            false => output::notice(format_args!("keys exported at revision {}: {keys}", pages.revision())),
         }
         Ok(())
     }

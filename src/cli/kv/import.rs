@@ -72,10 +72,10 @@ impl KvImport {
             return Ok(output::json(&counts)?);
         }
         if expired > 0 {
-            output::tell(format_args!("keys skipped because they have expired: {expired}"));
+            output::notice(format_args!("keys skipped because they have expired: {expired}"));
         }
         if leased > 0 {
-            output::tell(format_args!(
+            output::notice(format_args!(
                 "keys skipped because they had a lease: {leased}; --detach imports them"
             ));
         }

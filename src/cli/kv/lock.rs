@@ -65,10 +65,10 @@ impl Lock {
 
     async fn take_and_run(&self, ticket: &LockTicket) -> anyhow::Result<ExitCode> {
         let mut signals = Signals::catch()?;
-        let patience = self.wait.map(Duration::from_millis);
+        let timeout = self.wait.map(Duration::from_millis);
         let token = tokio::select! {
             token = ticket.acquire() => Some(token.map_err(not_acquired)?),
-            () = no_longer_than(patience) => None,
+            () = no_longer_than(timeout) => None,
             signal = signals.next() => return Ok(ExitCode::from(128 + signal.as_raw() as u8)),
         };
         let Some(token) = token else {
@@ -104,9 +104,9 @@ fn not_acquired(why: KvError) -> anyhow::Error {
     }
 }
 
-async fn no_longer_than(patience: Option<Duration>) {
-    match patience {
-        Some(patience) => tokio::time::sleep(patience).await,
+async fn no_longer_than(timeout: Option<Duration>) {
+    match timeout {
+        Some(timeout) => tokio::time::sleep(timeout).await,
         None => std::future::pending().await,
     }
 }
@@ -122,22 +122,22 @@ async fn watch_over(
             ended = child.wait() => return Ok(code_of(ended?)),
             why = ticket.lease().ended() => break why,
             // A terminal sends SIGINT to the command as well.
-            signal = signals.next() => if signal == Signal::TERM { tell(&child, signal) },
+            signal = signals.next() => if signal == Signal::TERM { send_signal(&child, signal) },
         }
     };
-    output::tell(format_args!("the lock was lost: {lost}; sending SIGTERM to the command"));
-    tell(&child, Signal::TERM);
+    output::notice(format_args!("the lock was lost: {lost}; sending SIGTERM to the command"));
+    send_signal(&child, Signal::TERM);
     loop {
         tokio::select! {
             ended = child.wait() => { ended?; break }
-            signal = signals.next() => tell(&child, signal),
+            signal = signals.next() => send_signal(&child, signal),
         }
     }
     Err(anyhow::anyhow!("the lock was lost while the command ran: {lost}"))
 }
 
 /// Sends the command a signal.
-fn tell(child: &Child, signal: Signal) {
+fn send_signal(child: &Child, signal: Signal) {
     let Some(id) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
     // The command was not waited for yet, so no other process can have its id.
     if let Err(why) = rustix::process::kill_process(id, signal) {

@@ -244,7 +244,7 @@ impl Store<'_> {
         request: DeleteRangeRequest,
     ) -> anyhow::Result<(DeleteRangeResponse, u64)> {
         if !self.global.json {
-            output::tell("too many keys for one command: deleting in parts, each of them atomic");
+            output::notice("too many keys for one command: deleting in parts, each of them atomic");
         }
         let (progress, mut parts) = (progress("deleted")?, 0);
         let count = |keys| {
@@ -320,7 +320,7 @@ fn show_lines(found: &RangeResponse, keys_only: bool) -> anyhow::Result<()> {
     }
     if found.more {
         let (shown, all) = (found.kvs.len(), found.count);
-        output::tell(format_args!(
+        output::notice(format_args!(
             "{shown} of {all} keys; --limit excluded the others: continue with --after and the last key"
         ));
     }

@@ -177,8 +177,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_with_their_place_and_what_is_expected() {
-        for (bad, told) in [
+    fn mistakes_are_reported_with_their_position_and_the_expected_input() {
+        for (bad, expected) in [
             ("", "EOF while parsing"),
             ("[]", "the document must be an object, and is an array"),
             (r#"{"sucess": []}"#, "`sucess` is unknown; valid keys: `compare`, `success`, `failure`"),
@@ -218,7 +218,7 @@ mod tests {
             (r#"{"failure": [{"txn": {"success": 1}}]}"#, "`failure[0].txn.success` must be an array"),
         ] {
             let error = parse(bad).err().unwrap_or_else(|| panic!("{bad} is understood")).to_string();
-            assert!(error.contains(told), "{bad}: {error}");
+            assert!(error.contains(expected), "{bad}: {error}");
         }
     }
 

@@ -77,7 +77,7 @@ pub struct Check {
 
 /// The inputs of a check, and their origin.
 struct Inputs {
-    deeds: Vec<TestAction>,
+    actions: Vec<TestAction>,
     examples: usize,
     made: usize,
     words: usize,
@@ -105,13 +105,13 @@ impl Check {
         let creation = Operation::create_settled(inspected.digest, configuration, limits);
         let progress = Progress::start("running the commands");
         let certificate =
-            certify_compiled(&inspected, (&optimised, &plain), creation, &inputs.deeds, self.seed)?;
+            certify_compiled(&inspected, (&optimised, &plain), creation, &inputs.actions, self.seed)?;
         drop(progress);
         if self.quick {
             show_findings(&certificate)?;
         } else if global.json {
-            let told = component_json(&inspected, &[])?;
-            output::json(&certificate_json(told, &inputs, &certificate))?;
+            let object = component_json(&inspected, &[])?;
+            output::json(&certificate_json(object, &inputs, &certificate))?;
         } else {
             show_component(&inspected, &[])?;
             show_certificate(&inputs, &certificate)?;
@@ -144,7 +144,7 @@ impl Check {
                 let mut chance = Rng::of(self.seed);
                 let generated = Sampler::new(|end| chance.below(end)).without_extremes().arguments(init);
                 let generated = init.canonical_arguments(generated.as_bytes()).map_err(anyhow::Error::msg)?;
-                output::tell(format_args!(
+                output::notice(format_args!(
                     "creating the machine with {generated}; --init sets another value"
                 ));
                 Ok(generated.into())
@@ -177,12 +177,12 @@ impl Check {
             (None, None) => COUNT_DEFAULT,
         };
         let words = if made > 0 { describe::words(&inspected.component) } else { Vec::new() };
-        let mut deeds = generate(&examples, &words, self.seed, made);
+        let mut actions = generate(&examples, &words, self.seed, made);
         if let Some(interface) = interface {
-            make_typed(&mut deeds[examples.len()..], interface, self.seed);
+            make_typed(&mut actions[examples.len()..], interface, self.seed);
         }
         let is_typed = interface.is_some();
-        Ok(Inputs { deeds, examples: examples.len(), made, words: words.len(), is_typed, seed: self.seed })
+        Ok(Inputs { actions, examples: examples.len(), made, words: words.len(), is_typed, seed: self.seed })
     }
 }
 
@@ -203,9 +203,9 @@ fn encode_call(interface: &Interface, example: &mut TestAction) -> Result<(), Us
 /// Prints a component that nodes would reject, with every reason. Does not run it.
 fn refuse(global: &Global, inspected: &Inspected, rejected: &[Rejected]) -> anyhow::Result<()> {
     if global.json {
-        let mut told = component_json(inspected, rejected)?;
-        told["deterministic"] = Value::Null;
-        output::json(&told)?;
+        let mut object = component_json(inspected, rejected)?;
+        object["deterministic"] = Value::Null;
+        output::json(&object)?;
         return Err(AlreadyPrinted.into());
     }
     show_component(inspected, rejected)?;
@@ -296,7 +296,7 @@ fn show_certificate(inputs: &Inputs, certificate: &Certificate) -> anyhow::Resul
         show_comparison(comparison)?;
     }
     for warning in warnings(&certificate.tally) {
-        output::tell(format_args!("warning: {warning}"));
+        output::notice(format_args!("warning: {warning}"));
     }
     output::line(match certificate.holds() {
         true => "deterministic: no difference was found",
@@ -362,11 +362,11 @@ fn component_json(inspected: &Inspected, rejected: &[Rejected]) -> anyhow::Resul
 }
 
 /// Adds the certificate to the JSON of its component.
-fn certificate_json(mut told: Value, inputs: &Inputs, certificate: &Certificate) -> Value {
+fn certificate_json(mut object: Value, inputs: &Inputs, certificate: &Certificate) -> Value {
     let tally = &certificate.tally;
     let spread = |spread: Spread| json!({ "median": spread.median, "worst": spread.worst });
-    told["lines"] = json!({ "given": inputs.examples, "made": inputs.made, "seed": inputs.seed });
-    told["inputs"] = json!({
+    object["lines"] = json!({ "given": inputs.examples, "made": inputs.made, "seed": inputs.seed });
+    object["inputs"] = json!({
         "all": tally.inputs,
         "accepted": tally.accepted,
         "refused": tally.refused,
@@ -376,17 +376,17 @@ fn certificate_json(mut told: Value, inputs: &Inputs, certificate: &Certificate)
         "commands_accepted": tally.commands_accepted,
         "events": tally.events,
     });
-    told["queries"] = json!({ "all": tally.queries, "answered": tally.queries_answered });
-    told["cost"] = json!({
+    object["queries"] = json!({ "all": tally.queries, "answered": tally.queries_answered });
+    object["cost"] = json!({
         "fuel": spread(certificate.cost.fuel),
         "time_ns": spread(certificate.cost.took_ns),
         "memory_bytes": spread(certificate.cost.memory_bytes),
     });
-    told["first_trap"] = json!(certificate.first_trap);
-    told["comparisons"] = certificate.comparisons.iter().map(comparison_json).collect();
-    told["warnings"] = json!(warnings(tally));
-    told["deterministic"] = json!(certificate.holds());
-    told
+    object["first_trap"] = json!(certificate.first_trap);
+    object["comparisons"] = certificate.comparisons.iter().map(comparison_json).collect();
+    object["warnings"] = json!(warnings(tally));
+    object["deterministic"] = json!(certificate.holds());
+    object
 }
 
 fn comparison_json(comparison: &Comparison) -> Value {

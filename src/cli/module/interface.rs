@@ -98,7 +98,7 @@ pub fn ask(inspected: &Inspected, compiler: &LocalCompiler) -> anyhow::Result<In
         Ending::Fault(fault) => return Err(fault.into()),
     };
     for line in log {
-        output::tell(output::printable_lines(&line.message));
+        output::notice(output::printable_lines(&line.message));
     }
     bail!(
         "the component did not describe its interface; {}\nIf it does not use a typed library, remove `typed \

@@ -51,7 +51,10 @@ impl New {
         for file in files {
             output::line(format_args!("{}/{file}", project.name))?;
         }
-        output::tell(format_args!("next: statehouse module build {0}, and see {0}/README.md", project.name));
+        output::notice(format_args!(
+            "next: statehouse module build {0}, and see {0}/README.md",
+            project.name
+        ));
         Ok(())
     }
 }
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_npm_installs_is_pinned_to_versions_and_contents() {
+    fn npm_packages_are_pinned_to_versions_and_contents() {
         for language in [Language::Js, Language::Ts] {
             let json = |name| serde_json::from_str::<serde_json::Value>(&file(language, name)).unwrap();
             let (project, lock) = (json("package.json"), json("package-lock.json"));
@@ -215,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_recognised_and_nothing_is_overwritten() {
+    fn a_new_project_is_recognised_and_nothing_is_overwritten() {
         let parent = tempfile::tempdir().unwrap();
         for project in all() {
             let directory =
@@ -225,8 +228,8 @@ mod tests {
             // Without that file, the language is detected.
             std::fs::remove_file(directory.join(FILE)).unwrap();
             assert_eq!(Project::of(&directory).unwrap().language, project.language);
-            let told = write(&directory, &project).unwrap_err().to_string();
-            assert!(told.contains("already exists"), "{told}");
+            let message = write(&directory, &project).unwrap_err().to_string();
+            assert!(message.contains("already exists"), "{message}");
         }
     }
 }

@@ -204,17 +204,17 @@ mod tests {
     }
 
     #[test]
-    fn a_project_is_told_from_its_files_and_never_guessed_between_two() {
+    fn a_project_is_detected_from_its_files_and_ambiguity_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
-        let told = || Project::of(directory.path()).unwrap_err().to_string();
-        assert!(told().contains("Cargo.toml"), "{}", told());
+        let error_of = || Project::of(directory.path()).unwrap_err().to_string();
+        assert!(error_of().contains("Cargo.toml"), "{}", error_of());
         std::fs::write(directory.path().join("machine.c"), "").unwrap();
         std::fs::create_dir(directory.path().join("gen")).unwrap();
         std::fs::write(directory.path().join("gen/resident.h"), "").unwrap();
         let project = Project::of(directory.path()).unwrap();
         assert_eq!((project.language, project.world), (Language::C, ProjectWorld::Resident));
         std::fs::write(directory.path().join("machine.py"), "").unwrap();
-        assert!(told().contains("Python or in C"), "{}", told());
+        assert!(error_of().contains("Python or in C"), "{}", error_of());
         std::fs::write(
             directory.path().join(FILE),
             "name = \"x\"\nlanguage = \"python\"\nworld = \"stored\"\n",
@@ -227,7 +227,7 @@ mod tests {
             "name = \"x\"\nlanguage = \"cobol\"\nworld = \"stored\"\n",
         )
         .unwrap();
-        let told = format!("{:#}", Project::of(directory.path()).unwrap_err());
-        assert!(told.contains("statehouse.toml") && told.contains("cobol"), "{told}");
+        let message = format!("{:#}", Project::of(directory.path()).unwrap_err());
+        assert!(message.contains("statehouse.toml") && message.contains("cobol"), "{message}");
     }
 }

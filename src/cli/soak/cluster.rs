@@ -22,7 +22,7 @@ use crate::time::Clock;
 pub const MACHINE: &str = "soak";
 
 /// Timeout of each wait. The soak fails when it is over.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Interval between two checks of a condition.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
@@ -191,7 +191,7 @@ impl Cluster {
         let (place, value, command) = writers.single();
         match deposed.apply_as_leader(MACHINE, command).await {
             Err(Error::NotLeader { .. }) => report.stale_refusals += 1,
-            told => writers.note_single(place, value, told.map(|applied| applied.outcome))?,
+            result => writers.note_single(place, value, result.map(|applied| applied.outcome))?,
         }
         Ok(())
     }
@@ -261,14 +261,14 @@ fn check_empty(directory: &Path) -> anyhow::Result<()> {
 }
 
 /// Calls `look` repeatedly until it returns a value.
-async fn wait<T>(what: &str, look: impl AsyncFn() -> anyhow::Result<Option<T>>) -> anyhow::Result<T> {
+async fn wait<T>(description: &str, look: impl AsyncFn() -> anyhow::Result<Option<T>>) -> anyhow::Result<T> {
     let clock = Clock::start();
     loop {
         if let Some(found) = look().await? {
             return Ok(found);
         }
         let waited = Duration::from_nanos(clock.elapsed_ns());
-        anyhow::ensure!(waited < PATIENCE, "not reached within {} s: {what}", PATIENCE.as_secs());
+        anyhow::ensure!(waited < TIMEOUT, "not reached within {} s: {description}", TIMEOUT.as_secs());
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
 }

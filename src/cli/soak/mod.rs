@@ -187,7 +187,7 @@ fn watch_for_interrupt() -> Arc<AtomicBool> {
     tokio::spawn(async move {
         if tokio::signal::ctrl_c().await.is_ok() {
             flag.store(true, Ordering::Relaxed);
-            output::tell("stopping after this cycle; press Ctrl-C again to stop now");
+            output::notice("stopping after this cycle; press Ctrl-C again to stop now");
             if tokio::signal::ctrl_c().await.is_ok() {
                 std::process::exit(130);
             }

@@ -63,8 +63,8 @@ impl Writers {
             async move {
                 while take() {
                     let (place, value, command) = self.next(number);
-                    let told = cluster.any(value).apply(MACHINE, command).await;
-                    self.note(number, place, value, told.map(|applied| applied.outcome))?;
+                    let result = cluster.any(value).apply(MACHINE, command).await;
+                    self.note(number, place, value, result.map(|applied| applied.outcome))?;
                     bar.inc(1);
                 }
                 anyhow::Ok(())
@@ -79,8 +79,13 @@ impl Writers {
     }
 
     /// Records the result of the write that [`single`](Writers::single) returned.
-    pub fn note_single(&self, place: usize, value: u64, told: Result<Outcome, Error>) -> anyhow::Result<()> {
-        self.note(0, place, value, told)
+    pub fn note_single(
+        &self,
+        place: usize,
+        value: u64,
+        result: Result<Outcome, Error>,
+    ) -> anyhow::Result<()> {
+        self.note(0, place, value, result)
     }
 
     /// Returns a writer's next write: the number of its key, the value, and the command.
@@ -97,9 +102,9 @@ impl Writers {
         number: usize,
         place: usize,
         value: u64,
-        told: Result<Outcome, Error>,
+        result: Result<Outcome, Error>,
     ) -> anyhow::Result<()> {
-        match told {
+        match result {
             Ok(Outcome::Ok(_)) => {
                 self.acknowledged.fetch_add(1, Ordering::Relaxed);
                 let known = &mut self.writers[number].lock().acknowledged[place];

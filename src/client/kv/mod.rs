@@ -298,12 +298,12 @@ impl Kv {
     }
 
     /// Runs a request that is safe to repeat, with retries if this handle makes them.
-    async fn repeat<T, F>(&self, what: &str, attempt: impl Fn(Client) -> F) -> Result<T, Error>
+    async fn repeat<T, F>(&self, request: &str, attempt: impl Fn(Client) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
         match self.session {
-            Some(_) => self.client.patiently(what, attempt).await,
+            Some(_) => self.client.with_retries(request, attempt).await,
             None => attempt(self.client.clone()).await,
         }
     }

@@ -93,7 +93,7 @@ impl AutoSession {
     /// Network errors, after which the session expires by itself.
     pub async fn close(&self) -> Result<(), Error> {
         let Some(session) = self.slot.current.lock().await.take() else { return Ok(()) };
-        session.keeper.abort();
+        session.renewer.abort();
         match session.inner.close().await {
             Err(Error::SessionExpired(_)) => Ok(()),
             closed => closed,

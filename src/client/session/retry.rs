@@ -41,7 +41,7 @@ fn fate(error: &Error) -> Certainty {
 /// The attempts at one request, until one is answered or the time is over.
 pub struct Retry {
     clock: Clock,
-    patience: Duration,
+    timeout: Duration,
     failed: u32,
     /// The error of an attempt that may have been carried out.
     doubt: Option<Error>,
@@ -50,14 +50,14 @@ pub struct Retry {
 }
 
 impl Retry {
-    /// Begins a request that may take up to `patience`.
-    pub fn within(patience: Duration) -> Retry {
-        Retry { clock: Clock::start(), patience, failed: 0, doubt: None, rejection: None }
+    /// Begins a request that may take up to `timeout`.
+    pub fn within(timeout: Duration) -> Retry {
+        Retry { clock: Clock::start(), timeout, failed: 0, doubt: None, rejection: None }
     }
 
     /// The time limit of all attempts together.
-    pub fn patience(&self) -> Duration {
-        self.patience
+    pub fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// Whether a failed attempt may have been carried out.
@@ -67,7 +67,7 @@ impl Retry {
 
     /// The remaining time.
     pub fn left(&self) -> Duration {
-        self.patience.saturating_sub(Duration::from_nanos(self.clock.elapsed_ns()))
+        self.timeout.saturating_sub(Duration::from_nanos(self.clock.elapsed_ns()))
     }
 
     /// Time limit of the next attempt.
@@ -83,10 +83,10 @@ impl Retry {
     /// Waits until the next attempt, after one that ended with `why`.
     ///
     /// # Errors
-    /// The final error, if there is no next attempt. `what` names the request in it.
-    pub async fn again(&mut self, what: &str, why: Error) -> Result<(), Error> {
+    /// The final error, if there is no next attempt. `request` names the request in it.
+    pub async fn again(&mut self, request: &str, why: Error) -> Result<(), Error> {
         match fate(&why) {
-            Certainty::Final => return Err(self.told(what, why)),
+            Certainty::Final => return Err(self.final_error(request, why)),
             Certainty::Unknown => self.doubt = Some(why.clone()),
             Certainty::NotDone => self.rejection = Some(why.clone()),
         }
@@ -96,17 +96,17 @@ impl Retry {
         let half_ms = pause.as_millis() as u64 / 2;
         let pause = Duration::from_millis(half_ms + time::seed() % (half_ms + 1));
         if pause >= self.left() {
-            return Err(self.late(what, &why));
+            return Err(self.late(request, &why));
         }
         tokio::time::sleep(pause).await;
         Ok(())
     }
 
     /// The error if the time runs out during an attempt.
-    pub fn late_under_way(&self, what: &str) -> Error {
-        let patience_ms = self.patience.as_millis();
+    pub fn late_under_way(&self, request: &str) -> Error {
+        let timeout_ms = self.timeout.as_millis();
         Error::DeadlineExceeded(format!(
-            "{what} had no answer within {patience_ms} ms: whether it was done is unknown{}",
+            "{request} had no answer within {timeout_ms} ms: whether it was done is unknown{}",
             self.rejection()
         ))
     }
@@ -115,22 +115,22 @@ impl Retry {
         self.rejection.as_ref().map(|why| format!("; one attempt was rejected: {why}")).unwrap_or_default()
     }
 
-    fn late(&self, what: &str, why: &Error) -> Error {
-        let patience_ms = self.patience.as_millis();
+    fn late(&self, request: &str, why: &Error) -> Error {
+        let timeout_ms = self.timeout.as_millis();
         match &self.doubt {
-            None => Error::Unavailable(format!("{what} was not done within {patience_ms} ms: {why}")),
+            None => Error::Unavailable(format!("{request} was not done within {timeout_ms} ms: {why}")),
             Some(doubt) => Error::DeadlineExceeded(format!(
-                "{what} had no answer within {patience_ms} ms: whether it was done is unknown: {doubt}{}",
+                "{request} had no answer within {timeout_ms} ms: whether it was done is unknown: {doubt}{}",
                 self.rejection()
             )),
         }
     }
 
     /// Returns the final error. If an earlier attempt may have been carried out, it says so.
-    fn told(&self, what: &str, why: Error) -> Error {
+    fn final_error(&self, request: &str, why: Error) -> Error {
         match (&self.doubt, why) {
             (Some(doubt), why) if !speaks_for_all(&why) => Error::Unknown(format!(
-                "whether {what} was done is unknown: {doubt}; it was sent again, and failed: {why}"
+                "whether {request} was done is unknown: {doubt}; it was sent again, and failed: {why}"
             )),
             (_, why) => why,
         }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_not_done_or_may_have_been_is_sent_again_and_nothing_else() {
+    async fn only_requests_that_were_not_done_or_have_an_unknown_outcome_are_retried() {
         let again = [unknown(), Error::Unavailable("x".into()), Error::NotLeader { leader: None }];
         let mut tries = Retry::within(Duration::from_secs(60));
         for why in again {

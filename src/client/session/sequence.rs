@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_number_is_further_ahead_than_the_window_and_those_who_wait_go_in_order() {
+    async fn numbers_stay_within_the_window_and_waiters_are_served_in_order() {
         let numbers = Numbers::new(2);
         let first = numbers.next().await.unwrap();
         let second = numbers.next().await.unwrap();
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_learns_of_the_end() {
+    async fn waiters_fail_when_the_session_ends() {
         let numbers = Numbers::new(1);
         let first = numbers.next().await.unwrap();
         let mut waiting = Box::pin(numbers.next());

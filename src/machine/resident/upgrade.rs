@@ -43,8 +43,8 @@ impl Reader {
 /// in the log on a full stack.
 pub fn save(instance: &mut dyn Instance, view: Arc<dyn View>, agreed: bool) -> Result<Bytes, BatchFailure> {
     let sink = Sink::default();
-    let (frame, ending) = instance.save(CallState::for_save(view, Box::new(sink.clone())));
-    drop(frame);
+    let (call_state, ending) = instance.save(CallState::for_save(view, Box::new(sink.clone())));
+    drop(call_state);
     check(ending, agreed && instance.overflowed(), "the present component cannot save its state")?;
     Ok(sink.take())
 }
@@ -57,8 +57,8 @@ pub fn restore(
     agreed: bool,
 ) -> Result<(), BatchFailure> {
     let source = Box::new(Cursor::new(state.clone()));
-    let (frame, ending) = instance.restore(CallState::for_restore(view, source));
-    drop(frame);
+    let (call_state, ending) = instance.restore(CallState::for_restore(view, source));
+    drop(call_state);
     check(ending, agreed && instance.overflowed(), "the other component cannot restore the state")
 }
 
@@ -73,9 +73,9 @@ pub fn go_back(instance: &mut dyn Instance, state: &Bytes, view: Arc<dyn View>) 
 }
 
 /// Makes a failed save or restore a failure of the upgrade, which is the first input of its batch.
-fn check(ending: Ending, overflowed: bool, what: &str) -> Result<(), BatchFailure> {
+fn check(ending: Ending, overflowed: bool, subject: &str) -> Result<(), BatchFailure> {
     let overran = |code, why| {
-        let overrun = Overrun { code, why: format!("{what}: {why}") };
+        let overrun = Overrun { code, why: format!("{subject}: {why}") };
         Err(BatchFailure::Overran { offset: 0, overrun })
     };
     match ending {
@@ -83,7 +83,7 @@ fn check(ending: Ending, overflowed: bool, what: &str) -> Result<(), BatchFailur
         Ending::Exhausted(why) => overran(HostCode::Exhausted, why),
         Ending::Trapped(why) if overflowed => overran(HostCode::Trapped, why),
         Ending::Refused(Refusal { message: why, .. }) | Ending::Trapped(why) => {
-            Err(BatchFailure::Died { offset: 0, code: HostCode::Trapped, why: format!("{what}: {why}") })
+            Err(BatchFailure::Died { offset: 0, code: HostCode::Trapped, why: format!("{subject}: {why}") })
         }
         Ending::Fault(fault) => Err(BatchFailure::Halt(Halt::Fault(fault))),
     }

@@ -87,7 +87,7 @@ enum Early {
 impl From<CallError> for Early {
     fn from(error: CallError) -> Early {
         match error {
-            CallError::Limit(what) => Early::Trapped(what),
+            CallError::Limit(message) => Early::Trapped(message),
             CallError::Fault(fault) => Early::Fault(fault),
         }
     }
@@ -96,55 +96,55 @@ impl From<CallError> for Early {
 /// A running call.
 struct Call<'a> {
     instance: &'a mut ScriptedInstance,
-    frame: &'a mut CallState,
+    call_state: &'a mut CallState,
     context: Context,
     budget: u64,
     answer: Vec<String>,
 }
 
 impl Instance for ScriptedInstance {
-    fn apply(&mut self, mut frame: CallState, context: Context, input: &Input) -> (CallState, Ending) {
+    fn apply(&mut self, mut call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
         let actions = match input {
             Input::Created(text) | Input::Command(text) => text_of(text),
-            Input::LeaseEnded { lease, keys } => self.on_end(&frame, *lease, keys),
+            Input::LeaseEnded { lease, keys } => self.on_end(&call_state, *lease, keys),
             Input::Upgraded { previous, argument } => text_of(argument).replace("$previous", &previous[..8]),
         };
-        let ending = self.run(&mut frame, context, &actions);
+        let ending = self.run(&mut call_state, context, &actions);
         self.show();
-        (frame, ending)
+        (call_state, ending)
     }
 
     fn scale_budget(&mut self, factor: u32) {
         self.factor = factor;
     }
 
-    fn query(&mut self, mut frame: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
+    fn query(&mut self, mut call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
         let context = Context { index: view.index, offset: 0, time: view.time, revision: view.revision };
-        let ending = self.run(&mut frame, context, &text_of(request));
-        (frame, ending)
+        let ending = self.run(&mut call_state, context, &text_of(request));
+        (call_state, ending)
     }
 
-    fn save(&mut self, mut frame: CallState) -> (CallState, Ending) {
+    fn save(&mut self, mut call_state: CallState) -> (CallState, Ending) {
         let actions = self.memory.get("on-save").map_or(String::new(), |actions| unpack(actions));
-        let mut ending = self.run(&mut frame, Context::default(), &actions);
+        let mut ending = self.run(&mut call_state, Context::default(), &actions);
         if let Ending::Answer(_) = ending {
             for chunk in self.text().as_bytes().chunks(10) {
-                if let Err(error) = frame.write_chunk(chunk) {
+                if let Err(error) = call_state.write_chunk(chunk) {
                     ending = self.end(Err(error.into()), Vec::new());
                     break;
                 }
             }
         }
-        (frame, ending)
+        (call_state, ending)
     }
 
-    fn restore(&mut self, mut frame: CallState) -> (CallState, Ending) {
+    fn restore(&mut self, mut call_state: CallState) -> (CallState, Ending) {
         let mut text = Vec::new();
         loop {
-            match frame.read_chunk(7) {
+            match call_state.read_chunk(7) {
                 Ok(chunk) if chunk.is_empty() => break,
                 Ok(chunk) => text.extend(chunk),
-                Err(error) => return (frame, self.end(Err(error.into()), Vec::new())),
+                Err(error) => return (call_state, self.end(Err(error.into()), Vec::new())),
             }
         }
         self.restored = true;
@@ -154,8 +154,8 @@ impl Instance for ScriptedInstance {
         }
         self.show();
         let actions = self.memory.get("on-restore").map_or(String::new(), |actions| unpack(actions));
-        let ending = self.run(&mut frame, Context::default(), &actions);
-        (frame, ending)
+        let ending = self.run(&mut call_state, Context::default(), &actions);
+        (call_state, ending)
     }
 }
 
@@ -169,9 +169,9 @@ impl ScriptedInstance {
         *self.shown.lock().expect("no test thread panics while it holds the memory") = self.memory.clone();
     }
 
-    fn on_end(&self, frame: &CallState, lease: u64, keys: &[Vec<u8>]) -> String {
+    fn on_end(&self, call_state: &CallState, lease: u64, keys: &[Vec<u8>]) -> String {
         let keys: Vec<String> = keys.iter().map(|key| text_of(key)).collect();
-        let kept = frame.get(b"on-end").ok().flatten().map(|text| text_of(&text));
+        let kept = call_state.get(b"on-end").ok().flatten().map(|text| text_of(&text));
         let kept = kept.or_else(|| self.memory.get("on-end").cloned());
         match kept {
             Some(actions) => unpack(&actions)
@@ -181,11 +181,11 @@ impl ScriptedInstance {
         }
     }
 
-    fn run(&mut self, frame: &mut CallState, context: Context, actions: &str) -> Ending {
+    fn run(&mut self, call_state: &mut CallState, context: Context, actions: &str) -> Ending {
         assert!(!self.dead, "a dead instance was called again");
         self.calls += 1;
-        let budget = frame.input_fuel().unwrap_or(BUDGET) * u64::from(self.factor);
-        let mut call = Call { instance: self, frame, context, budget, answer: Vec::new() };
+        let budget = call_state.input_fuel().unwrap_or(BUDGET) * u64::from(self.factor);
+        let mut call = Call { instance: self, call_state, context, budget, answer: Vec::new() };
         let mut result = Ok(());
         for action in actions.split(';').map(str::trim).filter(|action| !action.is_empty()) {
             result = call.action(action);
@@ -202,7 +202,7 @@ impl ScriptedInstance {
         match result {
             Ok(()) => Ending::Answer(Bytes::from(answer.join(" "))),
             Err(Early::Refused(refusal)) => Ending::Refused(refusal),
-            Err(Early::Trapped(what)) => Ending::Trapped(what),
+            Err(Early::Trapped(message)) => Ending::Trapped(message),
             Err(Early::Exhausted) => Ending::Exhausted("out of budget".to_owned()),
             Err(Early::Fault(fault)) => Ending::Fault(fault),
         }
@@ -215,13 +215,14 @@ impl Call<'_> {
         let (name, arguments) = words.split_first().expect("an action has at least its name");
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         if name == "repeat" {
-            let (_, what) = action.split_once(arguments[0]).expect("repeat is given a number and an action");
+            let (_, repeated) =
+                action.split_once(arguments[0]).expect("repeat is given a number and an action");
             // A repetition costs 1 unit, because it serves to reach limits in the thousands.
             self.charge(1)?;
             let budget = self.budget;
             for _ in 0..number(arguments[0]) {
                 self.budget = budget;
-                self.action(what)?;
+                self.action(repeated)?;
             }
             return Ok(());
         }
@@ -257,12 +258,12 @@ impl Call<'_> {
             ("fault", []) => return Err(Early::Fault(Fault::new("as the script says"))),
             ("burn", [cost]) => self.charge(number(cost))?,
             ("user", []) => {
-                let user = self.frame.user().unwrap_or("nobody").to_owned();
+                let user = self.call_state.user().unwrap_or("nobody").to_owned();
                 self.say(user);
             }
             ("keep-user", [key]) => {
-                let user = self.frame.user().unwrap_or("nobody").to_owned();
-                self.frame.set(key.as_bytes().to_vec(), user.into())?;
+                let user = self.call_state.user().unwrap_or("nobody").to_owned();
+                self.call_state.set(key.as_bytes().to_vec(), user.into())?;
             }
             ("calls", []) => self.say(self.instance.calls),
             // Simulates a nondeterministic guest: the answer depends on how its instance was created.
@@ -288,24 +289,25 @@ impl Call<'_> {
 
     fn store(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
         match (name, arguments) {
-            ("set", [key, value]) => self.frame.set((*key).into(), (*value).into())?,
-            ("delete", [key]) => self.frame.delete((*key).into())?,
+            ("set", [key, value]) => self.call_state.set((*key).into(), (*value).into())?,
+            ("delete", [key]) => self.call_state.delete((*key).into())?,
             ("delete-span", [start, end]) => {
-                let deleted = self.frame.delete_span(start.as_bytes(), bound(end))?;
+                let deleted = self.call_state.delete_span(start.as_bytes(), bound(end))?;
                 self.say(deleted);
             }
             ("get", [key]) => {
-                let value = self.frame.get(key.as_bytes())?;
+                let value = self.call_state.get(key.as_bytes())?;
                 self.say(value.map_or("nothing".to_owned(), |value| short(&text_of(&value))));
             }
             ("get-many", [key, times]) => {
                 let keys = vec![key.as_bytes().to_vec(); number(times) as usize];
-                let values = self.frame.get_many(&keys)?;
+                let values = self.call_state.get_many(&keys)?;
                 self.say(format!("{} of {}", values.iter().flatten().count(), values.len()));
             }
             ("scan", [start, end, limit, direction]) => {
                 let direction = if *direction == "back" { Direction::Backward } else { Direction::Forward };
-                let pairs = self.frame.scan(start.as_bytes(), bound(end), number(limit) as u32, direction)?;
+                let pairs =
+                    self.call_state.scan(start.as_bytes(), bound(end), number(limit) as u32, direction)?;
                 let text = |bytes: &[u8]| short(&text_of(bytes));
                 let pairs: Vec<_> = pairs.iter().map(|(k, v)| format!("{}={}", text(k), text(v))).collect();
                 self.say(format!("[{}]", pairs.join(" ")));
@@ -317,8 +319,8 @@ impl Call<'_> {
 
     fn events_and_leases(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
         match (name, arguments) {
-            ("emit", [key, value]) => self.frame.emit(EventKind::Put, (*key).into(), (*value).into())?,
-            ("emit-delete", [key]) => self.frame.emit(EventKind::Delete, (*key).into(), Vec::new())?,
+            ("emit", [key, value]) => self.call_state.emit(EventKind::Put, (*key).into(), (*value).into())?,
+            ("emit-delete", [key]) => self.call_state.emit(EventKind::Delete, (*key).into(), Vec::new())?,
             ("log", [level, message]) => {
                 let level = match *level {
                     "debug" => LogLevel::Debug,
@@ -326,23 +328,23 @@ impl Call<'_> {
                     "warn" => LogLevel::Warn,
                     _ => LogLevel::Error,
                 };
-                self.frame.log(level, (*message).to_owned())?;
+                self.call_state.log(level, (*message).to_owned())?;
             }
             ("grant", [ttl]) => {
-                let granted = self.frame.grant(number(ttl))?;
+                let granted = self.call_state.grant(number(ttl))?;
                 self.say_lease(granted);
             }
             ("revoke", [lease]) => {
-                let revoked = self.frame.revoke(number(lease))?;
+                let revoked = self.call_state.revoke(number(lease))?;
                 self.say_lease(revoked.map(|()| 0));
             }
             ("attach", [lease, key]) => {
-                let attached = self.frame.attach(number(lease), key.as_bytes())?;
+                let attached = self.call_state.attach(number(lease), key.as_bytes())?;
                 self.say_lease(attached.map(|()| 0));
             }
-            ("detach", [key]) => self.frame.detach(key.as_bytes())?,
+            ("detach", [key]) => self.call_state.detach(key.as_bytes())?,
             ("remaining", [lease]) => {
-                let remaining = self.frame.remaining(number(lease))?;
+                let remaining = self.call_state.remaining(number(lease))?;
                 self.say_lease(remaining);
             }
             _ => return Ok(false),
@@ -352,9 +354,9 @@ impl Call<'_> {
 
     fn snapshot(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
         match (name, arguments) {
-            ("write-chunk", [bytes]) => self.frame.write_chunk(bytes.as_bytes())?,
+            ("write-chunk", [bytes]) => self.call_state.write_chunk(bytes.as_bytes())?,
             ("read-chunk", [limit]) => {
-                let chunk = self.frame.read_chunk(number(limit) as u32)?;
+                let chunk = self.call_state.read_chunk(number(limit) as u32)?;
                 self.say(chunk.len());
             }
             _ => return Ok(false),

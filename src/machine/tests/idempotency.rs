@@ -45,7 +45,8 @@ impl Stored {
     }
 
     fn apply_after(&mut self, pause_ms: u64, operations: Vec<Operation>) -> Vec<OutcomeAt> {
-        self.apply(&Batch { time_ms: self.head.time.0 + pause_ms, operations, ..Batch::default() }).outcomes
+        self.apply(&Batch { time_ms: self.applied_state.time.0 + pause_ms, operations, ..Batch::default() })
+            .outcomes
     }
 
     /// The host's rows that begin with `kind`, without that byte.
@@ -67,7 +68,7 @@ proptest! {
         let mut used: BTreeMap<(String, String), (Operation, u64, OutcomeAt)> = BTreeMap::new();
         for (pause_ms, operations) in batches {
             let outcomes = machine.apply_after(pause_ms, operations.clone());
-            let now_ms = machine.head.time.0;
+            let now_ms = machine.applied_state.time.0;
             used.retain(|_, (_, used_ms, _)| now_ms < *used_ms + TTL_MS);
             let (mut first_uses, mut first_outcomes) = (Vec::new(), Vec::new());
             for (operation, outcome) in operations.into_iter().zip(outcomes) {
@@ -105,7 +106,8 @@ proptest! {
             let counters = machine.host_rows(b'b').map(|(user, row)| (user, u64::decode(row).unwrap()));
             prop_assert!(counters.eq(bytes));
             // The leader must not look for expired keys later than there are some.
-            let next_ms = next_expiry_ms(&machine.view, &machine.head.settings).unwrap().unwrap_or(u64::MAX);
+            let settings = &machine.applied_state.settings;
+            let next_ms = next_expiry_ms(&machine.view, settings).unwrap().unwrap_or(u64::MAX);
             prop_assert!(entries.iter().all(|entry| next_ms <= entry.used_ms + TTL_MS));
         }
     }
@@ -118,7 +120,10 @@ fn many_expired_keys_are_deleted_in_bounded_steps() {
     machine.apply_after(0, keys.map(|key| keyed("ann", &key.to_string(), "answer x")).collect());
     machine.apply_after(TTL_MS, vec![Act::ExpireKeys(()).into()]);
     assert_eq!(machine.host_rows(b'i').count(), 10);
-    assert_eq!(next_expiry_ms(&machine.view, &machine.head.settings).unwrap(), Some(machine.head.time.0));
+    assert_eq!(
+        next_expiry_ms(&machine.view, &machine.applied_state.settings).unwrap(),
+        Some(machine.applied_state.time.0)
+    );
     machine.apply_after(0, vec![Act::ExpireKeys(()).into()]);
     assert!(!machine.has_host_rows());
 }

@@ -99,7 +99,7 @@ impl Model {
 }
 
 struct Machine {
-    head: AppliedState,
+    applied_state: AppliedState,
     rows: MemoryView,
     model: Model,
     now_ms: u64,
@@ -107,9 +107,9 @@ struct Machine {
 
 impl Machine {
     fn new() -> Machine {
-        let head = AppliedState { module: Some(Digest([7; 32])), ..AppliedState::default() };
+        let applied_state = AppliedState { module: Some(Digest([7; 32])), ..AppliedState::default() };
         let mut machine =
-            Machine { head, rows: MemoryView::default(), model: Model::default(), now_ms: 1_000 };
+            Machine { applied_state, rows: MemoryView::default(), model: Model::default(), now_ms: 1_000 };
         // The events show in which order leases end.
         machine.apply(false, vec![command("set on-end emit_ended_$lease")]);
         machine
@@ -118,21 +118,21 @@ impl Machine {
     fn apply(&mut self, begins_term: bool, operations: Vec<Operation>) -> Applied {
         let batch = Batch { time_ms: self.now_ms, operations, begins_term, ..Batch::default() };
         let view = Arc::new(std::mem::take(&mut self.rows));
-        let (index, mut guest) = (self.head.index.next(), ScriptedGuest::default());
-        let applied = apply::stored(&self.head, index, &batch, view.clone(), &mut guest);
+        let (index, mut guest) = (self.applied_state.index.next(), ScriptedGuest::default());
+        let applied = apply::stored(&self.applied_state, index, &batch, view.clone(), &mut guest);
         let applied = applied.expect("the scripted guest has no faults");
         self.rows = Arc::into_inner(view).expect("no guest keeps its view");
         for write in &applied.writes {
             self.rows.put(write.table, write.key.clone(), write.value.clone());
         }
-        self.head = applied.head;
+        self.applied_state = applied.head;
         applied
     }
 
     /// The id of a lease, the last one assigned, or the next.
     fn id(&self, place: usize) -> u64 {
         let ids: Vec<u64> = self.model.leases.keys().copied().collect();
-        ids.get(place).copied().unwrap_or(self.head.leases.last + place as u64 % 2)
+        ids.get(place).copied().unwrap_or(self.applied_state.leases.last + place as u64 % 2)
     }
 
     fn operation(&self, step: &Step) -> Operation {
@@ -225,13 +225,13 @@ impl Machine {
             listed.into_iter().filter_map(|id| Some((self.model.end_ms(id)?, id))).collect();
         due.retain(|(end_ms, _)| *end_ms <= self.now_ms);
         due.sort_unstable();
-        let mut told = Vec::new();
+        let mut ended_ids = Vec::new();
         for write in applied.writes.iter().filter(|write| write.table == Table::Events) {
             let row = write.value.clone().expect("events are never deleted");
             let events = event::read_row(&write.key, row).expect("a row of events");
-            told.extend(events.iter().map(|event| word(&event.value, 0).parse::<u64>().unwrap()));
+            ended_ids.extend(events.iter().map(|event| word(&event.value, 0).parse::<u64>().unwrap()));
         }
-        assert_eq!(told, due.iter().map(|(_, id)| *id).collect::<Vec<_>>());
+        assert_eq!(ended_ids, due.iter().map(|(_, id)| *id).collect::<Vec<_>>());
         due.into_iter().for_each(|(_, id)| self.model.drop_lease(id));
     }
 
@@ -239,7 +239,7 @@ impl Machine {
     fn check_rows(&self) {
         let ids = lease::ids_after(&self.rows, 0, usize::MAX).unwrap();
         assert_eq!(ids, self.model.leases.keys().copied().collect::<Vec<_>>());
-        assert_eq!(self.head.leases.live, ids.len() as u64);
+        assert_eq!(self.applied_state.leases.live, ids.len() as u64);
         let mut attached = BTreeMap::new();
         for id in &ids {
             for key in lease::attached_in(&self.rows, *id, None, usize::MAX).unwrap() {
@@ -260,7 +260,7 @@ impl Machine {
 
     /// Encodes and decodes the state.
     fn restore(&mut self) {
-        self.head = AppliedState::decode(&self.head.encode()).unwrap();
+        self.applied_state = AppliedState::decode(&self.applied_state.encode()).unwrap();
         let mut copy = MemoryView::default();
         for (table, key, value) in self.rows.rows() {
             copy.put(table, key.to_vec(), Some(Bytes::copy_from_slice(value)));

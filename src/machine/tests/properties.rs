@@ -69,7 +69,7 @@ fn command(text: &str) -> Operation {
 /// A stored machine in memory.
 #[derive(Clone, Default)]
 pub(super) struct Stored {
-    pub(super) head: AppliedState,
+    pub(super) applied_state: AppliedState,
     pub(super) view: MemoryView,
 }
 
@@ -90,12 +90,13 @@ impl Stored {
     pub(super) fn apply(&mut self, batch: &Batch) -> Applied {
         let view = Arc::new(self.view.clone());
         let mut guest = ScriptedGuest::default();
-        let applied = apply::stored(&self.head, self.head.index.next(), batch, view, &mut guest);
+        let applied =
+            apply::stored(&self.applied_state, self.applied_state.index.next(), batch, view, &mut guest);
         let applied = applied.expect("the scripted guest has no faults");
         for write in &applied.writes {
             self.view.put(write.table, write.key.clone(), write.value.clone());
         }
-        self.head = applied.head;
+        self.applied_state = applied.head;
         applied
     }
 }
@@ -183,7 +184,7 @@ proptest! {
         let hash_of = |log: &[Batch]| {
             let mut machine = Stored::created();
             log.iter().for_each(|batch| { machine.apply(batch); });
-            machine.head.hash
+            machine.applied_state.hash
         };
         prop_assert_ne!(hash_of(&log), hash_of(&other));
     }
@@ -266,7 +267,7 @@ proptest! {
         let mut machine = Stored::created();
         for batch in batches {
             let operations = batch.into_iter().map(|(user, sent)| sent_by(USERS[user % users], sent));
-            let time_ms = machine.head.time.0 + 100;
+            let time_ms = machine.applied_state.time.0 + 100;
             machine.apply(&Batch { time_ms, operations: operations.collect(), ..Batch::default() });
             let counters = machine.counters();
             prop_assert_eq!(&counters, &machine.recount());
@@ -275,7 +276,7 @@ proptest! {
             prop_assert!(owned("ubob").leases <= 3 && owned("ubob").bytes <= 16 + 2);
             prop_assert_eq!(owned("uroot"), Owned::default());
             // If all users have a quota, everything has an owner.
-            let everything = Owned { leases: machine.head.leases.live, bytes: machine.size() };
+            let everything = Owned { leases: machine.applied_state.leases.live, bytes: machine.size() };
             prop_assert!(users == USERS.len() || owned("t") == everything);
         }
     }
@@ -297,7 +298,7 @@ fn resident_input() -> impl Strategy<Value = String> {
 struct LiveMachine {
     guest: ScriptedGuest,
     resident: Resident,
-    head: AppliedState,
+    applied_state: AppliedState,
     view: MemoryView,
     log: Vec<(Index, Batch)>,
 }
@@ -326,7 +327,7 @@ impl LiveMachine {
         let mut machine = LiveMachine {
             resident: Resident::new(Box::new(guest.clone())),
             guest,
-            head: AppliedState::default(),
+            applied_state: AppliedState::default(),
             view: MemoryView::default(),
             log: Vec::new(),
         };
@@ -339,17 +340,18 @@ impl LiveMachine {
     }
 
     fn operate(&mut self, operation: Operation) -> Applied {
-        let index = self.head.index.next();
+        let index = self.applied_state.index.next();
         let batch = Batch { time_ms: 1_000 + 10 * index.0, operations: vec![operation], ..Batch::default() };
         self.log.push((index, batch.clone()));
         let view = Arc::new(self.view.clone());
         let history = WholeLog(&self.log, &self.view);
-        let applied: Result<Applied, Halt> = self.resident.apply(&self.head, index, &batch, view, &history);
+        let applied: Result<Applied, Halt> =
+            self.resident.apply(&self.applied_state, index, &batch, view, &history);
         let applied = applied.expect("no input of this test runs out of budget or fails in a replay");
         for write in &applied.writes {
             self.view.put(write.table, write.key.clone(), write.value.clone());
         }
-        self.head = applied.head;
+        self.applied_state = applied.head;
         applied
     }
 
@@ -362,14 +364,14 @@ impl LiveMachine {
 fn a_machine_has_as_many_leases_as_the_limit_and_no_more() {
     let grant = |live: u64| {
         let settings = Settings { leases_max: Some(7), ..Settings::default() };
-        let head = AppliedState {
+        let applied_state = AppliedState {
             settings,
             leases: LeaseCounts { last: 20, live, sessions: 0 },
             ..AppliedState::default()
         };
-        let mut frame = CallState::for_batch(Arc::new(MemoryView::default()), &head);
-        frame.begin(Context::default());
-        frame.grant(1_000).expect("this is no limit of a call")
+        let mut call_state = CallState::for_batch(Arc::new(MemoryView::default()), &applied_state);
+        call_state.begin(Context::default());
+        call_state.grant(1_000).expect("this is no limit of a call")
     };
     assert_eq!(grant(6), Ok(21));
     assert_eq!(grant(7), Err(LeaseFailure::TooMany));

@@ -126,7 +126,7 @@ fn directive(world: &mut Option<World>, line: &str, input: &[&str]) -> String {
 /// The last snapshot of a resident machine.
 #[derive(Clone)]
 struct Snapshot {
-    head: AppliedState,
+    applied_state: AppliedState,
     rows: MemoryView,
     state: Bytes,
 }
@@ -141,8 +141,8 @@ struct Log {
 
 impl History for Log {
     fn saved(&self) -> Result<Option<Saved>, Fault> {
-        Ok(self.saved.clone().map(|Snapshot { head, rows, state }| Saved {
-            head,
+        Ok(self.saved.clone().map(|Snapshot { applied_state, rows, state }| Saved {
+            head: applied_state,
             rows,
             state: Box::new(std::io::Cursor::new(state)),
         }))
@@ -162,7 +162,7 @@ impl History for Log {
 struct World {
     guest: ScriptedGuest,
     stored: Stored,
-    head: AppliedState,
+    applied_state: AppliedState,
     view: MemoryView,
     log: Log,
     /// A resident machine's instance and reader.
@@ -182,7 +182,7 @@ impl World {
             version: 0,
             stored: Stored::new(Box::new(guest.clone())),
             guest,
-            head: AppliedState::default(),
+            applied_state: AppliedState::default(),
             view: MemoryView::default(),
             log: Log::default(),
             stalled: VecDeque::new(),
@@ -192,7 +192,7 @@ impl World {
     fn batch(&mut self, time_ms: u64, input: &[&str], begins_term: bool) -> String {
         let operations = input.iter().map(|line| operation(line.trim())).collect();
         let batch = Batch { time_ms, operations, begins_term, version: self.version };
-        let waiting = self.stalled.back().map_or(self.head.index, |(index, _)| *index);
+        let waiting = self.stalled.back().map_or(self.applied_state.index, |(index, _)| *index);
         let index = waiting.next();
         self.log.batches.push((index, batch.clone()));
         self.obey(&batch);
@@ -235,22 +235,22 @@ impl World {
     fn apply(&mut self, index: Index, batch: &Batch) -> Result<Applied, Halt> {
         let view = Arc::new(self.view.clone());
         let Some((resident, _)) = &mut self.resident else {
-            let applied = self.stored.apply(&self.head, index, batch, view.clone())?;
+            let applied = self.stored.apply(&self.applied_state, index, batch, view.clone())?;
             // With a separate guest, so that only the instances of the first run are counted.
             let mut others = Stored::new(Box::new(ScriptedGuest::default()));
-            let again = others.apply(&self.head, index, batch, view)?;
+            let again = others.apply(&self.applied_state, index, batch, view)?;
             assert_eq!(applied.head, again.head);
             assert_eq!((&applied.writes, &applied.outcomes), (&again.writes, &again.outcomes));
             return Ok(applied);
         };
-        resident.apply(&self.head, index, batch, view, &self.log)
+        resident.apply(&self.applied_state, index, batch, view, &self.log)
     }
 
     fn keep(&mut self, applied: Applied) {
         for write in applied.writes {
             self.view.put(write.table, write.key, write.value);
         }
-        self.head = applied.head;
+        self.applied_state = applied.head;
         self.log.settled = failed_inputs::read(&self.view, Index(0)).expect("memory has no faults");
         if self.resident.is_some() && !self.is_whimsical {
             let live = self.memory();
@@ -265,9 +265,9 @@ impl World {
     /// The memory of an instance that is rebuilt from the history, read by a query.
     fn rebuilt_memory(&self) -> Memory {
         let mut reader = Reader::new(Box::new(ScriptedGuest::default()));
-        let asked = reader.query(&self.log, self.head.index, 0, b"memory");
-        let (head, ending) = asked.expect("a guest that was there can be rebuilt");
-        assert_eq!(head, self.head);
+        let asked = reader.query(&self.log, self.applied_state.index, 0, b"memory");
+        let (applied_state, ending) = asked.expect("a guest that was there can be rebuilt");
+        assert_eq!(applied_state, self.applied_state);
         let Ending::Answer(text) = ending else { panic!("{ending:?}") };
         let text = text_of(&text);
         let pairs = text.lines().filter_map(|line| line.split_once(' '));
@@ -275,17 +275,18 @@ impl World {
     }
 
     fn query(&mut self, request: &str) -> String {
-        let time = self.head.time.0;
-        let seen = QueryView { index: self.head.index.0, time, revision: self.head.revision.0 };
+        let time = self.applied_state.time.0;
+        let seen =
+            QueryView { index: self.applied_state.index.0, time, revision: self.applied_state.revision.0 };
         let ending = match &mut self.resident {
             Some((_, reader)) => {
-                let answered = reader.query(&self.log, self.head.index, time, request.as_bytes());
+                let answered = reader.query(&self.log, self.applied_state.index, time, request.as_bytes());
                 answered.expect("a guest that could be rebuilt before can be again").1
             }
             None => {
-                let frame = CallState::for_query(Arc::new(self.view.clone()), seen, &self.head);
+                let call_state = CallState::for_query(Arc::new(self.view.clone()), seen, &self.applied_state);
                 let mut instance = self.guest.instance().expect("the scripted guest has no faults");
-                instance.query(frame, seen, request.as_bytes()).1
+                instance.query(call_state, seen, request.as_bytes()).1
             }
         };
         let mut out = String::new();
@@ -313,18 +314,20 @@ impl World {
         let (_, reader) = self.resident.as_mut().expect("only resident machines are saved");
         let sink = Sink::default();
         let mut rows = MemoryView::default();
-        let made = reader.save(&self.log, self.head.index, |_, host_rows| {
+        let made = reader.save(&self.log, self.applied_state.index, |_, host_rows| {
             rows = host_rows.clone();
             Ok(Box::new(sink.clone()))
         });
         let mut out = String::new();
         match made {
-            Ok(head) => {
+            Ok(applied_state) => {
                 let state = sink.take();
-                line(&mut out, format!("saved {} bytes at index {}", state.len(), head.index));
-                self.log.batches.retain(|(index, _)| *index > head.index);
-                self.log.saved = Some(Snapshot { head, rows, state });
-                for key in failed_inputs::keys_up_to(&self.view, head.index).expect("memory has no faults") {
+                line(&mut out, format!("saved {} bytes at index {}", state.len(), applied_state.index));
+                self.log.batches.retain(|(index, _)| *index > applied_state.index);
+                self.log.saved = Some(Snapshot { applied_state, rows, state });
+                for key in
+                    failed_inputs::keys_up_to(&self.view, applied_state.index).expect("memory has no faults")
+                {
                     self.view.put(Table::Head, key, None);
                 }
             }
@@ -335,7 +338,7 @@ impl World {
 
     fn restart(&mut self) -> String {
         self.resident = Some(live(&self.guest));
-        let waits = |(index, _): &&(Index, Batch)| *index > self.head.index;
+        let waits = |(index, _): &&(Index, Batch)| *index > self.applied_state.index;
         self.stalled = self.log.batches.iter().filter(waits).cloned().collect();
         String::new()
     }
@@ -588,10 +591,10 @@ fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
         (b'l', Some(value)) => {
             let lease: Lease = prost::Message::decode(value).expect("a lease's row");
             let Lease { ttl_ms, deadline_ms, .. } = lease;
-            let whose = if lease.of_machine { "timer" } else { "lease" };
+            let kind = if lease.of_machine { "timer" } else { "lease" };
             let left =
                 lease.extensions_left.map(|left| format!(", {left} extensions left")).unwrap_or_default();
-            format!("{whose} {} for {ttl_ms} ends at {deadline_ms}{left}", number(1))
+            format!("{kind} {} for {ttl_ms} ends at {deadline_ms}{left}", number(1))
         }
         (b'l', None) => format!("lease {} gone", number(1)),
         (b's', Some(value)) => {

@@ -14,13 +14,14 @@ use crate::wasm::testing::{self, KV};
 /// A machine in memory.
 struct Machine {
     guest: Box<dyn Guest>,
-    head: AppliedState,
+    applied_state: AppliedState,
     rows: MemoryView,
 }
 
 impl Machine {
     fn new(guest: Box<dyn Guest>) -> Machine {
-        let mut machine = Machine { guest, head: AppliedState::default(), rows: MemoryView::default() };
+        let mut machine =
+            Machine { guest, applied_state: AppliedState::default(), rows: MemoryView::default() };
         let create = Operation::create(crate::id::Digest::of(KV), Bytes::new());
         machine.apply(1, vec![create]);
         machine
@@ -28,14 +29,14 @@ impl Machine {
 
     fn apply(&mut self, time_ms: u64, operations: Vec<Operation>) -> Applied {
         let batch = Batch { time_ms, operations, ..Batch::default() };
-        let (index, view) = (self.head.index.next(), Arc::new(std::mem::take(&mut self.rows)));
-        let applied = apply::stored(&self.head, index, &batch, view.clone(), self.guest.as_mut());
+        let (index, view) = (self.applied_state.index.next(), Arc::new(std::mem::take(&mut self.rows)));
+        let applied = apply::stored(&self.applied_state, index, &batch, view.clone(), self.guest.as_mut());
         let applied = applied.expect("this computer works");
         self.rows = Arc::into_inner(view).expect("the batch is over");
         for write in &applied.writes {
             self.rows.put(write.table, write.key.clone(), write.value.clone());
         }
-        self.head = applied.head;
+        self.applied_state = applied.head;
         applied
     }
 }
@@ -145,7 +146,7 @@ fn random_histories_have_the_same_effects_as_in_the_component() {
         let mut time_ms = 1;
         for _ in 0..60 {
             time_ms += random.below(100);
-            let revision = expected.head.revision.0;
+            let revision = expected.applied_state.revision.0;
             let operations: Vec<Operation> =
                 (0..1 + random.below(5)).map(|_| random.operation(revision)).collect();
             let (found, wanted) =
@@ -154,7 +155,7 @@ fn random_histories_have_the_same_effects_as_in_the_component() {
             assert_eq!(found.writes, wanted.writes, "seed {seed}: {operations:?}");
             assert_eq!(found.head, wanted.head, "seed {seed}");
         }
-        assert!(expected.head.revision.0 > 20, "seed {seed} changes too little");
+        assert!(expected.applied_state.revision.0 > 20, "seed {seed} changes too little");
     }
 }
 
@@ -172,15 +173,16 @@ fn filled(keys: u64) -> Machine {
 /// code did not give up.
 fn fuel_of(machine: &mut Machine, command: &[u8]) -> Option<u64> {
     let view = Arc::new(std::mem::take(&mut machine.rows));
-    let context = Context { index: machine.head.index.0 + 1, offset: 0, time: 3, revision: 1_000_000 };
-    let frame = || {
-        let mut frame = CallState::for_batch(view.clone(), &machine.head);
-        frame.begin(context);
-        frame
+    let context =
+        Context { index: machine.applied_state.index.0 + 1, offset: 0, time: 3, revision: 1_000_000 };
+    let call_state = || {
+        let mut call_state = CallState::for_batch(view.clone(), &machine.applied_state);
+        call_state.begin(context);
+        call_state
     };
-    let completed = apply(&mut frame(), context, command).is_some();
+    let completed = apply(&mut call_state(), context, command).is_some();
     let mut instance = testing::guest(KV).fresh().expect("an instance");
-    let (after, ending) = instance.apply(frame(), context, &testing::command(command));
+    let (after, ending) = instance.apply(call_state(), context, &testing::command(command));
     assert!(matches!(ending, Ending::Answer(_)), "{ending:?}");
     drop(after);
     machine.rows = Arc::into_inner(view).expect("both calls are over");

@@ -12,8 +12,8 @@ async fn turned_away(one: NetConfig, two: NetConfig) -> HandshakeRefusal {
     let [(host, one), (other, two)] = pair(one, two).await;
     let (by, refusal) = host.wait("the refusal", |seen| seen.turned_away.first().cloned()).await;
     assert_eq!(by, TWO);
-    let told = until("the trouble", || peer(&one, TWO).trouble).await;
-    assert!(told.contains(&refusal.to_string()), "{told:?} does not contain {refusal:?}");
+    let trouble = until("the trouble", || peer(&one, TWO).trouble).await;
+    assert!(trouble.contains(&refusal.to_string()), "{trouble:?} does not contain {refusal:?}");
     // The node tries again, but its host is notified once.
     until("another attempt", || (two.counters().greetings_refused >= 3).then_some(())).await;
     assert_eq!(host.seen.lock().turned_away.len(), 1);
@@ -31,7 +31,7 @@ fn a_node_of_another_cluster_is_turned_away() {
 }
 
 #[test]
-fn a_node_that_is_not_the_one_expected_says_who_it_is() {
+fn an_unexpected_node_identifies_itself() {
     run(async {
         let refusal = turned_away(config(ONE), config(NodeId(3))).await;
         assert_eq!(refusal, HandshakeRefusal::OtherNode { expected: TWO, found: NodeId(3) });
@@ -39,7 +39,7 @@ fn a_node_that_is_not_the_one_expected_says_who_it_is() {
 }
 
 #[test]
-fn a_removed_node_is_shown_out_and_told_why_when_it_comes_back() {
+fn a_removed_node_is_disconnected_and_refused_with_the_reason_when_it_returns() {
     run(async {
         let [(host, one), (other, two)] = pair(config(ONE), config(TWO)).await;
         connected(&one, TWO).await;
@@ -73,27 +73,27 @@ fn hello(change: impl FnOnce(&mut Hello)) -> Vec<u8> {
 
 /// Sends bytes to a node, and reads until the node closes the connection. Returns false if it has not done so
 /// after a long time, which is still shorter than its timeout for silence.
-async fn told(net: &Net, bytes: Vec<u8>) -> (Vec<u8>, bool) {
+async fn send_raw(net: &Net, bytes: Vec<u8>) -> (Vec<u8>, bool) {
     const LONG_MS: u64 = 5_000;
     let address = net.address();
-    let told = tokio::task::spawn_blocking(move || {
+    let answer = tokio::task::spawn_blocking(move || {
         let clock = Clock::start();
         let mut stream = std::net::TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         // The node may close the connection before everything is written.
         let _ = stream.write_all(&bytes);
-        let (mut told, mut buffer) = (Vec::new(), [0; 4_096]);
+        let (mut answer, mut buffer) = (Vec::new(), [0; 4_096]);
         while clock.now().monotonic_ms < LONG_MS {
             match stream.read(&mut buffer) {
-                Ok(0) => return (told, true),
-                Ok(bytes) => told.extend(&buffer[..bytes]),
+                Ok(0) => return (answer, true),
+                Ok(bytes) => answer.extend(&buffer[..bytes]),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-                Err(_) => return (told, true),
+                Err(_) => return (answer, true),
             }
         }
-        (told, false)
+        (answer, false)
     });
-    told.await.unwrap()
+    answer.await.unwrap()
 }
 
 fn contains(bytes: &[u8], text: &str) -> bool {
@@ -104,9 +104,9 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 fn another_version_is_turned_away_with_both_numbers() {
     run(async {
         let (_, two) = start(config(TWO)).await;
-        let (answer, closed) = told(&two, hello(|hello| hello.version = 77)).await;
+        let (answer, closed) = send_raw(&two, hello(|hello| hello.version = 77)).await;
         assert!(closed && contains(&answer, "speaks version 77"), "{answer:?}");
-        let (answer, closed) = told(&two, hello(|hello| hello.purpose = 77)).await;
+        let (answer, closed) = send_raw(&two, hello(|hello| hello.purpose = 77)).await;
         assert!(closed && contains(&answer, "unknown purpose 77"), "{answer:?}");
     });
 }
@@ -140,9 +140,9 @@ fn garbage_closes_its_own_connection_and_nothing_else() {
             ("a length over the limit", [as_three(), vec![255, 255, 255, 255, 5]].concat()),
             ("a second greeting", [as_three(), hello(|_| {})[8..].to_vec()].concat()),
         ];
-        for (what, bytes) in garbage {
-            let (_, closed) = told(&two, bytes).await;
-            assert!(closed, "the connection is still open after {what}");
+        for (label, bytes) in garbage {
+            let (_, closed) = send_raw(&two, bytes).await;
+            assert!(closed, "the connection is still open after {label}");
         }
         assert_eq!(two.counters().greetings_refused, 6);
         one.send(vec![numbered(TWO, 1, 8)]);
@@ -167,7 +167,7 @@ fn a_newer_connection_of_a_node_takes_the_place_of_its_older_one() {
             stream
         });
         let mut first = first.await.unwrap();
-        let (_, closed) = told(&two, hello(|hello| hello.incarnation = 2)).await;
+        let (_, closed) = send_raw(&two, hello(|hello| hello.incarnation = 2)).await;
         assert!(!closed, "the newer connection was closed");
         let ended = tokio::task::spawn_blocking(move || first.read_to_end(&mut Vec::new()).is_ok());
         assert!(ended.await.unwrap(), "the older connection is still open");
@@ -175,31 +175,31 @@ fn a_newer_connection_of_a_node_takes_the_place_of_its_older_one() {
 }
 
 #[test]
-fn an_address_in_use_and_one_for_all_are_told_by_name() {
+fn a_busy_address_and_a_wildcard_address_are_named_in_the_error() {
     run(async {
         let (_, one) = start(config(ONE)).await;
         let address = one.address().to_string();
         let start = |config| Net::start(config, TestHost::new());
         let same = NetConfig { listen: address.clone(), ..config(TWO) };
-        let told = start(same).await.err().expect("the address is in use").to_string();
-        assert!(told.contains(&address), "{told}");
+        let message = start(same).await.err().expect("the address is in use").to_string();
+        assert!(message.contains(&address), "{message}");
         let all = NetConfig { listen: "0.0.0.0:0".into(), ..config(TWO) };
-        let told = start(all.clone()).await.err().expect("a wildcard cannot be advertised").to_string();
-        assert!(told.contains("0.0.0.0:0") && told.contains("advertise"), "{told}");
+        let message = start(all.clone()).await.err().expect("a wildcard cannot be advertised").to_string();
+        assert!(message.contains("0.0.0.0:0") && message.contains("advertise"), "{message}");
         let named = NetConfig { advertise: Some("node-two:7".into()), ..all };
         assert_eq!(start(named).await.unwrap().advertised(), "node-two:7");
     });
 }
 
 #[test]
-fn a_node_tells_how_old_its_data_is_when_it_comes_and_when_that_grows() {
+fn a_node_sends_its_rollback_count_when_it_connects_and_when_the_count_grows() {
     run(async {
         let [(_, one), (host, _two)] = pair(NetConfig { age: 7, ..config(ONE) }, config(TWO)).await;
         connected(&one, TWO).await;
         one.set_rollback_count(8);
         assert_eq!(one.age().age, 8);
-        let told = host.wait("the ages", |seen| (seen.ages.len() >= 2).then(|| seen.ages.clone())).await;
-        assert_eq!(told[..2], [(ONE, 7), (ONE, 8)]);
+        let ages = host.wait("the ages", |seen| (seen.ages.len() >= 2).then(|| seen.ages.clone())).await;
+        assert_eq!(ages[..2], [(ONE, 7), (ONE, 8)]);
         // A node that is no longer admitted is disconnected.
         host.removed.lock().push(ONE);
         one.set_rollback_count(9);
@@ -212,14 +212,14 @@ fn a_node_is_reachable_only_at_its_own_address() {
     run(async {
         let ((_, one), (_, two)) = (start(config(ONE)).await, start(config(TWO)).await);
         one.check_reachable(TWO, two.advertised()).await.unwrap();
-        let told = one.check_reachable(TWO, one.advertised()).await.unwrap_err();
+        let error = one.check_reachable(TWO, one.advertised()).await.unwrap_err();
         assert!(
-            matches!(&told, Error::FailedPrecondition(why) if why.contains(one.advertised())),
-            "{told:?}"
+            matches!(&error, Error::FailedPrecondition(why) if why.contains(one.advertised())),
+            "{error:?}"
         );
         let address = two.advertised().to_owned();
         two.shutdown().await;
-        let told = one.check_reachable(TWO, &address).await.unwrap_err();
-        assert!(matches!(&told, Error::Unavailable(why) if why.contains("--advertise")), "{told:?}");
+        let error = one.check_reachable(TWO, &address).await.unwrap_err();
+        assert!(matches!(&error, Error::Unavailable(why) if why.contains("--advertise")), "{error:?}");
     });
 }

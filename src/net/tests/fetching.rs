@@ -82,8 +82,8 @@ fn a_damaged_piece_is_noticed_and_never_handed_out() {
         proxy.damage_at(2 << 20);
         let mut whole = Vec::new();
         let mut bulk = one.fetch(TWO, NAME, 0).await.unwrap();
-        let told = read(&mut bulk, &mut whole).await.unwrap_err();
-        assert!(told.worth_retrying() && told.to_string().contains("checksum"), "{told}");
+        let error = read(&mut bulk, &mut whole).await.unwrap_err();
+        assert!(error.worth_retrying() && error.to_string().contains("checksum"), "{error}");
         assert!(!whole.is_empty() && whole == expected[..whole.len()]);
         proxy.damage_at(u64::MAX);
         let mut bulk = one.fetch(TWO, NAME, bulk.offset()).await.unwrap();
@@ -106,8 +106,8 @@ fn a_transfer_in_which_nothing_moves_is_given_up_on_both_ends() {
         );
         proxy.hold(true);
         let mut whole = vec![0; bulk.offset() as usize];
-        let told = read(&mut bulk, &mut whole).await.unwrap_err();
-        assert!(matches!(&told, FetchError::Broken(why) if why.contains("1000 ms")), "{told}");
+        let error = read(&mut bulk, &mut whole).await.unwrap_err();
+        assert!(matches!(&error, FetchError::Broken(why) if why.contains("1000 ms")), "{error}");
         proxy.hold(false);
         // The only transfer ends, at the latest when the source has timed out, and makes room for another.
         let wait = async {
@@ -120,20 +120,20 @@ fn a_transfer_in_which_nothing_moves_is_given_up_on_both_ends() {
 }
 
 #[test]
-fn what_cannot_be_had_is_told_with_the_reason() {
+fn an_unavailable_file_fails_with_the_reason() {
     run(async {
         let (one, _proxy, host, two) = nodes(None, false, config(TWO)).await;
         let digest = FileId::Module(Digest::of(b"module"));
-        let told = one.fetch(TWO, digest, 0).await.unwrap_err();
-        assert!(matches!(&told, FetchError::Missing(why) if why.contains("Module(")), "{told}");
-        assert!(!told.worth_retrying());
+        let error = one.fetch(TWO, digest, 0).await.unwrap_err();
+        assert!(matches!(&error, FetchError::Missing(why) if why.contains("Module(")), "{error}");
+        assert!(!error.worth_retrying());
         *host.file.lock() = Some(file(10));
-        let told = one.fetch(TWO, NAME, 11).await.unwrap_err();
-        assert_eq!(told, FetchError::Offset { offset: 11, total_bytes: 10 });
+        let error = one.fetch(TWO, NAME, 11).await.unwrap_err();
+        assert_eq!(error, FetchError::Offset { offset: 11, total_bytes: 10 });
         assert_eq!(one.fetch(NodeId(7), NAME, 0).await.unwrap_err(), FetchError::Unlocated(NodeId(7)));
         host.removed.lock().push(ONE);
-        let told = one.fetch(TWO, NAME, 0).await.unwrap_err();
-        assert!(matches!(told, FetchError::TurnedAway(HandshakeRefusal::Removed(_))), "{told}");
+        let error = one.fetch(TWO, NAME, 0).await.unwrap_err();
+        assert!(matches!(error, FetchError::TurnedAway(HandshakeRefusal::Removed(_))), "{error}");
         two.shutdown().await;
         assert!(one.fetch(TWO, NAME, 0).await.unwrap_err().worth_retrying());
     });

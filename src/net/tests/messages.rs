@@ -89,7 +89,7 @@ fn a_peer_with_a_smaller_limit_gets_smaller_frames() {
 }
 
 #[test]
-fn what_is_over_the_bound_is_dropped_and_counted() {
+fn messages_over_the_bound_are_dropped_and_counted() {
     run(async {
         // The listener does not answer the handshake, so everything stays in the queue.
         let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -112,9 +112,9 @@ fn a_peer_that_comes_back_is_found_again() {
         let address = two.address().to_string();
         two.shutdown().await;
         drop(two);
-        let told = until("the end", || peer(&one, TWO).trouble).await;
+        let trouble = until("the end", || peer(&one, TWO).trouble).await;
         // The peer sends a farewell, and then its address refuses connections.
-        assert!(told.contains("shutting down") || told.contains("connect"), "{told}");
+        assert!(trouble.contains("shutting down") || trouble.contains("connect"), "{trouble}");
         // Messages are dropped, at the latest once an attempt to connect has failed.
         until("a dropped message", || {
             one.send(vec![numbered(TWO, 1, 1)]);
@@ -132,7 +132,7 @@ fn a_peer_that_comes_back_is_found_again() {
 }
 
 #[test]
-fn a_node_that_falls_silent_is_told_once_each_time() {
+fn a_node_that_falls_silent_is_reported_once_each_time() {
     run(async {
         let [(host, one), (_, two)] = pair(alert(ONE), alert(TWO)).await;
         // The data that TWO sends passes a proxy that can stall.
@@ -165,8 +165,8 @@ fn a_link_on_which_nothing_comes_back_is_made_again() {
         one.locate(TWO, Some(proxy.address.clone()));
         connected(&one, TWO).await;
         proxy.hold(true);
-        let told = until("the end", || peer(&one, TWO).trouble).await;
-        assert!(told.contains("did not respond for"), "{told}");
+        let trouble = until("the end", || peer(&one, TWO).trouble).await;
+        assert!(trouble.contains("did not respond for"), "{trouble}");
         proxy.hold(false);
         connected(&one, TWO).await;
         one.send(vec![numbered(TWO, 1, 5)]);
@@ -175,7 +175,7 @@ fn a_link_on_which_nothing_comes_back_is_made_again() {
 }
 
 #[test]
-fn an_idle_link_stays_for_longer_than_any_patience() {
+fn an_idle_link_outlasts_every_timeout() {
     run(async {
         let [(host, one), (_, two)] = pair(alert(ONE), alert(TWO)).await;
         connected(&one, TWO).await;

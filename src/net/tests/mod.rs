@@ -32,7 +32,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// A host that records its calls.
 struct TestHost {
     seen: Mutex<Seen>,
-    news: Notify,
+    changed: Notify,
     /// Requests that begin with `wait` wait for a permit.
     gate: Arc<Semaphore>,
     removed: Mutex<Vec<NodeId>>,
@@ -60,7 +60,7 @@ impl TestHost {
     fn with(file: Option<Bytes>, on_disk: bool) -> Arc<TestHost> {
         Arc::new(TestHost {
             seen: Mutex::default(),
-            news: Notify::new(),
+            changed: Notify::new(),
             gate: Arc::new(Semaphore::new(0)),
             removed: Mutex::default(),
             file: Mutex::new(file),
@@ -70,28 +70,28 @@ impl TestHost {
 
     fn note(&self, change: impl FnOnce(&mut Seen)) {
         change(&mut self.seen.lock());
-        self.news.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     /// Waits until `found` returns something from the recorded calls.
-    async fn wait<T>(&self, what: &str, found: impl Fn(&Seen) -> Option<T>) -> T {
+    async fn wait<T>(&self, description: &str, found: impl Fn(&Seen) -> Option<T>) -> T {
         let wait = async {
             loop {
-                let news = self.news.notified();
-                let mut news = std::pin::pin!(news);
-                news.as_mut().enable();
+                let changed = self.changed.notified();
+                let mut changed = std::pin::pin!(changed);
+                changed.as_mut().enable();
                 if let Some(found) = found(&self.seen.lock()) {
                     return found;
                 }
-                news.await;
+                changed.await;
             }
         };
-        tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("timed out: {what}"))
+        tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("timed out: {description}"))
     }
 
     async fn wait_for_messages(&self, count: usize) -> Vec<(NodeId, GroupId, PeerMessage)> {
-        let what = format!("{count} messages");
-        self.wait(&what, |seen| (seen.messages.len() >= count).then(|| seen.messages.clone())).await
+        let description = format!("{count} messages");
+        self.wait(&description, |seen| (seen.messages.len() >= count).then(|| seen.messages.clone())).await
     }
 }
 
@@ -186,7 +186,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 /// Polls until `found` returns something.
-async fn until<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+async fn until<T>(description: &str, mut found: impl FnMut() -> Option<T>) -> T {
     let wait = async {
         loop {
             if let Some(found) = found() {
@@ -195,7 +195,7 @@ async fn until<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("timed out: {what}"))
+    tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("timed out: {description}"))
 }
 
 fn peer(net: &Net, node: NodeId) -> PeerCounters {

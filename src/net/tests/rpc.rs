@@ -42,26 +42,26 @@ fn each_request_gets_its_own_answer_in_whatever_order() {
 fn a_request_that_cannot_leave_was_not_sent() {
     run(async {
         let (_, one) = start(config(ONE)).await;
-        let told = one.ask(TWO, "x".into(), DEADLINE).await.unwrap_err();
-        assert!(matches!(&told, RpcError::NotSent(why) if why.contains("node 2")), "{told}");
+        let error = one.ask(TWO, "x".into(), DEADLINE).await.unwrap_err();
+        assert!(matches!(&error, RpcError::NotSent(why) if why.contains("node 2")), "{error}");
         // No process listens there: the request fails after the first attempt to connect, long before its
         // timeout.
         let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         one.locate(TWO, Some(closed.to_string()));
         for _ in 0..3 {
-            let told = one.ask(TWO, "x".into(), DEADLINE * 9).await.unwrap_err();
+            let error = one.ask(TWO, "x".into(), DEADLINE * 9).await.unwrap_err();
             let named = |why: &str| why.contains(&closed.to_string()) || why.contains("connecting failed");
-            assert!(matches!(&told, RpcError::NotSent(why) if named(why)), "{told}");
+            assert!(matches!(&error, RpcError::NotSent(why) if named(why)), "{error}");
         }
         // This listener does not answer the handshake: the request stays in the queue until its timeout.
         let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         one.locate(TWO, Some(mute.local_addr().unwrap().to_string()));
-        let told = one.ask(TWO, "x".into(), Duration::from_millis(50)).await.unwrap_err();
-        assert!(matches!(&told, RpcError::NotSent(why) if why.contains("50 ms")), "{told}");
+        let error = one.ask(TWO, "x".into(), Duration::from_millis(50)).await.unwrap_err();
+        assert!(matches!(&error, RpcError::NotSent(why) if why.contains("50 ms")), "{error}");
         assert_eq!((peer(&one, TWO).asks_under_way, peer(&one, TWO).queued_bytes), (0, 0));
         one.shutdown().await;
-        let told = one.ask(TWO, "x".into(), DEADLINE).await.unwrap_err();
-        assert!(matches!(told, RpcError::NotSent(_)), "{told}");
+        let error = one.ask(TWO, "x".into(), DEADLINE).await.unwrap_err();
+        assert!(matches!(error, RpcError::NotSent(_)), "{error}");
     });
 }
 
@@ -73,9 +73,9 @@ fn of_a_request_whose_link_breaks_nobody_knows() {
             asked(&host, 1).await;
             proxy.cut();
         });
-        let told = answer.unwrap_err();
+        let error = answer.unwrap_err();
         let at_once = |why: &str| !why.contains("no response arrived within");
-        assert!(matches!(&told, RpcError::Unknown(why) if at_once(why)), "{told}");
+        assert!(matches!(&error, RpcError::Unknown(why) if at_once(why)), "{error}");
         // The next request uses a new connection.
         connected(&one, TWO).await;
         assert_eq!(one.ask(TWO, "x".into(), DEADLINE).await.unwrap(), "1: x");
@@ -88,8 +88,8 @@ fn of_a_request_without_an_answer_in_time_nobody_knows() {
     run(async {
         let [(_, one), (host, _two)] = pair(config(ONE), config(TWO)).await;
         connected(&one, TWO).await;
-        let told = one.ask(TWO, "wait".into(), Duration::from_millis(50)).await.unwrap_err();
-        assert!(matches!(&told, RpcError::Unknown(why) if why.contains("50 ms")), "{told}");
+        let error = one.ask(TWO, "wait".into(), Duration::from_millis(50)).await.unwrap_err();
+        assert!(matches!(&error, RpcError::Unknown(why) if why.contains("50 ms")), "{error}");
         assert_eq!(peer(&one, TWO).asks_under_way, 0);
         // The late response is not taken for that of another request.
         host.gate.add_permits(1);
@@ -98,11 +98,11 @@ fn of_a_request_without_an_answer_in_time_nobody_knows() {
 }
 
 #[test]
-fn a_handler_that_breaks_is_told_and_takes_nobody_with_it() {
+fn a_panicking_handler_fails_only_its_own_request() {
     run(async {
         let [(_, one), _two] = pair(config(ONE), config(TWO)).await;
-        let told = one.ask(TWO, "panic".into(), DEADLINE).await.unwrap_err();
-        assert!(matches!(&told, RpcError::Unknown(why) if why.contains("handler failed")), "{told}");
+        let error = one.ask(TWO, "panic".into(), DEADLINE).await.unwrap_err();
+        assert!(matches!(&error, RpcError::Unknown(why) if why.contains("handler failed")), "{error}");
         assert_eq!(one.ask(TWO, "x".into(), DEADLINE).await.unwrap(), "1: x");
         assert_eq!(peer(&one, TWO).connects, 1);
     });
@@ -136,12 +136,12 @@ fn requests_over_the_own_bounds_are_not_sent() {
         let wait = || one.ask(TWO, "wait".into(), DEADLINE);
         let rest = async {
             asked(&host, 3).await;
-            let told = one.ask(TWO, "x".into(), DEADLINE).await.unwrap_err();
-            assert!(matches!(&told, RpcError::NotSent(why) if why.contains("3 requests")), "{told}");
+            let error = one.ask(TWO, "x".into(), DEADLINE).await.unwrap_err();
+            assert!(matches!(&error, RpcError::NotSent(why) if why.contains("3 requests")), "{error}");
             host.gate.add_permits(1);
             until("a free place", || (peer(&one, TWO).asks_under_way == 2).then_some(())).await;
-            let told = one.ask(TWO, vec![0; 1_000].into(), DEADLINE).await.unwrap_err();
-            assert!(matches!(&told, RpcError::NotSent(why) if why.contains("limit of 1000")), "{told}");
+            let error = one.ask(TWO, vec![0; 1_000].into(), DEADLINE).await.unwrap_err();
+            assert!(matches!(&error, RpcError::NotSent(why) if why.contains("limit of 1000")), "{error}");
             assert_eq!(one.ask(TWO, "x".into(), DEADLINE).await.unwrap(), "1: x");
             host.gate.add_permits(2);
         };
@@ -170,27 +170,27 @@ fn a_request_comes_after_the_messages_sent_before_it() {
 }
 
 #[test]
-fn what_is_too_large_is_told_with_its_size() {
+fn an_oversized_request_fails_with_its_size() {
     run(async {
         let small = NetConfig { frame_bytes_max: 100_000, ..config(TWO) };
         let [(_, one), _two] = pair(config(ONE), small).await;
         let request = |bytes: usize| one.ask(TWO, Bytes::from(vec![0; bytes]), DEADLINE);
-        let told = request(64 << 20).await.unwrap_err();
-        assert!(matches!(&told, RpcError::NotSent(why) if why.contains("67108864")), "{told}");
+        let error = request(64 << 20).await.unwrap_err();
+        assert!(matches!(&error, RpcError::NotSent(why) if why.contains("67108864")), "{error}");
         // The limit of the other node is known only from the handshake.
-        let told = request(100_000).await.unwrap_err();
-        assert!(matches!(&told, RpcError::NotSent(why) if why.contains("frames of 100000")), "{told}");
+        let error = request(100_000).await.unwrap_err();
+        assert!(matches!(&error, RpcError::NotSent(why) if why.contains("frames of 100000")), "{error}");
         assert_eq!(request(99_000).await.unwrap().len(), 99_003);
     });
 }
 
 #[test]
-fn an_answer_that_is_too_large_is_told_as_lost() {
+fn an_oversized_answer_is_reported_as_lost() {
     run(async {
         let small = NetConfig { frame_bytes_max: 100_000, ..config(ONE) };
         let [(_, one), _two] = pair(small, config(TWO)).await;
-        let told = one.ask(TWO, "large".into(), DEADLINE).await.unwrap_err();
-        assert!(matches!(&told, RpcError::Unknown(why) if why.contains("200000")), "{told}");
+        let error = one.ask(TWO, "large".into(), DEADLINE).await.unwrap_err();
+        assert!(matches!(&error, RpcError::Unknown(why) if why.contains("200000")), "{error}");
     });
 }
 
@@ -223,7 +223,7 @@ fn requests_that_wait_for_a_link_fail_as_not_sent_when_there_is_none() {
 }
 
 #[test]
-fn a_node_that_stops_answers_what_it_took_up_and_the_rest_was_certainly_not_done() {
+fn a_stopping_node_answers_accepted_requests_and_the_rest_was_certainly_not_done() {
     run(async {
         for _ in 0..20 {
             let [(_, one), (host, two)] = pair(config(ONE), config(TWO)).await;
@@ -255,7 +255,7 @@ fn a_node_that_stops_answers_what_it_took_up_and_the_rest_was_certainly_not_done
 }
 
 #[test]
-fn a_stop_waits_a_while_for_what_was_taken_up() {
+fn a_stop_waits_a_while_for_accepted_requests() {
     run(async {
         let [(_, one), (host, two)] = pair(config(ONE), config(TWO)).await;
         connected(&one, TWO).await;

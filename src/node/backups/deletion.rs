@@ -50,7 +50,7 @@ impl Backups {
         let archived = async {
             // A machine without a majority has only what this replica has.
             let _ = self.router.wait_consistent(&replica, Consistency::Linearizable).await;
-            let last = replica.read_state().head.index;
+            let last = replica.read_state().applied.index;
             while holds.archived(group).is_some_and(|archived| archived < last) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

@@ -90,17 +90,18 @@ impl Backups {
         let (context, machine) = (&self.context, self.exported_machine(GroupId(request.group))?);
         let replica = machine.serving()?.replica.clone();
         self.router.wait_consistent(&replica, Consistency::Linearizable).await?;
-        let head = replica.read_state().head;
+        let applied_state = replica.read_state().applied;
         let archiver = request.hold_log.then_some(request.archiver);
         if let Some(archiver) = archiver {
-            context.log_holds.begin(replica.group, archiver, head.index);
+            context.log_holds.begin(replica.group, archiver, applied_state.index);
         }
-        if head.encode() == request.unless_head {
+        if applied_state.encode() == request.unless_head {
             return Ok(StepResponse { head: request.unless_head, ..StepResponse::default() });
         }
         let backups = self.clone();
-        let (head, producer) = background::run("backup", move || backups.pin_state(&machine)).await??;
-        Ok(StepResponse { head: head.encode().into(), ..self.begin_export(producer, archiver)? })
+        let (applied_state, producer) =
+            background::run("backup", move || backups.pin_state(&machine)).await??;
+        Ok(StepResponse { head: applied_state.encode().into(), ..self.begin_export(producer, archiver)? })
     }
 
     /// Takes a snapshot of a machine. Blocks while a resident guest saves its state.
@@ -108,20 +109,20 @@ impl Backups {
         let (context, open) = (&self.context, machine.serving()?);
         let QueryExecutor::Resident(resident) = &open.queries else {
             let state = context.state.snapshot(open.replica.group);
-            let head = state.view().get(Table::Head, AppliedState::KEY)?;
-            let head =
-                head.ok_or_else(|| Error::Unavailable("the replica is installing a snapshot".into()))?;
+            let head_row = state.view().get(Table::Head, AppliedState::KEY)?;
+            let head_row =
+                head_row.ok_or_else(|| Error::Unavailable("the replica is installing a snapshot".into()))?;
             let producer = move |out: &mut dyn Write| {
                 state
                     .rows(&mut |table, key, value| rows::write(out, table, key, value).map_err(not_copied))?;
                 Ok(out.write_all(&[END_OF_ROWS]).map_err(not_copied)?)
             };
-            return Ok((AppliedState::decode(&head)?, Box::new(producer)));
+            return Ok((AppliedState::decode(&head_row)?, Box::new(producer)));
         };
         resident_snapshots::save(context, &self.registry, open, resident)?;
         let _no_save_meanwhile = resident.saving();
         let mut snapshot = context.snapshots.read(open.replica.group, resident.saved())?;
-        let head = snapshot.header().head;
+        let applied_state = snapshot.header().head;
         let producer = move |out: &mut dyn Write| {
             snapshot
                 .rows(&mut |table, key, value| rows::write(out, table, key, value).map_err(not_copied))?;
@@ -130,7 +131,7 @@ impl Backups {
                 .map_err(not_copied)?;
             Ok(())
         };
-        Ok((head, Box::new(producer)))
+        Ok((applied_state, Box::new(producer)))
     }
 
     async fn export_module(&self, digest: &[u8]) -> Result<StepResponse, Error> {
@@ -177,7 +178,7 @@ impl Backups {
 
     async fn export_log(&self, request: ReadLog) -> Result<StepResponse, Error> {
         let (context, group, after) = (self.context.clone(), GroupId(request.group), Index(request.after));
-        let applied = self.exported_machine(group)?.serving()?.replica.read_state().head.index;
+        let applied = self.exported_machine(group)?.serving()?.replica.read_state().applied.index;
         context.log_holds.advance(group, request.archiver, after, request.standby);
         if applied <= after || request.hold_only {
             return Ok(StepResponse::default());

@@ -146,10 +146,13 @@ impl Backups {
         data: PieceReader,
     ) -> Result<(), Error> {
         let saved = request.machine.unwrap_or_default();
-        let (head, former) = (saved.head()?, MachineRecord::decode(saved.record).map_err(malformed)?);
-        let module =
-            head.module.filter(|_| head.index > Index(0)).ok_or_else(|| malformed("it has no module"))?;
-        self.catalog.check_version(head.settings.needed_version(), "the machine's settings").await?;
+        let (applied_state, former) =
+            (saved.head()?, MachineRecord::decode(saved.record).map_err(malformed)?);
+        let module = applied_state
+            .module
+            .filter(|_| applied_state.index > Index(0))
+            .ok_or_else(|| malformed("it has no module"))?;
+        self.catalog.check_version(applied_state.settings.needed_version(), "the machine's settings").await?;
         let kind = if self.modules.find_module(module).await?.world == World::Resident {
             Kind::Resident
         } else {
@@ -174,7 +177,7 @@ impl Backups {
         let header = Header {
             group,
             kind,
-            head,
+            head: applied_state,
             term: FIRST_TERM,
             membership: Membership::default(),
             engine: String::new(),
@@ -182,7 +185,7 @@ impl Backups {
         let install = move || {
             let mut data = data;
             backups.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
-            let mut log = receive_log(head.index, &mut data)?;
+            let mut log = receive_log(applied_state.index, &mut data)?;
             backups.install_state(&header)?;
             backups.write_log(take_over(
                 group,
@@ -193,7 +196,8 @@ impl Backups {
             Ok::<_, Error>(log)
         };
         let restored = async {
-            self.open_restored(&requester, group, head, background::run("restore", install).await??).await
+            self.open_restored(&requester, group, applied_state, background::run("restore", install).await??)
+                .await
         };
         let restored = restored.await;
         if restored.is_err() {
@@ -272,11 +276,11 @@ impl Backups {
         &self,
         requester: &Requester,
         group: GroupId,
-        head: AppliedState,
+        applied_state: AppliedState,
         log: GroupLog,
     ) -> Result<(), Error> {
         let last = log.hard_state.commit;
-        self.reconciler.add_restored(group, log, head);
+        self.reconciler.add_restored(group, log, applied_state);
         self.router.change_catalog(requester, Change::MachineReady(group.0)).await?;
         self.router.confirm_catalog().await?;
         let opened = |registry: &Registry| match registry.by_group(group) {

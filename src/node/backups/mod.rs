@@ -45,7 +45,7 @@ use crate::storage::directory::Directory;
 use crate::storage::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
 
 /// Timeout for a step on another node, which may have to install a large state.
-const STEP_PATIENCE: Duration = Duration::from_secs(3_600);
+const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Takes the steps of backups and restores.
 pub(in crate::node) struct Backups {
@@ -104,9 +104,7 @@ impl Backups {
         let forwarded = || RpcMethod::Export(ExportRequest { step: Some(step.clone()) });
         let group = match &step {
             ExportStep::Read(cursor) if cursor.node != self.id.0 => {
-                return step_response(
-                    self.router.ask(NodeId(cursor.node), forwarded(), STEP_PATIENCE).await?,
-                );
+                return step_response(self.router.ask(NodeId(cursor.node), forwarded(), STEP_TIMEOUT).await?);
             }
             ExportStep::Machine(request) => request.group,
             ExportStep::Log(request) => request.group,
@@ -137,7 +135,7 @@ impl Backups {
                 if cursor.node != self.id.0 =>
             {
                 let forwarded = RpcMethod::Import(ImportRequest { step: Some(step) });
-                step_response(self.router.ask(NodeId(cursor.node), forwarded, STEP_PATIENCE).await?)
+                step_response(self.router.ask(NodeId(cursor.node), forwarded, STEP_TIMEOUT).await?)
             }
             step => Box::pin(self.import_here(requester, step)).await,
         }

@@ -134,20 +134,20 @@ impl Recovery {
     /// that makes the log begin after it, so that new nodes never replay the former membership.
     fn stage_catalog(&mut self) -> Result<LogWrite, Error> {
         let group = GroupId::CATALOG;
-        let (mut log, head) = self.found.take(group);
+        let (mut log, applied_state) = self.found.take(group);
         let (last, term) = log.entries.last().map_or(log.start, |entry| (entry.index, entry.term));
         // After an interrupted recovery, the state can be ahead of the log.
-        let index = last.max(head.index).next();
+        let index = last.max(applied_state.index).next();
         let batch = Batch::of_commands(0, [Change::Recover(self.survivor.clone()).command()]);
         log.entries.push(Entry { index, term, kind: EntryKind::Batch, data: batch.encode_to_vec().into() });
-        let (head, rows) = replay(&head, &*self.state.view(group), &log.entries)?;
+        let (applied_state, rows) = replay(&applied_state, &*self.state.view(group), &log.entries)?;
         if Catalog::load(&rows)?.nodes.len() != 1 {
             return Err(Fault::new("the catalog is too large to be recovered: restore a backup").into());
         }
         let header = Header {
             group,
             kind: Kind::Stored,
-            head,
+            head: applied_state,
             term,
             membership: Membership::default(),
             engine: String::new(),
@@ -173,20 +173,22 @@ fn surviving(
     found: &StartupState,
 ) -> Result<SurvivingMachine, &'static str> {
     let (group, replica) = (record.group(), record.replica_on(node).ok_or("this node has no replica of it")?);
-    let head: AppliedState = found.heads.get(&group).copied().unwrap_or_default();
+    let applied_state: AppliedState = found.heads.get(&group).copied().unwrap_or_default();
     let log = found.logs.get(&group).filter(|_| !record.restoring && found.broken(group).is_none());
     let log = log.ok_or(INCOMPLETE)?;
     let entries = log.entries.iter().filter(|entry| entry.kind == EntryKind::Batch && !entry.data.is_empty());
     let mut batches = entries.filter_map(|entry| Batch::read(entry.data.clone()).ok());
-    if head.module.is_none() && !batches.clone().any(|batch| batch.component(&head).is_some()) {
+    if applied_state.module.is_none()
+        && !batches.clone().any(|batch| batch.component(&applied_state).is_some())
+    {
         return Err(INCOMPLETE);
     }
     let last = log.entries.last().map_or(log.start.0, |entry| entry.index);
     Ok(SurvivingMachine {
         name: record.name.clone(),
         last,
-        time: batches.next_back().map_or(head.time, |batch| LogTime(batch.time_ms)),
-        unconfirmed: last.0.saturating_sub(log.hard_state.commit.max(head.index).0),
+        time: batches.next_back().map_or(applied_state.time, |batch| LogTime(batch.time_ms)),
+        unconfirmed: last.0.saturating_sub(log.hard_state.commit.max(applied_state.index).0),
         halted: found.halted.contains_key(&group),
         group,
         replica,

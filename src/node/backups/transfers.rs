@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::time;
 
 /// A transfer without progress for between one and two of these times ends.
-const IDLE_PATIENCE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The most transfers of a node.
 const TRANSFERS_MAX: usize = 16;
 /// The most pieces that wait in a transfer.
@@ -57,7 +57,7 @@ impl Transfers {
     /// Ends idle transfers. Runs until it is dropped.
     pub async fn expire(self) {
         loop {
-            tokio::time::sleep(IDLE_PATIENCE).await;
+            tokio::time::sleep(IDLE_TIMEOUT).await;
             self.0.lock().retain(|_, waiting| !std::mem::replace(&mut waiting.is_idle, true));
         }
     }

@@ -29,7 +29,7 @@ const AT_A_TIME: usize = 64;
 
 impl ClusterMembership {
     /// Announces the shutdown, and transfers this node's leaderships, as far as other nodes can take them.
-    pub async fn hand_over_within(&self, patience: Duration) {
+    pub async fn hand_over_within(&self, timeout: Duration) {
         self.lifecycle.request_tracker.start_draining();
         if self.context.net.is_none() || self.context.failure().is_some() {
             return;
@@ -47,8 +47,8 @@ impl ClusterMembership {
                 tokio::time::sleep(REST).await;
             }
         };
-        if tokio::time::timeout(patience, handing_over).await.is_err() {
-            let waited_ms = patience.as_millis() as u64;
+        if tokio::time::timeout(timeout, handing_over).await.is_err() {
+            let waited_ms = timeout.as_millis() as u64;
             tracing::warn!(waited_ms, "shutdown timed out before all leaderships were transferred");
         }
     }

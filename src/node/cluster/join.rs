@@ -19,7 +19,7 @@ use crate::storage::directory::{Contact, Directory, Identity};
 use crate::time::{self, Clock};
 
 /// How long to wait for the node given to --join.
-const PATIENCE: Duration = Duration::from_secs(60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait for a node that answers but is busy, for example compiling its first machine.
 const BUSY_WAIT: Duration = Duration::from_secs(900);
@@ -114,7 +114,7 @@ async fn retry_until_available<'i, T>(
         let answer = ask().await;
         let waited = Duration::from_nanos(clock.elapsed_ns());
         let why = match answer {
-            Err(Error::Unavailable(why)) if waited < PATIENCE => why,
+            Err(Error::Unavailable(why)) if waited < JOIN_TIMEOUT => why,
             Err(Error::Overloaded(why)) if waited < BUSY_WAIT => why,
             answer => return answer,
         };

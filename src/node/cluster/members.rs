@@ -15,7 +15,7 @@ use crate::node::rpc::{RpcMethod, Transfer};
 use crate::node::types::{Contact, JoinRequest, JoinResponse, MemberInfo};
 
 /// Timeout for a transfer of leadership.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(30);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Pause before a starting node tries again to register in the catalog.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -117,7 +117,7 @@ impl ClusterMembership {
             leader if leader == self.id => self.router.transfer_here(group, replica).await,
             leader => {
                 let question = RpcMethod::Transfer(Transfer { group: group.0, to: replica.0 });
-                self.router.ask(leader, question, TRANSFER_PATIENCE).await.map(drop)
+                self.router.ask(leader, question, TRANSFER_TIMEOUT).await.map(drop)
             }
         }
     }
@@ -138,11 +138,11 @@ impl ClusterMembership {
             (own.age, own.life) = (age.age, age.life);
         }
         let known = self.catalog.load().nodes.get(&self.id).cloned();
-        let told = |node: &NodeRecord| {
+        let advertised = |node: &NodeRecord| {
             let clients = (node.client_address.clone(), node.etcd_address.clone());
             (node.peer_address.clone(), clients, node.version.clone(), node.age, node.life)
         };
-        if known.is_some_and(|known| told(&known) == told(&own)) {
+        if known.is_some_and(|known| advertised(&known) == advertised(&own)) {
             return Ok(());
         }
         loop {
@@ -155,7 +155,7 @@ impl ClusterMembership {
                     tracing::info!(%why, "cannot register this start in the catalog; retrying");
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
-                told => return told.map(drop),
+                advertised => return advertised.map(drop),
             }
         }
     }

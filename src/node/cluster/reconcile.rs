@@ -204,7 +204,7 @@ impl Reconciler {
     fn is_first_leader(&self, record: &MachineRecord, replica: &Replica) -> bool {
         let first = record.founders.get(record.group as usize % record.founders.len().max(1)).copied();
         !record.ready
-            && replica.read_state().head.index == Index(0)
+            && replica.read_state().applied.index == Index(0)
             && record.replica_on(self.id).map(|replica| replica.0) == first
     }
 
@@ -228,7 +228,7 @@ impl Reconciler {
         let settings = self.config.guest_settings(record.input_fuel, memory_bytes_max);
         let components =
             MachineComponents::new(self.module_cache.clone(), record.seed_group(), world, settings);
-        let (behavior, queries) = match world {
+        let (executor, queries) = match world {
             World::Stored => (
                 Executor::Stored(Stored::new(Box::new(components.clone()))),
                 QueryExecutor::Stored(StoredQueries::new(components)),
@@ -250,7 +250,7 @@ impl Reconciler {
             founders: record.founders.clone(),
             nodes: addresses::replicas(record).collect(),
         };
-        let replica = open_replica(&self.context, &mut found, start, behavior, None);
+        let replica = open_replica(&self.context, &mut found, start, executor, None);
         // A resident machine answers one query at a time: more would only hold threads.
         let at_a_time = if world == World::Resident { 1 } else { LONG_QUERIES_OF_ONE_MAX };
         Ok(OpenMachine {
@@ -282,8 +282,8 @@ impl Reconciler {
     }
 
     /// Adds the log and the state of a restored machine, which is opened once the catalog marks it as ready.
-    pub fn add_restored(&self, group: GroupId, log: GroupLog, head: AppliedState) {
-        self.startup_state.lock().insert(group, log, head);
+    pub fn add_restored(&self, group: GroupId, log: GroupLog, applied_state: AppliedState) {
+        self.startup_state.lock().insert(group, log, applied_state);
     }
 
     /// Deletes the state of a group that is not open here.
@@ -299,6 +299,6 @@ impl Reconciler {
     fn let_go(&self, group: GroupId) {
         self.context
             .raft_loop
-            .send_all([RaftRequest::Detach(group), RaftRequest::Shard(Input::Forget(group))]);
+            .send_all([RaftRequest::Detach(group), RaftRequest::Input(Input::Forget(group))]);
     }
 }

@@ -32,10 +32,10 @@ use crate::time;
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Timeout for a membership change, after which the group is checked again.
-const STEP_PATIENCE: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the node that creates a machine may take before the group's leader finishes the creation.
-const CREATION_PATIENCE: Duration = Duration::from_secs(15);
+const CREATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Groups that are handled at the same time, so that one without a majority does not delay the others.
 const AT_A_TIME: usize = 64;
@@ -89,7 +89,7 @@ impl ReplicationController {
             }
             let led = self.router.led_replicas();
             let known =
-                |replica: &Replica, term: u64| (replica.group, term, replica.read_state().head.module);
+                |replica: &Replica, term: u64| (replica.group, term, replica.read_state().applied.module);
             settled.retain(|settled| {
                 let is_settled = |(replica, term): &(Arc<Replica>, u64)| {
                     replica.halted().is_none() && known(replica, *term) == *settled
@@ -121,13 +121,13 @@ impl ReplicationController {
                 let catalog_lane = &self.catalog.replica;
                 catalog_lane.time_ms(&catalog_lane.read_state(), &self.context.clock)
             };
-            if now_ms > record.created_ms + CREATION_PATIENCE.as_millis() as u64 {
+            if now_ms > record.created_ms + CREATION_TIMEOUT.as_millis() as u64 {
                 self.machines.end_creation(record.clone()).await;
             }
             return false;
         }
         let read_state = replica.read_state();
-        if let (Some(record), Some(module)) = (catalog.machine_of(group), read_state.head.module)
+        if let (Some(record), Some(module)) = (catalog.machine_of(group), read_state.applied.module)
             && record.module != module.0
         {
             // A new leader that has not applied an entry of its term may have yet to apply upgrades that the
@@ -187,9 +187,9 @@ impl ReplicationController {
 
     async fn change(&self, group: GroupId, steps: Vec<MembershipStep>) {
         tracing::info!(%group, ?steps, "changing the group's membership");
-        let (waiter, told) = oneshot::channel();
+        let (waiter, reply) = oneshot::channel();
         self.context.raft_loop.send(RaftRequest::Change { group, steps, waiter });
-        match tokio::time::timeout(STEP_PATIENCE, told).await {
+        match tokio::time::timeout(STEP_TIMEOUT, reply).await {
             Ok(Ok(Ok(_))) => {}
             Ok(Ok(Err(why))) => tracing::debug!(%group, %why, "cannot change the membership; retrying later"),
             // The node is stopping, or the group has no majority at the moment.

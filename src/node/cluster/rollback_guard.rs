@@ -139,8 +139,8 @@ mod tests {
         DataAge { incarnation: life, life, age }
     }
 
-    fn is_old_copy(told: Result<(), AdmissionError>) -> bool {
-        match told {
+    fn is_old_copy(result: Result<(), AdmissionError>) -> bool {
+        match result {
             Err(AdmissionError::ForGood(text)) => {
                 assert!(text.contains("old copy") && text.contains("member remove"), "{text}");
                 true
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_catalog_knows_counts_after_all_others_were_restarted() {
+    fn the_catalogs_counter_applies_after_all_other_nodes_restarted() {
         let mut catalog = Catalog::default();
         let record = NodeRecord { node: NODE.0, age: 9, life: 1, ..NodeRecord::default() };
         catalog.nodes.insert(NODE, record);

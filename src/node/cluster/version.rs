@@ -51,14 +51,14 @@ impl ClusterMembership {
     }
 }
 
-/// Checks that `who`, which supports versions up to `newest`, can take part in a cluster with the version
+/// Checks that `subject`, which supports versions up to `newest`, can take part in a cluster with the version
 /// `present`. The error names both versions and the remedy.
-pub fn check_supported(present: ClusterVersion, newest: ClusterVersion, who: &str) -> Result<(), String> {
+pub fn check_supported(present: ClusterVersion, newest: ClusterVersion, subject: &str) -> Result<(), String> {
     if newest >= present {
         return Ok(());
     }
     Err(format!(
-        "the cluster has version {present}, and {who} supports versions up to {newest}: start it with a \
+        "the cluster has version {present}, and {subject} supports versions up to {newest}: start it with a \
          release that supports version {present}, such as {}. Its data is unchanged",
         env!("CARGO_PKG_VERSION")
     ))

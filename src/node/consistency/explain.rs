@@ -20,7 +20,7 @@ use crate::node::replica::halt_record::HaltRecord;
 use crate::node::rpc::{Compare, Compared, RpcMethod, RpcResult};
 
 /// Timeout for the leader's comparison.
-const COMPARE_PATIENCE: Duration = Duration::from_secs(5);
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Attempts to find a leader right after the halt. Other replicas remember their effects until newer ones
 /// take up the memory.
@@ -35,8 +35,8 @@ impl ConsistencyChecker {
         if target == self.id {
             return self.explain_here(record.group()).await;
         }
-        let patience = COMPARE_PATIENCE + Duration::from_millis(self.config.leader_wait_ms);
-        match self.ask_replica(node, target, RpcMethod::Explain(record.group), patience).await? {
+        let timeout = COMPARE_TIMEOUT + Duration::from_millis(self.config.leader_wait_ms);
+        match self.ask_replica(node, target, RpcMethod::Explain(record.group), timeout).await? {
             RpcResult::Explained(explanation) => Ok(explanation),
             _ => Err(Error::Unknown("the node sent an unexpected answer".into())),
         }
@@ -145,10 +145,10 @@ impl ConsistencyChecker {
             ));
         }
         let ours = examine(replica.clone(), |replica| {
-            Compare::new(replica.group, replica.applier().lockstep().passed())
+            Compare::new(replica.group, replica.applier().effect_history().passed())
         })
         .await?;
-        let compared = match self.router.ask(leader, RpcMethod::Compare(ours), COMPARE_PATIENCE).await {
+        let compared = match self.router.ask(leader, RpcMethod::Compare(ours), COMPARE_TIMEOUT).await {
             Ok(RpcResult::Compared(compared)) => compared,
             Ok(_) => return Err(Error::Unknown("the leader sent an unexpected answer".into())),
             Err(Error::NotLeader { .. }) => {
@@ -168,7 +168,7 @@ impl ConsistencyChecker {
         let replica = machine.serving()?.replica.clone();
         examine(replica, move |replica| {
             let applier = replica.applier();
-            let ours = applier.lockstep();
+            let ours = applier.effect_history();
             let (agreed, differed) = consistency_check::parting(question.passed(), ours.passed());
             let effects = differed.and_then(|at| ours.did(at)).map(|did| Effects::of(&did.applied()));
             Compared::new(agreed, differed, effects)
@@ -182,7 +182,7 @@ fn explain(replica: &Replica, why: &str, at: Index, leader: NodeId, compared: Co
     let (agreed, differed) = compared.parting();
     let mut explanation = Explanation::of(why, leader, agreed, Some(differed.unwrap_or(at)));
     let applier = replica.applier();
-    let here = differed.and_then(|at| applier.lockstep().did(at));
+    let here = differed.and_then(|at| applier.effect_history().did(at));
     if let Some(BatchEffects { batch, .. }) = here
         && let Ok(batch) = Batch::read(batch.clone())
     {
@@ -196,11 +196,11 @@ fn explain(replica: &Replica, why: &str, at: Index, leader: NodeId, compared: Co
     explanation
 }
 
-fn forgotten(who: &str, differed: Option<Index>) -> String {
+fn forgotten(subject: &str, differed: Option<Index>) -> String {
     match differed {
         Some(index) => format!(
-            "what {who} did at index {index} is no longer known: its node was restarted since, or much was \
-             written"
+            "what {subject} did at index {index} is no longer known: its node was restarted since, or much \
+             was written"
         ),
         None => {
             "none of the batches whose hashes both remember differs: they diverged before that, or one of \

@@ -21,10 +21,10 @@ use crate::node::rpc::{RpcMethod, RpcResult, SnapshotRequest};
 use crate::raft::SnapshotWanted;
 
 /// Timeout for rebuilding a replica.
-const RESEED_PATIENCE: Duration = Duration::from_secs(3_600);
+const RESEED_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Timeout for installing a snapshot that has arrived and was not refused.
-const INSTALL_PATIENCE: Duration = Duration::from_secs(600);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Pause between two checks whether the snapshot was refused.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -42,7 +42,7 @@ impl ConsistencyChecker {
         if target == self.id {
             return self.reseed_here(record.group()).await;
         }
-        let answer = self.ask_replica(node, target, RpcMethod::Reseed(record.group), RESEED_PATIENCE).await?;
+        let answer = self.ask_replica(node, target, RpcMethod::Reseed(record.group), RESEED_TIMEOUT).await?;
         Ok(answer.applied()?.index)
     }
 
@@ -74,14 +74,14 @@ impl ConsistencyChecker {
         called: &str,
         node: NodeId,
         question: RpcMethod,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<RpcResult, Error> {
-        match self.router.ask(node, question, patience).await {
+        match self.router.ask(node, question, timeout).await {
             Err(Error::NotLeader { .. }) => Err(Error::Unavailable(format!(
                 "the node {called:?} cannot be reached from here: try again when `statehouse member list` \
                  shows that it is"
             ))),
-            told => told,
+            result => result,
         }
     }
 
@@ -103,7 +103,7 @@ impl ConsistencyChecker {
         installs.mark_unchanged();
         self.stop_applying(replica.clone()).await?;
         let request = RpcMethod::SnapshotRequest(SnapshotRequest { group: group.0, to: status.replica.0 });
-        match self.router.ask(leader, request, RESEED_PATIENCE).await {
+        match self.router.ask(leader, request, RESEED_TIMEOUT).await {
             Ok(_) => {}
             Err(Error::NotLeader { .. }) => {
                 return Err(still_halted("the leader cannot be reached, or has changed"));
@@ -123,8 +123,8 @@ impl ConsistencyChecker {
                 }
             }
         };
-        match tokio::time::timeout(INSTALL_PATIENCE, installing).await {
-            Ok(true) => Ok(replica.read_state().head.index),
+        match tokio::time::timeout(INSTALL_TIMEOUT, installing).await {
+            Ok(true) => Ok(replica.read_state().applied.index),
             Ok(false) | Err(_) => Err(still_halted("the snapshot was received but not installed")),
         }
     }
@@ -154,10 +154,10 @@ impl ConsistencyChecker {
         let machine = self.registry.by_group(group).ok_or_else(missing)?;
         let term = machine.serving()?.replica.leading_term().ok_or_else(missing)?;
         let least = self.beacon_here(group).await?;
-        let (waiter, told) = oneshot::channel();
+        let (waiter, reply) = oneshot::channel();
         let wanted = SnapshotWanted { group, to, node, term, least };
-        self.context.background_tasks.tell(BackgroundTask::Seed(wanted, waiter));
-        told.await.unwrap_or_else(|_| Err(Error::Unavailable("the leader is stopping".into())))
+        self.context.background_tasks.submit(BackgroundTask::Seed(wanted, waiter));
+        reply.await.unwrap_or_else(|_| Err(Error::Unavailable("the leader is stopping".into())))
     }
 }
 

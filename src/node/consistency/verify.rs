@@ -20,7 +20,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 const DECISION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout for another node's answer, in addition to the time that it may wait for its replica.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ConsistencyChecker {
     /// Compares the state of each replica of a machine with the leader's.
@@ -36,7 +36,7 @@ impl ConsistencyChecker {
         let index = if leader == self.id {
             self.beacon_here(group).await?
         } else {
-            let asked = self.router.ask(leader, RpcMethod::Beacon(group.0), ANSWER_PATIENCE).await?;
+            let asked = self.router.ask(leader, RpcMethod::Beacon(group.0), ANSWER_TIMEOUT).await?;
             asked.applied()?.index
         };
         let standings =
@@ -54,8 +54,8 @@ impl ConsistencyChecker {
     pub async fn beacon_here(&self, group: GroupId) -> Result<Index, Error> {
         let closed = || Error::NotLeader { leader: None };
         let machine = self.registry.by_group(group).ok_or_else(closed)?;
-        let head = machine.serving()?.replica.read_state().head;
-        Ok(self.router.propose_here(group, &consistency_check::beacon(&head)).await?.applied.index)
+        let applied_state = machine.serving()?.replica.read_state().applied;
+        Ok(self.router.propose_here(group, &consistency_check::beacon(&applied_state)).await?.applied.index)
     }
 
     /// Has the group's leader write its hash to the log until this replica has applied the batch at `index`.
@@ -65,12 +65,12 @@ impl ConsistencyChecker {
             tokio::time::sleep(DECISION_INTERVAL).await;
             let machine = self.registry.by_group(group);
             let Some(replica) = machine.as_ref().and_then(|machine| machine.replica()) else { return };
-            if replica.read_state().head.index >= index || replica.halted().is_some() {
+            if replica.read_state().applied.index >= index || replica.halted().is_some() {
                 return;
             }
             let leader = replica.role().and_then(|role| role.leader).filter(|leader| *leader != self.id);
             if let Some(leader) = leader
-                && let Err(why) = self.router.ask(leader, RpcMethod::Beacon(group.0), ANSWER_PATIENCE).await
+                && let Err(why) = self.router.ask(leader, RpcMethod::Beacon(group.0), ANSWER_TIMEOUT).await
             {
                 tracing::debug!(%group, %leader, %why, "no hash check from the leader yet");
             }
@@ -86,9 +86,9 @@ impl ConsistencyChecker {
         let standing = if node == self.id {
             self.applied_hash_here(group, index).await?
         } else {
-            let patience = Duration::from_millis(self.config.read_wait_ms) + ANSWER_PATIENCE;
+            let timeout = Duration::from_millis(self.config.read_wait_ms) + ANSWER_TIMEOUT;
             let question = RpcMethod::GetHash(LogPosition { group: group.0, index: index.0 });
-            match self.router.ask(node, question, patience).await {
+            match self.router.ask(node, question, timeout).await {
                 Ok(RpcResult::Standing(standing)) => standing,
                 Ok(_) => {
                     return Err(Error::Unknown("the node sent an unexpected answer".into()));
@@ -108,14 +108,14 @@ impl ConsistencyChecker {
     /// The state of this node's replica once it has applied `index`, or has halted.
     pub async fn applied_hash_here(&self, group: GroupId, index: Index) -> Result<AppliedHash, Error> {
         let clock = Clock::start();
-        let patience_ns = self.config.read_wait_ms * 1_000_000;
+        let timeout_ns = self.config.read_wait_ms * 1_000_000;
         loop {
             let missing = || Error::Unavailable("the replica is not open on its node".into());
             let machine = self.registry.by_group(group).ok_or_else(missing)?;
             let info = machine.info().replica.ok_or_else(missing)?;
             // A replica opens a moment after its module is compiled.
             let is_opening = matches!(machine.open, Err(NotOpen::Waiting)) && !machine.record.restoring;
-            let is_late = clock.elapsed_ns() >= patience_ns;
+            let is_late = clock.elapsed_ns() >= timeout_ns;
             if info.applied >= index || (info.halted.is_some() && (is_late || !is_opening)) {
                 return Ok(AppliedHash::new(info.applied, info.hash, info.halted));
             }

@@ -45,7 +45,7 @@ impl NodePeerHandler {
 impl PeerHandler for NodePeerHandler {
     fn messages(&self, from: NodeId, messages: Vec<(GroupId, PeerMessage)>) {
         let Some(node) = self.node() else { return };
-        let input = |(group, message)| RaftRequest::Shard(Input::Message { from, group, message });
+        let input = |(group, message)| RaftRequest::Input(Input::Message { from, group, message });
         node.context.raft_loop.send_all(messages.into_iter().map(input));
     }
 
@@ -69,7 +69,7 @@ impl PeerHandler for NodePeerHandler {
 
     fn silent(&self, node: NodeId) {
         if let Some(own) = self.node() {
-            own.context.raft_loop.send(RaftRequest::Shard(Input::NodeSilent(node)));
+            own.context.raft_loop.send(RaftRequest::Input(Input::NodeSilent(node)));
         }
     }
 
@@ -130,7 +130,7 @@ impl NodeParts {
             return Err(Error::NotLeader { leader: None });
         }
         match self.router.propose_here(group, &operation).await {
-            Ok(told) => Ok(told.into()),
+            Ok(proposed) => Ok(proposed.into()),
             // The machine may be open here in a moment.
             Err(Error::NotFound(_)) => Err(Error::NotLeader { leader: None }),
             Err(why) => Err(why),

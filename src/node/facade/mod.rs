@@ -34,7 +34,7 @@ use crate::thread_safe::thread_safe;
 use crate::time::Clock;
 
 /// Default time that a stopping node waits for requests and running guests.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running node. Clones share the same node.
 ///
@@ -198,26 +198,26 @@ impl Node {
     /// # }
     /// ```
     pub async fn shutdown(&self) {
-        self.shutdown_within(SHUTDOWN_PATIENCE).await;
+        self.shutdown_within(SHUTDOWN_TIMEOUT).await;
     }
 
-    /// Shuts the node down, but waits up to `patience` for requests and running guests.
-    pub async fn shutdown_within(&self, patience: Duration) {
+    /// Shuts the node down, but waits up to `timeout` for requests and running guests.
+    pub async fn shutdown_within(&self, timeout: Duration) {
         let clock = Clock::start();
-        let left = || patience.saturating_sub(Duration::from_nanos(clock.elapsed_ns()));
+        let left = || timeout.saturating_sub(Duration::from_nanos(clock.elapsed_ns()));
         self.hand_over_within(left()).await;
         self.close_door();
         if self.parts.context.failure().is_none() {
             // For commands that are still running after the timeout, the outcome is unknown.
             let _ = tokio::time::timeout(left(), self.parts.lifecycle.request_tracker.wait_idle()).await;
         }
-        let patience = left();
+        let timeout = left();
         self.parts.lifecycle.stopping.send_replace(true);
         self.parts.watches.end_watches();
         let stopped = self.stop_all();
         tokio::pin!(stopped);
-        if tokio::time::timeout(patience, &mut stopped).await.is_err() {
-            let waited_ms = patience.as_millis() as u64;
+        if tokio::time::timeout(timeout, &mut stopped).await.is_err() {
+            let waited_ms = timeout.as_millis() as u64;
             tracing::warn!(
                 waited_ms,
                 "shutdown timed out: interrupting guest code; its batch is replayed at the next start"
@@ -237,14 +237,14 @@ impl Node {
     /// Announces the shutdown, and transfers this node's leaderships, as far as other nodes can take them.
     /// The node keeps serving: it forwards requests for groups that it does not lead.
     #[cfg_attr(not(internals), doc(hidden))]
-    pub async fn hand_over_within(&self, patience: Duration) {
-        self.parts.membership.hand_over_within(patience).await;
+    pub async fn hand_over_within(&self, timeout: Duration) {
+        self.parts.membership.hand_over_within(timeout).await;
     }
 
     /// Refuses new requests from now on, with an error that says that they were not applied.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn close_door(&self) {
-        self.parts.lifecycle.close_door();
+        self.parts.lifecycle.refuse_requests();
     }
 
     /// Whether the node is about to stop.
@@ -309,7 +309,7 @@ impl Node {
             caught_up = router.catch_up() => caught_up?,
             never = peers.discover(join) => match never {},
         }
-        if catalog.replica.read_state().head.module.is_none() {
+        if catalog.replica.read_state().applied.module.is_none() {
             let creation = Operation::create(CATALOG_MODULE, Bytes::new());
             router.propose(Requester::NONE, GroupId::CATALOG, creation).await?;
         }

@@ -140,10 +140,10 @@ impl Leases {
         let last = ids.last().map(|&id| lease::find_in(view, id)).transpose()?.flatten();
         let last_ms = last.map_or(none_before_ms, |lease| lease.due_ms);
         // The log's time, because this node's clock may be ahead of the next timestamp.
-        Ok(Some(Due { ids, last_ms, none_before_ms: read_state.head.time.0 }))
+        Ok(Some(Due { ids, last_ms, none_before_ms: read_state.applied.time.0 }))
     }
 }
 
 fn has_leases(machine: &Machine) -> bool {
-    machine.replica().is_some_and(|replica| replica.read_state().head.leases.live > 0)
+    machine.replica().is_some_and(|replica| replica.read_state().applied.leases.live > 0)
 }

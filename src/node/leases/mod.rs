@@ -283,7 +283,7 @@ fn info(read_state: &ReadState, id: u64, lease: &Lease, now_ms: u64) -> Result<L
     Ok(LeaseInfo {
         id,
         ttl_ms: lease.ttl_ms,
-        remaining_ms: lease.end_ms(read_state.head.term_began.0).saturating_sub(now_ms),
+        remaining_ms: lease.end_ms(read_state.applied.term_began.0).saturating_sub(now_ms),
         of_machine: lease.of_machine,
         is_session: lease.is_session,
         keys: Vec::new(),

@@ -98,7 +98,7 @@ mod tests {
     const GROUP: GroupId = GroupId(7);
 
     #[test]
-    fn what_was_renewed_a_moment_ago_is_told_what_is_left() {
+    fn a_recently_renewed_lease_gets_its_remaining_time() {
         let renewed = RecentRenewals::default();
         renewed.note(GROUP, 1_000, &[1, 2, 3], &[10_000, 60_000, 0]);
         assert_eq!(renewed.left_ms(GROUP, &[1, 2], 1_000), Some(vec![9_999, 59_999]));

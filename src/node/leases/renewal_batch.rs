@@ -17,7 +17,7 @@ pub(super) type RenewalResult = Result<Vec<u64>, Error>;
 /// A client's leases that wait to be renewed.
 pub(super) struct Request {
     pub(super) leases: Vec<u64>,
-    pub(super) told: oneshot::Sender<RenewalResult>,
+    pub(super) reply: oneshot::Sender<RenewalResult>,
 }
 
 /// Renewals that wait to be sent, by group. A group that is in the map has a task that sends them.
@@ -69,12 +69,12 @@ impl RenewalBatcher {
 }
 
 /// Sends each request the result for its own leases.
-pub(super) fn tell(requests: Vec<Request>, answer: RenewalResult) {
+pub(super) fn send_results(requests: Vec<Request>, answer: RenewalResult) {
     let mut from = 0;
-    for Request { leases, told } in requests {
+    for Request { leases, reply } in requests {
         let to = from + leases.len();
         // Fails if the caller is gone.
-        let _ = told.send(answer.as_ref().map(|ttls_ms| ttls_ms[from..to].to_vec()).map_err(Error::clone));
+        let _ = reply.send(answer.as_ref().map(|ttls_ms| ttls_ms[from..to].to_vec()).map_err(Error::clone));
         from = to;
     }
 }
@@ -86,8 +86,8 @@ mod tests {
     const GROUP: GroupId = GroupId(7);
 
     fn request(leases: usize) -> (Request, oneshot::Receiver<RenewalResult>) {
-        let (told, answer) = oneshot::channel();
-        (Request { leases: vec![1; leases], told }, answer)
+        let (reply, answer) = oneshot::channel();
+        (Request { leases: vec![1; leases], reply }, answer)
     }
 
     #[test]
@@ -118,14 +118,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_is_told_of_its_own_leases() {
-        let ((one, told_one), (two, told_two)) = (request(2), request(1));
-        tell(vec![one, two], Ok(vec![5, 0, 9]));
-        assert_eq!(told_one.await.unwrap().unwrap(), [5, 0]);
-        assert_eq!(told_two.await.unwrap().unwrap(), [9]);
-        let ((one, told_one), (two, told_two)) = (request(2), request(1));
-        tell(vec![one, two], Err(Error::Unavailable("no leader".into())));
-        assert!(matches!(told_one.await.unwrap(), Err(Error::Unavailable(_))));
-        assert!(matches!(told_two.await.unwrap(), Err(Error::Unavailable(_))));
+    async fn each_request_gets_the_results_of_its_own_leases() {
+        let ((one, reply_one), (two, reply_two)) = (request(2), request(1));
+        send_results(vec![one, two], Ok(vec![5, 0, 9]));
+        assert_eq!(reply_one.await.unwrap().unwrap(), [5, 0]);
+        assert_eq!(reply_two.await.unwrap().unwrap(), [9]);
+        let ((one, reply_one), (two, reply_two)) = (request(2), request(1));
+        send_results(vec![one, two], Err(Error::Unavailable("no leader".into())));
+        assert!(matches!(reply_one.await.unwrap(), Err(Error::Unavailable(_))));
+        assert!(matches!(reply_two.await.unwrap(), Err(Error::Unavailable(_))));
     }
 }

@@ -15,7 +15,7 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use super::Leases;
-use super::renewal_batch::{LEASES_MAX, RenewalResult, Request, tell};
+use super::renewal_batch::{LEASES_MAX, RenewalResult, Request, send_results};
 use crate::error::Error;
 use crate::id::GroupId;
 use crate::machine::batch::{Act, Renew, RenewOutcome};
@@ -86,8 +86,8 @@ impl Leases {
     ) -> RenewalResult {
         let mut answers = Vec::new();
         for part in leases.chunks(LEASES_MAX) {
-            let (told, answer) = oneshot::channel();
-            if self.renewals.add(group, Request { leases: part.to_vec(), told }) {
+            let (reply, answer) = oneshot::channel();
+            if self.renewals.add(group, Request { leases: part.to_vec(), reply }) {
                 let duty = RenewalTaskGuard { leases: self.clone(), group, done: false };
                 // The task ends by itself, at the latest when the node stops.
                 drop(self.lifecycle.spawn(run_batches(duty, requester.clone())));
@@ -138,7 +138,7 @@ async fn run_batches(mut duty: RenewalTaskGuard, requester: Requester) {
             return;
         };
         let leases = requests.iter_mut().flat_map(|request| request.leases.iter().copied()).collect();
-        tell(requests, duty.leases.renew_together(&requester, duty.group, leases).await);
+        send_results(requests, duty.leases.renew_together(&requester, duty.group, leases).await);
         if duty.leases.renewals.count(duty.group) > FEW {
             tokio::time::sleep(GATHER.saturating_sub(Duration::from_nanos(clock.elapsed_ns()))).await;
         }

@@ -68,9 +68,9 @@ impl Leases {
     }
 }
 
-fn unexpected(what: &str, outcome: &Outcome) -> Error {
+fn unexpected(subject: &str, outcome: &Outcome) -> Error {
     match outcome {
         Outcome::Host(HostCode::NotCreated) => Error::Unavailable("the machine is being created".into()),
-        outcome => Error::FailedPrecondition(format!("{what} ended as {outcome:?}")),
+        outcome => Error::FailedPrecondition(format!("{subject} ended as {outcome:?}")),
     }
 }

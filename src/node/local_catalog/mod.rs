@@ -53,9 +53,9 @@ impl LocalCatalog {
         self.current.load_full()
     }
 
-    /// Waits for the cluster's version to rise to `needed`, which a new cluster does within seconds. `what`
-    /// needs it.
-    pub async fn check_version(&self, needed: ClusterVersion, what: &str) -> Result<(), Error> {
+    /// Waits for the cluster's version to rise to `needed`, which a new cluster does within seconds.
+    /// `feature` needs it.
+    pub async fn check_version(&self, needed: ClusterVersion, feature: &str) -> Result<(), Error> {
         if self.current.load().version() >= needed {
             return Ok(());
         }
@@ -68,8 +68,8 @@ impl LocalCatalog {
         let catalog = self.current.load();
         let nodes = catalog.nodes.values().map(|node| format!("{} {}", node.name, node.version));
         Err(Error::FailedPrecondition(format!(
-            "{what} need the cluster version {needed}, and this cluster has {}: it rises once every node is \
-             connected and runs a release that supports it. The nodes are {}",
+            "{feature} need the cluster version {needed}, and this cluster has {}: it rises once every node \
+             is connected and runs a release that supports it. The nodes are {}",
             catalog.version(),
             nodes.collect::<Vec<_>>().join(", ")
         )))
@@ -155,8 +155,8 @@ pub(in crate::node) fn open(
         (catalog_changes.clone(), rules_changes.clone()),
         (format_upgrade, context.raft_loop.clone()),
     );
-    let behavior = Executor::Stored(Stored::new(Box::new(CatalogGuest)));
-    let catalog_replica = open_replica(context, found, replica, behavior, Some(on_change));
+    let executor = Executor::Stored(Stored::new(Box::new(CatalogGuest)));
+    let catalog_replica = open_replica(context, found, replica, executor, Some(on_change));
     Ok((
         LocalCatalog { current: catalog, changes: catalog_changes, rules_changes, replica: catalog_replica },
         foreseen,
@@ -183,7 +183,7 @@ fn enter_version(
     if let Some(upgrade) = format_upgrade {
         upgrade.write_for(version).map_err(|why| Fault::new(why.to_string()))?;
     }
-    raft_loop.send(RaftRequest::Shard(Input::Version(version)));
+    raft_loop.send(RaftRequest::Input(Input::Version(version)));
     Ok(())
 }
 

@@ -22,40 +22,40 @@ use crate::storage::entry::{Entry, EntryKind};
 
 /// Computes the catalog as if the whole log were committed.
 pub fn foreseen(found: &StartupState, view: &dyn View) -> Result<Catalog, Fault> {
-    let head = found.heads.get(&GroupId::CATALOG).copied().unwrap_or_default();
+    let applied_state = found.heads.get(&GroupId::CATALOG).copied().unwrap_or_default();
     let entries = found.logs.get(&GroupId::CATALOG).map_or(&[][..], |log| &log.entries);
-    load_with_uncommitted(&head, view, entries)
+    load_with_uncommitted(&applied_state, view, entries)
 }
 
-/// Computes the catalog after `entries`. `view` is its state at `head`.
+/// Computes the catalog after `entries`. `view` is its state at `applied_state`.
 pub fn load_with_uncommitted(
-    head: &AppliedState,
+    applied_state: &AppliedState,
     view: &dyn View,
     entries: &[Entry],
 ) -> Result<Catalog, Fault> {
-    Catalog::load(&replay(head, view, entries)?.1)
+    Catalog::load(&replay(applied_state, view, entries)?.1)
 }
 
 /// Computes the applied state and the rows of the catalog after `entries`.
 pub fn replay(
-    head: &AppliedState,
+    applied_state: &AppliedState,
     view: &dyn View,
     entries: &[Entry],
 ) -> Result<(AppliedState, MemoryView), Fault> {
-    let (mut head, mut rows) = (*head, copy(view)?);
-    let known = head.index;
+    let (mut applied_state, mut rows) = (*applied_state, copy(view)?);
+    let known = applied_state.index;
     for entry in entries.iter().filter(|entry| entry.index > known) {
         if entry.kind == EntryKind::Batch && !entry.data.is_empty() {
             let batch = Batch::read(entry.data.clone())?;
             let view = Arc::new(rows.clone());
-            let applied = apply::stored(&head, entry.index, &batch, view, &mut CatalogGuest)?;
+            let applied = apply::stored(&applied_state, entry.index, &batch, view, &mut CatalogGuest)?;
             for write in applied.writes {
                 rows.put(write.table, write.key, write.value);
             }
-            head = applied.head;
+            applied_state = applied.head;
         }
     }
-    Ok((head, rows))
+    Ok((applied_state, rows))
 }
 
 /// Copies all rows of a catalog: its tables are small.
@@ -92,22 +92,22 @@ mod tests {
     }
 
     /// The head of a catalog that was created.
-    fn head(index: u64) -> AppliedState {
+    fn applied_at(index: u64) -> AppliedState {
         AppliedState { index: Index(index), module: Some(CATALOG_MODULE), ..AppliedState::default() }
     }
 
     #[test]
     fn nodes_that_only_the_log_names_are_found_with_their_replicas() {
         let entries = [entry(1, 7), entry(2, 8), entry(3, 9)];
-        let catalog = load_with_uncommitted(&head(0), &MemoryView::default(), &entries).unwrap();
+        let catalog = load_with_uncommitted(&applied_at(0), &MemoryView::default(), &entries).unwrap();
         let found: Vec<_> = catalog.nodes.values().map(|n| (n.node(), n.replica().0)).collect();
         assert_eq!(found, [(NodeId(7), 1), (NodeId(8), 2), (NodeId(9), 3)]);
     }
 
     #[test]
-    fn what_the_state_has_already_is_not_done_again() {
+    fn applied_entries_are_not_replayed() {
         let entries = [entry(1, 7), entry(2, 8), entry(3, 9)];
-        let catalog = load_with_uncommitted(&head(2), &MemoryView::default(), &entries).unwrap();
+        let catalog = load_with_uncommitted(&applied_at(2), &MemoryView::default(), &entries).unwrap();
         assert_eq!(catalog.nodes.len(), 1, "only the third is new: {catalog:?}");
     }
 }

@@ -146,7 +146,7 @@ impl Machines {
                 self.router.propose_explained(&creator, group, creation).await
             }
         };
-        let failure = match created.map(|told| (told.applied.outcome, told.reason)) {
+        let failure = match created.map(|proposed| (proposed.applied.outcome, proposed.reason)) {
             Ok((Outcome::Ok(_), _)) => {
                 self.router.change_catalog(requester, Change::MachineReady(record.group)).await?;
                 // Wait until this node serves it. If it was deleted meanwhile, the look-up below says so.
@@ -199,11 +199,11 @@ impl Machines {
         // In a task of its own, so that it finishes even if the caller is dropped.
         let upgraded = tokio::spawn(async move {
             let upgrade = Upgrade { module: module.0.to_vec(), argument };
-            let told =
+            let proposed =
                 machines.router.propose_explained(&requester, group, Act::Upgrade(upgrade).into()).await?;
-            let answer = match told.applied.outcome {
+            let answer = match proposed.applied.outcome {
                 Outcome::Ok(answer) => answer,
-                failed => return Err(not_upgraded(&name, failed, told.reason)),
+                failed => return Err(not_upgraded(&name, failed, proposed.reason)),
             };
             match machines.note_upgraded(&requester, group, module).await {
                 Ok(()) => {
@@ -319,15 +319,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_creation_that_goes_on_is_never_told_as_not_done() {
+    fn an_ongoing_creation_is_never_reported_as_not_done() {
         let passing = [
             Error::Unavailable("no leader".into()),
             Error::NotLeader { leader: None },
             Error::Overloaded("full".into()),
         ];
         for why in passing {
-            let told = begun(why.clone());
-            assert!(matches!(&told, Error::Unknown(text) if text.contains(&why.to_string())), "{told:?}");
+            let error = begun(why.clone());
+            assert!(matches!(&error, Error::Unknown(text) if text.contains(&why.to_string())), "{error:?}");
         }
         let refused = begun(Error::Invalid("its configuration".into()));
         assert!(matches!(refused, Error::Invalid(_)), "{refused:?}");

@@ -87,8 +87,8 @@ impl Modules {
         let store = move || modules.module_cache.store(push.digest, push.bytes);
         let stored = background::blocking("storing a module", store).await??;
         if let Some(import) = stored.newest_import {
-            let what = format!("modules that import `{}`", import.name);
-            self.catalog.check_version(import.since, &what).await?;
+            let message = format!("modules that import `{}`", import.name);
+            self.catalog.check_version(import.since, &message).await?;
         }
         if stored.is_composed {
             self.catalog

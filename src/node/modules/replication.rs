@@ -16,7 +16,7 @@ use crate::node::background;
 use crate::node::rpc::{RpcMethod, RpcResult};
 
 /// Timeout for storing a module on a majority of the nodes.
-const SPREAD_PATIENCE: Duration = Duration::from_secs(60);
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause before a node that cannot be reached is asked again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,21 +65,21 @@ impl Modules {
                 have += 1;
             }
         };
-        let in_time = tokio::time::timeout(SPREAD_PATIENCE, spread).await.is_ok();
+        let in_time = tokio::time::timeout(SPREAD_TIMEOUT, spread).await.is_ok();
         if !in_time {
             return Err(Error::Unavailable(format!(
                 "only {} of the {} nodes that are needed have stored the module within {} s: push it again \
                  when more nodes are up",
                 have + 1,
                 needed + 1,
-                SPREAD_PATIENCE.as_secs()
+                SPREAD_TIMEOUT.as_secs()
             )));
         }
         // The other nodes get it too, but this call does not wait for them. A node that misses it fetches it
         // when needed.
         self.lifecycle.spawn(async move {
             let rest = async { while asking.next().await.is_some() {} };
-            let _ = tokio::time::timeout(SPREAD_PATIENCE, rest).await;
+            let _ = tokio::time::timeout(SPREAD_TIMEOUT, rest).await;
         });
         Ok(())
     }
@@ -88,7 +88,7 @@ impl Modules {
     async fn push_until_stored(self: Arc<Self>, node: NodeId, digest: Digest) {
         loop {
             let question = RpcMethod::TakeModule(digest.0.to_vec());
-            match self.router.ask(node, question, SPREAD_PATIENCE).await {
+            match self.router.ask(node, question, SPREAD_TIMEOUT).await {
                 Ok(_) => return,
                 Err(why) => tracing::debug!(%node, %digest, %why, "a node has not stored a module yet; \
                     retrying"),

@@ -39,26 +39,26 @@ impl Peers {
         for node in now.nodes.values().filter(|node| !node.peer_address.is_empty()) {
             net.locate(node.node(), Some(node.peer_address.clone()));
         }
-        let mut orders: Vec<RaftRequest> = Vec::new();
+        let mut requests: Vec<RaftRequest> = Vec::new();
         for node in now.nodes.values().filter(|node| before.nodes.get(&node.node()) != Some(*node)) {
-            orders.push(locate(GroupId::CATALOG, node.replica(), node.node()));
+            requests.push(locate(GroupId::CATALOG, node.replica(), node.node()));
         }
         for machine in now.machines.values() {
             let known =
                 before.machines.get(machine.name.as_str()).is_some_and(|b| b.replicas == machine.replicas);
             if !known && machine.replica_on(self.id).is_some() {
-                orders
+                requests
                     .extend(replicas(machine).map(|(replica, node)| locate(machine.group(), replica, node)));
             }
         }
-        if !orders.is_empty() {
-            self.context.raft_loop.send_all(orders);
+        if !requests.is_empty() {
+            self.context.raft_loop.send_all(requests);
         }
     }
 }
 
 fn locate(group: GroupId, replica: ReplicaId, node: NodeId) -> RaftRequest {
-    RaftRequest::Shard(Input::Locate { group, replica, node })
+    RaftRequest::Input(Input::Locate { group, replica, node })
 }
 
 /// A machine's replicas with their nodes.

@@ -63,15 +63,15 @@ pub enum Executor {
 impl Executor {
     fn apply(
         &mut self,
-        head: &AppliedState,
+        applied_state: &AppliedState,
         index: Index,
         batch: &Batch,
         view: Arc<dyn View>,
         replay: &ReplaySource,
     ) -> Result<Applied, Halt> {
         match self {
-            Executor::Stored(stored) => stored.apply(head, index, batch, view),
-            Executor::Resident(resident) => resident.apply(head, index, batch, view, replay),
+            Executor::Stored(stored) => stored.apply(applied_state, index, batch, view),
+            Executor::Resident(resident) => resident.apply(applied_state, index, batch, view, replay),
         }
     }
 
@@ -96,11 +96,11 @@ pub struct Applier {
     group: GroupId,
     /// The machine's name, for log messages.
     machine: String,
-    head: AppliedState,
+    applied_state: AppliedState,
     view: Arc<dyn View>,
-    behavior: Executor,
+    executor: Executor,
     on_change: Option<OnChange>,
-    lockstep: EffectHistory,
+    effect_history: EffectHistory,
     /// Entries that wait because the first of them needs a decision on an input that ran out of budget, or a
     /// missing module.
     stalled: VecDeque<CommittedEntry>,
@@ -110,7 +110,7 @@ pub struct Applier {
     was_retried: bool,
     /// The last entry that was skipped because the machine is halted.
     passed_over: Index,
-    /// How often the entry after `head` was tried again after a fault.
+    /// How often the entry after `applied_state` was tried again after a fault.
     retries: u32,
 }
 
@@ -136,23 +136,23 @@ impl From<Fault> for ApplyError {
 }
 
 impl Applier {
-    /// An applier for a machine whose state is at `head`, with `view` as its current tables.
+    /// An applier for a machine whose state is at `applied_state`, with `view` as its current tables.
     pub fn new(
         group: GroupId,
-        head: AppliedState,
+        applied_state: AppliedState,
         view: Arc<dyn View>,
-        behavior: Executor,
+        executor: Executor,
         on_change: Option<OnChange>,
         memory: EffectBudget,
     ) -> Applier {
         Applier {
             group,
             machine: String::new(),
-            head,
+            applied_state,
             view,
-            behavior,
+            executor,
             on_change,
-            lockstep: EffectHistory::at(&head, memory),
+            effect_history: EffectHistory::at(&applied_state, memory),
             stalled: VecDeque::new(),
             verdicts: Verdicts::default(),
             was_retried: false,
@@ -169,20 +169,20 @@ impl Applier {
     /// The last entry that was applied, or skipped while halted. The log must not deliver it or earlier ones
     /// again before a restart.
     pub fn passed(&self) -> Index {
-        self.head.index.max(self.passed_over)
+        self.applied_state.index.max(self.passed_over)
     }
 
     /// Prepares the instance for the next batch.
     pub fn prepare(&mut self) {
-        if let Executor::Stored(stored) = &mut self.behavior {
+        if let Executor::Stored(stored) = &mut self.executor {
             stored.prepare();
         }
     }
 
     /// Refuses all waiting entries, because the machine was deleted.
     pub fn refuse_stalled(&mut self, replica: &Replica) {
-        for placed in self.stalled.drain(..) {
-            refuse(placed.waiters, &halted_here(&replica.halted().unwrap_or_default()));
+        for committed in self.stalled.drain(..) {
+            refuse(committed.waiters, &halted_here(&replica.halted().unwrap_or_default()));
         }
         self.verdicts = Verdicts::default();
     }
@@ -194,15 +194,15 @@ impl Applier {
             return Ok(());
         }
         let rows = keys.into_iter().map(|key| (Table::Head, key, None::<&[u8]>));
-        context.state.write(self.group, rows, &self.head)
+        context.state.write(self.group, rows, &self.applied_state)
     }
 
     /// Applies the next entry, after the entries that already wait.
-    pub fn apply_next(&mut self, replica: &Replica, placed: CommittedEntry, context: &NodeContext) {
+    pub fn apply_next(&mut self, replica: &Replica, committed: CommittedEntry, context: &NodeContext) {
         if !self.stalled.is_empty() {
-            self.read_ahead(&placed.entry);
+            self.read_ahead(&committed.entry);
         }
-        self.stalled.push_back(placed);
+        self.stalled.push_back(committed);
         if replica.missing_module().is_none() || replica.halted().is_some() {
             self.resume(replica, context);
         }
@@ -211,40 +211,41 @@ impl Applier {
     /// Applies the waiting entries, as far as possible now.
     pub fn resume(&mut self, replica: &Replica, context: &NodeContext) {
         replica.set_lacks(None);
-        while let Some(placed) = self.stalled.pop_front() {
+        while let Some(committed) = self.stalled.pop_front() {
             if let Some(why) = replica.halted() {
-                self.passed_over = placed.entry.index;
-                refuse(placed.waiters, &halted_here(&why));
+                self.passed_over = committed.entry.index;
+                refuse(committed.waiters, &halted_here(&why));
                 continue;
             }
-            match self.decide(replica, context).and_then(|()| self.apply(replica, &placed.entry, context)) {
+            match self.decide(replica, context).and_then(|()| self.apply(replica, &committed.entry, context))
+            {
                 Ok(Some((applied, rows))) => {
-                    wakeup::batch(|| answer(placed.waiters, &applied));
-                    wakeup::batch(|| tell_watchers(replica, &applied));
-                    self.remember(placed.entry.data, applied, rows, context);
+                    wakeup::batch(|| answer(committed.waiters, &applied));
+                    wakeup::batch(|| notify_watchers(replica, &applied));
+                    self.remember(committed.entry.data, applied, rows, context);
                 }
-                Ok(None) => self.answer_empty(placed),
+                Ok(None) => self.answer_empty(committed),
                 Err(ApplyError::NeedsVerdict(offset)) => {
-                    self.ran_out(&placed.entry, offset, replica, context);
-                    self.stalled.push_front(placed);
+                    self.ran_out(&committed.entry, offset, replica, context);
+                    self.stalled.push_front(committed);
                     continue;
                 }
-                Err(ApplyError::AwaitsVerdict) => return self.stalled.push_front(placed),
+                Err(ApplyError::AwaitsVerdict) => return self.stalled.push_front(committed),
                 Err(ApplyError::Lacks(module)) => {
-                    let (group, index) = (self.group, placed.entry.index);
+                    let (group, index) = (self.group, committed.entry.index);
                     tracing::warn!(%group, %index, %module, "the machine waits for a missing module");
-                    self.stalled.push_front(placed);
+                    self.stalled.push_front(committed);
                     replica.set_lacks(Some(module));
-                    context.background_tasks.tell(BackgroundTask::Fetch(group, module));
+                    context.background_tasks.submit(BackgroundTask::Fetch(group, module));
                     return;
                 }
                 Err(ApplyError::Fault(fault)) => {
-                    self.stop_at(replica, placed, &fault.to_string(), HaltEnd::Retry, context);
+                    self.stop_at(replica, committed, &fault.to_string(), HaltEnd::Retry, context);
                 }
                 Err(ApplyError::Halt(why)) => {
-                    self.stop_at(replica, placed, &why, HaltEnd::Snapshot, context);
+                    self.stop_at(replica, committed, &why, HaltEnd::Snapshot, context);
                 }
-                Err(ApplyError::Differs(found)) => self.halt_diverged(replica, placed, &found, context),
+                Err(ApplyError::Differs(found)) => self.halt_diverged(replica, committed, &found, context),
             }
             self.verdicts.resolved();
         }
@@ -256,20 +257,20 @@ impl Applier {
         let is_batch = entry.kind == EntryKind::Batch;
         // An entry that does not decode halts the machine later, when it is applied.
         let batch = is_batch.then(|| Batch::read(entry.data.clone()).ok()).flatten();
-        self.verdicts.read(entry.term, batch.as_ref(), self.behavior.plans());
+        self.verdicts.read(entry.term, batch.as_ref(), self.executor.plans());
     }
 
     /// Records an input that ran out of budget. No replica decides its outcome alone.
     fn ran_out(&mut self, entry: &Entry, offset: u32, replica: &Replica, context: &NodeContext) {
         let (group, index) = (self.group, entry.index);
-        let plans = self.behavior.plans();
+        let plans = self.executor.plans();
         let (code, budget_factor) = (plans.code_of(index, offset), plans.of(index).budget_factor);
         tracing::warn!(%group, %index, offset, budget_factor, "an input ran out of fuel or stack: the \
             machine waits for the leader's decision");
         self.verdicts.ran_out((index, entry.term), offset, code, budget_factor);
         if !replica.is_leader() {
             // The leader may have completed the input, and has no reason to write anything soon.
-            context.background_tasks.tell(BackgroundTask::AwaitDecision(group, index));
+            context.background_tasks.submit(BackgroundTask::AwaitDecision(group, index));
         }
     }
 
@@ -282,9 +283,9 @@ impl Applier {
         match self.verdicts.next(replica.leading_term()) {
             Next::Wait => return Err(ApplyError::AwaitsVerdict),
             Next::Propose(decision) => return Err(self.propose_decision(decision, context)),
-            Next::PassOver { index, offset, code } => self.behavior.plans().fail(index, offset, code),
+            Next::PassOver { index, offset, code } => self.executor.plans().fail(index, offset, code),
             Next::Retry { index, budget_factor, one_by_one } => {
-                self.behavior.plans().retry(index, budget_factor, one_by_one);
+                self.executor.plans().retry(index, budget_factor, one_by_one);
             }
             Next::GiveUp => {
                 let why = "an input that the leader applied exceeds the replay budget on this node";
@@ -304,13 +305,13 @@ impl Applier {
     /// Keeps the effects of a batch for a while, so that diverged replicas can find their first difference.
     fn remember(&mut self, batch: Bytes, applied: Applied, rows: Arc<PackedRows>, context: &NodeContext) {
         if context.net.is_some() {
-            self.lockstep.keep(BatchEffects::new(batch, applied, rows), context.machines());
+            self.effect_history.keep(BatchEffects::new(batch, applied, rows), context.machines());
         }
     }
 
     /// The hashes and effects of this replica's latest batches.
-    pub fn lockstep(&self) -> &EffectHistory {
-        &self.lockstep
+    pub fn effect_history(&self) -> &EffectHistory {
+        &self.effect_history
     }
 
     /// Applies an entry, and returns its effects with the rows as they were written. Returns `None` if it
@@ -322,34 +323,34 @@ impl Applier {
         context: &NodeContext,
     ) -> Result<Option<(Applied, Arc<PackedRows>)>, ApplyError> {
         if entry.kind != EntryKind::Batch || entry.data.is_empty() {
-            self.head.index = entry.index;
-            context.state.write(self.group, no_rows(), &self.head)?;
+            self.applied_state.index = entry.index;
+            context.state.write(self.group, no_rows(), &self.applied_state)?;
             self.publish(replica, entry, context);
             return Ok(None);
         }
         let begun_ns = context.clock.elapsed_ns();
         let batch = Batch::read(entry.data.clone())?;
-        self.lockstep.check(&batch).map_err(ApplyError::Differs)?;
+        self.effect_history.check(&batch).map_err(ApplyError::Differs)?;
         let spans = self.spans(entry.index, &batch, context);
         let applied = self.run(entry.index, &batch, replica, context)?;
         let rows = applied.writes.iter().map(|write| (write.table, &*write.key, write.value.as_deref()));
         let rows = Arc::new(PackedRows::new(rows));
         context.state.write_packed(self.group, rows.clone(), &applied.head)?;
-        let trimmed = applied.head.history_first > self.head.history_first;
-        let forked = applied.head.history_first > self.head.revision.next();
-        self.head = applied.head;
+        let trimmed = applied.head.history_first > self.applied_state.history_first;
+        let forked = applied.head.history_first > self.applied_state.revision.next();
+        self.applied_state = applied.head;
         if trimmed {
             self.forget_events(context)?;
         }
         if let Some(on_change) = &self.on_change {
             on_change(Changed::Rows(&applied.writes))?;
         }
-        self.tell(entry.index, &applied.notes);
-        replica.hub().announce(self.head.revision);
+        self.log_notes(entry.index, &applied.notes);
+        replica.hub().announce(self.applied_state.revision);
         self.publish(replica, entry, context);
         if forked {
             // Open watches read from disk, and find that their next revision is gone.
-            replica.hub().reset(self.head.revision);
+            replica.hub().reset(self.applied_state.revision);
         }
         drop(spans);
         self.send_beacon(replica, context);
@@ -375,7 +376,7 @@ impl Applier {
         context: &NodeContext,
     ) -> Result<Applied, ApplyError> {
         let (view, replay) = (self.view.clone(), ReplaySource::of(context, self.group));
-        let applied = self.behavior.apply(&self.head, index, batch, view, &replay);
+        let applied = self.executor.apply(&self.applied_state, index, batch, view, &replay);
         replica.usage.lock().fuel += take_fuel_used();
         let mut applied = applied.map_err(|halt| match halt {
             Halt::Fault(fault) => fault.into(),
@@ -388,30 +389,30 @@ impl Applier {
         })?;
         let refused = match self.verdicts.permit(index, replica.leading_term(), applied.one_by_one) {
             Permission::Granted => {
-                self.was_retried = self.behavior.plans().of(index).budget_factor > 1;
-                self.behavior.plans().applied(index, &mut applied);
+                self.was_retried = self.executor.plans().of(index).budget_factor > 1;
+                self.executor.plans().applied(index, &mut applied);
                 return Ok(applied);
             }
             Permission::Propose(decision) => self.propose_decision(decision, context),
             Permission::Wait => ApplyError::AwaitsVerdict,
         };
-        self.behavior.take_back();
+        self.executor.take_back();
         Err(refused)
     }
 
     /// Deletes events before the first revision that the machine keeps. Rows that remain after a crash are
     /// deleted the next time.
     fn forget_events(&self, context: &NodeContext) -> Result<(), Fault> {
-        match event::rows_end(&*self.view, self.head.history_first)? {
+        match event::rows_end(&*self.view, self.applied_state.history_first)? {
             Some(end) => context.state.remove_before(self.group, Table::Events, &end),
             None => Ok(()),
         }
     }
 
     /// Answers the callers of an entry without a batch, such as a membership change.
-    fn answer_empty(&self, placed: CommittedEntry) {
-        for waiter in placed.waiters.into_iter().flatten() {
-            let (index, revision) = (self.head.index, self.head.revision);
+    fn answer_empty(&self, committed: CommittedEntry) {
+        for waiter in committed.waiters.into_iter().flatten() {
+            let (index, revision) = (self.applied_state.index, self.applied_state.revision);
             // The caller may have gone away.
             let done = OutcomeAt { index, revision, outcome: Outcome::Ok(Bytes::new()) };
             let _ = waiter.send(Ok(done.into()));
@@ -424,7 +425,7 @@ impl Applier {
 
     fn publish_at(&self, replica: &Replica, term: Term, context: &NodeContext) {
         let read_state = ReadState {
-            head: self.head,
+            applied: self.applied_state,
             term,
             view: context.state.snapshot_view(self.group),
             at_ms: context.clock.now().monotonic_ms,
@@ -435,19 +436,19 @@ impl Applier {
     /// If this replica leads, proposes a hash check at regular intervals. After an input that completed only
     /// with a larger budget it does so at once, because followers may be waiting for that input's outcome.
     fn send_beacon(&mut self, replica: &Replica, context: &NodeContext) {
-        self.lockstep.note(&self.head);
+        self.effect_history.note(&self.applied_state);
         let leads = context.net.is_some() && replica.is_leader();
         if !leads {
             return;
         }
-        let due = self.lockstep.due(&self.head, context.machines());
-        let retried = || self.was_retried.then(|| consistency_check::beacon(&self.head));
+        let due = self.effect_history.due(&self.applied_state, context.machines());
+        let retried = || self.was_retried.then(|| consistency_check::beacon(&self.applied_state));
         if let Some(operation) = due.or_else(retried) {
             context.raft_loop.send(RaftRequest::Propose { group: self.group, operation, waiter: None });
         }
     }
 
-    fn tell(&self, index: Index, notes: &[Note]) {
+    fn log_notes(&self, index: Index, notes: &[Note]) {
         let machine = &self.machine;
         for note in notes {
             match note {
@@ -500,7 +501,7 @@ fn reasons(applied: &Applied) -> BTreeMap<usize, &str> {
 }
 
 /// Publishes a batch's events, after its state: watchers that fall behind read them there.
-fn tell_watchers(replica: &Replica, applied: &Applied) {
+fn notify_watchers(replica: &Replica, applied: &Applied) {
     let rows = applied.writes.iter().filter(|write| write.table == Table::Events);
     let rows = rows.filter_map(|write| Some((&write.key[..], write.value.as_ref()?)));
     replica.hub().publish(applied.head.revision, rows);

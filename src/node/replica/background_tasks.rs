@@ -36,13 +36,13 @@ pub struct BackgroundTasks {
 impl BackgroundTasks {
     /// Creates the queue, and the receiver for the task that runs them.
     pub fn new() -> (BackgroundTasks, mpsc::UnboundedReceiver<BackgroundTask>) {
-        let (errands, receiver) = mpsc::unbounded_channel();
-        (BackgroundTasks { sender: errands }, receiver)
+        let (sender, receiver) = mpsc::unbounded_channel();
+        (BackgroundTasks { sender }, receiver)
     }
 
     /// Queues a task.
-    pub fn tell(&self, errand: BackgroundTask) {
+    pub fn submit(&self, task: BackgroundTask) {
         // Fails only when the node stops.
-        let _ = self.sender.send(errand);
+        let _ = self.sender.send(task);
     }
 }

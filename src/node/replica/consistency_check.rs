@@ -126,23 +126,30 @@ pub struct HashMismatch {
 }
 
 impl EffectHistory {
-    /// The history of a replica that starts at `head`: one hash is known.
-    pub fn at(head: &AppliedState, memory: EffectBudget) -> EffectHistory {
-        let known =
-            (head.index > Index(0)).then_some(AppliedBatch { index: head.index, hash: head.hash, did: None });
+    /// The history of a replica that starts at `applied_state`: one hash is known.
+    pub fn at(applied_state: &AppliedState, memory: EffectBudget) -> EffectHistory {
+        let known = (applied_state.index > Index(0)).then_some(AppliedBatch {
+            index: applied_state.index,
+            hash: applied_state.hash,
+            did: None,
+        });
         let passed = VecDeque::from_iter(known);
         let first_kept = passed.len();
         EffectHistory { passed, memory, bytes: 0, first_kept, since_beacon: 0, bytes_since_beacon: 0 }
     }
 
     /// Records the hash of an applied batch.
-    pub fn note(&mut self, head: &AppliedState) {
+    pub fn note(&mut self, applied_state: &AppliedState) {
         if self.passed.len() == REMEMBERED {
             self.forget_effects_up_to(1);
             self.passed.pop_front();
             self.first_kept -= 1;
         }
-        self.passed.push_back(AppliedBatch { index: head.index, hash: head.hash, did: None });
+        self.passed.push_back(AppliedBatch {
+            index: applied_state.index,
+            hash: applied_state.hash,
+            did: None,
+        });
         self.since_beacon = self.since_beacon.saturating_add(1);
     }
 
@@ -216,13 +223,13 @@ impl EffectHistory {
     }
 
     /// The hash check that a leader has to propose now, if one is due. `machines` share the node's memory.
-    pub fn due(&mut self, head: &AppliedState, machines: usize) -> Option<Operation> {
+    pub fn due(&mut self, applied_state: &AppliedState, machines: usize) -> Option<Operation> {
         let much_used = self.bytes_since_beacon >= self.limit(machines) / BEACONS_REMEMBERED;
         if self.since_beacon < BEACON_BATCHES && !much_used {
             return None;
         }
         (self.since_beacon, self.bytes_since_beacon) = (0, 0);
-        Some(beacon(head))
+        Some(beacon(applied_state))
     }
 
     /// The batches whose hashes are kept, in order: each index with the first bytes of its hash.
@@ -285,9 +292,9 @@ fn cost(batch: &Bytes, applied: &Applied) -> usize {
         + applied.outcomes.iter().map(|first| outcome(&first.outcome)).sum::<usize>()
 }
 
-/// The hash check for a replica whose state is at `head`.
-pub fn beacon(head: &AppliedState) -> Operation {
-    let beacon = HashCheck { index: head.index.0, hash: head.hash.0.to_vec() };
+/// The hash check for a replica whose state is at `applied_state`.
+pub fn beacon(applied_state: &AppliedState) -> Operation {
+    let beacon = HashCheck { index: applied_state.index.0, hash: applied_state.hash.0.to_vec() };
     Act::Beacon(beacon).into()
 }
 
@@ -298,90 +305,98 @@ mod tests {
     use crate::machine::outcome::OutcomeAt;
     use crate::machine::view::Table;
 
-    fn head(index: u64, hash: u8) -> AppliedState {
+    fn applied_at(index: u64, hash: u8) -> AppliedState {
         AppliedState { index: Index(index), hash: StateHash([hash; 32]), ..AppliedState::default() }
     }
 
-    fn batch(head: &AppliedState) -> Batch {
-        Batch { time_ms: 0, operations: vec![beacon(head)], ..Batch::default() }
+    fn batch(applied_state: &AppliedState) -> Batch {
+        Batch { time_ms: 0, operations: vec![beacon(applied_state)], ..Batch::default() }
     }
 
     /// Applies a batch that takes `bytes` of memory, on a node with `machines` machines.
-    fn pass(lockstep: &mut EffectHistory, index: u64, bytes: usize, machines: usize) {
-        let head = head(index, 7);
-        lockstep.note(&head);
-        let applied =
-            Applied { outcomes: vec![], writes: vec![], head, notes: Vec::new(), one_by_one: false };
+    fn pass(effect_history: &mut EffectHistory, index: u64, bytes: usize, machines: usize) {
+        let applied_state = applied_at(index, 7);
+        effect_history.note(&applied_state);
+        let applied = Applied {
+            outcomes: vec![],
+            writes: vec![],
+            head: applied_state,
+            notes: Vec::new(),
+            one_by_one: false,
+        };
         let rows = Arc::new(PackedRows::new(std::iter::empty()));
-        lockstep.keep(BatchEffects::new(vec![0; bytes - BATCH_BYTES].into(), applied, rows), machines);
+        effect_history.keep(BatchEffects::new(vec![0; bytes - BATCH_BYTES].into(), applied, rows), machines);
     }
 
     #[test]
-    fn a_replica_that_differs_is_told_the_index_and_both_hashes() {
-        let mut lockstep = EffectHistory::default();
-        (1..=5).for_each(|index| lockstep.note(&head(index, 7)));
-        assert_eq!(lockstep.check(&batch(&head(3, 7))), Ok(()));
+    fn a_mismatch_has_the_index_and_both_hashes() {
+        let mut effect_history = EffectHistory::default();
+        (1..=5).for_each(|index| effect_history.note(&applied_at(index, 7)));
+        assert_eq!(effect_history.check(&batch(&applied_at(3, 7))), Ok(()));
         // There is no batch at 6, so the hash is still that of 5.
-        assert_eq!(lockstep.check(&batch(&head(6, 7))), Ok(()));
-        let found = lockstep.check(&batch(&head(3, 8))).unwrap_err();
+        assert_eq!(effect_history.check(&batch(&applied_at(6, 7))), Ok(()));
+        let found = effect_history.check(&batch(&applied_at(3, 8))).unwrap_err();
         assert_eq!(found.at, Index(3));
         let why = found.why;
         assert!(why.contains("index 3") && why.contains("0707") && why.contains("0808"), "{why}");
     }
 
     #[test]
-    fn what_is_not_remembered_contradicts_nothing() {
-        let mut lockstep = EffectHistory::default();
-        assert_eq!(lockstep.check(&batch(&head(3, 8))), Ok(()));
-        (1..=REMEMBERED as u64 + 1).for_each(|index| lockstep.note(&head(index, 7)));
-        assert_eq!(lockstep.check(&batch(&head(1, 8))), Ok(()));
-        assert!(lockstep.check(&batch(&head(2, 8))).is_err());
-        lockstep.forget();
-        assert_eq!(lockstep.check(&batch(&head(2, 8))), Ok(()));
+    fn a_forgotten_hash_contradicts_no_beacon() {
+        let mut effect_history = EffectHistory::default();
+        assert_eq!(effect_history.check(&batch(&applied_at(3, 8))), Ok(()));
+        (1..=REMEMBERED as u64 + 1).for_each(|index| effect_history.note(&applied_at(index, 7)));
+        assert_eq!(effect_history.check(&batch(&applied_at(1, 8))), Ok(()));
+        assert!(effect_history.check(&batch(&applied_at(2, 8))).is_err());
+        effect_history.forget();
+        assert_eq!(effect_history.check(&batch(&applied_at(2, 8))), Ok(()));
     }
 
     #[test]
     fn a_replica_that_was_started_knows_the_hash_it_started_with() {
-        let lockstep = EffectHistory::at(&head(3, 7), EffectBudget::default());
-        assert_eq!(lockstep.check(&batch(&head(2, 8))), Ok(()));
-        assert!(lockstep.check(&batch(&head(3, 8))).is_err());
-        assert!(lockstep.check(&batch(&head(4, 8))).is_err());
+        let effect_history = EffectHistory::at(&applied_at(3, 7), EffectBudget::default());
+        assert_eq!(effect_history.check(&batch(&applied_at(2, 8))), Ok(()));
+        assert!(effect_history.check(&batch(&applied_at(3, 8))).is_err());
+        assert!(effect_history.check(&batch(&applied_at(4, 8))).is_err());
     }
 
     #[test]
     fn a_beacon_is_due_after_so_many_batches_and_long_before_their_effects_are_forgotten() {
-        let mut lockstep = EffectHistory::default();
-        (1..u64::from(BEACON_BATCHES)).for_each(|index| lockstep.note(&head(index, 7)));
-        assert_eq!(lockstep.due(&head(9, 7), 1), None);
-        lockstep.note(&head(u64::from(BEACON_BATCHES), 7));
-        assert_eq!(lockstep.due(&head(9, 7), 1), Some(beacon(&head(9, 7))));
-        assert_eq!(lockstep.due(&head(9, 7), 1), None);
+        let mut effect_history = EffectHistory::default();
+        (1..u64::from(BEACON_BATCHES)).for_each(|index| effect_history.note(&applied_at(index, 7)));
+        assert_eq!(effect_history.due(&applied_at(9, 7), 1), None);
+        effect_history.note(&applied_at(u64::from(BEACON_BATCHES), 7));
+        assert_eq!(effect_history.due(&applied_at(9, 7), 1), Some(beacon(&applied_at(9, 7))));
+        assert_eq!(effect_history.due(&applied_at(9, 7), 1), None);
 
         let piece = MACHINE_BYTES_MAX / 16;
-        (2_000..2_003).for_each(|index| pass(&mut lockstep, index, piece, 1));
-        assert_eq!(lockstep.due(&head(9, 7), 1), None);
-        pass(&mut lockstep, 2_003, piece, 1);
-        assert!(lockstep.due(&head(9, 7), 1).is_some());
-        assert!(lockstep.did(Index(2_000)).is_some(), "the first batch since the previous check is kept");
-        assert_eq!(lockstep.due(&head(9, 7), 1), None);
+        (2_000..2_003).for_each(|index| pass(&mut effect_history, index, piece, 1));
+        assert_eq!(effect_history.due(&applied_at(9, 7), 1), None);
+        pass(&mut effect_history, 2_003, piece, 1);
+        assert!(effect_history.due(&applied_at(9, 7), 1).is_some());
+        assert!(
+            effect_history.did(Index(2_000)).is_some(),
+            "the first batch since the previous check is kept"
+        );
+        assert_eq!(effect_history.due(&applied_at(9, 7), 1), None);
     }
 
     #[test]
     fn effects_are_forgotten_oldest_first_when_they_take_too_much() {
         let memory = EffectBudget::default();
-        let mut lockstep = EffectHistory::at(&head(1, 7), memory.clone());
-        (2..=40).for_each(|index| pass(&mut lockstep, index, MACHINE_BYTES_MAX / 16, 1));
-        assert!(lockstep.did(Index(24)).is_none() && lockstep.did(Index(25)).is_some());
-        assert!(lockstep.did(Index(40)).is_some());
-        assert_eq!(lockstep.passed().count(), 40, "hashes are kept longer");
+        let mut effect_history = EffectHistory::at(&applied_at(1, 7), memory.clone());
+        (2..=40).for_each(|index| pass(&mut effect_history, index, MACHINE_BYTES_MAX / 16, 1));
+        assert!(effect_history.did(Index(24)).is_none() && effect_history.did(Index(25)).is_some());
+        assert!(effect_history.did(Index(40)).is_some());
+        assert_eq!(effect_history.passed().count(), 40, "hashes are kept longer");
         assert_eq!(memory.bytes.load(Ordering::Relaxed), MACHINE_BYTES_MAX);
         // Effects that exceed the limit alone are not kept.
-        pass(&mut lockstep, 41, MACHINE_BYTES_MAX + 1, 1);
-        assert!(lockstep.did(Index(41)).is_none());
-        (42..42 + REMEMBERED as u64).for_each(|index| pass(&mut lockstep, index, BATCH_BYTES, 1));
-        assert!(lockstep.did(Index(42)).is_some());
+        pass(&mut effect_history, 41, MACHINE_BYTES_MAX + 1, 1);
+        assert!(effect_history.did(Index(41)).is_none());
+        (42..42 + REMEMBERED as u64).for_each(|index| pass(&mut effect_history, index, BATCH_BYTES, 1));
+        assert!(effect_history.did(Index(42)).is_some());
         assert_eq!(memory.bytes.load(Ordering::Relaxed), REMEMBERED * BATCH_BYTES);
-        drop(lockstep);
+        drop(effect_history);
         assert_eq!(memory.bytes.load(Ordering::Relaxed), 0);
     }
 
@@ -389,9 +404,9 @@ mod tests {
     fn machines_keep_to_their_share_when_the_nodes_memory_is_used_up() {
         let memory = EffectBudget::default();
         memory.bytes.store(NODE_BYTES_MAX, Ordering::Relaxed);
-        let mut lockstep = EffectHistory::at(&head(1, 7), memory.clone());
+        let mut effect_history = EffectHistory::at(&applied_at(1, 7), memory.clone());
         let share = NODE_BYTES_MAX / 1_000;
-        (2..100).for_each(|index| pass(&mut lockstep, index, share / 4, 1_000));
+        (2..100).for_each(|index| pass(&mut effect_history, index, share / 4, 1_000));
         let kept = memory.bytes.load(Ordering::Relaxed) - NODE_BYTES_MAX;
         assert!(kept <= share && kept > share / 2, "{kept} of {share}");
         memory.bytes.fetch_sub(NODE_BYTES_MAX, Ordering::Relaxed);
@@ -404,7 +419,7 @@ mod tests {
         let with = |outcomes, writes| Applied {
             outcomes,
             writes,
-            head: head(1, 7),
+            head: applied_at(1, 7),
             notes: Vec::new(),
             one_by_one: false,
         };

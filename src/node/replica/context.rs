@@ -140,12 +140,12 @@ impl NodeContext {
     pub fn truncate_log(&self, group: GroupId, to: Index) {
         let held = self.log_holds.limit(group).filter(|_| self.disks.own() < DiskLevel::Full);
         self.raft_loop
-            .send(RaftRequest::Shard(Input::Truncate { group, to: held.map_or(to, |held| held.min(to)) }));
+            .send(RaftRequest::Input(Input::Truncate { group, to: held.map_or(to, |held| held.min(to)) }));
     }
 
     /// Reports to the raft loop up to which index a group is applied.
     pub fn applied(&self, group: GroupId, index: Index) {
-        self.raft_loop.send(RaftRequest::Shard(Input::Applied { group, index }));
+        self.raft_loop.send(RaftRequest::Input(Input::Applied { group, index }));
     }
 }
 
@@ -153,7 +153,7 @@ impl NodeContext {
 /// outcome.
 pub(in crate::node) fn record_failure(
     failure: &watch::Sender<Option<Fault>>,
-    orders: &RaftHandle,
+    raft_loop: &RaftHandle,
     fault: Fault,
 ) {
     let first = failure.send_if_modified(|failure| {
@@ -165,6 +165,6 @@ pub(in crate::node) fn record_failure(
         true
     });
     if first {
-        orders.end();
+        raft_loop.end();
     }
 }

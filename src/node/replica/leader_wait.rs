@@ -47,12 +47,12 @@ impl LeaderWaitQueue {
         Ok(permit)
     }
 
-    /// Waits until the leader may have changed, at most for `patience`.
-    pub async fn wait(&self, patience: Duration) {
+    /// Waits until the leader may have changed, at most for `timeout`.
+    pub async fn wait(&self, timeout: Duration) {
         let (call, called) = oneshot::channel();
         self.called.lock().push_back(call);
         // After a notification and after the timeout alike, the caller tries again.
-        let _ = tokio::time::timeout(patience.min(LOOK_INTERVAL), called).await;
+        let _ = tokio::time::timeout(timeout.min(LOOK_INTERVAL), called).await;
     }
 
     /// Wakes all waiting requests after a change of roles, in the order in which they arrived.
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_over_the_bound_is_refused_and_places_are_given_back() {
+    async fn waiters_over_the_bound_are_refused_and_places_are_given_back() {
         let room = LeaderWaitQueue::new(100, LeaderWaitCounts::default());
         let first = room.enter(60).unwrap();
         let error = room.enter(60).expect_err("it is over the bound");

@@ -126,7 +126,7 @@ impl Machine {
 
     /// The machine's settings, if its replica here is open.
     fn settings(&self) -> Option<Settings> {
-        self.replica().map(|replica| replica.read_state().head.settings)
+        self.replica().map(|replica| replica.read_state().applied.settings)
     }
 
     /// The fuel for one input, as far as this node knows.
@@ -163,9 +163,9 @@ impl Machine {
         }
         let replica = self.open.as_ref().map(|parts| &parts.replica);
         let read_state = replica.as_ref().ok().map(|replica| replica.read_state());
-        let head = read_state.as_ref().map_or(AppliedState::default(), |state| state.head);
+        let applied_state = read_state.as_ref().map_or(AppliedState::default(), |state| state.applied);
         // A view that cannot be read shows elsewhere.
-        let limited = read_state.filter(|state| state.head.settings.state_bytes_max.is_some());
+        let limited = read_state.filter(|state| state.applied.settings.state_bytes_max.is_some());
         let size = limited.and_then(|state| StateSize::find(&*state.view).ok().flatten());
         let role = replica.as_ref().ok().and_then(|replica| replica.role());
         let halted = match &self.open {
@@ -175,9 +175,9 @@ impl Machine {
         Some(ReplicaInfo {
             term: role.map(|role| role.term).unwrap_or_default(),
             leader: role.and_then(|role| role.leader),
-            applied: head.index,
-            revision: head.revision,
-            hash: head.hash,
+            applied: applied_state.index,
+            revision: applied_state.revision,
+            hash: applied_state.hash,
             halted,
             state_bytes: size.map(|size| size.bytes),
         })
@@ -223,7 +223,7 @@ impl ResidentQueries {
         // A save that finishes meanwhile would delete the list of failed inputs that a replay must skip.
         let _no_save_meanwhile = self.saving();
         let history = ReplaySource::of(context, replica.group);
-        self.aside().rehearse_upgrade(&history, replica.read_state().head.index, module)
+        self.aside().rehearse_upgrade(&history, replica.read_state().applied.index, module)
     }
 
     /// Waits for a running save, and keeps others from starting.
@@ -268,8 +268,9 @@ impl ResidentQueries {
         let ask = |reader: &mut Reader| -> Result<(AppliedState, StateHash, Ending), Halt> {
             let read_state = replica.read_state();
             let time_ms = replica.time_ms(&read_state, &context.clock);
-            let (head, ending) = reader.query_for(&history, read_state.head.index, time_ms, request)?;
-            Ok((read_state.head, head.hash, ending))
+            let (applied_state, ending) =
+                reader.query_for(&history, read_state.applied.index, time_ms, request)?;
+            Ok((read_state.applied, applied_state.hash, ending))
         };
         let mut asked = ask(&mut reader);
         let is_doubtful = match &asked {
@@ -302,12 +303,12 @@ impl ResidentQueries {
         let group = replica.group;
         let history = ReplaySource::of(context, group);
         let mut writer = None;
-        let saved = self.aside().save(&history, read_state.head.index, |_, rows| {
+        let saved = self.aside().save(&history, read_state.applied.index, |_, rows| {
             // The membership is added when the snapshot is sent: it may have changed by then.
             let membership = Membership::default();
-            let (kind, head, term) = (Kind::Resident, read_state.head, read_state.term);
+            let (kind, applied_state, term) = (Kind::Resident, read_state.applied, read_state.term);
             let engine = self.rules.clone();
-            let header = Header { group, kind, head, term, membership, engine };
+            let header = Header { group, kind, head: applied_state, term, membership, engine };
             let mut begun = context.snapshots.create(&header)?;
             for (table, key, value) in rows.rows() {
                 begun.put(table, key, value)?;
@@ -318,7 +319,9 @@ impl ResidentQueries {
         });
         match (saved, writer) {
             // The file is removed with its writer, and the previous snapshot stays.
-            (Ok(head), _) if head.hash != read_state.head.hash => Err(differs("be saved", head.index)),
+            (Ok(applied_state), _) if applied_state.hash != read_state.applied.hash => {
+                Err(differs("be saved", applied_state.index))
+            }
             (Ok(_), Some(writer)) => Ok(writer),
             (Err(halt), _) => Err(halt_error(halt)),
             (Ok(_), None) => unreachable!("a save that succeeded asked for its sink"),
@@ -367,7 +370,7 @@ pub fn halt_error(halt: Halt) -> Error {
     }
 }
 
-pub(super) fn answered(head: &AppliedState, ending: Ending) -> Result<QueryResponse, Error> {
+pub(super) fn answered(applied_state: &AppliedState, ending: Ending) -> Result<QueryResponse, Error> {
     let outcome = match ending {
         Ending::Answer(answer) => Ok(answer),
         Ending::Refused(refusal) => Err(refusal),
@@ -375,7 +378,7 @@ pub(super) fn answered(head: &AppliedState, ending: Ending) -> Result<QueryRespo
         Ending::Exhausted(_) => return Err(exhausted()),
         Ending::Fault(fault) => return Err(Error::Fault(fault)),
     };
-    Ok(QueryResponse { index: head.index, revision: head.revision, outcome })
+    Ok(QueryResponse { index: applied_state.index, revision: applied_state.revision, outcome })
 }
 
 /// Message for a machine that waits for a module's bytes.

@@ -78,7 +78,7 @@ pub struct Job {
 /// The state after an applied batch, as queries read it.
 pub struct ReadState {
     /// The machine's applied index, hash and counters.
-    pub head: AppliedState,
+    pub applied: AppliedState,
     /// The term of the last applied entry; 0 after a start, until an entry is applied.
     pub term: Term,
     /// An immutable view of its tables.
@@ -90,13 +90,13 @@ pub struct ReadState {
 impl ReadState {
     /// The history that watchers can read.
     pub fn history_view(&self) -> HistoryView<'_> {
-        HistoryView { revision: self.head.revision, first: self.first_kept(), view: &*self.view }
+        HistoryView { revision: self.applied.revision, first: self.first_kept(), view: &*self.view }
     }
 
     /// The first revision whose events are kept.
     pub fn first_kept(&self) -> Revision {
         // The first revision has no events.
-        self.head.history_first.max(Revision::FIRST.next())
+        self.applied.history_first.max(Revision::FIRST.next())
     }
 }
 
@@ -152,7 +152,7 @@ pub enum HaltEnd {
 impl Replica {
     /// A replica whose state is `read_state`.
     pub fn new(group: GroupId, applier: Applier, read_state: ReadState, hub: Arc<Hub>) -> Replica {
-        let applied = watch::Sender::new(read_state.head.index);
+        let applied = watch::Sender::new(read_state.applied.index);
         Replica {
             group,
             queue: Mutex::default(),
@@ -183,7 +183,8 @@ impl Replica {
     pub(super) fn work(&self, context: &NodeContext) -> bool {
         let mut applier = self.applier.lock();
         let jobs = std::mem::take(&mut *self.queue.lock());
-        let has_clients = jobs.iter().flat_map(|job| &job.entries).any(|placed| !placed.waiters.is_empty());
+        let has_clients =
+            jobs.iter().flat_map(|job| &job.entries).any(|committed| !committed.waiters.is_empty());
         let has_clients = has_clients || self.hub.present() > 0 || self.applied.receiver_count() > 0;
         for job in jobs {
             let waited_ns = context.clock.elapsed_ns() - job.since_ns;
@@ -195,7 +196,7 @@ impl Replica {
                 applier.retry(self, context);
                 applier.resume(self, context);
             }
-            job.entries.into_iter().for_each(|placed| applier.apply_next(self, placed, context));
+            job.entries.into_iter().for_each(|committed| applier.apply_next(self, committed, context));
         }
         if has_clients {
             // Lets the clients that were just answered run first, if they were woken on this core.
@@ -221,7 +222,7 @@ impl Replica {
 
     /// Publishes the state after a batch to queries.
     pub(super) fn publish(&self, read_state: ReadState) {
-        let (index, term) = (read_state.head.index, read_state.term);
+        let (index, term) = (read_state.applied.index, read_state.term);
         self.read_state.store(Arc::new(read_state));
         self.applied_term.fetch_max(term.0, Ordering::Release);
         self.applied.send_replace(index);
@@ -257,7 +258,7 @@ impl Replica {
 
     /// The current time for queries of `read_state`, in milliseconds since the Unix epoch.
     pub fn time_ms(&self, read_state: &ReadState, clock: &Clock) -> u64 {
-        self.time.read(read_state.head.time, read_state.at_ms, clock.now())
+        self.time.read(read_state.applied.time, read_state.at_ms, clock.now())
     }
 
     /// Records a time that the leader read from the log's clock.
@@ -302,13 +303,13 @@ impl Replica {
     /// # Errors
     /// `FailedPrecondition` if the machine is halted here, because it will not reach the index.
     pub async fn wait_applied(&self, index: Index) -> Result<(), Error> {
-        if self.read_state.load().head.index >= index {
+        if self.read_state.load().applied.index >= index {
             return Ok(());
         }
         let mut applied = self.applied.subscribe();
         loop {
-            let told = applied.wait_for(|applied| *applied >= index || self.halted.load().is_some()).await;
-            match told.map(|applied| *applied >= index) {
+            let waited = applied.wait_for(|applied| *applied >= index || self.halted.load().is_some()).await;
+            match waited.map(|applied| *applied >= index) {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(_) => {
@@ -351,7 +352,7 @@ impl Replica {
     pub(super) fn serve_again(&self) {
         self.set_halted(None);
         if !self.ended() {
-            self.hub.reset(self.read_state.load().head.revision);
+            self.hub.reset(self.read_state.load().applied.revision);
         }
     }
 

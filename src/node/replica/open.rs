@@ -55,9 +55,9 @@ impl StartupState {
     }
 
     /// Adds a group that was restored from a backup.
-    pub fn insert(&mut self, group: GroupId, log: GroupLog, head: AppliedState) {
+    pub fn insert(&mut self, group: GroupId, log: GroupLog, applied_state: AppliedState) {
         self.logs.insert(group, log);
-        self.heads.insert(group, head);
+        self.heads.insert(group, applied_state);
     }
 
     /// Removes and returns the log and the applied state of a group.
@@ -85,41 +85,48 @@ pub fn open_replica(
     context: &Arc<NodeContext>,
     found: &mut StartupState,
     start: ReplicaStart,
-    behavior: Executor,
+    executor: Executor,
     on_change: Option<OnChange>,
 ) -> Arc<Replica> {
     let ReplicaStart { group, machine, replica: id, founders, nodes } = start;
-    let (mut log, head) = found.take(group);
+    let (mut log, applied_state) = found.take(group);
     let note = found.halted.remove(&group);
     if log.membership.1.voters.is_empty() {
         // A new replica starts with the group's first membership, and learns of the changes from the log.
         log.membership = (Index(0), Membership { voters: founders, ..Membership::default() });
     }
     let read_state = ReadState {
-        head,
+        applied: applied_state,
         term: Term(0),
         view: context.state.snapshot_view(group),
         at_ms: context.clock.now().monotonic_ms,
     };
     let applier = Applier::new(
         group,
-        head,
+        applied_state,
         context.state.view(group),
-        behavior,
+        executor,
         on_change,
         context.effect_budget.clone(),
     )
     .named(machine);
-    let hub = Hub::new(head.revision, context.watch_budget.clone(), Bounds::default(), time::seed());
+    let hub = Hub::new(applied_state.revision, context.watch_budget.clone(), Bounds::default(), time::seed());
     let replica = Arc::new(Replica::new(group, applier, read_state, Arc::new(hub)));
-    let mut orders = vec![RaftRequest::Attach(replica.clone())];
-    let start = GroupStart { group, replica: id, log, applied: head.index, time_floor: head.time, nodes };
-    orders.push(RaftRequest::Shard(Input::Open(Box::new(start))));
+    let mut requests = vec![RaftRequest::Attach(replica.clone())];
+    let start = GroupStart {
+        group,
+        replica: id,
+        log,
+        applied: applied_state.index,
+        time_floor: applied_state.time,
+        nodes,
+    };
+    requests.push(RaftRequest::Input(Input::Open(Box::new(start))));
     if let Some(note) = note {
         tracing::warn!(%group, why = note.why, "the machine stays halted here");
         replica.halt(&note.why, HaltEnd::Snapshot);
-        orders.push(RaftRequest::Shard(Input::Halted { group, halted: true }));
+        requests.push(RaftRequest::Input(Input::Halted { group, halted: true }));
     }
-    context.raft_loop.send_all(orders);
+    context.raft_loop.send_all(requests);
     replica
 }

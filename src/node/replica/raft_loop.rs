@@ -111,7 +111,7 @@ pub enum RaftRequest {
     /// Stop sending entries to the group's replica.
     Detach(GroupId),
     /// Pass an input to the Raft groups.
-    Shard(Input),
+    Input(Input),
 }
 
 impl RaftRequest {
@@ -139,7 +139,7 @@ struct SharedLoop {
 
 #[derive(Default)]
 struct RequestQueue {
-    orders: Vec<RaftRequest>,
+    requests: Vec<RaftRequest>,
     closed: bool,
 }
 
@@ -172,13 +172,13 @@ impl RaftHandle {
     }
 
     /// Sends several requests at once.
-    pub fn send_all(&self, orders: impl IntoIterator<Item = RaftRequest>) {
+    pub fn send_all(&self, requests: impl IntoIterator<Item = RaftRequest>) {
         let mut queue = self.shared.queue.lock();
         if queue.closed {
             drop(queue);
-            return orders.into_iter().for_each(RaftRequest::refuse);
+            return requests.into_iter().for_each(RaftRequest::refuse);
         }
-        queue.orders.extend(orders);
+        queue.requests.extend(requests);
         drop(queue);
         match DEFERRED.get() {
             Some((raft_loop, _)) if raft_loop == Arc::as_ptr(&self.shared) => {
@@ -204,27 +204,27 @@ impl RaftHandle {
     ) -> Result<JoinHandle<()>, Fault> {
         let (tasks, receiver) = channel::new();
         let tick_ms = config.tick_ms;
-        let (orders, reader) = (self.clone(), context.clone());
+        let (raft_loop, reader) = (self.clone(), context.clone());
         let run = move || {
-            if catch_unwind(AssertUnwindSafe(|| run(&orders, &receiver, &reader, tick_ms))).is_err() {
+            if catch_unwind(AssertUnwindSafe(|| run(&raft_loop, &receiver, &reader, tick_ms))).is_err() {
                 reader.fail(Fault::new("internal error: the raft thread panicked; please report this bug"));
             }
         };
-        let spawned = std::thread::Builder::new().name("order".to_owned()).spawn(run);
+        let spawned = std::thread::Builder::new().name("raft".to_owned()).spawn(run);
         let thread =
             spawned.map_err(|e| Fault::new(format!("cannot start the thread of the raft loop: {e}")))?;
         *self.shared.raft_loop.lock() = Some(RaftLoop {
-            shard: MultiRaft::new(config),
+            multi_raft: MultiRaft::new(config),
             clock,
             context,
             tasks,
-            orders: Vec::new(),
+            requests: Vec::new(),
             inputs: Vec::new(),
             out: Output::default(),
             replicas: HashMap::new(),
             waiting: HashMap::new(),
             spans: HashMap::new(),
-            placed: HashMap::new(),
+            in_log: HashMap::new(),
             reading: HashMap::new(),
             transferring: HashMap::new(),
             asking: Vec::new(),
@@ -240,7 +240,7 @@ impl RaftHandle {
         let dropped = {
             let mut queue = self.shared.queue.lock();
             queue.closed = true;
-            std::mem::take(&mut queue.orders)
+            std::mem::take(&mut queue.requests)
         };
         dropped.into_iter().for_each(RaftRequest::refuse);
         let raft_loop = self.shared.raft_loop.lock().take();
@@ -254,7 +254,7 @@ impl RaftHandle {
         for _ in 0..ROUNDS_MAX {
             let Some(mut raft_loop) = self.shared.raft_loop.try_lock() else { return };
             let Some(at_work) = &mut *raft_loop else { return };
-            std::mem::swap(&mut at_work.orders, &mut self.shared.queue.lock().orders);
+            std::mem::swap(&mut at_work.requests, &mut self.shared.queue.lock().requests);
             let stepped = at_work.step();
             let context = at_work.context.clone();
             drop(raft_loop);
@@ -262,7 +262,7 @@ impl RaftHandle {
                 return context.fail(fault);
             }
             // A thread that sent a request meanwhile found the loop locked, and left the request to this one.
-            if self.shared.queue.lock().orders.is_empty() {
+            if self.shared.queue.lock().requests.is_empty() {
                 return;
             }
         }
@@ -291,19 +291,19 @@ enum Task {
 }
 
 /// The loop's own thread: sends ticks and timeouts, and reads entries from disk.
-fn run(orders: &RaftHandle, tasks: &Receiver<Task>, context: &NodeContext, tick_ms: u64) {
+fn run(raft_loop: &RaftHandle, tasks: &Receiver<Task>, context: &NodeContext, tick_ms: u64) {
     let mut taken = Vec::new();
     let mut next_tick_ms = context.clock.now().monotonic_ms + tick_ms;
     let mut due_ms = None;
     loop {
         let next_ms = due_ms.map_or(next_tick_ms, |due_ms| next_tick_ms.min(due_ms));
-        let patience_ms = next_ms.saturating_sub(context.clock.now().monotonic_ms);
-        tasks.take(&mut taken, usize::MAX, Duration::from_millis(patience_ms));
+        let wait_ms = next_ms.saturating_sub(context.clock.now().monotonic_ms);
+        tasks.take(&mut taken, usize::MAX, Duration::from_millis(wait_ms));
         for task in taken.drain(..) {
             match task {
-                Task::Work => orders.work(),
+                Task::Work => raft_loop.work(),
                 Task::Load(load) => match read(context, &load) {
-                    Ok(loaded) => orders.send(RaftRequest::Shard(loaded)),
+                    Ok(loaded) => raft_loop.send(RaftRequest::Input(loaded)),
                     Err(fault) => context.fail(fault),
                 },
                 Task::Call(at_ms) => due_ms = Some(at_ms),
@@ -312,10 +312,10 @@ fn run(orders: &RaftHandle, tasks: &Receiver<Task>, context: &NodeContext, tick_
         }
         let now_ms = context.clock.now().monotonic_ms;
         if due_ms.take_if(|due_ms| now_ms >= *due_ms).is_some() {
-            orders.send(RaftRequest::Shard(Input::Due));
+            raft_loop.send(RaftRequest::Input(Input::Due));
         }
         if now_ms >= next_tick_ms {
-            orders.send(RaftRequest::Shard(Input::Tick));
+            raft_loop.send(RaftRequest::Input(Input::Tick));
             next_tick_ms = now_ms + tick_ms;
         }
     }
@@ -328,12 +328,12 @@ fn read(context: &NodeContext, load: &LogLoad) -> Result<Input, Fault> {
 
 /// The raft loop: the Raft groups, and the requests that wait for them.
 struct RaftLoop {
-    shard: MultiRaft,
+    multi_raft: MultiRaft,
     clock: Clock,
     context: Arc<NodeContext>,
     tasks: Sender<Task>,
     /// Buffers of one step: its requests, their inputs and the output.
-    orders: Vec<RaftRequest>,
+    requests: Vec<RaftRequest>,
     inputs: Vec<Input>,
     out: Output,
     replicas: HashMap<GroupId, Arc<Replica>>,
@@ -342,7 +342,7 @@ struct RaftLoop {
     /// Spans of traced proposals, until they are committed.
     spans: HashMap<ProposalId, Span>,
     /// Batches that this node has appended to a log, with their proposals.
-    placed: HashMap<(GroupId, Index), InLog>,
+    in_log: HashMap<(GroupId, Index), InLog>,
     /// Waiters of reads that have no read index yet.
     reading: HashMap<ReadId, oneshot::Sender<Result<ReadPoint, Error>>>,
     /// Waiters of leadership transfers in progress.
@@ -365,13 +365,13 @@ struct InLog {
 }
 
 impl RaftLoop {
-    /// Handles the requests in `orders`.
+    /// Handles the requests in `requests`.
     fn step(&mut self) -> Result<(), Fault> {
         let stepped = catch_unwind(AssertUnwindSafe(|| {
-            let mut orders = std::mem::take(&mut self.orders);
-            orders.drain(..).for_each(|order| self.take(order));
-            self.orders = orders;
-            self.shard.handle(self.clock.now(), self.inputs.drain(..), &mut self.out);
+            let mut requests = std::mem::take(&mut self.requests);
+            requests.drain(..).for_each(|order| self.take(order));
+            self.requests = requests;
+            self.multi_raft.handle(self.clock.now(), self.inputs.drain(..), &mut self.out);
             self.dispatch()?;
             self.answer_questions();
             self.schedule_deadline();
@@ -423,7 +423,7 @@ impl RaftLoop {
             }
             RaftRequest::Attach(replica) => drop(self.replicas.insert(replica.group, replica)),
             RaftRequest::Detach(group) => drop(self.replicas.remove(&group)),
-            RaftRequest::Shard(input) => {
+            RaftRequest::Input(input) => {
                 self.will_call &= !matches!(input, Input::Due);
                 self.inputs.push(input);
             }
@@ -456,9 +456,9 @@ impl RaftLoop {
         out.transferred.drain(..).for_each(|id| self.transferred(id, Ok(())));
         out.snapshots
             .drain(..)
-            .for_each(|wanted| self.context.background_tasks.tell(BackgroundTask::Send(wanted)));
+            .for_each(|wanted| self.context.background_tasks.submit(BackgroundTask::Send(wanted)));
         let unwanted = out.unwanted.drain(..).map(|(group, index)| BackgroundTask::DropStaged(group, index));
-        unwanted.for_each(|errand| self.context.background_tasks.tell(errand));
+        unwanted.for_each(|task| self.context.background_tasks.submit(task));
         self.out = out;
         Ok(())
     }
@@ -466,7 +466,7 @@ impl RaftLoop {
     /// Sets a timer for the next deadline of the groups, unless there is one.
     fn schedule_deadline(&mut self) {
         if !self.will_call
-            && let Some(due_ms) = self.shard.due_ms()
+            && let Some(due_ms) = self.multi_raft.due_ms()
         {
             self.will_call = true;
             self.task(Task::Call(due_ms));
@@ -484,10 +484,10 @@ impl RaftLoop {
         // Sending fails if the caller is gone.
         for question in self.asking.drain(..) {
             match question {
-                StatusQuery::Status(group, waiter) => drop(waiter.send(self.shard.group_status(group))),
-                StatusQuery::Survey(waiter) => drop(waiter.send(self.shard.survey())),
+                StatusQuery::Status(group, waiter) => drop(waiter.send(self.multi_raft.group_status(group))),
+                StatusQuery::Survey(waiter) => drop(waiter.send(self.multi_raft.survey())),
                 StatusQuery::SnapshotHead(group, index, waiter) => {
-                    drop(waiter.send(self.shard.snapshot_head(group, index)));
+                    drop(waiter.send(self.multi_raft.snapshot_head(group, index)));
                 }
             }
         }
@@ -496,7 +496,7 @@ impl RaftLoop {
     fn role(&mut self, role: RoleChange) {
         if let Some(replica) = self.replicas.get(&role.group) {
             let now = self.context.clock.now();
-            replica.set_role(role, self.shard.log_time(now, role.group), now);
+            replica.set_role(role, self.multi_raft.log_time(now, role.group), now);
             self.context.roles_changed();
         }
     }
@@ -504,7 +504,7 @@ impl RaftLoop {
     fn place(&mut self, proposed: Proposed) {
         let Proposed { group, index, term, ids } = proposed;
         let since_ns = self.context.clock.elapsed_ns();
-        self.placed.insert((group, index), InLog { term, ids, since_ns });
+        self.in_log.insert((group, index), InLog { term, ids, since_ns });
     }
 
     fn refuse(&mut self, id: ProposalId, why: &ProposeError) {
@@ -530,8 +530,8 @@ impl RaftLoop {
     }
 
     fn with_waiters(&mut self, group: GroupId, entry: Entry) -> CommittedEntry {
-        let placed = self.placed.remove(&(group, entry.index));
-        let ids = match placed {
+        let in_log = self.in_log.remove(&(group, entry.index));
+        let ids = match in_log {
             Some(InLog { term, ids, since_ns }) if term == entry.term => {
                 let took_ns = self.context.clock.elapsed_ns() - since_ns;
                 self.context.metrics.stages.commit.observe(seconds(took_ns));

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_leader_said_holds_here_too() {
+    fn the_leaders_time_is_a_lower_bound_for_reads() {
         let time = ReadClock::default();
         time.note(LogTime(1_500));
         assert_eq!(time.read(LogTime(1_000), 50, at(60)), 1_500);

@@ -23,14 +23,14 @@ pub fn finish(
 ) -> Result<(), Error> {
     let mut due = interrupted.clone();
     for (group, log) in &found.logs {
-        let at = found.heads.get(group).map_or(Index(0), |head| head.index);
+        let at = found.heads.get(group).map_or(Index(0), |applied_state| applied_state.index);
         if log.start.0 > at {
             due.entry(*group).or_insert(log.start.0);
         }
     }
     // Only a snapshot that was to replace a state whose log is good, at a reseed, is ahead of the state.
     for (group, index) in snapshots.list_all()? {
-        if found.heads.get(&group).is_some_and(|head| head.index < index) {
+        if found.heads.get(&group).is_some_and(|applied_state| applied_state.index < index) {
             due.insert(group, index);
         }
     }
@@ -71,13 +71,13 @@ fn install(
 }
 
 fn not_whole(group: GroupId, index: Index, why: &Error, found: &mut StartupState) -> Result<(), Error> {
-    let what = format!(
+    let message = format!(
         "the node stopped while it installed the snapshot at index {index}, and the install cannot be \
          repeated: {why}"
     );
     if group == GroupId::CATALOG {
-        return Err(Error::Damaged(format!("the catalog is incomplete: {what}. {REPAIR}")));
+        return Err(Error::Damaged(format!("the catalog is incomplete: {message}. {REPAIR}")));
     }
-    found.broken.insert(group, what);
+    found.broken.insert(group, message);
     Ok(())
 }

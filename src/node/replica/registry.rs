@@ -79,7 +79,7 @@ impl Registry {
         }
         open.all = None;
         drop(open);
-        self.tell();
+        self.notify_change();
     }
 
     /// Removes a machine.
@@ -90,7 +90,7 @@ impl Registry {
         }
         open.all = None;
         drop(open);
-        self.tell();
+        self.notify_change();
     }
 
     /// Waits until `found` returns something.
@@ -104,7 +104,7 @@ impl Registry {
         }
     }
 
-    fn tell(&self) {
+    fn notify_change(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 }

@@ -41,8 +41,8 @@ impl History for ReplaySource<'_> {
             Ok(())
         });
         read.map_err(|why| Fault::new(why.to_string()))?;
-        let head = reader.header().head;
-        Ok(Some(Saved { head, rows, state: Box::new(reader.guest()) }))
+        let applied_state = reader.header().head;
+        Ok(Some(Saved { head: applied_state, rows, state: Box::new(reader.guest()) }))
     }
 
     fn settled(&self, after: Index) -> Result<BTreeMap<Index, FailedInputs>, Fault> {

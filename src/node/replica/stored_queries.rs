@@ -38,11 +38,11 @@ impl StoredQueries {
     ) -> Result<Option<QueryResponse>, Error> {
         let read_state = replica.read_state();
         let seen = seen(&read_state, replica, context);
-        let ending = match read_state.head.module {
+        let ending = match read_state.applied.module {
             Some(module) if is_builtin_kv(module) => self.query_natively(&read_state, seen, request, budget),
             module => match module.and_then(|module| self.pools.present(module)) {
                 Some(pool) => {
-                    logged(replica, pool.1.query(frame(&read_state, seen, user), seen, request, budget))
+                    logged(replica, pool.1.query(call_state(&read_state, seen, user), seen, request, budget))
                 }
                 None => return Ok(None),
             },
@@ -60,7 +60,7 @@ impl StoredQueries {
     ) -> Result<QueryResponse, Error> {
         let read_state = replica.read_state();
         let module: Digest = read_state
-            .head
+            .applied
             .module
             .ok_or_else(|| Error::Unavailable("the machine is being created".into()))?;
         let ending = if is_builtin_kv(module) {
@@ -68,7 +68,7 @@ impl StoredQueries {
         } else {
             let pool = self.pools.ready(module)?;
             let seen = seen(&read_state, replica, context);
-            logged(replica, pool.1.query_fresh(frame(&read_state, seen, user), seen, request, budget))
+            logged(replica, pool.1.query_fresh(call_state(&read_state, seen, user), seen, request, budget))
         };
         finished(&read_state, ending)?.ok_or_else(exhausted)
     }
@@ -80,23 +80,30 @@ impl StoredQueries {
         request: &[u8],
         budget: Budget,
     ) -> Ending {
-        native_kv::query(&read_state.view, seen, &read_state.head, request, budget.time(), &self.key_counts)
+        native_kv::query(
+            &read_state.view,
+            seen,
+            &read_state.applied,
+            request,
+            budget.time(),
+            &self.key_counts,
+        )
     }
 }
 
 fn seen(read_state: &ReadState, replica: &Replica, context: &NodeContext) -> QueryView {
-    let (head, time) = (&read_state.head, replica.time_ms(read_state, &context.clock));
-    QueryView { index: head.index.0, time, revision: head.revision.0 }
+    let (applied_state, time) = (&read_state.applied, replica.time_ms(read_state, &context.clock));
+    QueryView { index: applied_state.index.0, time, revision: applied_state.revision.0 }
 }
 
-fn frame(read_state: &ReadState, seen: QueryView, user: &str) -> CallState {
-    CallState::for_query(read_state.view.clone(), seen, &read_state.head).with_user(user)
+fn call_state(read_state: &ReadState, seen: QueryView, user: &str) -> CallState {
+    CallState::for_query(read_state.view.clone(), seen, &read_state.applied).with_user(user)
 }
 
 /// Logs the lines of a query, unless it ran out of budget: it may run again with a larger one.
-fn logged(replica: &Replica, (mut frame, ending): (CallState, Ending)) -> Ending {
+fn logged(replica: &Replica, (mut call_state, ending): (CallState, Ending)) -> Ending {
     if !matches!(ending, Ending::Exhausted(_)) {
-        query_log::write(replica.group, frame.take_log_lines());
+        query_log::write(replica.group, call_state.take_log_lines());
     }
     ending
 }
@@ -105,6 +112,6 @@ fn logged(replica: &Replica, (mut frame, ending): (CallState, Ending)) -> Ending
 fn finished(read_state: &ReadState, ending: Ending) -> Result<Option<QueryResponse>, Error> {
     match ending {
         Ending::Exhausted(_) => Ok(None),
-        ending => answered(&read_state.head, ending).map(Some),
+        ending => answered(&read_state.applied, ending).map(Some),
     }
 }

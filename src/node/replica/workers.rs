@@ -7,7 +7,7 @@
 //! replicas.
 //!
 //! Promises: as many workers as configured are free for replicas that are not slow, as long as fewer than
-//! [`RELIEVED_MAX`] replicas are. The result of a batch never depends on which thread applies it, or when.
+//! [`REPLACED_MAX`] replicas are. The result of a batch never depends on which thread applies it, or when.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,7 +27,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of replaced workers that are still busy. Each has a stack and one guest's memory.
-const RELIEVED_MAX: usize = 64;
+const REPLACED_MAX: usize = 64;
 
 /// The apply threads and their supervisor.
 pub struct Workers {
@@ -42,16 +42,22 @@ impl Workers {
         ready: Receiver<Option<Arc<Replica>>>,
         context: Arc<NodeContext>,
     ) -> Result<Workers, Fault> {
-        let mut supervisor =
-            Supervisor { ready, context, posts: Vec::new(), relieved: Vec::new(), hired: 0, short: false };
+        let mut supervisor = Supervisor {
+            ready,
+            context,
+            workers: Vec::new(),
+            replaced: Vec::new(),
+            started: 0,
+            short: false,
+        };
         for _ in 0..count {
-            let post =
+            let worker =
                 supervisor.spawn().map_err(|e| Fault::new(format!("cannot start an apply worker: {e}")))?;
-            supervisor.posts.push(post);
+            supervisor.workers.push(worker);
         }
         let (stop, stopped) = channel::new();
         let spawned =
-            std::thread::Builder::new().name("foreman".to_owned()).spawn(move || supervisor.run(&stopped));
+            std::thread::Builder::new().name("supervisor".to_owned()).spawn(move || supervisor.run(&stopped));
         let supervisor = spawned
             .map_err(|e| Fault::new(format!("cannot start the supervisor of the apply workers: {e}")))?;
         Ok(Workers { stop, supervisor })
@@ -72,18 +78,18 @@ impl Workers {
 struct Supervisor {
     ready: Receiver<Option<Arc<Replica>>>,
     context: Arc<NodeContext>,
-    posts: Vec<WorkerHandle>,
+    workers: Vec<WorkerHandle>,
     /// Replaced workers, which end after their present replica.
-    relieved: Vec<JoinHandle<()>>,
+    replaced: Vec<JoinHandle<()>>,
     /// The number of workers that were started, to name the next one.
-    hired: u64,
+    started: u64,
     /// Whether the last attempt to start a thread failed.
     short: bool,
 }
 
 /// The supervisor's handle of a worker.
 struct WorkerHandle {
-    shift: Arc<WorkerState>,
+    state: Arc<WorkerState>,
     thread: JoinHandle<()>,
     /// Its `passes` at the last check.
     seen: u64,
@@ -95,18 +101,18 @@ struct WorkerState {
     /// Counts how often it took a replica or finished with one: odd while it has one.
     passes: AtomicU64,
     /// Whether it was replaced, and must end after its present replica.
-    relieved: AtomicBool,
+    replaced: AtomicBool,
 }
 
 impl Supervisor {
     fn run(mut self, stopped: &Receiver<()>) -> Supervisor {
         let _guard = self.context.metrics.health.dead_tasks.guard("supervisor of the apply workers");
-        let mut words = Vec::new();
+        let mut signals = Vec::new();
         let mut interval = LOOK_INTERVAL;
         loop {
-            stopped.take(&mut words, 1, interval);
+            stopped.take(&mut signals, 1, interval);
             interval = if self.look() { LOOK_INTERVAL } else { IDLE_INTERVAL };
-            if !words.is_empty() && self.ready.is_empty() {
+            if !signals.is_empty() && self.ready.is_empty() {
                 return self;
             }
         }
@@ -114,33 +120,33 @@ impl Supervisor {
 
     /// Checks the workers. Returns false if they have done nothing since the last check, and nothing waits.
     fn look(&mut self) -> bool {
-        for ended in self.relieved.extract_if(.., |thread| thread.is_finished()) {
+        for ended in self.replaced.extract_if(.., |thread| thread.is_finished()) {
             join(ended);
         }
         let mut waiting = self.ready.len();
-        let mut busy = waiting > 0 || !self.relieved.is_empty();
-        for at in 0..self.posts.len() {
-            let post = &mut self.posts[at];
-            let passes = post.shift.passes.load(Ordering::Relaxed);
-            let slow = passes % 2 == 1 && passes == post.seen;
-            busy |= passes % 2 == 1 || passes != post.seen;
-            post.seen = passes;
-            if slow && waiting > 0 && self.relieved.len() < RELIEVED_MAX {
+        let mut busy = waiting > 0 || !self.replaced.is_empty();
+        for at in 0..self.workers.len() {
+            let worker = &mut self.workers[at];
+            let passes = worker.state.passes.load(Ordering::Relaxed);
+            let slow = passes % 2 == 1 && passes == worker.seen;
+            busy |= passes % 2 == 1 || passes != worker.seen;
+            worker.seen = passes;
+            if slow && waiting > 0 && self.replaced.len() < REPLACED_MAX {
                 waiting -= 1;
                 self.replace_slow(at);
             }
         }
-        self.context.metrics.apply_threads.set((self.posts.len() + self.relieved.len()) as i64);
+        self.context.metrics.apply_threads.set((self.workers.len() + self.replaced.len()) as i64);
         busy
     }
 
     /// Starts a new worker in place of a slow one.
     fn replace_slow(&mut self, at: usize) {
         match self.spawn() {
-            Ok(post) => {
-                let former = std::mem::replace(&mut self.posts[at], post);
-                former.shift.relieved.store(true, Ordering::Relaxed);
-                self.relieved.push(former.thread);
+            Ok(worker) => {
+                let former = std::mem::replace(&mut self.workers[at], worker);
+                former.state.replaced.store(true, Ordering::Relaxed);
+                self.replaced.push(former.thread);
                 self.short = false;
             }
             Err(why) if !self.short => {
@@ -152,17 +158,18 @@ impl Supervisor {
     }
 
     fn spawn(&mut self) -> std::io::Result<WorkerHandle> {
-        let shift = Arc::new(WorkerState::default());
-        let (ready, context, own) = (self.ready.clone(), self.context.clone(), shift.clone());
-        let name = format!("apply-{}", self.hired);
+        let state = Arc::new(WorkerState::default());
+        let (ready, context, own) = (self.ready.clone(), self.context.clone(), state.clone());
+        let name = format!("apply-{}", self.started);
         let thread = std::thread::Builder::new().name(name).spawn(move || work(&ready, &context, &own))?;
-        self.hired += 1;
-        Ok(WorkerHandle { shift, thread, seen: 0 })
+        self.started += 1;
+        Ok(WorkerHandle { state, thread, seen: 0 })
     }
 
     /// Stops all workers.
     fn stop_all(self) {
-        let threads = self.posts.into_iter().map(|post| post.thread).chain(self.relieved).collect::<Vec<_>>();
+        let threads =
+            self.workers.into_iter().map(|worker| worker.thread).chain(self.replaced).collect::<Vec<_>>();
         for _ in &threads {
             // Replaced workers get a message too: one may have checked its flag just before it was replaced.
             // Surplus messages are dropped with the queue.
@@ -172,16 +179,16 @@ impl Supervisor {
     }
 }
 
-fn work(ready: &Receiver<Option<Arc<Replica>>>, context: &NodeContext, shift: &WorkerState) {
+fn work(ready: &Receiver<Option<Arc<Replica>>>, context: &NodeContext, state: &WorkerState) {
     let _guard = context.metrics.health.dead_tasks.guard("apply worker");
     while let Some(replica) = ready.next() {
-        shift.passes.fetch_add(1, Ordering::Relaxed);
+        state.passes.fetch_add(1, Ordering::Relaxed);
         let again = replica.work(context);
-        shift.passes.fetch_add(1, Ordering::Relaxed);
+        state.passes.fetch_add(1, Ordering::Relaxed);
         if again {
             context.schedule(replica);
         }
-        if shift.relieved.load(Ordering::Relaxed) {
+        if state.replaced.load(Ordering::Relaxed) {
             return;
         }
     }

@@ -21,16 +21,16 @@ impl Router {
 
     /// The status of a group on this node; `None` if it is not open.
     pub async fn group_status(&self, group: GroupId) -> Option<GroupStatus> {
-        let (waiter, told) = oneshot::channel();
+        let (waiter, reply) = oneshot::channel();
         self.context.raft_loop.send(RaftRequest::Status { group, waiter });
-        told.await.ok().flatten()
+        reply.await.ok().flatten()
     }
 
     /// Transfers the leadership of a group that this node leads to another replica.
     pub async fn transfer_here(&self, group: GroupId, to: ReplicaId) -> Result<(), Error> {
-        let (waiter, told) = oneshot::channel();
+        let (waiter, reply) = oneshot::channel();
         self.context.raft_loop.send(RaftRequest::Transfer { group, to, waiter });
-        told.await.unwrap_or_else(|_| Err(Error::Unavailable("the node is stopping".into())))
+        reply.await.unwrap_or_else(|_| Err(Error::Unavailable("the node is stopping".into())))
     }
 
     /// Campaigns in a new group until it has a leader. The other founders open the group at about the same
@@ -44,7 +44,7 @@ impl Router {
             }
             self.context
                 .raft_loop
-                .send(RaftRequest::Shard(crate::raft::Input::Campaign { group: replica.group }));
+                .send(RaftRequest::Input(crate::raft::Input::Campaign { group: replica.group }));
             tokio::time::sleep(INTERVAL).await;
         }
     }

@@ -25,7 +25,7 @@ impl Router {
         let Outcome::Host(code) = &applied.outcome else { return Ok(applied) };
         let Some(machine) = self.registry.by_group(group) else { return Ok(applied) };
         let settings =
-            machine.replica().map(|replica| replica.read_state().head.settings).unwrap_or_default();
+            machine.replica().map(|replica| replica.read_state().applied.settings).unwrap_or_default();
         let (name, limits) = (&machine.record.name, settings.in_force());
         let charged = operation.quota.as_deref().map(|quota| (operation.user.clone(), *quota));
         let error = session_error(*code, name, operation.numbered.as_ref(), &limits)

@@ -51,14 +51,14 @@ use crate::time::Clock;
 use crate::trace::TraceContext;
 
 /// Timeout for another node's answer, after which the outcome is unknown. Guests may take long.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Fuel for which a forwarded operation gets another second. An input that runs out takes three times its
 /// fuel on the leader, and a slow computer burns half a billion a second.
 const FUEL_PER_SECOND: u64 = 150_000_000;
 
 /// Timeout for an upgrade on another node, which may save and restore the state of a machine twice.
-const UPGRADE_PATIENCE: Duration = Duration::from_secs(600);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How many leader hints in a row are followed at once. Nodes that name each other are asked again later.
 const HOPS_MAX: u32 = 3;
@@ -134,7 +134,7 @@ impl Router {
             return self.propose_here(group, operation).await;
         }
         let mut doubt = None;
-        let ended = self.propose_until_told(group, operation, &mut doubt).await;
+        let ended = self.propose_until_answered(group, operation, &mut doubt).await;
         match doubt {
             Some(doubt) => ended.map_err(|why| in_doubt(why, &doubt)),
             None => ended,
@@ -151,14 +151,14 @@ impl Router {
 
     /// Tries until the outcome is known or the time is up. `doubt` is set if the outcome of an attempt is
     /// unknown.
-    async fn propose_until_told(
+    async fn propose_until_answered(
         &self,
         group: GroupId,
         operation: &Operation,
         doubt: &mut Option<Error>,
     ) -> Result<OutcomeWithReason, Error> {
         let clock = Clock::start();
-        let patience = Duration::from_millis(self.config.leader_wait_ms);
+        let timeout = Duration::from_millis(self.config.leader_wait_ms);
         let (mut place, mut hint, mut hops) = (None, None, 0);
         loop {
             let leader = self.leader_of(group, hint.take());
@@ -169,9 +169,9 @@ impl Router {
                 Leader::Unknown => Err(Error::NotLeader { leader: None }),
             };
             match tried {
-                Err(Error::NotLeader { leader: told }) => {
+                Err(Error::NotLeader { leader: named }) => {
                     let elsewhere = |node: &NodeId| leader != Leader::At(*node) && *node != self.id;
-                    hint = told.filter(elsewhere).filter(|_| hops < HOPS_MAX);
+                    hint = named.filter(elsewhere).filter(|_| hops < HOPS_MAX);
                     hops = if hint.is_some() { hops + 1 } else { 0 };
                 }
                 Err(why @ Error::Unknown(_)) if operation.is_deduplicated() => {
@@ -187,12 +187,12 @@ impl Router {
                 return Err(request_tracker::stopping());
             }
             let used = Duration::from_nanos(clock.elapsed_ns());
-            if used >= patience {
+            if used >= timeout {
                 self.context.leader_wait.count_expired();
                 let no_leader = Error::Unavailable(format!(
                     "no leader of the machine's group was found within {} ms; the request was not done: try \
                      again",
-                    patience.as_millis()
+                    timeout.as_millis()
                 ));
                 return Err(Box::pin(self.explain_compiling(group, no_leader)).await);
             }
@@ -200,7 +200,7 @@ impl Router {
                 if place.is_none() {
                     place = Some(self.context.leader_wait.enter(operation.size())?);
                 }
-                Box::pin(self.context.leader_wait.wait(patience - used)).await;
+                Box::pin(self.context.leader_wait.wait(timeout - used)).await;
                 self.lifecycle.check_alive()?;
             }
         }
@@ -218,10 +218,10 @@ impl Router {
             Some(Act::Command(_)) if group != GroupId::CATALOG => self.check_rate(group)?,
             _ => {}
         }
-        let (waiter, told) = oneshot::channel();
+        let (waiter, reply) = oneshot::channel();
         let raft_loop = &self.context.raft_loop;
         raft_loop.send(RaftRequest::Propose { group, operation: operation.clone(), waiter: Some(waiter) });
-        match told.await {
+        match reply.await {
             Ok(answer) => answer.and_then(|OutcomeWithReason { applied, reason }| {
                 Ok(OutcomeWithReason { applied: self.as_answered(group, operation, applied)?, reason })
             }),
@@ -233,7 +233,7 @@ impl Router {
     fn check_rate(&self, group: GroupId) -> Result<(), Error> {
         let Some(machine) = self.registry.by_group(group) else { return Ok(()) };
         let Ok(open) = &machine.open else { return Ok(()) };
-        let Some(rate) = open.replica.read_state().head.settings.command_rate else { return Ok(()) };
+        let Some(rate) = open.replica.read_state().applied.settings.command_rate else { return Ok(()) };
         if !open.replica.is_leader() || open.commands.take(rate, self.context.clock.elapsed_ns()) {
             return Ok(());
         }
@@ -263,7 +263,7 @@ impl Router {
     /// Waits until a group has a leader, and returns its node.
     pub async fn leader_node(&self, group: GroupId) -> Result<NodeId, Error> {
         let clock = Clock::start();
-        let patience = Duration::from_millis(self.config.leader_wait_ms);
+        let timeout = Duration::from_millis(self.config.leader_wait_ms);
         loop {
             match self.leader_of(group, None) {
                 Leader::Here => return Ok(self.id),
@@ -271,10 +271,10 @@ impl Router {
                 Leader::Unknown => {}
             }
             let used = Duration::from_nanos(clock.elapsed_ns());
-            if used >= patience {
+            if used >= timeout {
                 return Err(Error::NotLeader { leader: None });
             }
-            self.context.leader_wait.wait(patience - used).await;
+            self.context.leader_wait.wait(timeout - used).await;
         }
     }
 
@@ -322,17 +322,17 @@ impl Router {
             operation.trace = within.to_bytes();
             span
         });
-        let patience =
-            if matches!(operation.act, Some(Act::Upgrade(_))) { UPGRADE_PATIENCE } else { ANSWER_PATIENCE };
+        let timeout =
+            if matches!(operation.act, Some(Act::Upgrade(_))) { UPGRADE_TIMEOUT } else { ANSWER_TIMEOUT };
         let fuel = self.registry.by_group(group).map_or(0, |machine| machine.input_fuel());
-        let patience = patience.max(Duration::from_secs(fuel / FUEL_PER_SECOND));
+        let timeout = timeout.max(Duration::from_secs(fuel / FUEL_PER_SECOND));
         let question = RpcMethod::Propose(Propose { group: group.0, operation });
         let clock = self.context.clock;
         let begun_ns = clock.elapsed_ns();
-        let answer = self.ask(node, question, patience).await;
+        let answer = self.ask(node, question, timeout).await;
         self.context.metrics.stages.forward.observe(seconds(clock.elapsed_ns() - begun_ns));
         drop(span);
-        answer?.told()
+        answer?.into_outcome()
     }
 
     /// Sends a request that changes nothing to a node that has a replica of the machine.
@@ -340,7 +340,7 @@ impl Router {
         let mut last = Error::Unavailable(format!("no other node has a replica of {:?}", record.name));
         // The next node can be asked after any of these errors, because the request changes nothing.
         for node in self.peers.replicas_elsewhere(record) {
-            match self.ask(node, question.clone(), ANSWER_PATIENCE).await {
+            match self.ask(node, question.clone(), ANSWER_TIMEOUT).await {
                 Ok(answer) => return Ok(answer),
                 Err(why @ (Error::NotLeader { .. } | Error::Unavailable(_) | Error::Unknown(_))) => {
                     last = why;
@@ -363,10 +363,10 @@ impl Router {
         &self,
         node: NodeId,
         question: RpcMethod,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<RpcResult, Error> {
         let net = self.context.net.as_ref().ok_or_else(alone)?;
-        match net.ask(node, question.into_bytes(), patience).await {
+        match net.ask(node, question.into_bytes(), timeout).await {
             Ok(reply) => decode_reply(reply),
             Err(RpcError::NotSent(why) | RpcError::Refused(why)) => {
                 tracing::debug!(%node, why, "cannot send a request to another node");

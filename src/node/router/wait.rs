@@ -36,16 +36,16 @@ impl Router {
 
     /// Waits until a replica has applied `index`, at most for `limits.read_wait_ms`.
     pub async fn wait_applied(&self, replica: &Replica, index: Index) -> Result<(), Error> {
-        if replica.read_state().head.index >= index {
+        if replica.read_state().applied.index >= index {
             return Ok(());
         }
         Box::pin(self.wait_for_index(replica, index)).await
     }
 
     async fn wait_for_index(&self, replica: &Replica, index: Index) -> Result<(), Error> {
-        let patience = Duration::from_millis(self.config.read_wait_ms);
+        let timeout = Duration::from_millis(self.config.read_wait_ms);
         let reached = tokio::select! {
-            reached = tokio::time::timeout(patience, replica.wait_applied(index)) => reached,
+            reached = tokio::time::timeout(timeout, replica.wait_applied(index)) => reached,
             fault = self.lifecycle.failed() => return Err(Error::Fault(fault)),
         };
         match reached {
@@ -53,8 +53,8 @@ impl Router {
             Err(_) => Err(Error::DeadlineExceeded(format!(
                 "index {index} was not applied on this node within {} ms; its replica is at index {}: try \
                  again, ask for a lower index, or raise `limits.read_wait_ms`",
-                patience.as_millis(),
-                replica.read_state().head.index
+                timeout.as_millis(),
+                replica.read_state().applied.index
             ))),
         }
     }
@@ -62,13 +62,13 @@ impl Router {
     /// Asks a group's leader up to which index a linearizable read must wait. With `lease`, the leader may
     /// rely on its lease.
     pub async fn read_point(&self, group: GroupId, lease: bool) -> Result<ReadPoint, Error> {
-        let (waiter, told) = oneshot::channel();
+        let (waiter, reply) = oneshot::channel();
         let clock = self.context.clock;
         let begun_ns = clock.elapsed_ns();
         self.context.raft_loop.send(RaftRequest::Read { group, lease, waiter });
-        let told = told.await;
+        let reply = reply.await;
         self.context.metrics.stages.read_point.observe(seconds(clock.elapsed_ns() - begun_ns));
-        match told {
+        match reply {
             Ok(answer) => answer,
             Err(_) => Err(Error::Unavailable(self.stopped("the read was not done"))),
         }
@@ -96,7 +96,7 @@ impl Router {
     pub async fn settings_of(&self, machine: &Machine, index: Index) -> Result<Settings, Error> {
         if let Some(replica) = machine.replica() {
             self.wait_applied(replica, index).await?;
-            return Ok(replica.read_state().head.settings);
+            return Ok(replica.read_state().applied.settings);
         }
         let question = RpcMethod::Settings(LogPosition { group: machine.record.group, index: index.0 });
         self.ask_any(&machine.record, question).await?.settings()
@@ -108,6 +108,6 @@ impl Router {
         let replica = machine.as_ref().and_then(|machine| machine.replica());
         let replica = replica.ok_or(Error::NotLeader { leader: None })?;
         self.wait_applied(replica, index).await?;
-        Ok(replica.read_state().head.settings)
+        Ok(replica.read_state().applied.settings)
     }
 }

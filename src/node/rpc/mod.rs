@@ -489,8 +489,8 @@ impl From<Applied> for RpcResult {
 }
 
 impl From<OutcomeWithReason> for RpcResult {
-    fn from(told: OutcomeWithReason) -> RpcResult {
-        RpcResult::Outcome(OutcomeRow::explained(&told.applied, told.reason))
+    fn from(proposed: OutcomeWithReason) -> RpcResult {
+        RpcResult::Outcome(OutcomeRow::explained(&proposed.applied, proposed.reason))
     }
 }
 
@@ -504,11 +504,11 @@ impl From<QueryResponse> for RpcResult {
 impl RpcResult {
     /// The outcome of an operation.
     pub fn applied(self) -> Result<Applied, Error> {
-        Ok(self.told()?.applied)
+        Ok(self.into_outcome()?.applied)
     }
 
     /// The outcome of an operation, with the reason if the host ended it.
-    pub fn told(self) -> Result<OutcomeWithReason, Error> {
+    pub fn into_outcome(self) -> Result<OutcomeWithReason, Error> {
         let RpcResult::Outcome(row) = self else { return Err(not_understood()) };
         let reason = row.reason();
         Ok(OutcomeWithReason { applied: row.outcome().ok_or_else(not_understood)?, reason })
@@ -624,7 +624,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_read_is_told() {
+    fn undecodable_requests_and_replies_are_errors() {
         assert!(matches!(decode_reply(Bytes::from_static(b"\xff")), Err(Error::Unknown(_))));
         assert!(matches!(decode_reply(Bytes::new()), Err(Error::Unknown(_))));
         assert!(matches!(RpcMethod::read(Bytes::from_static(b"\xff")), Err(Error::Invalid(_))));

@@ -7,14 +7,14 @@ use super::model::Done;
 use crate::machine::batch::{Act, Operation};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::raft::simulation::Rng;
-use crate::raft::simulation::workload::{Asked, Token, Wish};
+use crate::raft::simulation::workload::{Asked, Token, WorkloadProposal};
 
 /// How long the machine keeps a key.
 pub(super) const KEY_TTL_MS: u64 = 3_000;
 /// Limit on the commands in flight.
 const IN_FLIGHT_MAX: usize = 4;
 /// A command without an answer is sent again after this time.
-const PATIENCE_MS: u64 = 600;
+const RESEND_AFTER_MS: u64 = 600;
 const USERS: [&str; 2] = ["ann", "bob"];
 
 /// A command of a client. Each has another text.
@@ -55,7 +55,7 @@ pub(super) struct KeySenders {
     last_key: u64,
     /// Commands without an outcome, and when each was last sent.
     open: BTreeMap<KeyedCommand, u64>,
-    wishes: BTreeMap<Token, KeyedCommand>,
+    pending: BTreeMap<Token, KeyedCommand>,
     /// By user and key.
     used: BTreeMap<(u64, u64), FirstUse>,
     repeated: u64,
@@ -69,7 +69,7 @@ impl KeySenders {
         asked: &Asked,
         rng: &mut Rng,
         token: &mut dyn FnMut() -> Token,
-        wishes: &mut Vec<Wish>,
+        proposals: &mut Vec<WorkloadProposal>,
     ) {
         if !asked.busy || !rng.one_in(if asked.leader_clock.is_some() { 8 } else { 60 }) {
             return;
@@ -81,11 +81,11 @@ impl KeySenders {
             self.open.insert(KeyedCommand { user: rng.below(2), key, variant }, 0);
         }
         for (&command, sent_ms) in &mut self.open {
-            if asked.now_ms >= *sent_ms + PATIENCE_MS {
+            if asked.now_ms >= *sent_ms + RESEND_AFTER_MS {
                 *sent_ms = asked.now_ms;
                 let token = token();
-                self.wishes.insert(token, command);
-                wishes.push(Wish { token, operation: command.operation() });
+                self.pending.insert(token, command);
+                proposals.push(WorkloadProposal { token, operation: command.operation() });
             }
         }
     }
@@ -121,8 +121,8 @@ impl KeySenders {
         assert_eq!(events, applied, "only the first use of a key has effects");
     }
 
-    pub(super) fn told(&mut self, token: Token, has_outcome: bool) {
-        if let Some(command) = self.wishes.remove(&token).filter(|_| has_outcome) {
+    pub(super) fn note_result(&mut self, token: Token, has_outcome: bool) {
+        if let Some(command) = self.pending.remove(&token).filter(|_| has_outcome) {
             self.open.remove(&command);
         }
     }

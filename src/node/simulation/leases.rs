@@ -7,7 +7,7 @@ use crate::id::{ClusterVersion, Term};
 use crate::machine::batch::{Act, Grant, Operation, Renew, RenewOutcome};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::raft::simulation::Rng;
-use crate::raft::simulation::workload::{Asked, Token, Wish};
+use crate::raft::simulation::workload::{Asked, Token, WorkloadProposal};
 
 /// Times to live, in milliseconds. Some are shorter than an election, some longer.
 const TTLS_MS: [u64; 4] = [200, 800, 2_500, 6_000];
@@ -44,7 +44,7 @@ impl Holders {
         asked: &Asked,
         rng: &mut Rng,
         token: &mut dyn FnMut() -> Token,
-        wishes: &mut Vec<Wish>,
+        proposals: &mut Vec<WorkloadProposal>,
     ) {
         if !asked.busy || asked.calm || !rng.one_in(if asked.leader_clock.is_some() { 8 } else { 80 }) {
             return;
@@ -74,10 +74,10 @@ impl Holders {
         };
         let token = token();
         self.asked.insert(token);
-        wishes.push(Wish { token, operation });
+        proposals.push(WorkloadProposal { token, operation });
     }
 
-    pub(super) fn told(&mut self, token: Token, outcome: Option<&OutcomeAt>) {
+    pub(super) fn note_result(&mut self, token: Token, outcome: Option<&OutcomeAt>) {
         if !self.asked.remove(&token) {
             return;
         }

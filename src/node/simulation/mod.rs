@@ -23,7 +23,7 @@ mod watchers;
 use std::collections::BTreeMap;
 
 use crate::id::{GroupId, Index, NodeId, Term};
-use crate::raft::simulation::workload::{Asked, Fate, Tenant, Token, Wish, run_with_tenant};
+use crate::raft::simulation::workload::{Asked, Fate, Tenant, Token, WorkloadProposal, run_with_tenant};
 use crate::raft::simulation::{Repeat, Rng, seeds};
 use crate::storage::entry::Entry;
 
@@ -41,7 +41,7 @@ struct Coordination {
     mistake: Option<Mistake>,
     last_token: u64,
     /// The group of each request that has no result yet.
-    wishes: BTreeMap<Token, GroupId>,
+    pending: BTreeMap<Token, GroupId>,
 }
 
 /// The model and the clients of one group.
@@ -90,12 +90,12 @@ impl Tenant for Coordination {
         self.groups.entry(group).or_default().leases.leads(term, now_ms);
     }
 
-    fn wants(&mut self, asked: &Asked, rng: &mut Rng) -> Vec<Wish> {
+    fn wants(&mut self, asked: &Asked, rng: &mut Rng) -> Vec<WorkloadProposal> {
         let group = self.groups.entry(asked.group).or_default();
         let mut operations = Vec::new();
         let mut next = || {
             self.last_token += 1;
-            self.wishes.insert(Token(self.last_token), asked.group);
+            self.pending.insert(Token(self.last_token), asked.group);
             Token(self.last_token)
         };
         group.holders.want(asked, rng, &mut next, &mut operations);
@@ -106,22 +106,22 @@ impl Tenant for Coordination {
         if asked.calm {
             group.leases.check_calm(asked);
         }
-        for wish in &mut operations {
-            wish.operation.trace = asked.now_ms.to_be_bytes().to_vec();
+        for proposal in &mut operations {
+            proposal.operation.trace = asked.now_ms.to_be_bytes().to_vec();
         }
         operations
     }
 
-    fn told(&mut self, token: Token, fate: Fate) {
-        let group = self.wishes.remove(&token).expect("a request has one result");
+    fn note_result(&mut self, token: Token, fate: Fate) {
+        let group = self.pending.remove(&token).expect("a request has one result");
         let Group { truth, holders, callers, senders, .. } = self.groups.entry(group).or_default();
         let outcome = match fate {
             Fate::Applied(index, offset) => Some(truth.outcome(index, offset).clone()),
             Fate::Never | Fate::Unknown => None,
         };
-        holders.told(token, outcome.as_ref());
-        callers.told(token, outcome.as_ref());
-        senders.told(token, outcome.is_some());
+        holders.note_result(token, outcome.as_ref());
+        callers.note_result(token, outcome.as_ref());
+        senders.note_result(token, outcome.is_some());
     }
 
     fn is_settled(&self) -> bool {

@@ -17,7 +17,7 @@ use crate::machine::tests::guest::ScriptedGuest;
 use crate::machine::view::{MemoryView, Table};
 use crate::machine::{idempotency, lease};
 use crate::raft::simulation::Rng;
-use crate::raft::simulation::workload::{Asked, Token, Wish};
+use crate::raft::simulation::workload::{Asked, Token, WorkloadProposal};
 use crate::storage::entry::{Entry, EntryKind};
 
 /// Limit on the leases that one operation ends. Small, so that many operations are needed.
@@ -28,7 +28,7 @@ const UPGRADE_INDEX: Index = Index(60);
 
 /// The machine's state after the last committed entry.
 pub(super) struct Truth {
-    head: AppliedState,
+    applied_state: AppliedState,
     rows: MemoryView,
     /// By index and offset in the batch.
     outcomes: BTreeMap<(Index, usize), OutcomeAt>,
@@ -75,7 +75,11 @@ impl Default for Truth {
         let settings = Settings { idempotency_ttl_ms: Some(KEY_TTL_MS), ..Settings::default() };
         Truth {
             // The machine counts as created before the first entry.
-            head: AppliedState { module: Some(Digest([7; 32])), settings, ..AppliedState::default() },
+            applied_state: AppliedState {
+                module: Some(Digest([7; 32])),
+                settings,
+                ..AppliedState::default()
+            },
             rows: MemoryView::default(),
             outcomes: BTreeMap::new(),
             events: Vec::new(),
@@ -91,7 +95,7 @@ impl Truth {
     pub(super) fn apply(&mut self, entry: &Entry, mistake: Option<Mistake>) -> Option<Done<'_>> {
         self.expires = mistake != Some(Mistake::ForgetExpiry);
         if entry.kind != EntryKind::Batch || entry.data.is_empty() {
-            self.head.index = entry.index;
+            self.applied_state.index = entry.index;
             self.note_revision();
             return None;
         }
@@ -113,8 +117,13 @@ impl Truth {
         }
         batch.operations = own;
         let before = Arc::new(std::mem::take(&mut self.rows));
-        let applied =
-            apply::stored(&self.head, entry.index, &batch, before.clone(), &mut ScriptedGuest::default());
+        let applied = apply::stored(
+            &self.applied_state,
+            entry.index,
+            &batch,
+            before.clone(),
+            &mut ScriptedGuest::default(),
+        );
         let applied = applied.expect("the scripted guest has no faults");
         self.rows = Arc::into_inner(before).expect("no guest keeps its view");
         let first = self.events.len();
@@ -127,7 +136,7 @@ impl Truth {
             }
             self.rows.put(write.table, write.key, write.value);
         }
-        self.head = applied.head;
+        self.applied_state = applied.head;
         self.note_revision();
         for (place, first) in places.into_iter().zip(&applied.outcomes) {
             self.outcomes.insert((entry.index, place), first.clone());
@@ -135,7 +144,7 @@ impl Truth {
         Some(Done {
             index: entry.index,
             term: entry.term,
-            time: self.head.time,
+            time: self.applied_state.time,
             begins_term,
             version,
             operations: batch.operations.into_iter().zip(applied.outcomes).collect(),
@@ -155,8 +164,8 @@ impl Truth {
     }
 
     fn note_revision(&mut self) {
-        let (revision, first) = (self.head.revision, self.head.history_first);
-        self.revisions.insert(self.head.index, (revision, first));
+        let (revision, first) = (self.applied_state.revision, self.applied_state.history_first);
+        self.revisions.insert(self.applied_state.index, (revision, first));
     }
 
     /// After an entry: the last revision, and the first whose events are kept.
@@ -185,25 +194,26 @@ impl Truth {
         asked: &Asked,
         rng: &mut Rng,
         token: &mut dyn FnMut() -> Token,
-        wishes: &mut Vec<Wish>,
+        proposals: &mut Vec<WorkloadProposal>,
     ) {
         let Some(clock) = asked.leader_clock else { return };
         if asked.busy && rng.one_in(150) {
             // Keeps only the last few revisions.
-            let first = self.head.revision.0.saturating_sub(rng.below(12));
-            wishes.push(Wish { token: token(), operation: Act::Trim(first).into() });
+            let first = self.applied_state.revision.0.saturating_sub(rng.below(12));
+            proposals.push(WorkloadProposal { token: token(), operation: Act::Trim(first).into() });
         }
         if !self.expires || !rng.one_in(4) {
             return;
         }
-        let expiry_ms =
-            idempotency::next_expiry_ms(&self.rows, &self.head.settings).expect("memory has no faults");
+        let expiry_ms = idempotency::next_expiry_ms(&self.rows, &self.applied_state.settings)
+            .expect("memory has no faults");
         if asked.busy && expiry_ms.is_some_and(|expiry_ms| expiry_ms <= clock.0) && rng.one_in(10) {
-            wishes.push(Wish { token: token(), operation: Act::ExpireKeys(()).into() });
+            proposals.push(WorkloadProposal { token: token(), operation: Act::ExpireKeys(()).into() });
         }
         let leases = lease::due(&self.rows, clock.0, EXPIRE_MAX).expect("memory has no faults");
         if !leases.is_empty() {
-            wishes.push(Wish { token: token(), operation: Act::Expire(Expire { leases }).into() });
+            proposals
+                .push(WorkloadProposal { token: token(), operation: Act::Expire(Expire { leases }).into() });
         }
     }
 }

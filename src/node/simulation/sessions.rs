@@ -8,7 +8,7 @@ use crate::id::ClusterVersion;
 use crate::machine::batch::{Act, Grant, Operation, Renew, SequenceInfo};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::raft::simulation::Rng;
-use crate::raft::simulation::workload::{Asked, Token, Wish};
+use crate::raft::simulation::workload::{Asked, Token, WorkloadProposal};
 
 /// Clients of one group.
 const CALLERS: usize = 3;
@@ -19,7 +19,7 @@ const TTL_MS: u64 = 4_000;
 /// A client renews its session at this interval.
 const RENEW_MS: u64 = 1_000;
 /// A command without an answer is sent again after this time.
-const PATIENCE_MS: u64 = 600;
+const RESEND_AFTER_MS: u64 = 600;
 
 /// The user of the clients.
 const OWNER: &str = "owner";
@@ -31,7 +31,7 @@ const FOREIGN_COMMAND: &str = "answer stranger";
 pub(super) struct Callers {
     callers: Vec<Caller>,
     /// The client, session and command number of each request; number 0 if it is no command.
-    wishes: BTreeMap<Token, (usize, u64, u64)>,
+    pending: BTreeMap<Token, (usize, u64, u64)>,
     /// Applied commands, by session and number.
     applied: BTreeSet<(u64, u64)>,
     /// The sessions that were opened with an owner.
@@ -39,7 +39,7 @@ pub(super) struct Callers {
     foreign: u64,
     acknowledged: u64,
     sent_again: u64,
-    told_again: u64,
+    repeated_outcomes: u64,
     expired: u64,
 }
 
@@ -62,7 +62,7 @@ impl Callers {
         asked: &Asked,
         rng: &mut Rng,
         token: &mut dyn FnMut() -> Token,
-        wishes: &mut Vec<Wish>,
+        proposals: &mut Vec<WorkloadProposal>,
     ) {
         if !asked.busy {
             return;
@@ -70,7 +70,7 @@ impl Callers {
         self.callers.resize_with(CALLERS, Caller::default);
         for number in 0..CALLERS {
             if rng.one_in(if asked.leader_clock.is_some() { 5 } else { 60 }) {
-                self.ask(number, asked, rng, token, wishes);
+                self.ask(number, asked, rng, token, proposals);
             }
         }
     }
@@ -81,7 +81,7 @@ impl Callers {
         asked: &Asked,
         rng: &mut Rng,
         token: &mut dyn FnMut() -> Token,
-        wishes: &mut Vec<Wish>,
+        proposals: &mut Vec<WorkloadProposal>,
     ) {
         let caller = &mut self.callers[number];
         let session = caller.session;
@@ -89,27 +89,29 @@ impl Callers {
             let acknowledged = caller.last_number;
             let numbered = SequenceInfo { session, number: acknowledged + 1, acknowledged };
             let operation = Operation::numbered(FOREIGN_COMMAND.into(), numbered);
-            wishes
-                .push(Wish { token: token(), operation: Operation { user: "stranger".into(), ..operation } });
+            proposals.push(WorkloadProposal {
+                token: token(),
+                operation: Operation { user: "stranger".into(), ..operation },
+            });
         }
-        let mut wish = |command: u64, operation: Operation| {
+        let mut propose = |command: u64, operation: Operation| {
             let operation = Operation { user: OWNER.into(), ..operation };
             let token = token();
-            self.wishes.insert(token, (number, session, command));
-            wishes.push(Wish { token, operation });
+            self.pending.insert(token, (number, session, command));
+            proposals.push(WorkloadProposal { token, operation });
             token
         };
         if caller.session == 0 {
             // After the faults have stopped no client opens a session, or the run would never end.
             if caller.opening.is_none() && !asked.calm {
                 let open = Act::OpenSession(Grant { ttl_ms: TTL_MS, id: 0 }).into();
-                caller.opening = Some(wish(0, open));
+                caller.opening = Some(propose(0, open));
             }
             return;
         }
         if asked.now_ms >= caller.renewed_ms + RENEW_MS {
             caller.renewed_ms = asked.now_ms;
-            wish(0, Act::Renew(Renew { leases: vec![caller.session] }).into());
+            propose(0, Act::Renew(Renew { leases: vec![caller.session] }).into());
         }
         if caller.open.len() < IN_FLIGHT_MAX && !asked.calm && rng.one_in(2) {
             caller.last_number += 1;
@@ -117,7 +119,7 @@ impl Callers {
         }
         let acknowledged = caller.acknowledged;
         for (&number, sent_ms) in &mut caller.open {
-            if asked.now_ms >= *sent_ms + PATIENCE_MS || rng.one_in(20) {
+            if asked.now_ms >= *sent_ms + RESEND_AFTER_MS || rng.one_in(20) {
                 self.sent_again += u64::from(*sent_ms > 0);
                 *sent_ms = asked.now_ms;
                 let value = format!("{session}.{number}");
@@ -127,7 +129,7 @@ impl Callers {
                     _ => format!("emit s{} {value}; answer {value}", number % 7),
                 };
                 let numbered = SequenceInfo { session, number, acknowledged };
-                wish(number, Operation::numbered(command.into(), numbered));
+                propose(number, Operation::numbered(command.into(), numbered));
             }
         }
     }
@@ -152,7 +154,7 @@ impl Callers {
         let again = |(operation, first): &&(Operation, OutcomeAt)| {
             operation.numbered.is_some() && first.index != done.index
         };
-        self.told_again += done.operations.iter().filter(again).count() as u64;
+        self.repeated_outcomes += done.operations.iter().filter(again).count() as u64;
         for event in done.events.iter().filter(|event| event.key.starts_with(b"s")) {
             let value = std::str::from_utf8(&event.value).expect("clients write text");
             let Some((session, number)) = value.split_once('.') else { continue };
@@ -161,8 +163,8 @@ impl Callers {
         }
     }
 
-    pub(super) fn told(&mut self, token: Token, outcome: Option<&OutcomeAt>) {
-        let Some((caller, session, number)) = self.wishes.remove(&token) else { return };
+    pub(super) fn note_result(&mut self, token: Token, outcome: Option<&OutcomeAt>) {
+        let Some((caller, session, number)) = self.pending.remove(&token) else { return };
         let caller = &mut self.callers[caller];
         if caller.opening == Some(token) {
             caller.opening = None;
@@ -208,7 +210,7 @@ impl Callers {
             ("command of a stranger refused", self.foreign),
             ("command acknowledged", self.acknowledged),
             ("command sent again", self.sent_again),
-            ("first outcome returned again", self.told_again),
+            ("first outcome returned again", self.repeated_outcomes),
             ("session expired with commands in flight", self.expired),
         ]
     }

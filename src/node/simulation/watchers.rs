@@ -116,7 +116,7 @@ impl Watchers {
             }
             let here = watching.at.as_ref().is_some_and(|(at, _)| *at == asked.node);
             if here && asked.now_ms >= watching.stalled_until_ms {
-                let Told { events, marks, lost } = watching.look(replica, rng, truth);
+                let Delivery { events, marks, lost } = watching.look(replica, rng, truth);
                 (*seen, *progress, *compacted) = (*seen + events, *progress + marks, *compacted + lost);
             }
         }
@@ -139,7 +139,7 @@ impl Watchers {
 
 /// How often a watcher received each kind of result in one poll.
 #[derive(Default)]
-struct Told {
+struct Delivery {
     events: u64,
     marks: u64,
     lost: u64,
@@ -154,24 +154,24 @@ impl Watching {
         Some((first, same.cloned().collect()))
     }
 
-    fn look(&mut self, replica: &Replica, rng: &mut Rng, truth: &Truth) -> Told {
-        let mut told = Told::default();
+    fn look(&mut self, replica: &Replica, rng: &mut Rng, truth: &Truth) -> Delivery {
+        let mut delivered = Delivery::default();
         for _ in 0..1 + rng.below(6) {
-            let Some((_, watcher)) = &mut self.at else { return told };
+            let Some((_, watcher)) = &mut self.at else { return delivered };
             if rng.one_in(20) {
                 watcher.asker().want_progress();
             }
             match watcher.poll(Waker::noop()) {
-                Poll::Pending => return told,
+                Poll::Pending => return delivered,
                 Poll::Ready(Ok(Step::Events(revised))) => {
                     self.check(revised, truth);
-                    told.events += 1;
+                    delivered.events += 1;
                 }
                 Poll::Ready(Ok(Step::Progress(revision))) => {
                     let due = self.due(truth).filter(|(due, _)| *due <= revision);
                     assert_eq!(due, None, "progress to {revision} is reported too early");
                     self.next = self.next.max(revision.next());
-                    told.marks += 1;
+                    delivered.marks += 1;
                 }
                 Poll::Ready(Ok(Step::Read)) => {
                     let (revision, first) = truth.revisions_at(replica.applied);
@@ -185,7 +185,7 @@ impl Watching {
                                 compacted"
                             );
                             (self.next, self.at) = (kept, None);
-                            told.lost += 1;
+                            delivered.lost += 1;
                         }
                         Err(other) => panic!("a watcher cannot read: {other}"),
                     }
@@ -193,13 +193,13 @@ impl Watching {
                 Poll::Ready(Err(why)) => panic!("a watch ends: {why}"),
             }
         }
-        told
+        delivered
     }
 
     /// Checks that the received events are the next matching ones.
-    fn check(&mut self, told: RevisionEvents, truth: &Truth) {
+    fn check(&mut self, batch: RevisionEvents, truth: &Truth) {
         let due = self.due(truth);
-        assert_eq!(Some((told.revision, told.events)), due, "a watcher misses something, or sees it again");
-        self.next = told.revision.next();
+        assert_eq!(Some((batch.revision, batch.events)), due, "a watcher misses something, or sees it again");
+        self.next = batch.revision.next();
     }
 }

@@ -51,7 +51,7 @@ pub fn start(
         retention: Retention::default(),
         key_expiry: KeyExpiry::default(),
     };
-    PeriodicThread::start("keeper", context, move |stopping| checkpointer.round(stopping))
+    PeriodicThread::start("checkpointer", context, move |stopping| checkpointer.round(stopping))
 }
 
 struct Checkpointer {

@@ -170,8 +170,8 @@ impl DiskUpkeep {
         let Some(replica) = machine.replica().filter(|replica| replica.is_leader()) else { return Ok(()) };
         let request = bytes::Bytes::from(StatusRequest {}.to_envelope());
         loop {
-            let head = replica.read_state().head;
-            let local = Consistency::Local { min_index: head.index };
+            let applied_state = replica.read_state().applied;
+            let local = Consistency::Local { min_index: applied_state.index };
             let answer = self
                 .commands
                 .query(Requester::NONE, &machine.record.name, request.clone(), local)
@@ -181,7 +181,7 @@ impl DiskUpkeep {
             let status = answer.and_then(|answer| StatusRequest::answer(&answer).ok()).unwrap_or_default();
             let compacted = u64::try_from(status.compact_revision).unwrap_or(0);
             let operation = match status.compacting {
-                _ if compacted > head.history_first.0 => Act::Trim(compacted).into(),
+                _ if compacted > applied_state.history_first.0 => Act::Trim(compacted).into(),
                 true => Operation::command(request.clone()),
                 false => return Ok(()),
             };

@@ -32,9 +32,9 @@ impl KeyExpiry {
         for replica in replicas.filter(|replica| replica.is_leader()) {
             let (group, read_state) = (replica.group, replica.read_state());
             let (index, expiry_ms) = self.next.entry(group).or_default();
-            if *index != read_state.head.index {
-                *expiry_ms = idempotency::next_expiry_ms(&*read_state.view, &read_state.head.settings)?;
-                *index = read_state.head.index;
+            if *index != read_state.applied.index {
+                *expiry_ms = idempotency::next_expiry_ms(&*read_state.view, &read_state.applied.settings)?;
+                *index = read_state.applied.index;
             }
             if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= replica.time_ms(&read_state, &context.clock)) {
                 let operation = Act::ExpireKeys(()).into();

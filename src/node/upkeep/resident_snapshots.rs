@@ -30,7 +30,7 @@ pub fn start(
         resident: Vec::new(),
         tried: HashMap::new(),
     };
-    PeriodicThread::start("saver", context, move |_| snapshotter.round())
+    PeriodicThread::start("snapshotter", context, move |_| snapshotter.round())
 }
 
 struct Snapshotter {
@@ -67,10 +67,10 @@ impl Snapshotter {
         let (group, read_state) = (parts.replica.group, parts.replica.read_state());
         // If a guest fails to save, it is asked again only after another `entries` entries.
         let tried = self.tried.get(&group).copied().unwrap_or_default().max(resident.saved());
-        if read_state.head.index.0.saturating_sub(tried.0) < self.entries {
+        if read_state.applied.index.0.saturating_sub(tried.0) < self.entries {
             return Ok(());
         }
-        self.tried.insert(group, read_state.head.index);
+        self.tried.insert(group, read_state.applied.index);
         match save(&self.context, &self.registry, parts, resident) {
             Ok(_) => Ok(()),
             // The previous snapshot stays, and the log after it.
@@ -99,7 +99,7 @@ pub(in crate::node) fn save(
 ) -> Result<Index, Error> {
     let _one_at_a_time = resident.saving();
     let (group, read_state) = (parts.replica.group, parts.replica.read_state());
-    let index = read_state.head.index;
+    let index = read_state.applied.index;
     if resident.saved() >= index {
         return Ok(resident.saved());
     }

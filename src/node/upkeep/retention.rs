@@ -37,8 +37,12 @@ struct RetentionInputs {
 }
 
 impl RetentionInputs {
-    fn of(head: &AppliedState) -> RetentionInputs {
-        RetentionInputs { revision: head.revision, first: head.history_first, settings: head.settings }
+    fn of(applied_state: &AppliedState) -> RetentionInputs {
+        RetentionInputs {
+            revision: applied_state.revision,
+            first: applied_state.history_first,
+            settings: applied_state.settings,
+        }
     }
 }
 
@@ -58,12 +62,12 @@ impl Retention {
             return Ok(());
         }
         let read_state = replica.read_state();
-        let (head, now_ms) = (&read_state.head, replica.time_ms(&read_state, &context.clock));
-        let at = RetentionInputs::of(head);
+        let (applied_state, now_ms) = (&read_state.applied, replica.time_ms(&read_state, &context.clock));
+        let at = RetentionInputs::of(applied_state);
         if self.looked.get(&replica.group).is_some_and(|last| last.at == at && now_ms < last.until_ms) {
             return Ok(());
         }
-        let until_ms = match retention::look(&*read_state.view, head, now_ms)? {
+        let until_ms = match retention::look(&*read_state.view, applied_state, now_ms)? {
             Found::Within { until_ms } => until_ms,
             Found::Cut(first) => {
                 let operation = Act::Trim(first.0).into();
@@ -113,7 +117,7 @@ mod tests {
             ControlFlow::Break(())
         })
         .unwrap();
-        (read_state.head.history_first, there)
+        (read_state.applied.history_first, there)
     }
 
     async fn refused(node: &Node, from: u64) -> Error {
@@ -122,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn history_beyond_its_bounds_goes_and_who_asks_for_it_is_told_what_is_kept() {
+    async fn history_beyond_its_bounds_is_trimmed_and_watches_of_it_get_the_first_kept_revision() {
         let directory = tempfile::tempdir().unwrap();
         let config = || NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "test") };
         let node = Node::open(config()).await.unwrap();
@@ -135,8 +139,8 @@ mod tests {
         for number in 0..200 {
             put(&node, number).await;
             // A watch that keeps up misses nothing.
-            let Watched::Events(told) = watch.next().await.unwrap() else { panic!("nobody asked") };
-            assert_eq!(told.revision, Revision(number + 2));
+            let Watched::Events(batch) = watch.next().await.unwrap() else { panic!("nobody asked") };
+            assert_eq!(batch.revision, Revision(number + 2));
         }
         // The last revision is 201; 40 are kept, and up to an eighth more. Each put has a row of its own.
         let cutting = async {
@@ -164,8 +168,8 @@ mod tests {
         let spec = WatchSpec { from: Some(first), ..WatchSpec::of(KeySpan::all()) };
         let mut watch = node.watch("kv", spec).await.unwrap();
         for revision in first.0..202 {
-            let Watched::Events(told) = watch.next().await.unwrap() else { panic!("nobody asked") };
-            assert_eq!(told.revision, Revision(revision));
+            let Watched::Events(batch) = watch.next().await.unwrap() else { panic!("nobody asked") };
+            assert_eq!(batch.revision, Revision(revision));
         }
         node.shutdown().await;
     }

@@ -34,7 +34,7 @@ use crate::raft::{Input, SnapshotHead, SnapshotWanted};
 use crate::storage::snapshot::{Header, Kind, Staging, write_rows};
 
 /// Timeout for the other node to download a snapshot and make it durable.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(3_600);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// How often in a row a download may be interrupted without progress.
 const RESUMES_MAX: u32 = 25;
@@ -124,22 +124,25 @@ impl SnapshotTransfers {
             }
         };
         self.outgoing.end(&wanted);
-        self.context.raft_loop.send(RaftRequest::Shard(Input::SnapshotSent { group, to, arrived }));
+        self.context.raft_loop.send(RaftRequest::Input(Input::SnapshotSent { group, to, arrived }));
     }
 
     async fn make_and_offer(self: &Arc<Self>, wanted: &SnapshotWanted, reseed: bool) -> Result<Index, Error> {
         let SnapshotWanted { group, to, node, term, least } = *wanted;
-        let (head, shard_head) = self.make_snapshot(group, least, reseed).await?;
-        tracing::info!(%group, %node, index = %head.index, reseed, "sending a snapshot to another replica");
+        let (applied_state, raft_head) = self.make_snapshot(group, least, reseed).await?;
+        tracing::info!(
+            %group, %node, index = %applied_state.index, reseed,
+            "sending a snapshot to another replica"
+        );
         let from = self.router.group_status(group).await.map(|status| status.replica);
         let from = from.ok_or_else(|| Error::Unavailable("the group was closed".into()))?;
-        let mut offer = SnapshotOffer::new(group, (from, to), term, &shard_head, head.time);
+        let mut offer = SnapshotOffer::new(group, (from, to), term, &raft_head, applied_state.time);
         offer.reseed = reseed;
-        let told = self.router.ask(node, RpcMethod::TakeSnapshot(offer), TRANSFER_PATIENCE).await;
+        let result = self.router.ask(node, RpcMethod::TakeSnapshot(offer), TRANSFER_TIMEOUT).await;
         let context = self.context.clone();
-        let delete = move || context.snapshots.drop_outgoing(group, head.index);
+        let delete = move || context.snapshots.drop_outgoing(group, applied_state.index);
         background::blocking("deleting a sent snapshot", delete).await??;
-        told.map(|_| head.index)
+        result.map(|_| applied_state.index)
     }
 
     /// Writes a group's state to a file. To reseed a replica, it must be as of index `least` or later.
@@ -178,20 +181,20 @@ impl SnapshotTransfers {
         let state = context.state.snapshot(replica.group);
         let row = state.view().get(Table::Head, AppliedState::KEY)?;
         let row = row.ok_or_else(|| Error::Unavailable("the machine has no state yet".into()))?;
-        let head = AppliedState::decode(&row)?;
-        let shard_head = self.shard_head(replica.group, head.index)?;
+        let applied_state = AppliedState::decode(&row)?;
+        let raft_head = self.raft_head(replica.group, applied_state.index)?;
         let header = Header {
             group: replica.group,
             kind: Kind::Stored,
-            head,
-            term: shard_head.term,
-            membership: shard_head.membership.1.clone(),
+            head: applied_state,
+            term: raft_head.term,
+            membership: raft_head.membership.1.clone(),
             engine,
         };
         let mut writer = context.snapshots.create_outgoing(&header)?;
         write_rows(&mut writer, &state)?;
         writer.finish()?;
-        Ok((head, shard_head))
+        Ok((applied_state, raft_head))
     }
 
     /// Uses a resident machine's last snapshot, which is where its log begins: it serves every replica that
@@ -202,10 +205,10 @@ impl SnapshotTransfers {
             Some(index) => index,
             None => self.save_resident(replica.group)?,
         };
-        let shard_head = self.shard_head(replica.group, index)?;
-        let head = context.snapshots.read(replica.group, index)?.header().head;
+        let raft_head = self.raft_head(replica.group, index)?;
+        let applied_state = context.snapshots.read(replica.group, index)?.header().head;
         context.snapshots.copy_outgoing(replica.group, index)?;
-        Ok((head, shard_head))
+        Ok((applied_state, raft_head))
     }
 
     fn save_resident(&self, group: GroupId) -> Result<Index, Error> {
@@ -221,11 +224,11 @@ impl SnapshotTransfers {
 
     /// The metadata of a snapshot at `index`. The raft loop learns shortly after the write that the state is
     /// applied.
-    fn shard_head(&self, group: GroupId, index: Index) -> Result<SnapshotHead, Error> {
+    fn raft_head(&self, group: GroupId, index: Index) -> Result<SnapshotHead, Error> {
         for _ in 0..HEAD_TRIES {
-            let (waiter, told) = oneshot::channel();
+            let (waiter, reply) = oneshot::channel();
             self.context.raft_loop.send(RaftRequest::SnapshotHead { group, index, waiter });
-            match told.blocking_recv() {
+            match reply.blocking_recv() {
                 Ok(Some(head)) => return Ok(head),
                 Ok(None) => std::thread::sleep(Duration::from_millis(10)),
                 Err(_) => break,
@@ -247,15 +250,15 @@ impl SnapshotTransfers {
                 offer.to
             )));
         }
-        let turn = IncomingSnapshotGuard::take(&self.context.incoming, group)?;
+        let guard = IncomingSnapshotGuard::take(&self.context.incoming, group)?;
         if offer.reseed {
             self.check_reseed(group, Index(offer.index))?;
         }
         self.fetch_snapshot(from, &offer).await?;
         // From here on, the group is marked until the snapshot is installed, or deleted because it is not
         // needed.
-        turn.keep();
-        self.context.raft_loop.send(RaftRequest::Shard(Input::SnapshotReceived {
+        guard.keep();
+        self.context.raft_loop.send(RaftRequest::Input(Input::SnapshotReceived {
             group,
             from: ReplicaId(offer.from),
             term: Term(offer.term),
@@ -286,7 +289,7 @@ impl SnapshotTransfers {
         let replica = machine.as_ref().and_then(|machine| machine.replica());
         let at = replica
             .filter(|replica| replica.halted().is_some())
-            .map(|replica| replica.read_state().head.index);
+            .map(|replica| replica.read_state().applied.index);
         if at.is_some_and(|at| at < index) {
             return Ok(());
         }

@@ -69,14 +69,14 @@ impl Users {
         requester: &Requester,
         action: RulesChange,
     ) -> Result<Vec<String>, Error> {
-        let (version, what) = match &action {
+        let (version, feature) = match &action {
             RulesChange::LimitUser(limits) if limits.leases_max.or(limits.state_bytes_max).is_some() => {
                 (ClusterVersion::BACKUPS, "limits on the leases and the state of users")
             }
             RulesChange::LimitUser(_) => (ClusterVersion::LIMITS, "limits of users"),
             _ => (ClusterVersion::USERS, "users"),
         };
-        self.catalog.check_version(version, what).await?;
+        self.catalog.check_version(version, feature).await?;
         let change = Change::Access(access::Change { action: Some(action) });
         let (_, index) = self.router.change_catalog_at(requester, change).await?;
         self.router.wait_applied(&self.catalog.replica, index).await?;

@@ -73,7 +73,7 @@ pub struct Watch {
     idle: Option<Duration>,
     previous: bool,
     /// Events whose previous values are being read.
-    told: Option<RevisionEvents>,
+    pending: Option<RevisionEvents>,
     stopping: watch::Receiver<bool>,
     _permits: (WatchPermit, Option<Permit>),
 }
@@ -193,7 +193,7 @@ impl WatchServer {
             first,
             idle: spec.progress.then(|| Duration::from_millis(self.config.watch_progress_ms)),
             previous: spec.previous,
-            told: None,
+            pending: None,
             stopping: self.lifecycle.stopping.subscribe(),
             _permits: (permit, remote_permit),
         })
@@ -208,7 +208,7 @@ impl WatchServer {
     ) -> Result<LocalWatch, Error> {
         let open = machine.serving()?;
         let replica = open.replica.clone();
-        let watches_max = replica.read_state().head.settings.in_force().watches_max;
+        let watches_max = replica.read_state().applied.settings.in_force().watches_max;
         let permit = open.watches.take_up_to(1, watches_max).map_err(|watches| {
             Error::LimitReached(format!(
                 "this node serves {watches} watches of the machine {:?}, the limit is {watches_max}: end \
@@ -230,7 +230,7 @@ impl WatchServer {
 
     /// The first revision of a watch that was requested from `from` on.
     async fn first_revision(&self, replica: &Replica, from: Option<Revision>) -> Result<Revision, Error> {
-        let next = || replica.read_state().head.revision.next();
+        let next = || replica.read_state().applied.revision.next();
         let Some(from) = from else { return Ok(next()) };
         if from > next() {
             // The client may know revisions from another replica that this one has yet to apply.
@@ -242,7 +242,7 @@ impl WatchServer {
             return Err(Error::Invalid(format!(
                 "revision {from} is in the future: the machine is at {}, so a watch can begin at {next} at \
                  the latest; leave the revision out to watch from now on",
-                read_state.head.revision
+                read_state.applied.revision
             )));
         }
         match read_state.first_kept() {
@@ -362,21 +362,21 @@ impl Watch {
     /// Why the watch has ended. After `Unavailable`, a new watch can resume from the next revision, perhaps
     /// at another node.
     pub async fn next(&mut self) -> Result<Watched, Error> {
-        while self.told.is_none() {
+        while self.pending.is_none() {
             let idle = self.idle;
-            let told = tokio::select! {
-                told = self.source.next_within(idle) => told?,
+            let update = tokio::select! {
+                update = self.source.next_within(idle) => update?,
                 _ = self.stopping.wait_for(|stopping| *stopping) => return Err(stopped()),
             };
-            match told {
-                Some(SourceUpdate::Events(revised)) => self.told = Some(revised),
+            match update {
+                Some(SourceUpdate::Events(revised)) => self.pending = Some(revised),
                 Some(SourceUpdate::Progress(revision)) => return Ok(Watched::Progress(revision)),
                 None => self.asker().want_progress(),
             }
         }
         // Boxed, like other rare steps, so that the future of each update stays small.
         let previous = if self.previous { Box::pin(self.values_before()).await? } else { Vec::new() };
-        let revised = self.told.take().ok_or_else(|| Fault::new("a watch has no events to return"))?;
+        let revised = self.pending.take().ok_or_else(|| Fault::new("a watch has no events to return"))?;
         Ok(Watched::Events(watch_events(revised, previous)))
     }
 
@@ -398,7 +398,7 @@ impl Watch {
     /// The previous values of the events' keys.
     async fn values_before(&self) -> Result<Vec<Option<Bytes>>, Error> {
         let mut previous = Vec::new();
-        for event in self.told.iter().flat_map(|revised| &revised.events) {
+        for event in self.pending.iter().flat_map(|revised| &revised.events) {
             previous.push(self.server.value_before(&self.requester, &self.machine, event).await?);
         }
         Ok(previous)
@@ -409,11 +409,11 @@ impl Watch {
 fn watch_events(revised: RevisionEvents, previous: Vec<Option<Bytes>>) -> WatchEvents {
     let RevisionEvents { revision, index, time_ms, events } = revised;
     let previous = previous.into_iter().chain(std::iter::repeat(None));
-    let told = events.into_iter().zip(previous).map(|(event, previous)| {
+    let converted = events.into_iter().zip(previous).map(|(event, previous)| {
         let Event { kind, key, value, .. } = event;
         WatchEvent { kind, key, value, previous }
     });
-    WatchEvents { revision, index: Index(index), time: LogTime(time_ms), events: told.collect() }
+    WatchEvents { revision, index: Index(index), time: LogTime(time_ms), events: converted.collect() }
 }
 
 fn unreadable(machine: &str, why: &prost::DecodeError) -> Error {

@@ -24,7 +24,7 @@ use crate::watch::{RevisionEvents, Selection};
 const WAIT_MS: u64 = 5_000;
 
 /// Additional time for the other node's answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_MARGIN: Duration = Duration::from_secs(10);
 
 /// Approximate bytes of events in an answer: whole revisions, at least one.
 const ANSWER_BYTES: usize = 256 << 10;
@@ -42,9 +42,9 @@ pub(in crate::node) struct RemoteWatch {
     machine: String,
     selection: Selection,
     next: Revision,
-    told: VecDeque<RevisionEvents>,
-    /// The revision after those in `told`.
-    told_next: Revision,
+    buffered: VecDeque<RevisionEvents>,
+    /// The revision after those in `buffered`.
+    after_buffered: Revision,
     asked: Arc<Notify>,
     /// Whether progress was requested.
     progress_wanted: bool,
@@ -69,8 +69,8 @@ impl RemoteWatch {
             machine: machine.to_owned(),
             selection,
             next,
-            told: VecDeque::new(),
-            told_next: next,
+            buffered: VecDeque::new(),
+            after_buffered: next,
             asked: Arc::default(),
             progress_wanted: false,
         };
@@ -100,11 +100,11 @@ impl RemoteWatch {
     /// Waits for the next update. Cancel safe: none is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<SourceUpdate, Error> {
         loop {
-            if let Some(revised) = self.told.pop_front() {
+            if let Some(revised) = self.buffered.pop_front() {
                 self.next = revised.revision.next();
                 return Ok(SourceUpdate::Events(revised));
             }
-            self.next = self.next.max(self.told_next);
+            self.next = self.next.max(self.after_buffered);
             if self.asked.notified().now_or_never().is_some() {
                 self.progress_wanted = true;
             }
@@ -120,16 +120,16 @@ impl RemoteWatch {
             };
             let complete = answer.complete;
             self.take(answer)?;
-            if self.told.is_empty() && complete && std::mem::take(&mut self.progress_wanted) {
-                self.next = self.next.max(self.told_next);
+            if self.buffered.is_empty() && complete && std::mem::take(&mut self.progress_wanted) {
+                self.next = self.next.max(self.after_buffered);
                 return Ok(SourceUpdate::Progress(Revision(self.next.0 - 1)));
             }
         }
     }
 
     fn take(&mut self, answer: WatchPollResponse) -> Result<(), Error> {
-        self.told_next = self.told_next.max(answer.next());
-        self.told = answer.revised().filter(|revised| revised.revision >= self.next).collect();
+        self.after_buffered = self.after_buffered.max(answer.next());
+        self.buffered = answer.revised().filter(|revised| revised.revision >= self.next).collect();
         Ok(())
     }
 
@@ -143,8 +143,8 @@ impl RemoteWatch {
             let machine = self.router.find(&self.machine).await?;
             for node in self.peers.replicas_elsewhere(&machine.record) {
                 let words = WatchPoll::new(&self.machine, &self.selection, self.next, wait_ms);
-                let patience = Duration::from_millis(wait_ms) + PATIENCE;
-                match self.router.ask(node, RpcMethod::Watch(words), patience).await {
+                let timeout = Duration::from_millis(wait_ms) + ANSWER_MARGIN;
+                match self.router.ask(node, RpcMethod::Watch(words), timeout).await {
                     Ok(answer) => return answer.watched(),
                     Err(
                         why @ (Error::NotLeader { .. }
@@ -174,7 +174,7 @@ impl WatchServer {
         }
         let mut watch = self.watch_here(&found, words.selection()?, words.from()).await?;
         let begun = watch.first();
-        let (mut told, mut bytes, mut next, mut complete) = (Vec::new(), 0, begun, false);
+        let (mut revisions, mut bytes, mut next, mut complete) = (Vec::new(), 0, begun, false);
         let wait = Duration::from_millis(words.wait_ms.min(WAIT_MS));
         let mut over = std::pin::pin!(tokio::time::sleep(wait));
         let mut leaves = std::pin::pin!(self.lifecycle.draining_started());
@@ -183,15 +183,15 @@ impl WatchServer {
                 biased;
                 word = watch.next() => word?,
                 () = leaves.as_mut() => return Err(Error::NotLeader { leader: None }),
-                () = over.as_mut(), if told.is_empty() => {
-                    over.as_mut().set(tokio::time::sleep(PATIENCE));
+                () = over.as_mut(), if revisions.is_empty() => {
+                    over.as_mut().set(tokio::time::sleep(ANSWER_MARGIN));
                     watch.asker().want_progress();
                     continue;
                 }
             };
             match word {
                 SourceUpdate::Events(revised) => {
-                    if told.is_empty() {
+                    if revisions.is_empty() {
                         // Add the other events that there are, up to a progress report.
                         watch.asker().want_progress();
                     }
@@ -201,11 +201,11 @@ impl WatchServer {
                         .iter()
                         .map(|event: &Event| event.key.len() + event.value.len() + 64)
                         .sum::<usize>();
-                    told.push(revised);
+                    revisions.push(revised);
                 }
                 SourceUpdate::Progress(revision) => (next, complete) = (revision.next(), true),
             }
         }
-        Ok(RpcResult::Watched(WatchPollResponse::new(begun, told, next, complete)))
+        Ok(RpcResult::Watched(WatchPollResponse::new(begun, revisions, next, complete)))
     }
 }

@@ -98,7 +98,7 @@ fn a_leader_that_offered_its_place_has_no_lease_even_if_nobody_took_it() {
 }
 
 #[test]
-fn a_voter_that_hears_its_leader_votes_for_nobody_but_whom_the_leader_named() {
+fn a_voter_that_hears_its_leader_votes_only_for_the_named_successor() {
     let mut cluster = Cluster::new(3, 3);
     cluster.tick(3);
     let term = cluster.status(1).standing.term.0;
@@ -152,7 +152,7 @@ fn a_burst_of_ticks_makes_nobody_stand_for_election_early() {
 }
 
 #[test]
-fn a_read_on_any_replica_sees_what_the_leaders_clock_shows() {
+fn a_read_on_any_replica_sees_the_leaders_clock() {
     let mut cluster = Cluster::new(3, 3);
     cluster.propose(1, 1);
     for (node, lease) in [(1, false), (2, false), (3, false), (1, true)] {
@@ -162,7 +162,7 @@ fn a_read_on_any_replica_sees_what_the_leaders_clock_shows() {
         cluster.reads.clear();
         cluster.read(node, node, lease);
         cluster.settle();
-        let shown = cluster.members[&1].shard.log_time(cluster.now, G).expect("it leads");
+        let shown = cluster.members[&1].multi_raft.log_time(cluster.now, G).expect("it leads");
         let [ReadReady { point: Ok(point), .. }] = &cluster.reads[..] else {
             panic!("node {node}: {:?}", cluster.reads)
         };

@@ -64,7 +64,7 @@ fn those_asleep_choose_another_leader_when_its_node_falls_silent() {
 }
 
 #[test]
-fn what_the_leader_said_before_it_fell_asleep_wakes_nobody() {
+fn messages_sent_before_the_leader_fell_asleep_wake_nobody() {
     let mut cluster = asleep();
     let GroupStatus { last, standing, .. } = cluster.status(1);
     let (commit, term) = (last, standing.term);

@@ -17,7 +17,7 @@ fn with_laggard() -> Cluster {
 /// Stages the state of node 1 on node 3, as a transfer would.
 fn stage(cluster: &mut Cluster, wanted: SnapshotWanted) -> SnapshotHead {
     let state = cluster.members[&1].state;
-    let head = cluster.members[&1].shard.snapshot_head(G, state.applied).unwrap();
+    let head = cluster.members[&1].multi_raft.snapshot_head(G, state.applied).unwrap();
     let staged = StagedState { head: head.clone(), state };
     cluster.members.get_mut(&3).unwrap().disk.staged.insert(G, staged);
     let (from, term, time_floor) = (replica(1), wanted.term, LogTime(1_000));
@@ -29,7 +29,7 @@ fn stage(cluster: &mut Cluster, wanted: SnapshotWanted) -> SnapshotHead {
 }
 
 #[test]
-fn the_log_is_kept_for_those_who_lag_by_its_bytes_as_well_as_by_its_entries() {
+fn the_log_kept_for_lagging_replicas_is_bounded_by_bytes_and_by_entries() {
     let by_bytes = |node| MultiRaftConfig { lag_entries_max: 1_000, lag_bytes_max: 250_000, ..config(node) };
     let mut cluster = Cluster::with(3, 3, by_bytes);
     cluster.down.insert(3);
@@ -103,9 +103,9 @@ fn a_snapshot_takes_the_place_of_nothing_newer() {
 #[test]
 fn positions_that_no_snapshot_can_have_get_no_head() {
     let cluster = with_laggard();
-    let (shard, applied) = (&cluster.members[&1].shard, cluster.applied(1));
-    assert_eq!(shard.snapshot_head(G, applied).unwrap().index, applied);
-    assert_eq!(shard.snapshot_head(G, applied.next()), None, "not applied");
-    assert_eq!(shard.snapshot_head(G, Index(1)), None, "no longer in the log");
-    assert_eq!(shard.snapshot_head(GroupId(77), applied), None);
+    let (multi_raft, applied) = (&cluster.members[&1].multi_raft, cluster.applied(1));
+    assert_eq!(multi_raft.snapshot_head(G, applied).unwrap().index, applied);
+    assert_eq!(multi_raft.snapshot_head(G, applied.next()), None, "not applied");
+    assert_eq!(multi_raft.snapshot_head(G, Index(1)), None, "no longer in the log");
+    assert_eq!(multi_raft.snapshot_head(GroupId(77), applied), None);
 }

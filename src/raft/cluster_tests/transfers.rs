@@ -42,7 +42,7 @@ fn a_transfer_to_a_silent_voter_is_given_up_and_commands_go_on() {
 }
 
 #[test]
-fn who_cannot_lead_is_named_in_the_refusal() {
+fn a_replica_that_cannot_lead_is_named_in_the_refusal() {
     let mut cluster = Cluster::new(3, 2);
     for (to, expected) in [(replica(1), "leads already"), (replica(3), "not a voter")] {
         transfer(&mut cluster, 1, to);

@@ -13,7 +13,7 @@ use crate::raft::config::StepContext;
 #[derive(Default)]
 pub(super) struct CommitBroadcast {
     /// The commit index in the last message that went to all other replicas.
-    told: Index,
+    announced: Index,
     /// The latest commit index, and when it was noticed.
     latest: (Index, u64),
     /// Rises with each append that comes soon after a commit, and falls with each that does not.
@@ -36,7 +36,7 @@ const PAUSE_DELAYS: u64 = 5;
 impl CommitBroadcast {
     /// Starts a new leadership: the first append carries the commit index.
     pub(super) fn lead(&mut self, committed: Index) {
-        (self.told, self.soon, self.kept_since_ms) = (committed, 0, None);
+        (self.announced, self.soon, self.kept_since_ms) = (committed, 0, None);
     }
 
     /// Notes an append to all other replicas, which carries the commit index.
@@ -46,44 +46,44 @@ impl CommitBroadcast {
             pause_ms if pause_ms < PAUSE_DELAYS * delay_ms => self.soon.saturating_sub(LATE_WEIGHT),
             _ => 0,
         };
-        (self.told, self.kept_since_ms) = (committed, None);
+        (self.announced, self.kept_since_ms) = (committed, None);
     }
 }
 
 impl Group {
     /// Broadcasts the commit index, or delays the broadcast.
-    pub(super) fn broadcast_commit(&mut self, turn: &mut StepContext) {
+    pub(super) fn broadcast_commit(&mut self, context: &mut StepContext) {
         let committed = self.committed();
-        if committed <= self.news.told || !self.leads() || !self.has_peers() {
+        if committed <= self.commit_broadcast.announced || !self.leads() || !self.has_peers() {
             return;
         }
-        let (now_ms, delay_ms) = (turn.now.monotonic_ms, turn.config.news_delay_ms);
-        if committed > self.news.latest.0 {
-            self.news.latest = (committed, now_ms);
+        let (now_ms, delay_ms) = (context.now.monotonic_ms, context.config.news_delay_ms);
+        if committed > self.commit_broadcast.latest.0 {
+            self.commit_broadcast.latest = (committed, now_ms);
         }
-        match self.news.kept_since_ms {
-            None if self.news.soon < SOON_MIN => self.tell_news(committed),
+        match self.commit_broadcast.kept_since_ms {
+            None if self.commit_broadcast.soon < SOON_MIN => self.send_commit_index(committed),
             Some(since_ms) if now_ms >= since_ms + delay_ms => {
-                self.news.soon = self.news.soon.saturating_sub(LATE_WEIGHT);
-                self.tell_news(committed);
+                self.commit_broadcast.soon = self.commit_broadcast.soon.saturating_sub(LATE_WEIGHT);
+                self.send_commit_index(committed);
             }
             _ => {
-                let since_ms = *self.news.kept_since_ms.get_or_insert(now_ms);
-                if !std::mem::replace(&mut self.news.visit_due, true) {
-                    turn.deadlines.insert((since_ms + delay_ms, self.id));
+                let since_ms = *self.commit_broadcast.kept_since_ms.get_or_insert(now_ms);
+                if !std::mem::replace(&mut self.commit_broadcast.visit_due, true) {
+                    context.deadlines.insert((since_ms + delay_ms, self.id));
                 }
             }
         }
     }
 
-    fn tell_news(&mut self, committed: Index) {
+    fn send_commit_index(&mut self, committed: Index) {
         self.node.raft.bcast_append();
-        (self.news.told, self.news.kept_since_ms) = (committed, None);
+        (self.commit_broadcast.announced, self.commit_broadcast.kept_since_ms) = (committed, None);
     }
 
     /// Notes that the deadline for a delayed broadcast has passed.
     pub(in crate::raft) fn visited(&mut self) {
-        self.news.visit_due = false;
+        self.commit_broadcast.visit_due = false;
     }
 
     pub(super) fn committed(&self) -> Index {

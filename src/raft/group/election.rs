@@ -52,11 +52,14 @@ fn mix(a: u64, b: u64) -> u64 {
 
 impl Group {
     /// Campaigns now, unless that would break the promise to the leader.
-    pub(in crate::raft) fn campaign(&mut self, turn: &mut StepContext) {
+    pub(in crate::raft) fn campaign(&mut self, context: &mut StepContext) {
         self.wake();
         if self.alone() {
             self.campaign_alone();
-        } else if !self.leads() && self.node.raft.promotable() && !self.loyalty.binds(turn.now.monotonic_ms) {
+        } else if !self.leads()
+            && self.node.raft.promotable()
+            && !self.vote_promise.binds(context.now.monotonic_ms)
+        {
             // Refused while a committed membership change is not applied; the next timeout tries again.
             let _ = self.node.campaign();
             self.set_election_timeout();
@@ -75,23 +78,23 @@ impl Group {
 
     /// Whether the message asks for a vote that this replica has promised not to give. An election that the
     /// leader itself asked for is exempt: the leader has given up its lease.
-    pub(super) fn breaks_vote_promise(&self, message: &PeerMessage, turn: &StepContext) -> bool {
+    pub(super) fn breaks_vote_promise(&self, message: &PeerMessage, context: &StepContext) -> bool {
         let asks = matches!(message.body, PeerBody::RequestVote { transfer: false, .. });
         #[cfg(test)]
-        let asks = asks && turn.config.bug != Some(Bug::PatienceInTicks);
-        asks && self.loyalty.binds(turn.now.monotonic_ms)
+        let asks = asks && context.config.bug != Some(Bug::PromiseInTicks);
+        asks && self.vote_promise.binds(context.now.monotonic_ms)
     }
 
     /// Whether the next tick would start a campaign before this replica's promise ends; ticks can come in
     /// bursts. Waits one tick longer, because the other voters heard from the leader as late as this one did:
     /// if they are asked too early, the next attempt is another timeout away.
-    pub(super) fn would_campaign_early(&self, turn: &StepContext) -> bool {
+    pub(super) fn would_campaign_early(&self, context: &StepContext) -> bool {
         let raft = &self.node.raft;
         let stands = raft.election_elapsed + 1 >= raft.randomized_election_timeout();
-        let patience_ms = turn.now.monotonic_ms.saturating_sub(turn.config.tick_ms);
+        let previous_tick_ms = context.now.monotonic_ms.saturating_sub(context.config.tick_ms);
         #[cfg(test)]
-        let stands = stands && turn.config.bug != Some(Bug::PatienceInTicks);
-        !self.leads() && stands && self.loyalty.binds(patience_ms)
+        let stands = stands && context.config.bug != Some(Bug::PromiseInTicks);
+        !self.leads() && stands && self.vote_promise.binds(previous_tick_ms)
     }
 
     /// Sets whether the state is unreliable.

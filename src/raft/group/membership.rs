@@ -139,7 +139,7 @@ impl Group {
         &mut self,
         id: ProposalId,
         steps: &[MembershipStep],
-        turn: &mut StepContext,
+        context: &mut StepContext,
     ) {
         self.wake();
         let raft = &self.node.raft;
@@ -150,20 +150,20 @@ impl Group {
         } else {
             match plan(steps, raft.prs(), self.replica) {
                 Err(reason) => ProposeError::InvalidChange(reason),
-                Ok(change) => return self.propose_change(id, change, turn),
+                Ok(change) => return self.propose_change(id, change, context),
             }
         };
-        turn.out.refused.push((id, refusal));
+        context.out.refused.push((id, refusal));
     }
 
-    fn propose_change(&mut self, id: ProposalId, change: eraftpb::ConfChangeV2, turn: &mut StepContext) {
+    fn propose_change(&mut self, id: ProposalId, change: eraftpb::ConfChangeV2, context: &mut StepContext) {
         let (index, term) = (Index(self.node.raft.raft_log.last_index() + 1), Term(self.node.raft.term));
         self.proposals.sent(index, term, vec![id], 0);
         if self.node.propose_conf_change(Vec::new(), change).is_ok() {
-            turn.out.proposed.push(Proposed { group: self.id, index, term, ids: vec![id] });
+            context.out.proposed.push(Proposed { group: self.id, index, term, ids: vec![id] });
         } else {
             let refuse = |id| (id, ProposeError::NotLeader { leader: None });
-            turn.out.refused.extend(self.proposals.not_sent().into_iter().map(refuse));
+            context.out.refused.extend(self.proposals.not_sent().into_iter().map(refuse));
         }
     }
 

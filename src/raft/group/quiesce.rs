@@ -42,8 +42,8 @@ impl Group {
 
     /// Puts the group to sleep after enough idle ticks. Called last, so that nothing follows the sleep
     /// message.
-    pub(super) fn fall_asleep(&mut self, turn: &mut StepContext) {
-        let due = turn.config.sleep_after_ticks;
+    pub(super) fn fall_asleep(&mut self, context: &mut StepContext) {
+        let due = context.config.sleep_after_ticks;
         if due == 0 || self.asleep || self.idle_ticks < due || !self.is_idle() {
             return;
         }
@@ -53,7 +53,7 @@ impl Group {
             let to = ReplicaId(to);
             let message = PeerMessage { from: self.replica, to, term, body: body.clone() };
             if let Some(&to) = self.nodes.get(&to) {
-                turn.out.messages.push(PeerOut { to, group: self.id, message });
+                context.out.messages.push(PeerOut { to, group: self.id, message });
             }
         }
     }

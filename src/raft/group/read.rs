@@ -170,15 +170,15 @@ impl Group {
     }
 
     /// Answers reads by the lease, or starts a round that confirms the leader.
-    pub(super) fn issue_reads(&mut self, turn: &mut StepContext) {
-        let extend = self.answer_by_lease(turn);
+    pub(super) fn issue_reads(&mut self, context: &mut StepContext) {
+        let extend = self.answer_by_lease(context);
         if !self.reads.waiting() && !extend {
             return;
         }
         if self.leads() && self.alone() {
             if self.node.raft.commit_to_current_term() {
                 let ids = self.reads.take_all();
-                self.answer(ids, Ok(self.read_point(turn.now)), turn);
+                self.answer(ids, Ok(self.read_point(context.now)), context);
             }
         } else if self.node.raft.leader_id != raft::INVALID_ID
             // Reads that arrive during a round wait for the next one: under load a round answers many.
@@ -186,39 +186,39 @@ impl Group {
             && (!self.leads() || self.node.raft.commit_to_current_term())
         {
             let leads_in = if self.leads() { Term(self.node.raft.term) } else { Term(0) };
-            let mark = self.reads.issue(leads_in, turn.now.monotonic_ms);
+            let mark = self.reads.issue(leads_in, context.now.monotonic_ms);
             self.node.read_index(mark);
         }
     }
 
     /// Answers the lease-based reads if the lease is valid. True if a new round should extend the lease.
-    pub(super) fn answer_by_lease(&mut self, turn: &mut StepContext) -> bool {
-        let (term, now_ms) = (Term(self.node.raft.term), turn.now.monotonic_ms);
+    pub(super) fn answer_by_lease(&mut self, context: &mut StepContext) -> bool {
+        let (term, now_ms) = (Term(self.node.raft.term), context.now.monotonic_ms);
         if !self.leads() || !self.lease.holds(term, now_ms) {
             return false;
         }
         let ids = self.reads.take_leased();
         let answered = !ids.is_empty();
-        self.answer(ids, Ok(self.read_point(turn.now)), turn);
-        answered && self.lease.is_aging(now_ms, turn.config.lease_ms()) && !self.reads.round_under_way()
+        self.answer(ids, Ok(self.read_point(context.now)), context);
+        answered && self.lease.is_aging(now_ms, context.config.lease_ms()) && !self.reads.round_under_way()
     }
 
     /// Answers the reads of a round that the leader has confirmed. A leader's own round has been answered by
     /// a quorum, which extends the lease.
-    pub(super) fn confirm_round(&mut self, mark: &[u8], index: Index, turn: &mut StepContext) {
+    pub(super) fn confirm_round(&mut self, mark: &[u8], index: Index, context: &mut StepContext) {
         let Some(round) = self.reads.confirm(mark) else { return };
         let term = Term(self.node.raft.term);
         if self.leads() && round.leads_in == term {
-            self.lease.extend(term, round.issued_ms, turn.config.lease_ms());
+            self.lease.extend(term, round.issued_ms, context.config.lease_ms());
         }
-        let time = self.log_time(turn.now).unwrap_or(round.time);
+        let time = self.log_time(context.now).unwrap_or(round.time);
         let ids = round.ids();
         #[cfg(test)]
-        let ids = match turn.config.bug {
+        let ids = match context.config.bug {
             Some(Bug::ReadCoversLater) => ids.into_iter().chain(self.reads.take_all()).collect(),
             _ => ids,
         };
-        self.answer(ids, Ok(ReadPoint { index, time }), turn);
+        self.answer(ids, Ok(ReadPoint { index, time }), context);
     }
 
     /// The read index of a leader that is confirmed.
@@ -231,10 +231,10 @@ impl Group {
         &self,
         ids: Vec<ReadId>,
         point: Result<ReadPoint, ReadError>,
-        turn: &mut StepContext,
+        context: &mut StepContext,
     ) {
         if !ids.is_empty() {
-            turn.out.reads.push(ReadReady { group: self.id, ids, point });
+            context.out.reads.push(ReadReady { group: self.id, ids, point });
         }
     }
 

@@ -47,15 +47,15 @@ pub(in crate::raft) struct ReceivedSnapshot {
 
 impl Group {
     /// Truncates the log up to `to`, except for entries that are not applied or that other replicas need.
-    pub(in crate::raft) fn truncate(&mut self, to: Index, turn: &mut StepContext) {
-        let to = to.min(self.applied).min(self.needed_by_others(turn.config));
+    pub(in crate::raft) fn truncate(&mut self, to: Index, context: &mut StepContext) {
+        let to = to.min(self.applied).min(self.needed_by_others(context.config));
         if to <= self.node.store().start() {
             return;
         }
         let term = self.node.mut_store().truncate(to);
-        *turn.last_write += 1;
-        let number = *turn.last_write;
-        turn.out.log.push(LogWrite {
+        *context.last_write += 1;
+        let number = *context.last_write;
+        context.out.log.push(LogWrite {
             group: self.id,
             number,
             truncate: Some((to, term)),
@@ -86,14 +86,14 @@ impl Group {
     }
 
     /// Reports that a replica needs a snapshot, in place of the engine's message.
-    pub(super) fn offer_snapshot(&self, message: &eraftpb::Message, turn: &mut StepContext) {
+    pub(super) fn offer_snapshot(&self, message: &eraftpb::Message, context: &mut StepContext) {
         let to = ReplicaId(message.to);
         let least = Index(message.get_snapshot().get_metadata().index);
         let (group, term) = (self.id, Term(message.term));
         // A replica that needs entries has sent a message, so its node is known. Otherwise nobody could
         // report the end of the transfer.
         if let Some(&node) = self.nodes.get(&to) {
-            turn.out.snapshots.push(SnapshotWanted { group, to, node, term, least });
+            context.out.snapshots.push(SnapshotWanted { group, to, node, term, least });
         }
     }
 
@@ -112,19 +112,23 @@ impl Group {
     }
 
     /// Handles a snapshot that is staged on this node's disk: accepts it, or reports it as unwanted.
-    pub(in crate::raft) fn snapshot_received(&mut self, received: ReceivedSnapshot, turn: &mut StepContext) {
+    pub(in crate::raft) fn snapshot_received(
+        &mut self,
+        received: ReceivedSnapshot,
+        context: &mut StepContext,
+    ) {
         let ReceivedSnapshot { from, term, head, time_floor, reseed } = received;
         self.wake();
         // Earlier inputs get their own `Ready`, so that the snapshot's holds nothing else.
-        self.take_readies(turn);
+        self.take_readies(context);
         let free = self.staged.is_none() && self.reseeding.is_none();
         let taken =
-            free && self.step_snapshot(from, term, &head) && self.take_snapshot(&head, time_floor, turn);
+            free && self.step_snapshot(from, term, &head) && self.take_snapshot(&head, time_floor, context);
         if free && !taken && reseed && self.halted && self.is_within_log(&head) {
             self.reseeding = Some(head);
-            self.reseed_if_due(turn);
+            self.reseed_if_due(context);
         } else if !taken {
-            turn.out.unwanted.push((self.id, head.index));
+            context.out.unwanted.push((self.id, head.index));
         }
         self.set_election_timeout();
     }
@@ -138,12 +142,13 @@ impl Group {
 
     /// Has the state replaced once all entries up to the snapshot's end were handed out. Those are on this
     /// node's disk, so that a crash leaves no state that is ahead of its log.
-    pub(super) fn reseed_if_due(&mut self, turn: &mut StepContext) {
+    pub(super) fn reseed_if_due(&mut self, context: &mut StepContext) {
         let delivered = self.delivered;
         #[cfg(test)]
-        let delivered = if turn.config.bug == Some(Bug::HastyReseed) { Index(u64::MAX) } else { delivered };
+        let delivered =
+            if context.config.bug == Some(Bug::HastyReseed) { Index(u64::MAX) } else { delivered };
         if let Some(head) = self.reseeding.take_if(|head| head.index <= delivered) {
-            turn.out.apply.push(ApplyJob { group: self.id, snapshot: Some(head), entries: Vec::new() });
+            context.out.apply.push(ApplyJob { group: self.id, snapshot: Some(head), entries: Vec::new() });
         }
     }
 
@@ -171,7 +176,7 @@ impl Group {
 
     /// Replaces the log with the snapshot, if the engine accepted it. It refuses if the log holds that entry
     /// already, or if this replica is not a member.
-    fn take_snapshot(&mut self, head: &SnapshotHead, time_floor: LogTime, turn: &mut StepContext) -> bool {
+    fn take_snapshot(&mut self, head: &SnapshotHead, time_floor: LogTime, context: &mut StepContext) -> bool {
         if self.node.snap().is_none() {
             return false;
         }
@@ -193,11 +198,11 @@ impl Group {
         self.node.advance_apply_to(index.0);
         (self.membership, self.delivered) = (membership.clone(), index);
         let lost = self.proposals.give_up_in_flight(None).into_iter();
-        turn.out.refused.extend(lost.map(|id| (id, crate::raft::ProposeError::Unknown)));
-        *turn.last_write += 1;
-        let number_of_write = *turn.last_write;
+        context.out.refused.extend(lost.map(|id| (id, crate::raft::ProposeError::Unknown)));
+        *context.last_write += 1;
+        let number_of_write = *context.last_write;
         let own_term = Term(self.node.raft.term);
-        turn.out.log.push(LogWrite {
+        context.out.log.push(LogWrite {
             group: self.id,
             number: number_of_write,
             hard_state: self.unsynced.push(number_of_write, number, own_term, messages),
@@ -210,9 +215,9 @@ impl Group {
     }
 
     /// Has the staged snapshot installed once the log begins after it.
-    pub(super) fn install_staged(&mut self, number: u64, turn: &mut StepContext) {
+    pub(super) fn install_staged(&mut self, number: u64, context: &mut StepContext) {
         if let Some(staged) = self.staged.take_if(|staged| staged.number <= number) {
-            turn.out.apply.push(ApplyJob {
+            context.out.apply.push(ApplyJob {
                 group: self.id,
                 snapshot: Some(staged.head),
                 entries: Vec::new(),

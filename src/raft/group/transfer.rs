@@ -13,7 +13,7 @@ use crate::raft::simulation::Bug;
 
 impl Group {
     /// Starts a transfer to another voter, or refuses it.
-    pub(in crate::raft) fn transfer(&mut self, id: ProposalId, to: ReplicaId, turn: &mut StepContext) {
+    pub(in crate::raft) fn transfer(&mut self, id: ProposalId, to: ReplicaId, context: &mut StepContext) {
         self.wake();
         let voters = &self.membership.1.voters;
         let refusal = if !self.leads() {
@@ -29,24 +29,24 @@ impl Group {
         } else {
             let term = Term(self.node.raft.term);
             #[cfg(test)]
-            let term = if turn.config.bug == Some(Bug::KeepLeaseInTransfer) { Term(0) } else { term };
+            let term = if context.config.bug == Some(Bug::KeepLeaseInTransfer) { Term(0) } else { term };
             self.lease.forfeit(term);
             self.node.transfer_leader(to.0);
             self.transferring = Some((id, to));
             return;
         };
-        turn.out.refused.push((id, refusal));
+        context.out.refused.push((id, refusal));
     }
 
     /// Reports the result of a transfer that has ended.
-    pub(super) fn end_transfer(&mut self, turn: &mut StepContext) {
+    pub(super) fn end_transfer(&mut self, context: &mut StepContext) {
         let Some((id, to)) = self.transferring else { return };
         if !self.leads() {
-            turn.out.transferred.push(id);
+            context.out.transferred.push(id);
         } else if self.node.raft.lead_transferee.is_none() {
             // The engine gives up after an election timeout, or when that voter is removed.
             let reason = format!("replica {to} did not take over within an election timeout");
-            turn.out.refused.push((id, ProposeError::TransferFailed(reason)));
+            context.out.refused.push((id, ProposeError::TransferFailed(reason)));
         } else {
             return;
         }

@@ -33,7 +33,7 @@ pub(in crate::raft) enum Bug {
     /// A node that lost its disk returns with its former replica id.
     ReuseReplica,
     /// A voter measures its promise to the leader in the engine's ticks.
-    PatienceInTicks,
+    PromiseInTicks,
     /// A leader lease makes no allowance for clock drift.
     IgnoreDrift,
     /// A replica forgets at a restart that its state is unreliable.

@@ -72,7 +72,7 @@ impl World {
 
     fn propose_change(&mut self, leader: NodeId, group: GroupId, steps: Vec<MembershipStep>) {
         let id = self.next_proposal(leader);
-        self.tell(leader, Input::ChangeMembership { group, id, steps });
+        self.queue_input(leader, Input::ChangeMembership { group, id, steps });
     }
 
     /// Loses all data on a node. The node returns with an empty disk and another replica id.
@@ -156,7 +156,7 @@ impl World {
     /// A node whose replica believes that it leads the group: a random one, if there are several.
     pub(super) fn leader_of(&mut self, group: GroupId) -> Option<NodeId> {
         let leads = |node: &&SimNode| {
-            let status = node.life.as_ref().and_then(|life| life.shard.group_status(group));
+            let status = node.life.as_ref().and_then(|life| life.multi_raft.group_status(group));
             status.is_some_and(|status| status.standing.role == Role::Leader)
         };
         let leaders: Vec<NodeId> = self.nodes.values().filter(leads).map(|node| node.id).collect();
@@ -175,7 +175,7 @@ impl World {
         let to = self.some_replica();
         let Some((leader, group)) = self.some_leader() else { return };
         let id = self.next_proposal(leader);
-        self.tell(leader, Input::Transfer { group, id, to });
+        self.queue_input(leader, Input::Transfer { group, id, to });
         if self.rng.one_in(3) {
             let at_ms = self.now_ms + self.rng.below(80);
             self.plots.push((at_ms, Plot::Isolate(leader, at_ms + 3_000)));

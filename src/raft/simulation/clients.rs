@@ -12,14 +12,14 @@ impl World {
     /// Sends requests to this node; most go to leaders.
     pub(super) fn clients_ask(&mut self, id: NodeId) {
         for group in self.groups.clone() {
-            let led = self.life(id).shard.group_status(group);
+            let led = self.life(id).multi_raft.group_status(group);
             let led = led.filter(|group| group.standing.role == Role::Leader);
             let leads = led.is_some();
             if led.is_some_and(|group| !group.awake && !group.standing.sole_voter) {
                 self.faults.count("asleep");
             }
             self.tenant_asks(id, group, leads);
-            if self.now_ms < self.lull_until_ms {
+            if self.now_ms < self.idle_until_ms {
                 continue;
             }
             let only_reads =
@@ -79,7 +79,7 @@ impl World {
         let asked = std::mem::take(&mut self.life(node).asked_by_lease);
         for read in reads {
             let index = read.point.as_ref().ok().map(|point| point.index);
-            let status = self.life(node).shard.group_status(read.group);
+            let status = self.life(node).multi_raft.group_status(read.group);
             let alone = status.is_none_or(|status| status.standing.sole_voter);
             for id in read.ids {
                 self.oracle.answer(id, index);
@@ -107,7 +107,7 @@ impl World {
         }
         for (id, error) in refused {
             self.oracle.refuse(id, &error);
-            self.tell_fate(id, fate_of(&error));
+            self.report_fate(id, fate_of(&error));
             match error {
                 ProposeError::Lost => self.faults.count("lost proposal"),
                 ProposeError::ChangePending | ProposeError::InvalidChange(_) => {

@@ -35,7 +35,7 @@ impl World {
 
     /// Damages one replica's state, in memory and on disk, when everything is applied. Then sends a beacon.
     pub(super) fn damage_and_send_beacon(&mut self) -> Damage {
-        self.lull_until_ms = u64::MAX;
+        self.idle_until_ms = u64::MAX;
         let group = self.some_group();
         // Commands that are still gathered would be applied first, and the beacon would be too old.
         self.step_until("all is applied", |world| {
@@ -73,11 +73,11 @@ impl World {
         lives.all(|life| life.is_some_and(|life| life.states[&group].applied.0 == committed))
     }
 
-    fn step_until(&mut self, what: &str, done: impl Fn(&mut World) -> bool) {
+    fn step_until(&mut self, description: &str, done: impl Fn(&mut World) -> bool) {
         let end_ms = self.now_ms + 20_000;
         while !done(self) {
             self.step();
-            assert!(self.now_ms < end_ms, "not within 20 seconds: {what}: {}", self.describe());
+            assert!(self.now_ms < end_ms, "not within 20 seconds: {description}: {}", self.describe());
         }
     }
 }

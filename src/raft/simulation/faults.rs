@@ -132,7 +132,7 @@ impl World {
     /// One step of a phase in which everything may fail.
     pub(super) fn break_something(&mut self) {
         self.carry_out_plots();
-        if self.intrigue {
+        if self.targets_leaders {
             return self.plot();
         }
         self.interrupt_installation();
@@ -162,11 +162,11 @@ impl World {
             9 => self.drift(victim),
             10 => {
                 let group = self.some_group();
-                self.tell(victim, Input::Campaign { group });
+                self.queue_input(victim, Input::Campaign { group });
             }
             11 => self.transfer(),
             12 if self.rng.one_in(3) => {
-                self.lull_until_ms = until_ms;
+                self.idle_until_ms = until_ms;
                 self.faults.count("lull");
             }
             13 => self.plan_coup(),
@@ -235,7 +235,7 @@ impl World {
                 Plot::Isolate(node, until_ms) => self.isolate(node, until_ms),
                 Plot::Pause(node, until_ms) => self.pause(node, until_ms),
                 Plot::Deafen(from, to, until_ms) => self.network.cut(from, to, until_ms),
-                Plot::Campaign(node, group) => self.tell(node, Input::Campaign { group }),
+                Plot::Campaign(node, group) => self.queue_input(node, Input::Campaign { group }),
             }
         }
     }
@@ -339,9 +339,9 @@ impl World {
         let mut life = node.life.take().unwrap();
         node.back_at_ms = back_at_ms;
         self.faults.count("crash");
-        let open: Vec<_> = life.open.keys().filter_map(|id| self.wishes.remove(id)).collect();
-        self.tell_tenant(|tenant| {
-            open.into_iter().for_each(|token| tenant.told(token, Fate::Unknown));
+        let open: Vec<_> = life.open.keys().filter_map(|id| self.tokens.remove(id)).collect();
+        self.notify_tenant(|tenant| {
+            open.into_iter().for_each(|token| tenant.note_result(token, Fate::Unknown));
             tenant.crashed(id);
         });
         let node = self.nodes.get_mut(&id).unwrap();

@@ -76,7 +76,7 @@ impl World {
         let all: Vec<(NodeId, GroupId)> = self.ids.iter().flat_map(halted).collect();
         for (id, group) in all {
             if self.rng.one_in(20) {
-                let status = self.life(id).shard.group_status(group);
+                let status = self.life(id).multi_raft.group_status(group);
                 match status.map(|status| status.standing.role) {
                     Some(Role::Leader) => self.hand_over(id, group),
                     Some(_) => self.reseed(id, group),
@@ -96,7 +96,7 @@ impl World {
         if !others.is_empty() {
             let to = others[self.rng.below(others.len() as u64) as usize];
             let id = self.next_proposal(from);
-            self.tell(from, Input::Transfer { group, id, to });
+            self.queue_input(from, Input::Transfer { group, id, to });
         }
     }
 
@@ -107,7 +107,7 @@ impl World {
         let Some(from) = self.leader_of(group).filter(|from| *from != to && !under_way) else { return };
         let stopped = self.life(to).states[&group].applied;
         let leader = self.life(from);
-        let Some(status) = leader.shard.group_status(group) else { return };
+        let Some(status) = leader.multi_raft.group_status(group) else { return };
         if leader.states[&group].applied > stopped {
             let (receiver, term) = (self.nodes[&to].replica(), status.standing.term);
             let wanted = SnapshotWanted { group, to: receiver, node: to, term, least: stopped };
@@ -168,7 +168,7 @@ impl World {
             for id in life.proposed.remove(&key).unwrap_or_default() {
                 assert_eq!(life.open.remove(&id), Some(Some(key)), "{id:?}");
                 self.oracle.refuse(id, &ProposeError::Unknown);
-                if let Some(token) = self.wishes.remove(&id) {
+                if let Some(token) = self.tokens.remove(&id) {
                     unknown.push(token);
                 }
             }
@@ -176,6 +176,8 @@ impl World {
             life.inbox.push(Input::Applied { group, index: entry.index });
             self.faults.count("passed over");
         }
-        self.tell_tenant(|tenant| unknown.into_iter().for_each(|token| tenant.told(token, Fate::Unknown)));
+        self.notify_tenant(|tenant| {
+            unknown.into_iter().for_each(|token| tenant.note_result(token, Fate::Unknown))
+        });
     }
 }

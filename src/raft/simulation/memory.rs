@@ -36,7 +36,7 @@ impl World {
             let node = &self.nodes[&id];
             let Some(life) = node.life.as_ref().filter(|_| !node.is_paused(self.now_ms)) else { continue };
             for group in life.short_of_memory.clone() {
-                let status = self.life(id).shard.group_status(group);
+                let status = self.life(id).multi_raft.group_status(group);
                 let leads = status.is_some_and(|status| status.standing.role == Role::Leader);
                 if leads && self.rng.one_in(20) {
                     self.hand_over(id, group);

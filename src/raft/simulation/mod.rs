@@ -192,7 +192,7 @@ fn the_simulation_finds_known_mistakes() {
         (Bug::HastyReseed, "entries are applied in order"),
         (Bug::KeepLeaseInTransfer, "acknowledged before the read arrived"),
         (Bug::VoteAfterRestart, "acknowledged before the read arrived"),
-        (Bug::PatienceInTicks, "acknowledged before the read arrived"),
+        (Bug::PromiseInTicks, "acknowledged before the read arrived"),
         (Bug::IgnoreDrift, "acknowledged before the read arrived"),
         (Bug::ReuseReplica, "votes twice"),
         (Bug::HoldVerdictsBack, "no progress within a minute without faults"),

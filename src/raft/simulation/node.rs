@@ -16,7 +16,7 @@ use crate::time::Now;
 
 /// What a node loses in a crash.
 pub(super) struct Life {
-    pub(super) shard: MultiRaft,
+    pub(super) multi_raft: MultiRaft,
     /// Distinguishes this run of the process from others.
     pub(super) number: u64,
     /// What a command takes of its budget here, in percent of the most frugal engine: each run has another
@@ -152,7 +152,7 @@ impl SimNode {
             life.next_tick_ms += tick_ms;
             life.inbox.push(Input::Tick);
         }
-        if life.shard.due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
+        if life.multi_raft.due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             life.inbox.push(Input::Due);
         }
     }
@@ -202,7 +202,7 @@ impl SimNode {
         (self.paused_until_ms, self.slow_until_ms) = (0, 0);
         self.life = Some(Life {
             next_tick_ms: config.tick_ms,
-            shard: MultiRaft::new(config),
+            multi_raft: MultiRaft::new(config),
             number: self.lives,
             cost_percent: [100, 105, 130, 200][((self.id.0 + self.lives) % 4) as usize],
             monotonic_us: 0,

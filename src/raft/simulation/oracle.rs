@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_starts_with_the_membership_of_what_it_applied_or_a_later_one() {
+    fn a_replica_starts_with_the_membership_at_its_applied_index_or_a_later_one() {
         let mut oracle = Oracle::default();
         oracle.membership(G, Index(0), &members(&[1]));
         oracle.membership(G, Index(5), &members(&[1, 2]));

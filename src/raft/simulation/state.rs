@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_beacon_tells_states_apart_that_went_different_ways() {
+    fn a_beacon_distinguishes_diverged_states() {
         let mut one = State::default();
         assert_eq!(one.beacon(), None);
         apply(&mut one, 5);

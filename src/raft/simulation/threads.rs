@@ -94,7 +94,7 @@ impl World {
             self.pass_over_stalled(id, group);
             self.install(id, group, &head);
             let applied = self.life(id).states[&group].applied;
-            self.tell_tenant(|tenant| tenant.installed(id, group, applied));
+            self.notify_tenant(|tenant| tenant.installed(id, group, applied));
             self.catch_up(id, group);
         }
         let stalled = self.life(id).stalled.entry(group).or_default();
@@ -133,7 +133,7 @@ impl World {
     fn run_entry(&mut self, id: NodeId, group: GroupId, entry: &Entry) -> Option<FailedInputs> {
         let alone = self.bug == Some(Bug::DecideAlone);
         let life = self.life(id);
-        let status = life.shard.group_status(group);
+        let status = life.multi_raft.group_status(group);
         let leads = status.filter(|status| status.standing.role == Role::Leader);
         let leads = leads.map(|status| status.standing.term);
         let percent = life.cost_percent;
@@ -187,7 +187,7 @@ impl World {
     /// may have completed the command, and has no reason to write anything.
     fn ask_for_beacon(&mut self, id: NodeId) {
         let life = self.life(id);
-        let is_open = |group: &GroupId| life.shard.group_status(*group).is_some();
+        let is_open = |group: &GroupId| life.multi_raft.group_status(*group).is_some();
         let mut stalled = life.stalled.iter();
         let waiting = stalled.find(|(group, stalled)| stalled.verdicts.is_awaited() && is_open(group));
         if let Some(group) = waiting.map(|(group, _)| *group)
@@ -208,7 +208,7 @@ impl World {
         if !self.flipped {
             self.oracle.state(id, group, state);
         }
-        self.tell_tenant(|tenant| tenant.applied(id, group, entry.index));
+        self.notify_tenant(|tenant| tenant.applied(id, group, entry.index));
         self.compare(id, group, state, entry);
         self.acknowledge(id, group, entry);
     }
@@ -225,7 +225,7 @@ impl World {
                 continue;
             }
             self.oracle.acknowledge(id, (group, entry.index, offset));
-            self.tell_fate(id, Fate::Applied(entry.index, offset));
+            self.report_fate(id, Fate::Applied(entry.index, offset));
         }
     }
 
@@ -242,7 +242,7 @@ impl World {
         };
         let opened: Vec<(GroupId, Index)> = inputs.iter().filter_map(opened).collect();
         let mut out = Output::default();
-        life.shard.handle(now, inputs, &mut out);
+        life.multi_raft.handle(now, inputs, &mut out);
         assert!(out.quarantined.is_empty(), "{:?}", out.quarantined);
         if after_pause {
             self.faults.count_times("message after a pause", out.messages.len() as u64);
@@ -252,7 +252,7 @@ impl World {
         }
         self.follow(id, out);
         for (group, applied) in opened {
-            if let Some(status) = self.life(id).shard.group_status(group) {
+            if let Some(status) = self.life(id).multi_raft.group_status(group) {
                 self.oracle.started_with(group, applied, &status.membership);
             }
         }
@@ -264,7 +264,7 @@ impl World {
             if change.role == Role::Leader {
                 self.faults.count("leader change");
                 let now_ms = self.now_ms;
-                self.tell_tenant(|tenant| tenant.leads(change.group, change.term, now_ms));
+                self.notify_tenant(|tenant| tenant.leads(change.group, change.term, now_ms));
             }
         }
         self.note_fates(id, out.proposed, out.refused);
@@ -315,7 +315,7 @@ impl World {
             assert!(node.disk.holds(job.group, entry.index, entry.term), "applied before it is synced here");
             if self.oracle.deliver(job.group, entry) {
                 let now_ms = self.now_ms;
-                self.tell_tenant(|tenant| tenant.committed(job.group, entry, now_ms));
+                self.notify_tenant(|tenant| tenant.committed(job.group, entry, now_ms));
                 let holds = |replica: u64| {
                     let disk = self.disk_of(replica);
                     disk.is_some_and(|disk| disk.holds(job.group, entry.index, entry.term))
@@ -330,7 +330,7 @@ impl World {
     /// Sends a message, which may arrive late, twice or never.
     fn send(&mut self, from: NodeId, out: PeerOut) {
         self.oracle.hear(&self.nodes[&from].disk, &out);
-        let lost_one_in = if self.intrigue { 200 } else { 20 };
+        let lost_one_in = if self.targets_leaders { 200 } else { 20 };
         if !self.calm && self.rng.one_in(lost_one_in) {
             self.faults.count("lost message");
             return;

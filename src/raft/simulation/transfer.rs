@@ -40,7 +40,7 @@ impl World {
             return;
         }
         if self.is_halted(from, group) {
-            return self.tell(from, Input::SnapshotSent { group, to, arrived: false });
+            return self.queue_input(from, Input::SnapshotSent { group, to, arrived: false });
         }
         // A replica that was halted reported entries as applied that it had skipped. It may need the
         // receiver's vote to apply them, so that an earlier state must do.
@@ -59,7 +59,7 @@ impl World {
         let sender = self.nodes[&from].replica();
         let life = self.nodes[&from].life.as_ref().unwrap();
         let state = life.states[&group];
-        let head = life.shard.snapshot_head(group, state.applied).expect("the state is within the log");
+        let head = life.multi_raft.snapshot_head(group, state.applied).expect("the state is within the log");
         self.transfers.push(Transfer {
             group,
             from,
@@ -150,7 +150,7 @@ impl World {
             return;
         }
         let input = Input::SnapshotSent { group: transfer.group, to: transfer.receiver, arrived };
-        self.tell(transfer.from, input);
+        self.queue_input(transfer.from, input);
     }
 
     /// Deletes a staged snapshot that the Raft core does not need.

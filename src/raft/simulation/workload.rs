@@ -48,9 +48,9 @@ pub(crate) trait Tenant {
     /// A node has become the leader of a group.
     fn leads(&mut self, group: GroupId, term: Term, now_ms: u64);
     /// The operations that it proposes on this node now.
-    fn wants(&mut self, asked: &Asked, rng: &mut Rng) -> Vec<Wish>;
+    fn wants(&mut self, asked: &Asked, rng: &mut Rng) -> Vec<WorkloadProposal>;
     /// Reports the outcome of an operation; unknown if its node crashed.
-    fn told(&mut self, wish: Token, fate: Fate);
+    fn note_result(&mut self, token: Token, fate: Fate);
     /// Whether all its operations have an outcome, and their effects have been seen everywhere.
     fn is_settled(&self) -> bool;
     /// What it did and saw, by name.
@@ -62,7 +62,7 @@ pub(crate) trait Tenant {
 pub(crate) struct Token(pub(crate) u64);
 
 /// An operation that a workload proposes. The id of its proposal is put before its trace.
-pub(crate) struct Wish {
+pub(crate) struct WorkloadProposal {
     pub(crate) token: Token,
     pub(crate) operation: Operation,
 }
@@ -76,9 +76,9 @@ impl World {
     }
 
     /// Calls the workload, if there is one.
-    pub(super) fn tell_tenant(&mut self, tell: impl FnOnce(&mut dyn Tenant)) {
+    pub(super) fn notify_tenant(&mut self, notify: impl FnOnce(&mut dyn Tenant)) {
         if let Some(tenant) = &mut self.tenant {
-            tell(tenant.as_mut());
+            notify(tenant.as_mut());
         }
     }
 
@@ -86,30 +86,30 @@ impl World {
     pub(super) fn tenant_asks(&mut self, node: NodeId, group: GroupId, leads: bool) {
         let Some(mut tenant) = self.tenant.take() else { return };
         let now = self.nodes[&node].now(self.now_ms);
-        let busy = self.now_ms >= self.lull_until_ms;
+        let busy = self.now_ms >= self.idle_until_ms;
         let life = self.life(node);
         let asked = Asked {
             node,
             group,
-            leader_clock: leads.then(|| life.shard.log_time(now, group)).flatten(),
+            leader_clock: leads.then(|| life.multi_raft.log_time(now, group)).flatten(),
             calm: self.calm,
             busy,
             now_ms: self.now_ms,
         };
-        for Wish { token, mut operation } in tenant.wants(&asked, &mut self.rng) {
+        for WorkloadProposal { token, mut operation } in tenant.wants(&asked, &mut self.rng) {
             let id = self.propose(node, group, |id| {
                 operation.trace.splice(..0, id.0.to_be_bytes());
                 operation
             });
-            self.wishes.insert(id, token);
+            self.tokens.insert(id, token);
         }
         self.tenant = Some(tenant);
     }
 
     /// Reports the outcome of a proposal, if it was the workload's.
-    pub(super) fn tell_fate(&mut self, id: ProposalId, fate: Fate) {
-        if let Some(token) = self.wishes.remove(&id) {
-            self.tell_tenant(|tenant| tenant.told(token, fate));
+    pub(super) fn report_fate(&mut self, id: ProposalId, fate: Fate) {
+        if let Some(token) = self.tokens.remove(&id) {
+            self.notify_tenant(|tenant| tenant.note_result(token, fate));
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct World {
     /// When each node last heard from each other one, and whether it has been informed of the silence.
     heard: BTreeMap<(NodeId, NodeId), (u64, bool)>,
     /// Clients are inactive until then.
-    pub(super) lull_until_ms: u64,
+    pub(super) idle_until_ms: u64,
     /// Clients only read at this node until then.
     pub(super) only_read: Option<(NodeId, u64)>,
     /// Planned faults, with their times.
@@ -48,7 +48,7 @@ pub(super) struct World {
     pub(super) config: MultiRaftConfig,
     pub(super) calm: bool,
     /// Whether nearly all faults are plots to replace leaders.
-    pub(super) intrigue: bool,
+    pub(super) targets_leaders: bool,
     /// How many steps there are between faults, on average: some bugs need many faults at once, others time
     /// to recover.
     pub(super) steps_per_fault: u64,
@@ -56,7 +56,7 @@ pub(super) struct World {
     pub(super) faults: Faults,
     pub(super) tenant: Option<Box<dyn Tenant>>,
     /// The workload's proposals without an outcome.
-    pub(super) wishes: BTreeMap<ProposalId, Token>,
+    pub(super) tokens: BTreeMap<ProposalId, Token>,
     /// Every output, if `recording`.
     pub(super) record: Vec<String>,
     pub(super) recording: bool,
@@ -98,7 +98,7 @@ impl World {
         let mut oracle = Oracle::default();
         groups.iter().for_each(|&group| oracle.membership(group, Index(0), &first_log.membership.1));
         let config = settings(&mut rng, bug);
-        let intrigue = size > 2 && rng.one_in(3);
+        let targets_leaders = size > 2 && rng.one_in(3);
         let steps_per_fault = [8, 25, 100][rng.below(3) as usize];
         let nodes = ids.iter().map(|&id| {
             let node = SimNode {
@@ -119,7 +119,7 @@ impl World {
             network: Network::default(),
             transfers: Vec::new(),
             heard: BTreeMap::new(),
-            lull_until_ms: 0,
+            idle_until_ms: 0,
             only_read: None,
             plots: Vec::new(),
             coming,
@@ -132,12 +132,12 @@ impl World {
             last_id: 0,
             config,
             calm: false,
-            intrigue,
+            targets_leaders,
             steps_per_fault,
             bug,
             faults: Faults::default(),
             tenant: None,
-            wishes: BTreeMap::new(),
+            tokens: BTreeMap::new(),
             record: Vec::new(),
             recording,
         }
@@ -160,7 +160,7 @@ impl World {
         for node in self.nodes.values_mut() {
             (node.back_at_ms, node.paused_until_ms, node.slow_until_ms) = (0, 0, 0);
         }
-        self.lull_until_ms = 0;
+        self.idle_until_ms = 0;
         let end_ms = self.now_ms + 60_000;
         let (before, last_id) = (self.oracle.acknowledged.len(), self.last_id);
         let committed: Vec<u64> = self.groups.iter().map(|&group| self.oracle.committed(group)).collect();
@@ -180,7 +180,7 @@ impl World {
         if self.config.sleep_after_ticks == 0 {
             return;
         }
-        self.lull_until_ms = u64::MAX;
+        self.idle_until_ms = u64::MAX;
         // Entries that crashed leaders left in the logs, membership changes included, are committed or gone
         // by then.
         let end_ms = self.now_ms + 15_000;
@@ -203,7 +203,7 @@ impl World {
         let victim = self.some_node();
         let back_at_ms = self.now_ms + 10_000 + self.rng.below(10_000);
         self.crash(victim, back_at_ms);
-        self.lull_until_ms = 0;
+        self.idle_until_ms = 0;
         let (end_ms, before) = (self.now_ms + 60_000, self.oracle.acknowledged.len());
         while self.oracle.acknowledged.len() < before + 10 {
             self.step();
@@ -228,7 +228,8 @@ impl World {
 
     fn all_asleep(&self) -> bool {
         let awake = |life: &Life| {
-            let awake = |group: &GroupId| life.shard.group_status(*group).is_some_and(|status| status.awake);
+            let awake =
+                |group: &GroupId| life.multi_raft.group_status(*group).is_some_and(|status| status.awake);
             self.groups.iter().any(awake)
         };
         self.nodes.values().all(|node| node.life.as_ref().is_some_and(|life| !awake(life)))
@@ -236,7 +237,7 @@ impl World {
 
     /// Informs nodes of each other's silence, as heartbeats between nodes would.
     fn listen(&mut self) {
-        const PATIENCE_MS: u64 = 1_500;
+        const TIMEOUT_MS: u64 = 1_500;
         let awake = |id: &NodeId| {
             let node = &self.nodes[id];
             node.life.is_some() && !node.is_paused(self.now_ms)
@@ -247,7 +248,7 @@ impl World {
                 let heard = self.heard.entry((listener, speaker)).or_insert((self.now_ms, false));
                 if hears && says && self.network.carries(speaker, listener, self.now_ms) {
                     *heard = (self.now_ms, false);
-                } else if hears && self.now_ms - heard.0 >= PATIENCE_MS && !heard.1 {
+                } else if hears && self.now_ms - heard.0 >= TIMEOUT_MS && !heard.1 {
                     heard.1 = true;
                     let life = self.nodes.get_mut(&listener).and_then(|node| node.life.as_mut());
                     life.unwrap().inbox.push(Input::NodeSilent(speaker));
@@ -263,7 +264,7 @@ impl World {
         for (id, node) in &self.nodes {
             let Some(life) = &node.life else { continue };
             for &group in &self.groups {
-                text += &format!("\nnode {id}: {:?}", life.shard.group_status(group));
+                text += &format!("\nnode {id}: {:?}", life.multi_raft.group_status(group));
             }
             text += &format!(
                 "\n  {} unsynced, {} jobs, open: {:?}",
@@ -334,7 +335,7 @@ impl World {
         node.start(config, &replicas, |group, index| oracle.stamp_at(group, index));
         let states =
             node.disk.flushed.iter().map(|(group, state)| (*group, state.applied)).collect::<Vec<_>>();
-        self.tell_tenant(|tenant| tenant.started(id, &states));
+        self.notify_tenant(|tenant| tenant.started(id, &states));
         self.announce(id);
     }
 
@@ -344,7 +345,7 @@ impl World {
         self.faults.count_times("overtaken message", due.overtaken);
         for packet in due.arrived {
             let (from, out) = (packet.from, packet.out);
-            self.tell(out.to, Input::Message { from, group: out.group, message: out.message });
+            self.queue_input(out.to, Input::Message { from, group: out.group, message: out.message });
         }
     }
 
@@ -358,7 +359,7 @@ impl World {
     }
 
     /// Adds an input for a node, if it is running.
-    pub(super) fn tell(&mut self, node: NodeId, input: Input) {
+    pub(super) fn queue_input(&mut self, node: NodeId, input: Input) {
         if let Some(life) = &mut self.node(node).life {
             life.inbox.push(input);
         }

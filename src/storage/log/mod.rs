@@ -282,9 +282,9 @@ fn first_loss(directory: &Path, sizes: DbOptions) -> Result<String, Error> {
     if lost.is_empty() {
         lost = whole.iter().map(|(group, (last, _))| format!("group {group} ends at index {last}")).collect();
     }
-    const TOLD_MAX: usize = 8;
-    let more = lost.len().saturating_sub(TOLD_MAX);
-    lost.truncate(TOLD_MAX);
+    const NAMED_MAX: usize = 8;
+    let more = lost.len().saturating_sub(NAMED_MAX);
+    lost.truncate(NAMED_MAX);
     let more = if more > 0 { format!(", and {more} more") } else { String::new() };
     Ok(format!("{}{more}", lost.join(", ")))
 }
@@ -315,14 +315,14 @@ fn read_groups(db: &Db) -> Result<BTreeMap<GroupId, GroupLog>, Error> {
         .take(key, value)
     {
         Ok(()) => ControlFlow::Continue(()),
-        Err(what) => {
-            reading.damaged = Some(what);
+        Err(problem) => {
+            reading.damaged = Some(problem);
             ControlFlow::Break(())
         }
     });
     let damage = match (scanned, reading.damaged) {
         (Ok(()), None) => return Ok(reading.groups),
-        (Ok(()), Some(what)) => what,
+        (Ok(()), Some(problem)) => problem,
         (Err(fault), _) => match reading.last {
             Some(last) => format!("what follows {last} cannot be read ({fault})"),
             None => format!("its first row cannot be read ({fault})"),
@@ -342,12 +342,12 @@ struct ReadingLog {
 impl ReadingLog {
     /// Adds the next row, or returns what is wrong with it.
     fn take(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
-        let Some(what) = Key::read(key) else {
+        let Some(row_key) = Key::read(key) else {
             return Err(format!("it has a row with an unknown kind of key, {}", hex::encode(key)));
         };
-        self.last = Some(what);
-        let changed = || format!("{what} is not as it was written");
-        match what {
+        self.last = Some(row_key);
+        let changed = || format!("{row_key} is not as it was written");
+        match row_key {
             Key::Own(group, Own::Start) => {
                 self.group(group).start = row::read_start(key, value).ok_or_else(changed)?;
             }

@@ -49,13 +49,13 @@ fn read_all(path: &Path) -> BTreeMap<GroupId, GroupLog> {
 
 fn damage_of(path: &Path) -> String {
     match LogDb::open(path).map(|(_, groups)| groups) {
-        Err(Error::Damaged(what)) => what,
+        Err(Error::Damaged(problem)) => problem,
         other => panic!("damage was put in, and the log opened with {other:?}"),
     }
 }
 
 #[test]
-fn what_was_reported_is_there_at_the_next_open() {
+fn acknowledged_writes_are_there_at_the_next_open() {
     let place = tempfile::tempdir().unwrap();
     let state = HardState { term: Term(2), vote: 5, commit: Index(3) };
     let members = Membership { voters: vec![5, 6], learners: vec![7], ..Membership::default() };
@@ -123,12 +123,12 @@ fn a_forgotten_group_is_gone_and_its_neighbours_stay() {
 }
 
 #[test]
-fn a_gap_is_refused_stops_the_log_and_is_told_once() {
+fn a_gap_is_refused_stops_the_log_and_is_reported_once() {
     let place = tempfile::tempdir().unwrap();
     let (log, _) = LogDb::open(place.path()).unwrap();
-    let (told, faults) = mpsc::channel();
+    let (fault_sender, faults) = mpsc::channel();
     let (done, reports) = mpsc::channel();
-    let on_failure = move |fault: Fault| told.send(fault.to_string()).unwrap();
+    let on_failure = move |fault: Fault| fault_sender.send(fault.to_string()).unwrap();
     let thread = LogThread::start(log, move |pairs| done.send(pairs).unwrap(), on_failure).unwrap();
     thread.queue().write(vec![append(1, 1, 1..=2, 1)]).unwrap();
     assert_eq!(reports.recv_timeout(DEADLINE).unwrap(), [(GroupId(1), 1)]);
@@ -214,8 +214,8 @@ fn a_row_that_changed_is_named_by_group_and_index() {
         let whole = db.get(FamilyName::DEFAULT, key).unwrap().expect(name);
         put(&db, key, &flip_last(&whole));
         drop(db);
-        let what = damage_of(place.path());
-        assert!(what.contains(name) && what.contains("not as it was written"), "{what}");
+        let problem = damage_of(place.path());
+        assert!(problem.contains(name) && problem.contains("not as it was written"), "{problem}");
         put(&Db::open_log(place.path(), LogDbOptions::default().of_database()).unwrap(), key, &whole);
     }
     assert_eq!(read_all(place.path())[&group].entries, [entry(2, 1), entry(3, 1)]);
@@ -230,12 +230,12 @@ fn a_missing_entry_is_named_by_group_and_index() {
     changes.delete(FamilyName::DEFAULT, &entry_key(GroupId(7), Index(3)));
     db.write(changes, Durability::Synced).unwrap();
     drop(db);
-    let what = damage_of(place.path());
-    assert!(what.contains("entry 3 of group 7 is missing"), "{what}");
+    let problem = damage_of(place.path());
+    assert!(problem.contains("entry 3 of group 7 is missing"), "{problem}");
 }
 
 #[test]
-fn a_flipped_byte_in_a_block_is_told_with_the_place_before_it() {
+fn a_flipped_byte_in_a_block_is_reported_with_the_preceding_entry() {
     let place = tempfile::tempdir().unwrap();
     // Stopping flushes the entries to a file. It has many blocks, of which the first can still be read.
     write_all(place.path(), vec![append(3, 1, 1..=5_000, 1)]);
@@ -244,8 +244,8 @@ fn a_flipped_byte_in_a_block_is_told_with_the_place_before_it() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0x10;
     std::fs::write(&table, bytes).unwrap();
-    let what = damage_of(place.path());
-    assert!(what.contains("what follows entry ") && what.contains("of group 3"), "{what}");
+    let problem = damage_of(place.path());
+    assert!(problem.contains("what follows entry ") && problem.contains("of group 3"), "{problem}");
 }
 
 /// Writes entries one after another to `groups` groups, and leaves the files of a killed process.
@@ -302,23 +302,27 @@ fn files(path: &Path, extension: &str) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn a_flipped_byte_in_the_write_ahead_log_is_told_with_group_and_index_and_changes_nothing() {
+fn a_flipped_byte_in_the_write_ahead_log_is_reported_with_group_and_index_and_changes_nothing() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("log");
     write_and_vanish(&path, 2, 300);
     let wal = files(&path, "log").pop().expect("there is a write-ahead log");
     let mut bytes = std::fs::read(&wal).unwrap();
-    let place_of = |what: &[u8]| bytes.windows(what.len()).position(|window| window == what).unwrap();
+    let place_of =
+        |problem: &[u8]| bytes.windows(problem.len()).position(|window| window == problem).unwrap();
     let at = place_of(b"entry 150 of term 1");
     bytes[at] ^= 1;
     std::fs::write(&wal, &bytes).unwrap();
-    let what = damage_of(&path);
-    assert!(what.contains("group 1 lacks index 150") && what.contains("group 2 lacks index 150"), "{what}");
-    assert_eq!(damage_of(&path), what, "opening again finds the same: nothing was changed");
+    let problem = damage_of(&path);
+    assert!(
+        problem.contains("group 1 lacks index 150") && problem.contains("group 2 lacks index 150"),
+        "{problem}"
+    );
+    assert_eq!(damage_of(&path), problem, "opening again finds the same: nothing was changed");
 }
 
 #[test]
-fn a_torn_end_is_dropped_only_behind_what_was_acknowledged() {
+fn a_torn_end_is_dropped_only_after_the_acknowledged_entries() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("log");
     write_and_vanish(&path, 1, 50);
@@ -335,20 +339,20 @@ fn a_torn_end_is_dropped_only_behind_what_was_acknowledged() {
     }
     // The same tear within the last acknowledged record is a loss.
     std::fs::write(&wal, &whole[..whole.len() - 10]).unwrap();
-    let what = damage_of(&path);
-    assert!(what.contains("group 1 ends at index 49"), "{what}");
+    let problem = damage_of(&path);
+    assert!(problem.contains("group 1 ends at index 49"), "{problem}");
 }
 
 #[test]
-fn a_missing_write_ahead_log_is_told() {
+fn a_missing_write_ahead_log_is_detected() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("log");
     write_and_vanish(&path, 1, 50);
     for wal in files(&path, "log") {
         std::fs::remove_file(wal).unwrap();
     }
-    let what = damage_of(&path);
-    assert!(what.contains("were acknowledged"), "{what}");
+    let problem = damage_of(&path);
+    assert!(problem.contains("were acknowledged"), "{problem}");
 }
 
 #[test]
@@ -361,14 +365,14 @@ fn a_log_of_which_only_the_mark_is_left_does_not_begin_anew() {
             std::fs::remove_file(path).unwrap();
         }
     }
-    let what = damage_of(place.path());
-    assert!(what.contains("is gone") && what.contains("3 changes"), "{what}");
+    let problem = damage_of(place.path());
+    assert!(problem.contains("is gone") && problem.contains("3 changes"), "{problem}");
 }
 
 /// Flips one byte at many places of every file, with some entries in a table and some in the write-ahead log:
 /// the log opens with exactly what was acknowledged, or reports damage.
 #[test]
-fn a_flipped_byte_anywhere_is_told_or_does_no_harm() {
+fn a_flipped_byte_anywhere_is_detected_or_harmless() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("log");
     write_all(&path, vec![append(1, 1, 1..=60, 1), append(2, 2, 1..=60, 1)]);
@@ -383,7 +387,7 @@ fn a_flipped_byte_anywhere_is_told_or_does_no_harm() {
     vanish_after(&path, more);
     let whole = read_all_of_copy(&path, place.path()).unwrap();
     assert_eq!(whole.values().map(|log| log.entries.len()).collect::<Vec<_>>(), [100, 100]);
-    let (mut told, mut flips) = (0, 0);
+    let (mut detected, mut flips) = (0, 0);
     for entry in std::fs::read_dir(&path).unwrap() {
         let file = entry.unwrap().path();
         let bytes = std::fs::read(&file).unwrap();
@@ -393,14 +397,14 @@ fn a_flipped_byte_anywhere_is_told_or_does_no_harm() {
             std::fs::write(&file, flipped).unwrap();
             match read_all_of_copy(&path, place.path()) {
                 Ok(groups) => assert_eq!(groups, whole, "byte {at} of {}", file.display()),
-                Err(Error::Damaged(_)) => told += 1,
+                Err(Error::Damaged(_)) => detected += 1,
                 Err(e) => panic!("byte {at} of {}: {e}", file.display()),
             }
             flips += 1;
         }
         std::fs::write(&file, bytes).unwrap();
     }
-    assert!(told >= 24, "only {told} of {flips} flips were told");
+    assert!(detected >= 24, "only {detected} of {flips} flips were told");
 }
 
 fn read_all_of_copy(path: &Path, place: &Path) -> Result<BTreeMap<GroupId, GroupLog>, Error> {
@@ -484,7 +488,7 @@ fn steps() -> impl Strategy<Value = Vec<(u64, Step)>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
     #[test]
-    fn the_log_does_what_a_plain_model_does(steps in steps()) {
+    fn the_log_behaves_like_a_plain_model(steps in steps()) {
         let place = tempfile::tempdir().unwrap();
         let mut models = BTreeMap::<u64, Model>::new();
         let mut term = 1;

@@ -196,14 +196,14 @@ impl LogWriter {
     ) -> Result<(), Fault> {
         let db = self.db.clone();
         let mut open = true;
-        let mut orders = Vec::new();
+        let mut requests = Vec::new();
         while open {
-            let patience = if self.portions_left > 0 { Duration::ZERO } else { LONG };
-            queue.take(&mut orders, usize::MAX, patience);
-            if orders.is_empty() && self.portions_left > 0 {
+            let timeout = if self.portions_left > 0 { Duration::ZERO } else { LONG };
+            queue.take(&mut requests, usize::MAX, timeout);
+            if requests.is_empty() && self.portions_left > 0 {
                 self.lay_out_portion()?;
             }
-            let mut rest = orders.drain(..).peekable();
+            let mut rest = requests.drain(..).peekable();
             while open && rest.peek().is_some() {
                 let changes = db.changes(&[FamilyName::DEFAULT])?;
                 let mut gathered = Gathered { changes, durability: Durability::Buffered, done: Vec::new() };
@@ -249,10 +249,10 @@ impl LogWriter {
 
     fn gather(&mut self, writes: Vec<LogWrite>, gathered: &mut Gathered) -> Result<(), Fault> {
         for write in writes {
-            if let Err(what) = self.take(&write, gathered) {
+            if let Err(problem) = self.take(&write, gathered) {
                 return Err(self.db.fail(Fault::new(format!(
-                    "internal error: the log of group {} was given {what}; please report this bug. Nothing \
-                     of it was written",
+                    "internal error: the log of group {} was given {problem}; please report this bug. \
+                     Nothing of it was written",
                     write.group
                 ))));
             }

@@ -135,7 +135,7 @@ impl Blocks {
             return Err(self.damaged("its header is missing"));
         }
         self.read = self.block.len();
-        Header::decode(&self.block).map_err(|what| self.damaged(&what))
+        Header::decode(&self.block).map_err(|problem| self.damaged(&problem))
     }
 
     /// Whether there are more bytes of `section`. Reads the next block when the current one is used up.
@@ -234,7 +234,7 @@ impl Blocks {
         Fault::new(format!("reading {} failed: {error}", self.path.display())).into()
     }
 
-    fn damaged(&self, what: &str) -> Error {
-        Error::Damaged(format!("the snapshot file {} is damaged: {what}. {REPAIR}", self.path.display()))
+    fn damaged(&self, problem: &str) -> Error {
+        Error::Damaged(format!("the snapshot file {} is damaged: {problem}. {REPAIR}", self.path.display()))
     }
 }

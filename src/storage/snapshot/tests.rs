@@ -10,7 +10,7 @@ use crate::machine::view::Table;
 use crate::storage::corruption::{cuts, flips};
 use crate::storage::state::{Opened, StateSizes};
 
-fn head(index: u64) -> AppliedState {
+fn applied_at(index: u64) -> AppliedState {
     AppliedState {
         index: Index(index),
         time: LogTime(1_700_000_000_000),
@@ -30,7 +30,7 @@ fn header(kind: Kind, index: u64) -> Header {
     Header {
         group: GroupId(7),
         kind,
-        head: head(index),
+        head: applied_at(index),
         term: Term(5),
         membership,
         engine: "an engine".into(),
@@ -90,7 +90,7 @@ fn a_snapshot_reads_back_rows_and_guest_bytes_over_many_blocks() {
 }
 
 #[test]
-fn rows_out_of_order_are_told_and_not_installed() {
+fn rows_out_of_order_are_detected_and_not_installed() {
     let place = tempfile::tempdir().unwrap();
     let snapshots = Snapshots::open(place.path()).unwrap();
     let row = |table, key: &str| (table, key.as_bytes().to_vec(), Vec::new());
@@ -101,10 +101,10 @@ fn rows_out_of_order_are_told_and_not_installed() {
     ] {
         write(&snapshots, &header(Kind::Stored, 40), &[first, second], b"");
         let error = read(&snapshots, 40).unwrap_err();
-        assert!(matches!(&error, Error::Damaged(what) if what.contains("out of order")), "{error}");
+        assert!(matches!(&error, Error::Damaged(problem) if problem.contains("out of order")), "{error}");
     }
     let (state, _) = open_state(&place.path().join("state"));
-    state.write(GroupId(7), [(Table::Store, b"good", Some(b"-"))], &head(3)).unwrap();
+    state.write(GroupId(7), [(Table::Store, b"good", Some(b"-"))], &applied_at(3)).unwrap();
     install(&state, snapshots.read(GroupId(7), Index(40)).unwrap()).unwrap_err();
     assert!(state.view(GroupId(7)).get(Table::Store, b"good").unwrap().is_some());
 }
@@ -118,7 +118,7 @@ fn an_empty_snapshot_reads_back_empty() {
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_told_with_the_files_name() {
+fn every_flipped_bit_and_every_cut_is_reported_with_the_file_name() {
     let place = tempfile::tempdir().unwrap();
     let snapshots = Snapshots::open(place.path()).unwrap();
     let rows =
@@ -130,7 +130,10 @@ fn every_flipped_bit_and_every_cut_is_told_with_the_files_name() {
     for (number, changed) in flips(&whole).chain(cuts(&whole)).chain(longer).enumerate() {
         std::fs::write(&path, changed).unwrap();
         let error = read(&snapshots, 40).expect_err("damage was put in");
-        assert!(matches!(&error, Error::Damaged(what) if what.contains("7-40.snap")), "{number}: {error}");
+        assert!(
+            matches!(&error, Error::Damaged(problem) if problem.contains("7-40.snap")),
+            "{number}: {error}"
+        );
         let verified = snapshots.read(GroupId(7), Index(40)).and_then(SnapshotReader::verify);
         assert!(matches!(verified, Err(Error::Damaged(_))), "{number}");
     }
@@ -139,7 +142,7 @@ fn every_flipped_bit_and_every_cut_is_told_with_the_files_name() {
 }
 
 #[test]
-fn a_cut_between_blocks_of_a_long_snapshot_is_told() {
+fn a_cut_between_blocks_of_a_long_snapshot_is_detected() {
     let place = tempfile::tempdir().unwrap();
     let snapshots = Snapshots::open(place.path()).unwrap();
     write(&snapshots, &header(Kind::Stored, 40), &many_rows(), b"");
@@ -151,7 +154,7 @@ fn a_cut_between_blocks_of_a_long_snapshot_is_told() {
     while at < whole.len() {
         std::fs::write(&path, &whole[..at]).unwrap();
         let error = read(&snapshots, 40).unwrap_err();
-        assert!(matches!(&error, Error::Damaged(what) if what.contains("cut short")), "{error}");
+        assert!(matches!(&error, Error::Damaged(problem) if problem.contains("cut short")), "{error}");
         at += 9 + u32::from_le_bytes(*whole[at..].first_chunk().unwrap()) as usize;
         cuts += 1;
     }
@@ -280,21 +283,21 @@ fn a_stored_machine_moves_by_its_snapshot_as_it_was_when_it_was_taken() {
     let (from, _) = open_state(&place.path().join("from"));
     let rows = many_rows();
     let written = rows.iter().map(|(table, key, value)| (*table, key, Some(value)));
-    from.write(GroupId(7), written, &head(40)).unwrap();
-    from.write(GroupId(8), [(Table::Store, b"neighbour", Some(b"-"))], &head(1)).unwrap();
+    from.write(GroupId(7), written, &applied_at(40)).unwrap();
+    from.write(GroupId(8), [(Table::Store, b"neighbour", Some(b"-"))], &applied_at(1)).unwrap();
     let (taken, before) = (from.snapshot(GroupId(7)), state_rows(&from));
-    from.write(GroupId(7), [(Table::Store, b"later", Some(b"-"))], &head(41)).unwrap();
+    from.write(GroupId(7), [(Table::Store, b"later", Some(b"-"))], &applied_at(41)).unwrap();
     let mut writer = snapshots.create(&header(Kind::Stored, 40)).unwrap();
     write_rows(&mut writer, &taken).unwrap();
     writer.finish().unwrap();
 
     let (to, _) = open_state(&place.path().join("to"));
-    to.write(GroupId(7), [(Table::Store, b"stale", Some(b"-"))], &head(3)).unwrap();
+    to.write(GroupId(7), [(Table::Store, b"stale", Some(b"-"))], &applied_at(3)).unwrap();
     let installed = install(&to, snapshots.read(GroupId(7), Index(40)).unwrap()).unwrap();
     assert_eq!(installed, header(Kind::Stored, 40));
     drop(to);
     let (to, opened) = open_state(&place.path().join("to"));
-    assert_eq!(opened.heads.into_iter().collect::<Vec<_>>(), [(GroupId(7), head(40))]);
+    assert_eq!(opened.heads.into_iter().collect::<Vec<_>>(), [(GroupId(7), applied_at(40))]);
     assert!(state_rows(&to) == before);
 }
 
@@ -310,13 +313,13 @@ fn a_damaged_snapshot_is_not_installed_over_good_rows() {
     bytes[at] ^= 1;
     std::fs::write(&path, bytes).unwrap();
     let (state, _) = open_state(&place.path().join("state"));
-    state.write(GroupId(7), [(Table::Store, b"good", Some(b"-"))], &head(3)).unwrap();
+    state.write(GroupId(7), [(Table::Store, b"good", Some(b"-"))], &applied_at(3)).unwrap();
     let error = install(&state, snapshots.read(GroupId(7), Index(40)).unwrap()).unwrap_err();
     assert!(matches!(error, Error::Damaged(_)), "{error}");
     let view = state.view(GroupId(7));
     assert_eq!(view.get(Table::Store, b"good").unwrap().as_deref(), Some(&b"-"[..]));
     assert_eq!(
         AppliedState::decode(&view.get(Table::Head, AppliedState::KEY).unwrap().unwrap()).unwrap(),
-        head(3)
+        applied_at(3)
     );
 }

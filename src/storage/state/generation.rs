@@ -137,8 +137,8 @@ impl KeyPrefixes {
             ControlFlow::Continue(())
         })?;
         if strange {
-            let what = "the record of a key prefix is invalid";
-            return Err(Error::Damaged(format!("{} is damaged: {what}. {REPAIR}", db.describe())));
+            let problem = "the record of a key prefix is invalid";
+            return Err(Error::Damaged(format!("{} is damaged: {problem}. {REPAIR}", db.describe())));
         }
         Ok(places)
     }
@@ -149,7 +149,7 @@ impl KeyPrefixes {
     }
 
     /// The machine that `key` belongs to, if it is of the machine's current generation.
-    pub fn whose(&self, key: &[u8]) -> Option<GroupId> {
+    pub fn group_of(&self, key: &[u8]) -> Option<GroupId> {
         let generation = Generation::read(key)?;
         let group = generation.group();
         let now = self.places.get(&group).map_or(Generation::first(group), |place| place.now());

@@ -11,7 +11,7 @@ fn open(path: &Path) -> (StateDb, Opened) {
     StateDb::open(path, StateSizes::default()).unwrap()
 }
 
-fn head(index: u64) -> AppliedState {
+fn applied_at(index: u64) -> AppliedState {
     AppliedState { index: Index(index), revision: Revision(index + 1), ..AppliedState::default() }
 }
 
@@ -48,7 +48,7 @@ fn a_view_reads_and_scans_its_own_machine_and_table_only() {
             (Table::Store, b"\xff\xff\xff\xff\xff\xff\xff\xff\xff", None),
             (Table::Leases, b"a", Some(b"lease")),
         ];
-        state.write(GroupId(group), own, &head(1)).unwrap();
+        state.write(GroupId(group), own, &applied_at(1)).unwrap();
     }
     for view in [state.view(GroupId(2)), state.snapshot_view(GroupId(2))] {
         assert_eq!(view.get(Table::Store, b"a").unwrap().as_deref(), Some(&b"2"[..]));
@@ -65,7 +65,7 @@ fn a_view_reads_and_scans_its_own_machine_and_table_only() {
         assert_eq!(keys(&*view, Span { start: b"", end: Some(b"b") }, Direction::Forward), ["a"]);
         assert_eq!(keys(&*view, Span { start: b"b", end: Some(b"a") }, Direction::Forward), [""; 0]);
         let stored = view.get(Table::Head, AppliedState::KEY).unwrap().unwrap();
-        assert_eq!(AppliedState::decode(&stored).unwrap(), head(1));
+        assert_eq!(AppliedState::decode(&stored).unwrap(), applied_at(1));
     }
 }
 
@@ -74,7 +74,7 @@ fn a_scan_ends_when_its_visitor_breaks() {
     let place = tempfile::tempdir().unwrap();
     let (state, _) = open(place.path());
     let three = [b"a", b"b", b"c"].map(|key| (Table::Store, key, Some(b"")));
-    state.write(GroupId(1), three, &head(1)).unwrap();
+    state.write(GroupId(1), three, &applied_at(1)).unwrap();
     let mut seen = 0;
     let visit = &mut |_: &[u8], _: &[u8]| {
         seen += 1;
@@ -88,10 +88,14 @@ fn a_scan_ends_when_its_visitor_breaks() {
 fn a_snapshot_view_stays_while_the_machine_goes_on_and_is_dropped() {
     let place = tempfile::tempdir().unwrap();
     let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, b"k", Some(b"old"))], &head(1)).unwrap();
+    state.write(GroupId(1), [(Table::Store, b"k", Some(b"old"))], &applied_at(1)).unwrap();
     let (then, now) = (state.snapshot_view(GroupId(1)), state.view(GroupId(1)));
     state
-        .write(GroupId(1), [(Table::Store, b"k", Some(b"new")), (Table::Store, b"l", Some(b"new"))], &head(2))
+        .write(
+            GroupId(1),
+            [(Table::Store, b"k", Some(b"new")), (Table::Store, b"l", Some(b"new"))],
+            &applied_at(2),
+        )
         .unwrap();
     assert_eq!(keys(&*then, ALL, Direction::Forward), ["k"]);
     assert_eq!(keys(&*now, ALL, Direction::Forward), ["k", "l"]);
@@ -105,22 +109,22 @@ fn a_snapshot_view_stays_while_the_machine_goes_on_and_is_dropped() {
 }
 
 #[test]
-fn a_flush_makes_durable_what_was_written_before_it_and_says_so() {
+fn a_flush_makes_earlier_writes_durable_and_reports_them() {
     let place = tempfile::tempdir().unwrap();
     let (state, opened) = open(place.path());
     assert!(opened.heads.is_empty());
-    state.write(GroupId(1), NONE, &head(7)).unwrap();
-    state.write(GroupId(2), NONE, &head(3)).unwrap();
+    state.write(GroupId(1), NONE, &applied_at(7)).unwrap();
+    state.write(GroupId(2), NONE, &applied_at(3)).unwrap();
     assert_eq!(state.durable(GroupId(1)), Index(0));
     assert_eq!(state.flush().unwrap(), BTreeMap::from([(GroupId(1), Index(7)), (GroupId(2), Index(3))]));
     assert_eq!(state.durable(GroupId(1)), Index(7));
-    state.write(GroupId(1), NONE, &head(8)).unwrap();
+    state.write(GroupId(1), NONE, &applied_at(8)).unwrap();
     assert_eq!(state.durable(GroupId(1)), Index(7), "written, but not flushed");
     state.drop_group(GroupId(2)).unwrap();
     assert_eq!(state.flush().unwrap(), BTreeMap::from([(GroupId(1), Index(8))]));
     drop(state);
     let (state, opened) = open(place.path());
-    assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), head(8))]));
+    assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), applied_at(8))]));
     assert_eq!(state.durable(GroupId(1)), Index(8), "what is read at a start is durable");
 }
 
@@ -132,26 +136,26 @@ fn a_replacement_is_whole_after_it_is_finished() {
         .write(
             GroupId(1),
             [(Table::Store, b"old", Some(b"1")), (Table::Events, b"old", Some(b"1"))],
-            &head(5),
+            &applied_at(5),
         )
         .unwrap();
-    state.write(GroupId(2), [(Table::Store, b"old", Some(b"1"))], &head(5)).unwrap();
+    state.write(GroupId(2), [(Table::Store, b"old", Some(b"1"))], &applied_at(5)).unwrap();
     let (before, latest) = (state.snapshot_view(GroupId(1)), state.view(GroupId(1)));
     let mut replacement = state.replace(GroupId(1), Index(90)).unwrap();
     for row in 0..6 {
         replacement.put(Table::Store, format!("new{row}").as_bytes(), b"2").unwrap();
     }
     replacement.put(Table::Leases, b"new", b"2").unwrap();
-    replacement.finish(&head(90)).unwrap();
+    replacement.finish(&applied_at(90)).unwrap();
     assert_eq!(keys(&*before, ALL, Direction::Forward), ["old"]);
     let new = ["new0", "new1", "new2", "new3", "new4", "new5"];
     assert_eq!(keys(&*latest, ALL, Direction::Forward), new, "the view of who writes goes on");
-    state.write(GroupId(1), [(Table::Store, b"new6", Some(b"3"))], &head(91)).unwrap();
+    state.write(GroupId(1), [(Table::Store, b"new6", Some(b"3"))], &applied_at(91)).unwrap();
     assert_eq!(latest.get(Table::Store, b"new6").unwrap().as_deref(), Some(&b"3"[..]));
     assert_eq!(keys(&*state.snapshot_view(GroupId(1)), ALL, Direction::Forward).len(), 7);
     drop((before, latest, state));
     let (state, opened) = open(place.path());
-    assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), head(91)), (GroupId(2), head(5))]));
+    assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), applied_at(91)), (GroupId(2), applied_at(5))]));
     assert!(opened.interrupted.is_empty());
     let view = state.view(GroupId(1));
     assert_eq!(keys(&*view, ALL, Direction::Forward), [&new[..], &["new6"]].concat());
@@ -161,10 +165,10 @@ fn a_replacement_is_whole_after_it_is_finished() {
 }
 
 #[test]
-fn a_replacement_cut_short_is_told_at_every_open_until_it_is_done_again() {
+fn an_interrupted_replacement_is_reported_at_every_open_until_it_is_repeated() {
     let place = tempfile::tempdir().unwrap();
     let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, b"old", Some(b"1"))], &head(5)).unwrap();
+    state.write(GroupId(1), [(Table::Store, b"old", Some(b"1"))], &applied_at(5)).unwrap();
     state.flush().unwrap();
     let mut replacement = state.replace(GroupId(1), Index(90)).unwrap();
     replacement.put(Table::Store, b"new", b"2").unwrap();
@@ -185,10 +189,10 @@ fn a_replacement_cut_short_is_told_at_every_open_until_it_is_done_again() {
         assert_eq!(keys(&*state.view(GroupId(1)), ALL, Direction::Forward), [""; 0], "no half of it is left");
         state.flush().unwrap();
     }
-    open(place.path()).0.replace(GroupId(1), Index(91)).unwrap().finish(&head(91)).unwrap();
+    open(place.path()).0.replace(GroupId(1), Index(91)).unwrap().finish(&applied_at(91)).unwrap();
     let (state, opened) = open(place.path());
     drop_all_replaced(&state);
-    assert_eq!((opened.heads, opened.interrupted.len()), (BTreeMap::from([(GroupId(1), head(91))]), 0));
+    assert_eq!((opened.heads, opened.interrupted.len()), (BTreeMap::from([(GroupId(1), applied_at(91))]), 0));
     assert_eq!(all_rows(&state, Table::Store), 0, "nor anything of those that were begun");
 }
 
@@ -206,7 +210,7 @@ fn a_replacement_of_more_than_one_file_is_whole() {
     };
     let mut replacement = state.replace(GroupId(1), Index(90)).unwrap();
     (0..ROWS).for_each(|row| replacement.put(Table::Store, &row.to_be_bytes(), &value(row)).unwrap());
-    replacement.finish(&head(90)).unwrap();
+    replacement.finish(&applied_at(90)).unwrap();
     let generation = state.place(GroupId(1)).now();
     assert_eq!(state.db.files_between(generation.start(), &generation.end()).unwrap().len(), 2);
     let mut row = 0;
@@ -224,7 +228,7 @@ fn a_replacement_of_more_than_one_file_is_whole() {
 fn a_replacement_that_is_given_up_changes_nothing_and_leaves_no_file() {
     let place = tempfile::tempdir().unwrap();
     let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, b"old", Some(b"1"))], &head(5)).unwrap();
+    state.write(GroupId(1), [(Table::Store, b"old", Some(b"1"))], &applied_at(5)).unwrap();
     let mut replacement = state.replace(GroupId(1), Index(90)).unwrap();
     replacement.put(Table::Store, b"row", b"1").unwrap();
     let incoming = || std::fs::read_dir(place.path().join("incoming")).unwrap().count();
@@ -236,7 +240,7 @@ fn a_replacement_that_is_given_up_changes_nothing_and_leaves_no_file() {
     assert_eq!(keys(&*state.view(GroupId(1)), ALL, Direction::Forward), ["old"]);
     state.flush().unwrap();
     drop(state);
-    assert_eq!(open(place.path()).1.heads, BTreeMap::from([(GroupId(1), head(5))]));
+    assert_eq!(open(place.path()).1.heads, BTreeMap::from([(GroupId(1), applied_at(5))]));
 }
 
 #[test]
@@ -269,7 +273,7 @@ fn replace(state: &StateDb, group: GroupId, index: u64, value: &[u8]) {
     for row in 0..100 {
         replacement.put(Table::Store, format!("row{row:03}").as_bytes(), value).unwrap();
     }
-    replacement.finish(&head(index)).unwrap();
+    replacement.finish(&applied_at(index)).unwrap();
 }
 
 #[test]
@@ -280,12 +284,12 @@ fn rows_that_were_replaced_go_when_nobody_reads_them_and_no_others() {
     for group in others {
         // A row with an empty key has the first key after those of the generation before.
         state
-            .write(group, [(Table::Store, "", Some("")), (Table::Store, "other", Some(""))], &head(5))
+            .write(group, [(Table::Store, "", Some("")), (Table::Store, "other", Some(""))], &applied_at(5))
             .unwrap();
         replace(&state, group, 6, b"other");
-        state.write(group, [(Table::Store, "", Some(""))], &head(7)).unwrap();
+        state.write(group, [(Table::Store, "", Some(""))], &applied_at(7)).unwrap();
     }
-    state.write(GroupId(2), [(Table::Store, "row000", Some("first"))], &head(5)).unwrap();
+    state.write(GroupId(2), [(Table::Store, "row000", Some("first"))], &applied_at(5)).unwrap();
     let first = state.snapshot_view(GroupId(2));
     replace(&state, GroupId(2), 6, b"second");
     let second = state.snapshot_view(GroupId(2));
@@ -302,7 +306,7 @@ fn rows_that_were_replaced_go_when_nobody_reads_them_and_no_others() {
     drop((first, state));
     let (state, opened) = open(place.path());
     drop_all_replaced(&state);
-    assert_eq!(opened.heads[&GroupId(2)], head(7));
+    assert_eq!(opened.heads[&GroupId(2)], applied_at(7));
     assert_eq!(reads(&*state.view(GroupId(2))), b"third");
     assert_eq!(all_rows(&state, Table::Store), 100 + 2 * 101);
     assert_eq!(others.map(|group| reads(&*state.view(group))), [b"other", b"other"]);
@@ -312,20 +316,20 @@ fn rows_that_were_replaced_go_when_nobody_reads_them_and_no_others() {
 fn a_group_that_was_dropped_and_comes_back_keeps_its_rows() {
     let place = tempfile::tempdir().unwrap();
     let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, "first", Some(""))], &head(5)).unwrap();
+    state.write(GroupId(1), [(Table::Store, "first", Some(""))], &applied_at(5)).unwrap();
     let (reader, writer) = (state.snapshot_view(GroupId(1)), state.view(GroupId(1)));
     replace(&state, GroupId(1), 6, b"second");
     state.drop_group(GroupId(1)).unwrap();
     assert_eq!(all_rows(&state, Table::Store), 0);
     assert_eq!(keys(&*reader, ALL, Direction::Forward), ["first"]);
-    state.write(GroupId(1), [(Table::Store, "again", Some(""))], &head(1)).unwrap();
+    state.write(GroupId(1), [(Table::Store, "again", Some(""))], &applied_at(1)).unwrap();
     assert_eq!(keys(&*writer, ALL, Direction::Forward), ["again"]);
     drop(reader);
     drop_all_replaced(&state);
     state.flush().unwrap();
     drop((writer, state));
     let (state, opened) = open(place.path());
-    assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), head(1))]));
+    assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), applied_at(1))]));
     assert_eq!(keys(&*state.view(GroupId(1)), ALL, Direction::Forward), ["again"]);
 }
 
@@ -335,7 +339,7 @@ fn rows_that_replace_others_need_not_be_merged_with_anything() {
     let (state, _) = open(place.path());
     for group in 1..=5 {
         let rows = (0..100).map(|row| (Table::Store, format!("row{row:03}"), Some("made here")));
-        state.write(GroupId(group), rows, &head(5)).unwrap();
+        state.write(GroupId(group), rows, &applied_at(5)).unwrap();
     }
     state.flush().unwrap();
     let _reader = state.snapshot_view(GroupId(3));
@@ -384,16 +388,16 @@ fn that_a_state_is_not_to_be_relied_on_survives_a_kill_and_goes_with_the_rows_on
     let (state, opened) = open(place.path());
     assert!(opened.halted.is_empty());
     for group in [GroupId(1), GroupId(2)] {
-        state.write(group, [(Table::Store, b"row", Some(b"1"))], &head(5)).unwrap();
+        state.write(group, [(Table::Store, b"row", Some(b"1"))], &applied_at(5)).unwrap();
         state.note_halted(group, b"first").unwrap();
     }
     state.note_halted(GroupId(1), b"it differs").unwrap();
-    state.write(GroupId(1), NONE, &head(6)).unwrap();
+    state.write(GroupId(1), NONE, &applied_at(6)).unwrap();
     assert_eq!(state.halted_note(GroupId(1)).unwrap().as_deref(), Some(&b"it differs"[..]));
     let killed = as_after_a_kill(place.path());
     let (_, opened) = open(killed.path());
     assert_eq!(opened.halted[&GroupId(1)], b"it differs");
-    assert_eq!(opened.heads[&GroupId(1)], head(5), "what was not flushed is lost, and the note is not");
+    assert_eq!(opened.heads[&GroupId(1)], applied_at(5), "what was not flushed is lost, and the note is not");
 
     let mut carried = Vec::new();
     let mut visit = |table, key: &[u8], _: &[u8]| {
@@ -403,7 +407,7 @@ fn that_a_state_is_not_to_be_relied_on_survives_a_kill_and_goes_with_the_rows_on
     state.snapshot(GroupId(1)).rows(&mut visit).unwrap();
     assert_eq!(carried, [(Table::Store, b"row".to_vec())], "a snapshot says nothing of this replica");
 
-    state.replace(GroupId(1), Index(9)).unwrap().finish(&head(9)).unwrap();
+    state.replace(GroupId(1), Index(9)).unwrap().finish(&applied_at(9)).unwrap();
     state.drop_group(GroupId(2)).unwrap();
     assert_eq!(state.halted_note(GroupId(1)).unwrap(), None);
     state.flush().unwrap();
@@ -420,7 +424,7 @@ fn a_flipped_byte_in_a_block_is_a_fault_and_never_a_wrong_answer() {
     let value = |row: u32| blake3::hash(&name(row)).to_hex().to_string().into_bytes();
     const ROWS: u32 = 2_000;
     state
-        .write(GroupId(1), (0..ROWS).map(|row| (Table::Store, name(row), Some(value(row)))), &head(1))
+        .write(GroupId(1), (0..ROWS).map(|row| (Table::Store, name(row), Some(value(row)))), &applied_at(1))
         .unwrap();
     state.flush().unwrap();
     drop(state);
@@ -452,7 +456,7 @@ fn read_everything(
     rows: u32,
 ) -> Result<(), Error> {
     let (state, opened) = StateDb::open(path, StateSizes::default())?;
-    assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), head(1))]));
+    assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), applied_at(1))]));
     let view = state.view(GroupId(1));
     for row in (0..rows).step_by(50) {
         assert_eq!(view.get(Table::Store, &name(row))?, Some(value(row)));
@@ -471,7 +475,7 @@ fn read_everything(
 fn after_a_fault_every_call_answers_it() {
     let place = tempfile::tempdir().unwrap();
     let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, b"k", Some(b"v"))], &head(1)).unwrap();
+    state.write(GroupId(1), [(Table::Store, b"k", Some(b"v"))], &applied_at(1)).unwrap();
     let (view, snapshot) = (state.view(GroupId(1)), state.snapshot_view(GroupId(1)));
     state.db.fail(Fault::new("the disk is gone"));
     let expected =
@@ -479,7 +483,7 @@ fn after_a_fault_every_call_answers_it() {
     expected(view.get(Table::Store, b"k").map(drop));
     expected(snapshot.get(Table::Store, b"k").map(drop));
     expected(view.scan(Table::Store, ALL, Direction::Forward, &mut |_, _| ControlFlow::Continue(())));
-    expected(state.write(GroupId(1), NONE, &head(2)));
+    expected(state.write(GroupId(1), NONE, &applied_at(2)));
     expected(state.flush().map(drop));
     expected(state.drop_group(GroupId(1)));
     expected(state.replace(GroupId(1), Index(3)).map(drop));
@@ -497,7 +501,7 @@ fn rows_before_a_key_go_and_views_that_were_made_before_keep_them() {
             (Table::Events, b"c", Some(b"3")),
             (Table::Store, b"a", Some(b"4")),
         ];
-        state.write(GroupId(group), own, &head(1)).unwrap();
+        state.write(GroupId(group), own, &applied_at(1)).unwrap();
     }
     let before = state.snapshot_view(GroupId(2));
     state.remove_before(GroupId(2), Table::Events, b"c").unwrap();
@@ -540,10 +544,13 @@ proptest::proptest! {
                 2 => {
                     let mut replacement = state.replace(group, Index(1)).unwrap();
                     replacement.put(table, key.as_bytes(), value.as_bytes()).unwrap();
-                    replacement.finish(&head(1)).unwrap();
+                    replacement.finish(&applied_at(1)).unwrap();
                 }
                 3..7 => views.insert(2, state.snapshot_view(group)),
-                7..22 => state.write(group, [(table, key, (step > 9).then_some(value))], &head(1)).unwrap(),
+                7..22 => {
+                    let row = (table, key, (step > 9).then_some(value));
+                    state.write(group, [row], &applied_at(1)).unwrap();
+                }
                 _ => assert_reads_match_scan(&*views[choice % views.len().min(6)], &KEYS),
             }
         }
@@ -559,7 +566,7 @@ fn readers_cache_no_stale_rows_beside_a_writer() {
             for number in 0..5_000_usize {
                 // A large value leaves the cache, so that readers add the row again.
                 let value = format!("{number:04}").repeat(if number.is_multiple_of(3) { 1_100 } else { 1 });
-                state.write(GroupId(1), [(Table::Store, "a", Some(&value))], &head(1)).unwrap();
+                state.write(GroupId(1), [(Table::Store, "a", Some(&value))], &applied_at(1)).unwrap();
                 assert_eq!(state.view(GroupId(1)).get(Table::Store, b"a").unwrap(), Some(value.into_bytes()));
             }
         });
@@ -602,11 +609,12 @@ proptest::proptest! {
                 }
                 3..6 => snapshots.push((state.snapshot_view(group), model.clone())),
                 6..9 => {
-                    state.write(group, [(Table::Events, key, None::<&str>)], &head(1)).unwrap();
+                    state.write(group, [(Table::Events, key, None::<&str>)], &applied_at(1)).unwrap();
                     model.remove(key);
                 }
                 9..17 => {
-                    state.write(group, [(Table::Events, key, Some(number.to_string()))], &head(1)).unwrap();
+                    let row = (Table::Events, key, Some(number.to_string()));
+                    state.write(group, [row], &applied_at(1)).unwrap();
                     model.insert(key.clone(), number.to_string());
                 }
                 _ => assert_has(&*state.view(group), model, &keys),
@@ -625,7 +633,7 @@ fn a_snapshot_has_whole_writes_while_buffers_are_drained() {
     // Each write replaces the oldest of the keys, so the rows follow from the applied index.
     let row = |index: u64| (keys[(index % KEYS) as usize].clone(), index.to_string());
     let model_at = |index: u64| Model::from_iter((index.saturating_sub(KEYS) + 1..=index).map(row));
-    state.write(GroupId(1), NONE, &head(0)).unwrap();
+    state.write(GroupId(1), NONE, &applied_at(0)).unwrap();
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             for _ in 0..300 {
@@ -637,7 +645,7 @@ fn a_snapshot_has_whole_writes_while_buffers_are_drained() {
         let mut drain = scope.spawn(|| ());
         for index in (1..).take_while(|_| !reader.is_finished()) {
             let (key, value) = row(index);
-            state.write(GroupId(1), [(Table::Events, key, Some(value))], &head(index)).unwrap();
+            state.write(GroupId(1), [(Table::Events, key, Some(value))], &applied_at(index)).unwrap();
             if drain.is_finished() {
                 drain = scope.spawn(|| state.buffers.drain().unwrap());
             }
@@ -649,7 +657,7 @@ fn a_snapshot_has_whole_writes_while_buffers_are_drained() {
 /// Writes one row, and returns a handle that shows whether it is still in a buffer.
 fn write_watched(state: &StateDb, group: GroupId, index: u64, value: &[u8]) -> std::sync::Weak<PackedRows> {
     let rows = Arc::new(PackedRows::new(std::iter::once((Table::Events, &b"row"[..], Some(value)))));
-    state.write_packed(group, rows.clone(), &head(index)).unwrap();
+    state.write_packed(group, rows.clone(), &applied_at(index)).unwrap();
     Arc::downgrade(&rows)
 }
 

@@ -94,15 +94,15 @@ impl TestAction {
     /// # Errors
     /// A sentence that names the line.
     pub fn read_all(text: &[u8]) -> Result<Vec<TestAction>, String> {
-        let mut deeds = Vec::new();
+        let mut actions = Vec::new();
         for (number, line) in text.split(|&byte| byte == b'\n').enumerate() {
             let line = line.strip_suffix(b"\r").unwrap_or(line);
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            deeds.push(TestAction::read(line).map_err(|why| format!("line {}: {why}", number + 1))?);
+            actions.push(TestAction::read(line).map_err(|why| format!("line {}: {why}", number + 1))?);
         }
-        Ok(deeds)
+        Ok(actions)
     }
 
     fn read(line: &[u8]) -> Result<TestAction, String> {

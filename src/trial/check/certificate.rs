@@ -130,7 +130,7 @@ impl Certificate {
     }
 }
 
-/// Runs `deeds` in all ways and compares the results. `seed` decides where snapshots are taken, how large
+/// Runs `actions` in all ways and compares the results. `seed` decides where snapshots are taken, how large
 /// batches are and which inputs fail.
 ///
 /// # Errors
@@ -139,11 +139,11 @@ pub fn certify(
     inspected: &Inspected,
     compiler: &Compiler,
     configuration: Bytes,
-    deeds: &[TestAction],
+    actions: &[TestAction],
     seed: u64,
 ) -> Result<Certificate, Error> {
     let subjects = Subjects::load(inspected, compiler)?;
-    certify_in(&subjects, inspected, Operation::create(inspected.digest, configuration), deeds, seed)
+    certify_in(&subjects, inspected, Operation::create(inspected.digest, configuration), actions, seed)
 }
 
 /// Runs [`certify`] with code that the caller has compiled: the optimised and the plain code, in this order.
@@ -152,11 +152,11 @@ pub(crate) fn certify_compiled(
     inspected: &Inspected,
     (optimised, plain): (&[u8], &[u8]),
     creation: Operation,
-    deeds: &[TestAction],
+    actions: &[TestAction],
     seed: u64,
 ) -> Result<Certificate, Error> {
     let subjects = Subjects::load_compiled(inspected, optimised, plain)?;
-    certify_in(&subjects, inspected, creation, deeds, seed)
+    certify_in(&subjects, inspected, creation, actions, seed)
 }
 
 /// Runs [`certify`] in engines that the caller has prepared.
@@ -164,7 +164,7 @@ pub(super) fn certify_in(
     subjects: &Subjects,
     inspected: &Inspected,
     creation: Operation,
-    deeds: &[TestAction],
+    actions: &[TestAction],
     seed: u64,
 ) -> Result<Certificate, Error> {
     let Subjects { first, second, plain } = subjects;
@@ -172,8 +172,8 @@ pub(super) fn certify_in(
     let mut plan = Plan {
         digest: inspected.digest,
         creation,
-        deeds,
-        snapshots_after: some_places(deeds.len(), &mut chance),
+        actions,
+        snapshots_after: some_places(actions.len(), &mut chance),
         seed: chance.number(),
         ended: BTreeSet::new(),
         fuel: BTreeMap::new(),
@@ -271,11 +271,11 @@ fn go(course: &RunConfig, plan: &Plan, subject: &Subject) -> Result<RunRecord, E
 }
 
 /// Chooses at most `SNAPSHOTS_MAX` of the actions: all of them if they are few.
-fn some_places(deeds: usize, chance: &mut Rng) -> BTreeSet<usize> {
-    if deeds <= SNAPSHOTS_MAX {
-        return (0..deeds).collect();
+fn some_places(actions: usize, chance: &mut Rng) -> BTreeSet<usize> {
+    if actions <= SNAPSHOTS_MAX {
+        return (0..actions).collect();
     }
-    (0..SNAPSHOTS_MAX).map(|_| chance.below(deeds)).collect()
+    (0..SNAPSHOTS_MAX).map(|_| chance.below(actions)).collect()
 }
 
 fn compared(

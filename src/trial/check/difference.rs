@@ -35,19 +35,23 @@ pub struct Difference {
 
 /// A difference, without the input at which it is.
 struct Sides {
-    what: String,
+    subject: String,
     expected: String,
     found: String,
 }
 
 impl Sides {
-    fn of(what: impl Into<String>, expected: impl Into<String>, found: impl Into<String>) -> Option<Sides> {
-        Some(Sides { what: what.into(), expected: expected.into(), found: found.into() })
+    fn of(
+        subject: impl Into<String>,
+        expected: impl Into<String>,
+        found: impl Into<String>,
+    ) -> Option<Sides> {
+        Some(Sides { subject: subject.into(), expected: expected.into(), found: found.into() })
     }
 
     fn at(self, number: u64, input: String) -> Difference {
-        let Sides { what, expected, found } = self;
-        Difference { number, input, is_query: false, what, expected, found }
+        let Sides { subject, expected, found } = self;
+        Difference { number, input, is_query: false, what: subject, expected, found }
     }
 
     fn of_query(self, asked: &Asked) -> Difference {
@@ -60,8 +64,8 @@ impl Sides {
 pub fn within(run: &RunRecord) -> Option<Difference> {
     if let Some((was, is)) = &run.contradiction {
         let sides = step_sides(was, is, &[], &[])?;
-        let what = format!("in a replay from the same state, {}", sides.what);
-        return Some(Sides { what, ..sides }.at(was.number, shown_input(&was.input)));
+        let subject = format!("in a replay from the same state, {}", sides.subject);
+        return Some(Sides { subject, ..sides }.at(was.number, shown_input(&was.input)));
     }
     if let Some((number, why)) = &run.halted {
         return Some(Sides::of("the machine halts", "it continues", why)?.at(*number, "the next".into()));
@@ -74,8 +78,8 @@ pub fn within(run: &RunRecord) -> Option<Difference> {
     let (before, again) = run.wavered.as_ref()?;
     let sides =
         outcome_sides((&before.outcome, before.why.as_deref()), (&again.outcome, again.why.as_deref()))?;
-    let what = format!("asked again of the same state, {}", sides.what);
-    Some(Sides { what, ..sides }.of_query(before))
+    let subject = format!("asked again of the same state, {}", sides.subject);
+    Some(Sides { subject, ..sides }.of_query(before))
 }
 
 /// Compares the answers of queries.
@@ -108,8 +112,10 @@ pub fn of_replicas(expected: &RunRecord, found: &RunRecord) -> Option<Difference
     found_first.or_else(|| of_queries(expected, found)).or_else(|| {
         let mut pairs = expected.hashes.iter().zip(&found.hashes);
         let (left, right) = pairs.find(|(left, right)| left != right)?;
-        let what = format!("the hash of the state after batch {}", left.0);
-        Some(Sides::of(what, left.1.to_string(), right.1.to_string())?.at(last_number(found), "all".into()))
+        let subject = format!("the hash of the state after batch {}", left.0);
+        Some(
+            Sides::of(subject, left.1.to_string(), right.1.to_string())?.at(last_number(found), "all".into()),
+        )
     })
 }
 
@@ -135,8 +141,8 @@ fn of_steps(expected: &RunRecord, found: &RunRecord, exactly: bool) -> Option<Di
     }
     let longer = [expected, found].into_iter().max_by_key(|run| run.steps.len())?;
     let next = longer.steps.get(expected.steps.len().min(found.steps.len()))?;
-    let told = |run: &RunRecord| format!("{} inputs", run.steps.len());
-    let sides = Sides::of("the number of inputs", told(expected), told(found))?;
+    let describe = |run: &RunRecord| format!("{} inputs", run.steps.len());
+    let sides = Sides::of("the number of inputs", describe(expected), describe(found))?;
     Some(sides.at(next.number, shown_input(&next.input)))
 }
 
@@ -161,13 +167,13 @@ fn outcome_sides(left: Became, right: Became) -> Option<Sides> {
     if left.0 == right.0 {
         return None;
     }
-    let what = match (left.0, right.0) {
+    let subject = match (left.0, right.0) {
         (Outcome::Ok(left), Outcome::Ok(right)) => {
             format!("the answer, from byte {} on", first_difference(left, right))
         }
         _ => "the outcome".to_owned(),
     };
-    Sides::of(what, shown_outcome(left.0, left.1), shown_outcome(right.0, right.1))
+    Sides::of(subject, shown_outcome(left.0, left.1), shown_outcome(right.0, right.1))
 }
 
 fn write_sides(left: &[Write], right: &[Write]) -> Option<Sides> {
@@ -178,8 +184,8 @@ fn write_sides(left: &[Write], right: &[Write]) -> Option<Sides> {
         Some(None) => "deleted".to_owned(),
         Some(Some(value)) => shown(value),
     };
-    let what = format!("the value written to {}", shown_row(key));
-    Sides::of(what, shown(left.get(key)), shown(right.get(key)))
+    let subject = format!("the value written to {}", shown_row(key));
+    Sides::of(subject, shown(left.get(key)), shown(right.get(key)))
 }
 
 fn by_row(writes: &[Write]) -> BTreeMap<(Table, Vec<u8>), &Option<Bytes>> {
@@ -214,8 +220,8 @@ fn of_saved(expected: &RunRecord, found: &RunRecord) -> Option<Difference> {
     let from = first_difference(left, right);
     let part =
         |state: &Bytes| format!("{} bytes in all, {}", state.len(), shown(&state[from.min(state.len())..]));
-    let what = format!("the state saved after line {} of the commands, from byte {from} on", at + 1);
-    Some(Sides::of(what, part(left), part(right))?.at(last_number(found), "a snapshot".into()))
+    let subject = format!("the state saved after line {} of the commands, from byte {from} on", at + 1);
+    Some(Sides::of(subject, part(left), part(right))?.at(last_number(found), "a snapshot".into()))
 }
 
 fn row_sides(
@@ -225,8 +231,8 @@ fn row_sides(
     let mut keys = left.keys().chain(right.keys());
     let key = keys.find(|key| left.get(*key) != right.get(*key))?;
     let shown = |row: Option<&Bytes>| row.map_or("missing".to_owned(), |value| shown(value));
-    let what = format!("at the end, {}", shown_row(key));
-    Sides::of(what, shown(left.get(key)), shown(right.get(key)))
+    let subject = format!("at the end, {}", shown_row(key));
+    Sides::of(subject, shown(left.get(key)), shown(right.get(key)))
 }
 
 fn first_difference(left: &[u8], right: &[u8]) -> usize {

@@ -69,7 +69,7 @@ pub fn generate(examples: &[TestAction], words: &[Vec<u8>], seed: u64, count: us
     // A generator of its own, so that queries do not change the generated commands.
     let mut asking = Rng::of(seed ^ 0x7175_6572_7900);
     let mut maker = Maker { words, pool: Vec::new(), asked: Vec::new() };
-    let mut deeds: Vec<TestAction> = examples.to_vec();
+    let mut actions: Vec<TestAction> = examples.to_vec();
     for example in examples {
         match example {
             TestAction::Command(command) => maker.keep(command.to_vec(), &mut chance),
@@ -79,18 +79,18 @@ pub fn generate(examples: &[TestAction], words: &[Vec<u8>], seed: u64, count: us
     }
     for _ in 0..count {
         match chance.below(60) {
-            0..=2 => deeds.push(TestAction::Advance(ADVANCES_MS[chance.below(ADVANCES_MS.len())])),
-            3 => deeds.push(TestAction::Grant { ttl_ms: TTLS_MS[chance.below(TTLS_MS.len())], id: 0 }),
+            0..=2 => actions.push(TestAction::Advance(ADVANCES_MS[chance.below(ADVANCES_MS.len())])),
+            3 => actions.push(TestAction::Grant { ttl_ms: TTLS_MS[chance.below(TTLS_MS.len())], id: 0 }),
             // One of the first lease ids. The lease may have ended, or not exist.
-            4 => deeds.push(TestAction::Revoke(1 + chance.below(8) as u64)),
-            5..=9 => deeds.push(TestAction::Query(maker.query(&mut asking).into())),
+            4 => actions.push(TestAction::Revoke(1 + chance.below(8) as u64)),
+            5..=9 => actions.push(TestAction::Query(maker.query(&mut asking).into())),
             _ => {}
         }
         let command = maker.command(&mut chance);
-        deeds.push(TestAction::Command(Bytes::from(command.clone())));
+        actions.push(TestAction::Command(Bytes::from(command.clone())));
         maker.keep(command, &mut chance);
     }
-    deeds
+    actions
 }
 
 /// Replaces nine in ten of the commands and queries with calls that are generated from the types of
@@ -257,10 +257,10 @@ pub type Chance = Rng;
 mod tests {
     use super::*;
 
-    fn commands(deeds: &[TestAction]) -> Vec<&Bytes> {
-        deeds
+    fn commands(actions: &[TestAction]) -> Vec<&Bytes> {
+        actions
             .iter()
-            .filter_map(|deed| match deed {
+            .filter_map(|action| match action {
                 TestAction::Command(bytes) => Some(bytes),
                 _ => None,
             })
@@ -268,34 +268,34 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_deeds_and_examples_come_first() {
+    fn the_same_seed_gives_the_same_actions_and_examples_come_first() {
         let examples = [TestAction::Command("put colour 7".into()), TestAction::Advance(5)];
         let words = [b"get".to_vec(), b"delete".to_vec()];
-        let deeds = generate(&examples, &words, 7, 500);
-        assert_eq!(deeds, generate(&examples, &words, 7, 500));
-        assert_ne!(deeds, generate(&examples, &words, 8, 500));
-        assert_eq!(deeds[..2], examples);
-        assert_eq!(commands(&deeds).len(), 501);
-        assert!(deeds[2..].iter().any(|deed| matches!(deed, TestAction::Advance(_))));
-        assert!(deeds[2..].iter().any(|deed| matches!(deed, TestAction::Query(_))));
-        assert!(commands(&deeds).iter().all(|command| command.len() <= COMMAND_BYTES_MAX));
+        let actions = generate(&examples, &words, 7, 500);
+        assert_eq!(actions, generate(&examples, &words, 7, 500));
+        assert_ne!(actions, generate(&examples, &words, 8, 500));
+        assert_eq!(actions[..2], examples);
+        assert_eq!(commands(&actions).len(), 501);
+        assert!(actions[2..].iter().any(|action| matches!(action, TestAction::Advance(_))));
+        assert!(actions[2..].iter().any(|action| matches!(action, TestAction::Query(_))));
+        assert!(commands(&actions).iter().all(|command| command.len() <= COMMAND_BYTES_MAX));
     }
 
     #[test]
     fn commands_are_near_to_the_examples_and_use_the_words() {
-        let deeds = generate(&[TestAction::Command("put colour 7".into())], &[b"delete".to_vec()], 1, 500);
+        let actions = generate(&[TestAction::Command("put colour 7".into())], &[b"delete".to_vec()], 1, 500);
         let with = |text: &str| {
             let has = |command: &&Bytes| command.windows(text.len()).any(|window| window == text.as_bytes());
-            commands(&deeds).into_iter().filter(has).count()
+            commands(&actions).into_iter().filter(has).count()
         };
-        assert!(with("put") > 50 && with("colour") > 50 && with("delete") > 10, "{deeds:?}");
+        assert!(with("put") > 50 && with("colour") > 50 && with("delete") > 10, "{actions:?}");
     }
 
     #[test]
     fn there_are_commands_without_examples_and_words() {
-        let deeds = generate(&[], &[], 3, 50);
-        assert_eq!(commands(&deeds).len(), 50);
-        assert!(commands(&deeds).iter().filter(|command| command.is_empty()).count() < 10);
+        let actions = generate(&[], &[], 3, 50);
+        assert_eq!(commands(&actions).len(), 50);
+        assert!(commands(&actions).iter().filter(|command| command.is_empty()).count() < 10);
     }
 
     #[test]

@@ -136,7 +136,7 @@ impl Recording {
     }
 
     /// Returns the index that a query sees when `own` is the applied index.
-    pub fn told_index(&self, own: u64) -> u64 {
+    pub fn visible_index(&self, own: u64) -> u64 {
         match self.places {
             PositionMode::OneEach => self.next_number() - 1,
             PositionMode::Own => own,
@@ -157,7 +157,7 @@ impl Recording {
         (steps, cut)
     }
 
-    fn turn(&mut self, own: Context) -> InputContext {
+    fn next_input(&mut self, own: Context) -> InputContext {
         let next = self.next_number();
         let first = *self.firsts.entry(own.index).or_insert(next);
         let failed_before = self.cuts.range((own.index, 0)..(own.index, own.offset)).count() as u64;
@@ -188,7 +188,7 @@ impl Recording {
 }
 
 /// Converts an ending into an outcome, with the reason if the host ended the call.
-pub fn what_became(ending: &Ending) -> Result<(Outcome, Option<String>), Fault> {
+pub fn outcome_of(ending: &Ending) -> Result<(Outcome, Option<String>), Fault> {
     Ok(match ending {
         Ending::Answer(answer) => (Outcome::Ok(answer.clone()), None),
         Ending::Refused(refusal) => (Outcome::Refused(refusal.clone()), None),
@@ -281,18 +281,18 @@ impl Recorded {
 }
 
 impl Instance for Recorded {
-    fn apply(&mut self, frame: CallState, own: Context, input: &Input) -> (CallState, Ending) {
-        let InputContext { number, context, cut } = self.ledger.lock().turn(own);
+    fn apply(&mut self, call_state: CallState, own: Context, input: &Input) -> (CallState, Ending) {
+        let InputContext { number, context, cut } = self.ledger.lock().next_input(own);
         self.inner.set_input_fuel(match cut {
             Some(InjectedFailure::Fuel(fuel)) => fuel,
-            _ => frame.input_fuel().unwrap_or(GuestSettings::default().input_fuel),
+            _ => call_state.input_fuel().unwrap_or(GuestSettings::default().input_fuel),
         });
         let begun_ns = self.clock.elapsed_ns();
-        let (frame, ending) = self.inner.apply(frame, context, input);
+        let (call_state, ending) = self.inner.apply(call_state, context, input);
         let took_ns = self.clock.elapsed_ns() - begun_ns;
         let ending = if cut.is_some() { Recorded::failed(ending) } else { ending };
-        let Ok((outcome, why)) = what_became(&ending) else { return (frame, ending) };
-        let writes = if matches!(outcome, Outcome::Ok(_)) { frame.written() } else { Vec::new() };
+        let Ok((outcome, why)) = outcome_of(&ending) else { return (call_state, ending) };
+        let writes = if matches!(outcome, Outcome::Ok(_)) { call_state.written() } else { Vec::new() };
         let step = InputRecord {
             number,
             input: input.clone(),
@@ -306,24 +306,24 @@ impl Instance for Recorded {
             memory_bytes: self.inner.memory_bytes(),
         };
         self.ledger.lock().note(own, step);
-        (frame, ending)
+        (call_state, ending)
     }
 
     fn scale_budget(&mut self, factor: u32) {
         self.inner.scale_budget(factor);
     }
 
-    fn query(&mut self, frame: CallState, own: QueryView, request: &[u8]) -> (CallState, Ending) {
-        let view = QueryView { index: self.ledger.lock().told_index(own.index), ..own };
-        self.inner.query(frame, view, request)
+    fn query(&mut self, call_state: CallState, own: QueryView, request: &[u8]) -> (CallState, Ending) {
+        let view = QueryView { index: self.ledger.lock().visible_index(own.index), ..own };
+        self.inner.query(call_state, view, request)
     }
 
-    fn save(&mut self, frame: CallState) -> (CallState, Ending) {
-        self.inner.save(frame)
+    fn save(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.inner.save(call_state)
     }
 
-    fn restore(&mut self, frame: CallState) -> (CallState, Ending) {
-        self.inner.restore(frame)
+    fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.inner.restore(call_state)
     }
 }
 
@@ -356,13 +356,14 @@ mod tests {
         ledger.cut(7, 1, InjectedFailure::AtEnd);
         let mut places = Vec::new();
         for own in [at(3, 0), at(3, 1), at(7, 0), at(7, 1), at(7, 2), at(9, 0)] {
-            let turn = ledger.turn(own);
-            places.push((turn.context.index, turn.context.offset, turn.cut.is_some()));
-            ledger.note(own, step(turn.number, turn.cut.is_some()));
+            let input = ledger.next_input(own);
+            places.push((input.context.index, input.context.offset, input.cut.is_some()));
+            ledger.note(own, step(input.number, input.cut.is_some()));
         }
-        let told = [(1, 0, false), (2, 0, false), (3, 0, false), (4, 0, true), (4, 0, false), (5, 0, false)];
-        assert_eq!(places, told);
-        assert_eq!(ledger.turn(at(7, 2)).number, 4, "also in a replay");
+        let expected =
+            [(1, 0, false), (2, 0, false), (3, 0, false), (4, 0, true), (4, 0, false), (5, 0, false)];
+        assert_eq!(places, expected);
+        assert_eq!(ledger.next_input(at(7, 2)).number, 4, "also in a replay");
         let (steps, cut) = ledger.take_steps();
         let numbers: Vec<u64> = steps.iter().map(|step| step.number).collect();
         assert_eq!((numbers, cut), (vec![1, 2, 3, 4, 5], 1));
@@ -373,7 +374,7 @@ mod tests {
         let mut ledger = Recording::new(PositionMode::Own);
         let other = || InputRecord { outcome: Outcome::Host(HostCode::Trapped), ..step(1, false) };
         for step in [step(1, false), other()] {
-            ledger.turn(at(1, 0));
+            ledger.next_input(at(1, 0));
             ledger.note(at(1, 0), step);
         }
         assert!(ledger.take_contradiction().is_none(), "a batch may run again before it is done");

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::generate::Rng;
 use super::recorder::{
     Asked, InjectedFailure, InputRecord, InstanceSource, PositionMode, RecordedGuest, Recording,
-    SharedRecording, what_became,
+    SharedRecording, outcome_of,
 };
 use crate::error::Error;
 use crate::id::{Digest, Index, StateHash};
@@ -90,7 +90,7 @@ pub struct Plan<'a> {
     /// The operation that creates the machine.
     pub creation: Operation,
     /// The actions.
-    pub deeds: &'a [TestAction],
+    pub actions: &'a [TestAction],
     /// The positions of the actions after which snapshots are taken.
     pub snapshots_after: BTreeSet<usize>,
     /// Decides the sizes of batches and which inputs fail.
@@ -221,12 +221,12 @@ impl Runner<'_> {
             return Err(Error::Invalid(format!("the machine was not created: {why}")));
         }
         self.draw_size();
-        for (at, deed) in self.plan.deeds.iter().enumerate() {
-            match deed {
+        for (at, action) in self.plan.actions.iter().enumerate() {
+            match action {
                 TestAction::Command(command) => self.command(command)?,
                 TestAction::Query(request) => self.queries.push(request.clone()),
                 TestAction::Advance(_) | TestAction::Grant { .. } | TestAction::Revoke(_) => {
-                    self.between(deed)?
+                    self.between(action)?
                 }
             }
             if self.course.snapshots != Snapshots::No && self.plan.snapshots_after.contains(&at) {
@@ -239,9 +239,9 @@ impl Runner<'_> {
 
     /// Performs an action that ends a batch in all runs. The pending queries run before it, because only here
     /// all runs have the same state.
-    fn between(&mut self, deed: &TestAction) -> Result<(), Error> {
+    fn between(&mut self, action: &TestAction) -> Result<(), Error> {
         self.ask()?;
-        match deed {
+        match action {
             TestAction::Advance(ms) => self.advance(*ms),
             TestAction::Grant { ttl_ms, id } => self.alone(Act::Grant(Grant { ttl_ms: *ttl_ms, id: *id })),
             TestAction::Revoke(id) => self.alone(Act::Revoke(*id)),
@@ -265,11 +265,11 @@ impl Runner<'_> {
     }
 
     fn ask_one(&mut self, request: &Bytes) -> Result<Asked, Error> {
-        let (after, told) = {
+        let (after, index) = {
             let ledger = self.ledger.lock();
-            (ledger.next_number() - 1, ledger.told_index(self.host.head().index.0))
+            (ledger.next_number() - 1, ledger.visible_index(self.host.head().index.0))
         };
-        let (outcome, why) = what_became(&self.host.ask(told, request)?)?;
+        let (outcome, why) = outcome_of(&self.host.ask(index, request)?)?;
         Ok(Asked { after, request: request.clone(), outcome, why })
     }
 

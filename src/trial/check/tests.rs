@@ -18,9 +18,9 @@ use crate::wasm::instance::{WasmGuest, WasmInstance};
 use crate::wasm::testing::{COUNTER, KV, NOTES, component_of, guest_text, resident, stored};
 use crate::wasm::{Compiler, GuestSettings};
 
-fn check(component: &[u8], deeds: &[TestAction]) -> Certificate {
+fn check(component: &[u8], actions: &[TestAction]) -> Certificate {
     let inspected = Inspected::of(component, &Compiler::InProcess).unwrap();
-    certify(&inspected, &Compiler::InProcess, "".into(), deeds, 1).unwrap()
+    certify(&inspected, &Compiler::InProcess, "".into(), actions, 1).unwrap()
 }
 
 fn commands(texts: &[&'static str]) -> Vec<TestAction> {
@@ -82,7 +82,7 @@ fn a_counter_in_a_global_of_a_stored_machine_is_caught_in_a_long_batch() {
 }
 
 #[test]
-fn a_cache_in_a_global_is_caught_by_what_is_written_and_emitted() {
+fn a_cache_in_a_global_is_caught_by_its_writes_and_events() {
     // The first input of an instance writes and emits; the others take both as done.
     let items = r#"
         (import "statehouse:machine/store@0.1.0" "set" (func $set (param i32 i32 i32 i32)))
@@ -138,7 +138,7 @@ fn asking(world: &str, more: &str, apply: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_clock_and_randomness_are_told_and_do_no_harm() {
+fn a_clock_and_randomness_are_reported_and_harmless() {
     let both = asking(
         "stored",
         "",
@@ -147,9 +147,12 @@ fn a_clock_and_randomness_are_told_and_do_no_harm() {
     );
     holds(&check(&both, &commands(&["a", "b", "c", "d", "e", "f"])));
     let inspected = Inspected::of(&both, &Compiler::InProcess).unwrap();
-    let told: Vec<&str> = inspected.imports.iter().filter_map(|import| describe::given(import)).collect();
-    assert!(told.iter().any(|told| told.contains("asks the clock: gets the log's")), "{told:?}");
-    assert!(told.iter().any(|told| told.contains("asks for random bytes")), "{told:?}");
+    let reported: Vec<&str> = inspected.imports.iter().filter_map(|import| describe::given(import)).collect();
+    assert!(
+        reported.iter().any(|reported| reported.contains("asks the clock: gets the log's")),
+        "{reported:?}"
+    );
+    assert!(reported.iter().any(|reported| reported.contains("asks for random bytes")), "{reported:?}");
 }
 
 /// Draws a seed once per instance, like a hash map, and answers two keys in an order that depends on it.
@@ -197,12 +200,12 @@ fn a_clock_or_generator_that_is_kept_is_caught() {
             (call $answer (i32.const 160) (i32.const 8))"
         )
     };
-    let mut deeds = commands(&["a", "b"]);
-    deeds.push(TestAction::Advance(60_000));
-    deeds.extend(commands(&["c", "d"]));
-    let clock = check(&asking("resident", NO_STATE, &kept("(call $wall (i32.const 160))")), &deeds);
+    let mut actions = commands(&["a", "b"]);
+    actions.push(TestAction::Advance(60_000));
+    actions.extend(commands(&["c", "d"]));
+    let clock = check(&asking("resident", NO_STATE, &kept("(call $wall (i32.const 160))")), &actions);
     assert_eq!(difference(&clock, "snapshots").input, "command \"c\"");
-    let generator = check(&asking("stored", "", &kept("(call $seed (i32.const 160))")), &deeds);
+    let generator = check(&asking("stored", "", &kept("(call $seed (i32.const 160))")), &actions);
     let found = difference(&generator, "long batches");
     assert_eq!((found.number, found.input.as_str()), (3, "command \"b\""));
 }
@@ -213,11 +216,11 @@ fn queries_are_asked_of_the_same_states_and_one_that_keeps_something_or_writes_i
         (import "statehouse:machine/store@0.1.0" "set" (func $set (param i32 i32 i32 i32)))
         (global $count (mut i32) (i32.const 48))"#;
     let check_query = |query: &str| {
-        let mut deeds = commands(&["a", "b"]);
-        deeds.push(TestAction::Query("one".into()));
-        deeds.extend(commands(&["c"]));
-        deeds.push(TestAction::Query("two".into()));
-        check(&stored(&guest_text(items, "(call $ok)", query)), &deeds)
+        let mut actions = commands(&["a", "b"]);
+        actions.push(TestAction::Query("one".into()));
+        actions.extend(commands(&["c"]));
+        actions.push(TestAction::Query("two".into()));
+        check(&stored(&guest_text(items, "(call $ok)", query)), &actions)
     };
     let index = check_query(
         "(i64.store (i32.const 128) (local.get $index)) (call $answer (i32.const 128) (i32.const 8))",
@@ -271,7 +274,7 @@ fn a_refusal_that_leaves_a_trace_in_memory_is_seen_and_a_failure_leaves_none() {
 }
 
 #[test]
-fn an_input_that_traps_does_not_hide_what_the_others_keep() {
+fn a_trapping_input_does_not_hide_state_kept_by_the_others() {
     let items = "(global $count (mut i32) (i32.const 0))";
     let apply = "(if (i32.eqz (local.get $case)) (then (return (call $ok))))
         (if (i32.eq (i32.load8_u (i32.wrap_i64 (local.get $a))) (i32.const 120)) (then unreachable))
@@ -314,9 +317,9 @@ fn a_guest_that_goes_to_the_end_of_its_stack_is_caught_by_plain_code_alone() {
         (call $answer (i32.const 128) (i32.const 4))";
     let mut lengths: Vec<usize> = (0..20).map(|step| 50 * 6_usize.pow(step) / 5_usize.pow(step)).collect();
     lengths.retain(|length| *length < 2_000);
-    let deeds: Vec<TestAction> =
+    let actions: Vec<TestAction> =
         lengths.iter().map(|length| TestAction::Command(vec![b'x'; *length].into())).collect();
-    let certificate = check(&stored(&guest_text(items, apply, "(call $ok)")), &deeds);
+    let certificate = check(&stored(&guest_text(items, apply, "(call $ok)")), &actions);
     let found = difference(&certificate, "plain code");
     for run in ["one batch each", "long batches", "snapshots", "failures", "a replica", "another replica"] {
         agrees(&certificate, run);
@@ -339,7 +342,7 @@ fn a_guest_that_goes_to_the_end_of_its_stack_is_caught_by_plain_code_alone() {
 }
 
 #[test]
-fn the_cost_of_an_input_follows_what_it_does() {
+fn the_cost_of_an_input_follows_its_work() {
     // Runs a loop `rounds` times and grows its memory by `pages`.
     let costly = |rounds: u32, pages: u32| {
         let items = "(func $work (param $left i32)
@@ -376,14 +379,14 @@ fn the_cost_of_an_input_follows_what_it_does() {
 
 /// No guest should cause these differences, so the test changes the records.
 #[test]
-fn runs_that_differ_in_anything_are_told_apart() {
+fn any_difference_between_runs_is_detected() {
     let inspected = Inspected::of(COUNTER, &Compiler::InProcess).unwrap();
     let subject = inspected.load(crate::wasm::testing::engine(), &Compiler::InProcess).unwrap().into();
-    let deeds = commands(&["1", "2", "x"]);
+    let actions = commands(&["1", "2", "x"]);
     let plan = run::Plan {
         digest: inspected.digest,
         creation: Operation::create(inspected.digest, "".into()),
-        deeds: &deeds,
+        actions: &actions,
         snapshots_after: [1].into(),
         seed: 1,
         ended: Default::default(),
@@ -405,7 +408,7 @@ fn runs_that_differ_in_anything_are_told_apart() {
         let (ways, replicas) = (of_ways(&good, &other), of_replicas(&good, &other));
         (ways.map(|found| found.what), replicas.map(|found| found.what))
     };
-    let both = |what: &str| (Some(what.to_owned()), Some(what.to_owned()));
+    let both = |expected: &str| (Some(expected.to_owned()), Some(expected.to_owned()));
     assert_eq!(differs(&|run| run.steps[1].fuel += 1), (None, Some("the fuel used".into())));
     let shorter = differs(&|run| run.steps.truncate(2));
     assert_eq!(shorter, both("the number of inputs"));
@@ -428,14 +431,14 @@ thread_local! {
 }
 
 impl Instance for Keeping {
-    fn apply(&mut self, frame: CallState, context: Context, input: &Input) -> (CallState, Ending) {
-        let (frame, ending) = self.0.apply(frame, context, input);
+    fn apply(&mut self, call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
+        let (call_state, ending) = self.0.apply(call_state, context, input);
         if matches!(ending, Ending::Exhausted(_)) {
             CUT_OFF.set(CUT_OFF.get() + 1);
         }
         match ending {
-            Ending::Answer(_) => (frame, Ending::Answer(format!("{} cut off", CUT_OFF.get()).into())),
-            ended => (frame, ended),
+            Ending::Answer(_) => (call_state, Ending::Answer(format!("{} cut off", CUT_OFF.get()).into())),
+            ended => (call_state, ended),
         }
     }
 
@@ -443,16 +446,16 @@ impl Instance for Keeping {
         self.0.scale_budget(factor);
     }
 
-    fn query(&mut self, frame: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
-        self.0.query(frame, view, request)
+    fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
+        self.0.query(call_state, view, request)
     }
 
-    fn save(&mut self, frame: CallState) -> (CallState, Ending) {
-        self.0.save(frame)
+    fn save(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.0.save(call_state)
     }
 
-    fn restore(&mut self, frame: CallState) -> (CallState, Ending) {
-        self.0.restore(frame)
+    fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.0.restore(call_state)
     }
 }
 
@@ -481,7 +484,7 @@ impl InstanceSource for KeepingSource {
 }
 
 /// Certifies a component in engines that have such a bug, either all of them or only the one for plain code.
-fn certify_keeping(component: &[u8], deeds: &[TestAction], only_plain: bool) -> Certificate {
+fn certify_keeping(component: &[u8], actions: &[TestAction], only_plain: bool) -> Certificate {
     let inspected = Inspected::of(component, &Compiler::InProcess).unwrap();
     let mut subjects = Subjects::load(&inspected, &Compiler::InProcess).unwrap();
     let keeping = |subject: &mut Subject| {
@@ -494,27 +497,27 @@ fn certify_keeping(component: &[u8], deeds: &[TestAction], only_plain: bool) -> 
         keeping(&mut subjects.second);
     }
     let creation = Operation::create(inspected.digest, "".into());
-    certificate::certify_in(&subjects, &inspected, creation, deeds, 1).unwrap()
+    certificate::certify_in(&subjects, &inspected, creation, actions, 1).unwrap()
 }
 
 /// A guest has nowhere to keep state beyond its instance, so the engine must be at fault.
 #[test]
-fn what_outlives_an_instance_that_failed_is_caught_by_failures_alone() {
-    let deeds: Vec<TestAction> = (0..60).map(|_| TestAction::Command("1".into())).collect();
+fn state_that_outlives_a_failed_instance_is_caught_by_failures_alone() {
+    let actions: Vec<TestAction> = (0..60).map(|_| TestAction::Command("1".into())).collect();
     let plain = stored(&guest_text("", "(call $ok)", "(call $ok)"));
-    for (component, what) in [
+    for (component, expected) in [
         // Rebuilt from its whole log, it does not answer its first input as before.
         (COUNTER, "in a replay from the same state, the answer, from byte 0 on"),
         (&*plain, "the answer, from byte 0 on"),
     ] {
-        let certificate = certify_keeping(component, &deeds, false);
+        let certificate = certify_keeping(component, &actions, false);
         for run in
             ["one batch each", "long batches", "snapshots", "a replica", "another replica", "plain code"]
         {
             agrees(&certificate, run);
         }
         let found = difference(&certificate, "failures");
-        assert_eq!((found.what.as_str(), found.number == 1), (what, component == COUNTER), "{found:?}");
+        assert_eq!((found.what.as_str(), found.number == 1), (expected, component == COUNTER), "{found:?}");
         assert_eq!(found.expected, "answered \"0 cut off\"");
         let more = found.found.strip_prefix("answered \"").and_then(|rest| rest.strip_suffix(" cut off\""));
         assert!(more.is_some_and(|more| more.parse::<u32>().is_ok_and(|more| more > 0)), "{found:?}");
@@ -523,8 +526,8 @@ fn what_outlives_an_instance_that_failed_is_caught_by_failures_alone() {
 
 #[test]
 fn code_that_comes_to_something_else_is_caught_by_plain_code_alone() {
-    let deeds = commands(&["1", "2"]);
-    let certificate = certify_keeping(COUNTER, &deeds, true);
+    let actions = commands(&["1", "2"]);
+    let certificate = certify_keeping(COUNTER, &actions, true);
     let found = difference(&certificate, "plain code");
     for run in ["one batch each", "long batches", "snapshots", "failures", "a replica", "another replica"] {
         agrees(&certificate, run);

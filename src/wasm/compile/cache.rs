@@ -22,7 +22,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::time::Clock;
 
 /// How long a process waits for another that computes the same entry. The other one may be suspended.
-const LOCK_PATIENCE: Duration = Duration::from_secs(120);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Locks and unfinished entries of this age belong to processes that were killed.
@@ -141,7 +141,7 @@ impl CodeCache {
     fn lock(&self, key: CacheKey) -> Option<EntryLock> {
         let path = self.path(key, "lock");
         let file = options().write(true).create(true).open(&path).ok()?;
-        for _ in 0..LOCK_PATIENCE.as_millis() / LOCK_INTERVAL.as_millis() {
+        for _ in 0..LOCK_TIMEOUT.as_millis() / LOCK_INTERVAL.as_millis() {
             match file.try_lock() {
                 Ok(()) => return Some(EntryLock { path, _file: file }),
                 Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_INTERVAL),

@@ -45,7 +45,7 @@ fn compile(component: &[u8], limits: CompileLimits) -> Result<Vec<u8>, CompileEr
 }
 
 #[test]
-fn what_the_process_compiles_can_be_loaded() {
+fn code_from_the_compiler_process_can_be_loaded() {
     let compiled = compile(NOTES, CompileLimits::default()).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), &compiled).unwrap();
@@ -99,7 +99,7 @@ fn a_program_that_is_not_there_is_named() {
 }
 
 #[test]
-fn what_cannot_be_compiled_is_refused_in_words() {
+fn a_module_that_does_not_compile_is_refused_with_a_reason() {
     let error = compile(b"no component", CompileLimits::default()).err().unwrap();
     assert!(matches!(&error, CompileError::Refused(why) if !why.is_empty()), "{error}");
 }

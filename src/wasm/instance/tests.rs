@@ -18,14 +18,14 @@ fn the_gallery_runs() {
 fn a_note_is_kept_and_read_back() {
     let mut guest = guest(NOTES);
     let mut instance = guest.instance().unwrap();
-    let (mut frame, ending) = apply_once(instance.as_mut(), b"a=first");
+    let (mut call_state, ending) = apply_once(instance.as_mut(), b"a=first");
     assert_eq!(answer(ending), b"first");
-    assert_eq!(frame.events(), 1);
-    assert_eq!(frame.get(b"a").unwrap().unwrap(), b"first".as_slice());
-    frame.begin(context(1));
-    let (frame, ending) = instance.apply(frame, context(1), &command(b"a="));
+    assert_eq!(call_state.events(), 1);
+    assert_eq!(call_state.get(b"a").unwrap().unwrap(), b"first".as_slice());
+    call_state.begin(context(1));
+    let (call_state, ending) = instance.apply(call_state, context(1), &command(b"a="));
     assert_eq!(answer(ending), b"");
-    assert_eq!(frame.get(b"a").unwrap(), None);
+    assert_eq!(call_state.get(b"a").unwrap(), None);
 }
 
 #[test]
@@ -58,9 +58,9 @@ fn a_resident_machine_goes_on_from_its_snapshot() {
     let mut first = guest.instance().unwrap();
     assert_eq!(answer(apply_once(first.as_mut(), b"41").1), b"41");
     let sink = Sink::default();
-    let (mut frame, ending) = first.save(CallState::for_save(empty_view(), Box::new(sink.clone())));
+    let (mut call_state, ending) = first.save(CallState::for_save(empty_view(), Box::new(sink.clone())));
     assert_eq!(answer(ending), b"");
-    frame.finish_save().unwrap();
+    call_state.finish_save().unwrap();
     let saved = sink.take();
     assert_eq!(*saved, 41i64.to_le_bytes());
 
@@ -86,13 +86,13 @@ const UNREACHABLE: &str = "unreachable";
 fn ending_with(items: &str, apply: &str) -> (CallState, Ending, u64) {
     let mut guest = guest(&stored(&guest_text(items, apply, "(call $ok)")));
     let mut instance = guest.fresh().unwrap();
-    let (frame, ending) = apply_once(&mut instance, b"input");
+    let (call_state, ending) = apply_once(&mut instance, b"input");
     let used = instance.fuel_used();
     if !matches!(ending, Ending::Answer(_) | Ending::Refused(_)) {
         let (_, again) = apply_once(&mut instance, b"input");
         assert!(matches!(again, Ending::Fault(_)), "a dead instance was called: {again:?}");
     }
-    (frame, ending, used)
+    (call_state, ending, used)
 }
 
 /// Asserts that the guest traps, for a reason that contains `word`.
@@ -239,14 +239,14 @@ fn host_functions_cost_fuel_by_their_bytes() {
 }
 
 #[test]
-fn what_a_trapped_input_wrote_comes_back_for_the_rollback() {
+fn the_writes_of_a_trapped_input_come_back_for_the_rollback() {
     let set = "(i32.store8 (i32.const 0) (i32.const 107))
         (call $set (i32.const 0) (i32.const 1) (i32.const 0) (i32.const 5)) unreachable";
-    let (mut frame, ending, _) = ending_with(SET, set);
+    let (mut call_state, ending, _) = ending_with(SET, set);
     assert!(matches!(ending, Ending::Trapped(_)));
-    assert!(frame.get(b"k").unwrap().is_some());
-    frame.rollback();
-    assert!(frame.get(b"k").unwrap().is_none());
+    assert!(call_state.get(b"k").unwrap().is_some());
+    call_state.rollback();
+    assert!(call_state.get(b"k").unwrap().is_none());
 }
 
 #[test]
@@ -319,7 +319,7 @@ fn a_save_that_never_ends_is_stopped_by_time() {
 }
 
 #[test]
-fn what_this_computer_fails_at_is_a_fault_and_not_a_trap() {
+fn a_failure_of_the_host_is_a_fault_and_not_a_trap() {
     struct Full;
     impl std::io::Write for Full {
         fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {

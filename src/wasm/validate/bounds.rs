@@ -61,15 +61,15 @@ impl Default for Bounds {
 /// The name of something that is counted, and the remedy if there is too much of it.
 #[derive(Clone, Copy)]
 struct Counted {
-    what: &'static str,
+    unit: &'static str,
     advice: &'static str,
 }
 
 const SMALLER: &str = "leave out dependencies that it does not need, and link with --gc-sections or LTO";
 const FEWER_PARTS: &str = "compose it of fewer components and core modules, or link these into one";
 
-const fn counted(what: &'static str, advice: &'static str) -> Counted {
-    Counted { what, advice }
+const fn counted(unit: &'static str, advice: &'static str) -> Counted {
+    Counted { unit, advice }
 }
 
 const NESTED: Counted = counted("levels of nested components", FEWER_PARTS);
@@ -304,6 +304,6 @@ fn add(counted: Counted, count: &mut u64, more: u32, max: u64) -> Result<(), Rej
 }
 
 fn bound(counted: Counted, value: u64, max: u64) -> Result<(), Rejected> {
-    let Counted { what, advice } = counted;
-    if value <= max { Ok(()) } else { Err(Rejected::OverBound { what, value, max, advice }) }
+    let Counted { unit, advice } = counted;
+    if value <= max { Ok(()) } else { Err(Rejected::OverBound { what: unit, value, max, advice }) }
 }

@@ -181,16 +181,16 @@ fn short(name: &str) -> Cow<'_, str> {
 /// Joins all reasons in one line. Imports that are refused for the same reason are listed together.
 fn reasons(all: &[Rejected]) -> String {
     let mut texts: Vec<String> = Vec::new();
-    let mut told: Vec<&str> = Vec::new();
+    let mut reported: Vec<&str> = Vec::new();
     for rejected in all {
         let Rejected::Import { why, .. } = rejected else {
             texts.push(rejected.to_string());
             continue;
         };
-        if told.contains(&why.as_str()) {
+        if reported.contains(&why.as_str()) {
             continue;
         }
-        told.push(why);
+        reported.push(why);
         let named = |other: &'_ Rejected| match other {
             Rejected::Import { name, why: reason } if reason == why => Some(short(name).into_owned()),
             _ => None,
@@ -225,16 +225,16 @@ mod tests {
     }
 
     #[test]
-    fn reasons_are_told_in_one_line_and_imports_with_one_reason_together() {
+    fn reasons_fit_one_line_and_imports_with_the_same_reason_are_grouped() {
         let missing = Rejected::MissingExport { name: "b".into(), world: "stored", instead: None };
         let all = Rejected::all(vec![import("x", "no"), import("y", "never"), import("z", "no"), missing]);
-        let told = all.unwrap().to_string();
+        let message = all.unwrap().to_string();
         assert!(
-            told.starts_with(
+            message.starts_with(
                 "the module is refused: the imports x, z are not allowed: no; the import y is not allowed: \
                  never; the export b is missing, which the world stored demands: build"
             ),
-            "{told}"
+            "{message}"
         );
         assert_eq!(Rejected::all(vec![import("x", "no")]), Some(import("x", "no")));
         assert_eq!(Rejected::all(Vec::new()), None);

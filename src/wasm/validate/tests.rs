@@ -44,13 +44,13 @@ fn a_core_module_with_metadata_becomes_a_component() {
 }
 
 #[test]
-fn a_core_module_without_metadata_is_told_what_to_do() {
+fn a_core_module_without_metadata_is_refused_with_a_remedy() {
     let why = refused_text("(module (func (export \"f\")))").to_string();
     assert!(why.contains("wasm-tools component new"), "{why}");
 }
 
 #[test]
-fn text_and_other_files_are_told_apart() {
+fn text_is_distinguished_from_other_files() {
     assert_eq!(refused(b"  (component)"), Rejected::Text);
     assert_eq!(refused(b";; text\n(module)"), Rejected::Text);
     assert!(refused(b"\x7fELF....").to_string().contains("7f454c46"));
@@ -154,10 +154,10 @@ fn everything_that_is_wrong_is_named() {
         "statehouse:machine/behavior@0.1.0",
     ];
     assert_eq!(names, expected);
-    let told = rejected.to_string();
+    let message = rejected.to_string();
     let together =
         "the imports wasi:http/types@0.2.3, wasi:http/outgoing-handler@0.2.3 are not allowed: a machine";
-    assert!(told.contains(together), "{told}");
+    assert!(message.contains(together), "{message}");
 }
 
 #[test]
@@ -170,10 +170,10 @@ fn a_refused_component_can_still_be_looked_at() {
 
 /// Every message names the thing or its value, the limit, and the remedy.
 #[test]
-fn every_refusal_says_what_to_do() {
+fn every_refusal_has_a_remedy() {
     let import = |items: &str| first_refused(&format!("(component {items})")).to_string();
     let many = |count: usize| wrapped(&many_functions(count, ""));
-    for (told, parts) in [
+    for (message, parts) in [
         (
             import(""),
             ["behavior@0.1.0 is missing", "the world stored", "build the guest for one of the worlds"],
@@ -202,7 +202,7 @@ fn every_refusal_says_what_to_do() {
         (refused(&NOTES[..2_000]).to_string(), ["cannot be read", "cut short", "sha256"]),
     ] {
         for part in parts {
-            assert!(told.contains(part), "{part:?} is not in {told}");
+            assert!(message.contains(part), "{part:?} is not in {message}");
         }
     }
 }
@@ -256,7 +256,7 @@ fn features_that_the_contract_leaves_out_are_refused_by_name() {
 }
 
 #[test]
-fn all_features_that_are_left_out_are_named_with_what_to_do() {
+fn all_unsupported_features_are_named_with_a_remedy() {
     let items = "(func (drop (i32.atomic.load (i32.const 0))))
         (func (drop (i32x4.relaxed_trunc_f32x4_s (v128.const i32x4 0 0 0 0))))";
     let text = guest_text(items, "(call $ok)", "(call $ok)");
@@ -285,9 +285,9 @@ fn shared_memory_and_memory_over_the_limit_are_refused() {
 #[test]
 fn a_table_over_the_limit_is_refused() {
     let module = core_module(&guest_text("(table 100000000 funcref)", "(call $ok)", "(call $ok)"), "stored");
-    let told = refused(&module).to_string();
+    let message = refused(&module).to_string();
     let begins = "the module has 100000000 elements in one table, at most 100000 are allowed: let it have";
-    assert!(told.starts_with(begins), "{told}");
+    assert!(message.starts_with(begins), "{message}");
 }
 
 #[test]

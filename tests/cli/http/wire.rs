@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 /// Time limit for each read.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connection to the HTTP port.
 pub struct Connection(pub BufReader<TcpStream>);
@@ -29,7 +29,7 @@ pub fn send(address: &str, request: &str, headers: &[&str], body: impl AsRef<[u8
 impl Connection {
     pub fn open(address: &str) -> Connection {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         Connection(BufReader::new(stream))
     }

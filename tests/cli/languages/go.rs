@@ -15,7 +15,7 @@ fn project(parent: &Path, world: &str, fixture: &str) -> PathBuf {
 
 /// Starts a node with the machine `tally`.
 fn serve(parent: &Path, component: &str, world: &str) -> Node {
-    let settings = super::write_patient_settings(parent);
+    let settings = super::write_slow_compile_settings(parent);
     let node = Node::serve(&parent.join("data"), &["--config", &settings]);
     super::create(&node, component, world);
     node

@@ -71,7 +71,7 @@ fn packages_and_the_standard_library_answer_as_in_an_ordinary_python() {
     assert!(built.stderr.contains("warning: dateutil/parser/_parser.py:"), "{}", built.stderr);
 
     let component = project.join("tally.component.wasm").display().to_string();
-    let settings = super::write_patient_settings(directory.path());
+    let settings = super::write_slow_compile_settings(directory.path());
     let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
     super::create(&node, &component, "stored");
     let apply = |command: &str| node.run(["apply", "tally", "--json", command]).json();

@@ -209,8 +209,8 @@ fn now_ms() -> u64 {
 /// Applies `draw`, and returns its time and random numbers.
 fn draw(node: &Node) -> Vec<String> {
     let before = now_ms();
-    let told = node.run(["apply", "tally", "draw"]);
-    let drawn: Vec<String> = told.ok().split(' ').map(str::to_owned).collect();
+    let done = node.run(["apply", "tally", "draw"]);
+    let drawn: Vec<String> = done.ok().split(' ').map(str::to_owned).collect();
     let time: u64 = drawn[0].parse().expect("a time");
     // The log's clock is the node's, which timestamps a batch before it is applied.
     assert!((before.saturating_sub(1_000)..=now_ms()).contains(&time), "{time} is not near {before}");
@@ -229,10 +229,10 @@ fn check(language: &str, lines: &[Lines], crash: &[&str], wrong: &[(&str, &str)]
     let mut check = program();
     check.args(["module", "check", &component, "--commands"]).arg(&commands);
     let output = check.output().expect("the program starts");
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && told.contains("deterministic: no difference"), "{told}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("deterministic: no difference"), "{stdout}");
 
-    let settings = super::write_patient_settings(directory.path());
+    let settings = super::write_slow_compile_settings(directory.path());
     let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
     super::create(&node, &component, "stored");
     let (first, second) = (draw(&node), draw(&node));

@@ -72,7 +72,7 @@ async fn delays_do_not_show_which_users_exist() {
 }
 
 #[test]
-fn the_variable_has_the_password_of_the_user_who_logs_in() {
+fn the_variable_has_the_password_for_the_login() {
     let directory = directory();
     let node = Node::serve(directory.path(), &[]);
     let run = |arguments: &[&str], input: &str| {

@@ -12,7 +12,7 @@ const { createRequire } = require('node:module');
 const installed = createRequire(path.join(process.env.ETCD_NODE_CLIENTS, 'package.json'));
 const { Etcd3, EtcdLockFailedError } = installed('etcd3');
 
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 
 const checks = {
   async keys(client) {
@@ -113,7 +113,7 @@ async function main() {
   for (const [name, check] of Object.entries(checks)) {
     let timer;
     const late = new Promise((_, reject) => {
-      timer = setTimeout(() => reject(new Error(`not finished within ${PATIENCE_MS} ms`)), PATIENCE_MS);
+      timer = setTimeout(() => reject(new Error(`not finished within ${TIMEOUT_MS} ms`)), TIMEOUT_MS);
     });
     try {
       await Promise.race([check(client), late]);

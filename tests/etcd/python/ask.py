@@ -16,7 +16,7 @@ import dns.rcode
 import dns.rdatatype
 
 # CoreDNS waits five seconds for etcd.
-PATIENCE_S = 10
+TIMEOUT_S = 10
 
 
 def record(name, ttl, data):
@@ -35,7 +35,7 @@ def main():
         name, kind = line.split()
         question = dns.message.make_query(name, kind, use_edns=0)
         try:
-            answer = dns.query.udp(question, host, port=int(port), timeout=PATIENCE_S)
+            answer = dns.query.udp(question, host, port=int(port), timeout=TIMEOUT_S)
             told = [dns.rcode.to_text(answer.rcode())]
             told += [f"[{section(rrsets)}]" for rrsets in (answer.answer, answer.authority, answer.additional)]
         except (dns.exception.DNSException, OSError) as why:

@@ -12,7 +12,7 @@ use seats_client::{Booking, CallError, Event, Failure, SeatsClient, connection};
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
 /// Time limit for all tests together.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn sold(seat: u32, customer: &str) -> Booking {
     Booking { seat, customer: customer.into(), sold: true }
@@ -92,5 +92,5 @@ async fn test(address: &str, machine: &str) -> Outcome {
 async fn main() -> Outcome {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [address, machine] = arguments.as_slice() else { return Err("usage: client ADDRESS MACHINE".into()) };
-    tokio::time::timeout(PATIENCE, test(address, machine)).await?
+    tokio::time::timeout(TIMEOUT, test(address, machine)).await?
 }

@@ -62,7 +62,7 @@ pub async fn health(grpc: &Router, uri: Uri) -> Response {
         // Without a leader, the probe fails at once instead of waiting for one.
         request
             .metadata_mut()
-            .insert(require_leader::WISH, MetadataValue::from_static(require_leader::GRANTED));
+            .insert(require_leader::METADATA_KEY, MetadataValue::from_static(require_leader::GRANTED));
     }
     let (status, health, reason) = match send(grpc, request).await {
         Ok(()) => (StatusCode::OK, "true", String::new()),
@@ -80,24 +80,24 @@ pub async fn health(grpc: &Router, uri: Uri) -> Response {
 /// `?verbose`, an `ok` also lists the checks.
 pub async fn checks(grpc: &Router, checks: &[Check], uri: Uri) -> Response {
     let is_excluded = |check: &&Check| parameters(&uri).any(|part| part == ("exclude", check.name()));
-    let (mut told, mut failed) = (String::new(), false);
+    let (mut report, mut failed) = (String::new(), false);
     for check in checks.iter().filter(|check| !is_excluded(check)) {
         let name = check.name();
         // Writing to a string cannot fail.
         let _ = match check.run(grpc).await {
-            Ok(()) => writeln!(told, "[+]{name} ok"),
+            Ok(()) => writeln!(report, "[+]{name} ok"),
             Err(why) => {
                 failed = true;
-                writeln!(told, "[-]{name} failed: {}", why.message())
+                writeln!(report, "[-]{name} failed: {}", why.message())
             }
         };
     }
     if failed {
         // In etcd's way: with an empty line at the end.
-        return (StatusCode::SERVICE_UNAVAILABLE, format!("{told}\n")).into_response();
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{report}\n")).into_response();
     }
     let is_verbose = parameters(&uri).any(|(name, _)| name == "verbose");
-    let text = if is_verbose { format!("{told}ok\n") } else { "ok\n".to_owned() };
+    let text = if is_verbose { format!("{report}ok\n") } else { "ok\n".to_owned() };
     text.into_response()
 }
 

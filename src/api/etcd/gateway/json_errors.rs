@@ -232,8 +232,8 @@ impl<'t> Fit<'t> {
                     if let Some(choice) = field.containing_oneof().filter(|_| !is_null) {
                         let choice = choice.full_name().to_owned();
                         if choices.contains(&choice) {
-                            let what = format!("error parsing {raw}, oneof {choice} is already set");
-                            return Err(Some(format!("{}: {what}", self.scan.place(at))));
+                            let reason = format!("error parsing {raw}, oneof {choice} is already set");
+                            return Err(Some(format!("{}: {reason}", self.scan.place(at))));
                         }
                         choices.push(choice);
                     }
@@ -354,7 +354,7 @@ mod tests {
     use crate::proto::etcd::DESCRIPTORS;
 
     #[test]
-    fn what_is_no_json_is_told_in_the_words_of_etcd() {
+    fn invalid_json_gets_etcds_error_message() {
         for (text, words) in [
             ("", "unexpected EOF"),
             ("{", "unexpected EOF"),
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_such_message_is_told_in_the_words_of_etcd() {
+    fn json_of_the_wrong_shape_gets_etcds_error_message() {
         let pool = DescriptorPool::decode(DESCRIPTORS).unwrap();
         let said = |name: &str, text: &str| {
             misfit(text.as_bytes(), &pool.get_message_by_name(&format!("etcdserverpb.{name}")).unwrap())

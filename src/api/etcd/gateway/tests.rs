@@ -144,7 +144,7 @@ async fn a_request_is_answered_in_etcds_spelling() {
 }
 
 #[tokio::test]
-async fn what_goes_wrong_has_etcds_code_and_http_status() {
+async fn errors_have_etcds_code_and_http_status() {
     let missing = r#"{"code":5,"message":"etcdserver: requested lease not found"}"#;
     assert_eq!(post("/v3/lease/revoke", "{}").await, said(404, missing));
     assert_eq!(post("/v3/kv/lease/revoke", "{}").await, said(404, missing));
@@ -184,7 +184,7 @@ async fn a_stream_is_a_line_for_each_answer() {
 }
 
 #[tokio::test]
-async fn an_odd_message_in_a_stream_is_told_and_ends_it() {
+async fn a_malformed_message_ends_its_stream_with_an_error() {
     let (status, body) = post("/v3/lease/keepalive", r#"{"ID":1}nonsense{"ID":2}"#).await;
     let lines: Vec<&str> = body.lines().collect();
     let error = lines.last().unwrap();
@@ -228,7 +228,7 @@ async fn a_message_of_a_stream_has_a_limit() {
 }
 
 #[tokio::test]
-async fn metadata_browsers_probes_and_grpc_get_what_is_theirs() {
+async fn metadata_preflights_probes_and_grpc_are_each_handled() {
     let request = HttpRequest::post("/v3/lease/grant").header("Authorization", "token").body(Body::empty());
     let answer = router().call(request.unwrap()).await.unwrap();
     assert_eq!(answer.headers()["content-type"], "application/json");
@@ -313,8 +313,8 @@ async fn a_field_that_is_there_twice_is_refused_at_any_depth_and_in_any_spelling
         (r#"{"compare":[{"key":"aw==","range_end":"bA==","rangeEnd":"bQ=="}]}"#, "rangeEnd"),
     ] {
         let refused = Messages::of_whole(descriptor("etcdserverpb.TxnRequest"), json.as_bytes()).next_whole();
-        let told = refused.expect_err("it is refused").message().to_owned();
-        assert!(told.contains(&format!("duplicate field \"{field}\"")), "{json}: {told}");
+        let message = refused.expect_err("it is refused").message().to_owned();
+        assert!(message.contains(&format!("duplicate field \"{field}\"")), "{json}: {message}");
     }
     // etcd skips fields that it does not know.
     let unknown = r#"{"key":"aw==","x":{"a":1,"a":2},"x":3}"#;
@@ -337,7 +337,7 @@ fn odd_numbers_and_names_are_taken_as_etcd_takes_them() {
 }
 
 #[test]
-fn answers_are_told_as_etcd_tells_them() {
+fn answers_are_encoded_as_etcd_encodes_them() {
     let kv = KeyValue {
         key: vec![0xfb, 0xff],
         create_revision: 2,

@@ -93,11 +93,11 @@ pub fn single_header<'h>(head: &'h Parts, name: &'static str) -> Result<Option<&
     text.map(Some).map_err(|_| Error::Invalid(format!("the header `{name}` is not UTF-8")))
 }
 
-/// Parses a decimal number without a sign or leading zeros. `what` says where it is.
-pub fn parse_number(what: &str, text: &str) -> Result<u64, Error> {
+/// Parses a decimal number without a sign or leading zeros. `subject` says where it is.
+pub fn parse_number(subject: &str, text: &str) -> Result<u64, Error> {
     let is_plain = text == "0" || !text.starts_with(['0', '+']);
     text.parse().ok().filter(|_| is_plain).ok_or_else(|| {
-        Error::Invalid(format!("{what}: expected a number from 0 to {}, found {}", u64::MAX, shown(text)))
+        Error::Invalid(format!("{subject}: expected a number from 0 to {}, found {}", u64::MAX, shown(text)))
     })
 }
 

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_committed_module_is_what_its_text_says() {
+    fn the_committed_module_matches_its_text() {
         let assembled = wat::parse_str(include_str!("preview1.wat")).unwrap();
         assert_eq!(assembled, PREVIEW1, "assemble preview1.wat and commit preview1.wasm");
     }
@@ -150,7 +150,7 @@ mod tests {
             (@custom ".debug_line" "lines") (@custom "other" "kept"))"#;
         let core = wat::parse_str(text).unwrap();
         let kept = without_debug_information(&core).unwrap();
-        let has = |what: &str| kept.windows(what.len()).any(|at| at == what.as_bytes());
+        let has = |needle: &str| kept.windows(needle.len()).any(|at| at == needle.as_bytes());
         assert!(has("name") && has("add") && has("other") && !has(".debug") && !has("large"));
         wasmparser::validate(&kept).unwrap();
         let plain = wat::parse_str("(module (func $add))").unwrap();
@@ -158,34 +158,34 @@ mod tests {
     }
 
     #[test]
-    fn a_core_module_without_metadata_is_told_with_what_to_do() {
+    fn a_core_module_without_metadata_fails_the_build_with_a_remedy() {
         let core = wat::parse_str("(module)").unwrap();
-        let told = of(&core, &project(Language::Rust)).unwrap_err().to_string();
-        assert!(told.contains("metadata") && told.contains("statehouse_guest::stored!"), "{told}");
-        let told = of(&core, &project(Language::C)).unwrap_err().to_string();
-        assert!(told.contains("behavior"), "what is missing is named: {told}");
-        let told = of(b"no module", &project(Language::C)).unwrap_err().to_string();
-        assert!(told.contains("cannot be read"), "{told}");
+        let message = of(&core, &project(Language::Rust)).unwrap_err().to_string();
+        assert!(message.contains("metadata") && message.contains("statehouse_guest::stored!"), "{message}");
+        let message = of(&core, &project(Language::C)).unwrap_err().to_string();
+        assert!(message.contains("behavior"), "what is missing is named: {message}");
+        let message = of(b"no module", &project(Language::C)).unwrap_err().to_string();
+        assert!(message.contains("cannot be read"), "{message}");
     }
 
     #[test]
-    fn an_import_that_no_machine_is_given_is_told_with_its_origin() {
+    fn an_unsupported_import_is_reported_with_its_origin() {
         let core = wat::parse_str(r#"(module (import "env" "dial" (func)))"#).unwrap();
         for language in [Language::Rust, Language::C] {
-            let told = of(&core, &project(language)).unwrap_err().to_string();
+            let message = of(&core, &project(language)).unwrap_err().to_string();
             for part in ["`dial` from `env`", "; dial is asked for here", "do without it"] {
-                assert!(told.contains(part), "{told}");
+                assert!(message.contains(part), "{message}");
             }
         }
         let preview1 =
             r#"(module (import "wasi_snapshot_preview1" "fd_sync" (func (param i32) (result i32))))"#;
         let core = wat::parse_str(preview1).unwrap();
-        let told = of(&core, &project(Language::Rust)).unwrap_err().to_string();
-        assert!(told.contains("`fd_sync` from `wasi_snapshot_preview1`"), "{told}");
-        let told = of(&core, &project(Language::Go)).unwrap_err().to_string();
+        let message = of(&core, &project(Language::Rust)).unwrap_err().to_string();
+        assert!(message.contains("`fd_sync` from `wasi_snapshot_preview1`"), "{message}");
+        let message = of(&core, &project(Language::Go)).unwrap_err().to_string();
         assert!(
-            told.contains("behavior"),
-            "the adapter provides it, and only the exports are missing: {told}"
+            message.contains("behavior"),
+            "the adapter provides it, and only the exports are missing: {message}"
         );
     }
 }

@@ -76,7 +76,7 @@ impl Build {
         super::file::write(&file, &bytes)?;
         let digest = Digest::of(&bytes);
         if global.json {
-            let told = json!({
+            let summary = json!({
                 "file": file.display().to_string(),
                 "digest": digest.to_string(),
                 "bytes": bytes.len(),
@@ -84,7 +84,7 @@ impl Build {
                 "world": project.world.name(),
                 "interface": interface.as_ref().map(|interface| &interface.package),
             });
-            return Ok(output::json(&told)?);
+            return Ok(output::json(&summary)?);
         }
         output::line(format_args!("file    {}", file.display()))?;
         output::line(format_args!("digest  {digest}"))?;
@@ -121,10 +121,10 @@ fn build(
     let bytes = match toolchain::run(&directory, project, quick)? {
         Built::Component(file) => read(&file)?,
         Built::Core(file) => {
-            component::of(&read(&file)?, project, |import| origin::tell(import, &directory, project))?
+            component::of(&read(&file)?, project, |import| origin::describe(import, &directory, project))?
         }
     };
-    let inspected = check(&bytes, project, |import| origin::tell(import, &directory, project))?;
+    let inspected = check(&bytes, project, |import| origin::describe(import, &directory, project))?;
     let interface = if project.typed {
         Some(super::interface::ask(&inspected, &compiler::cached()?.with_draft(draft))?)
     } else {
@@ -141,18 +141,18 @@ fn build(
 /// Runs the checks of an upload, and compares the component's world with the project's.
 fn check(bytes: &[u8], project: &Project, origin: impl Fn(Import) -> String) -> anyhow::Result<Inspected> {
     let inspected = inspect(bytes, &Limits::default(), &Compiler::InProcess).map_err(|why| {
-        let told = |why: &Rejected| match why {
+        let describe = |why: &Rejected| match why {
             Rejected::Import { name, .. } => {
                 format!("{why}{}", origin(Import { module: name, function: "" }))
             }
             _ => why.to_string(),
         };
         match why.each() {
-            [why] => anyhow!("the component was built, but nodes would reject it: {}", told(why)),
+            [why] => anyhow!("the component was built, but nodes would reject it: {}", describe(why)),
             all => anyhow!(
                 "the component was built, but nodes would reject it for {} reasons:\n  {}",
                 all.len(),
-                all.iter().map(told).collect::<Vec<_>>().join("\n  ")
+                all.iter().map(describe).collect::<Vec<_>>().join("\n  ")
             ),
         }
     })?;
@@ -187,36 +187,36 @@ mod tests {
 
     const NOTES: &[u8] = include_bytes!("../../../../guests/notes/notes.component.wasm");
 
-    fn told(bytes: &[u8], world: ProjectWorld) -> String {
+    fn rejection(bytes: &[u8], world: ProjectWorld) -> String {
         let project = Project { name: "tally".into(), language: Language::Rust, world, typed: false };
         let origin = |import: Import| format!("; {} is asked for here", import.module);
         check(bytes, &project, origin).unwrap_err().to_string()
     }
 
     #[test]
-    fn another_world_than_the_project_is_of_is_told() {
-        let told = told(NOTES, ProjectWorld::Resident);
+    fn a_component_of_another_world_than_its_project_is_reported() {
+        let message = rejection(NOTES, ProjectWorld::Resident);
         for part in
             ["has the world `stored`", "the project has `resident`", "change `world` in statehouse.toml"]
         {
-            assert!(told.contains(part), "{told}");
+            assert!(message.contains(part), "{message}");
         }
     }
 
     #[test]
-    fn what_no_node_would_take_is_told_with_the_origin_of_the_import() {
+    fn a_component_that_nodes_would_reject_is_reported_with_the_origin_of_the_import() {
         let component = wat::parse_str("(component (import \"wasi:http/types@0.2.3\" (instance)))").unwrap();
-        let told = told(&component, ProjectWorld::Stored);
+        let message = rejection(&component, ProjectWorld::Stored);
         for part in ["nodes would reject it", "the import wasi:http/types@0.2.3", "is asked for here"] {
-            assert!(told.contains(part), "{told}");
+            assert!(message.contains(part), "{message}");
         }
     }
 
     #[test]
-    fn a_component_that_is_too_large_is_told_with_the_limit() {
+    fn an_oversized_component_is_reported_with_the_limit() {
         let mut large = NOTES.to_vec();
         large.resize((64 << 20) + 1, 0);
-        let told = told(&large, ProjectWorld::Stored);
-        assert!(told.contains("67108865 bytes") && told.contains("67108864"), "{told}");
+        let message = rejection(&large, ProjectWorld::Stored);
+        assert!(message.contains("67108865 bytes") && message.contains("67108864"), "{message}");
     }
 }

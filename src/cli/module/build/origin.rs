@@ -39,7 +39,7 @@ impl Import<'_> {
 }
 
 /// Describes where the project uses an import, as the continuation of a message. Empty if no place is found.
-pub fn tell(import: Import, directory: &Path, project: &Project) -> String {
+pub fn describe(import: Import, directory: &Path, project: &Project) -> String {
     let place = match project.language {
         Language::Rust => in_crates(import, directory),
         Language::Go => in_packages(import, directory),
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_that_asks_for_it_is_told() {
+    fn the_line_that_declares_an_import_is_found() {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
             let file = directory.path().join(name);
@@ -209,22 +209,22 @@ mod tests {
         write("machine.c", "int f;\n\n__attribute__((import_module(\"other:thing/api\")))\nvoid g(void);\n");
         write("build/copy.c", "\"elsewhere\"\n");
         write("net/dial.zig", "extern fn dial(i32) i32;\n");
-        let tell = |module, function, language| {
+        let origin = |module, function, language| {
             let project = Project {
                 name: "x".into(),
                 language,
                 world: crate::cli::module::project::ProjectWorld::Stored,
                 typed: false,
             };
-            tell(Import { module, function }, directory.path(), &project)
+            describe(Import { module, function }, directory.path(), &project)
         };
-        assert_eq!(tell("other:thing/api", "g", Language::C), "; it is used in machine.c:3");
-        assert_eq!(tell("env", "dial", Language::Zig), "; it is used in net/dial.zig:1");
-        assert_eq!(tell("elsewhere", "", Language::C), "", "generated files are not searched");
+        assert_eq!(origin("other:thing/api", "g", Language::C), "; it is used in machine.c:3");
+        assert_eq!(origin("env", "dial", Language::Zig), "; it is used in net/dial.zig:1");
+        assert_eq!(origin("elsewhere", "", Language::C), "", "generated files are not searched");
     }
 
     #[test]
-    fn the_way_to_a_crate_is_the_shortest_and_not_through_what_only_tests_need() {
+    fn the_path_to_a_crate_is_the_shortest_and_skips_dev_dependencies() {
         let graph = serde_json::json!({
             "packages": [{ "id": "me", "manifest_path": "/me/Cargo.toml" }],
             "resolve": { "nodes": [

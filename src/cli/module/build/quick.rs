@@ -52,7 +52,7 @@ impl QuickBuild<'_> {
     /// Writes the component. `componentize` runs componentize-py with other folders and another output.
     pub fn run(&self, componentize: impl Fn(&[PathBuf], &Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let in_full = |why: &str| {
-            output::tell(format_args!("a full build is needed, which takes half a minute: {why}"));
+            output::notice(format_args!("a full build is needed, which takes half a minute: {why}"));
             componentize(self.folders, self.output)
         };
         // componentize-py leaves out missing folders before it numbers the others.
@@ -98,7 +98,7 @@ impl QuickBuild<'_> {
         if base.join(BASE_COMPONENT).is_file() {
             return Ok(base);
         }
-        output::tell("building Python's runtime for this project, which takes half a minute once");
+        output::notice("building Python's runtime for this project, which takes half a minute once");
         let create = || {
             if bases.exists() {
                 fs::remove_dir_all(&bases)?;

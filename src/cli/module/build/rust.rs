@@ -96,16 +96,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rustups_compiler_goes_before_debians_and_without_either_the_ways_to_one_are_told() {
+    fn rustups_compiler_is_preferred_to_debians_and_without_either_the_error_says_how_to_get_one() {
         let at = |path: &str| Some(PathBuf::from(path));
         let first = Toolchain::of(at("/cargo"), || at("/lld")).unwrap();
         assert!(matches!(first, Toolchain::Installed(cargo) if cargo == Path::new("/cargo")));
         let second = Toolchain::of(None, || at("/lld")).unwrap();
         assert!(matches!(second, Toolchain::Debian { linker } if linker == Path::new("/lld")));
         let Err(none) = Toolchain::of(None, || None) else { panic!("there should be no compiler") };
-        let told = none.to_string();
+        let message = none.to_string();
         for way in ["Rust compiler for WebAssembly is missing", "rustup target add", "rust-web-src lld"] {
-            assert!(told.contains(way), "{told}");
+            assert!(message.contains(way), "{message}");
         }
     }
 }

@@ -101,8 +101,8 @@ fn version(text: &str) -> Option<(u32, u32)> {
 }
 
 /// The error for a missing tool, with the ways to install it.
-pub fn missing(what: &str, ways: &[&str]) -> anyhow::Error {
-    anyhow!("{what} is missing; install it in one of these ways:\n  {}", ways.join("\n  "))
+pub fn missing(subject: &str, ways: &[&str]) -> anyhow::Error {
+    anyhow!("{subject} is missing; install it in one of these ways:\n  {}", ways.join("\n  "))
 }
 
 /// Runs a tool and fails if it does.
@@ -110,8 +110,9 @@ fn finish(command: &mut Command) -> anyhow::Result<()> {
     let program = PathBuf::from(command.get_program());
     let name = program.file_name().unwrap_or(program.as_os_str()).to_string_lossy();
     let errors = std::io::stderr();
-    let told = std::os::fd::AsFd::as_fd(&errors).try_clone_to_owned().context("standard error is closed")?;
-    let status = command.stdin(Stdio::null()).stdout(told).status();
+    let stderr =
+        std::os::fd::AsFd::as_fd(&errors).try_clone_to_owned().context("standard error is closed")?;
+    let status = command.stdin(Stdio::null()).stdout(stderr).status();
     let status = status.with_context(|| format!("cannot run {}", program.display()))?;
     if !status.success() {
         bail!("`{name}` failed ({status}); its output is above");

@@ -131,7 +131,7 @@ impl Reporter {
         if client != CLIENT_ADDRESS {
             lines.insert(0, format!("export STATEHOUSE_ENDPOINTS={client}"));
         }
-        output::tell(format_args!(
+        output::notice(format_args!(
             "In another terminal, try\n  {}\nThe console is at http://{http}/\nSave a file to upgrade the \
              machine. Ctrl-C stops the node; the state is kept for the next start.",
             lines.join("\n  ")
@@ -150,7 +150,7 @@ impl Reporter {
         if self.json {
             return output::json(&json!({ name: fields }));
         }
-        output::tell(text);
+        output::notice(text);
         Ok(())
     }
 }

@@ -87,7 +87,7 @@ impl Prompt {
         let (outcome, at) = match kind {
             FunctionKind::Command => {
                 let done = self.host.apply(request.into())?;
-                self.tell(&done)?;
+                self.show_effects(&done)?;
                 let last = done.last();
                 (last.outcome.clone(), (last.index, last.revision))
             }
@@ -111,7 +111,7 @@ impl Prompt {
         let (command, hex) = bytes(rest)?;
         let done = self.host.apply(command)?;
         let at = done.last().clone();
-        self.tell(&done)?;
+        self.show_effects(&done)?;
         self.outcome(&at.outcome, (at.index, at.revision), hex)
     }
 
@@ -135,7 +135,7 @@ impl Prompt {
         let by_ms = duration::milliseconds(rest).map_err(Usage)?;
         let ended = self.host.advance(by_ms)?;
         for (_, done) in &ended {
-            self.tell(done)?;
+            self.show_effects(done)?;
         }
         let now_ms = self.host.now_ms();
         for (lease, _) in &ended {
@@ -158,7 +158,7 @@ impl Prompt {
         let ttl_ms = duration::lease_ttl_ms(ttl).map_err(Usage)?;
         let id = lease_number(id)?;
         let done = self.host.submit(vec![Act::Grant(Grant { ttl_ms, id }).into()])?;
-        self.tell(&done)?;
+        self.show_effects(&done)?;
         let granted = Operation::granted(output::answer(&done.last().outcome)?);
         let id = granted.context("a lease was granted without an id")?;
         self.say(&id.to_string(), || json!({ "id": id, "ttl_ms": ttl_ms }))
@@ -179,7 +179,7 @@ impl Prompt {
     /// Runs an operation whose answer is empty.
     fn act(&mut self, act: Act) -> anyhow::Result<()> {
         let done = self.host.submit(vec![act.into()])?;
-        self.tell(&done)?;
+        self.show_effects(&done)?;
         output::answer(&done.last().outcome).map(drop)
     }
 
@@ -239,8 +239,9 @@ impl Prompt {
     }
 
     fn hash(&mut self) -> anyhow::Result<()> {
-        let (head, now_ms) = (*self.host.head(), self.host.now_ms());
-        let (index, revision, hash) = (head.index, head.revision, head.hash.to_string());
+        let (applied_state, now_ms) = (*self.host.head(), self.host.now_ms());
+        let (index, revision, hash) =
+            (applied_state.index, applied_state.revision, applied_state.hash.to_string());
         self.said.say(&format!("index {index}, revision {revision}, {}", time(now_ms)));
         self.said.say(&hash);
         if self.json {
@@ -253,8 +254,8 @@ impl Prompt {
     }
 
     /// Prints the log lines of a batch, and its events on watched keys.
-    fn tell(&mut self, done: &Done) -> anyhow::Result<()> {
-        tell_notes(&done.notes);
+    fn show_effects(&mut self, done: &Done) -> anyhow::Result<()> {
+        print_notes(&done.notes);
         let Some(prefix) = self.watched.clone() else { return Ok(()) };
         let mut watched = done.events.iter().filter(|event| event.key.starts_with(&prefix));
         watched.try_for_each(|event| self.show_event(event))
@@ -283,15 +284,18 @@ impl Prompt {
 
 /// Prints to standard error what a node writes to its log: the log lines of the guest, and why the host ended
 /// inputs.
-pub(super) fn tell_notes(notes: &[Note]) {
+pub(super) fn print_notes(notes: &[Note]) {
     for note in notes {
         match note {
             Note::Line(_, line) => {
                 let message = output::printable(line.message.as_bytes());
-                output::tell(format_args!("log {:?}: {message}", line.level));
+                output::notice(format_args!("log {:?}: {message}", line.level));
             }
             Note::Ended(_, why) => {
-                output::tell(format_args!("the host ended the input: {}", output::printable(why.as_bytes())));
+                output::notice(format_args!(
+                    "the host ended the input: {}",
+                    output::printable(why.as_bytes())
+                ));
             }
         }
     }
@@ -377,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_told_to_the_millisecond() {
+    fn times_are_printed_to_the_millisecond() {
         assert_eq!(time(START_MS + 1_007), "2026-01-01T00:00:01.007Z");
     }
 }

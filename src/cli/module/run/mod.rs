@@ -92,7 +92,10 @@ impl Run {
         session.create(creation)?;
         if std::io::stdin().is_terminal() {
             let name = self.file.display();
-            output::tell(format_args!("{name}: a {} machine in memory. Try `help`.", inspected.world.name()));
+            output::notice(format_args!(
+                "{name}: a {} machine in memory. Try `help`.",
+                inspected.world.name()
+            ));
             session.prompt()
         } else {
             session.script(std::io::stdin().lock())
@@ -131,7 +134,7 @@ impl Prompt {
 
     fn create(&mut self, creation: Operation) -> anyhow::Result<()> {
         let done = self.host.submit(vec![creation])?;
-        command::tell_notes(&done.notes);
+        command::print_notes(&done.notes);
         output::answer(&done.last().outcome).context("the machine was not created").map(drop)
     }
 
@@ -145,13 +148,13 @@ impl Prompt {
             drop(out);
             let Some(line) = lines.next() else {
                 // Ends the prompt's line, so that the shell continues on a new one.
-                output::tell("");
+                output::notice("");
                 return Ok(());
             };
             match self.line(&line?) {
                 Ok(Next::Line) => {}
                 Ok(Next::End) => return Ok(()),
-                Err(error) => output::tell(format_args!("error: {error:#}")),
+                Err(error) => output::notice(format_args!("error: {error:#}")),
             }
         }
     }
@@ -187,14 +190,14 @@ impl Prompt {
             (Err(error), _) if error.downcast_ref::<Usage>().is_some() => return Err(error),
             (Err(error), _) => error,
         };
-        let told = self.failure.take().unwrap_or_else(|| format!("{error:#}"));
+        let message = self.failure.take().unwrap_or_else(|| format!("{error:#}"));
         if let Ending::Refused(code) = ending
             && self.refused != Some(code)
         {
-            bail!("it was expected to be refused with code {code}, but: {told}");
+            bail!("it was expected to be refused with code {code}, but: {message}");
         }
-        self.said.say(&told);
-        output::tell(format_args!("failed as expected: {told}"));
+        self.said.say(&message);
+        output::notice(format_args!("failed as expected: {message}"));
         Ok(Next::Line)
     }
 }

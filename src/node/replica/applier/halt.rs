@@ -42,18 +42,18 @@ impl Applier {
         };
         replica.halt(&note.why, HaltEnd::Snapshot);
         recorded?;
-        for placed in self.stalled.drain(..) {
-            self.passed_over = placed.entry.index;
-            refuse(placed.waiters, &halted_here(&note.why));
+        for committed in self.stalled.drain(..) {
+            self.passed_over = committed.entry.index;
+            refuse(committed.waiters, &halted_here(&note.why));
         }
         self.verdicts = Verdicts::default();
-        self.tell_halted(true, context);
+        self.report_halted(true, context);
         Ok(())
     }
 
     /// Tells the Raft group whether this replica is halted, and has the node check who should lead.
-    fn tell_halted(&self, halted: bool, context: &NodeContext) {
-        context.raft_loop.send(RaftRequest::Shard(Input::Halted { group: self.group, halted }));
+    fn report_halted(&self, halted: bool, context: &NodeContext) {
+        context.raft_loop.send(RaftRequest::Input(Input::Halted { group: self.group, halted }));
         context.roles_changed();
     }
 
@@ -62,29 +62,29 @@ impl Applier {
     pub(super) fn stop_at(
         &mut self,
         replica: &Replica,
-        placed: CommittedEntry,
+        committed: CommittedEntry,
         why: &str,
         end: HaltEnd,
         context: &NodeContext,
     ) {
-        let (group, index) = (self.group, placed.entry.index);
+        let (group, index) = (self.group, committed.entry.index);
         self.passed_over = index;
         if context.is_interrupted() {
             tracing::warn!(%group, %index, why, "not applied before shutdown; the next start applies it");
             replica.end(why);
             let why = "the node stopped before this command was applied; the next start applies it";
-            return refuse(placed.waiters, &Error::Unknown(why.into()));
+            return refuse(committed.waiters, &Error::Unknown(why.into()));
         }
         tracing::error!(%group, %index, why, "the machine halts on this node");
         replica.halt(why, end);
-        self.tell_halted(true, context);
+        self.report_halted(true, context);
         if let Some(fault) = context.state.failure() {
             context.fail(fault);
         } else if end == HaltEnd::Retry {
             self.retry_later(context);
         }
         refuse(
-            placed.waiters,
+            committed.waiters,
             &Error::Unknown(format!(
                 "the machine halted on this node at this command, and other replicas may apply it: {why}"
             )),
@@ -94,7 +94,7 @@ impl Applier {
     fn retry_later(&mut self, context: &NodeContext) {
         let pause = RETRY_PAUSE * (1 << self.retries.min(RETRY_DOUBLINGS));
         self.retries += 1;
-        context.background_tasks.tell(BackgroundTask::Resume(self.group, pause));
+        context.background_tasks.submit(BackgroundTask::Resume(self.group, pause));
     }
 
     /// Tries again to apply the entries that a fault of this computer left unapplied. If the fault persists,
@@ -103,21 +103,21 @@ impl Applier {
         if !replica.awaits_retry() {
             return;
         }
-        if let Executor::Resident(resident) = &mut self.behavior {
+        if let Executor::Resident(resident) = &mut self.executor {
             resident.forget();
         }
         replica.serve_again();
-        self.tell_halted(false, context);
+        self.report_halted(false, context);
         let passed_over = self.passed_over;
         if let Err(why) = self.catch_up(replica, context) {
             // A snapshot that is about to be installed may have replaced the log.
             self.passed_over = passed_over;
             replica.halt(&why.to_string(), HaltEnd::Retry);
-            self.tell_halted(true, context);
+            self.report_halted(true, context);
             self.retry_later(context);
         } else if replica.halted().is_none() {
             self.retries = 0;
-            tracing::info!(group = %self.group, index = %self.head.index, "the machine runs again");
+            tracing::info!(group = %self.group, index = %self.applied_state.index, "the machine runs again");
         }
     }
 
@@ -125,18 +125,18 @@ impl Applier {
     pub(super) fn halt_diverged(
         &mut self,
         replica: &Replica,
-        placed: CommittedEntry,
+        committed: CommittedEntry,
         found: &HashMismatch,
         context: &NodeContext,
     ) {
-        let (group, index, why) = (self.group, placed.entry.index, found.why.as_str());
+        let (group, index, why) = (self.group, committed.entry.index, found.why.as_str());
         tracing::error!(%group, %index, why, "the machine halts on this node until it is reseeded");
         self.passed_over = index;
         if let Err(fault) = self.halt(replica, &HaltRecord::differs(found), context) {
             context.fail(fault);
         }
-        context.background_tasks.tell(BackgroundTask::Explain(group));
-        refuse(placed.waiters, &halted_here(why));
+        context.background_tasks.submit(BackgroundTask::Explain(group));
+        refuse(committed.waiters, &halted_here(why));
     }
 
     /// Replaces the state with a staged snapshot, then applies the entries that were skipped since.
@@ -168,8 +168,11 @@ impl Applier {
     ) -> Result<(), Error> {
         // The snapshot contains the effects of all waiting entries.
         replica.set_lacks(None);
-        for placed in self.stalled.drain(..) {
-            refuse(placed.waiters, &Error::Unknown("unknown outcome: a snapshot replaced the state".into()));
+        for committed in self.stalled.drain(..) {
+            refuse(
+                committed.waiters,
+                &Error::Unknown("unknown outcome: a snapshot replaced the state".into()),
+            );
         }
         self.verdicts = Verdicts::default();
         context.snapshots.activate_staged(self.group, snapshot.index)?;
@@ -177,8 +180,8 @@ impl Applier {
         rules::check(&read.header().engine)?;
         // On a low-priority thread: to check and write a gigabyte takes a core for seconds.
         let install = || snapshot::install(&context.state, read);
-        self.head = background::run_and_wait("snapshot install", install)??.head;
-        match &mut self.behavior {
+        self.applied_state = background::run_and_wait("snapshot install", install)??.head;
+        match &mut self.executor {
             // The rows are the whole state.
             Executor::Stored(_) => context.snapshots.remove_all(self.group)?,
             Executor::Resident(resident) => {
@@ -186,13 +189,13 @@ impl Applier {
                 context.snapshots.remove_before(self.group, snapshot.index)?;
             }
         }
-        self.lockstep.forget();
+        self.effect_history.forget();
         if let Some(on_change) = &self.on_change {
             on_change(Changed::All)?;
         }
         self.publish_at(replica, snapshot.term, context);
         replica.installed();
-        context.raft_loop.send(RaftRequest::Shard(Input::Halted { group: self.group, halted: false }));
+        context.raft_loop.send(RaftRequest::Input(Input::Halted { group: self.group, halted: false }));
         Ok(())
     }
 
@@ -200,7 +203,7 @@ impl Applier {
     /// never truncated beyond the state.
     fn catch_up(&mut self, replica: &Replica, context: &NodeContext) -> Result<(), Error> {
         let to = std::mem::take(&mut self.passed_over);
-        let mut at = self.head.index;
+        let mut at = self.applied_state.index;
         while at < to {
             let entries = context.log_reader.entries(self.group, at.next(), to.next(), CATCH_UP_BYTES_MAX)?;
             let lacks = || Fault::new(format!("the log of group {} lacks entry {}", self.group, at.next()));

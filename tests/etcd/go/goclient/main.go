@@ -28,7 +28,7 @@ import (
 )
 
 // Timeout of a check.
-const patience = 60 * time.Second
+const waitTimeout = 60 * time.Second
 
 type check struct {
 	name string
@@ -66,7 +66,7 @@ func main() {
 	defer client.Close()
 	failed := 0
 	for _, check := range checks {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		err := check.run(ctx, client)
 		cancel()
 		if err != nil {

@@ -19,12 +19,12 @@ use tokio::time::timeout;
 type Done = Result<(), Box<dyn Error>>;
 
 /// Timeout of a check.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs checks one by one, each with a timeout.
 macro_rules! check {
     ($failed:ident, $client:ident, $($check:ident),*) => {
-        $(match timeout(PATIENCE, $check($client.clone())).await {
+        $(match timeout(TIMEOUT, $check($client.clone())).await {
             Ok(Ok(())) => println!("ok     {}", stringify!($check)),
             Ok(Err(why)) => {
                 $failed += 1;
@@ -32,7 +32,7 @@ macro_rules! check {
             }
             Err(_) => {
                 $failed += 1;
-                println!("FAILED {}: not finished within {PATIENCE:?}", stringify!($check));
+                println!("FAILED {}: not finished within {TIMEOUT:?}", stringify!($check));
             }
         })*
     };
@@ -67,8 +67,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn expect(holds: bool, what: impl Into<String>) -> Done {
-    if holds { Ok(()) } else { Err(what.into().into()) }
+fn expect(holds: bool, description: impl Into<String>) -> Done {
+    if holds { Ok(()) } else { Err(description.into().into()) }
 }
 
 async fn keys(mut client: Client) -> Done {
@@ -135,8 +135,8 @@ async fn watches(mut client: Client) -> Done {
 async fn leases(mut client: Client) -> Done {
     let lease = client.lease_grant(600, None).await?;
     client.put("rust-lease/a", "1", Some(PutOptions::new().with_lease(lease.id()))).await?;
-    let (mut keeper, mut answers) = client.lease_keep_alive(lease.id()).await?;
-    keeper.keep_alive().await?;
+    let (mut renewer, mut answers) = client.lease_keep_alive(lease.id()).await?;
+    renewer.keep_alive().await?;
     let kept = answers.message().await?.ok_or("closed")?;
     expect(kept.ttl() == 600, format!("{} seconds", kept.ttl()))?;
     let all = client.leases().await?;
@@ -173,8 +173,8 @@ async fn a_lock_ends_with_its_lease(mut client: Client) -> Done {
 
 async fn elections(mut client: Client) -> Done {
     let none = client.leader("rust-election").await;
-    let told = none.err().map(|why| why.to_string()).unwrap_or_default();
-    expect(told.contains("election: no leader"), format!("without a leader: {told:?}"))?;
+    let message = none.err().map(|why| why.to_string()).unwrap_or_default();
+    expect(message.contains("election: no leader"), format!("without a leader: {message:?}"))?;
     let lease = client.lease_grant(600, None).await?;
     let won = client.campaign("rust-election", "one", lease.id()).await?;
     let leader = won.leader().ok_or("no leader key")?.clone();
@@ -210,6 +210,9 @@ async fn maintenance(mut client: Client) -> Done {
 
 async fn users(mut client: Client) -> Done {
     let refused = client.auth_enable().await;
-    let told = refused.err().map(|why| why.to_string()).unwrap_or_default();
-    expect(told.contains("etcdserver: root user does not exist"), format!("auth without root: {told:?}"))
+    let message = refused.err().map(|why| why.to_string()).unwrap_or_default();
+    expect(
+        message.contains("etcdserver: root user does not exist"),
+        format!("auth without root: {message:?}"),
+    )
 }

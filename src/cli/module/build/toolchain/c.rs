@@ -129,7 +129,7 @@ impl Tools<'_> {
         // For a missing part, clang prints a bare name or the path of a file that does not exist.
         let has = |part: &str| {
             let output = Command::new(&clang).args(["--target=wasm32-wasi", part]).output();
-            output.is_ok_and(|told| Path::new(String::from_utf8_lossy(&told.stdout).trim()).is_file())
+            output.is_ok_and(|printed| Path::new(String::from_utf8_lossy(&printed.stdout).trim()).is_file())
         };
         (has("-print-prog-name=wasm-ld") && has("-print-libgcc-file-name")).then_some(clang)
     }

@@ -78,7 +78,7 @@ impl Tools<'_> {
         // The report stays empty if the tool fails before it imports the machine.
         let report: Report = serde_json::from_slice(&std::fs::read(report)?).unwrap_or_default();
         for warning in report.warnings {
-            output::tell(format_args!("warning: {warning}"));
+            output::notice(format_args!("warning: {warning}"));
         }
         if let Some(error) = report.error {
             bail!("{error}");

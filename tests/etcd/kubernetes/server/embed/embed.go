@@ -27,7 +27,7 @@ import (
 )
 
 // Timeout for a server to get ready. Generous: computers that run tests are busy.
-const patience = 5 * time.Minute
+const waitTimeout = 5 * time.Minute
 
 // Config has the settings of a server.
 type Config struct {
@@ -128,9 +128,9 @@ func StartEtcd(c *Config) (*Etcd, error) {
 	case err := <-e.failed:
 		said, _ := os.ReadFile(log.Name())
 		return nil, fmt.Errorf("%w before it was ready\n%s", err, said)
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		e.Close()
-		return nil, fmt.Errorf("%s is not ready after %v", command.Path, patience)
+		return nil, fmt.Errorf("%s is not ready after %v", command.Path, waitTimeout)
 	}
 }
 

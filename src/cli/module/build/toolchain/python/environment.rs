@@ -70,7 +70,7 @@ fn select(tools: &Tools, declared: &Declared) -> anyhow::Result<Option<PathBuf>>
     }
     let active = std::env::var_os("VIRTUAL_ENV").and_then(|root| Path::new(&root).canonicalize().ok());
     match (&active, other_lock) {
-        (Some(root), _) => output::tell(format_args!(
+        (Some(root), _) => output::notice(format_args!(
             "warning: the project has no {VENV}, so its packages are those of the active environment, {}",
             root.display()
         )),
@@ -132,7 +132,7 @@ impl Declared {
         if std::fs::read_to_string(record).is_ok_and(|last| last == fingerprint(tools.directory)) {
             return Ok(());
         }
-        output::tell(format_args!("installing the project's packages into {VENV}"));
+        output::notice(format_args!("installing the project's packages into {VENV}"));
         let mut command = self.installer(tools)?;
         // These would make the installer look at other packages than those of `.venv`.
         for name in ["PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "UV_PROJECT_ENVIRONMENT"] {

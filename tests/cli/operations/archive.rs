@@ -1,0 +1,228 @@
+//! The archived log: what it covers, and what a restore says about the moments that it does not cover.
+
+use std::fs;
+
+use statehouse::backup::timestamp;
+
+use super::*;
+use crate::harness::process::directory;
+
+/// A moment between the commands before and after this call, on a clock that is ahead by `shift_s`.
+fn shifted_moment(shift_s: u64) -> String {
+    // Longer than the difference between the log's clock and the wall clock that is not recorded.
+    let margin = || std::thread::sleep(Duration::from_millis(30));
+    margin();
+    let moment = timestamp(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 1_000 * shift_s);
+    margin();
+    moment
+}
+
+fn moment() -> String {
+    shifted_moment(0)
+}
+
+/// Waits until the archive covers a time from `moment` on, with the machines that the cluster has by then.
+#[track_caller]
+fn wait_covered(location: &str, moment: &str) {
+    WAIT.until("the archive covers the moment", || {
+        let periods = if Path::new(location).exists() { listed(location) } else { return false };
+        let mut periods = periods["restorable"].as_array().unwrap().iter();
+        periods.any(|period| period["from"] != period["until"] && period["until"].as_str().unwrap() >= moment)
+    });
+}
+
+fn archiver(node: &Node, location: &str) -> Background {
+    let archiver =
+        Background::start(&mut node.command(["backup", location, "--every", "1h", "--archive-log"]));
+    wait_covered(location, &moment());
+    archiver
+}
+
+/// Has the node truncate the log of `sum` as far as it is not held: a resident machine saves a snapshot for
+/// a backup.
+fn truncate_log(node: &Node) {
+    node.run(["backup", &path(directory().path(), "unused")]).ok();
+}
+
+#[test]
+fn a_restore_warns_of_a_moment_that_is_not_covered_and_of_the_machines_that_it_lacks() {
+    let root = directory();
+    let (location, node) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));
+    let first = archiver(&node, &location);
+    let covered = moment();
+    node.run(["apply", "sum", "1"]).ok();
+    first.signal(Signal::TERM);
+    first.succeeds();
+    let until = listed(&location)["restorable"][0]["until"].as_str().unwrap().to_owned();
+    assert!(offline(&["backup", &location, "--list"]).ok().contains(&until));
+    node.run(["machine", "create", "late", "--module", &component("counter")]).ok();
+    let paused = moment();
+    let restore = |name: &str, to: &str| {
+        let done = offline(&["restore", &location, "--data-dir", &path(root.path(), name), "--to", to]);
+        done.ok();
+        done.stderr
+    };
+    assert!(!restore("b", &covered).contains("warning"));
+    let warning = restore("c", &paused);
+    assert!(
+        warning.contains("later changes of \"sum\" may be missing") && warning.contains(&until),
+        "{warning}"
+    );
+
+    let _second = archiver(&node, &location);
+    let warning = restore("d", &paused);
+    assert!(warning.contains("\"late\" may have existed already") && warning.contains(&until), "{warning}");
+    assert!(!warning.contains("\"sum\""), "{warning}");
+    assert_eq!(listed(&location)["backups"][1]["interim"], true);
+}
+
+#[test]
+fn the_last_changes_are_archived_before_a_deletion_and_before_a_stop() {
+    let root = directory();
+    let location = path(root.path(), "backups");
+    let a = with_counter(root.path(), "a", &["--backup", &location, "--archive-log"]);
+    let b = start(root.path(), "b", &["--join", &a.client]);
+    wait_covered(&location, &moment());
+    b.run(["apply", "sum", "5"]).ok();
+    b.run(["machine", "delete", "sum", "--yes"]).ok();
+    b.run(["restore", &location, "--machine", "sum"]).ok();
+    assert_eq!(b.run(["apply", "sum", "0"]).ok(), "5");
+
+    wait_covered(&location, &moment());
+    a.run(["apply", "sum", "10"]).ok();
+    a.run(["machine", "create", "late", "--module", &component("counter"), "--init", "40"]).ok();
+    a.stop();
+    drop(b);
+    offline(&["restore", &location, "--data-dir", &path(root.path(), "c"), "--name", "c"]).ok();
+    let c = start(root.path(), "c", &[]);
+    assert_eq!(["sum", "late"].map(|name| c.run(["apply", name, "0"]).ok().to_owned()), ["15", "40"]);
+}
+
+#[test]
+fn a_restore_goes_by_the_wall_clock_after_it_was_corrected() {
+    let root = directory();
+    let [location, library, shift] = ["backups", "clock.so", "shift"].map(|name| path(root.path(), name));
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/operations/stepped_clock.c");
+    run_with(Command::new("cc").args(["-shared", "-fPIC", "-o", &library, source]), b"").ok();
+    let mut serve = serve(root.path(), "a", &["--bootstrap", "--no-machine"]);
+    let node = Node::start(serve.env("LD_PRELOAD", &library).env("CLOCK_SHIFT_FILE", &shift));
+    node.run(["machine", "create", "sum", "--module", &component("counter")]).ok();
+    let _archiver = archiver(&node, &location);
+
+    fs::write(&shift, [0; 3_600]).unwrap();
+    node.run(["apply", "sum", "1"]).ok();
+    let ahead = shifted_moment(3_600);
+    node.run(["apply", "sum", "10"]).ok();
+    wait_covered(&location, &shifted_moment(3_600));
+    assert_eq!(restored_sum(&node, &location, &["--to", &ahead]), "1");
+
+    let is_saved_since = |moment: &str| {
+        let listed = listed(&location);
+        let newest = listed["backups"].as_array().unwrap().last().unwrap()["time"].as_str().unwrap();
+        (moment..ahead.as_str()).contains(&newest)
+    };
+    let corrected = moment();
+    fs::write(&shift, []).unwrap();
+    WAIT.until("the step is noticed", || is_saved_since(&corrected));
+    node.run(["apply", "sum", "100"]).ok();
+    let back = moment();
+    let index = node.run(["apply", "sum", "1000", "--json"]).json()["index"].to_string();
+    WAIT.until("the log is archived", || {
+        node.run(["restore", &location, "--machine", "sum", "--as", "all", "--to-index", &index]).code == 0
+    });
+    assert_eq!(restored_sum(&node, &location, &["--to", &back]), "111");
+}
+
+#[test]
+fn a_missing_segment_fails_the_verification_and_the_restore() {
+    let root = directory();
+    let (location, node) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));
+    let archiver = archiver(&node, &location);
+    node.run(["apply", "sum", "1"]).ok();
+    archiver.signal(Signal::TERM);
+    archiver.succeeds();
+    offline(&["backup", &location, "--verify"]).ok();
+    fs::remove_file(files(&format!("{location}/log")).iter().max().unwrap()).unwrap();
+    offline(&["backup", &location, "--verify"]).failed(1, &["log of \"sum\" lacks the entries after index"]);
+    node.run(["restore", &location, "--machine", "sum", "--as", "copy"]).failed(1, &["ends at index"]);
+    assert!(!offline(&["backup", &location, "--list"]).ok().contains("Any moment"));
+    node.run(["backup", &location]).ok();
+    assert_eq!(restored_sum(&node, &location, &[]), "1");
+}
+
+#[test]
+fn a_gap_in_the_archive_is_counted_and_is_no_damage() {
+    let root = directory();
+    let location = path(root.path(), "backups");
+    let archiving = ["--backup", &location, "--archive-log"];
+    let node = with_counter(root.path(), "a", &archiving);
+    wait_covered(&location, &moment());
+    assert_eq!(metric(&node, "backup_archive_gaps_total"), 0);
+    node.stop();
+    let node = start(root.path(), "a", &[]);
+    node.run(["apply", "sum", "1"]).ok();
+    let lost = moment();
+    node.run(["apply", "sum", "0"]).ok();
+    truncate_log(&node);
+    node.stop();
+
+    let node = start(root.path(), "a", &archiving);
+    WAIT.until("the gap is counted", || metric(&node, "backup_archive_gaps_total") == 1);
+    WAIT.until("the archive continues", || metric(&node, "backup_archived_timestamp_seconds") > 0);
+    node.run(["restore", &location, "--machine", "sum", "--as", "copy", "--to", &lost])
+        .failed(1, &["ends at index", "The nearest covered times are"]);
+    offline(&["backup", &location, "--verify"]).ok();
+    assert_eq!(restored_sum(&node, &location, &[]), "1");
+}
+
+#[test]
+fn an_archiver_that_is_ahead_makes_no_gap_for_another() {
+    let root = directory();
+    let node = with_counter(root.path(), "a", &[]);
+    let [near, far] = ["near", "far"].map(|name| path(root.path(), name));
+    let (_fast, slow) = (archiver(&node, &near), archiver(&node, &far));
+    slow.signal(Signal::STOP);
+    node.run(["apply", "sum", "1"]).ok();
+    let between = moment();
+    node.run(["apply", "sum", "10"]).ok();
+    wait_covered(&near, &moment());
+    truncate_log(&node);
+    slow.signal(Signal::CONT);
+    wait_covered(&far, &moment());
+    assert_eq!(restored_sum(&node, &far, &["--to", &between]), "1");
+}
+
+#[test]
+fn a_node_that_stands_by_takes_over_without_a_gap() {
+    let root = directory();
+    let (location, config) = (path(root.path(), "backups"), path(root.path(), "config.toml"));
+    // Followers would otherwise keep the last entries anyway.
+    fs::write(&config, "[storage]\nlog_keep_entries = 1\n").unwrap();
+    let archiving = ["--backup", &location, "--archive-log", "--config", &config];
+    let a = with_counter(root.path(), "a", &[]);
+    let b = start(root.path(), "b", &["--join", &a.client, "--config", &config]);
+    let c = start(root.path(), "c", &["--join", &a.client, "--config", &config]);
+    wait_replicated(&a, "sum", 3);
+    a.stop();
+    let a = start(root.path(), "a", &[&archiving[..], &["--join", &b.client]].concat());
+    wait_covered(&location, &moment());
+    b.stop();
+    let b = start(root.path(), "b", &[&archiving[..], &["--join", &c.client]].concat());
+    wait_covered(&location, &moment());
+
+    a.signal(Signal::STOP);
+    WAIT.until("the others have a leader", || b.run(["apply", "sum", "0", "--timeout", "5s"]).code == 0);
+    b.run(["apply", "sum", "1"]).ok();
+    let between = moment();
+    b.run(["apply", "sum", "10"]).ok();
+    truncate_log(&b);
+    drop(a);
+    // Instead of a minute's wait.
+    let long_ago = std::time::SystemTime::now() - Duration::from_secs(61);
+    for lock in files(&format!("{location}/locks")).iter().flat_map(fs::File::open) {
+        lock.set_modified(long_ago).unwrap();
+    }
+    wait_covered(&location, &moment());
+    assert_eq!(metric(&b, "backup_archive_gaps_total"), 0);
+    assert_eq!(restored_sum(&b, &location, &["--to", &between]), "1");
+}
