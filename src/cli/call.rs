@@ -70,7 +70,7 @@ impl CallCommand {
                 );
             }
             FunctionKind::Query => {
-                let answered = client.query_patiently(&self.machine, request, consistency).await?;
+                let answered = client.query_with_retries(&self.machine, request, consistency).await?;
                 let (index, revision) = (answered.index, answered.revision);
                 (Applied { index, revision, outcome: answered.outcome.into() }, None)
             }

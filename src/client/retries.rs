@@ -13,7 +13,7 @@ impl Client {
     ///
     /// # Errors
     /// `Unavailable` if no node answered in time; `Guest` if the guest failed; `NotFound`.
-    pub async fn query_patiently(
+    pub async fn query_with_retries(
         &self,
         machine: &str,
         request: impl Into<Bytes>,

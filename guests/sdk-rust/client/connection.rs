@@ -212,7 +212,7 @@ impl<T: Type, E: Type> Query<'_, T, E> {
     /// Sends the query, and also returns the index and revision of the state that it read.
     pub async fn answer(self) -> Result<Answer<T>, CallError<E>> {
         let Connection { client, machine, .. } = self.connection;
-        let response = client.query_patiently(machine, self.json, self.consistency).await?;
+        let response = client.query_with_retries(machine, self.json, self.consistency).await?;
         let (index, revision) = (response.index, response.revision);
         read(Applied { index, revision, outcome: response.outcome.into() }, None)
     }

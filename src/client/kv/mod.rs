@@ -278,7 +278,7 @@ impl Kv {
     ) -> Result<(RangeResponse, Index), KvError> {
         let (client, machine, request) = (&self.client, &self.machine, request.to_envelope());
         let answered = match self.session {
-            Some(_) => client.query_patiently(machine, request, consistency).await?,
+            Some(_) => client.query_with_retries(machine, request, consistency).await?,
             None => client.query(machine, request, consistency).await?,
         };
         let (index, revision, outcome) = (answered.index, answered.revision, answered.outcome.into());
