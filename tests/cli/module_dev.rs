@@ -331,7 +331,7 @@ fn settings_apply_to_a_new_machine_to_a_resumed_one_and_to_the_checks() {
     dev.next("created");
     dev.run(&["apply", "m", "burn"]).failed(1, &["1000000 of fuel"]);
     let checked = dev.next("checked");
-    assert!(checked["message"].as_str().unwrap().contains("1000000 of fuel"), "{checked}");
+    assert!(checked["message"].as_str().unwrap().contains("used up its budget"), "{checked}");
     assert_eq!(dev.end(Signal::INT), Some(0));
 
     let mut dev = project.start(&["--set", "input_fuel=default"]);
