@@ -404,7 +404,7 @@ fn a_flipped_byte_anywhere_is_detected_or_harmless() {
         }
         std::fs::write(&file, bytes).unwrap();
     }
-    assert!(detected >= 24, "only {detected} of {flips} flips were told");
+    assert!(detected >= 24, "only {detected} of {flips} flips were detected");
 }
 
 fn read_all_of_copy(path: &Path, place: &Path) -> Result<BTreeMap<GroupId, GroupLog>, Error> {
