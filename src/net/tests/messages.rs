@@ -134,11 +134,8 @@ fn a_peer_that_comes_back_is_found_again() {
 #[test]
 fn a_node_that_falls_silent_is_reported_once_each_time() {
     run(async {
-        let [(host, one), (_, two)] = pair(alert(ONE), alert(TWO)).await;
         // The data that TWO sends passes a proxy that can stall.
-        let proxy = Proxy::start(one.address()).await;
-        two.locate(ONE, Some(proxy.address.clone()));
-        connected(&two, ONE).await;
+        let ([_two, (host, one)], proxy) = proxied_pair(alert(TWO), alert(ONE)).await;
         for times in 1..=2 {
             tokio::time::sleep(Duration::from_millis(1_500)).await;
             assert_eq!(host.seen.lock().silent.len(), times - 1, "data arrived all the time");
@@ -160,10 +157,7 @@ fn a_node_that_falls_silent_is_reported_once_each_time() {
 #[test]
 fn a_link_on_which_nothing_comes_back_is_made_again() {
     run(async {
-        let [(_, one), (host, two)] = pair(alert(ONE), alert(TWO)).await;
-        let proxy = Proxy::start(two.address()).await;
-        one.locate(TWO, Some(proxy.address.clone()));
-        connected(&one, TWO).await;
+        let ([(_, one), (host, _two)], proxy) = proxied_pair(alert(ONE), alert(TWO)).await;
         proxy.hold(true);
         let trouble = until("the end", || peer(&one, TWO).trouble).await;
         assert!(trouble.contains("did not respond for"), "{trouble}");

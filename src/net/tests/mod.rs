@@ -174,6 +174,18 @@ async fn pair(one: NetConfig, two: NetConfig) -> [(Arc<TestHost>, Net); 2] {
     [one, two]
 }
 
+/// Two nodes, the first of which reaches the second only through a proxy. It never connects directly: the
+/// handshake of such a connection could arrive later, and replace the one through the proxy.
+async fn proxied_pair(from: NetConfig, to: NetConfig) -> ([(Arc<TestHost>, Net); 2], Proxy) {
+    let (from_id, to_id) = (from.node, to.node);
+    let (from, to) = (start(from).await, start(to).await);
+    let proxy = Proxy::start(to.1.address()).await;
+    from.1.locate(to_id, Some(proxy.address.clone()));
+    to.1.locate(from_id, Some(from.1.advertised().to_owned()));
+    connected(&from.1, to_id).await;
+    ([from, to], proxy)
+}
+
 /// Runs a test on two threads, with a deadline.
 fn run(test: impl Future<Output = ()>) {
     // Shows the log of a test that fails. Another test may have set this up already.

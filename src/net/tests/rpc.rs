@@ -4,10 +4,7 @@ use super::*;
 
 /// Two nodes. The first connects to the second through a proxy.
 async fn through_proxy(two: NetConfig) -> (Net, Proxy, Arc<TestHost>, Net) {
-    let [(_, one), (host, two)] = pair(config(ONE), two).await;
-    let proxy = Proxy::start(two.address()).await;
-    one.locate(TWO, Some(proxy.address.clone()));
-    connected(&one, TWO).await;
+    let ([(_, one), (host, two)], proxy) = proxied_pair(config(ONE), two).await;
     (one, proxy, host, two)
 }
 
@@ -198,10 +195,7 @@ fn an_oversized_answer_is_reported_as_lost() {
 fn requests_that_wait_for_a_link_fail_as_not_sent_when_there_is_none() {
     run(async {
         let wary = NetConfig { silent_after_ms: 3_000, ..config(ONE) };
-        let [(_, one), (host, two)] = pair(wary, config(TWO)).await;
-        let proxy = Proxy::start(two.address()).await;
-        one.locate(TWO, Some(proxy.address.clone()));
-        connected(&one, TWO).await;
+        let ([(_, one), (host, two)], proxy) = proxied_pair(wary, config(TWO)).await;
         // The connection stalls: requests that fit into the system's buffers may have been sent, the others
         // not.
         proxy.hold(true);
