@@ -172,18 +172,19 @@ impl Commands for CommandsService {
         let entries = StreamEntries::of_call();
         let mut addressee = StreamMachine::unknown();
         let begin = move |request: v1::ApplyStreamRequest| {
-            let v1::ApplyStreamRequest { id, machine, command, traceparent, numbered, idempotency_key } =
-                request;
+            let v1::ApplyStreamRequest { id, command, numbered, idempotency_key, name_leader, .. } = request;
             let bytes = command.len() + idempotency_key.as_ref().map_or(0, String::len) + REQUEST_BYTES;
-            let trace = traceparent.parse().ok();
-            let machine = addressee.follow(&machine);
+            let trace = request.traceparent.parse().ok();
+            let machine = addressee.follow(&request.machine);
+            let leader_of = machine.as_ref().ok().filter(|_| name_leader).cloned();
             let applying = apply(client.clone(), machine, command, numbered, idempotency_key, trace);
-            (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied)))
+            (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied, leader_of)))
         };
         let stopping = self.context.stopping();
         let answers = InFlight::new(requests.into_inner(), bounds(&self.context), stopping, begin);
         let node = self.context.node.clone();
-        Ok(Response::new(Box::pin(answers.map_ok(move |(id, applied)| apply_answer(&node, id, applied)))))
+        let answer = move |(id, applied, leader_of)| apply_answer(&node, id, applied, leader_of);
+        Ok(Response::new(Box::pin(answers.map_ok(answer))))
     }
 
     async fn query(&self, request: Request<v1::QueryRequest>) -> Result<Response<v1::QueryResponse>, Status> {
@@ -227,16 +228,19 @@ pub(super) fn failure(node: &Node, error: &Error) -> v1::Failure {
     failure
 }
 
+/// The response to a command on a stream. It names the leader of the machine `leader_of`.
 fn apply_answer(
     node: &Node,
     id: u64,
     applied: Result<(Applied, Option<String>), Error>,
+    leader_of: Option<Arc<str>>,
 ) -> v1::ApplyStreamResponse {
     let result = match applied {
         Ok(applied) => apply_stream_response::Result::Applied(applied.into()),
         Err(error) => apply_stream_response::Result::Failure(failure(node, &error)),
     };
-    v1::ApplyStreamResponse { id, result: Some(result) }
+    let leader = leader_of.and_then(|machine| node.leader_elsewhere(&machine));
+    v1::ApplyStreamResponse { id, result: Some(result), leader }
 }
 
 fn query_answer(node: &Node, id: u64, answer: Result<QueryResponse, Error>) -> v1::QueryStreamResponse {

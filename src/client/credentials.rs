@@ -31,7 +31,21 @@ struct Password {
     turn: Mutex<()>,
 }
 
-struct SentToken {
+/// The token that a client sends at one moment, if it has one.
+pub(super) type Token = Option<Arc<SentToken>>;
+
+impl Credentials {
+    pub(super) fn token(&self) -> Token {
+        self.token.load_full()
+    }
+
+    /// Whether requests are sent with `token` at the moment.
+    pub(super) fn sends(&self, token: &Token) -> bool {
+        self.token.load().as_ref().map(|own| &own.header) == token.as_ref().map(|other| &other.header)
+    }
+}
+
+pub(super) struct SentToken {
     /// `Bearer` and the token.
     header: http::HeaderValue,
     /// When the client logs in again, by the clock of this computer.
@@ -53,6 +67,13 @@ impl SentToken {
 pub struct Connection {
     channel: Channel,
     token: Arc<ArcSwapOption<SentToken>>,
+}
+
+impl Connection {
+    /// A connection that keeps `token`, even if its client gets another.
+    pub(super) fn with_token(peer: &Peer, token: Token) -> Connection {
+        Connection { channel: peer.channel.clone(), token: Arc::new(ArcSwapOption::new(token)) }
+    }
 }
 
 impl Service<http::Request<Body>> for Connection {

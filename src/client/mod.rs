@@ -13,6 +13,7 @@ mod members;
 mod peer;
 mod retries;
 mod session;
+mod shared_stream;
 mod stream;
 mod upload;
 mod users;
@@ -27,6 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use tonic::{Request, Response, Status};
 
 use self::credentials::{Connection, Credentials};
@@ -77,6 +79,9 @@ const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// or the node refused the request, as a stopping one does. A command that may have been carried out is not
 /// retried, and ends with [`Error::Unknown`], unless it belongs to a [`Session`] or has an idempotency key
 /// ([`Client::apply_idempotent`]), which make retries safe. Reads are retried in both cases.
+///
+/// Share one client among tasks: while it is busy, its commands and queries travel on a common stream, which
+/// costs a fraction of separate requests. No call waits for another.
 ///
 /// [`Client::kv`] returns a handle for a key-value machine, and [`Client::auto_session`] sends commands to
 /// any machine exactly once.
@@ -231,7 +236,7 @@ impl Client {
     /// Makes the client send commands directly to the leader of their machine, once an answer has named it,
     /// instead of through another node. Use it where the nodes' client addresses can be reached from here. An
     /// address that cannot be reached is avoided, and the nodes that the client was given forward the
-    /// commands. Commands on streams still go to one node.
+    /// commands. Those of [`apply_stream`](Client::apply_stream) still go to one node.
     pub fn with_leader_hints(self) -> Client {
         Client { leaders: Some(Arc::new(Leaders::new(self.nodes.nodes[0].tls.clone()))), ..self }
     }
@@ -258,19 +263,39 @@ impl Client {
     }
 
     async fn apply_message(&self, message: v1::ApplyRequest) -> Result<v1::ApplyResponse, Error> {
-        let call = |channel, message: Request<v1::ApplyRequest>| async move {
-            CommandsClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX).apply(message).await
-        };
-        let Some(leaders) = &self.leaders else {
-            return self.call(RetryPolicy::IfNotDone, message, call).await;
-        };
-        let machine = message.machine.clone();
-        let leader = leaders.of(&machine);
-        let answer = self.call_first(leader.as_deref(), RetryPolicy::IfNotDone, message, call).await?;
-        if let Some(address) = answer.metadata().get(LEADER).and_then(|text| text.to_str().ok()) {
-            leaders.set_leader(&machine, address);
+        let leader = self.leaders.as_ref().and_then(|leaders| leaders.of(&message.machine));
+        let attempt = |peer| self.apply_at(peer, &message);
+        let (answer, leader) = self.call_first(leader.as_deref(), RetryPolicy::IfNotDone, attempt).await?;
+        if let (Some(leaders), Some(address)) = (&self.leaders, leader) {
+            leaders.set_leader(&message.machine, &address);
         }
-        Ok(answer.into_inner())
+        Ok(answer)
+    }
+
+    /// Sends a command to one node. Also returns the address of the machine's leader, if that is another.
+    async fn apply_at(
+        &self,
+        peer: &Peer,
+        message: &v1::ApplyRequest,
+    ) -> Result<(v1::ApplyResponse, Option<String>), Error> {
+        let v1::ApplyRequest { machine, command, numbered, idempotency_key } = message.clone();
+        let name_leader = self.leaders.is_some();
+        let streamed = v1::ApplyStreamRequest {
+            machine,
+            command,
+            numbered,
+            idempotency_key,
+            name_leader,
+            ..Default::default()
+        };
+        if let Some(result) = peer.commands.call(self, peer, streamed).await {
+            return result;
+        }
+        // Boxed, so that the futures of calls on the stream stay small.
+        let answer = Box::pin(self.commands(peer).apply(self.request(message.clone()))).await;
+        let answer = answer.map_err(|status| peer.error(&status))?;
+        let leader = answer.metadata().get(LEADER).and_then(|text| text.to_str().ok()).map(str::to_owned);
+        Ok((answer.into_inner(), leader))
     }
 
     /// Sends a query to a machine.
@@ -292,10 +317,21 @@ impl Client {
         consistency: Consistency,
     ) -> Result<QueryResponse, Error> {
         let message = query_message(machine, request.into(), consistency);
-        let call = |channel, message: Request<v1::QueryRequest>| async move {
-            CommandsClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX).query(message).await
-        };
-        self.call(RetryPolicy::Always, message, call).await?.try_into()
+        self.call_first(None, RetryPolicy::Always, |peer| self.query_at(peer, &message)).await?.try_into()
+    }
+
+    /// Sends a query to one node.
+    async fn query_at(&self, peer: &Peer, message: &v1::QueryRequest) -> Result<v1::QueryResponse, Error> {
+        let streamed = v1::QueryStreamRequest { id: 0, query: Some(message.clone()) };
+        if let Some(result) = peer.queries.call(self, peer, streamed).await {
+            return result;
+        }
+        let answer = Box::pin(self.commands(peer).query(self.request(message.clone()))).await;
+        answer.map(Response::into_inner).map_err(|status| peer.error(&status))
+    }
+
+    fn commands(&self, peer: &Peer) -> CommandsClient<Connection> {
+        CommandsClient::new(self.connection(peer)).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 
     /// Creates a machine that runs `module`: a digest, or `builtin:kv`.
@@ -541,49 +577,48 @@ impl Client {
         M: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        self.call_first(None, again, message, call).await.map(Response::into_inner)
+        let attempt = |peer| {
+            let answer = call(self.connection(peer), self.request(message.clone()));
+            answer.map_ok_or_else(|status| Err(peer.error(&status)), |answer| Ok(answer.into_inner()))
+        };
+        self.call_first(None, again, attempt).await
     }
 
-    /// Sends `message` with `call` to `leader`, if there is one, and then to the nodes in turn. If the
-    /// client's token was revoked, it logs in again.
-    async fn call_first<M, A, F>(
-        &self,
-        leader: Option<&Peer>,
+    /// Makes an `attempt` at `leader`, if there is one, and then at the nodes in turn. If the client's token
+    /// was revoked, it logs in again.
+    async fn call_first<'a, A, F>(
+        &'a self,
+        leader: Option<&'a Peer>,
         again: RetryPolicy,
-        message: M,
-        call: impl Fn(Connection, Request<M>) -> F,
-    ) -> Result<Response<A>, Error>
+        attempt: impl Fn(&'a Peer) -> F,
+    ) -> Result<A, Error>
     where
-        M: Clone,
-        F: Future<Output = Result<Response<A>, Status>>,
+        F: Future<Output = Result<A, Error>>,
     {
-        self.with_login(|| self.call_in_turn(leader, again, &message, &call)).await
+        self.with_login(|| self.call_in_turn(leader, again, &attempt)).await
     }
 
-    async fn call_in_turn<M, A, F>(
-        &self,
-        leader: Option<&Peer>,
+    async fn call_in_turn<'a, A, F>(
+        &'a self,
+        leader: Option<&'a Peer>,
         again: RetryPolicy,
-        message: &M,
-        call: &impl Fn(Connection, Request<M>) -> F,
-    ) -> Result<Response<A>, Error>
+        attempt: &impl Fn(&'a Peer) -> F,
+    ) -> Result<A, Error>
     where
-        M: Clone,
-        F: Future<Output = Result<Response<A>, Status>>,
+        F: Future<Output = Result<A, Error>>,
     {
         let mut failures = Failures::default();
         let leader = leader.into_iter().map(|peer| (None, peer));
         let in_turn = self.nodes.in_turn().map(|(number, peer)| (Some(number), peer));
         for (number, peer) in leader.chain(in_turn) {
-            match call(self.connection(peer), self.request(message.clone())).await {
+            match attempt(peer).await {
                 Ok(answer) => {
                     if let Some(number) = number {
                         self.nodes.current.store(number, Ordering::Relaxed);
                     }
                     return Ok(answer);
                 }
-                Err(status) => {
-                    let error = peer.error(&status);
+                Err(error) => {
                     if gives_no_answer(&error) {
                         self.avoid(number, peer);
                     }

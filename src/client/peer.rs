@@ -9,10 +9,11 @@ use tonic::codegen::StdError as BoxError;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
+use super::shared_stream::SharedStream;
 use super::{CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::address;
 use crate::error::Error;
-use crate::proto::status;
+use crate::proto::{status, v1};
 use crate::tls::{Rejection, TlsClient, TlsFiles};
 
 /// The protocol of all connections.
@@ -23,6 +24,8 @@ pub struct Peer {
     pub address: String,
     pub channel: Channel,
     pub tls: Option<Arc<TlsClient>>,
+    pub(super) commands: SharedStream<v1::ApplyStreamRequest>,
+    pub(super) queries: SharedStream<v1::QueryStreamRequest>,
     rejection: Rejection,
 }
 
@@ -89,7 +92,8 @@ impl Peer {
                 }))
             }
         };
-        Ok(Peer { address, channel, tls, rejection })
+        let (commands, queries) = Default::default();
+        Ok(Peer { address, channel, tls, commands, queries, rejection })
     }
 
     /// Why there is no connection, if the status of a failed request says so.

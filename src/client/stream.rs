@@ -1,4 +1,4 @@
-//! Streams of commands or queries: the fast way to send many.
+//! Streams of commands or queries: many requests from one task, and commands in a fixed order.
 //!
 //! The caller chooses an id for each, which comes back with its answer; answers arrive in any order. A sender
 //! waits while the node has as many requests of the stream in flight as it accepts.
@@ -9,11 +9,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{ANSWER_BYTES_MAX, Client, query_message};
+use super::{Client, query_message};
 use crate::error::Error;
 use crate::node::types::{Applied, Consistency, QueryResponse};
 use crate::proto::status;
-use crate::proto::v1::commands_client::CommandsClient;
 use crate::proto::v1::{self, apply_stream_response, query_stream_response};
 
 /// Messages that may wait in this process to be sent.
@@ -54,10 +53,7 @@ impl Client {
         self.with_login(|| async {
             let (messages, queue) = mpsc::channel(QUEUE);
             let peer = self.nodes.current();
-            let opened = CommandsClient::new(self.connection(peer))
-                .max_decoding_message_size(ANSWER_BYTES_MAX)
-                .apply_stream(ReceiverStream::new(queue))
-                .await;
+            let opened = self.commands(peer).apply_stream(ReceiverStream::new(queue)).await;
             let answers = opened.map_err(|e| peer.error(&e))?.into_inner();
             let (address, sender) = (peer.address.clone(), messages.downgrade());
             Ok((ApplySender { messages }, ApplyAnswers { answers, address, sender }))
@@ -73,10 +69,7 @@ impl Client {
         self.with_login(|| async {
             let (messages, queue) = mpsc::channel(QUEUE);
             let peer = self.nodes.current();
-            let opened = CommandsClient::new(self.connection(peer))
-                .max_decoding_message_size(ANSWER_BYTES_MAX)
-                .query_stream(ReceiverStream::new(queue))
-                .await;
+            let opened = self.commands(peer).query_stream(ReceiverStream::new(queue)).await;
             let answers = opened.map_err(|e| peer.error(&e))?.into_inner();
             let (address, sender) = (peer.address.clone(), messages.downgrade());
             Ok((QuerySender { messages }, QueryAnswers { answers, address, sender }))
@@ -95,6 +88,26 @@ pub(super) fn check_end<T>(sender: &mpsc::WeakSender<T>, address: &str) -> Resul
         None => Ok(()),
         Some(_) => Err(Error::Unavailable(format!("{address} ended the stream without a reason"))),
     }
+}
+
+/// The response to a command on a stream, or its error.
+pub(super) fn applied_of(result: Option<apply_stream_response::Result>) -> Result<v1::ApplyResponse, Error> {
+    match result.ok_or_else(no_result)? {
+        apply_stream_response::Result::Applied(applied) => Ok(applied),
+        apply_stream_response::Result::Failure(failure) => Err(status::from_failure(failure)),
+    }
+}
+
+/// The response to a query on a stream, or its error.
+pub(super) fn answered_of(result: Option<query_stream_response::Result>) -> Result<v1::QueryResponse, Error> {
+    match result.ok_or_else(no_result)? {
+        query_stream_response::Result::Answered(answered) => Ok(answered),
+        query_stream_response::Result::Failure(failure) => Err(status::from_failure(failure)),
+    }
+}
+
+fn no_result() -> Error {
+    Error::Unknown("an answer without a result: the node may be newer".into())
 }
 
 fn ended<T>(_: T) -> Error {
@@ -124,12 +137,7 @@ impl ApplyAnswers {
             return check_end(&self.sender, &self.address).map(|()| None);
         };
         let answer = answer.map_err(|e| status::from_status(&e, &self.address))?;
-        let result = match answer.result {
-            Some(apply_stream_response::Result::Applied(applied)) => applied.try_into(),
-            Some(apply_stream_response::Result::Failure(failure)) => Err(status::from_failure(failure)),
-            None => Err(Error::Invalid("an answer without a result: the node may be newer".into())),
-        };
-        Ok(Some((answer.id, result)))
+        Ok(Some((answer.id, applied_of(answer.result).and_then(TryInto::try_into))))
     }
 }
 
@@ -161,11 +169,6 @@ impl QueryAnswers {
             return check_end(&self.sender, &self.address).map(|()| None);
         };
         let answer = answer.map_err(|e| status::from_status(&e, &self.address))?;
-        let result = match answer.result {
-            Some(query_stream_response::Result::Answered(answered)) => answered.try_into(),
-            Some(query_stream_response::Result::Failure(failure)) => Err(status::from_failure(failure)),
-            None => Err(Error::Invalid("an answer without a result: the node may be newer".into())),
-        };
-        Ok(Some((answer.id, result)))
+        Ok(Some((answer.id, answered_of(answer.result).and_then(TryInto::try_into))))
     }
 }

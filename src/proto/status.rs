@@ -170,6 +170,12 @@ pub fn from_status(status: &Status, endpoint: &str) -> Error {
     }
 }
 
+/// Whether a node itself sent this status, and says that it has not carried out the request.
+pub(crate) fn denies_request(status: &Status) -> bool {
+    let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
+    info.is_some_and(|info| info.metadata.get(APPLIED).is_some_and(|applied| applied == "no"))
+}
+
 /// Rewords the gRPC library's own message for a request over the size limit, which has two numbers.
 fn too_large(message: &str, endpoint: &str) -> String {
     let numbers = message.split(|c: char| !c.is_ascii_digit()).filter(|digits| !digits.is_empty());
@@ -267,7 +273,7 @@ fn is_refusal(error: &h2::Error) -> bool {
 }
 
 /// The status's message and the innermost cause, which is usually the most informative one.
-fn chain(status: &Status) -> String {
+pub(crate) fn chain(status: &Status) -> String {
     let mut root: Option<&dyn std::error::Error> = std::error::Error::source(status);
     while let Some(next) = root.and_then(std::error::Error::source) {
         root = Some(next);

@@ -22,7 +22,7 @@ use crate::harness::process::{Node, channel, component, directory};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node with a machine `sum` that adds numbers, and a client of the node.
-async fn node_with_sum(directory: &tempfile::TempDir) -> (Node, Client) {
+pub async fn node_with_sum(directory: &tempfile::TempDir) -> (Node, Client) {
     let node = Node::serve(directory.path(), &[]);
     let client = Client::connect([&node.client]).await.unwrap();
     let component = Bytes::from(std::fs::read(component("counter")).unwrap());
@@ -31,7 +31,7 @@ async fn node_with_sum(directory: &tempfile::TempDir) -> (Node, Client) {
     (node, client)
 }
 
-fn number(outcome: &Outcome) -> i64 {
+pub fn number(outcome: &Outcome) -> i64 {
     let Outcome::Ok(answer) = outcome else { panic!("an answer was expected: {outcome:?}") };
     std::str::from_utf8(answer).unwrap().parse().unwrap()
 }

@@ -48,6 +48,16 @@ async fn a_client_goes_to_the_leader_that_answers_name_and_back_when_it_is_gone(
     }
     assert_eq!(forwarded(&nodes[2]), before + 1, "only the first request was forwarded");
 
+    // A busy client has a stream, whose answers name the next leader too.
+    for (former, next) in [(1, "n0"), (0, "n1")] {
+        lead(&nodes[0], "kv", next);
+        let before = forwarded(&nodes[former]);
+        for number in 0..20 {
+            put(&client, number).await;
+        }
+        assert!(forwarded(&nodes[former]) <= before + 3, "the client stayed with the former leader");
+    }
+
     nodes.remove(1).kill();
     for number in 0..5 {
         put(&client, number).await;

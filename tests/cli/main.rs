@@ -44,6 +44,7 @@ mod refusals;
 mod released;
 mod sessions;
 mod settings;
+mod shared_streams;
 mod soak;
 mod stock_toolchains;
 mod terminal;

@@ -149,7 +149,7 @@ async fn a_stream_takes_keys_and_refuses_wrong_ones() {
     let answers = commands.apply_stream(futures_util::stream::iter(messages)).await.unwrap().into_inner();
     let answers: Vec<v1::ApplyStreamResponse> = answers.map(Result::unwrap).collect().await;
     assert_eq!(answers.len(), cases.len());
-    for v1::ApplyStreamResponse { id, result } in answers {
+    for v1::ApplyStreamResponse { id, result, .. } in answers {
         let text = match result.unwrap() {
             StreamResult::Applied(v1::ApplyResponse {
                 outcome: Some(v1::apply_response::Outcome::Ok(sum)),
