@@ -158,6 +158,9 @@ pub trait Guest: Send {
     /// Creates the next instance ahead of its batch, if that saves time later.
     fn prepare(&mut self) {}
 
+    /// Drops a retired instance, without creating the next one.
+    fn release(&mut self) {}
+
     /// The key of the store that a command will probably read, if that is cheap to tell. Only a hint.
     fn key_read_by(&self, _command: &[u8]) -> Option<Vec<u8>> {
         None

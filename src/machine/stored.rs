@@ -78,6 +78,13 @@ impl Stored {
         }
     }
 
+    /// Drops the last batch's instance, without creating the next one.
+    pub(crate) fn release(&mut self) {
+        if let Some((_, guest)) = &mut self.present {
+            guest.release();
+        }
+    }
+
     fn component(&mut self, module: Digest) -> Result<&mut dyn Guest, Halt> {
         if self.present.as_ref().is_none_or(|(present, _)| *present != module) {
             self.present = Some((module, self.components.component(module)?));

@@ -65,6 +65,10 @@ impl Guest for NativeGuest {
         self.component.lock().prepare();
     }
 
+    fn release(&mut self) {
+        self.component.lock().release();
+    }
+
     fn key_read_by(&self, command: &[u8]) -> Option<Vec<u8>> {
         row_read_by_put(command)
     }

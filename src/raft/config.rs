@@ -60,6 +60,9 @@ pub struct MultiRaftConfig {
     /// [`Input::NodeSilent`](super::Input::NodeSilent): sleeping replicas do not notice by themselves that
     /// their leader has failed.
     pub sleep_after_ticks: usize,
+    /// While more groups than this are awake, an idle one sleeps at its next tick. Their heartbeats would
+    /// cost more than their commands.
+    pub crowded_groups: usize,
     /// The cluster version when the node starts. Batches record the present one.
     pub version: ClusterVersion,
     /// A bug to inject, to check that the simulation finds it.
@@ -92,6 +95,7 @@ impl MultiRaftConfig {
             lag_entries_max: 10_000,
             lag_bytes_max: 64 << 20,
             sleep_after_ticks: 0,
+            crowded_groups: 64,
             version: ClusterVersion::FIRST,
             #[cfg(test)]
             bug: None,
@@ -150,6 +154,8 @@ pub(super) struct StepContext<'a> {
     pub(super) config: &'a MultiRaftConfig,
     /// The clocks, read once for the whole call.
     pub(super) now: Now,
+    /// Whether more than `crowded_groups` are awake.
+    pub(super) is_crowded: bool,
     /// Receives the results.
     pub(super) out: &'a mut Output,
     /// The number of the last log write, of any group: a group that is closed and opened again ignores

@@ -138,7 +138,8 @@ impl MultiRaft {
         let held_before = group.held_bytes();
         let mark = Mark::of(out);
         let (last_write, deadlines) = (&mut self.last_write, &mut self.deadlines);
-        let mut context = StepContext { config: &self.config, now, out, last_write, deadlines };
+        let is_crowded = self.awake.len() > self.config.crowded_groups;
+        let mut context = StepContext { config: &self.config, now, is_crowded, out, last_write, deadlines };
         // Sound: of a group that panicked half way, only the lists of ids are used again.
         let end = catch_unwind(AssertUnwindSafe(|| work(group, &mut context)));
         match end {
@@ -275,7 +276,8 @@ impl MultiRaft {
         self.close(id, out);
         let mark = Mark::of(out);
         let (last_write, deadlines) = (&mut self.last_write, &mut self.deadlines);
-        let mut context = StepContext { config: &self.config, now, out, last_write, deadlines };
+        let is_crowded = self.awake.len() > self.config.crowded_groups;
+        let mut context = StepContext { config: &self.config, now, is_crowded, out, last_write, deadlines };
         let opened = catch_unwind(AssertUnwindSafe(|| Group::open(start, &mut context)))
             .unwrap_or_else(|panic| Err(reason_of(panic.as_ref())));
         match opened {

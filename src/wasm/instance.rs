@@ -145,10 +145,14 @@ impl Guest for WasmGuest {
         self.retired = Some(instance);
     }
 
+    fn release(&mut self) {
+        self.retired = None;
+    }
+
     /// Does nothing if the node has reached its limit on prepared instances, or if instantiation fails: the
     /// next batch then creates its own instance and reports the error.
     fn prepare(&mut self) {
-        self.retired = None;
+        self.release();
         if self.prepared.is_some() {
             return;
         }

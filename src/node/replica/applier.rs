@@ -172,10 +172,12 @@ impl Applier {
         self.applied_state.index.max(self.passed_over)
     }
 
-    /// Prepares the instance for the next batch.
-    pub fn prepare(&mut self) {
-        if let Executor::Stored(stored) = &mut self.executor {
-            stored.prepare();
+    /// Drops the instance of the last batch. If there `is_time`, also prepares the instance for the next.
+    pub fn recycle_instance(&mut self, is_time: bool) {
+        match &mut self.executor {
+            Executor::Stored(stored) if is_time => stored.prepare(),
+            Executor::Stored(stored) => stored.release(),
+            Executor::Resident(_) => {}
         }
     }
 

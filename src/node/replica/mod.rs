@@ -179,8 +179,8 @@ impl Replica {
     }
 
     /// Applies the queued jobs. Returns true if more have arrived, so that the caller must schedule the
-    /// replica again.
-    pub(super) fn work(&self, context: &NodeContext) -> bool {
+    /// replica again. `others_wait` tells whether other replicas wait for a worker.
+    pub(super) fn work(&self, context: &NodeContext, others_wait: impl Fn() -> bool) -> bool {
         let mut applier = self.applier.lock();
         let jobs = std::mem::take(&mut *self.queue.lock());
         let has_clients =
@@ -198,12 +198,14 @@ impl Replica {
             }
             job.entries.into_iter().for_each(|committed| applier.apply_next(self, committed, context));
         }
-        if has_clients {
+        let is_time = !others_wait();
+        if has_clients && is_time {
             // Lets the clients that were just answered run first, if they were woken on this core.
             std::thread::yield_now();
         }
         context.applied(self.group, applier.passed());
-        applier.prepare();
+        // Among many busy machines, a prepared instance would leave the processor's caches before its batch.
+        applier.recycle_instance(is_time);
         drop(applier);
         self.taken.store(false, Ordering::Release);
         // A thread that pushed a job before the store saw `taken` and did not schedule the replica.

@@ -183,7 +183,7 @@ fn work(ready: &Receiver<Option<Arc<Replica>>>, context: &NodeContext, state: &W
     let _guard = context.metrics.health.dead_tasks.guard("apply worker");
     while let Some(replica) = ready.next() {
         state.passes.fetch_add(1, Ordering::Relaxed);
-        let again = replica.work(context);
+        let again = replica.work(context, || !ready.is_empty());
         state.passes.fetch_add(1, Ordering::Relaxed);
         if again {
             context.schedule(replica);

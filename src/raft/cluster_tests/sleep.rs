@@ -35,6 +35,24 @@ fn a_group_with_nothing_to_do_says_nothing_until_a_command_wakes_it() {
 }
 
 #[test]
+fn on_a_crowded_node_a_group_sleeps_one_tick_after_each_command() {
+    let mut cluster = Cluster::with(3, 3, |node| MultiRaftConfig { crowded_groups: 0, ..config(node) });
+    let term = cluster.status(1).standing.term;
+    for id in 1..=30 {
+        let before = cluster.applied(1);
+        cluster.propose(1, id);
+        assert!(cluster.status(1).awake);
+        cluster.tick(2);
+        assert!((1..=3).all(|node| cluster.applied(node) == before.next() && !cluster.status(node).awake));
+    }
+    assert_eq!(cluster.status(1).standing.term, term, "nobody doubted the leader");
+    cluster.down.insert(1);
+    (2..=3).for_each(|node| cluster.give(node, Input::NodeSilent(NodeId(1))));
+    cluster.tick(60);
+    assert!((2..=3).any(|node| cluster.status(node).standing.role == Role::Leader));
+}
+
+#[test]
 fn a_read_on_any_replica_wakes_the_group() {
     for node in 1..=4 {
         let mut cluster = asleep();

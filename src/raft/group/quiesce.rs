@@ -43,7 +43,8 @@ impl Group {
     /// Puts the group to sleep after enough idle ticks. Called last, so that nothing follows the sleep
     /// message.
     pub(super) fn fall_asleep(&mut self, context: &mut StepContext) {
-        let due = context.config.sleep_after_ticks;
+        let usual = context.config.sleep_after_ticks;
+        let due = if context.is_crowded { usual.min(1) } else { usual };
         if due == 0 || self.asleep || self.idle_ticks < due || !self.is_idle() {
             return;
         }

@@ -97,7 +97,11 @@ impl World {
         let first_log = first_log(&ids[..at_first as usize]);
         let mut oracle = Oracle::default();
         groups.iter().for_each(|&group| oracle.membership(group, Index(0), &first_log.membership.1));
-        let config = settings(&mut rng, bug);
+        let mut config = settings(&mut rng, bug);
+        // By the seed itself, so that the kept seeds draw the same numbers.
+        if bug.is_none() && seed.is_multiple_of(4) {
+            config.crowded_groups = 0;
+        }
         let targets_leaders = size > 2 && rng.one_in(3);
         let steps_per_fault = [8, 25, 100][rng.below(3) as usize];
         let nodes = ids.iter().map(|&id| {
