@@ -54,6 +54,7 @@ pub(super) const PROJECT: &[File] = project! {
     "macros/src/machine.rs",
     "macros/src/members.rs",
     "src/component.rs",
+    "src/heap.rs",
     "src/host.rs",
     "src/json.rs",
     "src/lib.rs",

@@ -50,6 +50,8 @@
 #[cfg(target_family = "wasm")]
 #[doc(hidden)]
 pub mod component;
+#[cfg(any(test, all(feature = "heap", target_family = "wasm")))]
+mod heap;
 mod host;
 #[cfg(feature = "json")]
 pub mod json;

@@ -20,11 +20,7 @@ struct Lines {
 }
 
 const RUST: &[Lines] = &[
-    Lines {
-        file: "Cargo.toml",
-        behind: "statehouse-guest = { path = \"statehouse-guest\"",
-        text: ", features = [\"random\"]",
-    },
+    Lines { file: "Cargo.toml", behind: "features = [\"heap\"", text: ", \"random\"" },
     Lines { file: "Cargo.toml", behind: "[dependencies]\n", text: "getrandom = \"0.4\"\n" },
     Lines {
         file: "src/lib.rs",
