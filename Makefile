@@ -89,6 +89,11 @@ test-sqlite: prepare ## build guests/sqlite, compare it with a native SQLite, an
 	$(TESTED_BUILD)
 	STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" tests/sqlite/run $(ARGS)
 
+.PHONY: test-peers
+test-peers: ## lint the comparison with Valkey and PostgreSQL, which is a package of its own
+	@.ci/prepare lint
+	cargo clippy --locked --manifest-path benches/versus_peers/Cargo.toml -- -D warnings
+
 .PHONY: test-crate
 test-crate: prepare ## package the crate, build the package in an empty folder, and run the demo with it
 	.ci/crate
@@ -151,11 +156,13 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 	@.ci/prepare lint
 	cargo fmt --check
 	cargo fmt --check --manifest-path guests/Cargo.toml --all
+	cargo fmt --check --manifest-path benches/versus_peers/Cargo.toml
 	cargo clippy --locked --all-targets -- -D warnings
 	cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TOOLS)/bin/cargo-deny --locked check --hide-inclusion-graph bans licenses sources
 	shellcheck .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/released/build \
 		src/cli/module/build/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
+	shellcheck --external-sources benches/versus_peers/run
 	$(TOOLS)/ruff/bin/ruff check --no-cache tests/released/make tests/released/upgrade tests/typed/*.py \
 		tests/typed/run tests/typed/rust/run
 
@@ -168,6 +175,7 @@ doc: prepare ## build the library's documentation, and fail on broken links
 fmt: ## format the code, and wrap long comments and messages
 	cargo fmt
 	cargo fmt --manifest-path guests/Cargo.toml --all
+	cargo fmt --manifest-path benches/versus_peers/Cargo.toml
 	.ci/wrap $$(git ls-files '*.rs')
 
 # Finds the gofmt of the pinned Go.

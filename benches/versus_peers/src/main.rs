@@ -1,0 +1,175 @@
+//! Compares an uploaded machine with a Lua function in Valkey and a stored function in PostgreSQL. All run
+//! the same bank transfers from one generator, in turn. An answer means that the transfer is synced, and with
+//! three nodes that another node has it too. At the end, every balance is checked.
+
+mod bank;
+mod cluster;
+mod load;
+mod postgres;
+mod process;
+mod report;
+
+mod valkey;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Parser, ValueEnum};
+
+use crate::bank::{Bank, Operation};
+use crate::cluster::{Cluster, Guest};
+use crate::load::{Load, Shape};
+use crate::postgres::Postgres;
+use crate::process::Processes;
+use crate::valkey::Valkey;
+
+/// Time for transfers before the first row, in which servers allocate files and fill caches.
+const WARM_UP: Duration = Duration::from_secs(1);
+
+const ONE_CLIENT: Shape = Shape::Calls { clients: 1, tasks: 1 };
+const MANY_CLIENTS: Shape = Shape::Calls { clients: 100, tasks: 1 };
+const SOME_TASKS: Shape = Shape::Calls { clients: 10, tasks: 10 };
+const MANY_TASKS: Shape = Shape::Calls { clients: 1, tasks: 100 };
+const PIPELINED: Shape = Shape::Pipelined { clients: 10, depth: 256 };
+
+/// The rows: a name, the operation, and the shapes of the load on Statehouse and on its peers.
+const ROWS: [(&str, Operation, Shape, Shape); 12] = [
+    ("transfers, one client", Operation::Transfer, ONE_CLIENT, ONE_CLIENT),
+    ("transfers, 100 clients", Operation::Transfer, MANY_CLIENTS, MANY_CLIENTS),
+    ("transfers, 2,560 in flight", Operation::Transfer, PIPELINED, PIPELINED),
+    (
+        "transfers, our 10 clients of 10 tasks, their 100 clients",
+        Operation::Transfer,
+        SOME_TASKS,
+        MANY_CLIENTS,
+    ),
+    ("transfers, our client of 100 tasks, their 100 clients", Operation::Transfer, MANY_TASKS, MANY_CLIENTS),
+    ("transfers, 100 tasks of a client", Operation::Transfer, MANY_TASKS, MANY_TASKS),
+    ("hot transfers, 100 clients", Operation::HotTransfer, MANY_CLIENTS, MANY_CLIENTS),
+    ("hot transfers, 2,560 in flight", Operation::HotTransfer, PIPELINED, PIPELINED),
+    ("queries, one client", Operation::Balance, ONE_CLIENT, ONE_CLIENT),
+    ("queries, 100 clients", Operation::Balance, MANY_CLIENTS, MANY_CLIENTS),
+    ("queries, our client of 100 tasks, their 100 clients", Operation::Balance, MANY_TASKS, MANY_CLIENTS),
+    ("queries, 2,560 in flight", Operation::Balance, PIPELINED, PIPELINED),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Peer {
+    Valkey,
+    Postgresql,
+    None,
+}
+
+/// Prints the rates of each row, with their ratios to the first server of the row.
+#[derive(Parser)]
+struct Options {
+    /// Optimized builds of `statehouse`; several are compared with each other
+    #[arg(required = true)]
+    programs: Vec<PathBuf>,
+    /// The servers to compare with
+    #[arg(long, value_delimiter = ',', default_value = "valkey,postgresql")]
+    peers: Vec<Peer>,
+    /// The sizes of the clusters
+    #[arg(long, value_delimiter = ',', default_value = "1,3")]
+    nodes: Vec<usize>,
+    /// Only the rows whose names contain this text; may be repeated
+    #[arg(long)]
+    rows: Vec<String>,
+    /// Also run the typed bank in these languages, such as rust,go,ts,python
+    #[arg(long, value_delimiter = ',')]
+    typed: Vec<String>,
+    /// Also spread the accounts over these numbers of machines, such as 10,1000
+    #[arg(long, value_delimiter = ',')]
+    machines: Vec<usize>,
+    /// How many times each server runs each row
+    #[arg(long, default_value = "5")]
+    rounds: std::num::NonZeroUsize,
+    /// The length of a run
+    #[arg(long, default_value_t = 2)]
+    seconds: u64,
+}
+
+/// A column of the table.
+struct Subject {
+    name: String,
+    bank: Bank,
+}
+
+fn main() -> Result<()> {
+    let options = Options::parse();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut guests = vec![Guest::plain()];
+    for language in &options.typed {
+        guests.push(Guest::typed(&options.programs[0], language)?);
+    }
+    for &nodes in &options.nodes {
+        // Dropped after the subjects, which stops the servers.
+        let mut servers = Vec::new();
+        let mut subjects = runtime.block_on(start(&options, nodes, &guests, &mut servers))?;
+        for subject in &mut subjects {
+            runtime.block_on(subject.bank.open_accounts())?;
+            let load = Load { operation: Operation::Transfer, shape: MANY_CLIENTS, time: WARM_UP };
+            load.run(&mut subject.bank)?;
+        }
+        measure(&options, nodes, &mut subjects)?;
+        for subject in &subjects {
+            runtime.block_on(subject.bank.check_balances())?;
+        }
+        println!("\nAll balances are correct.");
+    }
+    Ok(())
+}
+
+async fn start(
+    options: &Options,
+    nodes: usize,
+    guests: &[Guest],
+    servers: &mut Vec<Processes>,
+) -> Result<Vec<Subject>> {
+    let mut subjects = Vec::new();
+    if options.peers.contains(&Peer::Valkey) {
+        let (valkey, processes) = Valkey::start(nodes).await?;
+        subjects.push(Subject { name: "Valkey".into(), bank: Bank::new(valkey.into(), processes.ids()) });
+        servers.push(processes);
+    }
+    if options.peers.contains(&Peer::Postgresql) {
+        let (postgres, processes) = Postgres::start(nodes).await?;
+        let bank = Bank::new(postgres.into(), processes.ids());
+        subjects.push(Subject { name: "PostgreSQL".into(), bank });
+        servers.push(processes);
+    }
+    let spread = options.machines.iter().map(|&machines| (&guests[0], machines));
+    let variants = Vec::from_iter(guests.iter().map(|guest| (guest, 1)).chain(spread));
+    for program in &options.programs {
+        // Each has a cluster of its own, so that many machines do not slow a single one down.
+        for &(guest, machines) in &variants {
+            let (cluster, processes) = Cluster::start(program, nodes, guest, machines).await?;
+            let mut name = program.file_name().unwrap_or_default().display().to_string();
+            name.extend(guest.language.as_ref().map(|language| format!(", typed {language}")));
+            name.extend((machines > 1).then(|| format!(", {machines} machines")));
+            subjects.push(Subject { name, bank: Bank::new(cluster.into(), processes.ids()) });
+            servers.push(processes);
+        }
+    }
+    Ok(subjects)
+}
+
+fn measure(options: &Options, nodes: usize, subjects: &mut [Subject]) -> Result<()> {
+    let is_wanted = |name: &str| options.rows.is_empty() || options.rows.iter().any(|row| name.contains(row));
+    for (name, operation, ours, theirs) in ROWS.into_iter().filter(|(name, ..)| is_wanted(name)) {
+        let mut runs = vec![Vec::new(); subjects.len()];
+        for _ in 0..options.rounds.get() {
+            for (subject, runs) in subjects.iter_mut().zip(&mut runs) {
+                let shape = if subject.bank.is_statehouse() { ours } else { theirs };
+                let load = Load { operation, shape, time: Duration::from_secs(options.seconds) };
+                runs.push(load.run(&mut subject.bank)?);
+            }
+        }
+        println!("\n{nodes} node(s), {name}");
+        for (subject, own) in subjects.iter().zip(&runs) {
+            println!("  {:<32} {}", subject.name, report::line(own, &runs[0]));
+        }
+    }
+    Ok(())
+}
