@@ -130,7 +130,7 @@ struct Slot<R: StreamRequest> {
 
 /// The calls on one stream.
 struct Calls<R: StreamRequest> {
-    phase: Phase,
+    phase: StreamPhase,
     /// Calls that the connection has not taken yet, and its waker.
     unsent: VecDeque<(R, Waiter<R>)>,
     waker: Option<Waker>,
@@ -140,7 +140,7 @@ struct Calls<R: StreamRequest> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum StreamPhase {
     Opening,
     Open,
     /// Takes no more calls. Those that were sent may still get their answers.
@@ -149,7 +149,7 @@ enum Phase {
 
 impl<R: StreamRequest> Calls<R> {
     fn close(&mut self) {
-        self.phase = Phase::Closed;
+        self.phase = StreamPhase::Closed;
         self.unsent.clear();
         self.waker.take().into_iter().for_each(Waker::wake);
     }
@@ -201,10 +201,10 @@ impl<R: StreamRequest> SharedStream<R> {
         let mut slot = self.slot.lock();
         if let Some((calls, token)) = &slot.stream
             && let mut calls = calls.lock()
-            && calls.phase != Phase::Closed
+            && calls.phase != StreamPhase::Closed
         {
             let has_room = calls.unsent.len() + calls.sent.len() < CALLS_MAX;
-            if calls.phase == Phase::Opening || !has_room || !client.credentials.sends(token) {
+            if calls.phase == StreamPhase::Opening || !has_room || !client.credentials.sends(token) {
                 return None;
             }
             let (waiter, answer) = oneshot::channel();
@@ -219,7 +219,7 @@ impl<R: StreamRequest> SharedStream<R> {
         slot.recent_calls += 1;
         if slot.recent_calls == BUSY_CALLS {
             let (unsent, sent) = Default::default();
-            let calls = Calls { phase: Phase::Opening, unsent, waker: None, sent, last_id: 0 };
+            let calls = Calls { phase: StreamPhase::Opening, unsent, waker: None, sent, last_id: 0 };
             let (calls, token) = (Arc::new(Mutex::new(calls)), client.credentials.token());
             let connection = Connection::with_token(peer, token.clone());
             let receiver = Receiver { calls: calls.clone(), address: peer.address.clone() };
@@ -252,7 +252,7 @@ impl<R: StreamRequest> Stream for Requests<R> {
                 return Poll::Ready(Some(request));
             }
         }
-        if calls.phase == Phase::Closed {
+        if calls.phase == StreamPhase::Closed {
             return Poll::Ready(None);
         }
         calls.waker = Some(context.waker().clone());
@@ -286,8 +286,8 @@ impl<R: StreamRequest> Receiver<R> {
 
     async fn receive(&self, connection: Connection) -> Result<(), Status> {
         let mut responses = R::open(connection, Requests(self.calls.clone())).await?;
-        if let phase @ Phase::Opening = &mut self.calls.lock().phase {
-            *phase = Phase::Open;
+        if let phase @ StreamPhase::Opening = &mut self.calls.lock().phase {
+            *phase = StreamPhase::Open;
         }
         while let Some(response) = responses.message().await? {
             let (id, result) = R::split(response);

@@ -53,12 +53,15 @@ impl Heap {
 // SAFETY: blocks in the buffer are aligned, and lie below `used_bytes`, above which the next one begins. No
 // block is empty, so its address tells which allocator it came from.
 unsafe impl GlobalAlloc for Heap {
+    // SAFETY: the caller passes a size above zero.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are passed on, here and below.
+        // SAFETY: the caller's promises are passed on.
         self.take(layout).unwrap_or_else(|| unsafe { System.alloc(layout) })
     }
 
+    // SAFETY: the caller passes a live block of this allocator, with its layout.
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: a block outside the buffer came from the standard allocator.
         let Some(offset) = self.offset_of(block) else { return unsafe { System.dealloc(block, layout) } };
         self.blocks.set(self.blocks.get() - 1);
         if self.blocks.get() == 0 {
@@ -68,10 +71,13 @@ unsafe impl GlobalAlloc for Heap {
         }
     }
 
+    // SAFETY: as for `dealloc`; the caller also passes a size that makes a valid layout.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         if self.offset_of(block).is_none() {
+            // SAFETY: a block outside the buffer came from the standard allocator.
             return unsafe { System.realloc(block, layout, size) };
         }
+        // SAFETY: both blocks are live during the copy, do not overlap, and have the copied bytes.
         unsafe {
             let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
             if !moved.is_null() {
@@ -96,28 +102,34 @@ mod tests {
                 (state >> 33) as usize % bound
             };
             let holds = |block: *mut u8, bytes: usize, mark: u8| {
+                // SAFETY: only live blocks are read, as far as they were written.
                 unsafe { std::slice::from_raw_parts(block, bytes) }.iter().all(|&byte| byte == mark)
             };
             for mark in 0..=u8::MAX {
                 let size = 1 + below(3_000);
                 let (block, layout) = if live.is_empty() || below(2) == 0 {
                     let layout = Layout::from_size_align(size, 1 << below(8)).unwrap();
+                    // SAFETY: the size is above zero.
                     (unsafe { heap.alloc(layout) }, layout)
                 } else {
                     let (block, old, old_mark): (_, Layout, _) = live.swap_remove(below(live.len()));
                     assert!(holds(block, old.size(), old_mark), "seed {seed}");
                     if below(4) > 0 {
+                        // SAFETY: the block is live, and has this layout.
                         unsafe { heap.dealloc(block, old) };
                         continue;
                     }
+                    // SAFETY: the block is live, and has this layout.
                     let block = unsafe { heap.realloc(block, old, size) };
                     assert!(holds(block, size.min(old.size()), old_mark), "seed {seed}");
                     (block, Layout::from_size_align(size, old.align()).unwrap())
                 };
                 assert!(block.addr().is_multiple_of(layout.align()), "seed {seed}");
+                // SAFETY: the block has this size.
                 unsafe { block.write_bytes(mark, size) };
                 live.push((block, layout, mark));
             }
+            // SAFETY: the block is live, and has this layout.
             live.into_iter().for_each(|(block, layout, _)| unsafe { heap.dealloc(block, layout) });
             assert_eq!(heap.take(Layout::new::<[u8; BUFFER_BYTES]>()), Some(heap.start()), "seed {seed}");
         }
