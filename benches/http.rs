@@ -1,4 +1,4 @@
-//! Compares the rate of the HTTP API with that of gRPC's single calls: 100 clients send the typed bank's
+//! Compares the rate of the HTTP API with that of the Rust client: 100 clients send the typed bank's
 //! `transfer` to one node with a synced disk.
 //!
 //! Each HTTP client keeps a connection of its own; ten gRPC clients share one, as in the other benches. The
