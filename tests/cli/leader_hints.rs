@@ -2,6 +2,7 @@
 //! when the leader is gone.
 
 use statehouse::client::Client;
+use statehouse::error::Error;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
 
@@ -16,9 +17,12 @@ fn forwarded(node: &Node) -> u64 {
     line.expect("the metric").parse().expect("a number")
 }
 
+fn put_of(number: u32) -> Vec<u8> {
+    PutRequest { key: b"k".into(), value: number.to_string().into(), ..Default::default() }.to_envelope()
+}
+
 async fn put(client: &Client, number: u32) {
-    let put = PutRequest { key: b"k".into(), value: number.to_string().into(), ..Default::default() };
-    client.apply("kv", put.to_envelope()).await.expect("applied");
+    client.apply("kv", put_of(number)).await.expect("applied");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,6 +63,9 @@ async fn a_client_goes_to_the_leader_that_answers_name_and_back_when_it_is_gone(
     }
 
     nodes.remove(1).kill();
+    // A command that leaves before the client notices the end of the connection has an unknown outcome.
+    let first = client.apply("kv", put_of(0)).await;
+    assert!(matches!(first, Ok(_) | Err(Error::Unknown(_))), "{first:?}");
     for number in 0..5 {
         put(&client, number).await;
     }
