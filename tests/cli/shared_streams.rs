@@ -94,6 +94,9 @@ async fn commands_that_a_dying_node_has_received_are_in_doubt() {
     let (node, client) = node_with_sum(&directory).await;
     make_busy(&client).await;
     node.signal(Signal::STOP);
+    // Its threads keep serving until one of them has taken the signal.
+    let status = format!("/proc/{}/status", node.process.0.id());
+    SOON.until("the node is paused", || std::fs::read_to_string(&status).unwrap().contains("(stopped)"));
     let kill = async {
         let hasty = client.clone().with_timeout(Duration::from_millis(300));
         let late = add_one(&hasty).await;
