@@ -63,7 +63,7 @@ impl From<Postgres> for Server {
 
 /// One client of a server, made with the server's usual library.
 pub enum Connection {
-    Statehouse(cluster::Connection),
+    Statehouse(Box<cluster::Connection>),
     Valkey(valkey::Connection),
     Postgres(postgres::Connection),
 }
@@ -71,7 +71,7 @@ pub enum Connection {
 impl Server {
     pub async fn connect(&self) -> Result<Connection> {
         Ok(match self {
-            Server::Statehouse(cluster) => Connection::Statehouse(cluster.connect().await?),
+            Server::Statehouse(cluster) => Connection::Statehouse(Box::new(cluster.connect().await?)),
             Server::Valkey(valkey) => Connection::Valkey(valkey.connect().await?),
             Server::Postgres(postgres) => Connection::Postgres(postgres.connect().await?),
         })
