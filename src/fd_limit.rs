@@ -36,12 +36,17 @@ pub fn for_http(wanted: u32) -> usize {
     (allowed() / 8).max(HTTP_CONNECTIONS_MIN).min(wanted.into()) as usize
 }
 
+/// Number of webhook requests that may be under way, if `wanted` are enough.
+pub(crate) fn for_webhooks(wanted: usize) -> usize {
+    (allowed() / 32).clamp(8, wanted as u64) as usize
+}
+
 fn allowed() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 /// A quarter of the limit. Clients get half, and the HTTP port an eighth; the rest is for the log, other
-/// nodes and files that are opened briefly.
+/// nodes, webhooks and files that are opened briefly.
 fn state_share(allowed: u64) -> u64 {
     (allowed / 4).clamp(STATE_FILES_MIN, STATE_FILES_MAX)
 }

@@ -96,6 +96,8 @@ impl ClusterVersion {
     pub(crate) const FRESH_AFTER_UNDO: ClusterVersion = ClusterVersion(8);
     /// From this one on, a machine's settings can change the fuel and the writes that an input may take.
     pub(crate) const INPUT_LIMITS: ClusterVersion = ClusterVersion(8);
+    /// From this one on, machines have outboxes, and the catalog has destinations of webhooks.
+    pub(crate) const MESSAGES: ClusterVersion = ClusterVersion(8);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::IDEMPOTENCY_KEYS;
 

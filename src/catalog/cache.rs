@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use prost::Message;
 
+use super::destinations::Destination;
 use super::keys;
 use super::record::{MachineRecord, ModuleRecord, NodeRecord, digest_of};
 use crate::access::{RoleRecord, Rules, Settings, UserRecord};
@@ -30,6 +31,8 @@ pub struct Catalog {
     pub removed: BTreeSet<NodeId>,
     /// Users and roles.
     pub rules: Arc<Rules>,
+    /// The destinations of webhooks, by name.
+    pub(crate) destinations: BTreeMap<Arc<str>, Arc<Destination>>,
     /// The cluster's version, if it was ever raised.
     raised: Option<ClusterVersion>,
 }
@@ -79,6 +82,11 @@ impl Catalog {
             }
             (keys::NODES, None) => drop(self.nodes.remove(&node_of(name)?)),
             (keys::USERS | keys::ROLES, _) => self.access_row(*prefix, name, value).ok_or_else(damaged)?,
+            (keys::DESTINATIONS, Some(value)) => {
+                let destination = Destination::decode(value).map_err(|_| damaged())?;
+                self.destinations.insert(destination.name.as_str().into(), Arc::new(destination));
+            }
+            (keys::DESTINATIONS, None) => drop(self.destinations.remove(&*String::from_utf8_lossy(name))),
             (keys::REMOVED_NODES, Some(_)) => drop(self.removed.insert(node_of(name)?)),
             _ if key == keys::ACCESS => {
                 let settings = value.and_then(|value| Settings::decode(value).ok()).ok_or_else(damaged)?;

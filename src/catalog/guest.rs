@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::record::{Change, Command, ModuleRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
-use super::{RemoveModule, access, keys, machines, nodes};
+use super::{DestinationChange, RemoveModule, access, keys, machines, nodes};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, GroupId};
 use crate::machine::call::{CallError, CallState};
@@ -89,7 +89,10 @@ fn change(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Result
         Some(Change::Access(change)) => access::change(store, context, change),
         None => match RemoveModule::read(store, bytes)? {
             Some(removal) => removal.apply(store),
-            None => refuse(RefusalCode::Malformed, "not a command of the catalog"),
+            None => match DestinationChange::read(store, bytes)? {
+                Some(change) => change.apply(store),
+                None => refuse(RefusalCode::Malformed, "not a command of the catalog"),
+            },
         },
     }
 }

@@ -17,6 +17,8 @@ pub(super) const NAMES: u8 = b'd';
 pub(super) const USERS: u8 = b'u';
 /// Roles. The name follows.
 pub(super) const ROLES: u8 = b'w';
+/// Destinations of webhooks. The name follows.
+pub(super) const DESTINATIONS: u8 = b'h';
 /// Whether requests are checked by users and roles, and what those records share.
 pub(super) const ACCESS: &[u8] = b"a";
 /// Exists once [`REPLICA_COUNTS`] and [`NAMES`] are maintained: earlier versions did not have them.

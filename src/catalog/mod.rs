@@ -7,12 +7,13 @@
 //!
 //! # Layout
 //! - [`record`](self): the records, and the commands that change them; `keys`: the keys of the records
-//! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`: the changes to each;
-//!   `placement`: chooses nodes for replicas
+//! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `destinations`: the
+//!   changes to each; `placement`: chooses nodes for replicas
 //! - `cache`: the in-memory copy of the catalog on each node
 
 mod access;
 mod cache;
+mod destinations;
 mod guest;
 mod keys;
 mod machines;
@@ -25,6 +26,7 @@ mod store;
 mod tests;
 
 pub use self::cache::Catalog;
+pub(crate) use self::destinations::{Destination, DestinationChange, Header};
 pub use self::guest::CatalogGuest;
 pub(crate) use self::modules::RemoveModule;
 pub use self::nodes::{VOTERS_MAX, removed};

@@ -73,7 +73,9 @@ pub enum Machine {
             idempotency_ttl: how long idempotency keys are kept\n\
             idempotency_bytes: the most bytes of a user's idempotency keys and their answers\n\
             input_fuel: the work of one input, about one for each instruction\n\
-            input_write_bytes: the most bytes of keys and values that one input writes\n\n\
+            input_write_bytes: the most bytes of keys and values that one input writes\n\
+            outbox_bytes: the most bytes of timers, messages and webhooks that wait or have failed\n\
+            delivery_attempts: the attempts after which a timer or webhook is kept as failed\n\n\
             Examples:\n  \
             statehouse machine set kv leases_max=5000 history_age=1h\n  \
             statehouse machine set kv history_bytes=64MiB session_window=default")]

@@ -57,6 +57,8 @@ pub enum Note {
     Line(u32, LogLine),
     /// Why the host ended the input at this offset.
     Ended(u32, String),
+    /// The input at this offset crashed, and no client had sent it. The text names its kind.
+    Unattended(u32, &'static str, HostCode),
 }
 
 /// Why a batch could not be applied.
@@ -210,12 +212,12 @@ pub(super) fn done() -> Outcome {
 /// A batch being applied.
 pub(super) struct BatchRun<'a> {
     pub(super) before: AppliedState,
-    index: Index,
+    pub(super) index: Index,
     pub(super) time_ms: u64,
     pub(super) term_began_ms: u64,
     /// The cluster version whose rules apply.
     pub(super) version: ClusterVersion,
-    module: Option<Digest>,
+    pub(super) module: Option<Digest>,
     /// Whether the batch has one operation.
     is_alone: bool,
     pub(super) revision: Revision,
@@ -386,6 +388,8 @@ impl<'a> BatchRun<'a> {
             Act::Fork(()) => self.fork(),
             Act::Compact(modules) => self.compact(module, modules),
             Act::ExpireKeys(()) => self.expire_keys(),
+            Act::Outbox(step) => self.outbox_step(step),
+            Act::Deliver(delivery) => self.deliver(delivery),
             Act::Create(_) | Act::Verdict(_) | Act::Beacon(_) => {
                 unreachable!("these are handled before, because they need no machine")
             }
@@ -526,6 +530,11 @@ impl<'a> BatchRun<'a> {
             Ending::Exhausted(why) => self.ended(offset, HostCode::Exhausted, why),
             Ending::Fault(fault) => Err(fault.into()),
         }
+    }
+
+    /// Notes that the last input, which no client sent, has crashed.
+    pub(super) fn note_crash(&mut self, kind: &'static str, code: HostCode) {
+        self.notes.push(Note::Unattended(self.offset - 1, kind, code));
     }
 
     /// Calls the guest in the instance that the runner has for this input. Also returns whether the call

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::lease::LeaseCounts;
+use super::outbox::{Delivery, OutboxStep};
 use super::outcome::HostCode;
 use super::quota::Quota;
 use super::settings::Settings;
@@ -36,7 +37,7 @@ pub struct Batch {
 pub struct Operation {
     /// The kind. `None` means that a newer version wrote it; the outcome is `HostCode::Invalid`.
     // A variant whose tag is missing here would be written, but read as `None`. A test compares the two.
-    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 19, 21")]
+    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 19, 21, 22, 23")]
     pub act: Option<Act>,
     /// For a command in a session: its sequence number, which makes it safe to retry.
     #[prost(message, optional, tag = "14")]
@@ -111,6 +112,13 @@ pub enum Act {
     /// Deletes a bounded number of expired idempotency keys. From cluster version 8 on.
     #[prost(message, tag = "21")]
     ExpireKeys(()),
+    /// Fires timers, ends messages and webhooks, or carries out an operator's change of the outbox. From
+    /// cluster version 8 on.
+    #[prost(message, tag = "22")]
+    Outbox(OutboxStep),
+    /// Applies messages from another machine. From cluster version 8 on.
+    #[prost(message, tag = "23")]
+    Deliver(Delivery),
 }
 
 /// How the host treats a kind of operation. The methods of [`Operation`] explain the fields.
@@ -129,12 +137,12 @@ impl Handling {
             Handling { is_charged: false, is_alone: false, unblocks_machine: false, hides_user: false };
         let Some(act) = &operation.act else { return plain };
         match act {
-            Act::Command(_) | Act::Grant(_) | Act::GrantAs(_) | Act::OpenSession(_) => {
+            Act::Command(_) | Act::Deliver(_) | Act::Grant(_) | Act::GrantAs(_) | Act::OpenSession(_) => {
                 Handling { is_charged: true, ..plain }
             }
             Act::Upgrade(_) => Handling { is_alone: true, ..plain },
             Act::Verdict(_) => Handling { unblocks_machine: true, ..plain },
-            Act::Revoke(_) | Act::Expire(_) => Handling { hides_user: true, ..plain },
+            Act::Revoke(_) | Act::Expire(_) | Act::Outbox(_) => Handling { hides_user: true, ..plain },
             Act::Create(_)
             | Act::Beacon(_)
             | Act::Renew(_)
@@ -359,7 +367,8 @@ impl Operation {
         }
     }
 
-    /// The user that the guest sees in its inputs. The end of a lease has none, because it may also expire.
+    /// The user that the guest sees in its inputs. The end of a lease has none, because it may also expire;
+    /// nor have timers and replies.
     pub fn input_user(&self) -> &str {
         if Handling::of(self).hides_user { "" } else { &self.user }
     }

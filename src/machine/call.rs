@@ -15,6 +15,7 @@ use crate::machine::batch::AppliedState;
 use crate::machine::event::{EventKind, EventRows};
 use crate::machine::guest::QueryView;
 use crate::machine::lease::{self, Lease, LeaseCounts};
+use crate::machine::outbox::Origin;
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::quota::{Owners, Quota};
@@ -36,6 +37,8 @@ pub mod limits {
     pub const EVENTS_MAX: u32 = 10_000;
     /// Grants, revocations, attachments and detachments of one input.
     pub const LEASE_CHANGES_MAX: u32 = 10_000;
+    /// Timers, messages, webhooks and cancellations of one input.
+    pub(crate) const OUTBOX_CHANGES_MAX: u32 = 10_000;
     /// Log lines of one call.
     pub const LOG_LINES_MAX: usize = 64;
     /// Bytes of one log line.
@@ -126,6 +129,7 @@ struct Usage {
     /// How many of the events are a `put`.
     puts: u32,
     lease_changes: u32,
+    outbox_changes: u32,
     /// Whether a grant failed because of the user's quota.
     over_lease_quota: bool,
 }
@@ -146,12 +150,15 @@ pub struct CallState {
     leases_max: u64,
     /// The limit on the bytes that an input writes.
     write_bytes_max: usize,
+    /// The limit on the bytes of the outbox.
+    outbox_bytes_max: u64,
     /// The fuel for an input, if the machine's settings have any.
     input_fuel: Option<u64>,
     /// The start of the leader's term, which can extend leases.
     term_began_ms: u64,
     /// The user of the request; empty if there is none.
     user: String,
+    origin: Origin,
     owners: Owners,
     save_to: Option<Box<dyn std::io::Write + Send>>,
     restore_from: Option<Box<dyn Read + Send>>,
@@ -209,9 +216,11 @@ impl CallState {
             leases_saved: applied_state.leases,
             leases_max: in_force.leases_max,
             write_bytes_max: in_force.input_write_bytes as usize,
+            outbox_bytes_max: in_force.outbox_bytes,
             input_fuel: applied_state.settings.input_fuel,
             term_began_ms: applied_state.term_began.0,
             user: String::new(),
+            origin: Origin::Other,
             owners: Owners::default(),
             save_to: None,
             restore_from: None,
@@ -271,6 +280,7 @@ impl CallState {
         let in_force = settings.in_force();
         self.leases_max = in_force.leases_max;
         self.write_bytes_max = in_force.input_write_bytes as usize;
+        self.outbox_bytes_max = in_force.outbox_bytes;
         self.input_fuel = settings.input_fuel;
     }
 
@@ -529,6 +539,32 @@ impl CallState {
     }
 }
 
+/// Support for the contract's interface `messages`, which `outbox` implements.
+impl CallState {
+    /// The source of the current input.
+    pub(crate) fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    pub(super) fn set_origin(&mut self, origin: Origin) {
+        self.origin = origin;
+    }
+
+    pub(super) fn time_ms(&self) -> u64 {
+        self.context.time
+    }
+
+    pub(super) fn outbox_bytes_max(&self) -> u64 {
+        self.outbox_bytes_max
+    }
+
+    pub(super) fn charge_outbox_change(&mut self, call: &str) -> Result<(), CallError> {
+        self.check_may_write(call)?;
+        self.usage.outbox_changes += 1;
+        check("outbox changes of one input", self.usage.outbox_changes as usize, OUTBOX_CHANGES_MAX as usize)
+    }
+}
+
 /// The contract's interfaces `identity`, `log` and `snapshot-stream`.
 impl CallState {
     /// The user of the request, if there is one.
@@ -586,7 +622,7 @@ impl CallState {
         }
     }
 
-    fn charge_write(&mut self, bytes: usize) -> Result<(), CallError> {
+    pub(super) fn charge_write(&mut self, bytes: usize) -> Result<(), CallError> {
         self.usage.write_bytes += bytes;
         let (written, max) = (self.usage.write_bytes, self.write_bytes_max);
         if written <= max {

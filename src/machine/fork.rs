@@ -24,6 +24,7 @@ impl<'a> BatchRun<'a> {
     /// Applies [`Act::Fork`](super::batch::Act::Fork).
     pub(super) fn fork(&mut self) -> Result<Outcome, Abort<'a>> {
         self.end_sessions()?;
+        self.fork_outbox()?;
         if self.version < ClusterVersion::OWNERS {
             return Ok(self.fork_by_gap());
         }
@@ -35,7 +36,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// The value at which a counter continues that stands at `last`.
-    fn skip(&self, last: u64, per_ms: u64) -> u64 {
+    pub(super) fn skip(&self, last: u64, per_ms: u64) -> u64 {
         let by_clock = self.time_ms.saturating_mul(per_ms);
         let is_clock_ahead = self.time_ms > self.before.time.0 && by_clock > last;
         // A gap on top of a right clock would let this fork overtake the next restore of an older backup.

@@ -5,6 +5,7 @@ use prost::Message;
 
 use super::apply::{Abort, BatchRun, done};
 use super::batch::{Expire, Grant, Renew, RenewOutcome};
+use super::crashes::Source;
 use super::guest::Input;
 use super::lease::{self, Lease};
 use super::outcome::{HostCode, Outcome};
@@ -168,7 +169,7 @@ impl<'a> BatchRun<'a> {
 
     fn end(&mut self, id: u64, lease: &Lease) -> Result<(), Abort<'a>> {
         let keys = self.call_state().remove_lease(id, lease)?;
-        self.input(Input::LeaseEnded { lease: id, keys })?;
+        self.unattended_input(Source::LeaseEnd, Input::LeaseEnded { lease: id, keys })?;
         Ok(())
     }
 }

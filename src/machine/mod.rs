@@ -17,6 +17,7 @@
 //! - [`event`], [`lease`], [`session`]: their storage as rows; [`settings`]: the settings of each machine;
 //!   [`retention`]: how much history is kept
 //! - `idempotency`: applies a command with an idempotency key once, and deletes expired keys
+//! - [`outbox`]: timers, messages and webhooks; `crashes`: records crashes of inputs that no client sent
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
@@ -26,6 +27,7 @@ pub mod apply;
 pub mod batch;
 pub mod call;
 pub mod chain;
+pub(crate) mod crashes;
 pub mod event;
 pub mod failed_inputs;
 mod fork;
@@ -33,6 +35,7 @@ pub mod guest;
 pub(crate) mod idempotency;
 pub mod lease;
 mod lease_ops;
+pub mod outbox;
 pub mod outcome;
 pub mod overlay;
 pub mod plan;

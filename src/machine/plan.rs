@@ -89,7 +89,7 @@ impl Plans {
             }
         }
         applied.notes.sort_by_key(|note| match note {
-            Note::Line(offset, _) | Note::Ended(offset, _) => *offset,
+            Note::Line(offset, _) | Note::Ended(offset, _) | Note::Unattended(offset, ..) => *offset,
         });
         self.by_index = self.by_index.split_off(&index.next());
         self.overruns = self.overruns.split_off(&(index.next(), 0));

@@ -57,6 +57,12 @@ pub struct Settings {
     /// The most bytes of keys and values that one input writes. From cluster version 8 on.
     #[prost(uint64, optional, tag = "13")]
     pub input_write_bytes: Option<u64>,
+    /// The most bytes of timers, messages and webhooks that wait or have failed. From cluster version 8 on.
+    #[prost(uint64, optional, tag = "14")]
+    pub outbox_bytes: Option<u64>,
+    /// The attempts after which a timer, reply or webhook is kept as failed. From cluster version 8 on.
+    #[prost(uint64, optional, tag = "15")]
+    pub delivery_attempts: Option<u64>,
 }
 
 /// The effective settings of a machine, with defaults for those that are not set. The fuel is not among them,
@@ -87,6 +93,10 @@ pub struct InForce {
     pub idempotency_bytes: u64,
     /// The most bytes of keys and values that one input writes.
     pub input_write_bytes: u64,
+    /// The most bytes of timers, messages and webhooks that wait or have failed.
+    pub outbox_bytes: u64,
+    /// The attempts after which a timer, reply or webhook is kept as failed.
+    pub delivery_attempts: u64,
 }
 
 /// More than any machine reaches: the defaults of limits on clients.
@@ -112,6 +122,8 @@ pub const DEFAULTS: InForce = InForce {
     idempotency_ttl_ms: 24 * 60 * 60 * 1_000,
     idempotency_bytes: 256 << 20,
     input_write_bytes: WRITE_BYTES_MAX as u64,
+    outbox_bytes: 256 << 20,
+    delivery_attempts: 20,
 };
 
 /// The fuel for one input of a machine that was created on a node with default settings.
@@ -136,6 +148,8 @@ impl Settings {
             idempotency_ttl_ms: self.idempotency_ttl_ms.unwrap_or(DEFAULTS.idempotency_ttl_ms),
             idempotency_bytes: self.idempotency_bytes.unwrap_or(DEFAULTS.idempotency_bytes),
             input_write_bytes: self.input_write_bytes.unwrap_or(DEFAULTS.input_write_bytes),
+            outbox_bytes: self.outbox_bytes.unwrap_or(DEFAULTS.outbox_bytes),
+            delivery_attempts: self.delivery_attempts.unwrap_or(DEFAULTS.delivery_attempts),
         }
     }
 
@@ -160,6 +174,8 @@ impl Settings {
             idempotency_bytes: settle(self.idempotency_bytes, change.idempotency_bytes),
             input_fuel: settle(self.input_fuel, change.input_fuel),
             input_write_bytes: settle(self.input_write_bytes, change.input_write_bytes),
+            outbox_bytes: settle(self.outbox_bytes, change.outbox_bytes),
+            delivery_attempts: settle(self.delivery_attempts, change.delivery_attempts),
         }
     }
 }
@@ -285,7 +301,7 @@ impl Setting {
     ];
 
     /// The settings that follow those of [`ALL`](Setting::ALL).
-    const LATER: [Setting; 4] = [
+    const LATER: [Setting; 6] = [
         Setting {
             name: "idempotency_ttl",
             unit: Unit::Milliseconds,
@@ -304,6 +320,22 @@ impl Setting {
         },
         Setting::INPUT_FUEL,
         Setting::INPUT_WRITE_BYTES,
+        Setting {
+            name: "outbox_bytes",
+            unit: Unit::Bytes,
+            min: 1,
+            max: BYTES_MAX,
+            place: |settings| &mut settings.outbox_bytes,
+            in_force: |settings| settings.in_force().outbox_bytes,
+        },
+        Setting {
+            name: "delivery_attempts",
+            unit: Unit::Count,
+            min: 1,
+            max: 1_000_000,
+            place: |settings| &mut settings.delivery_attempts,
+            in_force: |settings| settings.in_force().delivery_attempts,
+        },
     ];
 
     /// The fuel for one input, in the range of `guests.input_fuel`.
@@ -366,7 +398,9 @@ impl Setting {
 impl Settings {
     /// The first version of a cluster whose nodes all know these settings.
     pub fn needed_version(&self) -> ClusterVersion {
-        if self.input_fuel.or(self.input_write_bytes).is_some() {
+        if self.outbox_bytes.or(self.delivery_attempts).is_some() {
+            ClusterVersion::MESSAGES
+        } else if self.input_fuel.or(self.input_write_bytes).is_some() {
             ClusterVersion::INPUT_LIMITS
         } else if self.idempotency_ttl_ms.or(self.idempotency_bytes).is_some() {
             ClusterVersion::IDEMPOTENCY_KEYS

@@ -213,6 +213,8 @@ impl Explanation {
                 Some(Act::Fork(())) => "fork",
                 Some(Act::Compact(_)) => "compact",
                 Some(Act::ExpireKeys(())) => "expire keys",
+                Some(Act::Outbox(_)) => "outbox",
+                Some(Act::Deliver(_)) => "deliver",
                 Some(Act::Upgrade(_)) => "upgrade",
                 None => "unknown",
             };

@@ -15,7 +15,8 @@
 //! - `users`: users, roles and their limits
 //! - `report`: the status of nodes and replicas
 //! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];
-//!   `consistency`: compares and repairs replicas; `upkeep`: work in the background; `health`: health checks
+//!   `consistency`: compares and repairs replicas; `upkeep`: work in the background; `health`: health checks;
+//!   `delivery`: fires timers, and delivers messages and webhooks
 //! - `commands`: clients' commands and queries; `modules`: uploads modules, and copies them between nodes
 //!
 //! Below the features:
@@ -38,6 +39,7 @@ mod cluster;
 mod commands;
 pub mod config;
 mod consistency;
+mod delivery;
 mod disk;
 mod dispatch;
 mod divergence;

@@ -13,6 +13,7 @@ use super::cluster::replication_controller::ReplicationController;
 use super::commands::Commands;
 use super::config::NodeConfig;
 use super::consistency::ConsistencyChecker;
+use super::delivery::Deliveries;
 use super::health::Health;
 use super::leases::Leases;
 use super::lifecycle::Lifecycle;
@@ -53,6 +54,7 @@ pub(in crate::node) struct NodeParts {
     pub commands: Arc<Commands>,
     pub machines: Arc<Machines>,
     pub leases: Arc<Leases>,
+    pub deliveries: Arc<Deliveries>,
     pub watches: Arc<WatchServer>,
     pub consistency: Arc<ConsistencyChecker>,
     pub snapshot_transfers: Arc<SnapshotTransfers>,
@@ -70,8 +72,8 @@ pub(in crate::node) struct NodeParts {
 }
 
 thread_safe!(NodeParts: id, config, directory, context, registry, module_cache, catalog, lifecycle, peers,
-    router, modules, commands, machines, leases, watches, consistency, snapshot_transfers, disk_upkeep,
-    health, reports, users, membership, reconciler, controller, backups, threads, startup_task);
+    router, modules, commands, machines, leases, deliveries, watches, consistency, snapshot_transfers,
+    disk_upkeep, health, reports, users, membership, reconciler, controller, backups, threads, startup_task);
 
 impl NodeParts {
     /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
@@ -81,6 +83,7 @@ impl NodeParts {
         let commands = Arc::new(Commands::new(&base, &router));
         let machines = Arc::new(Machines::new(&base, &router, &modules));
         let leases = Arc::new(Leases::new(&base, &router));
+        let deliveries = Arc::new(Deliveries::new(&base, &router));
         let watches = Arc::new(WatchServer::new(&base, &router, &modules, &commands));
         let consistency = Arc::new(ConsistencyChecker::new(&base, &router, &modules));
         let snapshot_transfers = Arc::new(SnapshotTransfers::new(&base, &router));
@@ -108,6 +111,7 @@ impl NodeParts {
             commands,
             machines,
             leases,
+            deliveries,
             watches,
             consistency,
             snapshot_transfers,

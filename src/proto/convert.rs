@@ -317,6 +317,8 @@ impl From<Settings> for v1::MachineSettings {
             idempotency_bytes: settings.idempotency_bytes,
             input_fuel: settings.input_fuel,
             input_write_bytes: settings.input_write_bytes,
+            outbox_bytes: settings.outbox_bytes,
+            delivery_attempts: settings.delivery_attempts,
         }
     }
 }
@@ -337,6 +339,8 @@ impl From<v1::MachineSettings> for Settings {
             idempotency_bytes: message.idempotency_bytes,
             input_fuel: message.input_fuel,
             input_write_bytes: message.input_write_bytes,
+            outbox_bytes: message.outbox_bytes,
+            delivery_attempts: message.delivery_attempts,
         }
     }
 }

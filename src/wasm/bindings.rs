@@ -68,6 +68,50 @@ pub enum WitLeaseFailure {
     TooMany,
 }
 
+/// `messages.failure`.
+#[derive(Clone, Copy, ComponentType, Lower)]
+#[component(enum)]
+#[repr(u8)]
+pub(super) enum WitSendFailure {
+    #[component(name = "outbox-full")]
+    OutboxFull,
+    #[component(name = "too-large")]
+    TooLarge,
+    #[component(name = "too-far")]
+    TooFar,
+    #[component(name = "bad-name")]
+    BadName,
+}
+
+/// `messages.status`.
+#[derive(Clone, Copy, ComponentType, Lower)]
+#[component(enum)]
+#[repr(u8)]
+pub(super) enum WitStatus {
+    #[component(name = "answered")]
+    Answered,
+    #[component(name = "refused")]
+    Refused,
+    #[component(name = "failed")]
+    Failed,
+    #[component(name = "unknown-receiver")]
+    UnknownReceiver,
+    #[component(name = "denied")]
+    Denied,
+    #[component(name = "unknown")]
+    Unknown,
+}
+
+/// `messages.outcome`.
+#[derive(ComponentType, Lower)]
+#[component(record)]
+pub(super) struct WitOutcome {
+    pub id: u64,
+    pub status: WitStatus,
+    pub code: u32,
+    pub body: Vec<u8>,
+}
+
 /// `log.level`.
 #[derive(Clone, Copy, ComponentType, Lift)]
 #[component(enum)]

@@ -7,12 +7,13 @@
 use wasmtime::Result;
 use wasmtime::component::{Linker, WasmList};
 
-use super::bindings::{Level, Pair, WitEventKind, WitLeaseFailure};
+use super::bindings::{Level, Pair, WitEventKind, WitLeaseFailure, WitOutcome, WitSendFailure, WitStatus};
 use super::limits::{BYTE_FUEL, ITEM_FUEL};
 use super::store_data::{Caller, Data, charge, charge_call};
 use crate::id::ClusterVersion;
 use crate::machine::call::{LeaseFailure, LogLevel};
 use crate::machine::event::EventKind;
+use crate::machine::outbox::{Kind, Origin, Receipt, SendFailure, Status};
 use crate::machine::view::Direction;
 
 /// An interface that was added to the contract after the first release. Only the extended worlds import it.
@@ -26,14 +27,29 @@ pub(crate) struct OptionalImport {
 }
 
 /// All optional imports. The check of uploads and the builds of Python and JavaScript read this table.
-pub(crate) const OPTIONAL_IMPORTS: &[OptionalImport] =
-    &[OptionalImport { name: "identity", functions: &["user"], since: ClusterVersion::IDENTITY }];
+pub(crate) const OPTIONAL_IMPORTS: &[OptionalImport] = &[
+    OptionalImport { name: "identity", functions: &["user"], since: ClusterVersion::IDENTITY },
+    OptionalImport {
+        name: "messages",
+        functions: &[
+            "schedule",
+            "cancel",
+            "send",
+            "post",
+            "current-timer",
+            "current-sender",
+            "current-outcome",
+        ],
+        since: ClusterVersion::MESSAGES,
+    },
+];
 
 /// Links the imports that both worlds have.
 pub fn link_host(linker: &mut Linker<Data>) -> Result<()> {
     link_events(linker)?;
     link_identity(linker)?;
     link_leases(linker)?;
+    link_messages(linker)?;
     link_log(linker)
 }
 
@@ -188,6 +204,52 @@ fn link_leases(linker: &mut Linker<Data>) -> Result<()> {
     })
 }
 
+fn link_messages(linker: &mut Linker<Data>) -> Result<()> {
+    let mut messages = linker.instance("statehouse:machine/messages@0.1.0")?;
+    messages.func_wrap(
+        "schedule",
+        |mut caller: Caller, (command, at_ms, interval_ms): (Vec<u8>, u64, u64)| {
+            charge_call(&mut caller, command.len())?;
+            let data = caller.data_mut();
+            let scheduled = data.call_state()?.schedule(command.into(), at_ms, interval_ms);
+            Ok((data.trap(scheduled)?.map_err(WitSendFailure::from),))
+        },
+    )?;
+    messages.func_wrap("cancel", |mut caller: Caller, (timer,): (u64,)| {
+        charge_call(&mut caller, 0)?;
+        let data = caller.data_mut();
+        let cancelled = data.call_state()?.cancel(timer);
+        Ok((data.trap(cancelled)?,))
+    })?;
+    for (name, kind) in [("send", Kind::Message), ("post", Kind::Webhook)] {
+        type Send = (String, Vec<u8>, Option<Vec<u8>>);
+        messages.func_wrap(name, move |mut caller: Caller, (target, payload, reply): Send| {
+            charge_call(&mut caller, target.len() + payload.len() + reply.as_ref().map_or(0, Vec::len))?;
+            let data = caller.data_mut();
+            let sent = data.call_state()?.send(kind, target, payload.into(), reply.map(Into::into));
+            Ok((data.trap(sent)?.map_err(WitSendFailure::from),))
+        })?;
+    }
+    messages.func_wrap("current-timer", |mut caller: Caller, ()| {
+        charge_call(&mut caller, 0)?;
+        let Origin::Timer(id) = caller.data_mut().call_state()?.origin() else { return Ok((None,)) };
+        Ok((Some(*id),))
+    })?;
+    messages.func_wrap("current-sender", |mut caller: Caller, ()| {
+        charge_call(&mut caller, 0)?;
+        let Origin::Machine(name) = caller.data_mut().call_state()?.origin() else { return Ok((None,)) };
+        Ok((Some(name.clone()),))
+    })?;
+    messages.func_wrap("current-outcome", |mut caller: Caller, ()| {
+        let outcome = match caller.data_mut().call_state()?.origin() {
+            Origin::Reply(receipt) => Some(WitOutcome::from(receipt)),
+            _ => None,
+        };
+        charge_call(&mut caller, outcome.as_ref().map_or(0, |outcome| outcome.body.len()))?;
+        Ok((outcome,))
+    })
+}
+
 fn link_log(linker: &mut Linker<Data>) -> Result<()> {
     let mut log = linker.instance("statehouse:machine/log@0.1.0")?;
     log.func_wrap("write", |mut caller: Caller, (level, message): (Level, String)| {
@@ -208,6 +270,31 @@ impl From<LeaseFailure> for WitLeaseFailure {
             LeaseFailure::UnknownLease => WitLeaseFailure::UnknownLease,
             LeaseFailure::TooMany => WitLeaseFailure::TooMany,
         }
+    }
+}
+
+impl From<SendFailure> for WitSendFailure {
+    fn from(failure: SendFailure) -> WitSendFailure {
+        match failure {
+            SendFailure::OutboxFull => WitSendFailure::OutboxFull,
+            SendFailure::TooLarge => WitSendFailure::TooLarge,
+            SendFailure::TooFar => WitSendFailure::TooFar,
+            SendFailure::BadName => WitSendFailure::BadName,
+        }
+    }
+}
+
+impl From<&Receipt> for WitOutcome {
+    fn from(receipt: &Receipt) -> WitOutcome {
+        let status = match receipt.status() {
+            Status::Answered => WitStatus::Answered,
+            Status::Refused => WitStatus::Refused,
+            Status::Failed => WitStatus::Failed,
+            Status::UnknownReceiver => WitStatus::UnknownReceiver,
+            Status::Denied => WitStatus::Denied,
+            Status::Unknown => WitStatus::Unknown,
+        };
+        WitOutcome { id: receipt.id, status, code: receipt.code, body: receipt.body.to_vec() }
     }
 }
 

@@ -198,7 +198,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["cluster"],
     &["users"],
     &["report"],
-    &["machines", "leases", "watches", "consistency", "upkeep", "health"],
+    &["machines", "leases", "watches", "consistency", "upkeep", "health", "delivery"],
     &["commands", "modules"],
     &["router"],
     &["base"],

@@ -490,6 +490,7 @@ fn note_text(note: &Note) -> String {
         Note::Line(offset, logged) => {
             format!("input {offset} logs {:?} {}", logged.level, short(&logged.message))
         }
+        Note::Unattended(offset, kind, _) => format!("input {offset} crashed unattended: {kind}"),
         Note::Ended(offset, why) => format!("input {offset} ended: {why}"),
     }
 }

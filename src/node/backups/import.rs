@@ -27,6 +27,7 @@ use crate::catalog::{Change, MachineRecord, ReplicaRecord};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
 use crate::machine::batch::{AppliedState, Batch};
+use crate::machine::outbox::{self, Step};
 use crate::machine::view::Table;
 use crate::node::background;
 use crate::node::module_cache::builtin::kv_modules;
@@ -187,12 +188,9 @@ impl Backups {
             backups.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
             let mut log = receive_log(applied_state.index, &mut data)?;
             backups.install_state(&header)?;
-            backups.write_log(take_over(
-                group,
-                &mut log,
-                replica,
-                (!request.keep_history).then(|| backups.fork()),
-            ))?;
+            let mark =
+                if request.keep_history { backups.outbox_fork(group, &log)? } else { Some(backups.fork()) };
+            backups.write_log(take_over(group, &mut log, replica, mark))?;
             Ok::<_, Error>(log)
         };
         let restored = async {
@@ -213,6 +211,18 @@ impl Backups {
             true => Batch::compacting_fork(now_ms, kv_modules(&catalog)),
             false => Batch::fork(now_ms),
         }
+    }
+
+    /// The batch that pauses the outbox of a machine that is restored without a fork, if it may have one.
+    fn outbox_fork(&self, group: GroupId, log: &GroupLog) -> Result<Option<Batch>, Error> {
+        let version = ClusterVersion::MESSAGES.0;
+        // The archived entries are not applied yet, and may use the outbox for the first time.
+        let may_use =
+            |entry: &Entry| Batch::read(entry.data.clone()).is_ok_and(|batch| batch.version >= version);
+        let may_have =
+            outbox::summary(&*self.context.state.view(group))?.is_some() || log.entries.iter().any(may_use);
+        let (time_ms, operations) = (Clock::start().now().wall_ms, vec![Step::Fork(()).into()]);
+        Ok(may_have.then_some(Batch { time_ms, operations, begins_term: true, version }))
     }
 
     /// Writes a received state to a snapshot file. Blocks.

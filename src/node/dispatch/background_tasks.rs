@@ -9,7 +9,7 @@ use crate::node::replica::background_tasks::BackgroundTask;
 
 /// Runs background tasks until the node stops. Keeps the parts, and so the node's threads, alive until then.
 pub(in crate::node) async fn run(parts: Arc<NodeParts>, mut queue: mpsc::UnboundedReceiver<BackgroundTask>) {
-    let NodeParts { lifecycle, modules, snapshot_transfers, consistency, .. } = &*parts;
+    let NodeParts { lifecycle, modules, snapshot_transfers, consistency, deliveries, .. } = &*parts;
     let mut stopping = lifecycle.stopping.subscribe();
     loop {
         let task = tokio::select! {
@@ -37,6 +37,9 @@ pub(in crate::node) async fn run(parts: Arc<NodeParts>, mut queue: mpsc::Unbound
             }
             BackgroundTask::AwaitDecision(group, index) => {
                 lifecycle.spawn(consistency.clone().await_decision(group, index));
+            }
+            BackgroundTask::Deliver(group, term) => {
+                lifecycle.spawn(deliveries.clone().serve(group, term));
             }
             BackgroundTask::DropStaged(group, index) => snapshot_transfers.drop_staged(group, index).await,
         }

@@ -6,8 +6,9 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::Label;
+use crate::machine::apply::{Applied, Note};
 use crate::machine::batch::{Act, Batch};
-use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
+use crate::machine::outcome::{HostCode, Outcome};
 
 /// This many machines have a label of their own.
 const LABELS_MAX: usize = 100;
@@ -21,15 +22,24 @@ pub struct MachineUsage {
     pub refusals: u64,
     pub traps: u64,
     pub exhausted: u64,
+    /// The inputs among `traps` and `exhausted` that no client sent.
+    pub unattended_crashes: u64,
     pub fuel: u64,
     pub state_bytes: u64,
     pub watches: u64,
 }
 
 impl MachineUsage {
-    /// Counts the commands of an applied batch.
-    pub fn count(&mut self, batch: &Batch, outcomes: &[OutcomeAt]) {
-        let operations = batch.operations.iter().zip(outcomes);
+    /// Counts the clients' commands in an applied batch, and the crashes of its other inputs.
+    pub fn count(&mut self, batch: &Batch, applied: &Applied) {
+        for note in &applied.notes {
+            if let Note::Unattended(_, _, code) = note {
+                self.unattended_crashes += 1;
+                self.traps += u64::from(*code == HostCode::Trapped);
+                self.exhausted += u64::from(*code == HostCode::Exhausted);
+            }
+        }
+        let operations = batch.operations.iter().zip(&applied.outcomes);
         for (_, at) in operations.filter(|(operation, _)| matches!(operation.act, Some(Act::Command(_)))) {
             self.commands += 1;
             match at.outcome {
@@ -45,11 +55,14 @@ impl MachineUsage {
 /// The name of a metric, its help, and its value.
 type Definition = (&'static str, &'static str, fn(&MachineUsage) -> u64);
 
-const COUNTERS: [Definition; 5] = [
+const COUNTERS: [Definition; 6] = [
     ("machine_commands", "Commands that the replica has applied", |usage| usage.commands),
     ("machine_refusals", "Commands that the machine or the host refused", |usage| usage.refusals),
-    ("machine_traps", "Commands that trapped", |usage| usage.traps),
-    ("machine_exhausted", "Commands that ran out of fuel", |usage| usage.exhausted),
+    ("machine_traps", "Inputs that trapped", |usage| usage.traps),
+    ("machine_exhausted", "Inputs that ran out of fuel", |usage| usage.exhausted),
+    ("machine_unattended_crashes", "Timers, messages and ends of leases that crashed", |usage| {
+        usage.unattended_crashes
+    }),
     ("machine_fuel", "Fuel that inputs used; small commands of builtin:kv use none", |usage| usage.fuel),
 ];
 const GAUGES: [Definition; 2] = [

@@ -21,6 +21,7 @@ use crate::machine::batch::{Act, AppliedState, Batch, ExhaustionDecision};
 use crate::machine::call::LogLevel;
 use crate::machine::event;
 use crate::machine::failed_inputs;
+use crate::machine::outbox;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::machine::overlay::Write;
 use crate::machine::plan::Plans;
@@ -112,6 +113,8 @@ pub struct Applier {
     passed_over: Index,
     /// How often the entry after `applied_state` was tried again after a fault.
     retries: u32,
+    /// The last term in which this replica has applied an entry as its leader.
+    led_term: Option<Term>,
 }
 
 /// Why an entry was not applied.
@@ -158,6 +161,7 @@ impl Applier {
             was_retried: false,
             passed_over: Index(0),
             retries: 0,
+            led_term: None,
         }
     }
 
@@ -328,6 +332,7 @@ impl Applier {
             self.applied_state.index = entry.index;
             context.state.write(self.group, no_rows(), &self.applied_state)?;
             self.publish(replica, entry, context);
+            self.signal_outbox(replica, entry.term, &[], context);
             return Ok(None);
         }
         let begun_ns = context.clock.elapsed_ns();
@@ -350,16 +355,34 @@ impl Applier {
         self.log_notes(entry.index, &applied.notes);
         replica.hub().announce(self.applied_state.revision);
         self.publish(replica, entry, context);
+        self.signal_outbox(replica, entry.term, &applied.writes, context);
         if forked {
             // Open watches read from disk, and find that their next revision is gone.
             replica.hub().reset(self.applied_state.revision);
         }
         drop(spans);
         self.send_beacon(replica, context);
-        replica.usage.lock().count(&batch, &applied.outcomes);
+        replica.usage.lock().count(&batch, &applied);
         context.note_written(entry.data.len() as u64);
         context.metrics.batch_applied(batch.operations.len(), context.clock.elapsed_ns() - begun_ns);
         Ok(Some((applied, rows)))
+    }
+
+    /// Reports a published change of the outbox to the task that serves it, if this replica leads. That task
+    /// begins after the first entry of the leader's own term, when all earlier entries are applied.
+    fn signal_outbox(&mut self, replica: &Replica, term: Term, writes: &[Write], context: &NodeContext) {
+        if replica.leading_term() != Some(term) {
+            return;
+        }
+        let is_new_term = self.led_term.replace(term) != Some(term);
+        let queued = outbox::queued_by(writes);
+        // The task reports a fault when it reads the outbox itself.
+        let has_outbox = || !matches!(outbox::summary(&*self.view), Ok(None));
+        if (queued.is_some() || is_new_term && has_outbox())
+            && replica.outbox.report(term, queued.into_iter().flatten())
+        {
+            context.background_tasks.submit(BackgroundTask::Deliver(self.group, term));
+        }
     }
 
     /// The trace spans of the batch's traced operations.
@@ -457,6 +480,9 @@ impl Applier {
                 Note::Ended(offset, why) => {
                     tracing::warn!(machine, %index, offset, "the host ended an input: {why}");
                 }
+                Note::Unattended(offset, kind, _) => {
+                    tracing::error!(machine, %index, offset, kind, "an input that no client sent has crashed");
+                }
                 Note::Line(offset, line) => match line.level {
                     LogLevel::Debug => tracing::debug!(machine, %index, offset, "{}", line.message),
                     LogLevel::Info => tracing::info!(machine, %index, offset, "{}", line.message),
@@ -496,7 +522,7 @@ fn reasons(applied: &Applied) -> BTreeMap<usize, &str> {
     let places: Vec<usize> = (0..applied.outcomes.len()).filter(|&at| ended(&applied.outcomes[at])).collect();
     let notes = applied.notes.iter().filter_map(|note| match note {
         Note::Ended(_, reason) => Some(reason.as_str()),
-        Note::Line(..) => None,
+        Note::Line(..) | Note::Unattended(..) => None,
     });
     let notes: Vec<&str> = notes.collect();
     if notes.len() == places.len() { places.into_iter().zip(notes).collect() } else { BTreeMap::new() }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::Error;
-use crate::id::{Digest, GroupId, Index};
+use crate::id::{Digest, GroupId, Index, Term};
 use crate::raft::SnapshotWanted;
 
 /// A background task for threads that must not block.
@@ -24,6 +24,8 @@ pub enum BackgroundTask {
     /// Ask the group's leader for a hash check until this node has applied the batch at this index, in which
     /// an input ran out of budget here.
     AwaitDecision(GroupId, Index),
+    /// Serve the outbox of a machine that this node leads in this term.
+    Deliver(GroupId, Term),
     /// Delete a received snapshot that is not needed.
     DropStaged(GroupId, Index),
 }

@@ -9,6 +9,7 @@
 //!   ones
 //! - `consistency_check`: compares hashes with the leader; `halt_record`: the stored reason of a halt
 //! - `leader_wait`: holds requests while their group has no leader
+//! - `outbox_signal`: wakes the task that delivers timers, messages and webhooks
 //! - `replay_source`: what resident machines are rebuilt from
 //! - `recovery`: finishes snapshot installs after a crash
 
@@ -21,6 +22,7 @@ pub(in crate::node) mod leader_wait;
 pub(in crate::node) mod log_holds;
 pub(in crate::node) mod machine;
 pub(in crate::node) mod open;
+mod outbox_signal;
 mod query_log;
 pub(in crate::node) mod raft_loop;
 pub(in crate::node) mod read_time;
@@ -46,6 +48,7 @@ use crate::machine::view::View;
 use crate::node::metrics::MachineUsage;
 use crate::node::replica::applier::Applier;
 use crate::node::replica::context::NodeContext;
+use crate::node::replica::outbox_signal::OutboxSignal;
 use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
 use crate::raft::{Role, RoleChange, SnapshotHead};
@@ -126,10 +129,12 @@ pub struct Replica {
     hub: Arc<Hub>,
     /// What the replica has applied since the node started, for the metrics.
     pub usage: Mutex<MachineUsage>,
+    /// Wakes the task that serves the outbox while this replica leads.
+    pub(in crate::node) outbox: OutboxSignal,
 }
 
 thread_safe!(Replica: group, queue, taken, applier, read_state, applied, role, time, applied_term, halted,
-    left_leadership_ms, missing_module, installs, hub, usage);
+    left_leadership_ms, missing_module, installs, hub, usage, outbox);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -169,6 +174,7 @@ impl Replica {
             installs: watch::Sender::new(0),
             hub,
             usage: Mutex::default(),
+            outbox: OutboxSignal::default(),
         }
     }
 
@@ -272,6 +278,7 @@ impl Replica {
     pub(super) fn set_role(&self, role: RoleChange, time: Option<LogTime>, now: Now) {
         self.time.set_leading(time, now);
         self.role.store(Arc::new(Some(role)));
+        self.outbox.wake();
     }
 
     /// Whether the published state holds everything ever acknowledged: this replica is the only voter, leads,
@@ -379,6 +386,7 @@ impl Replica {
         });
         // Wakes the tasks that wait for an index.
         self.applied.send_modify(|_| {});
+        self.outbox.wake();
     }
 
     /// How many snapshots have replaced the state, for tasks that wait for one or must drop what they cached.
@@ -392,7 +400,7 @@ impl Replica {
     }
 
     /// Whether the machine is closed on this node.
-    pub(super) fn ended(&self) -> bool {
+    pub(in crate::node) fn ended(&self) -> bool {
         self.halt_end() == Some(HaltEnd::Never)
     }
 

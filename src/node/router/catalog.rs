@@ -24,7 +24,16 @@ impl Router {
         requester: &Requester,
         change: Change,
     ) -> Result<(Bytes, Index), Error> {
-        let applied = self.propose(requester, GroupId::CATALOG, Operation::command(change.command())).await?;
+        self.command_catalog(requester, change.command()).await
+    }
+
+    /// The same for an encoded command.
+    pub async fn command_catalog(
+        &self,
+        requester: &Requester,
+        command: Bytes,
+    ) -> Result<(Bytes, Index), Error> {
+        let applied = self.propose(requester, GroupId::CATALOG, Operation::command(command)).await?;
         match applied.outcome {
             Outcome::Ok(answer) => Ok((answer, applied.index)),
             Outcome::Refused(refusal) => Err(catalog_refusal(refusal)),

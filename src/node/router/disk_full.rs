@@ -9,6 +9,7 @@ use crate::id::{GroupId, NodeId};
 use crate::kv::Kind;
 use crate::kv::messages::{Request, TxnRequest};
 use crate::machine::batch::{Act, Operation};
+use crate::machine::outbox::Step;
 use crate::node::disk::DiskLevel;
 
 impl Router {
@@ -34,7 +35,13 @@ impl Router {
                     let with_key = (!operation.idempotency_key.is_empty()).then_some(DiskLevel::Critical);
                     kv_refused_from(command).or(with_key)
                 }
-                Some(Act::Command(_) | Act::Grant(_) | Act::GrantAs(_)) => Some(DiskLevel::Full),
+                Some(Act::Command(_) | Act::Deliver(_) | Act::Grant(_) | Act::GrantAs(_)) => {
+                    Some(DiskLevel::Full)
+                }
+                // Timers wait for room. Outcomes do not, because their webhooks would be sent again.
+                Some(Act::Outbox(outbox)) => {
+                    matches!(outbox.step, Some(Step::Fire(_))).then_some(DiskLevel::Full)
+                }
                 // No wildcard: a new kind of operation must say whether it needs room.
                 Some(
                     Act::Create(_)

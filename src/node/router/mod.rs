@@ -106,6 +106,11 @@ impl Router {
         }
     }
 
+    /// This node's id.
+    pub fn id(&self) -> NodeId {
+        self.id
+    }
+
     /// Appends an operation to a group's log, wherever its leader is, and waits for the outcome.
     pub async fn propose(
         &self,
@@ -213,14 +218,24 @@ impl Router {
         operation: &Operation,
     ) -> Result<OutcomeWithReason, Error> {
         self.check_disks_of(group, operation)?;
-        match &operation.act {
-            Some(Act::Upgrade(upgrade)) => Box::pin(self.rehearse_upgrade(group, upgrade)).await?,
+        if let Some(Act::Upgrade(upgrade)) = &operation.act {
+            Box::pin(self.rehearse_upgrade(group, upgrade)).await?;
+        }
+        let mut admitted = operation.clone();
+        match &mut admitted.act {
             Some(Act::Command(_)) if group != GroupId::CATALOG => self.check_rate(group)?,
+            Some(Act::Deliver(delivery)) if !delivery.is_denied => {
+                self.check_rate(group)?;
+                // Each message counts as a command. The sender delivers the others again.
+                let more =
+                    (1..delivery.messages.len()).take_while(|_| self.check_rate(group).is_ok()).count();
+                delivery.messages.truncate(1 + more);
+            }
             _ => {}
         }
         let (waiter, reply) = oneshot::channel();
         let raft_loop = &self.context.raft_loop;
-        raft_loop.send(RaftRequest::Propose { group, operation: operation.clone(), waiter: Some(waiter) });
+        raft_loop.send(RaftRequest::Propose { group, operation: admitted, waiter: Some(waiter) });
         match reply.await {
             Ok(answer) => answer.and_then(|OutcomeWithReason { applied, reason }| {
                 Ok(OutcomeWithReason { applied: self.as_answered(group, operation, applied)?, reason })

@@ -1,0 +1,161 @@
+//! The receiver's side of messages: applies each once, and keeps its outcome until the sender has it.
+//!
+//! A delivery always begins with the sender's first unsettled message to this receiver, and leaves none out.
+//! So the receiver needs no numbers of its own: it applies the messages whose id is above the last one that
+//! it has seen, and the first id of a delivery acknowledges all outcomes before it.
+//!
+//! Each sender has one row in `Table::Leases`: `Oi`, its name, a zero, and the time of its outbox's first
+//! use. A machine that is deleted and created again is thus a new sender.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::calls::Origin;
+use super::entry::{Entry, Kind, Receipt, Receipts, Status};
+use super::rows::{self, Due};
+use super::{PAYLOAD_BYTES_MAX, user_of};
+use crate::error::Fault;
+use crate::machine::apply::{Abort, BatchRun};
+use crate::machine::crashes::Source;
+use crate::machine::outcome::Outcome;
+use crate::machine::view::{Table, View};
+
+/// The receiver leaves the remaining messages of a delivery for the next once its answers have this size.
+const ANSWERS_BYTES: usize = 256 << 10;
+
+/// Messages from one machine, in the order of their ids. The answer has the outcomes of one or more of the
+/// first ones.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[non_exhaustive]
+pub struct Delivery {
+    #[prost(string, tag = "1")]
+    pub(crate) sender: String,
+    /// The time of the first use of the sender's outbox.
+    #[prost(uint64, tag = "2")]
+    pub(crate) since_ms: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) messages: Vec<Envelope>,
+    /// Whether the sender lacks the right. Only the receiver can end such messages, because it may have
+    /// applied them before the right was revoked.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_denied: bool,
+}
+
+/// One message of a delivery.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Envelope {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub command: Bytes,
+    #[prost(bool, tag = "3")]
+    pub wants_answer: bool,
+}
+
+/// The state of one sender's messages.
+#[derive(Clone, PartialEq, Eq, Message)]
+struct Inbox {
+    #[prost(uint64, tag = "1")]
+    last_id: u64,
+    /// The outcomes that are not acknowledged, in the order of their ids.
+    #[prost(message, repeated, tag = "2")]
+    kept: Vec<Receipt>,
+}
+
+impl Delivery {
+    /// Reads the next delivery of the machine `sender`. `queued` are the first places of one of its lanes.
+    pub(crate) fn read(view: &dyn View, sender: &str, queued: &[Due]) -> Result<Delivery, Fault> {
+        let since_ms = rows::summary(view)?.map_or(0, |summary| summary.since_ms);
+        let mut delivery = Delivery { sender: sender.to_owned(), since_ms, ..Delivery::default() };
+        let mut bytes = 0;
+        for due in queued {
+            // A message that has ended may have left its reply under the same id.
+            let is_message = |entry: &Entry| entry.kind() == Kind::Message;
+            let Some(entry) = rows::find(view, due.id)?.filter(is_message) else { break };
+            if delivery.push(entry, &mut bytes).is_break() {
+                break;
+            }
+        }
+        Ok(delivery)
+    }
+
+    fn push(&mut self, entry: Entry, bytes: &mut usize) -> ControlFlow<()> {
+        *bytes += entry.payload.len();
+        if *bytes > PAYLOAD_BYTES_MAX {
+            return ControlFlow::Break(());
+        }
+        self.messages.push(Envelope {
+            id: entry.id,
+            command: entry.payload,
+            wants_answer: entry.reply.is_some(),
+        });
+        ControlFlow::Continue(())
+    }
+
+    /// Marks the delivery as denied, and removes its commands.
+    pub(crate) fn deny(&mut self) {
+        self.is_denied = true;
+        self.messages.iter_mut().for_each(|message| message.command = Bytes::new());
+    }
+
+    /// The outcome of a message that its sender has no right to send.
+    pub(crate) fn denial(&self, id: u64) -> Receipt {
+        let user = user_of(&self.sender);
+        Receipt::new(
+            id,
+            Status::Denied,
+            format!("the user {user:?} lacks the right `command` on the receiver"),
+        )
+    }
+}
+
+impl<'a> BatchRun<'a> {
+    /// Applies [`Act::Deliver`](crate::machine::batch::Act::Deliver).
+    pub(in crate::machine) fn deliver(&mut self, delivery: &Delivery) -> Result<Outcome, Abort<'a>> {
+        let key = [b"Oi", delivery.sender.as_bytes(), &[0], &delivery.since_ms.to_be_bytes()].concat();
+        let mut inbox: Inbox =
+            rows::decode(self.host_rows().0.get(Table::Leases, &key)?.unwrap_or_default())?;
+        let first_id = delivery.messages.first().map_or(0, |message| message.id);
+        inbox.kept.retain(|receipt| receipt.id >= first_id);
+        let (mut receipts, mut bytes) = (Vec::with_capacity(delivery.messages.len()), 0);
+        for message in &delivery.messages {
+            if message.id > inbox.last_id {
+                inbox.last_id = message.id;
+                inbox.kept.push(self.receive(delivery, message)?);
+            }
+            let receipt = match inbox.kept.binary_search_by_key(&message.id, |receipt| receipt.id) {
+                Ok(position) => inbox.kept[position].clone(),
+                // Only a sender that was restored still waits for an outcome that it has acknowledged.
+                Err(_) => {
+                    Receipt::new(message.id, Status::Unknown, "it was sent before the sender's restore")
+                }
+            };
+            bytes += receipt.body.len();
+            receipts.push(receipt);
+            if bytes >= ANSWERS_BYTES {
+                break;
+            }
+        }
+        self.host_rows().0.put(Table::Leases, key, Some(inbox.encode_to_vec().into()));
+        Ok(Outcome::Ok(Receipts { receipts }.encode_to_vec().into()))
+    }
+
+    fn receive(&mut self, delivery: &Delivery, message: &Envelope) -> Result<Receipt, Abort<'a>> {
+        if delivery.is_denied {
+            return Ok(delivery.denial(message.id));
+        }
+        let origin = Origin::Machine(delivery.sender.clone());
+        let receipt = self.command_from(Source::Message, origin, message.id, message.command.clone())?;
+        Ok(match receipt.status() {
+            Status::Answered if !message.wants_answer => Receipt { body: Bytes::new(), ..receipt },
+            Status::Answered if receipt.body.len() > PAYLOAD_BYTES_MAX => Receipt::new(
+                message.id,
+                Status::Unknown,
+                "it was applied, but its answer has more than 1 MiB",
+            ),
+            _ => receipt,
+        })
+    }
+}

@@ -1,0 +1,43 @@
+//! A machine's outbox: its timers, its messages to other machines, and its webhooks.
+//!
+//! An input adds entries under its savepoint, so a refusal undoes them. The leader reads the committed
+//! entries and acts on them (`node::delivery`), and every result returns through the log. So a leader may
+//! repeat any step, or act late after it has lost its leadership.
+//!
+//! Promises: a timer fires once, and never before its time on the log's clock. A message is applied at most
+//! once, and after the earlier ones to its receiver. An entry ends only by success, by a reply to the
+//! machine, or by an operator's decision.
+//!
+//! # Layout
+//! - `entry`: the entries and their outcomes; `rows`: their storage, and the leader's reads
+//! - `calls`: the contract's interface `messages`
+//! - `steps`: the operations that fire timers, end messages and webhooks, and serve operators
+//! - `inbox`: the receiver's side of messages
+
+mod calls;
+mod entry;
+mod inbox;
+mod rows;
+mod steps;
+
+pub(crate) use self::calls::{Origin, SendFailure};
+pub(crate) use self::entry::{Entry, Kind, Lane, Receipt, Receipts, Status};
+pub use self::inbox::Delivery;
+pub(crate) use self::inbox::Envelope;
+pub(crate) use self::rows::{Due, Summary, due, find, lanes, list, queued_by, summary};
+pub use self::steps::OutboxStep;
+pub(crate) use self::steps::{Ids, Postponement, Step};
+
+/// The largest command or body of an entry, and the largest answer that returns to a sender.
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+/// The part of a destination's response that returns to the machine.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// The longest delay and interval of a timer: 3,650 days.
+pub(crate) const DELAY_MS_MAX: u64 = 3_650 * 24 * 60 * 60 * 1_000;
+/// The most entries that one operation fires, delivers or changes.
+pub(crate) const STEP_ENTRIES_MAX: usize = 1_000;
+
+/// The user as whom a machine sends messages, in a cluster with users.
+pub(crate) fn user_of(machine: &str) -> String {
+    format!("machine:{machine}")
+}

@@ -1,0 +1,252 @@
+//! The rows of an outbox. They are in `Table::Leases`, which snapshots of resident machines include. A
+//! machine that has never used its outbox has none.
+//!
+//! | row | meaning |
+//! | --- | --- |
+//! | `Oh` | the [`Summary`] |
+//! | `Oe` id | an entry that waits |
+//! | `Of` id | an entry that has failed |
+//! | `Oq` lane time id | the place of a waiting entry in its lane |
+//!
+//! Numbers are big-endian, and a lane is a letter, a name and a zero. No entry is queued for a time before
+//! the log's clock. So a reader that has found a lane empty up to some time can begin there from then on, and
+//! need not skip the deleted rows before it. Applying a batch never scans.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::entry::{Entry, Kind, Lane};
+use crate::error::{Fault, REPAIR};
+use crate::machine::overlay::{Overlay, Write};
+use crate::machine::view::{Direction, Span, Table, View};
+
+const SUMMARY_KEY: &[u8] = b"Oh";
+const WAITING: &[u8] = b"Oe";
+const FAILED: &[u8] = b"Of";
+const QUEUED: &[u8] = b"Oq";
+
+/// The counters of an outbox.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Summary {
+    /// The log time of its first use. Receivers tell machines of the same name apart by it.
+    #[prost(uint64, tag = "1")]
+    pub since_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub last_id: u64,
+    /// The bytes that all entries count.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// Timers and replies that wait.
+    #[prost(uint64, tag = "4")]
+    pub timers: u64,
+    /// Messages that wait.
+    #[prost(uint64, tag = "5")]
+    pub messages: u64,
+    /// Webhooks that wait.
+    #[prost(uint64, tag = "6")]
+    pub webhooks: u64,
+    /// The waiting entries whose last attempt failed.
+    #[prost(uint64, tag = "7")]
+    pub retrying: u64,
+    #[prost(uint64, tag = "8")]
+    pub failed: u64,
+    /// Whether no timer fires and nothing is delivered.
+    #[prost(bool, tag = "9")]
+    pub is_paused: bool,
+}
+
+impl Summary {
+    /// Counts an entry that is added (1) or removed (-1).
+    fn count(&mut self, entry: &Entry, sign: i64) {
+        let counter = match entry.kind() {
+            _ if entry.is_failed => &mut self.failed,
+            Kind::Timer | Kind::Reply => &mut self.timers,
+            Kind::Message => &mut self.messages,
+            Kind::Webhook => &mut self.webhooks,
+        };
+        *counter = counter.saturating_add_signed(sign);
+        if entry.attempts > 0 && !entry.is_failed {
+            self.retrying = self.retrying.saturating_add_signed(sign);
+        }
+        self.bytes = self.bytes.saturating_add_signed(sign * entry.bytes() as i64);
+    }
+}
+
+/// The outbox of a machine while a batch is applied.
+pub(in crate::machine) struct Outbox<'a> {
+    pub overlay: &'a mut Overlay,
+    /// The batch's timestamp.
+    pub now_ms: u64,
+}
+
+impl Outbox<'_> {
+    /// The counters; `None` if the outbox was never used.
+    pub(super) fn summary(&self) -> Result<Option<Summary>, Fault> {
+        self.overlay.get(Table::Leases, SUMMARY_KEY)?.map(decode).transpose()
+    }
+
+    pub(super) fn update<T>(&mut self, change: impl FnOnce(&mut Summary) -> T) -> Result<T, Fault> {
+        let mut summary = self.summary()?.unwrap_or(Summary { since_ms: self.now_ms, ..Summary::default() });
+        let result = change(&mut summary);
+        self.overlay.put(Table::Leases, SUMMARY_KEY.to_vec(), Some(summary.encode_to_vec().into()));
+        Ok(result)
+    }
+
+    /// The entry with this id, whether it waits or has failed.
+    pub(super) fn find(&self, id: u64) -> Result<Option<Entry>, Fault> {
+        match self.overlay.get(Table::Leases, &entry_key(false, id))? {
+            Some(row) => decode(row).map(Some),
+            None => self.overlay.get(Table::Leases, &entry_key(true, id))?.map(decode).transpose(),
+        }
+    }
+
+    /// Stores an entry, and returns its id. An entry without an id gets the next one.
+    pub(super) fn insert(&mut self, mut entry: Entry) -> Result<u64, Fault> {
+        entry.due_ms = entry.due_ms.max(self.now_ms);
+        self.update(|summary| {
+            if entry.id == 0 {
+                summary.last_id += 1;
+                entry.id = summary.last_id;
+            }
+            summary.count(&entry, 1);
+        })?;
+        if !entry.is_failed {
+            self.overlay.put(Table::Leases, queue_key(&entry), Some(Bytes::new()));
+        }
+        let row = entry.encode_to_vec().into();
+        self.overlay.put(Table::Leases, entry_key(entry.is_failed, entry.id), Some(row));
+        Ok(entry.id)
+    }
+
+    /// Deletes a stored entry.
+    pub(super) fn remove(&mut self, entry: &Entry) -> Result<(), Fault> {
+        if !entry.is_failed {
+            self.overlay.put(Table::Leases, queue_key(entry), None);
+        }
+        self.overlay.put(Table::Leases, entry_key(entry.is_failed, entry.id), None);
+        self.update(|summary| summary.count(entry, -1))
+    }
+}
+
+/// The counters of a machine's outbox; `None` if it was never used.
+pub(crate) fn summary(view: &dyn View) -> Result<Option<Summary>, Fault> {
+    view.get(Table::Leases, SUMMARY_KEY)?.map(|row| decode(row.into())).transpose()
+}
+
+/// The waiting entry with this id.
+pub(crate) fn find(view: &dyn View, id: u64) -> Result<Option<Entry>, Fault> {
+    view.get(Table::Leases, &entry_key(false, id))?.map(|row| decode(row.into())).transpose()
+}
+
+/// Visits the failed or the waiting entries whose id is above `after`, in the order of their ids, until the
+/// visitor breaks.
+pub(crate) fn list(
+    view: &dyn View,
+    is_failed: bool,
+    after: u64,
+    mut visit: impl FnMut(Entry) -> ControlFlow<()>,
+) -> Result<(), Fault> {
+    let (start, end) = (entry_key(is_failed, after.saturating_add(1)), entry_key(is_failed, u64::MAX));
+    let (span, mut result) = (Span { start: &start, end: Some(&end) }, Ok(()));
+    view.scan(Table::Leases, span, Direction::Forward, &mut |_, row| {
+        decode(Bytes::copy_from_slice(row)).map(&mut visit).unwrap_or_else(|fault| {
+            result = Err(fault);
+            ControlFlow::Break(())
+        })
+    })?;
+    result
+}
+
+/// The place of an entry in its lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Due {
+    pub due_ms: u64,
+    pub id: u64,
+}
+
+/// The first `limit` entries of a lane that are due from `from_ms` up to and including `until_ms`.
+pub(crate) fn due(
+    view: &dyn View,
+    lane: &Lane,
+    (from_ms, until_ms): (u64, u64),
+    limit: usize,
+) -> Result<Vec<Due>, Fault> {
+    let start = place_key(lane, Due { due_ms: from_ms, id: 0 });
+    let end = place_key(lane, Due { due_ms: until_ms, id: u64::MAX });
+    let mut found = Vec::new();
+    view.scan(Table::Leases, Span { start: &start, end: Some(&end) }, Direction::Forward, &mut |key, _| {
+        found.push(split_place(key).map(|(_, due)| due));
+        if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    found.into_iter().collect::<Option<_>>().ok_or_else(damaged)
+}
+
+/// All lanes that have entries, each with the due time of its first.
+pub(crate) fn lanes(view: &dyn View) -> Result<Vec<(Lane, u64)>, Fault> {
+    let (mut lanes, mut start) = (Vec::new(), QUEUED.to_vec());
+    loop {
+        let (span, mut first) = (Span { start: &start, end: Some(b"Or") }, None);
+        view.scan(Table::Leases, span, Direction::Forward, &mut |key, _| {
+            first = Some(read_place(key));
+            ControlFlow::Break(())
+        })?;
+        let Some(first) = first else { return Ok(lanes) };
+        let (lane, due_ms) = first.ok_or_else(damaged)?;
+        start = place_key(&lane, Due { due_ms: u64::MAX, id: u64::MAX });
+        lanes.push((lane, due_ms));
+    }
+}
+
+/// The lanes and due times of the entries that a batch has queued. `None` if it has not changed the outbox.
+pub(crate) fn queued_by(writes: &[Write]) -> Option<impl Iterator<Item = (Lane, u64)>> {
+    // Writes are sorted by table and key, and every change of an outbox changes its summary.
+    let find = |key| writes.binary_search_by(|write| (write.table, &*write.key).cmp(&(Table::Leases, key)));
+    let later = &writes[find(SUMMARY_KEY).ok()?..];
+    let places = later.iter().filter(|write| write.value.is_some() && write.key.starts_with(QUEUED));
+    Some(places.filter_map(|write| read_place(&write.key)))
+}
+
+fn entry_key(is_failed: bool, id: u64) -> Vec<u8> {
+    [if is_failed { FAILED } else { WAITING }, &id.to_be_bytes()].concat()
+}
+
+fn queue_key(entry: &Entry) -> Vec<u8> {
+    place_key(&entry.lane(), Due { due_ms: entry.due_ms, id: entry.id })
+}
+
+fn place_key(lane: &Lane, Due { due_ms, id }: Due) -> Vec<u8> {
+    let (letter, name) = match lane {
+        Lane::Timers => (b't', ""),
+        Lane::Machine(name) => (b'm', name.as_str()),
+        Lane::Destination(name) => (b'w', name.as_str()),
+    };
+    [QUEUED, &[letter], name.as_bytes(), &[0], &due_ms.to_be_bytes(), &id.to_be_bytes()].concat()
+}
+
+/// Splits the key of a place into its lane, which is still encoded, and the rest.
+fn split_place(key: &[u8]) -> Option<(&[u8], Due)> {
+    let (rest, id) = key.strip_prefix(QUEUED)?.split_last_chunk()?;
+    let (lane, due_ms) = rest.split_last_chunk()?;
+    Some((lane, Due { due_ms: u64::from_be_bytes(*due_ms), id: u64::from_be_bytes(*id) }))
+}
+
+fn read_place(key: &[u8]) -> Option<(Lane, u64)> {
+    let (lane, due) = split_place(key)?;
+    let lane = match lane {
+        [b't', 0] => Lane::Timers,
+        [b'm', name @ .., 0] => Lane::Machine(str::from_utf8(name).ok()?.to_owned()),
+        [b'w', name @ .., 0] => Lane::Destination(str::from_utf8(name).ok()?.to_owned()),
+        _ => return None,
+    };
+    Some((lane, due.due_ms))
+}
+
+pub(super) fn decode<T: Message + Default>(row: Bytes) -> Result<T, Fault> {
+    T::decode(row).map_err(|_| damaged())
+}
+
+fn damaged() -> Fault {
+    Fault::new(format!("a row of a machine's outbox is damaged. {REPAIR}"))
+}

@@ -1,0 +1,78 @@
+//! Delivers messages: proposes them to the receiver's log, and their outcomes to the sender's.
+
+use std::time::Duration;
+
+use prost::Message;
+
+use super::{Deliveries, Sender};
+use crate::access::{Right, UserIdentity};
+use crate::error::Error;
+use crate::machine::batch::Act;
+use crate::machine::outbox::{self, Delivery, Receipt, Receipts, Status, Step};
+use crate::machine::outcome::Outcome;
+use crate::node::requester::Requester;
+
+/// The pause after denied messages, so that a machine without rights cannot keep a receiver's log busy.
+const DENIED_PAUSE: Duration = Duration::from_millis(100);
+
+impl Deliveries {
+    /// Takes one round of messages to `receiver`. After an error, the same messages can be sent again.
+    pub(super) async fn deliver(
+        &self,
+        sender: &Sender,
+        receiver: String,
+        mut delivery: Delivery,
+    ) -> Result<(), Error> {
+        let user = outbox::user_of(&sender.record.name);
+        if !self.may_command(&user, &receiver) {
+            // The right may just have been granted through another node.
+            self.router.confirm_catalog().await?;
+            if !self.may_command(&user, &receiver) {
+                delivery.deny();
+            }
+        }
+        let is_denied = delivery.is_denied;
+        let receipts = self.receipts_of(user, &receiver, delivery).await?;
+        self.propose(sender, Step::Settle(receipts)).await?;
+        if is_denied {
+            tokio::time::sleep(DENIED_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    fn may_command(&self, user: &str, machine: &str) -> bool {
+        let (rules, identity) =
+            (self.catalog.rules(), UserIdentity { user: user.into(), token_revision: None });
+        !rules.settings.enabled || rules.user(&identity).is_ok_and(|user| user.has(Right::Command, machine))
+    }
+
+    async fn receipts_of(&self, user: String, receiver: &str, delivery: Delivery) -> Result<Receipts, Error> {
+        let group = match self.router.find_ready(receiver).await {
+            Ok(machine) => machine.record.group(),
+            Err(Error::NotFound(_)) if !self.catalog.load().machines.contains_key(receiver) => {
+                // A sender without the right does not learn whether the machine exists.
+                let receipt = |id| match delivery.is_denied {
+                    true => delivery.denial(id),
+                    false => Receipt::new(
+                        id,
+                        Status::UnknownReceiver,
+                        format!("no machine is called {receiver:?}"),
+                    ),
+                };
+                return Ok(Receipts {
+                    receipts: delivery.messages.iter().map(|message| receipt(message.id)).collect(),
+                });
+            }
+            Err(why) => return Err(why),
+        };
+        let requester =
+            if self.catalog.has_rules() { &Requester::user(user.into()) } else { Requester::NONE };
+        match self.router.propose(requester, group, Act::Deliver(delivery).into()).await?.outcome {
+            Outcome::Ok(answer) => Receipts::decode(answer).map_err(|why| why.to_string()),
+            other => Err(format!("{other:?}")),
+        }
+        .map_err(|why| {
+            Error::Unavailable(format!("the machine {receiver:?} did not take the messages: {why}"))
+        })
+    }
+}
