@@ -154,7 +154,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Commands keep trapping in the machine {{ $labels.machine }}."
+          summary: "Inputs keep trapping in the machine {{ $labels.machine }}."
           description: Fix its component, and run `statehouse machine upgrade`.
 
       - alert: StatehouseMachineExhausted
@@ -162,5 +162,67 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Commands keep exceeding the limits of the machine {{ $labels.machine }}."
-          description: Send smaller commands. `statehouse machine show` prints the limits.
+          summary: "Inputs keep exceeding the limits of the machine {{ $labels.machine }}."
+          description: Do less work in each command or timer. `statehouse machine show` prints the limits.
+
+      # No client sees these crashes, so one is enough. It may happen before the counter was scraped as 0.
+      - alert: StatehouseUnattendedCrash
+        expr: |
+          max by (job, machine) (
+            increase(statehouse_machine_unattended_crashes_total[1h]) > 0
+            or (statehouse_machine_unattended_crashes_total > 0 unless statehouse_machine_unattended_crashes_total offset 1h)
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: "A timer, message, reply or end of a lease crashed in the machine {{ $labels.machine }} in the last hour."
+          description: >-
+            `statehouse machine show {{ $labels.machine }}` names the last crash, and the node's log has its trace.
+            Fix the component, and run `statehouse machine upgrade`.
+
+      - alert: StatehouseOutboxFailed
+        expr: max by (job, machine) (statehouse_machine_outbox_failed) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The outbox of the machine {{ $labels.machine }} has failed entries."
+          description: >-
+            `statehouse outbox list {{ $labels.machine }}` shows the reasons. Remove the cause, then run
+            `statehouse outbox retry` or `statehouse outbox drop`.
+
+      - alert: StatehouseOutboxRetrying
+        expr: max by (job, machine) (statehouse_machine_outbox_retrying unless statehouse_machine_outbox_paused > 0) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The machine {{ $labels.machine }} has been retrying timers, replies or webhooks for 30 minutes."
+          description: >-
+            `statehouse outbox list {{ $labels.machine }}` shows the reasons. Fix the component or the destination.
+            `statehouse outbox retry` then skips the wait for the next attempt.
+
+      # Only the leader reports it. The range bridges a change of leader.
+      - alert: StatehouseOutboxBlocked
+        expr: |
+          max by (job, machine) (
+            max_over_time(statehouse_machine_outbox_blocked[2m]) unless statehouse_machine_outbox_paused > 0
+          ) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Deliveries of the machine {{ $labels.machine }} have been blocked for 10 minutes."
+          description: >-
+            `statehouse outbox list {{ $labels.machine }}` shows the entries that wait. Check their receiver with
+            `statehouse machine show`, and the cluster with `statehouse doctor`.
+
+      - alert: StatehouseOutboxPaused
+        expr: |
+          max by (job, machine) (
+            statehouse_machine_outbox_timers + statehouse_machine_outbox_messages + statehouse_machine_outbox_webhooks
+            and statehouse_machine_outbox_paused > 0
+          ) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The outbox of the machine {{ $labels.machine }} is paused, and entries wait in it."
+          description: >-
+            An operator or a restore paused it. Review the entries with `statehouse outbox list {{ $labels.machine }}`,
+            then run `statehouse outbox resume {{ $labels.machine }}`.

@@ -279,7 +279,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: statehouse, machine: kv}
             exp_annotations:
-              summary: Commands keep trapping in the machine kv.
+              summary: Inputs keep trapping in the machine kv.
               description: Fix its component, and run `statehouse machine upgrade`.
 
   - interval: 1m
@@ -293,5 +293,125 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: statehouse, machine: kv}
             exp_annotations:
-              summary: Commands keep exceeding the limits of the machine kv.
-              description: Send smaller commands. `statehouse machine show` prints the limits.
+              summary: Inputs keep exceeding the limits of the machine kv.
+              description: Do less work in each command or timer. `statehouse machine show` prints the limits.
+
+  # Two replicas count the crash of orders. The machine stock crashes before its first scrape.
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machine_unattended_crashes_total{job="statehouse", instance="a", machine="orders"}', values: "0x69 1x80"}
+      - {series: 'statehouse_machine_unattended_crashes_total{job="statehouse", instance="b", machine="orders"}', values: "0x69 1x80"}
+      - {series: 'statehouse_machine_unattended_crashes_total{job="statehouse", instance="a", machine="stock"}', values: "_x70 1x80"}
+      - {series: 'statehouse_machine_unattended_crashes_total{job="statehouse", instance="a", machine="kv"}', values: "0x150"}
+    alert_rule_test:
+      - {alertname: StatehouseUnattendedCrash, eval_time: 65m, exp_alerts: []}
+      - alertname: StatehouseUnattendedCrash
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: orders}
+            exp_annotations:
+              summary: A timer, message, reply or end of a lease crashed in the machine orders in the last hour.
+              description: >-
+                `statehouse machine show orders` names the last crash, and the node's log has its trace.
+                Fix the component, and run `statehouse machine upgrade`.
+          - exp_labels: {severity: warning, job: statehouse, machine: stock}
+            exp_annotations:
+              summary: A timer, message, reply or end of a lease crashed in the machine stock in the last hour.
+              description: >-
+                `statehouse machine show stock` names the last crash, and the node's log has its trace.
+                Fix the component, and run `statehouse machine upgrade`.
+      - {alertname: StatehouseUnattendedCrash, eval_time: 140m, exp_alerts: []}
+
+  # An operator drops the failed entries of orders after ten minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machine_outbox_failed{job="statehouse", instance="a", machine="orders"}', values: "0 2x9 0x9"}
+      - {series: 'statehouse_machine_outbox_failed{job="statehouse", instance="b", machine="orders"}', values: "0 2x9 0x9"}
+      - {series: 'statehouse_machine_outbox_failed{job="statehouse", instance="a", machine="stock"}', values: "0x20"}
+    alert_rule_test:
+      - {alertname: StatehouseOutboxFailed, eval_time: 5m, exp_alerts: []}
+      - alertname: StatehouseOutboxFailed
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: orders}
+            exp_annotations:
+              summary: The outbox of the machine orders has failed entries.
+              description: >-
+                `statehouse outbox list orders` shows the reasons. Remove the cause, then run
+                `statehouse outbox retry` or `statehouse outbox drop`.
+      - {alertname: StatehouseOutboxFailed, eval_time: 12m, exp_alerts: []}
+
+  # The machine stock recovers in between, and restored is paused.
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machine_outbox_retrying{job="statehouse", instance="a", machine="orders"}', values: "1x60"}
+      - {series: 'statehouse_machine_outbox_retrying{job="statehouse", instance="b", machine="orders"}', values: "1x60"}
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="a", machine="orders"}', values: "0x60"}
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="b", machine="orders"}', values: "0x60"}
+      - {series: 'statehouse_machine_outbox_retrying{job="statehouse", instance="a", machine="stock"}', values: "1x19 0 1x40"}
+      - {series: 'statehouse_machine_outbox_retrying{job="statehouse", instance="a", machine="restored"}', values: "1x60"}
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="a", machine="restored"}', values: "1x60"}
+    alert_rule_test:
+      - {alertname: StatehouseOutboxRetrying, eval_time: 29m, exp_alerts: []}
+      - alertname: StatehouseOutboxRetrying
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: orders}
+            exp_annotations:
+              summary: The machine orders has been retrying timers, replies or webhooks for 30 minutes.
+              description: >-
+                `statehouse outbox list orders` shows the reasons. Fix the component or the destination.
+                `statehouse outbox retry` then skips the wait for the next attempt.
+
+  # The leader of orders changes. The machine stock recovers, and restored is paused.
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machine_outbox_blocked{job="statehouse", instance="a", machine="orders"}', values: "1x4 0x25"}
+      - {series: 'statehouse_machine_outbox_blocked{job="statehouse", instance="b", machine="orders"}', values: "0x5 1x24"}
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="a", machine="orders"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="b", machine="orders"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_blocked{job="statehouse", instance="a", machine="stock"}', values: "1x4 0x25"}
+      - {series: 'statehouse_machine_outbox_blocked{job="statehouse", instance="a", machine="restored"}', values: "1x30"}
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="a", machine="restored"}', values: "1x30"}
+    alert_rule_test:
+      - {alertname: StatehouseOutboxBlocked, eval_time: 9m, exp_alerts: []}
+      - alertname: StatehouseOutboxBlocked
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: orders}
+            exp_annotations:
+              summary: Deliveries of the machine orders have been blocked for 10 minutes.
+              description: >-
+                `statehouse outbox list orders` shows the entries that wait. Check their receiver with
+                `statehouse machine show`, and the cluster with `statehouse doctor`.
+
+  # Only orders is paused and has entries.
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="a", machine="orders"}', values: "1x30"}
+      - {series: 'statehouse_machine_outbox_timers{job="statehouse", instance="a", machine="orders"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_messages{job="statehouse", instance="a", machine="orders"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_webhooks{job="statehouse", instance="a", machine="orders"}', values: "3x30"}
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="b", machine="orders"}', values: "1x30"}
+      - {series: 'statehouse_machine_outbox_timers{job="statehouse", instance="b", machine="orders"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_messages{job="statehouse", instance="b", machine="orders"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_webhooks{job="statehouse", instance="b", machine="orders"}', values: "3x30"}
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="a", machine="empty"}', values: "1x30"}
+      - {series: 'statehouse_machine_outbox_timers{job="statehouse", instance="a", machine="empty"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_messages{job="statehouse", instance="a", machine="empty"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_webhooks{job="statehouse", instance="a", machine="empty"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_paused{job="statehouse", instance="a", machine="running"}', values: "0x30"}
+      - {series: 'statehouse_machine_outbox_timers{job="statehouse", instance="a", machine="running"}', values: "5x30"}
+      - {series: 'statehouse_machine_outbox_messages{job="statehouse", instance="a", machine="running"}', values: "5x30"}
+      - {series: 'statehouse_machine_outbox_webhooks{job="statehouse", instance="a", machine="running"}', values: "5x30"}
+    alert_rule_test:
+      - {alertname: StatehouseOutboxPaused, eval_time: 14m, exp_alerts: []}
+      - alertname: StatehouseOutboxPaused
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: orders}
+            exp_annotations:
+              summary: The outbox of the machine orders is paused, and entries wait in it.
+              description: >-
+                An operator or a restore paused it. Review the entries with `statehouse outbox list orders`,
+                then run `statehouse outbox resume orders`.
