@@ -1,4 +1,6 @@
-// The input or query in progress, through which tables, events and leases reach the host.
+// The input or query in progress, through which tables, events, leases and messages reach the host.
+
+/** @import { AnySignature } from "./wit.js" */
 
 /**
  * The imports of `wit/machine.wit`, as the component and the test host provide them.
@@ -7,6 +9,7 @@
  * @property {{emit(kind: "put" | "delete", key: Uint8Array, value: Uint8Array): void}} events
  * @property {HostLeases} leases
  * @property {{user(): string | undefined}} identity
+ * @property {HostMessages} [messages] Absent in a component that does not use it.
  */
 
 /**
@@ -29,7 +32,29 @@
  * @property {(lease: bigint) => bigint} remaining
  */
 
-/** @typedef {{host: Host, event: unknown, isQuery: boolean}} Call `event` is the exported type of events. */
+/**
+ * A failure is thrown as an error with the `payload` "outbox-full", "too-large", "too-far" or "bad-name".
+ * @typedef {object} HostMessages
+ * @property {(command: Uint8Array, atMs: bigint, intervalMs: bigint) => bigint} schedule
+ * @property {(timer: bigint) => boolean} cancel
+ * @property {(machine: string, command: Uint8Array, reply: Uint8Array | undefined) => bigint} send
+ * @property {(destination: string, body: Uint8Array, reply: Uint8Array | undefined) => bigint} post
+ * @property {() => bigint | undefined} currentTimer
+ * @property {() => string | undefined} currentSender
+ * @property {() => HostOutcome | undefined} currentOutcome
+ */
+
+/** @typedef {"answered" | "refused" | "failed" | "unknown-receiver" | "denied" | "unknown"} Status */
+/** @typedef {{id: bigint, status: Status, code: number, body: Uint8Array}} HostOutcome */
+
+/**
+ * @typedef {object} Call
+ * @property {Host} host
+ * @property {unknown} event The exported type of events.
+ * @property {Map<unknown, {signature: AnySignature}>} exported The functions, by their exported values.
+ * @property {bigint} time
+ * @property {boolean} isQuery
+ */
 
 /** @type {Call | undefined} */
 let current;

@@ -2,7 +2,7 @@
 
 import { Signature, t as types } from "./codec.js";
 import { Connection, Problem, checkMs, jsonOf } from "./connection.js";
-import { CodecError, Refusal, StatehouseError } from "./errors.js";
+import { CodecError, Refusal, StatehouseError, TYPED_ERROR } from "./errors.js";
 import { fromUtf8, isJsonObject, parse, show } from "./json.js";
 import { Lease, remove } from "./lease.js";
 import { Sessions } from "./session.js";
@@ -59,7 +59,6 @@ export { CodecError, Lease, Refusal, Signature, StatehouseError };
 
 /** How long `close` tries to end the session and the leases, which otherwise expire. */
 const CLOSE_TIMEOUT_MS = 2000;
-const TYPED_ERROR = 1;
 
 /**
  * The types. In a client, every variant and enum also has the case `$unknown`, for a newer machine's cases.

@@ -842,6 +842,16 @@ export const t = {
 };
 
 /**
+ * Checks an id or a time for the host.
+ * @param {bigint | number} value
+ * @param {string} name
+ */
+export function u64(value, name) {
+  t.u64.encode(/** @type {bigint} */ (value), name);
+  return BigInt(value);
+}
+
+/**
  * @template {Fields} F
  * @template R
  * @typedef {object} SignatureOptions

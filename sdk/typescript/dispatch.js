@@ -1,13 +1,15 @@
 // Turns the exports of a machine's module into the `behavior` of `wit/machine.wit`.
 
 import { during, reading, writing } from "./call.js";
-import { Signature, isObject, t } from "./codec.js";
-import { CodecError, Refusal } from "./errors.js";
+import { Signature, isObject, t, u64 } from "./codec.js";
+import { BAD_ARGUMENTS, CodecError, Refusal, TYPED_ERROR } from "./errors.js";
 import { DUPLICATE, fromUtf8, isJsonObject, parse, show, toUtf8 } from "./json.js";
+import * as messages from "./messages.js";
 import { toWit } from "./wit.js";
 
 /** @import { Host } from "./call.js" */
 /** @import { AnyType } from "./codec.js" */
+/** @import { LocalCall, RemoteCall } from "./messages.js" */
 /** @import { AnySignature } from "./wit.js" */
 
 /** @typedef {{index: bigint, time: bigint, revision: bigint}} Position */
@@ -16,12 +18,10 @@ import { toWit } from "./wit.js";
  *   | {tag: "lease-ended", val: {lease: bigint, keys: Uint8Array[]}}
  *   | {tag: "upgraded", val: {previous: string, argument: Uint8Array}}} Input
  */
-/** @typedef {"command" | "query" | "init" | "upgrade" | "leaseEnded" | "events" | "metadata"} Kind */
+/** @typedef {"command" | "query" | "task" | "init" | "upgrade" | "leaseEnded" | "events" | "metadata"} Kind */
 /** @typedef {{kind: Kind, options: any, run: any, order: number}} Declaration */
 /** @typedef {{signature: AnySignature, run: (args: unknown, context: unknown) => unknown}} Handler */
 
-export const TYPED_ERROR = 1;
-export const BAD_ARGUMENTS = 2;
 const MESSAGE_BYTES_MAX = 4096;
 const DESCRIBE = '{"$describe":{}}';
 const PACKAGE = /^[a-z][a-z0-9]*(-[a-z0-9]+)*:[a-z][a-z0-9]*(-[a-z0-9]+)*(@\d+\.\d+\.\d+[\w.+-]*)?$/;
@@ -70,15 +70,6 @@ function unlessFailed(call) {
     if (payload === "unknown-lease" || payload === "too-many") return undefined;
     throw error;
   }
-}
-
-/**
- * @param {bigint | number} value
- * @param {string} name
- */
-function u64(value, name) {
-  t.u64.encode(/** @type {bigint} */ (value), name);
-  return BigInt(value);
 }
 
 /**
@@ -136,7 +127,10 @@ const leases = {
   },
 };
 
-/** The circumstances of a command or a hook. They are the same on every replica. */
+/**
+ * The circumstances of a command, a task or a hook. They are the same on every replica. The methods do not use
+ * `this`, so they can be destructured. Those that add to the outbox return an id, or throw an `OutboxError`.
+ */
 export class Context {
   /** @param {Position} position */
   constructor(position) {
@@ -152,6 +146,89 @@ export class Context {
   /** The caller, if the cluster has users. */
   get user() {
     return reading("user").host.identity.user() ?? undefined;
+  }
+
+  /** The name of the machine that sent this command, if it is a message. */
+  get sender() {
+    return messages.currentSender();
+  }
+
+  /** The id of the timer that made this call, if one did. */
+  get timer() {
+    return messages.currentTimer();
+  }
+
+  /** The end of the message or webhook, if this call is its reply. */
+  get outcome() {
+    return messages.currentOutcome();
+  }
+
+  /**
+   * Sets a timer that makes a call after a delay.
+   * @param {number | bigint} delayMs
+   * @param {LocalCall} call
+   */
+  after(delayMs, call) {
+    return messages.schedule("after", call, u64(delayMs, "delayMs"), 0n);
+  }
+
+  /**
+   * Sets a timer that makes a call at a time, or at once if the time has passed.
+   * @param {Date | number | bigint} time A number counts milliseconds since the Unix epoch.
+   * @param {LocalCall} call
+   */
+  at(time, call) {
+    const atMs = u64(time instanceof Date ? time.getTime() : time, "time");
+    return messages.schedule("at", call, atMs - reading("at").time, 0n);
+  }
+
+  /**
+   * Sets a timer that makes a call after each interval, without drift, until it is cancelled.
+   * @param {number | bigint} intervalMs
+   * @param {LocalCall} call
+   */
+  every(intervalMs, call) {
+    const interval = u64(intervalMs, "intervalMs");
+    if (interval === 0n) throw new RangeError("every: the interval is 0 ms, and must be at least 1 ms");
+    return messages.schedule("every", call, interval, interval);
+  }
+
+  /**
+   * Deletes a timer. Returns false if there is none with this id, for example because it has fired.
+   * @param {bigint} timer
+   */
+  cancel(timer) {
+    return messages.cancel(timer);
+  }
+
+  /**
+   * Sends a command to a machine, exactly once and in order.
+   * @param {string} machine
+   * @param {RemoteCall} call
+   * @param {LocalCall} [reply] The call that receives the `outcome`.
+   */
+  send(machine, call, reply) {
+    return messages.send(machine, call, reply);
+  }
+
+  /**
+   * Posts a value as JSON, at least once. Names stay as they are, and a `bigint` becomes a string.
+   * @param {string} destination
+   * @param {unknown} value
+   * @param {LocalCall} [reply] The call that receives the `outcome`.
+   */
+  post(destination, value, reply) {
+    return messages.post(destination, messages.toJson(value), reply);
+  }
+
+  /**
+   * Posts text or bytes unchanged, at least once.
+   * @param {string} destination
+   * @param {string | Uint8Array} body
+   * @param {LocalCall} [reply] The call that receives the `outcome`.
+   */
+  postRaw(destination, body, reply) {
+    return messages.post(destination, body, reply);
   }
 }
 
@@ -199,16 +276,35 @@ function handlerOf(name, { options, run }) {
   return { signature, run };
 }
 
+/**
+ * Returns a task's handler, which discards the function's value: no caller waits for an answer.
+ * @param {string} key
+ * @param {Handler} handler
+ * @returns {Handler}
+ */
+function withoutAnswer(key, { signature, run }) {
+  if (signature.returns !== t.none) throw new TypeError(`${key}: a task has no \`returns\``);
+  return {
+    signature,
+    run(args, context) {
+      const value = run(args, context);
+      return value instanceof Promise ? value : undefined;
+    },
+  };
+}
+
 /** A machine's declarations, checked and ready to be called. */
 export class Machine {
   /** @type {Map<string, Handler>} */
   commands = new Map();
   /** @type {Map<string, Handler>} */
   queries = new Map();
+  /** @type {Map<string, Handler>} */
+  tasks = new Map();
   /** @type {Map<Kind, Handler>} */
   hooks = new Map();
   /**
-   * The commands and queries, by their exported values.
+   * The commands, queries and tasks, by their exported values.
    * @type {Map<unknown, Handler>}
    */
   exported = new Map();
@@ -229,10 +325,10 @@ export class Machine {
     });
     found.sort((a, b) => a.declaration.order - b.declaration.order);
     for (const { key, value, declaration } of found) {
-      if (declaration.kind === "command" || declaration.kind === "query") this.#add(key, value, declaration);
+      if (["command", "query", "task"].includes(declaration.kind)) this.#add(key, value, declaration);
       else this.#addSingle(key, declaration);
     }
-    if (this.exported.size === 0) {
+    if (this.commands.size + this.queries.size === 0) {
       throw new TypeError(
         "the machine exports no command or query: write `export const name = command(...)`",
       );
@@ -257,11 +353,12 @@ export class Machine {
     if (key === "default") throw new TypeError(`a ${declaration.kind} is the default export: give it a name`);
     const handler = handlerOf(key, declaration);
     const { name } = handler.signature;
-    const names = [...this.commands.keys(), ...this.queries.keys()];
+    const names = [...this.commands.keys(), ...this.queries.keys(), ...this.tasks.keys()];
     if (names.some((other) => other.toLowerCase() === name.toLowerCase())) {
       throw new TypeError(`${key}: another export is also named ${name} in WIT: rename one`);
     }
-    (declaration.kind === "command" ? this.commands : this.queries).set(name, handler);
+    if (declaration.kind === "task") this.tasks.set(name, withoutAnswer(key, handler));
+    else (declaration.kind === "command" ? this.commands : this.queries).set(name, handler);
     this.exported.set(value, handler);
   }
 
@@ -298,7 +395,8 @@ export class Machine {
    */
   apply(host, position, input) {
     const context = new Context(position);
-    return during({ host, event: this.event, isQuery: false }, () => {
+    const call = { host, event: this.event, exported: this.exported, time: position.time, isQuery: false };
+    return during(call, () => {
       switch (input.tag) {
         case "command":
           return this.#dispatch("command", input.val, context);
@@ -328,7 +426,7 @@ export class Machine {
     if (request.length === DESCRIBE.length && request.every((byte, at) => byte === DESCRIBE.charCodeAt(at))) {
       return this.wit;
     }
-    const call = { host, event: this.event, isQuery: true };
+    const call = { host, event: this.event, exported: this.exported, time: position.time, isQuery: true };
     return during(call, () => this.#dispatch("query", request, new Context(position)));
   }
 
@@ -362,6 +460,9 @@ export class Machine {
   #find(kind, name) {
     const handler = (kind === "command" ? this.commands : this.queries).get(name);
     if (handler) return handler;
+    // Only the machine's own timers and replies reach a task. For any other caller it does not exist.
+    const task = kind === "command" ? this.tasks.get(name) : undefined;
+    if (task && (messages.currentTimer() !== undefined || messages.currentOutcome())) return task;
     const [commands, queries] = [this.commands, this.queries].map(
       (all) => [...all.keys()].join(", ") || "none",
     );

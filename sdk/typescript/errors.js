@@ -1,5 +1,9 @@
 // The errors of machines, the test host and clients.
 
+/** The codes of a typed machine's refusals. */
+export const TYPED_ERROR = 1;
+export const BAD_ARGUMENTS = 2;
+
 /** A call that failed. */
 export class StatehouseError extends Error {
   /**

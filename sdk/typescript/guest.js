@@ -1,18 +1,21 @@
-// The library for machines. A machine is a module that exports its commands, queries, hooks and events.
+// The library for machines. A machine is a module that exports its commands, queries, tasks, hooks and events.
 
 import { writing } from "./call.js";
 import { t } from "./codec.js";
 import { Machine, declarations, keyBytes } from "./dispatch.js";
 import { toUtf8 } from "./json.js";
+import { Remote } from "./messages.js";
 import { Table } from "./table.js";
 
 export { t };
 export { LeaseError } from "./dispatch.js";
 export { Refusal } from "./errors.js";
+export { OutboxError } from "./messages.js";
 
 /** @import { Host } from "./call.js" */
 /** @import { AnyType, Fields, RecordOf, SignatureOptions, Type, VariantOf } from "./codec.js" */
 /** @import { Input, Kind, Position } from "./dispatch.js" */
+/** @import { Arguments, Invocation } from "./messages.js" */
 
 /**
  * The TypeScript type of a type's values: `Infer<typeof Booking>`.
@@ -21,7 +24,12 @@ export { Refusal } from "./errors.js";
  */
 
 /** @typedef {import("./dispatch.js").Context} Context */
-/** @typedef {Omit<Context, "leases"> & {leases: Pick<Context["leases"], "remaining">}} QueryContext */
+/** @typedef {import("./messages.js").Outcome} Outcome */
+
+/**
+ * @typedef {Pick<Context, "time" | "index" | "revision" | "user">
+ *   & {leases: Pick<Context["leases"], "remaining">}} QueryContext
+ */
 
 /**
  * A command or a query. Other functions of the machine can call its `run`.
@@ -29,6 +37,14 @@ export { Refusal } from "./errors.js";
  * @template R
  * @template [C=Context]
  * @typedef {{readonly run: (args: A, context: C) => R}} MachineFunction
+ */
+
+/**
+ * A command or a task. `with` returns the call for a timer, a message or a reply.
+ * @template {"command" | "task"} K
+ * @template A
+ * @template R
+ * @typedef {MachineFunction<A, R> & {readonly with: (...args: Arguments<A>) => Invocation<K>}} Callable
  */
 
 /**
@@ -58,6 +74,20 @@ function declare(kind, exported, options, run) {
 }
 
 /**
+ * @template {"command" | "task"} K
+ * @template A, R
+ * @param {K} kind
+ * @param {unknown} options
+ * @param {(args: A, context: Context) => R} run
+ * @returns {Callable<K, A, R>}
+ */
+function declareCallable(kind, options, run) {
+  /** @type {Callable<K, A, R>} */
+  const callee = { run, with: (...args) => ({ kind, callee, args: args[0] }) };
+  return declare(kind, callee, options, run);
+}
+
+/**
  * Declares a table.
  * @template K
  * @template V
@@ -76,10 +106,34 @@ export function table(name, key, value) {
  * @template [R=void]
  * @param {SignatureOptions<F, R>} options
  * @param {NoInfer<(args: RecordOf<F>, context: Context) => R>} run
- * @returns {MachineFunction<RecordOf<F>, R>}
+ * @returns {Callable<"command", RecordOf<F>, R>}
  */
 export function command(options, run) {
-  return declare("command", { run }, options, run);
+  return declareCallable("command", options, run);
+}
+
+/**
+ * Declares a task, which has the name of its export. It is like a command without an answer, but only the
+ * machine's own timers and replies can call it, and the interface does not list it.
+ * @template {Fields} [F={}]
+ * @param {HookOptions<F>} options
+ * @param {NoInfer<(args: RecordOf<F>, context: Context) => void>} run
+ * @returns {Callable<"task", RecordOf<F>, void>}
+ */
+export function task(options, run) {
+  return declareCallable("task", options, run);
+}
+
+/**
+ * Declares a command of another machine, for `context.send`.
+ * @template {Fields} [F={}]
+ * @template [R=void]
+ * @param {string} name
+ * @param {SignatureOptions<F, R>} options
+ * @returns {Remote<F, R>}
+ */
+export function remote(name, options) {
+  return new Remote(name, options);
 }
 
 /**
@@ -166,10 +220,11 @@ export function metadata(options) {
  */
 export function connect(module, host) {
   const machine = new Machine(module);
-  for (const { kind } of declarations.values()) {
-    if (kind !== "command" && kind !== "query" && !machine.singles.has(kind)) {
+  for (const [value, { kind }] of declarations) {
+    const isExported = kind === "task" ? machine.exported.has(value) : machine.singles.has(kind);
+    if (kind !== "command" && kind !== "query" && !isExported) {
       throw new TypeError(
-        `the machine declares ${kind} but does not export it: write \`export const\` before it`,
+        `the machine declares ${kind === "task" ? "a task" : kind} but does not export it: write \`export const\` before it`,
       );
     }
   }

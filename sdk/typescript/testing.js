@@ -1,16 +1,19 @@
 // A host in memory, for tests. Calls pass through the same codec and dispatch as in a node.
 
 import { during } from "./call.js";
-import { BAD_ARGUMENTS, Machine, Rejection } from "./dispatch.js";
-import { Refusal, StatehouseError } from "./errors.js";
+import { Machine, Rejection } from "./dispatch.js";
+import { BAD_ARGUMENTS, Refusal, StatehouseError, TYPED_ERROR } from "./errors.js";
 import { fromBinary, fromUtf8, show, toBinary, toUtf8 } from "./json.js";
+import { PAYLOAD_BYTES_MAX } from "./messages.js";
+import { Outbox } from "./outbox.js";
 
 export { Refusal, StatehouseError };
 
-/** @import { Host, HostLeases, Store } from "./call.js" */
+/** @import { Host, HostLeases, Status, Store } from "./call.js" */
 /** @import { Type } from "./codec.js" */
 /** @import { Input } from "./dispatch.js" */
 /** @import { MachineFunction } from "./guest.js" */
+/** @import { Entry, Origin, Receipt } from "./outbox.js" */
 /** @import { AnySignature } from "./wit.js" */
 
 /**
@@ -30,14 +33,32 @@ export { Refusal, StatehouseError };
 
 /** @typedef {{ttlMs: bigint, deadline: bigint, isOfMachine: boolean}} Lease */
 
+/**
+ * An entry of the outbox. `text` is its command, or the body of a webhook.
+ * @typedef {Omit<Entry, "reply" | "start" | "outcome"> & {text: string, reply: string | undefined}} OutboxEntry
+ */
+
+/**
+ * The end of a message or a webhook. By default it is `answered`: a message with `null`, and a webhook with
+ * the code 200 and no body.
+ * @typedef {{status?: Status, code?: number, body?: string | Uint8Array}} Ending
+ */
+
 // The limits of `wit/machine.wit`, and a node's default for commands.
 const KEY_BYTES_MAX = 64 << 10;
 const VALUE_BYTES_MAX = 4 << 20;
 const WRITE_BYTES_MAX = 16 << 20;
 const EVENTS_MAX = 10_000;
 const LEASE_CHANGES_MAX = 10_000;
+const OUTBOX_CHANGES_MAX = 10_000;
+const RESPONSE_BYTES_MAX = 64 << 10;
 const SCAN_BYTES = 1 << 20;
 const COMMAND_BYTES_MAX = 2 << 20;
+/** Beyond this many timers and replies at one time, `advance` assumes an endless loop. */
+const FIRINGS_MAX = 100_000;
+const STATUSES = ["answered", "refused", "failed", "unknown-receiver", "denied", "unknown"];
+
+const lenient = new TextDecoder();
 
 /** The state that a node keeps of a machine. A failed call is undone. */
 class State {
@@ -57,6 +78,8 @@ class State {
   revision = 1n;
   time = 0n;
   leasesMax = 0;
+  /** @type {Outbox} */
+  outbox = new Outbox(this);
 
   /** @param {bigint} lease */
   keysOf(lease) {
@@ -80,13 +103,15 @@ class Call {
   #undo = [];
   #writeBytes = 0;
   #leaseChanges = 0;
+  #outboxChanges = 0;
   #state;
 
   /**
    * @param {State} state
    * @param {string | undefined} user
+   * @param {Origin} [origin]
    */
-  constructor(state, user) {
+  constructor(state, user, origin = {}) {
     const { lastLease } = state;
     this.#state = state;
     this.#undo.push(() => Object.assign(state, { lastLease, sorted: undefined }));
@@ -95,6 +120,13 @@ class Call {
       store: this.#store(),
       leases: this.#leases(),
       identity: { user: () => user },
+      messages: state.outbox.imports({
+        origin,
+        countChange: () =>
+          this.check("outbox changes of one input", ++this.#outboxChanges, OUTBOX_CHANGES_MAX),
+        countWrite: (bytes) => this.#countWrite(bytes),
+        onRollBack: (undo) => this.#undo.push(undo),
+      }),
       events: {
         emit: (_kind, key, value) => {
           this.#write(key, value);
@@ -135,10 +167,15 @@ class Call {
    * @param {Uint8Array} [value]
    */
   #write(key, value = new Uint8Array()) {
-    this.#writeBytes += key.length + value.length;
     this.check("bytes of a value", value.length, VALUE_BYTES_MAX);
-    this.check("bytes written by one input", this.#writeBytes, WRITE_BYTES_MAX);
+    this.#countWrite(key.length + value.length);
     return this.#key(key);
+  }
+
+  /** @param {number} bytes */
+  #countWrite(bytes) {
+    this.#writeBytes += bytes;
+    this.check("bytes written by one input", this.#writeBytes, WRITE_BYTES_MAX);
   }
 
   /**
@@ -266,6 +303,34 @@ function clientError(error, signature) {
 }
 
 /**
+ * Checks the end that a test gives to a message or a webhook, and fills in its defaults.
+ * @param {Entry} entry
+ * @param {Ending | Refusal<any>} ending
+ * @returns {Receipt}
+ */
+function receiptOf({ kind }, ending) {
+  if (ending instanceof Refusal)
+    return { status: "refused", code: TYPED_ERROR, body: toUtf8(ending.message) };
+  const { status = "answered" } = ending;
+  if (!STATUSES.includes(status)) {
+    throw new TypeError(`unknown status ${show(status)}: expected one of ${STATUSES.join(", ")}`);
+  }
+  if (status === "refused" && !ending.code) {
+    throw new TypeError(
+      "a refusal needs a `code`: give one, or pass a typed error such as `Failure.refusal(...)`",
+    );
+  }
+  const isWebhook = kind === "webhook";
+  const answered = isWebhook ? { code: 200, body: "" } : { code: 0, body: "null" };
+  const defaults = status === "answered" ? answered : { code: 0, body: status };
+  const { code = defaults.code, body = defaults.body } = ending;
+  const bytes = typeof body === "string" ? toUtf8(body) : body;
+  if (isWebhook) return { status, code, body: bytes.slice(0, RESPONSE_BYTES_MAX) };
+  if (bytes.length <= PAYLOAD_BYTES_MAX) return { status, code, body: bytes };
+  return { status: "unknown", code: 0, body: toUtf8("it was applied, but its answer has more than 1 MiB") };
+}
+
+/**
  * A machine in memory, with a clock that stands still until the test advances it.
  * @template {object} M
  */
@@ -280,19 +345,26 @@ export class TestHost {
    * @type {string | undefined}
    */
   user;
+  /** The machine's name, which the receivers of its messages see. */
+  name;
   #machine;
   #state = new State();
 
   /**
    * Creates the machine.
    * @param {M} module The machine's exports: `import * as module from "./machine.js"`.
-   * @param {{init?: HookArgs<M, "init">, user?: string, time?: number, leasesMax?: number}} [options]
+   * @param {{init?: HookArgs<M, "init">, user?: string, time?: number, leasesMax?: number,
+   *   name?: string, outboxBytes?: number, deliveryAttempts?: number}} [options]
    */
   constructor(module, options = {}) {
     this.#machine = new Machine(module);
     this.#state.time = BigInt(options.time ?? Date.UTC(2030, 0));
     this.#state.leasesMax = options.leasesMax ?? 1_000_000;
+    const { outbox } = this.#state;
+    outbox.bytesMax = options.outboxBytes ?? outbox.bytesMax;
+    outbox.attemptsMax = options.deliveryAttempts ?? outbox.attemptsMax;
     this.user = options.user;
+    this.name = options.name ?? "machine";
     const { signature, bytes } = hookArguments(this.#machine, "init", options.init);
     this.#apply({ tag: "created", val: bytes }, signature);
   }
@@ -308,6 +380,19 @@ export class TestHost {
   }
 
   /**
+   * The timers, messages, webhooks and replies that wait or have failed, in the order of their ids.
+   * @returns {OutboxEntry[]}
+   */
+  get outbox() {
+    const entries = [...this.#state.outbox.entries.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
+    return entries.map(({ reply, start: _start, outcome: _outcome, ...shown }) => ({
+      ...shown,
+      text: lenient.decode(shown.payload),
+      reply: reply && fromUtf8(reply),
+    }));
+  }
+
+  /**
    * Calls a command or a query, and returns its answer. Throws as a client does.
    * @template A, R
    * @param {MachineFunction<A, R, any>} exported
@@ -315,11 +400,44 @@ export class TestHost {
    * @returns {R}
    */
   call(exported, ...args) {
-    const signature = this.#machine.exported.get(exported)?.signature;
-    if (!signature) throw new TypeError("call takes a command or a query that the machine exports");
-    const request = `{"${signature.name}":${signature.args.encode(args[0] ?? {}, signature.name)}}`;
+    const { signature, request } = this.#request(exported, args[0]);
     const isQuery = this.#machine.queries.has(signature.name);
     return signature.returns.decode(this.#send(isQuery, request, signature));
+  }
+
+  /**
+   * Calls a command as a message from the machine `sender`, and returns its answer. Throws as `call` does.
+   * @template A, R
+   * @param {string} sender
+   * @param {MachineFunction<A, R, any>} exported
+   * @param {{} extends A ? [args?: NoInfer<A>] : [args: NoInfer<A>]} args
+   * @returns {R}
+   */
+  callFrom(sender, exported, ...args) {
+    const { signature, request } = this.#request(exported, args[0]);
+    return signature.returns.decode(
+      this.#apply({ tag: "command", val: toUtf8(request) }, signature, { sender }),
+    );
+  }
+
+  /**
+   * Ends a message or a webhook, and applies its reply. A reply that crashes or refuses stays in the outbox.
+   * @param {bigint} id
+   * @param {Ending | Refusal<any>} [ending]
+   */
+  settle(id, ending = {}) {
+    const entry = this.#waiting(id, ["message", "webhook"]);
+    this.#state.outbox.settle(entry, receiptOf(entry, ending), this.#runUnattended);
+  }
+
+  /**
+   * Applies a message to another test host, and settles it with the outcome.
+   * @param {bigint} id
+   * @param {TestHost<any>} receiver
+   */
+  deliver(id, receiver) {
+    const { payload } = this.#waiting(id, ["message"]);
+    this.settle(id, receiver.#runUnattended(payload, { sender: this.name }));
   }
 
   /**
@@ -344,7 +462,9 @@ export class TestHost {
    * @param {() => T} read
    */
   read(read) {
-    return during({ host: new Call(this.#state, this.user).host, event: undefined, isQuery: true }, read);
+    const { host } = new Call(this.#state, this.user);
+    const { exported } = this.#machine;
+    return during({ host, event: undefined, exported, time: this.#state.time, isQuery: true }, read);
   }
 
   /** Returns the rows of the store as bytes, in order. */
@@ -354,7 +474,8 @@ export class TestHost {
   }
 
   /**
-   * Advances the clock, and ends each lease at its deadline. Throws if the hook crashes.
+   * Advances the clock, ends each lease at its deadline, and fires each timer at its time. Throws if the hook
+   * for leases crashes. A timer that crashes or refuses stays in the outbox, with the reason.
    * @param {number} ms
    */
   advance(ms) {
@@ -362,11 +483,22 @@ export class TestHost {
       throw new RangeError(`cannot advance the clock by ${show(ms)} ms`);
     const state = this.#state;
     const end = state.time + BigInt(ms);
+    let firings = 0;
     for (;;) {
       let next;
       for (const [id, { deadline }] of state.leases) {
         const isEarlier = !next || deadline < next.deadline || (deadline === next.deadline && id < next.id);
         if (deadline <= end && isEarlier) next = { id, deadline };
+      }
+      const timer = state.outbox.next();
+      if (timer && (next ? timer.due < next.deadline : timer.due <= end)) {
+        firings = timer.due > state.time ? 1 : firings + 1;
+        if (firings > FIRINGS_MAX) {
+          throw new RangeError(`over ${FIRINGS_MAX} timers fired at one time: give the next timer a delay`);
+        }
+        state.time = BigInt(timer.due);
+        state.outbox.fire(timer, this.#runUnattended);
+        continue;
       }
       state.time = next?.deadline ?? end;
       if (!next) return;
@@ -407,9 +539,65 @@ export class TestHost {
   upgrade(module, args) {
     const machine = new Machine(module);
     const { signature, bytes } = hookArguments(machine, "upgrade", args);
-    this.#apply({ tag: "upgraded", val: { previous: "0".repeat(64), argument: bytes } }, signature, machine);
+    this.#apply(
+      { tag: "upgraded", val: { previous: "0".repeat(64), argument: bytes } },
+      signature,
+      {},
+      machine,
+    );
     this.#machine = machine;
     return /** @type {any} */ (this);
+  }
+
+  /**
+   * @param {object} exported
+   * @param {any} args
+   */
+  #request(exported, args) {
+    const signature = this.#machine.exported.get(exported)?.signature;
+    if (!signature) throw new TypeError("call takes a command or a query that the machine exports");
+    return {
+      signature,
+      request: `{"${signature.name}":${signature.args.encode(args ?? {}, signature.name)}}`,
+    };
+  }
+
+  /**
+   * @param {bigint} id
+   * @param {Entry["kind"][]} kinds
+   */
+  #waiting(id, kinds) {
+    const entry = this.#state.outbox.entries.get(id);
+    if (entry && !entry.isFailed && kinds.includes(entry.kind)) return entry;
+    throw new StatehouseError(
+      "NOT_FOUND",
+      `no ${kinds.join(" or ")} with the id ${show(id)} waits in the outbox`,
+    );
+  }
+
+  /**
+   * Applies the command of a timer, a message or a reply. No client waits for it, so it does not throw.
+   * @type {(command: Uint8Array, origin: Origin) => Receipt}
+   */
+  #runUnattended = (command, origin) => {
+    try {
+      const answer = this.#apply({ tag: "command", val: command }, undefined, origin);
+      return { status: "answered", code: 0, body: toUtf8(answer) };
+    } catch (error) {
+      if (!(error instanceof StatehouseError)) throw error;
+      const code = Number(error.details["code"] ?? 0);
+      return { status: code === 0 ? "failed" : "refused", code, body: toUtf8(error.message) };
+    }
+  };
+
+  /**
+   * Returns the user of an input. If the test has set a user, the cluster counts as one with users.
+   * @param {Input} input
+   * @param {Origin} origin
+   */
+  #userOf(input, { timer, sender, outcome }) {
+    if (input.tag === "lease-ended" || timer !== undefined || outcome) return undefined;
+    return sender === undefined || this.user === undefined ? this.user : `machine:${sender}`;
   }
 
   /** @param {bigint} id */
@@ -446,10 +634,11 @@ export class TestHost {
   /**
    * @param {Input} input
    * @param {AnySignature} [signature]
+   * @param {Origin} [origin]
    */
-  #apply(input, signature, machine = this.#machine) {
+  #apply(input, signature, origin = {}, machine = this.#machine) {
     const state = this.#state;
-    const call = new Call(state, input.tag === "lease-ended" ? undefined : this.user);
+    const call = new Call(state, this.#userOf(input, origin), origin);
     const position = { index: ++state.index, time: state.time, revision: state.revision + 1n };
     const answer = this.#run(call, signature, () => machine.apply(call.host, position, input));
     for (const { key, value } of call.emitted) {

@@ -28,6 +28,8 @@ macro_rules! project {
             library!("errors.js"),
             library!("guest.js"),
             library!("json.js"),
+            library!("messages.js"),
+            library!("outbox.js"),
             library!("table.js"),
             library!("testing.js"),
             library!("wit.js"),

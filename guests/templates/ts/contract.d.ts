@@ -24,6 +24,28 @@ declare module "statehouse:machine/log@0.1.0" {
   export function write(level: "debug" | "info" | "warn" | "error", message: string): void;
 }
 
+/** Timers, messages to other machines, and webhooks. `wit/machine.wit` has the rules. */
+declare module "statehouse:machine/messages@0.1.0" {
+  /** The `payload` of the error that `schedule`, `send` or `post` throws. */
+  export type Failure = "outbox-full" | "too-large" | "too-far" | "bad-name";
+  export type Status = "answered" | "refused" | "failed" | "unknown-receiver" | "denied" | "unknown";
+  export interface Outcome {
+    id: bigint;
+    status: Status;
+    code: number;
+    body: Uint8Array;
+  }
+  /** Sets a timer, which repeats unless `intervalMs` is 0. Returns its id. */
+  export function schedule(command: Uint8Array, atMs: bigint, intervalMs: bigint): bigint;
+  export function cancel(timer: bigint): boolean;
+  /** This machine receives the command `reply` when the message has ended. */
+  export function send(machine: string, command: Uint8Array, reply?: Uint8Array): bigint;
+  export function post(destination: string, body: Uint8Array, reply?: Uint8Array): bigint;
+  export function currentTimer(): bigint | undefined;
+  export function currentSender(): string | undefined;
+  export function currentOutcome(): Outcome | undefined;
+}
+
 /** Of stored machines. */
 declare module "statehouse:machine/store@0.1.0" {
   export interface Pair {

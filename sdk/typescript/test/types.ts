@@ -1,7 +1,7 @@
 // Checked by tsc and never run: types are inferred exactly, and mistakes do not compile.
 
 import { Client, t as open, Signature } from "../client.js";
-import { command, events, type Infer, onInit, query, t, table } from "../guest.js";
+import { command, events, type Infer, onInit, query, remote, t, table, task } from "../guest.js";
 import { TestHost } from "../testing.js";
 
 type Equal<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -39,6 +39,27 @@ const pay = command({ args: { amount: t.u64 }, returns: t.u64, throws: Failure }
 command({ returns: t.u64 }, () => 1);
 // @ts-expect-error
 query({}, (_, context) => void context.leases.grant(1));
+
+const take = remote("take", { args: { count: t.u32 }, returns: t.u64 });
+const tick = task({ args: { round: t.u8 } }, ({ round }, { after, send, outcome }) => {
+  after(1, tick.with({ round })) satisfies bigint;
+  send("stock", take.with({ count: 1 }), pay.with({ amount: 1n }));
+  send("twin", pay.with({ amount: 1n }));
+  const [taken, paid, error] = [outcome?.answer(take), outcome?.answer(pay), outcome?.error(Failure)];
+  same<typeof taken | typeof paid, bigint | undefined>(true);
+  same<typeof error, Infer<typeof Failure> | undefined>(true);
+  // @ts-expect-error
+  tick.with({ round: "1" });
+  // @ts-expect-error
+  take.with();
+  // @ts-expect-error
+  after(1, take.with({ count: 1 }));
+  // @ts-expect-error
+  send("stock", tick.with({ round }));
+});
+const again = task({}, (_, { after }) => after(1, again.with()));
+// @ts-expect-error
+query({}, (_, context) => void context.after(1, tick.with({ round: 1 })));
 
 const host = new TestHost({ pay, colour, emit, init }, { init: { size: 1 } });
 same<(typeof host.events)[0]["event"], { tag: "opened"; value: Infer<typeof Account> } | { tag: "closed" }>(

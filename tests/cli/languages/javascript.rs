@@ -23,6 +23,13 @@ impl Project {
         Project { folder: parent.path().join("tally"), _parent: parent }
     }
 
+    fn typed(language: &str) -> Project {
+        let parent = directory();
+        let arguments = ["module", "new", "tally", "--lang", language, "--typed"];
+        run_with(program().args(arguments).current_dir(parent.path()), b"").ok();
+        Project { folder: parent.path().join("tally"), _parent: parent }
+    }
+
     /// Replaces files of the project with those of a machine in the folder `javascript`.
     fn with(self, machine: &str) -> Project {
         let machines = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/languages/javascript");
@@ -64,6 +71,14 @@ impl Project {
         assert_eq!(lines.count(), 1, "{}", done.stderr);
     }
 
+    /// The optional interfaces that the built component imports.
+    fn optional_imports(&self) -> Vec<&'static str> {
+        let component = std::fs::read(self.folder.join("tally.component.wasm")).unwrap();
+        let text = String::from_utf8_lossy(&component);
+        let is_imported = |name: &&str| text.contains(&format!("statehouse:machine/{name}@"));
+        ["identity", "messages"].into_iter().filter(is_imported).collect()
+    }
+
     /// Builds the project and plays its scenario, then `more`, then commands that must crash, each with a
     /// part of its reason. Returns the standard error of that.
     fn plays(&self, more: &str, crashes: &[(&str, &str)]) -> String {
@@ -93,7 +108,7 @@ fn popular_packages_and_intl_answer_like_node_or_fail_by_name() {
     project.declare("dependencies", packages);
     project.declare("statehouse", json!({"locales": ["en-GB", "ja-JP", "th"]}));
     let crashes = [
-        ("debounce", "setTimeout is not available, because a machine never waits: grant a lease"),
+        ("debounce", "setTimeout is not available, because a machine never waits: set a timer"),
         ("zone Mars/Olympus", "RangeError"),
         ("date sv-SE", "the locale sv-SE is not in this machine: add it to package.json"),
         ("number de-CH", "the locale de-CH is not in this machine"),
@@ -162,7 +177,7 @@ fn imports_and_calls_that_cannot_work_are_refused_in_one_line() {
         ("import './gone.js';", ["\"./gone.js\", which does not exist", "correct the path"]),
         ("import 'statehouse:machine/snapshot-stream@0.1.0';", ["machine.js:2", "the world stored has no"]),
         ("export const f = () => fetch('/');", ["machine.js:2: fetch is not available", "as a command"]),
-        ("export const f = () => setTimeout(f, 1);", ["machine.js:2: setTimeout", "grant a lease"]),
+        ("export const f = () => setTimeout(f, 1);", ["machine.js:2: setTimeout", "set a timer"]),
         ("export const f = () => crypto.subtle.digest();", ["machine.js:2: crypto.subtle", "@noble/hashes"]),
         ("await 1;", ["machine.js:2: `await` outside a function", "move it into a command"]),
         ("const = 1;", ["machine.js:2", "Expected identifier"]),
@@ -198,10 +213,7 @@ fn the_clock_randomness_and_the_host_are_refused_at_import() {
 #[test]
 #[ignore = "needs Node.js and npm's registry: make test-guests"]
 fn a_typed_machine_in_typescript_imports_a_package_and_has_its_types_checked() {
-    let parent = directory();
-    let arguments = ["module", "new", "tally", "--lang", "ts", "--typed"];
-    run_with(program().args(arguments).current_dir(parent.path()), b"").ok();
-    let project = Project { folder: parent.path().join("tally"), _parent: parent };
+    let project = Project::typed("ts");
     project.declare("dependencies", json!({"zod": "4.6.7"}));
     let added = "import { z } from \"zod\";
         export const valid = query({ args: { text: t.string }, returns: t.bool }, ({ text }) => {
@@ -213,6 +225,54 @@ fn a_typed_machine_in_typescript_imports_a_package_and_has_its_types_checked() {
 
     project.write("machine.ts", machine + "export const count: number = \"one\";\n");
     project.run(program().args(["module", "build"])).failed(1, &["`tsc` failed", "machine.ts(", "TS2322"]);
+}
+
+/// Plays the machine `messages`, which shows the values that the engine passes to it.
+fn uses_messages(project: &Project) {
+    let log = project.plays("", &[("wrong", "the host takes bytes")]);
+    for line in [
+        "bigint:1 undefined:undefined undefined:undefined",
+        "undefined:undefined undefined:undefined bigint:3 string:refused number:4294967295 string:sold out",
+        "bigint:4 string:unknown-receiver number:0 string:gone",
+    ] {
+        assert!(log.contains(line), "{line:?} is not in {log}");
+    }
+    assert_eq!(project.optional_imports(), ["messages"]);
+}
+
+#[test]
+#[ignore = "needs Node.js: make test-guests"]
+fn a_machine_on_bytes_uses_messages_unless_its_contract_is_too_old() {
+    let project = Project::new("js", "stored").with("messages");
+    uses_messages(&project);
+    let contract = project.read("wit/machine.wit");
+    project.write("wit/machine.wit", contract.replace("messages", "other"));
+    project.is_refused(&["wit/machine.wit", "lacks the interface `messages`", "module new"]);
+}
+
+#[test]
+#[ignore = "needs componentize-js: make test-guests"]
+fn a_machine_uses_messages_with_the_engine_of_release_0_2() {
+    let project = Project::new("js", "stored").with("former").with("messages");
+    std::fs::remove_file(project.folder.join("package-lock.json")).unwrap();
+    uses_messages(&project);
+}
+
+#[test]
+#[ignore = "needs Node.js: make test-guests"]
+fn a_typed_machine_imports_messages_only_if_it_uses_them() {
+    let project = Project::typed("js");
+    let bank = project.read("machine.js");
+    build(&project.folder);
+    assert_eq!(project.optional_imports(), ["identity"]);
+    for added in [
+        "export const from = command({ returns: t.bool }, (_, { sender }) => sender !== undefined);",
+        "import { task as job } from './statehouse/guest.js';\nexport const pending = job({}, () => {});",
+    ] {
+        project.write("machine.js", format!("{bank}{added}"));
+        build(&project.folder);
+        assert_eq!(project.optional_imports(), ["identity", "messages"], "{added}");
+    }
 }
 
 #[test]

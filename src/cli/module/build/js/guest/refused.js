@@ -2,7 +2,7 @@
 // code; calls in packages fail when they happen.
 
 const NETWORK = "a machine cannot use the network: let a client do that and send the result as a command";
-const TIMER = "a machine never waits: grant a lease, and continue when it ends";
+const TIMER = "a machine never waits: set a timer with `context.after`, or with `schedule` of `messages`";
 
 /** @type {(names: string[], reason: string) => [string, string][]} */
 const each = (names, reason) => names.map((name) => [name, `${name} is not available, because ${reason}`]);

@@ -127,7 +127,7 @@ export async function survey(project, watched) {
       if (origin && isOwn(origin.file)) throw new Failure(`${origin.file}:${origin.line}: ${message}`);
     }
   }
-  return { code, ownFiles: files.filter(isOwn) };
+  return { code, sourceMap, ownFiles: files.filter(isOwn) };
 }
 
 /**

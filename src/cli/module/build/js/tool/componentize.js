@@ -18,6 +18,9 @@ import { run } from "./run.js";
 const QUICKJS_VERSION = "0.5.0";
 const INSTALL = `run \`npm install --save-dev --save-exact ${QUICKJS}@${QUICKJS_VERSION}\``;
 const BUNDLE = join(FOLDER, "bundle.js");
+const CONTRACT = "wit/machine.wit";
+/** The folder of the component's own world, `guest`. */
+const WIT = join(FOLDER, "wit");
 
 const RANDOM = `package wasi:random@0.2.12 {
   interface random {
@@ -27,34 +30,55 @@ const RANDOM = `package wasi:random@0.2.12 {
 }`;
 
 /**
- * @param {string} world
- * @param {string} component
- * @returns {[string, string[]]}
+ * Writes the world `guest`: the project's world, and those optional imports that the bundle has. The tools add
+ * all imports of a world, and each optional one raises the cluster version that the component needs.
+ * @param {Project} project
+ * @param {string} code
  */
-function quickJs(world, component) {
-  const [program, version] = [findProgram(QUICKJS), versionOf(QUICKJS)];
-  if (!program) throw new Failure(`${QUICKJS} is missing: ${INSTALL}`);
-  if (!version?.startsWith("0.5.")) throw new Failure(`${QUICKJS} is version ${version}: ${INSTALL}`);
-  const wit = join(FOLDER, "wit");
-  fs.mkdirSync(join(wit, "deps"), { recursive: true });
-  fs.copyFileSync("wit/machine.wit", join(wit, "deps/machine.wit"));
-  const members = `include statehouse:machine/${world}@0.1.0;\n  import wasi:random/random@0.2.12;`;
-  fs.writeFileSync(
-    join(wit, "world.wit"),
-    `package local:guest;\nworld guest {\n  ${members}\n}\n${RANDOM}\n`,
-  );
-  return [program, ["--sync", "--wit", wit, "--world", "guest", "--js", BUNDLE, "--output", component]];
+function writeWorld({ world, optionalImports, isQuickJs }, code) {
+  const remedy = "copy it from a project of `statehouse module new`";
+  if (!fs.existsSync(CONTRACT)) throw new Failure(`${CONTRACT} is missing: ${remedy}`);
+  const contract = fs.readFileSync(CONTRACT, "utf8");
+  const isImported = (/** @type {string} */ name) =>
+    new RegExp(`(?:from|import) "statehouse:machine/${name}@`).test(code);
+  const used = optionalImports.filter(isImported);
+  const lacking = used.find((name) => !new RegExp(`^interface ${name}\\b`, "m").test(contract));
+  if (lacking) {
+    throw new Failure(
+      `${CONTRACT} is of an earlier release and lacks the interface \`${lacking}\`: ${remedy}`,
+    );
+  }
+  const lines = [
+    "package local:guest;",
+    "world guest {",
+    `  include statehouse:machine/${world}@0.1.0;`,
+    ...used.map((name) => `  import statehouse:machine/${name}@0.1.0;`),
+    ...(isQuickJs ? ["  import wasi:random/random@0.2.12;", "}", RANDOM] : ["}"]),
+  ];
+  fs.mkdirSync(join(WIT, "deps"), { recursive: true });
+  fs.writeFileSync(join(WIT, "deps/machine.wit"), contract);
+  fs.writeFileSync(join(WIT, "world.wit"), `${lines.join("\n")}\n`);
 }
 
 /**
- * @param {string} world
  * @param {string} component
  * @returns {[string, string[]]}
  */
-function spiderMonkey(world, component) {
+function quickJs(component) {
+  const [program, version] = [findProgram(QUICKJS), versionOf(QUICKJS)];
+  if (!program) throw new Failure(`${QUICKJS} is missing: ${INSTALL}`);
+  if (!version?.startsWith("0.5.")) throw new Failure(`${QUICKJS} is version ${version}: ${INSTALL}`);
+  return [program, ["--sync", "--wit", WIT, "--world", "guest", "--js", BUNDLE, "--output", component]];
+}
+
+/**
+ * @param {string} component
+ * @returns {[string, string[]]}
+ */
+function spiderMonkey(component) {
   const program = findProgram("componentize-js");
   if (!program) throw new Failure(`package.json lists no JavaScript engine: ${INSTALL}`);
-  return [program, [BUNDLE, "-w", "wit", "-n", world, "-d", "http", "fetch-event", "-o", component]];
+  return [program, [BUNDLE, "-w", WIT, "-n", "guest", "-d", "http", "fetch-event", "-o", component]];
 }
 
 /**
@@ -78,17 +102,11 @@ function explain(output, origins) {
  * @param {Project} project
  * @param {{code: string, origins: Origins}} bundle
  */
-export async function componentize({ world, optionalImports, isQuickJs, component }, { code, origins }) {
-  if (!fs.existsSync("wit/machine.wit")) {
-    throw new Failure("wit/machine.wit is missing: copy it from a project of `statehouse module new`");
-  }
-  // The tools add all imports of a world, and clusters of release 0.1 lack the optional ones.
-  const isExtended = optionalImports.some((name) => code.includes(`from "statehouse:machine/${name}@`));
+export async function componentize(project, { code, origins }) {
+  const { isQuickJs, component } = project;
+  writeWorld(project, code);
   fs.writeFileSync(BUNDLE, code);
-  const [program, options] = (isQuickJs ? quickJs : spiderMonkey)(
-    isExtended ? `${world}-extended` : world,
-    component,
-  );
+  const [program, options] = (isQuickJs ? quickJs : spiderMonkey)(component);
   const { isOk, output } = await run(program, options);
   if (!isOk) {
     const line = explain(output, origins);

@@ -11,6 +11,7 @@ import { join, relative } from "node:path";
 import { POLYFILLS, bundle, survey } from "./bundle.js";
 import { componentize } from "./componentize.js";
 import { Failure } from "./failure.js";
+import { LIBRARY, libraryImports } from "./library.js";
 import { FOLDER } from "./origins.js";
 import { QUICKJS, dependenciesOf, findProgram, install, readJson } from "./packages.js";
 import { WEB_GLOBALS, polyfillsOf } from "./polyfills.js";
@@ -26,10 +27,6 @@ import { run } from "./run.js";
  * @property {string} component The file to write.
  */
 
-/** The guest library in a typed project. */
-const LIBRARY = "statehouse/guest.js";
-const LIBRARY_IMPORTS = ["events", "identity", "leases", "store"];
-
 /**
  * Returns the path of a file as a string for an `import` in `FOLDER`.
  * @param {string} file
@@ -42,8 +39,9 @@ function specifier(file) {
  * Writes the modules that prepare the globals and then wrap the machine. Returns the path of the entry.
  * @param {Project} project
  * @param {import("../guest/intl.js").Locales} locales
+ * @param {string[]} imports The interfaces that the library of a typed project needs.
  */
-function writeEntry({ machine, world, isQuickJs }, locales) {
+function writeEntry({ machine, world, isQuickJs }, locales, imports) {
   const setup = [
     `export { engine } from "./guest/${isQuickJs ? "quickjs/engine" : "spidermonkey"}.js";`,
     'import "./guest/guards.js";',
@@ -55,9 +53,9 @@ function writeEntry({ machine, world, isQuickJs }, locales) {
     'stage.name = "import";',
   ];
   const typed = [
-    ...LIBRARY_IMPORTS.map((name) => `import * as ${name} from "statehouse:machine/${name}@0.1.0";`),
+    ...imports.map((name) => `import * as ${name} from "statehouse:machine/${name}@0.1.0";`),
     `import { connect } from ${specifier(LIBRARY)};`,
-    `const machine = { behavior: connect(module, { ${LIBRARY_IMPORTS.join(", ")} }) };`,
+    `const machine = { behavior: connect(module, { ${imports.join(", ")} }) };`,
   ];
   const entry = [
     'import { engine, exportsOf } from "./setup.js";',
@@ -80,8 +78,10 @@ async function build(project) {
       `${LIBRARY} keeps its tables in the host's store: set \`world = "stored"\` in statehouse.toml`,
     );
   }
-  const { files, locales } = await polyfillsOf(project, await survey(project, [...WEB_GLOBALS.keys()]));
-  await componentize(project, await bundle(project, writeEntry(project, locales), files));
+  const surveyed = await survey(project, [...WEB_GLOBALS.keys()]);
+  const { files, locales } = await polyfillsOf(project, surveyed);
+  const entry = writeEntry(project, locales, libraryImports(surveyed));
+  await componentize(project, await bundle(project, entry, files));
 }
 
 /**

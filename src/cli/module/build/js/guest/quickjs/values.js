@@ -18,6 +18,12 @@ export function optionalBytes(value) {
   return value === undefined || value === null ? undefined : bytes(value);
 }
 
+/** @param {unknown} value */
+export function text(value) {
+  if (typeof value === "string") return value.toWellFormed();
+  throw new TypeError(`the host takes a string, and was given ${shown(value)}`);
+}
+
 /**
  * @param {any} value
  * @param {32 | 64} bits
