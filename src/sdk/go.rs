@@ -44,7 +44,7 @@ macro_rules! bindings {
     };
 }
 
-bindings!("events", "identity", "leases", "log");
+bindings!("events", "identity", "leases", "log", "messages");
 
 /// The other files of a typed project. The names of all bindings end in `_wasm`, so that `go test ./...` and
 /// `go vet ./...` leave them out.
@@ -74,11 +74,14 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/wit/plan.go" <- "sdk-go/wit/plan.go",
     "statehouse/wit/reader.go" <- "sdk-go/wit/reader.go",
     "statehouse/wit/wit.go" <- "sdk-go/wit/wit.go",
+    "statehouse/guest/calls.go" <- "sdk-go/guest/calls.go",
     "statehouse/guest/context.go" <- "sdk-go/guest/context.go",
     "statehouse/guest/guest.go" <- "sdk-go/guest/guest.go",
     "statehouse/guest/host.go" <- "sdk-go/guest/host.go",
+    "statehouse/guest/outbox.go" <- "sdk-go/guest/outbox.go",
     "statehouse/guest/table.go" <- "sdk-go/guest/table.go",
     "statehouse/guest/guesttest/guesttest.go" <- "sdk-go/guest/guesttest/guesttest.go",
+    "statehouse/guest/guesttest/outbox.go" <- "sdk-go/guest/guesttest/outbox.go",
     "statehouse/guest/guesttest/state.go" <- "sdk-go/guest/guesttest/state.go",
 };
 

@@ -38,7 +38,8 @@ func (v *View) Index() uint64 { return v.input.Index }
 // Revision returns the revision that a command's events will have. In a query it is that of the latest events.
 func (v *View) Revision() uint64 { return v.input.Revision }
 
-// User returns the sender of the input. There is none in a cluster without users, and when a lease ends.
+// User returns the sender of the input. There is none in a cluster without users, when a lease ends, and in timers and
+// replies.
 func (v *View) User() (name string, ok bool) { return v.host.User() }
 
 // Log writes a line of at most 4 KiB to the node's log. An input can write 64 lines.
@@ -56,11 +57,7 @@ var ErrTooManyLeases = errors.New("the machine or the user has reached the limit
 // Grant starts a lease that ends after ttl, rounded up to milliseconds, and attaches the keys to it. The function of
 // [OnLeaseEnd] gets them when it ends. The only error is [ErrTooManyLeases].
 func (c *Context) Grant(ttl time.Duration, keys ...string) (Lease, error) {
-	ms := max(ttl, 0).Milliseconds()
-	if ttl%time.Millisecond > 0 {
-		ms++
-	}
-	id, ok := c.host.Grant(uint64(ms))
+	id, ok := c.host.Grant(milliseconds(ttl))
 	if !ok {
 		return 0, ErrTooManyLeases
 	}
@@ -68,6 +65,15 @@ func (c *Context) Grant(ttl time.Duration, keys ...string) (Lease, error) {
 		c.Attach(Lease(id), key)
 	}
 	return Lease(id), nil
+}
+
+// milliseconds rounds a duration up. A negative one is 0.
+func milliseconds(duration time.Duration) uint64 {
+	ms := max(duration, 0).Milliseconds()
+	if duration%time.Millisecond > 0 {
+		ms++
+	}
+	return uint64(ms)
 }
 
 // Revoke ends a lease without calling the function of [OnLeaseEnd], and reports whether the lease existed.

@@ -19,7 +19,8 @@
 //	a *F, where F embeds wit.Failure
 //	an answer and a pointer to an error of any type
 //
-// An error that is not nil refuses the input and undoes its writes, events and leases. So does a panic, which is a crash.
+// An error that is not nil refuses the input and undoes its writes, events, leases, timers, messages and webhooks. So
+// does a panic, which is a crash.
 //
 // Declare everything in init functions or package variables, and keep no state there: each batch of inputs runs in a
 // fresh instance. For the same reason a declaration only takes a note. `statehouse module build` and the test host
@@ -45,6 +46,9 @@ type declarations struct {
 	leaseEnds []func(ctx *Context, lease Lease, keys []string)
 	tables    []declaredTable
 	events    []reflect.Type
+	remotes   []declaredRemote
+	// mayRunTask is set by Task, so that the linker leaves the interface messages out of a machine that does not use it.
+	mayRunTask func(ctx *Context) bool
 }
 
 // Package names and describes the machine's interface. The default name is local:machine.
@@ -73,9 +77,10 @@ const (
 	roleCommand role = "command"
 	roleQuery   role = "query"
 	roleHook    role = "hook"
+	roleTask    role = "task"
 )
 
-// function is a command, a query or a hook.
+// function is a command, a query, a hook or a task.
 type function struct {
 	role      role
 	signature string
@@ -176,8 +181,8 @@ func (f *function) prepareResults() error {
 	if f.hasAnswer {
 		f.Answer = t.Out(0)
 	}
-	if f.role == roleHook && f.Answer != reflect.TypeFor[wit.None]() {
-		return errors.New("a hook has no answer: return nothing, or a *Failure that embeds wit.Failure")
+	if (f.role == roleHook || f.role == roleTask) && f.Answer != reflect.TypeFor[wit.None]() {
+		return errors.New("a " + string(f.role) + " has no answer: return nothing, or a *Failure that embeds wit.Failure")
 	}
 	return nil
 }
@@ -200,8 +205,13 @@ func Describe() (string, error) {
 		}
 		if err := f.prepare(); err != nil {
 			problems = append(problems, err)
-		} else {
+		} else if f.role != roleTask {
 			*lists[f.role] = append(*lists[f.role], f.Function)
+		}
+	}
+	for _, remote := range machine.remotes {
+		if err := remote.check(); err != nil {
+			problems = append(problems, errors.New("remote command "+remote.name+": "+err.Error()))
 		}
 	}
 	if len(machine.leaseEnds) > 1 {

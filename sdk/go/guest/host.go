@@ -27,6 +27,18 @@ type Host interface {
 	Log(message string)
 }
 
+// Messages has the interface messages of machine.wit. A [Host] implements it for timers, messages and webhooks. Its errors
+// are [ErrOutboxFull], [ErrTooLarge], [ErrTooFar] and [ErrBadName]. A reply that is nil is absent.
+type Messages interface {
+	Schedule(command []byte, atMs, intervalMs uint64) (EntryID, error)
+	Cancel(timer EntryID) bool
+	Send(machine string, command, reply []byte) (EntryID, error)
+	Post(destination string, body, reply []byte) (EntryID, error)
+	CurrentTimer() (id EntryID, ok bool)
+	CurrentSender() (machine string, ok bool)
+	CurrentOutcome() (outcome Outcome, ok bool)
+}
+
 // Pair is a key and a value of the host's store.
 type Pair struct {
 	Key, Value []byte
@@ -128,6 +140,11 @@ func dispatch(ctx *Context, role role) ([]byte, *Refusal) {
 		return nil, invalid("a " + string(role) + ` is JSON of the form {"NAME":{ARGUMENTS}}; ` + known(role))
 	}
 	f := find(role, name)
+	if f == nil && role == roleCommand {
+		if task := find(roleTask, name); task != nil && machine.mayRunTask(ctx) {
+			f = task
+		}
+	}
 	if f == nil {
 		return nil, invalid(unknown(role, name))
 	}

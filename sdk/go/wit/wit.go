@@ -22,6 +22,7 @@ package wit
 import (
 	"errors"
 	"reflect"
+	"strconv"
 )
 
 // Variant, embedded as the first field, makes a struct a variant. Every other field is a case: a pointer to the case's
@@ -152,6 +153,23 @@ func MarshalArguments(arguments []Argument) ([]byte, error) {
 type Parameter struct {
 	Name string
 	Type reflect.Type
+}
+
+// ConvertArguments returns the JSON object of arguments that are given in the order of the parameters. It converts each
+// with [Convert].
+func ConvertArguments(parameters []Parameter, arguments []any) ([]byte, error) {
+	if len(arguments) != len(parameters) {
+		return nil, errors.New("expected " + strconv.Itoa(len(parameters)) + " arguments, found " + strconv.Itoa(len(arguments)))
+	}
+	named := make([]Argument, len(parameters))
+	for at, parameter := range parameters {
+		value, err := Convert(arguments[at], parameter.Type)
+		if err != nil {
+			return nil, errors.New(parameter.Name + ": " + err.Error())
+		}
+		named[at] = Argument{Name: parameter.Name, Value: value.Interface()}
+	}
+	return MarshalArguments(named)
 }
 
 // Parameters reads the arguments of one function.

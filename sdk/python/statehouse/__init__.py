@@ -3,8 +3,20 @@
 `statehouse.testing` runs a machine in a test, and `statehouse.client` calls one in a cluster.
 """
 
+from .calls import Remote, call, remote
 from .context import Context, TooManyLeasesError, UnknownLeaseError
-from .machine import command, on_create, on_lease_end, on_upgrade, query
+from .machine import command, on_create, on_lease_end, on_upgrade, query, task
+from .outbox import (
+    BadNameError,
+    Call,
+    OutboxError,
+    OutboxFullError,
+    Outcome,
+    RemoteCall,
+    Status,
+    TooFarError,
+    TooLargeError,
+)
 from .table import Table
 from .values import (
     F32,
@@ -39,6 +51,8 @@ __all__ = [
     "U16",
     "U32",
     "U64",
+    "BadNameError",
+    "Call",
     "Char",
     "Context",
     "DeclarationError",
@@ -46,17 +60,28 @@ __all__ = [
     "Event",
     "MismatchError",
     "Ok",
+    "OutboxError",
+    "OutboxFullError",
+    "Outcome",
     "Refusal",
+    "Remote",
+    "RemoteCall",
     "Result",
+    "Status",
     "Table",
+    "TooFarError",
+    "TooLargeError",
     "TooManyLeasesError",
     "UnknownCase",
     "UnknownLeaseError",
     "Variant",
+    "call",
     "command",
     "on_create",
     "on_lease_end",
     "on_upgrade",
     "query",
+    "remote",
+    "task",
     "wit_name",
 ]

@@ -3,19 +3,28 @@
 import gc
 import importlib
 import inspect
+import sys
 from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
-from . import context, table
+from . import calls, context, table
 from .context import Context, TooManyLeasesError, UnknownLeaseError
 from .describe import describe
 from .machine import DESCRIBE, Machine, RefusedError
+from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
+from .values import DeclarationError
 
 _Err = importlib.import_module("componentize_py_types").Err
 _events, _identity, _leases, _store, _types = (
     importlib.import_module(f"wit_world.imports.{name}")
     for name in ("events", "identity", "leases", "store", "types")
+)
+# The build adds this interface only to a machine that uses it, because it needs cluster version 8.
+_MESSAGES = "wit_world.imports.messages"
+_NO_MESSAGES = (
+    "the component was built without timers, messages and webhooks: add the comment "
+    f"`# Uses {_MESSAGES}.` to machine.py, and check that wit/machine.wit has the interface `messages`"
 )
 
 
@@ -33,10 +42,57 @@ def _lease_function(wrapped: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
+class _NodeMessages:
+    """The node's interface `messages`, with the library's errors and outcomes."""
+
+    def __init__(self, bindings: ModuleType) -> None:
+        self.cancel = inspect.unwrap(bindings.cancel)
+        self.current_timer = inspect.unwrap(bindings.current_timer)
+        self.current_sender = inspect.unwrap(bindings.current_sender)
+        self._current_outcome = inspect.unwrap(bindings.current_outcome)
+        self._schedule = inspect.unwrap(bindings.schedule)
+        self._send = inspect.unwrap(bindings.send)
+        self._post = inspect.unwrap(bindings.post)
+        self._failure = bindings.Failure
+
+    def schedule(self, command: bytes, at_ms: int, interval_ms: int) -> int:
+        try:
+            timer: int = self._schedule(command, at_ms, interval_ms)
+        except _Err as error:
+            if error.value is self._failure.TOO_FAR:
+                raise TooFarError(at_ms, interval_ms) from None
+            raise self._size_error(error.value, len(command)) from None
+        return timer
+
+    def send(self, machine: str, command: bytes, reply: bytes | None) -> int:
+        return self._deliver(self._send, machine, command, reply)
+
+    def post(self, destination: str, body: bytes, reply: bytes | None) -> int:
+        return self._deliver(self._post, destination, body, reply)
+
+    def current_outcome(self) -> Outcome | None:
+        found = self._current_outcome()
+        return (
+            None if found is None else Outcome(found.id, Status(found.status.value), found.code, found.body)
+        )
+
+    def _deliver(self, function: Callable[..., int], target: str, payload: bytes, reply: bytes | None) -> int:
+        try:
+            return function(target, payload, reply)
+        except _Err as error:
+            if error.value is self._failure.BAD_NAME:
+                raise BadNameError(target) from None
+            raise self._size_error(error.value, max(len(payload), len(reply or b""))) from None
+
+    def _size_error(self, failure: object, size: int) -> Exception:
+        return TooLargeError(size) if failure is self._failure.TOO_LARGE else OutboxFullError()
+
+
 class _NodeImports:
     """The node's functions, without the build's checks of their arguments: the library passes only bytes."""
 
-    def __init__(self) -> None:
+    def __init__(self, messages: Messages | None) -> None:
+        self._messages = messages
         self.get = inspect.unwrap(_store.get)
         self.set = inspect.unwrap(_store.set)
         self.delete = inspect.unwrap(_store.delete)
@@ -57,6 +113,11 @@ class _NodeImports:
     def emit(self, key: bytes, value: bytes) -> None:
         self._emit(self._put, key, value)
 
+    def messages(self) -> Messages:
+        if self._messages is None:
+            raise RuntimeError(_NO_MESSAGES)
+        return self._messages
+
 
 def behavior_of(module: ModuleType) -> type:
     """Checks a machine's declarations, and returns the class that the component exports.
@@ -67,8 +128,13 @@ def behavior_of(module: ModuleType) -> type:
     machine.check_complete()
     for each in table.declared:
         each.prepare()
+    for remote in calls.declared:
+        remote.prepare()
     description = describe(machine).encode()
-    context.current = _NodeImports()
+    messages = _NodeMessages(sys.modules[_MESSAGES]) if _MESSAGES in sys.modules else None
+    if messages is None and (machine.tasks or calls.declared):
+        raise DeclarationError(_NO_MESSAGES)
+    context.current = _NodeImports(messages)
 
     class Behavior:
         def apply(self, at: Any, given: Any) -> bytes:

@@ -1,13 +1,18 @@
 """The call under way: its time and user, and the host's functions."""
 
+import dataclasses
+import json
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Protocol
 
 from .codec import STRING, IntegerCodec, VariantCodec
-from .values import Event
+from .hints import codec_of
+from .outbox import Call, Messages, Outcome, RemoteCall
+from .values import Event, Variant
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
+_MILLISECOND = timedelta(milliseconds=1)
 _U64 = IntegerCodec("u64")
 
 
@@ -36,6 +41,7 @@ class Imports(Protocol):
     def detach(self, key: bytes, /) -> None: ...
     def remaining(self, lease: int, /) -> int: ...
     def user(self) -> str | None: ...
+    def messages(self) -> Messages: ...
 
 
 current: Imports | None = None
@@ -84,8 +90,23 @@ class Context:
 
     @property
     def user(self) -> str | None:
-        """The caller. There is none in a cluster without users, and when a lease ends."""
+        """The caller. There is none in a cluster without users, and for a lease's end, a timer or a reply."""
         return imports().user()
+
+    @property
+    def sender(self) -> str | None:
+        """The name of the machine that sent this command as a message."""
+        return imports().messages().current_sender()
+
+    @property
+    def timer(self) -> int | None:
+        """The id of the timer that sent this command."""
+        return imports().messages().current_timer()
+
+    @property
+    def outcome(self) -> Outcome | None:
+        """In a reply, the outcome of its message or webhook."""
+        return imports().messages().current_outcome()
 
     def emit(self, event: Event, key: str | None = None) -> None:
         """Sends an event to watchers, which select by key. A missing or empty key is the case's name."""
@@ -119,6 +140,73 @@ class Context:
             return imports().remaining(_U64.check(lease)) / 1000
         except UnknownLeaseError:
             return None
+
+    def after(self, seconds: float | timedelta, call: Call) -> int:
+        """Sets a timer that fires once after a delay, and returns its id. Raises `OutboxError`."""
+        return _schedule(call, self.time_ms + milliseconds(seconds), 0)
+
+    def at(self, time: datetime, call: Call) -> int:
+        """Sets a timer that fires once at a time, or at once if that has passed. Raises `OutboxError`."""
+        if time.utcoffset() is None:
+            raise ValueError(f"{time} has no time zone: derive it from `ctx.now`, or pass `tzinfo`")
+        rounded_up_ms = -((_EPOCH - time) // _MILLISECOND)
+        return _schedule(call, max(rounded_up_ms, 0), 0)
+
+    def every(self, seconds: float | timedelta, call: Call) -> int:
+        """Sets a timer that fires after each interval, until it is cancelled. Raises `OutboxError`."""
+        interval_ms = milliseconds(seconds)
+        if interval_ms == 0:
+            raise ValueError(f"the interval {seconds} is too short: use at least 1 ms")
+        return _schedule(call, self.time_ms + interval_ms, interval_ms)
+
+    def cancel(self, timer: int) -> bool:
+        """Deletes a timer. Returns `False` if there is none, for example because it has fired."""
+        return imports().messages().cancel(_U64.check(timer))
+
+    def send(self, machine: str, call: RemoteCall, reply: Call | None = None) -> int:
+        """Sends a command to a machine, exactly once and in order, and returns the message's id.
+
+        This machine receives `reply` with the outcome. Raises `OutboxError`.
+        """
+        if not isinstance(call, RemoteCall):
+            raise TypeError(f"a message is a call of a @remote function, not {call!r:.60}")
+        return imports().messages().send(STRING.check(machine), call.command, _reply(reply))
+
+    def post(self, destination: str, value: object, reply: Call | None = None) -> int:
+        """Posts a value as JSON to a destination, at least once, and returns the webhook's id.
+
+        A dataclass or a case of a `Variant` has the encoding of interfaces. Any other value, such as a
+        `dict`, has that of `json.dumps`. Raises `OutboxError`.
+        """
+        return self.post_raw(destination, _json(value), reply)
+
+    def post_raw(self, destination: str, body: bytes | str, reply: Call | None = None) -> int:
+        """Like `post`, with exactly this body. Text is sent as UTF-8."""
+        if not isinstance(body, bytes | str):
+            raise TypeError(f"post_raw takes bytes or str, not {body!r:.60}: use `post` for JSON")
+        data = body.encode() if isinstance(body, str) else bytes(body)
+        return imports().messages().post(STRING.check(destination), data, _reply(reply))
+
+
+def _command(call: Call) -> bytes:
+    if not isinstance(call, Call):
+        raise TypeError(f"a timer or reply is written as call(FUNCTION, ARGUMENTS), not {call!r:.60}")
+    return call.command
+
+
+def _reply(call: Call | None) -> bytes | None:
+    return None if call is None else _command(call)
+
+
+def _schedule(call: Call, at_ms: int, interval_ms: int) -> int:
+    return imports().messages().schedule(_command(call), min(at_ms, _U64.max), interval_ms)
+
+
+def _json(value: object) -> str:
+    if not dataclasses.is_dataclass(value):
+        return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+    declared = next((cls for cls in type(value).__mro__ if Variant in cls.__bases__), type(value))
+    return codec_of(declared, "the value of a webhook").write(value)
 
 
 def _key(text: object) -> bytes:

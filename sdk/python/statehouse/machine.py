@@ -1,8 +1,9 @@
 """The decorators that declare a machine's functions, and the dispatch of inputs to them."""
 
+import functools
 import inspect
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import ModuleType
 from typing import Any, Final, TypeVar, overload
@@ -21,6 +22,7 @@ BAD_REQUEST: Final = 2
 REFUSAL_BYTES_MAX: Final = 4 << 10
 DESCRIBE: Final = b'{"$describe":{}}'
 
+_NAMED_KINDS = ("command", "query", "task")
 _PACKAGE = re.compile(r"[a-z][a-z0-9]*(-[a-z0-9]+)*:[a-z][a-z0-9]*(-[a-z0-9]+)*(@[0-9]+\.[0-9]+\.[0-9]+)?")
 
 
@@ -61,7 +63,7 @@ class Decorator:
     @overload
     def __call__(self, /, *, refuses: bool) -> Callable[[F], F]: ...
     def __call__(self, function: Any = None, /, *, refuses: bool | None = None) -> Any:
-        """`refuses` tells whether the function may raise a `Refusal`. By default only commands may."""
+        """`refuses` tells whether the function may raise a `Refusal`. By default, commands and tasks may."""
         if function is None:
             return lambda function: self._mark(function, refuses)
         return self._mark(function, refuses)
@@ -79,6 +81,8 @@ class Decorator:
 
 command: Final = Decorator("command")
 """Declares a function that may change the state. An exception rolls its changes back."""
+task: Final = Decorator("task")
+"""Declares a function like a command that only this machine's timers and replies can call."""
 query: Final = Decorator("query")
 """Declares a function that only reads."""
 on_create: Final = Decorator("on_create")
@@ -87,6 +91,38 @@ on_upgrade: Final = Decorator("on_upgrade")
 """Declares the function that runs when this module replaces another. Its parameters are the argument."""
 on_lease_end: Final = Decorator("on_lease_end")
 """Declares the function `(lease: int, keys: list[str])` that runs when a lease expires or is ended."""
+
+
+class Signature:
+    """The codecs of a function's arguments and answer."""
+
+    def __init__(self, body: Callable[..., Any]) -> None:
+        place = body.__name__
+        hints, parameters = hints_of(body), list(inspect.signature(body).parameters.values())
+        first = parameters[0].name if parameters else ""
+        self.takes_context = hints[first] is Context if first in hints else first == "ctx"
+        self.callable = inspect.Signature(parameters[self.takes_context :])
+        """The parameters that a caller passes."""
+        fields = [_parameter(place, parameter, hints) for parameter in self.callable.parameters.values()]
+        check_unique((field.name for field in fields), place)
+        self.parameters = Fields(fields, "argument")
+
+        if "return" not in hints:
+            raise DeclarationError(f"{place} has no type hint for its answer: add one, or `-> None`")
+        self.answer = optional_codec_of(hints["return"], f"the answer of {place}")
+        if isinstance(self.answer, ResultCodec):
+            raise DeclarationError(f"{place} returns a Result: return the value, and raise a Refusal")
+
+    def arguments(self, args: Iterable[object], kwargs: Mapping[str, object]) -> str:
+        """Encodes the arguments of a call."""
+        return self.parameters.write(self.callable.bind(*args, **kwargs).arguments.get)
+
+    def request(self, name: str, args: Iterable[object], kwargs: Mapping[str, object]) -> bytes:
+        """Encodes a call of the function with this WIT name."""
+        return f'{{"{name}":{self.arguments(args, kwargs)}}}'.encode()
+
+
+signature_of: Final[Callable[[Callable[..., Any]], Signature]] = functools.cache(Signature)
 
 
 class Function:
@@ -98,7 +134,7 @@ class Function:
         place = body.__name__
         self.body = body
         self.kind = declaration.kind
-        self.name = member_name(place, place) if self.kind in ("command", "query") else place
+        self.name = member_name(place, place) if self.kind in _NAMED_KINDS else place
         inner = inspect.unwrap(body)
         if inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner):
             raise DeclarationError(f"{place}: a machine never waits: remove `async`")
@@ -106,25 +142,17 @@ class Function:
             raise DeclarationError(f"{place}: return a list instead of using `yield`")
         if declaration.refuses and failure is None:
             raise DeclarationError(f"{place} has refuses=True, but the machine has no subclass of Refusal")
-        refuses = self.kind == "command" if declaration.refuses is None else declaration.refuses
+        refuses = self.kind in ("command", "task") if declaration.refuses is None else declaration.refuses
         self.failure = failure if refuses else None
 
-        hints, parameters = hints_of(body), list(inspect.signature(body).parameters.values())
-        first = parameters[0].name if parameters else ""
-        self.takes_context = hints[first] is Context if first in hints else first == "ctx"
-        self.signature = inspect.Signature(parameters[self.takes_context :])
-        fields = [_parameter(place, parameter, hints) for parameter in self.signature.parameters.values()]
-        check_unique((field.name for field in fields), place)
-        self.parameters = Fields(fields, "argument")
-        self._defaulted = [field.attribute for field in fields if field.has_default]
-
-        if "return" not in hints:
-            raise DeclarationError(f"{place} has no type hint for its answer: add one, or `-> None`")
-        self.answer = optional_codec_of(hints["return"], f"the answer of {place}")
-        if isinstance(self.answer, ResultCodec):
-            raise DeclarationError(f"{place} returns a Result: return the value, and raise a Refusal")
+        self.signature = signature_of(body)
+        self.takes_context = self.signature.takes_context
+        self.parameters = self.signature.parameters
+        self.answer = self.signature.answer
+        self._defaulted = [field.attribute for field in self.parameters.fields if field.has_default]
         if self.answer is not NOTHING and self.kind not in ("command", "query"):
-            raise DeclarationError(f"{place}: an @{self.kind} function has no answer: write `-> None`")
+            article = "a" if self.kind == "task" else "an"
+            raise DeclarationError(f"{place}: {article} @{self.kind} function has no answer: write `-> None`")
 
     def call(self, context: Context, arguments: Json) -> bytes:
         """Decodes the arguments, runs the function and encodes its answer."""
@@ -221,12 +249,13 @@ class Machine:
             for member in members
             if (declaration := declaration_of(member))
         ]
-        called = [function for function in self.functions if function.kind in ("command", "query")]
-        if not called:
+        called = [function for function in self.functions if function.kind in _NAMED_KINDS]
+        if all(function.kind == "task" for function in called):
             raise DeclarationError(f"{module.__name__} has no function with @command or @query")
         check_unique((function.name for function in called), module.__name__)
         self.commands = {function.name: function for function in called if function.kind == "command"}
         self.queries = {function.name: function for function in called if function.kind == "query"}
+        self.tasks = {function.name: function for function in called if function.kind == "task"}
         self.on_create = self._hook("on_create")
         self.on_upgrade = self._hook("on_upgrade")
         self.on_lease_end = self._hook("on_lease_end")
@@ -258,7 +287,7 @@ class Machine:
             )
 
     def apply(self, context: Context, request: bytes) -> bytes:
-        """Runs a command."""
+        """Runs a command, or a task if a timer or reply names it."""
         return self._dispatch(context, request, self.commands, "command")
 
     def query(self, context: Context, request: bytes) -> bytes:
@@ -271,6 +300,9 @@ class Machine:
             raise _bad_request(f'expected {{"FUNCTION":{{ARGUMENTS}}}}, found {show(found)}')
         name, arguments = found[0]
         if name not in functions:
+            is_task = kind == "command" and name in self.tasks
+            if is_task and (context.timer is not None or context.outcome is not None):
+                return self.tasks[name].call(context, arguments)
             commands, queries = (", ".join(names) or "none" for names in (self.commands, self.queries))
             raise _bad_request(f"unknown {kind} {show(name)}; commands: {commands}; queries: {queries}")
         return functions[name].call(context, arguments)

@@ -5,25 +5,29 @@ Fuel and memory are not limited, and globals are not reset between commands.
 """
 
 import bisect
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from types import ModuleType
-from typing import Any, Concatenate, NoReturn, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Literal, NoReturn, ParamSpec, TypeVar, overload
 
 from . import context
+from .calls import Remote
 from .codec import STRICT
 from .context import Context, TooManyLeasesError, UnknownLeaseError, milliseconds
 from .describe import describe
 from .machine import DESCRIBE, TYPED_ERROR, Function, Machine, RefusedError
+from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
 from .table import Table
 from .values import Event
 
-__all__ = ["CrashError", "Emitted", "Host", "RefusedError"]
+__all__ = ["CrashError", "Emitted", "Entry", "Host", "RefusedError"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
 K = TypeVar("K")
+E = TypeVar("E")
 
 COMMAND_BYTES_MAX = 2 << 20
 KEY_BYTES_MAX = 64 << 10
@@ -33,7 +37,16 @@ SCAN_BYTES = 1 << 20
 EVENTS_MAX = 10_000
 LEASE_CHANGES_MAX = 10_000
 LEASE_ENDS_MAX = 100_000
-"""Leases that may end without the clock moving, before the test host calls it an endless loop."""
+"""Leases and timers that may be due at one instant, before the test host calls it an endless loop."""
+OUTBOX_CHANGES_MAX = 10_000
+PAYLOAD_BYTES_MAX = 1 << 20
+RESPONSE_BYTES_MAX = 64 << 10
+DELAY_MS_MAX = 3_650 * 24 * 3_600_000
+PAUSE_MS_FIRST = 1_000
+PAUSE_MS_MAX = 3_600_000
+ENTRY_OVERHEAD_BYTES = 100
+
+_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 
 
 class CrashError(Exception):
@@ -55,6 +68,48 @@ class Emitted:
 
 
 @dataclass(frozen=True)
+class Entry:
+    """A timer, message, webhook or reply in the outbox."""
+
+    id: int
+    kind: Literal["timer", "message", "webhook", "reply"]
+    payload: bytes
+    """The command, or the body of a webhook."""
+    target: str = ""
+    """The receiver or the destination."""
+    reply: bytes | None = None
+    due_ms: int = 0
+    """The time of the next attempt; for a failed entry, the time of its failure."""
+    interval_ms: int = 0
+    start_ms: int = 0
+    """The time that the machine gave for a timer. Its ticks count from here."""
+    attempts: int = 0
+    """The attempts that have failed in a row."""
+    reason: str = ""
+    """Why the last attempt failed."""
+    is_failed: bool = False
+    """Whether it waits for an operator."""
+    outcome: Outcome | None = None
+    """The outcome that a reply carries."""
+
+    @property
+    def size(self) -> int:
+        """The bytes that it counts against `outbox_bytes`."""
+        parts = (self.target, self.payload, self.reply or b"", self.outcome.body if self.outcome else b"")
+        return ENTRY_OVERHEAD_BYTES + sum(map(len, parts))
+
+
+@dataclass(frozen=True)
+class _Origin:
+    """The source of an input."""
+
+    user: str | None = None
+    sender: str | None = None
+    timer: int | None = None
+    outcome: Outcome | None = None
+
+
+@dataclass(frozen=True)
 class _Lease:
     ttl_ms: int
     deadline_ms: int
@@ -68,6 +123,16 @@ class _State:
     attached: dict[bytes, int] = field(default_factory=dict)
     last_lease: int = 0
     sorted_keys: list[bytes] | None = None
+    outbox: dict[int, Entry] = field(default_factory=dict)
+    outbox_bytes: int = 0
+    last_entry: int = 0
+
+    def set_entry(self, id: int, entry: Entry | None) -> None:
+        if former := self.outbox.pop(id, None):
+            self.outbox_bytes -= former.size
+        if entry:
+            self.outbox[id] = entry
+            self.outbox_bytes += entry.size
 
     def keys_of(self, lease: int) -> list[bytes]:
         return sorted(key for key, holder in self.attached.items() if holder == lease)
@@ -76,24 +141,30 @@ class _State:
 class _Call:
     """The host's functions for one call, with its limits and an undo log."""
 
-    def __init__(self, host: "Host", state: _State, user: str | None, may_write: bool) -> None:
+    def __init__(self, host: "Host", state: _State, origin: _Origin, may_write: bool) -> None:
         self.host = host
         self.state = state
-        self.caller = user
+        self.origin = origin
         self.may_write = may_write
         self.events: list[tuple[bytes, bytes]] = []
         self.trap: str | None = None
         self.write_bytes = 0
         self.lease_changes = 0
+        self.outbox_changes = 0
         self.last_lease = state.last_lease
+        self.last_entry = state.last_entry
         self.undo: list[tuple[dict[Any, Any], object, object]] = []
 
     def roll_back(self) -> None:
         for entries, key, value in reversed(self.undo):
             self._assign(entries, key, value)
         self.state.last_lease = self.last_lease
+        self.state.last_entry = self.last_entry
 
-    def _assign(self, entries: dict[Any, Any], key: object, value: object) -> None:
+    def _assign(self, entries: dict[Any, Any], key: Any, value: Any) -> None:
+        if entries is self.state.outbox:
+            self.state.set_entry(key, value)
+            return
         if entries is self.state.rows and (value is None or key not in entries):
             self.state.sorted_keys = None
         if value is None:
@@ -210,7 +281,63 @@ class _Call:
         return max(0, self._lease(lease).deadline_ms - self.host.time_ms)
 
     def user(self) -> str | None:
-        return self.caller
+        return self.origin.user
+
+    def messages(self) -> Messages:
+        return self
+
+    def _charge_outbox_change(self) -> None:
+        self._charge_write(0)
+        self.outbox_changes += 1
+        self.check("outbox changes of one input", self.outbox_changes, OUTBOX_CHANGES_MAX)
+
+    def _enqueue(self, entry: Entry) -> int:
+        if (size := max(len(entry.payload), len(entry.reply or b""))) > PAYLOAD_BYTES_MAX:
+            raise TooLargeError(size)
+        if self.state.outbox_bytes + entry.size > self.host.outbox_bytes:
+            raise OutboxFullError
+        self._charge_write(entry.size)
+        self.state.last_entry += 1
+        entry = replace(entry, id=self.state.last_entry, due_ms=max(entry.due_ms, self.host.time_ms))
+        self._change(self.state.outbox, entry.id, entry)
+        return entry.id
+
+    def _deliver(self, entry: Entry) -> int:
+        self._charge_outbox_change()
+        if not _NAME.fullmatch(entry.target):
+            raise BadNameError(entry.target)
+        return self._enqueue(entry)
+
+    def schedule(self, command: bytes, at_ms: int, interval_ms: int) -> int:
+        self._charge_outbox_change()
+        if max(at_ms - self.host.time_ms, interval_ms) > DELAY_MS_MAX:
+            raise TooFarError(at_ms, interval_ms)
+        return self._enqueue(
+            Entry(0, "timer", command, due_ms=at_ms, interval_ms=interval_ms, start_ms=at_ms)
+        )
+
+    def cancel(self, timer: int) -> bool:
+        self._charge_outbox_change()
+        entry = self.state.outbox.get(timer)
+        if entry is None or entry.kind != "timer":
+            return False
+        self._change(self.state.outbox, timer, None)
+        return True
+
+    def send(self, machine: str, command: bytes, reply: bytes | None) -> int:
+        return self._deliver(Entry(0, "message", command, machine, reply))
+
+    def post(self, destination: str, body: bytes, reply: bytes | None) -> int:
+        return self._deliver(Entry(0, "webhook", body, destination, reply))
+
+    def current_timer(self) -> int | None:
+        return self.origin.timer
+
+    def current_sender(self) -> str | None:
+        return self.origin.sender
+
+    def current_outcome(self) -> Outcome | None:
+        return self.origin.outcome
 
 
 class Host:
@@ -224,10 +351,16 @@ class Host:
         user: str | None = None,
         time_ms: int = 1_700_000_000_000,
         leases_max: int = 1_000_000,
+        outbox_bytes: int = 256 << 20,
+        delivery_attempts: int = 20,
     ) -> None:
         self.user = user
         """The user of the following calls."""
+        self.sender: str | None = None
+        """The machine that sends the following commands as messages. With a `user`, it is `machine:NAME`."""
         self.leases_max = leases_max
+        self.outbox_bytes = outbox_bytes
+        self.delivery_attempts = delivery_attempts
         self.events: list[Emitted] = []
         """All events so far."""
         self._time_ms = time_ms
@@ -237,7 +370,11 @@ class Host:
         self._machine = machine = Machine(module)
         self._interface = describe(machine)
         data = _hook_arguments(machine.on_create, arguments)
-        _typed(machine, lambda: self._run(machine, lambda ctx: machine.created(ctx, data), user, True))
+        for member in vars(module).values():
+            if isinstance(member, Remote):
+                member.prepare()
+        origin = _Origin(user)
+        _typed(machine, lambda: self._run(machine, lambda ctx: machine.created(ctx, data), origin, True))
 
     @property
     def time_ms(self) -> int:
@@ -248,6 +385,11 @@ class Host:
     def interface(self) -> str:
         """The machine's WIT."""
         return self._interface
+
+    @property
+    def outbox(self) -> list[Entry]:
+        """The entries that wait or have failed, in the order of their ids."""
+        return [entry for _, entry in sorted(self._state.outbox.items())]
 
     @overload
     def call(
@@ -262,7 +404,7 @@ class Host:
         called = next((each for each in functions if each.body is function), None)
         if called is None:
             raise TypeError(f"{function!r} is not a command or query of {machine.module.__name__}")
-        request = f'{{"{called.name}":{_arguments(called, args, kwargs)}}}'.encode()
+        request = called.signature.request(called.name, args, kwargs)
         send = self.apply if called.kind == "command" else self.query
         return called.answer.decode(_typed(machine, lambda: send(request)), STRICT)
 
@@ -270,17 +412,23 @@ class Host:
         """Applies the bytes of a command. Raises `RefusedError` or `CrashError`."""
         if len(command) > COMMAND_BYTES_MAX:
             raise ValueError(f"the command has {len(command)} bytes; a node accepts {COMMAND_BYTES_MAX}")
-        return self._run(self._machine, lambda ctx: self._machine.apply(ctx, command), self.user, True)
+        user = f"machine:{self.sender}" if self.sender and self.user else self.user
+        return self._apply(command, _Origin(user, self.sender))
+
+    def _apply(self, command: bytes, origin: _Origin) -> bytes:
+        return self._run(self._machine, lambda ctx: self._machine.apply(ctx, command), origin, True)
 
     def query(self, request: bytes) -> bytes:
         """Answers the bytes of a query. Raises `RefusedError` or `CrashError`."""
         if request == DESCRIBE:
             return self._interface.encode()
-        return self._run(self._machine, lambda ctx: self._machine.query(ctx, request), self.user, False)
+        return self._run(
+            self._machine, lambda ctx: self._machine.query(ctx, request), _Origin(self.user), False
+        )
 
     def rows(self, table: Table[K, T]) -> dict[K, T]:
         """Returns the content of a table."""
-        outer, context.current = context.current, _Call(self, self._state, None, may_write=False)
+        outer, context.current = context.current, _Call(self, self._state, _Origin(), may_write=False)
         try:
             return dict(table.items())
         finally:
@@ -290,29 +438,114 @@ class Host:
         """Replaces the machine's module and keeps its state. After an exception the old module stays."""
         new = Machine(module)
         interface, data = describe(new), _hook_arguments(new.on_upgrade, arguments)
-        _typed(new, lambda: self._run(new, lambda ctx: new.upgraded(ctx, "0" * 64, data), self.user, True))
+        origin = _Origin(self.user)
+        _typed(new, lambda: self._run(new, lambda ctx: new.upgraded(ctx, "0" * 64, data), origin, True))
         self._machine, self._interface = new, interface
 
     def advance(self, seconds: float | timedelta) -> None:
-        """Moves the clock forward, and ends each lease that is due at its deadline.
+        """Moves the clock forward, and on the way ends leases and fires timers, each at its time.
 
-        If the `@on_lease_end` function fails, the clock stops there and the exception is raised.
+        If the `@on_lease_end` function fails, the clock stops there and the exception is raised. A timer or
+        reply that fails raises nothing: as on a node, it stays in the `outbox` with its `reason`.
         """
-        until, leases, ended = self._time_ms + milliseconds(seconds), self._state.leases, 0
-        while leases:
-            deadline, lease = min((each.deadline_ms, lease) for lease, each in leases.items())
-            if deadline > until:
-                break
-            ended = ended + 1 if deadline == self._time_ms else 0
+        until, ended = self._time_ms + milliseconds(seconds), 0
+        while (due := self._next_due()) and due[0] <= until:
+            due_ms, is_entry, id = due
+            ended = ended + 1 if due_ms == self._time_ms else 0
+            if ended > LEASE_ENDS_MAX and is_entry:
+                raise CrashError(f"{LEASE_ENDS_MAX} timers fired at once: does each set one of 0 s?")
             if ended > LEASE_ENDS_MAX:
                 raise CrashError(f"{LEASE_ENDS_MAX} leases ended at once: does each end grant one of 0 s?")
-            self._time_ms = deadline
-            self._end(lease)
+            self._time_ms = due_ms
+            if is_entry:
+                self._fire(self._state.outbox[id])
+            else:
+                self._end(id)
         self._time_ms = until
+
+    def _next_due(self) -> tuple[int, bool, int] | None:
+        """Finds the first lease, timer or reply: its time, whether it is in the outbox, and its id."""
+        leases = [(lease.deadline_ms, False, id) for id, lease in self._state.leases.items()]
+        entries = [
+            (entry.due_ms, True, id)
+            for id, entry in self._state.outbox.items()
+            if entry.kind in ("timer", "reply") and not entry.is_failed
+        ]
+        return min(leases + entries, default=None)
+
+    def end(self, id: int, status: Status, code: int = 0, body: bytes | str = b"") -> None:
+        """Ends a message or webhook with any outcome, and runs its reply."""
+        sent = self._sent(id)
+        data = body.encode() if isinstance(body, str) else body
+        outcome = Outcome(id, status, code, data[:RESPONSE_BYTES_MAX] if sent.kind == "webhook" else data)
+        self._state.set_entry(id, None)
+        if sent.reply is not None:
+            self._fire(Entry(id, "reply", sent.reply, sent.target, outcome=outcome))
+        elif status is Status.REFUSED:
+            self._state.set_entry(id, self._failed(sent, _refusal_reason(code, outcome.text)))
+        elif status is not Status.ANSWERED:
+            self._state.set_entry(id, self._failed(sent, outcome.text))
+
+    def answer(self, id: int, remote: Remote[..., T, Any], answer: T) -> None:
+        """Ends a message with the answer of its command, and runs its reply."""
+        self._check_message(id, remote)
+        self.end(id, Status.ANSWERED, 0, remote.signature.answer.write(answer))
+
+    def refuse(self, id: int, remote: Remote[..., Any, E], error: E) -> None:
+        """Ends a message with the typed error of its command, and runs its reply."""
+        self._check_message(id, remote)
+        self.end(id, Status.REFUSED, TYPED_ERROR, remote.error_codec.write(error))
+
+    def _sent(self, id: int) -> Entry:
+        entry = self._state.outbox.get(id)
+        if entry is None or entry.kind not in ("message", "webhook") or entry.is_failed:
+            raise LookupError(f"no message or webhook with the id {id} is waiting: see `outbox`")
+        return entry
+
+    def _check_message(self, id: int, remote: Remote[..., Any, Any]) -> None:
+        sent = self._sent(id)
+        if sent.kind != "message" or not sent.payload.startswith(f'{{"{remote.name}":'.encode()):
+            raise TypeError(f"the {sent.kind} {id} is not a call of {remote.name}: {sent.payload!r:.60}")
+
+    def _fire(self, entry: Entry) -> None:
+        """Applies a timer or reply, and keeps it if it repeats or fails."""
+        # A repeating timer stays stored, so that its command can cancel it.
+        if not entry.interval_ms:
+            self._state.set_entry(entry.id, None)
+        origin = _Origin(outcome=entry.outcome) if entry.outcome else _Origin(timer=entry.id)
+        try:
+            self._apply(entry.payload, origin)
+        except RefusedError as refused:
+            reason = _refusal_reason(refused.code, refused.message)
+            kept = self._next_tick(entry, reason) or self._failed(entry, reason)
+            self._state.set_entry(entry.id, kept)
+        except CrashError as crash:
+            self._state.set_entry(entry.id, self._after_crash(entry, f"the command crashed: {crash}"))
+        else:
+            if entry.id in self._state.outbox:
+                self._state.set_entry(entry.id, self._next_tick(entry, ""))
+
+    def _next_tick(self, timer: Entry, reason: str) -> Entry | None:
+        if not timer.interval_ms:
+            return None
+        ticks = (self._time_ms - timer.start_ms) // timer.interval_ms + 1
+        return replace(timer, due_ms=timer.start_ms + ticks * timer.interval_ms, attempts=0, reason=reason)
+
+    def _after_crash(self, entry: Entry, reason: str) -> Entry:
+        if entry.attempts + 1 >= self.delivery_attempts:
+            return self._failed(entry, reason)
+        pause_ms = min(PAUSE_MS_FIRST << entry.attempts, PAUSE_MS_MAX)
+        return replace(entry, due_ms=self._time_ms + pause_ms, attempts=entry.attempts + 1, reason=reason)
+
+    def _failed(self, entry: Entry, reason: str) -> Entry:
+        return replace(
+            entry, due_ms=self._time_ms, attempts=entry.attempts + 1, reason=reason, is_failed=True
+        )
 
     def grant(self, seconds: float | timedelta) -> int:
         """Grants a lease as a client does."""
-        return _Call(self, self._state, None, may_write=True).grant(milliseconds(seconds), of_machine=False)
+        call = _Call(self, self._state, _Origin(), may_write=True)
+        return call.grant(milliseconds(seconds), of_machine=False)
 
     def renew(self, lease: int) -> None:
         """Renews a client's lease."""
@@ -336,13 +569,14 @@ class Host:
         for key in keys:
             del self._state.attached[key]
         _typed(
-            machine, lambda: self._run(machine, lambda ctx: machine.lease_ended(ctx, lease, keys), None, True)
+            machine,
+            lambda: self._run(machine, lambda ctx: machine.lease_ended(ctx, lease, keys), _Origin(), True),
         )
 
     def _run(
-        self, machine: Machine, step: Callable[[Context], bytes], user: str | None, may_write: bool
+        self, machine: Machine, step: Callable[[Context], bytes], origin: _Origin, may_write: bool
     ) -> bytes:
-        call = _Call(self, self._state, user, may_write)
+        call = _Call(self, self._state, origin, may_write)
         self._index += may_write
         outer, context.current = context.current, call
         try:
@@ -365,14 +599,14 @@ class Host:
         return answer
 
 
-def _arguments(function: Function, args: Iterable[object], kwargs: Mapping[str, object]) -> str:
-    return function.parameters.write(function.signature.bind(*args, **kwargs).arguments.get)
+def _refusal_reason(code: int, message: str) -> str:
+    return f"refused with code {code}: {message}"
 
 
 def _hook_arguments(hook: Function | None, arguments: Mapping[str, object] | None) -> bytes:
     if hook is None and arguments:
         raise TypeError(f"the machine has no hook that takes {', '.join(arguments)}")
-    return _arguments(hook, (), arguments or {}).encode() if hook else b""
+    return hook.signature.arguments((), arguments or {}).encode() if hook else b""
 
 
 def _typed(machine: Machine, run: Callable[[], bytes]) -> bytes:

@@ -27,8 +27,12 @@ var Start = time.Date(2030, time.January, 1, 0, 0, 0, 0, time.UTC)
 type Host struct {
 	// User sends the following inputs. It is empty in a cluster without users.
 	User string
+	// Sender is the machine that sends the following commands as messages. If User is set, their user is machine:SENDER.
+	Sender string
 	// LeasesMax is the machine's limit on leases.
 	LeasesMax int
+	// OutboxBytes and DeliveryAttempts are the machine's settings outbox_bytes and delivery_attempts.
+	OutboxBytes, DeliveryAttempts int
 
 	t      testing.TB
 	state  state
@@ -50,7 +54,10 @@ func NewEmpty(t testing.TB) *Host {
 	if _, err := guest.Describe(); err != nil {
 		t.Fatalf("the machine's declarations have mistakes:\n%v", err)
 	}
-	return &Host{LeasesMax: 1_000_000, t: t, state: newState(), timeMs: uint64(Start.UnixMilli())}
+	return &Host{
+		LeasesMax: 1_000_000, OutboxBytes: 256 << 20, DeliveryAttempts: 20,
+		t: t, state: newState(), timeMs: uint64(Start.UnixMilli()),
+	}
 }
 
 // Create calls the hook init.
@@ -85,7 +92,7 @@ func (h *Host) call(input guest.Input, name string, arguments []any) Outcome {
 		answer, err = reflect.TypeFor[wit.None](), nil
 	}
 	if err == nil {
-		input.Bytes, err = marshal(parameters, arguments)
+		input.Bytes, err = wit.ConvertArguments(parameters, arguments)
 	}
 	if err != nil {
 		h.t.Fatalf("%s: %v", name, err)
@@ -102,21 +109,6 @@ func (h *Host) call(input guest.Input, name string, arguments []any) Outcome {
 	return Outcome{string(json), false, h.t, name, answer, failure}
 }
 
-func marshal(parameters []wit.Parameter, arguments []any) ([]byte, error) {
-	if len(arguments) != len(parameters) {
-		return nil, fmt.Errorf("expected %d arguments, found %d", len(parameters), len(arguments))
-	}
-	named := make([]wit.Argument, len(parameters))
-	for at, parameter := range parameters {
-		value, err := wit.Convert(arguments[at], parameter.Type)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", parameter.Name, err)
-		}
-		named[at] = wit.Argument{Name: parameter.Name, Value: value.Interface()}
-	}
-	return wit.MarshalArguments(named)
-}
-
 // Crash is a panic of the machine, or a call that a node would end with a trap.
 type Crash struct {
 	Reason, Stack string
@@ -126,8 +118,12 @@ func (c *Crash) Error() string { return "the machine crashed: " + c.Reason + "\n
 
 // Send gives the machine the bytes of an input, for tests of bad arguments and crashes. The host sets the index, the
 // time and the revision. An error is a [*guest.Refusal] or a [*Crash], and the input has been undone.
-func (h *Host) Send(input guest.Input) (answer []byte, err error) {
+func (h *Host) Send(input guest.Input) (answer []byte, err error) { return h.send(input, nil) }
+
+// send runs an input, which is the command of the entry fired unless that is nil.
+func (h *Host) send(input guest.Input, fired *Entry) (answer []byte, err error) {
 	err = h.run(input, func(call *call, input guest.Input) error {
+		call.fired = fired
 		var refusal *guest.Refusal
 		if answer, refusal = guest.Handle(call, input); refusal != nil {
 			return refusal
@@ -169,20 +165,39 @@ func (h *Host) run(input guest.Input, f func(*call, guest.Input) error) (err err
 }
 
 // Time returns the log's clock.
-func (h *Host) Time() time.Time { return time.UnixMilli(int64(h.timeMs)).UTC() }
+func (h *Host) Time() time.Time { return timeOf(h.timeMs) }
 
-// Advance moves the clock forward. Leases end on the way, each at its deadline.
+func timeOf(ms uint64) time.Time { return time.UnixMilli(int64(ms)).UTC() }
+
+// Advance moves the clock forward. Leases end and timers fire on the way, each at its time. A timer or reply that fails
+// does not end the test: as on a node, it stays in the [Host.Outbox] with its reason.
 func (h *Host) Advance(by time.Duration) {
 	h.t.Helper()
 	if by < 0 {
 		h.t.Fatalf("the clock cannot go back by %v", -by)
 	}
 	until := h.timeMs + uint64(by.Milliseconds())
-	for id, ok := h.state.due(until); ok; id, ok = h.state.due(until) {
-		h.timeMs = max(h.timeMs, h.state.leases[id].deadlineMs)
-		h.endLease(id)
+	for firedAtOnce := 0; firedAtOnce <= timersAtOnceMax; {
+		next := until
+		entry, isEntryDue := h.state.dueEntry(timeOf(until))
+		if isEntryDue {
+			next = uint64(entry.Due.UnixMilli())
+		}
+		if id, ok := h.state.due(next); ok {
+			h.timeMs = max(h.timeMs, h.state.leases[id].deadlineMs)
+			h.endLease(id)
+			continue
+		}
+		if next > h.timeMs {
+			h.timeMs, firedAtOnce = next, 0
+		}
+		if !isEntryDue {
+			return
+		}
+		h.fire(entry)
+		firedAtOnce++
 	}
-	h.timeMs = until
+	h.t.Fatalf("%d timers fired at once: does each set one without a delay?", timersAtOnceMax)
 }
 
 // Grant starts a lease, as a client does.

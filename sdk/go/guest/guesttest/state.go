@@ -30,6 +30,7 @@ type state struct {
 	leases    map[uint64]lease
 	attached  map[string]uint64
 	lastLease uint64
+	outbox
 }
 
 type lease struct {
@@ -38,7 +39,10 @@ type lease struct {
 }
 
 func newState() state {
-	return state{revision: 1, leases: map[uint64]lease{}, attached: map[string]uint64{}}
+	return state{
+		revision: 1, leases: map[uint64]lease{}, attached: map[string]uint64{},
+		outbox: outbox{entries: map[guest.EntryID]Entry{}},
+	}
 }
 
 // due returns the lease that ends first, by deadline and then id, if it ends by the given time.
@@ -74,10 +78,12 @@ type call struct {
 	*state
 	host *Host
 	kind guest.InputKind
+	// fired is the timer or reply whose command this is.
+	fired *Entry
 	// undo has the inverse of every change so far.
-	undo                               []func()
-	emitted                            []Event[[]byte]
-	writeBytes, leaseChanges, logLines int
+	undo                                              []func()
+	emitted                                           []Event[[]byte]
+	writeBytes, leaseChanges, outboxChanges, logLines int
 }
 
 // finish keeps or undoes the input's changes.
@@ -115,7 +121,11 @@ func (c *call) write(what string, key, value []byte) {
 	c.checkNotQuery(what)
 	checkKey(key)
 	limit("bytes of a value", len(value), valueBytesMax)
-	c.writeBytes += len(key) + len(value)
+	c.countWrite(len(key) + len(value))
+}
+
+func (c *call) countWrite(size int) {
+	c.writeBytes += size
 	limit("bytes written by one input", c.writeBytes, writeBytesMax)
 }
 
@@ -243,8 +253,11 @@ func (c *call) Remaining(id uint64) (uint64, bool) {
 }
 
 func (c *call) User() (string, bool) {
-	if c.kind == guest.InputLeaseEnded {
+	if c.kind == guest.InputLeaseEnded || c.fired != nil {
 		return "", false
+	}
+	if sender, ok := c.CurrentSender(); ok && c.host.User != "" {
+		return "machine:" + sender, true
 	}
 	return c.host.User, c.host.User != ""
 }

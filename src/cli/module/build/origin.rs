@@ -61,11 +61,6 @@ impl SourceLine {
     }
 }
 
-/// Whether a source file of the project contains one of these texts.
-pub fn contains(directory: &Path, texts: &[String]) -> bool {
-    find_text(texts, directory).is_some()
-}
-
 /// Names the first line in `folder` with one of these texts, relative to the project's `directory`.
 pub fn line_with(folder: &Path, texts: &[&str], directory: &Path) -> Option<String> {
     let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();

@@ -40,6 +40,8 @@ pub struct QuickBuild<'a> {
     /// The project's folder.
     pub directory: &'a Path,
     pub tool: &'a Path,
+    /// The folder of the WIT files that declare the world.
+    pub contract: &'a Path,
     pub world: &'a str,
     /// The folders with modules.
     pub folders: &'a [PathBuf],
@@ -90,7 +92,7 @@ impl QuickBuild<'_> {
         componentize: impl Fn(&[PathBuf], &Path) -> anyhow::Result<()>,
     ) -> anyhow::Result<PathBuf> {
         let mut inputs = [BASE, version, self.world, self.program].join("\0").into_bytes();
-        for file in files(&self.directory.join("wit")) {
+        for file in files(self.contract) {
             inputs.extend(fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?);
         }
         let bases = self.directory.join(BASES);

@@ -17,7 +17,6 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, anyhow, bail};
 
 use super::Built;
-use super::origin;
 use crate::cli::module::project::{Language, Project};
 use crate::machine::guest::World;
 
@@ -47,19 +46,6 @@ struct Tools<'a> {
 }
 
 impl Tools<'_> {
-    /// The name of the project's world, with the optional imports if a source file has one of the texts
-    /// `uses`. The tools of these languages add all imports of the world to the component, whether it uses
-    /// them or not.
-    fn world_with(&self, uses: &[String]) -> &'static str {
-        let extended = self.world.extended_name();
-        // Projects of earlier releases have a contract without this world.
-        let contract = std::fs::read_to_string(self.directory.join("wit/machine.wit")).unwrap_or_default();
-        match contract.contains(extended) && origin::contains(self.directory, uses) {
-            true => extended,
-            false => self.world.name(),
-        }
-    }
-
     /// Returns the path of an intermediate file, and creates its folder if necessary.
     fn scratch(&self, name: &str) -> anyhow::Result<PathBuf> {
         let folder = self.directory.join(SCRATCH);

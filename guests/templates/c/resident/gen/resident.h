@@ -19,10 +19,70 @@ typedef struct {
   resident_string_t val;
 } resident_option_string_t;
 
+typedef uint8_t statehouse_machine_messages_failure_t;
+
+// The outbox has as many bytes as the machine's setting `outbox_bytes` allows.
+#define STATEHOUSE_MACHINE_MESSAGES_FAILURE_OUTBOX_FULL 0
+// A command or body has more than 1 MiB.
+#define STATEHOUSE_MACHINE_MESSAGES_FAILURE_TOO_LARGE 1
+// The time is more than 3,650 days ahead, or the interval is longer than that.
+#define STATEHOUSE_MACHINE_MESSAGES_FAILURE_TOO_FAR 2
+// No machine or destination can have this name.
+#define STATEHOUSE_MACHINE_MESSAGES_FAILURE_BAD_NAME 3
+
+// How a message or a webhook ended.
+typedef uint8_t statehouse_machine_messages_status_t;
+
+// The receiver applied the command, or the destination responded with a status of 200 to 299.
+#define STATEHOUSE_MACHINE_MESSAGES_STATUS_ANSWERED 0
+// The receiver refused the command, or the destination responded with a status that a retry would not change.
+#define STATEHOUSE_MACHINE_MESSAGES_STATUS_REFUSED 1
+// The command was not applied, because it crashed or exceeded a limit of the receiver.
+#define STATEHOUSE_MACHINE_MESSAGES_STATUS_FAILED 2
+// No machine or destination has this name.
+#define STATEHOUSE_MACHINE_MESSAGES_STATUS_UNKNOWN_RECEIVER 3
+// This machine may not use the receiver or the destination.
+#define STATEHOUSE_MACHINE_MESSAGES_STATUS_DENIED 4
+// It may or may not have taken effect: for example, an operator dropped it.
+#define STATEHOUSE_MACHINE_MESSAGES_STATUS_UNKNOWN 5
+
 typedef struct {
   uint8_t *ptr;
   size_t len;
 } resident_list_u8_t;
+
+// The end of the message or webhook `id`. For `answered` and `refused`, `code` is the refusal's code or the HTTP
+// status, and `body` is the answer, the refusal's message, or the first 64 KiB of the response. Otherwise `code` is 0,
+// and `body` explains the status in English.
+typedef struct statehouse_machine_messages_outcome_t {
+  uint64_t   id;
+  statehouse_machine_messages_status_t   status;
+  uint32_t   code;
+  resident_list_u8_t   body;
+} statehouse_machine_messages_outcome_t;
+
+typedef struct {
+  bool is_err;
+  union {
+    uint64_t ok;
+    statehouse_machine_messages_failure_t err;
+  } val;
+} statehouse_machine_messages_result_u64_failure_t;
+
+typedef struct {
+  bool is_some;
+  resident_list_u8_t val;
+} resident_option_list_u8_t;
+
+typedef struct {
+  bool is_some;
+  uint64_t val;
+} resident_option_u64_t;
+
+typedef struct {
+  bool is_some;
+  statehouse_machine_messages_outcome_t val;
+} statehouse_machine_messages_option_outcome_t;
 
 typedef uint8_t statehouse_machine_events_kind_t;
 
@@ -152,8 +212,28 @@ typedef struct {
 
 // Imported Functions from `statehouse:machine/identity@0.1.0`
 // Returns the user who sent the command or query, or who creates or upgrades the machine. It is the same on every
-// replica. There is none if the cluster has no users, or if the input is `lease-ended`.
+// replica. There is none if the cluster has no users, or if the input is `lease-ended`, a timer or a reply.
 extern bool statehouse_machine_identity_user(resident_string_t *ret);
+
+// Imported Functions from `statehouse:machine/messages@0.1.0`
+// Sets a timer: this machine receives `command` once, when the log's clock has reached `at-ms`. With an `interval-ms`
+// above 0, it does so again at each multiple of the interval after `at-ms`; ticks that were missed are left out.
+// A command that crashes is tried again with growing pauses, and then kept as failed. A refused one is kept as failed
+// at once, unless the timer repeats.
+extern bool statehouse_machine_messages_schedule(resident_list_u8_t *command, uint64_t at_ms, uint64_t interval_ms, uint64_t *ret, statehouse_machine_messages_failure_t *err);
+// Deletes a timer. Returns false if there is none with this id, for example because it has fired.
+extern bool statehouse_machine_messages_cancel(uint64_t timer);
+// Sends a command to a machine, exactly once and in the order of sending. When it has ended, this machine receives
+// the command `reply`, like that of a timer. Without `reply`, a message that is not answered is kept as failed.
+extern bool statehouse_machine_messages_send(resident_string_t *machine, resident_list_u8_t *command, resident_list_u8_t *maybe_reply, uint64_t *ret, statehouse_machine_messages_failure_t *err);
+// Posts `body` to a destination that an operator has named, at least once and in any order. `reply` is as for `send`.
+extern bool statehouse_machine_messages_post(resident_string_t *destination, resident_list_u8_t *body, resident_list_u8_t *maybe_reply, uint64_t *ret, statehouse_machine_messages_failure_t *err);
+// Returns the timer's id, if a timer sent the current command.
+extern bool statehouse_machine_messages_current_timer(uint64_t *ret);
+// Returns the machine's name, if the current command is a message.
+extern bool statehouse_machine_messages_current_sender(resident_string_t *ret);
+// Returns the outcome, if the current command is the `reply` of a message or webhook.
+extern bool statehouse_machine_messages_current_outcome(statehouse_machine_messages_outcome_t *ret);
 
 // Imported Functions from `statehouse:machine/snapshot-stream@0.1.0`
 // Appends a chunk of at most 1 MiB. A snapshot can have any number of chunks.
@@ -190,6 +270,16 @@ bool exports_statehouse_machine_snapshot_restore(resident_string_t *err);
 void resident_option_string_free(resident_option_string_t *ptr);
 
 void resident_list_u8_free(resident_list_u8_t *ptr);
+
+void statehouse_machine_messages_outcome_free(statehouse_machine_messages_outcome_t *ptr);
+
+void statehouse_machine_messages_result_u64_failure_free(statehouse_machine_messages_result_u64_failure_t *ptr);
+
+void resident_option_list_u8_free(resident_option_list_u8_t *ptr);
+
+void resident_option_u64_free(resident_option_u64_t *ptr);
+
+void statehouse_machine_messages_option_outcome_free(statehouse_machine_messages_option_outcome_t *ptr);
 
 void statehouse_machine_leases_result_u64_failure_free(statehouse_machine_leases_result_u64_failure_t *ptr);
 

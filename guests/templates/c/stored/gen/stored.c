@@ -8,6 +8,29 @@
 __attribute__((__import_module__("statehouse:machine/identity@0.1.0"), __import_name__("user")))
 extern void __wasm_import_statehouse_machine_identity_user(uint8_t *);
 
+// Imported Functions from `statehouse:machine/messages@0.1.0`
+
+__attribute__((__import_module__("statehouse:machine/messages@0.1.0"), __import_name__("schedule")))
+extern void __wasm_import_statehouse_machine_messages_schedule(uint8_t *, size_t, int64_t, int64_t, uint8_t *);
+
+__attribute__((__import_module__("statehouse:machine/messages@0.1.0"), __import_name__("cancel")))
+extern int32_t __wasm_import_statehouse_machine_messages_cancel(int64_t);
+
+__attribute__((__import_module__("statehouse:machine/messages@0.1.0"), __import_name__("send")))
+extern void __wasm_import_statehouse_machine_messages_send(uint8_t *, size_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *);
+
+__attribute__((__import_module__("statehouse:machine/messages@0.1.0"), __import_name__("post")))
+extern void __wasm_import_statehouse_machine_messages_post(uint8_t *, size_t, uint8_t *, size_t, int32_t, uint8_t *, size_t, uint8_t *);
+
+__attribute__((__import_module__("statehouse:machine/messages@0.1.0"), __import_name__("current-timer")))
+extern void __wasm_import_statehouse_machine_messages_current_timer(uint8_t *);
+
+__attribute__((__import_module__("statehouse:machine/messages@0.1.0"), __import_name__("current-sender")))
+extern void __wasm_import_statehouse_machine_messages_current_sender(uint8_t *);
+
+__attribute__((__import_module__("statehouse:machine/messages@0.1.0"), __import_name__("current-outcome")))
+extern void __wasm_import_statehouse_machine_messages_current_outcome(uint8_t *);
+
 // Imported Functions from `statehouse:machine/store@0.1.0`
 
 __attribute__((__import_module__("statehouse:machine/store@0.1.0"), __import_name__("get")))
@@ -137,15 +160,36 @@ void stored_list_u8_free(stored_list_u8_t *ptr) {
   }
 }
 
-void statehouse_machine_store_pair_free(statehouse_machine_store_pair_t *ptr) {
-  stored_list_u8_free(&ptr->key);
-  stored_list_u8_free(&ptr->value);
+void statehouse_machine_messages_outcome_free(statehouse_machine_messages_outcome_t *ptr) {
+  stored_list_u8_free(&ptr->body);
+}
+
+void statehouse_machine_messages_result_u64_failure_free(statehouse_machine_messages_result_u64_failure_t *ptr) {
+  if (!ptr->is_err) {
+  } else {
+  }
 }
 
 void stored_option_list_u8_free(stored_option_list_u8_t *ptr) {
   if (ptr->is_some) {
     stored_list_u8_free(&ptr->val);
   }
+}
+
+void stored_option_u64_free(stored_option_u64_t *ptr) {
+  if (ptr->is_some) {
+  }
+}
+
+void statehouse_machine_messages_option_outcome_free(statehouse_machine_messages_option_outcome_t *ptr) {
+  if (ptr->is_some) {
+    statehouse_machine_messages_outcome_free(&ptr->val);
+  }
+}
+
+void statehouse_machine_store_pair_free(statehouse_machine_store_pair_t *ptr) {
+  stored_list_u8_free(&ptr->key);
+  stored_list_u8_free(&ptr->value);
 }
 
 void stored_list_list_u8_free(stored_list_list_u8_t *ptr) {
@@ -284,6 +328,194 @@ bool statehouse_machine_identity_user(stored_string_t *ret) {
     case 1: {
       option.is_some = true;
       option.val = (stored_string_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
+}
+
+bool statehouse_machine_messages_schedule(stored_list_u8_t *command, uint64_t at_ms, uint64_t interval_ms, uint64_t *ret, statehouse_machine_messages_failure_t *err) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[16];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_messages_schedule((uint8_t *) (*command).ptr, (*command).len, (int64_t) (at_ms), (int64_t) (interval_ms), ptr);
+  statehouse_machine_messages_result_u64_failure_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      result.val.ok = (uint64_t) (*((int64_t*) (ptr + 8)));
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      result.val.err = (int32_t) *((uint8_t*) (ptr + 8));
+      break;
+    }
+  }
+  if (!result.is_err) {
+    *ret = result.val.ok;
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
+bool statehouse_machine_messages_cancel(uint64_t timer) {
+  int32_t ret = __wasm_import_statehouse_machine_messages_cancel((int64_t) (timer));
+  return ret;
+}
+
+bool statehouse_machine_messages_send(stored_string_t *machine, stored_list_u8_t *command, stored_list_u8_t *maybe_reply, uint64_t *ret, statehouse_machine_messages_failure_t *err) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[16];
+  stored_option_list_u8_t reply;
+  reply.is_some = maybe_reply != NULL;if (maybe_reply) {
+    reply.val = *maybe_reply;
+  }
+  int32_t option;
+  uint8_t * option1;
+  size_t option2;
+  if ((reply).is_some) {
+    const stored_list_u8_t *payload0 = &(reply).val;
+    option = 1;
+    option1 = (uint8_t *) (*payload0).ptr;
+    option2 = (*payload0).len;
+  } else {
+    option = 0;
+    option1 = 0;
+    option2 = 0;
+  }
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_messages_send((uint8_t *) (*machine).ptr, (*machine).len, (uint8_t *) (*command).ptr, (*command).len, option, option1, option2, ptr);
+  statehouse_machine_messages_result_u64_failure_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      result.val.ok = (uint64_t) (*((int64_t*) (ptr + 8)));
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      result.val.err = (int32_t) *((uint8_t*) (ptr + 8));
+      break;
+    }
+  }
+  if (!result.is_err) {
+    *ret = result.val.ok;
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
+bool statehouse_machine_messages_post(stored_string_t *destination, stored_list_u8_t *body, stored_list_u8_t *maybe_reply, uint64_t *ret, statehouse_machine_messages_failure_t *err) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[16];
+  stored_option_list_u8_t reply;
+  reply.is_some = maybe_reply != NULL;if (maybe_reply) {
+    reply.val = *maybe_reply;
+  }
+  int32_t option;
+  uint8_t * option1;
+  size_t option2;
+  if ((reply).is_some) {
+    const stored_list_u8_t *payload0 = &(reply).val;
+    option = 1;
+    option1 = (uint8_t *) (*payload0).ptr;
+    option2 = (*payload0).len;
+  } else {
+    option = 0;
+    option1 = 0;
+    option2 = 0;
+  }
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_messages_post((uint8_t *) (*destination).ptr, (*destination).len, (uint8_t *) (*body).ptr, (*body).len, option, option1, option2, ptr);
+  statehouse_machine_messages_result_u64_failure_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      result.val.ok = (uint64_t) (*((int64_t*) (ptr + 8)));
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      result.val.err = (int32_t) *((uint8_t*) (ptr + 8));
+      break;
+    }
+  }
+  if (!result.is_err) {
+    *ret = result.val.ok;
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
+bool statehouse_machine_messages_current_timer(uint64_t *ret) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[16];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_messages_current_timer(ptr);
+  stored_option_u64_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = (uint64_t) (*((int64_t*) (ptr + 8)));
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
+}
+
+bool statehouse_machine_messages_current_sender(stored_string_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(3*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_messages_current_sender(ptr);
+  stored_option_string_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = (stored_string_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
+}
+
+bool statehouse_machine_messages_current_outcome(statehouse_machine_messages_outcome_t *ret) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[(24+2*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_messages_current_outcome(ptr);
+  statehouse_machine_messages_option_outcome_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = (statehouse_machine_messages_outcome_t) {
+        (uint64_t) (uint64_t) (*((int64_t*) (ptr + 8))),
+        (statehouse_machine_messages_status_t) (int32_t) *((uint8_t*) (ptr + 16)),
+        (uint32_t) (uint32_t) (*((int32_t*) (ptr + 20))),
+        (stored_list_u8_t) (stored_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + 24))), (*((size_t*) (ptr + (24+1*sizeof(void*))))) },
+      };
       break;
     }
   }

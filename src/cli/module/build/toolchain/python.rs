@@ -6,8 +6,10 @@
 //!
 //! # Layout
 //! - `environment`: finds and installs the project's packages; `time_zones`: reads this computer's database
+//! - `imports`: finds the optional imports that the project uses
 
 mod environment;
+mod imports;
 mod time_zones;
 
 use std::path::{Path, PathBuf};
@@ -21,7 +23,6 @@ use self::environment::Environment;
 use super::{Built, Tools, missing};
 use crate::cli::module::build::quick::QuickBuild;
 use crate::cli::output;
-use crate::wasm::OPTIONAL_IMPORTS;
 
 /// The module that componentize-py imports.
 const ENTRY: &str = "statehouse_entry";
@@ -62,16 +63,25 @@ impl Tools<'_> {
         }
         let folders = self.write_python_settings(&scratch, environment)?;
         let component = self.scratch("machine.wasm")?;
-        let world = self.world_with(&uses_of_optional_imports());
+        let (contract, world) = self.python_world()?;
 
         let report = scratch.join("report.json");
         write(&report, "")?;
-        let in_full =
-            |folders: &[PathBuf], output: &Path| self.componentize_py(&tool, world, folders, output);
+        let in_full = |folders: &[PathBuf], output: &Path| {
+            self.componentize_py(&tool, &contract, world, folders, output)
+        };
         let built = if self.quick {
-            let (directory, program) = (self.directory, ENTRY);
-            QuickBuild { directory, tool: &tool, world, folders: &folders, program, output: &component }
-                .run(in_full)
+            let (directory, program, output) = (self.directory, ENTRY, component.as_path());
+            QuickBuild {
+                directory,
+                tool: &tool,
+                contract: &contract,
+                world,
+                folders: &folders,
+                program,
+                output,
+            }
+            .run(in_full)
         } else {
             in_full(&folders, &component)
         };
@@ -84,6 +94,21 @@ impl Tools<'_> {
             bail!("{error}");
         }
         built.map(|()| Built::Component(component))
+    }
+
+    /// Returns the folder of the contract and the name of the world, which has only those optional imports
+    /// that the project uses.
+    fn python_world(&self) -> anyhow::Result<(PathBuf, &'static str)> {
+        let (own, extended) = (self.directory.join("wit"), self.world.extended_name());
+        let contract = std::fs::read_to_string(own.join("machine.wit")).unwrap_or_default();
+        let used = imports::used(self.directory);
+        // Projects of earlier releases have a contract without the extended world.
+        if used.is_empty() || !contract.contains(extended) {
+            return Ok((own, self.world.name()));
+        }
+        let narrowed = self.scratch("contract")?;
+        write(&narrowed.join("machine.wit"), imports::narrow(&contract, &used))?;
+        Ok((narrowed, extended))
     }
 
     /// Writes the settings of `statehouse_runtime`, and returns the folders to mount.
@@ -117,6 +142,7 @@ impl Tools<'_> {
     fn componentize_py(
         &self,
         tool: &Path,
+        contract: &Path,
         world: &str,
         folders: &[PathBuf],
         component: &Path,
@@ -125,7 +151,7 @@ impl Tools<'_> {
         let empty = self.scratch("statehouse/empty-environment")?;
         write(&empty.join("lib/site-packages/.keep"), "")?;
         let mut command = Command::new(tool);
-        command.args(["-d", "wit", "-w", world, "componentize", ENTRY, "-o"]).arg(component);
+        command.arg("-d").arg(contract).args(["-w", world, "componentize", ENTRY, "-o"]).arg(component);
         for folder in folders {
             command.arg("-p").arg(folder);
         }
@@ -137,17 +163,6 @@ impl Tools<'_> {
         }
         Ok(())
     }
-}
-
-/// The texts by which a source file shows that it uses an optional import of the contract.
-fn uses_of_optional_imports() -> Vec<String> {
-    let mut texts = Vec::new();
-    for import in OPTIONAL_IMPORTS {
-        let name = import.name;
-        texts.extend([format!("import {name}"), format!("imports.{name}")]);
-        texts.extend(import.functions.iter().map(|function| format!("{name}.{function}")));
-    }
-    texts.iter().map(|text| text.replace('-', "_")).collect()
 }
 
 /// Writes a file and creates its folder, unless the file already has this content.

@@ -6,6 +6,7 @@ import (
 	identity "example.com/machine-name/gen/statehouse_machine_identity"
 	leases "example.com/machine-name/gen/statehouse_machine_leases"
 	log "example.com/machine-name/gen/statehouse_machine_log"
+	messages "example.com/machine-name/gen/statehouse_machine_messages"
 	store "example.com/machine-name/gen/statehouse_machine_store"
 	types "example.com/machine-name/gen/statehouse_machine_types"
 	witTypes "example.com/machine-name/gen/wit/types"
@@ -47,8 +48,10 @@ func handle(input guest.Input) Answer {
 	return witTypes.Ok[[]byte, types.Refusal](answer)
 }
 
-// imports implements guest.Host.
+// imports implements guest.Host and guest.Messages.
 type imports struct{}
+
+var _ guest.Messages = imports{}
 
 func (imports) Set(key, value []byte)              { store.Set(key, value) }
 func (imports) Delete(key []byte)                  { store.Delete(key) }
@@ -77,6 +80,60 @@ func (imports) Scan(start, end []byte, limit uint32, backward bool) []guest.Pair
 func (imports) User() (string, bool) {
 	name := identity.User()
 	return name.SomeOr(""), name.IsSome()
+}
+
+func (imports) Schedule(command []byte, atMs, intervalMs uint64) (guest.EntryID, error) {
+	return entry(messages.Schedule(command, atMs, intervalMs))
+}
+
+func (imports) Cancel(timer guest.EntryID) bool { return messages.Cancel(uint64(timer)) }
+
+func (imports) Send(machine string, command, reply []byte) (guest.EntryID, error) {
+	return entry(messages.Send(machine, command, optional(reply)))
+}
+
+func (imports) Post(destination string, body, reply []byte) (guest.EntryID, error) {
+	return entry(messages.Post(destination, body, optional(reply)))
+}
+
+func (imports) CurrentTimer() (guest.EntryID, bool) {
+	id := messages.CurrentTimer()
+	return guest.EntryID(id.SomeOr(0)), id.IsSome()
+}
+
+func (imports) CurrentSender() (string, bool) {
+	name := messages.CurrentSender()
+	return name.SomeOr(""), name.IsSome()
+}
+
+func (imports) CurrentOutcome() (guest.Outcome, bool) {
+	current := messages.CurrentOutcome()
+	found := current.SomeOr(messages.Outcome{})
+	outcome := guest.Outcome{ID: guest.EntryID(found.Id), Status: guest.Status(found.Status), Code: found.Code, Body: found.Body}
+	return outcome, current.IsSome()
+}
+
+func optional(reply []byte) witTypes.Option[[]byte] {
+	if reply == nil {
+		return witTypes.None[[]byte]()
+	}
+	return witTypes.Some(reply)
+}
+
+func entry(result witTypes.Result[uint64, messages.Failure]) (guest.EntryID, error) {
+	if result.IsOk() {
+		return guest.EntryID(result.Ok()), nil
+	}
+	switch result.Err() {
+	case messages.Failure_TooLarge:
+		return 0, guest.ErrTooLarge
+	case messages.Failure_TooFar:
+		return 0, guest.ErrTooFar
+	case messages.Failure_BadName:
+		return 0, guest.ErrBadName
+	default:
+		return 0, guest.ErrOutboxFull
+	}
 }
 
 func number(result witTypes.Result[uint64, leases.Failure]) (uint64, bool) {
