@@ -20,7 +20,7 @@
 //! | `pay MACHINE N` | subtracts `N`, and sends `add N` with the reply `paid N` | the id |
 //! | `paid N` | adds `N` back, unless the status is `answered` or `unknown` | |
 //! | `late DUE` | logs the time minus `DUE` | |
-//! | `spread N STEP START` | sets `N` timers for `late`, the first at `START`, `STEP` ms apart | the last id |
+//! | `spread N STEP START` | sets `N` timers for `late`, from `START` on, `STEP` ms apart | the last id |
 //!
 //! The query `log` answers the logged rows, one a line, and `count` answers the counter.
 //!
@@ -33,7 +33,9 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use statehouse_guest::{Answer, Change, LeaseEnd, Outcome, Refusal, SendFailure, Status, Store, Stored, View};
+use statehouse_guest::{
+    Answer, Change, LeaseEnd, Outcome, Refusal, SendFailure, Status, Store, Stored, View,
+};
 
 const NAME: &[u8] = b"name";
 const BROKEN: &[u8] = b"broken";
@@ -41,7 +43,7 @@ const COUNTER: &[u8] = b"counter";
 const ROW_COUNT: &[u8] = b"rows";
 const REPLIED: Option<&[u8]> = Some(b"replied");
 
-struct Courier;
+pub struct Courier;
 
 statehouse_guest::stored!(Courier);
 
@@ -77,7 +79,9 @@ fn run(change: &Change, store: &mut Store, line: &str) -> Result<String, Refusal
     match word {
         "at" => return id(change.schedule(payload, number(first)?, 0)),
         "after" => return id(change.schedule(payload, now_ms.saturating_add(number(first)?), 0)),
-        "every" => return id(change.schedule(payload, now_ms.saturating_add(number(first)?), number(first)?)),
+        "every" => {
+            return id(change.schedule(payload, now_ms.saturating_add(number(first)?), number(first)?));
+        }
         "cancel" => return Ok(change.cancel(number(first)?).to_string()),
         "send" => return id(change.send(first, payload, None)),
         "post" => return id(change.post(first, payload, None)),
@@ -96,7 +100,9 @@ fn run(change: &Change, store: &mut Store, line: &str) -> Result<String, Refusal
             return Ok(lease.to_string());
         }
         "refuse" => return run(change, store, arguments).and(Err(Refusal::new(7, "no"))),
-        "times" => return (0..number::<u32>(first)?).try_fold(String::new(), |_, _| run(change, store, rest)),
+        "times" => {
+            return (0..number::<u32>(first)?).try_fold(String::new(), |_, _| run(change, store, rest));
+        }
         "echo" => {
             add(store, 1)?;
             let command = [b"echo ".to_vec(), store.get(NAME).unwrap_or_default()].concat();

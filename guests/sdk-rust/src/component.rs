@@ -11,9 +11,10 @@ use std::sync::Once;
 
 use self::both::exports::statehouse::machine::behavior;
 use self::both::statehouse::machine::{events, leases, log, types};
-use crate::host::{EventKind, Host, LeaseFailure, LogLevel, Map};
+use self::outbox::statehouse::machine::messages;
+use crate::host::{EventKind, Host, LeaseFailure, LogLevel, Map, Outbox};
 use crate::machine::{Answer, LeaseEnd, Refusal, Resident, Stored, Upgrade};
-use crate::{Change, Store, View};
+use crate::{Change, Outcome, SendFailure, Status, Store, View};
 
 /// The interfaces of both worlds.
 #[allow(missing_docs, reason = "generated")]
@@ -70,6 +71,17 @@ mod identity {
         inline: "package statehouse:rust;
             world identity-only { import statehouse:machine/identity@0.1.0; }",
         world: "statehouse:rust/identity-only",
+    });
+}
+
+/// The import of machines that use timers, messages or webhooks.
+mod outbox {
+    wit_bindgen::generate!({
+        path: "wit",
+        generate_all,
+        inline: "package statehouse:rust;
+            world messages-only { import statehouse:machine/messages@0.1.0; }",
+        world: "statehouse:rust/messages-only",
     });
 }
 
@@ -209,6 +221,59 @@ impl Map for StoreImport {
     fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32, backward: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
         let pairs = stored::statehouse::machine::store::scan(start, end, limit, backward);
         pairs.into_iter().map(|pair| (pair.key, pair.value)).collect()
+    }
+}
+
+/// The import that only clusters of version 8 and later have.
+pub(crate) struct MessagesImport;
+
+impl From<messages::Failure> for SendFailure {
+    fn from(failure: messages::Failure) -> SendFailure {
+        match failure {
+            messages::Failure::OutboxFull => SendFailure::OutboxFull,
+            messages::Failure::TooLarge => SendFailure::TooLarge,
+            messages::Failure::TooFar => SendFailure::TooFar,
+            messages::Failure::BadName => SendFailure::BadName,
+        }
+    }
+}
+
+impl Outbox for MessagesImport {
+    fn schedule(&self, command: &[u8], at_ms: u64, interval_ms: u64) -> Result<u64, SendFailure> {
+        Ok(messages::schedule(command, at_ms, interval_ms)?)
+    }
+
+    fn cancel(&self, timer: u64) -> bool {
+        messages::cancel(timer)
+    }
+
+    fn send(&self, machine: &str, command: &[u8], reply: Option<&[u8]>) -> Result<u64, SendFailure> {
+        Ok(messages::send(machine, command, reply)?)
+    }
+
+    fn post(&self, destination: &str, body: &[u8], reply: Option<&[u8]>) -> Result<u64, SendFailure> {
+        Ok(messages::post(destination, body, reply)?)
+    }
+
+    fn current_timer(&self) -> Option<u64> {
+        messages::current_timer()
+    }
+
+    fn current_sender(&self) -> Option<String> {
+        messages::current_sender()
+    }
+
+    fn current_outcome(&self) -> Option<Outcome> {
+        let messages::Outcome { id, status, code, body } = messages::current_outcome()?;
+        let status = match status {
+            messages::Status::Answered => Status::Answered,
+            messages::Status::Refused => Status::Refused,
+            messages::Status::Failed => Status::Failed,
+            messages::Status::UnknownReceiver => Status::UnknownReceiver,
+            messages::Status::Denied => Status::Denied,
+            messages::Status::Unknown => Status::Unknown,
+        };
+        Some(Outcome { id, status, code, body })
     }
 }
 

@@ -1,7 +1,10 @@
 //! The host's services, as traits. A component implements them with its imports, and a test with
 //! [`TestHost`](crate::TestHost).
 //!
-//! The map is a separate trait, because a resident component must not import it.
+//! The map is a separate trait, because a resident component must not import it. So is the outbox, which only
+//! the machines that use it may import.
+
+use crate::messages::{Outcome, SendFailure};
 
 /// The kind of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +43,19 @@ pub trait Host {
     fn detach(&self, key: &[u8]);
     fn remaining(&self, lease: u64) -> Result<u64, LeaseFailure>;
     fn log(&self, level: LogLevel, message: &str);
+    #[cfg(not(target_family = "wasm"))]
+    fn outbox(&self) -> &dyn Outbox;
+}
+
+/// The contract's interface `messages`.
+pub trait Outbox {
+    fn schedule(&self, command: &[u8], at_ms: u64, interval_ms: u64) -> Result<u64, SendFailure>;
+    fn cancel(&self, timer: u64) -> bool;
+    fn send(&self, machine: &str, command: &[u8], reply: Option<&[u8]>) -> Result<u64, SendFailure>;
+    fn post(&self, destination: &str, body: &[u8], reply: Option<&[u8]>) -> Result<u64, SendFailure>;
+    fn current_timer(&self) -> Option<u64>;
+    fn current_sender(&self) -> Option<String>;
+    fn current_outcome(&self) -> Option<Outcome>;
 }
 
 /// The ordered map of a stored machine.

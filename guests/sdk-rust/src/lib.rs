@@ -5,8 +5,8 @@
 //!
 //! Such a machine implements one of two traits: [`Stored`] keeps its state in the host's ordered map, the
 //! usual choice; [`Resident`] keeps it in its own memory and writes its own snapshots. The macros [`stored!`]
-//! and [`resident!`] export it as a component. [`Change`] and [`View`] provide the time, the user, events and
-//! leases; [`Store`] and [`Table`] provide the map.
+//! and [`resident!`] export it as a component. [`Change`] and [`View`] provide the time, the user, events,
+//! leases, timers and messages; [`Store`] and [`Table`] provide the map.
 //!
 //! ```
 //! use statehouse_guest::{Answer, Change, Refusal, Store, Stored, TestHost, View};
@@ -39,11 +39,12 @@
 //! # Promises
 //! Everything that a machine gets from this crate is the same on every replica, including the time and random
 //! numbers. On other targets than WebAssembly, machines run in a [`TestHost`], which follows the contract: it
-//! undoes refused inputs, ends leases in order, and enforces the limits.
+//! undoes refused inputs, ends leases and fires timers in order, and enforces the limits.
 //!
 //! # Layout
 //! - `machine`: the traits, with their inputs and answers
 //! - `place`: the context of an input or a query; `store`: the map; `table`: rows in a binary encoding
+//! - `messages`: timers, messages to other machines and webhooks
 //! - `host`: the host's services; `testing` implements them for tests, and `component` with imports
 //! - `json`: JSON with serde; `typed`: typed machines; each needs the feature of its name
 
@@ -56,6 +57,7 @@ mod host;
 #[cfg(feature = "json")]
 pub mod json;
 mod machine;
+mod messages;
 mod place;
 mod store;
 mod table;
@@ -66,11 +68,12 @@ pub mod typed;
 
 pub use self::host::{EventKind, LeaseFailure, LogLevel};
 pub use self::machine::{Answer, LeaseEnd, Refusal, Resident, Stored, Upgrade};
+pub use self::messages::{Outcome, SendFailure, Status};
 pub use self::place::{Change, View};
 pub use self::store::{Pair, Store, after_prefix};
 pub use self::table::{Key, Rows, Table, Value};
 #[cfg(not(target_family = "wasm"))]
-pub use self::testing::{Ended, Event, Snapshot, TestHost};
+pub use self::testing::{Ended, Entry, EntryKind, Event, Snapshot, TestHost};
 
 /// Exports a stored machine as the component: `stored!(Type);`, once in a crate. Only affects WebAssembly.
 #[macro_export]

@@ -38,7 +38,7 @@ impl Change<'_> {
     }
 
     /// The user that sent the command, or that created or upgraded the machine. None if the cluster has no
-    /// users, and when a lease ends.
+    /// users, when a lease ends, and for a timer or a reply.
     pub fn user(&self) -> Option<String> {
         user()
     }

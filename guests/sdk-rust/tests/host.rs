@@ -224,6 +224,7 @@ fn a_script_is_played_up_to_the_first_line_that_does_not_come_out() {
         ("apply --hex 0", ["line 1", "hexadecimal"]),
         ("advance 10", ["line 1", "10s"]),
         ("revoke 3", ["line 1", "no such lease"]),
+        ("settle 1 answered", ["line 1", "no message or webhook"]),
         ("leases", ["line 1", "not understood"]),
         ("= a", ["line 1", "no line comes before"]),
     ] {

@@ -3,6 +3,7 @@
 mod derive;
 mod machine;
 mod members;
+mod remote;
 
 use proc_macro::TokenStream;
 use quote::quote;
@@ -33,12 +34,23 @@ pub fn derive_guest_type(input: TokenStream) -> TokenStream {
     derive::expand(&input, &codec).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
-/// Makes a module a machine. Mark its functions with `#[command]`, `#[query]`, `#[init]`, `#[upgrade]` or
-/// `#[lease_ended]`.
+/// Makes a module a machine. Mark its functions with `#[command]`, `#[task]`, `#[query]`, `#[init]`,
+/// `#[upgrade]` or `#[lease_ended]`.
 ///
-/// Adds two types to the module: `Machine`, which the component exports, and `TestHost`, which has a method
-/// for each command and query. `#[machine(package = "example:bank")]` names the interface's package.
+/// Adds two types to the module. The component exports `Machine`, whose functions encode the commands and
+/// tasks for timers and replies. `TestHost` has a method for each command and query.
+///
+/// `#[machine(package = "example:bank")]` names the interface's package.
 #[proc_macro_attribute]
 pub fn machine(options: TokenStream, module: TokenStream) -> TokenStream {
     machine::expand(options.into(), module.into()).unwrap_or_else(syn::Error::into_compile_error).into()
+}
+
+/// Declares commands of another machine: `#[remote] trait Stock { fn add(count: u32) -> u32; }`.
+///
+/// The trait becomes a type with two functions for each command. `Stock::add(5)` encodes the command for
+/// `send`, and `Stock::add_answer(&outcome)` decodes its answer in a reply.
+#[proc_macro_attribute]
+pub fn remote(options: TokenStream, item: TokenStream) -> TokenStream {
+    remote::expand(&options.into(), item.into()).unwrap_or_else(syn::Error::into_compile_error).into()
 }

@@ -15,14 +15,23 @@ use crate::members::{Field, Label, Passing, Record, check_unique, docs, is_name}
 #[derive(Clone, Copy, PartialEq)]
 enum Role {
     Command,
+    Task,
     Query,
     Init,
     Upgrade,
     LeaseEnded,
 }
 
-const ATTRIBUTES: [(&str, Role); 5] = [
+impl Role {
+    /// Whether the host calls the function for its role, and not by its name.
+    fn is_hook(self) -> bool {
+        matches!(self, Role::Init | Role::Upgrade | Role::LeaseEnded)
+    }
+}
+
+const ATTRIBUTES: [(&str, Role); 6] = [
     ("command", Role::Command),
+    ("task", Role::Task),
     ("query", Role::Query),
     ("init", Role::Init),
     ("upgrade", Role::Upgrade),
@@ -32,23 +41,31 @@ const ATTRIBUTES: [(&str, Role); 5] = [
 /// The methods of every test host. A function with such a name gets a method with a trailing `_`.
 const TEST_METHODS: [&str; 6] = ["new", "create", "upgrade_from", "events", "keyed_events", "view"];
 
+/// The functions of every `Machine`. A command or task with such a name gets a function with a trailing `_`.
+const MACHINE_FUNCTIONS: [&str; 6] = ["interface", "created", "upgraded", "command", "query", "lease_ended"];
+
 /// A function with one of the attributes.
 struct Function {
     role: Role,
     label: Label,
     /// The `E` of `&Context<E>`.
     event: Option<Type>,
-    parameters: Record,
-    /// The parameters' types as declared.
-    declared: Vec<Type>,
+    arguments: Arguments,
     result: Type,
 }
 
-fn codec() -> TokenStream {
+/// The parameters that a function's callers fill.
+pub struct Arguments {
+    record: Record,
+    /// The parameters' types as declared.
+    declared: Vec<Type>,
+}
+
+pub fn codec() -> TokenStream {
     quote!(::statehouse_guest::typed::codec)
 }
 
-fn runtime() -> TokenStream {
+pub fn runtime() -> TokenStream {
     quote!(::statehouse_guest::typed::runtime)
 }
 
@@ -71,8 +88,8 @@ pub fn expand(options: TokenStream, module: TokenStream) -> Result<TokenStream> 
     errors.extend(check(&functions).err());
     // The functions stay in any case, so that the compiler and editors go on checking them.
     items.push(Item::Verbatim(if errors.is_empty() {
-        let parts = [interface(&package, &docs, &functions), dispatch(&functions), test_host(&functions)];
-        parts.into_iter().collect()
+        let interface = interface(&package, &docs, &functions);
+        [interface, calls(&functions), dispatch(&functions), test_host(&functions)].into_iter().collect()
     } else {
         errors.iter().map(Error::to_compile_error).collect()
     }));
@@ -97,9 +114,9 @@ fn package(options: TokenStream) -> Result<String> {
 }
 
 fn check(functions: &[Function]) -> Result<()> {
-    let callable = functions.iter().filter(|function| matches!(function.role, Role::Command | Role::Query));
+    let callable = functions.iter().filter(|function| !function.role.is_hook());
     check_unique(callable.map(|function| &function.label))?;
-    for (attribute, role) in &ATTRIBUTES[2..] {
+    for (attribute, role) in ATTRIBUTES.iter().filter(|(_, role)| role.is_hook()) {
         if let Some(second) = with_role(functions, *role).nth(1) {
             let message = format!("a machine can have only one `#[{attribute}]` function");
             return Err(Error::new(second.label.ident.span(), message));
@@ -141,29 +158,26 @@ impl Function {
     }
 
     fn new(role: Role, label: Label, signature: &Signature) -> Result<Function> {
-        if let Some(keyword) = signature.asyncness {
-            return Err(Error::new(keyword.span, "a machine never waits: remove `async`"));
-        } else if !signature.generics.params.is_empty() {
-            return Err(Error::new_spanned(&signature.generics, "a machine's functions cannot be generic"));
-        }
+        check_signature(signature)?;
         let event = context_event(role, signature)?;
         if role == Role::LeaseEnded && signature.inputs.len() != 2 {
             let message = "expected the parameters `(ctx: &Context, lease: EndedLease)`";
             return Err(Error::new(signature.paren_token.span.join(), message));
         }
         let inputs = signature.inputs.iter().skip(1).filter(|_| role != Role::LeaseEnded);
-        let (fields, declared) = inputs.map(parameter).collect::<Result<_>>()?;
-        let result = match &signature.output {
-            ReturnType::Default => parse_quote!(()),
-            ReturnType::Type(_, ty) => (**ty).clone(),
-        };
-        Ok(Function { role, label, event, parameters: Record::new(fields, &codec())?, declared, result })
+        Ok(Function {
+            role,
+            label,
+            event,
+            arguments: Arguments::new(inputs)?,
+            result: result_type(signature),
+        })
     }
 
     /// An expression for the function's description.
     fn description(&self) -> TokenStream {
         let (codec, runtime, result) = (codec(), runtime(), &self.result);
-        let (docs, parameters) = (&self.label.docs, self.parameters.members());
+        let (docs, parameters) = (&self.label.docs, self.arguments.record.members());
         let name = match self.role {
             Role::Init => "init",
             Role::Upgrade => "upgrade",
@@ -188,16 +202,16 @@ impl Function {
             (_, None) => quote!(#runtime::context::<::statehouse_guest::typed::NoEvents>(change, store)),
         };
         let context = quote_spanned!(self.event.as_ref().map_or(ident.span(), Spanned::span)=> &#context);
-        let is_hook = !matches!(self.role, Role::Command | Role::Query);
-        let answer = if is_hook { quote!(hook_answer) } else { quote!(answer) };
+        let answer = if self.role.is_hook() { quote!(hook_answer) } else { quote!(answer) };
         quote!(#runtime::#answer::<#result>(&self::#ident(#context, #arguments)))
     }
 
     /// A block that reads the arguments from `call`, and calls the function.
     fn read_and_call(&self, event: &TokenStream) -> TokenStream {
-        let variables = self.parameters.variables();
-        let read = self.parameters.read(&quote!(&"an object of arguments"), &quote!(members));
-        let arguments = self.parameters.fields.iter().zip(&variables).map(|(field, variable)| {
+        let record = &self.arguments.record;
+        let variables = record.variables();
+        let read = record.read(&quote!(&"an object of arguments"), &quote!(members));
+        let arguments = record.fields.iter().zip(&variables).map(|(field, variable)| {
             if field.passing == Passing::Owned { quote!(#variable) } else { quote!(&#variable) }
         });
         let call = self.call(event, &quote!(#(#arguments),*));
@@ -209,10 +223,17 @@ impl Function {
             #call
         })
     }
+}
 
-    /// The parameters for a method of the test host, and the closure that writes them.
-    fn test_parameters(&self) -> (TokenStream, TokenStream) {
-        let (fields, declared) = (&self.parameters.fields, &self.declared);
+impl Arguments {
+    pub fn new<'a>(inputs: impl Iterator<Item = &'a FnArg>) -> Result<Arguments> {
+        let (fields, declared) = inputs.map(parameter).collect::<Result<_>>()?;
+        Ok(Arguments { record: Record::new(fields, &codec())?, declared })
+    }
+
+    /// The parameters for a function that encodes a call, and the closure that writes them.
+    pub fn writer(&self) -> (TokenStream, TokenStream) {
+        let (fields, declared) = (&self.record.fields, &self.declared);
         let idents = fields.iter().map(|field| &field.label.ident);
         let references =
             fields.iter().map(
@@ -220,7 +241,23 @@ impl Function {
                     if *passing == Passing::Owned { quote!(&#ident) } else { quote!(#ident) }
                 },
             );
-        (quote!(#(#idents: #declared),*), self.parameters.write(references))
+        (quote!(#(#idents: #declared),*), self.record.write(references))
+    }
+}
+
+pub fn check_signature(signature: &Signature) -> Result<()> {
+    if let Some(keyword) = signature.asyncness {
+        return Err(Error::new(keyword.span, "a machine never waits: remove `async`"));
+    } else if !signature.generics.params.is_empty() {
+        return Err(Error::new_spanned(&signature.generics, "a machine's functions cannot be generic"));
+    }
+    Ok(())
+}
+
+pub fn result_type(signature: &Signature) -> Type {
+    match &signature.output {
+        ReturnType::Default => parse_quote!(()),
+        ReturnType::Type(_, ty) => (**ty).clone(),
     }
 }
 
@@ -308,14 +345,48 @@ fn interface(package: &str, docs: &TokenStream, functions: &[Function]) -> Token
     }
 }
 
+/// Gives `Machine` a function for each command and task, which encodes it for a timer or a reply.
+fn calls(functions: &[Function]) -> TokenStream {
+    let calls = with_role(functions, Role::Command).chain(with_role(functions, Role::Task)).map(|function| {
+        let Label { ident, name, .. } = &function.label;
+        let is_taken = MACHINE_FUNCTIONS.iter().any(|taken| ident == taken);
+        let ident = if is_taken { format_ident!("{ident}_") } else { ident.clone() };
+        let (runtime, (parameters, write)) = (runtime(), function.arguments.writer());
+        let docs = format!("A call of `{name}`, for a timer or a reply.");
+        quote! {
+            #[doc = #docs]
+            pub fn #ident(#parameters) -> ::statehouse_guest::typed::Call {
+                #runtime::own_call(#name, #write)
+            }
+        }
+    });
+    quote! {
+        #[allow(dead_code, private_interfaces, clippy::all, reason = "mirrors the machine's functions")]
+        impl Machine {
+            #(#calls)*
+        }
+    }
+}
+
+/// An expression that finds the function of `command`. Only a machine with tasks asks for the command's
+/// origin, which needs the import `messages`.
+fn find_command(functions: &[Function]) -> TokenStream {
+    let tasks: Vec<_> = with_role(functions, Role::Task).map(Function::description).collect();
+    if tasks.is_empty() {
+        return quote!(Self::INTERFACE.command(command));
+    }
+    quote!(Self::INTERFACE.command_or_task(const { &[#(#tasks),*] }, change, command))
+}
+
 /// Implements `Stored`.
 fn dispatch(functions: &[Function]) -> TokenStream {
     let (guest, runtime, event) = (quote!(::statehouse_guest), runtime(), event_type(functions));
-    let [commands, queries] = [Role::Command, Role::Query].map(|role| {
-        let arms = with_role(functions, role).enumerate().map(|(index, function)| {
-            let block = function.read_and_call(&event);
-            quote!(#index => #block)
-        });
+    let [commands, queries] = [&[Role::Command, Role::Task][..], &[Role::Query]].map(|roles| {
+        let arms =
+            roles.iter().flat_map(|role| with_role(functions, *role)).enumerate().map(|(index, function)| {
+                let block = function.read_and_call(&event);
+                quote!(#index => #block)
+            });
         quote!(match index { #(#arms)* _ => ::core::unreachable!() })
     });
     let [init, upgrade] = [Role::Init, Role::Upgrade].map(|role| match with_role(functions, role).next() {
@@ -323,6 +394,7 @@ fn dispatch(functions: &[Function]) -> TokenStream {
         None => quote!(call.without_hook()),
     });
     let lease_ended = with_role(functions, Role::LeaseEnded).map(|f| f.call(&event, &quote!(ended.into())));
+    let find_command = find_command(functions);
     let context = quote!(change: &#guest::Change<'_>, store: &mut #guest::Store<'_>);
     quote! {
         #[automatically_derived]
@@ -338,7 +410,7 @@ fn dispatch(functions: &[Function]) -> TokenStream {
             }
 
             fn command(#context, command: &[u8]) -> #guest::Answer {
-                let (index, call) = Self::INTERFACE.command(command)?;
+                let (index, call) = #find_command?;
                 #commands
             }
 
@@ -365,7 +437,7 @@ fn test_method(function: &Function) -> Option<TokenStream> {
     let Function { label: Label { ident, name, .. }, result, .. } = function;
     let is_taken = TEST_METHODS.iter().any(|method| ident == method);
     let method = if is_taken { format_ident!("{ident}_") } else { ident.clone() };
-    let (runtime, (parameters, write)) = (runtime(), function.test_parameters());
+    let (runtime, (parameters, write)) = (runtime(), function.arguments.writer());
     let (docs, borrow) = (format!("Calls `{name}`."), (function.role == Role::Command).then(|| quote!(mut)));
     Some(quote! {
         #[doc = #docs]
@@ -381,7 +453,7 @@ fn test_constructors(functions: &[Function]) -> TokenStream {
     let [(init, write_init, init_error), (upgrade, write_upgrade, upgrade_error)] =
         [Role::Init, Role::Upgrade].map(|role| match with_role(functions, role).next() {
             Some(hook @ Function { result, .. }) => {
-                let (parameters, write) = hook.test_parameters();
+                let (parameters, write) = hook.arguments.writer();
                 (parameters, write, quote!(<#result as #runtime::HookResult>::Error))
             }
             None => (quote!(), quote!(|_| ()), quote!(())),

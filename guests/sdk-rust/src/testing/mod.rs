@@ -1,10 +1,13 @@
 //! A host for tests: one machine in this process, with no cluster and no WebAssembly.
 //!
 //! Time stands still until [`TestHost::advance`] moves it. Leases then end as in a cluster: by deadline, then
-//! by id, each as a separate input. Exceeding a limit of the contract panics, where a node would trap. The
+//! by id, each as a separate input. Timers fire in the same order. Messages and webhooks wait until
+//! [`TestHost::settle`] ends them. Exceeding a limit of the contract panics, where a node would trap. The
 //! host also panics if a resident machine changes its memory and then refuses the input.
 
+mod delivery;
 mod guest;
+mod outbox;
 mod script;
 mod simulated;
 mod syntax;
@@ -12,8 +15,9 @@ mod syntax;
 use std::cell::{Cell, RefCell};
 
 use self::guest::{Guest, Input, ResidentGuest, StoredGuest};
+pub use self::outbox::{Entry, EntryKind};
 pub use self::simulated::Event;
-use self::simulated::{Simulated, State, check};
+use self::simulated::{Origin, Simulated, State, check};
 use crate::host::EventKind;
 use crate::machine::{Answer, LeaseEnd, Refusal, Resident, Stored, Upgrade};
 use crate::{Change, View};
@@ -46,6 +50,8 @@ pub struct TestHost {
     host: Simulated,
     /// The user of the next commands and queries.
     user: Option<String>,
+    /// The machine that sends the next commands.
+    sender: Option<String>,
 }
 
 /// A lease that ended, with the machine's answer.
@@ -57,7 +63,7 @@ pub struct Ended {
     pub answer: Answer,
 }
 
-/// A copy of a machine's state, with its events, leases and clock.
+/// A copy of a machine's state, with its events, leases, outbox and clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     state: State,
@@ -89,7 +95,8 @@ impl TestHost {
     }
 
     fn create(guest: Box<dyn Guest>, user: Option<&str>, configuration: &[u8]) -> Result<TestHost, Refusal> {
-        let mut host = TestHost { guest, host: Simulated::new(START_MS), user: user.map(str::to_owned) };
+        let user = user.map(str::to_owned);
+        let mut host = TestHost { guest, host: Simulated::new(START_MS), user, sender: None };
         host.input(&Input::Created(configuration))?;
         Ok(host)
     }
@@ -123,17 +130,6 @@ impl TestHost {
         assert!(self.guest.save() == before, "the query changed the machine: {}", shown(request));
         check_answer(&answer);
         answer
-    }
-
-    /// Advances the clock, and ends the leases that expire. Returns them in order.
-    pub fn advance(&mut self, ms: u64) -> Vec<Ended> {
-        let until = self.time_ms() + ms;
-        self.host.set_time(until);
-        let mut ended = Vec::new();
-        while let Some(lease) = self.host.next_due(until) {
-            ended.extend(self.revoke(lease));
-        }
-        ended
     }
 
     /// Grants a lease as a client would. The machine may attach keys to it.
@@ -232,20 +228,35 @@ impl TestHost {
     }
 
     fn input(&mut self, input: &Input) -> Answer {
-        USER.set(self.user.clone().filter(|_| !matches!(input, Input::LeaseEnded(_))));
+        let sender = self.sender.clone().filter(|_| matches!(input, Input::Command(_)));
         let (before, memory) = (self.host.state(), self.guest.save());
-        let place = self.host.begin();
-        let (index, time_ms, revision) = place;
+        let answer = self.call_guest(input, sender.map_or(Origin::Other, Origin::Machine));
+        self.conclude(input, &answer, before, &memory);
+        answer
+    }
+
+    /// Begins an input, and passes it to the machine. It panics where a node would trap.
+    fn call_guest(&mut self, input: &Input, origin: Origin) -> Answer {
+        USER.set(match (&origin, input) {
+            (Origin::Timer(_) | Origin::Reply(_), _) | (_, Input::LeaseEnded(_)) => None,
+            (Origin::Machine(name), _) => self.user.as_ref().map(|_| format!("machine:{name}")),
+            (Origin::Other, _) => self.user.clone(),
+        });
+        let (index, time_ms, revision) = self.host.begin(origin);
         let change = Change { host: &self.host, index, offset: 0, time_ms, revision: revision + 1 };
         let answer = self.guest.apply(&change, &self.host, input);
         check_answer(&answer);
+        answer
+    }
+
+    /// Ends an input. If it was refused, the machine returns to the state `before` it.
+    fn conclude(&self, input: &Input, answer: &Answer, before: State, memory: &[u8]) {
         if answer.is_err() {
             self.host.undo(before);
             assert!(self.guest.save() == memory, "the machine refused, but changed: {input}");
         } else {
             self.host.finish();
         }
-        answer
     }
 }
 
@@ -254,7 +265,7 @@ impl TestHost {
     /// Copies the state and the user to a host of the stored machine `M`.
     pub(crate) fn copy_stored<M: Stored + 'static>(&self) -> TestHost {
         let (guest, host) = (Box::new(StoredGuest::<M>::new()), Simulated::new(START_MS));
-        let mut copy = TestHost { guest, host, user: self.user.clone() };
+        let mut copy = TestHost { guest, host, user: self.user.clone(), sender: None };
         copy.restore(&Snapshot { state: self.host.state(), memory: self.guest.save() });
         copy
     }

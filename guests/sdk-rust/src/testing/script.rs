@@ -1,14 +1,30 @@
 //! Plays scripts of commands with expected answers. `statehouse module run` reads the same format, so one
 //! file can test a machine natively, as a component and on a cluster.
 
+use super::delivery::{Attempt, Occurrence};
 use super::syntax::{Ending, Line, printable};
-use super::{EventKind, TestHost};
-use crate::Answer;
+use super::{Entry, EntryKind, EventKind, START_MS, TestHost};
+use crate::{Answer, Outcome, Status};
+
+const DAY_MS: u64 = 86_400_000;
+const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", DAY_MS)];
+/// `module run` starts its clock at the beginning of this year.
+const START_YEAR: u64 = 2026;
+const STATUSES: [Status; 6] = [
+    Status::Answered,
+    Status::Refused,
+    Status::Failed,
+    Status::UnknownReceiver,
+    Status::Denied,
+    Status::Unknown,
+];
 
 impl TestHost {
     /// Plays a script: `apply TEXT`, `query TEXT` (either with `--hex`), `user [NAME]`, `advance TIME`,
-    /// `grant TIME`, `revoke ID`, `events [REVISION]`. `!` before a line expects a refusal, and `!3` one
-    /// with code 3. Lines of the form `= TEXT` give the expected output of the line before them.
+    /// `grant TIME`, `revoke ID`, `events [REVISION]`, `outbox`, `settle ID STATUS [CODE] [BODY]`,
+    /// `sender [NAME]`. `!` before a line expects a refusal, and `!3` one with code 3. Lines of the form
+    /// `= TEXT` give the expected output of the line before them. Times in the output count from the start of
+    /// 2026, as those of `module run` do.
     ///
     /// # Panics
     /// At the first line with another result. The message has its number.
@@ -50,7 +66,18 @@ impl TestHost {
         let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is no number"));
         match word {
             "user" => self.set_user(Some(rest).filter(|name| !name.is_empty())),
-            "advance" => drop(self.advance(milliseconds(rest)?)),
+            "sender" => self.set_sender(Some(rest).filter(|name| !name.is_empty())),
+            "advance" => {
+                let passed = self.pass_time(milliseconds(rest)?);
+                return Ok(passed.iter().map(shown_occurrence).chain([shown_time(self.time_ms())]).collect());
+            }
+            "outbox" => return Ok(self.outbox().iter().map(shown_entry).collect()),
+            "settle" => {
+                let (id, rest) = first_word(rest);
+                let sent = self.sent(number(id)?)?;
+                let outcome = outcome(&sent, rest)?;
+                return Ok(vec![shown_attempt(&self.end(sent, outcome))]);
+            }
             "grant" => return Ok(vec![self.grant(milliseconds(rest)?).to_string()]),
             "revoke" => {
                 self.revoke(number(rest)?).ok_or("there is no such lease")?;
@@ -58,7 +85,7 @@ impl TestHost {
             "events" => {
                 let from = if rest.is_empty() { 1 } else { number(rest)? };
                 let events = self.events().into_iter().filter(|event| event.revision >= from);
-                return Ok(events.map(|event| shown(&event)).collect());
+                return Ok(events.map(|event| shown_event(&event)).collect());
             }
             _ => return Err(format!("{word:?} is not understood by a host for tests")),
         }
@@ -79,6 +106,34 @@ fn expected(answer: Answer, ending: Ending) -> Result<Result<Vec<u8>, String>, S
     }
 }
 
+/// Parses `STATUS [CODE] [BODY]`. The answer to a message has no code, so it may be a number.
+fn outcome(sent: &Entry, text: &str) -> Result<Outcome, String> {
+    let (name, rest) = first_word(text);
+    let status = STATUSES.into_iter().find(|status| status.name() == name).ok_or_else(|| {
+        format!("{name:?} is not a status; there are: {}", STATUSES.map(Status::name).join(", "))
+    })?;
+    let (is_webhook, (number, after_number)) = (sent.kind == EntryKind::Webhook, first_word(rest));
+    let (code, body) = match (status, number.parse()) {
+        (Status::Refused, Ok(code)) => (code, after_number),
+        (Status::Refused, Err(_)) => {
+            return Err(format!("a refusal needs a code: `settle {} refused CODE`", sent.id));
+        }
+        (Status::Answered, Ok(code @ 200..=299)) if is_webhook => (code, after_number),
+        (Status::Answered, Ok(code)) if is_webhook => {
+            return Err(format!("an answered webhook has a code of 200 to 299, not {code}: use `refused`"));
+        }
+        (Status::Answered, _) => (if is_webhook { 200 } else { 0 }, rest),
+        // On a node, these statuses always come with an explanation.
+        _ => (0, if rest.is_empty() { name } else { rest }),
+    };
+    Ok(Outcome { id: sent.id, status, code, body: bytes(body)?.0 })
+}
+
+fn first_word(text: &str) -> (&str, &str) {
+    let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
+    (word, rest.trim_start())
+}
+
 /// Parses text or hexadecimal digits. Also returns whether they were hexadecimal.
 fn bytes(rest: &str) -> Result<(Vec<u8>, bool), String> {
     let Some(digits) = rest.strip_prefix("--hex ") else { return Ok((rest.as_bytes().to_vec(), false)) };
@@ -93,16 +148,82 @@ fn bytes(rest: &str) -> Result<(Vec<u8>, bool), String> {
 
 fn milliseconds(text: &str) -> Result<u64, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-    let unit = units.iter().find(|(name, _)| *name == &text[digits..]);
+    let unit = UNITS.iter().find(|(name, _)| *name == &text[digits..]);
     let number = text[..digits].parse::<u64>().ok();
     let ms = unit.zip(number).and_then(|((_, ms), number)| number.checked_mul(*ms));
     ms.ok_or_else(|| format!("{text:?} is not a time: write it as 500ms, 10s, 5m, 2h or 30d"))
 }
 
 /// Formats an event as `module run` does, with a space between the columns.
-fn shown(event: &super::Event) -> String {
+fn shown_event(event: &super::Event) -> String {
     let kind = if event.kind == EventKind::Put { "put" } else { "delete" };
     let value = if event.kind == EventKind::Put { printable(&event.value) } else { String::new() };
     format!("{} {kind} {} {value}", event.revision, printable(&event.key)).trim_end().to_owned()
+}
+
+fn shown_occurrence(occurrence: &Occurrence) -> String {
+    match occurrence {
+        Occurrence::LeaseEnd { ended, deadline_ms } => {
+            format!("lease {} ended at {}", ended.end.lease, shown_time(*deadline_ms))
+        }
+        Occurrence::Attempt(attempt) => shown_attempt(attempt),
+    }
+}
+
+fn shown_attempt(attempt: &Attempt) -> String {
+    let (kind, id, at) = (attempt.kind.name(), attempt.id, shown_time(attempt.at_ms));
+    let Some(entry) = &attempt.failure else {
+        return format!("{kind} {id} {} at {at}", if attempt.kind.fires() { "fired" } else { "ended" });
+    };
+    let next = match entry.is_failed {
+        true => "kept as failed".to_owned(),
+        false => format!("next attempt at {}", shown_time(entry.due_ms)),
+    };
+    format!("{kind} {id} failed at {at}: {}; {next}", printable(entry.reason.as_bytes()))
+}
+
+fn shown_entry(entry: &Entry) -> String {
+    let target = if entry.target.is_empty() { "-" } else { &entry.target };
+    let state = match (entry.is_failed, entry.attempts) {
+        (true, _) => "failed",
+        (false, 0) => "waiting",
+        (false, _) => "retrying",
+    };
+    let due = match entry.interval_ms {
+        _ if entry.is_failed || !entry.kind.fires() => "-".to_owned(),
+        0 => shown_time(entry.due_ms),
+        interval_ms => format!("{} every {}", shown_time(entry.due_ms), shown_duration(interval_ms)),
+    };
+    let (payload, reason) = (printable(&entry.payload), printable(entry.reason.as_bytes()));
+    format!("{} {} {target} {state} {due} {payload} {reason}", entry.id, entry.kind.name())
+        .trim_end()
+        .to_owned()
+}
+
+fn shown_duration(ms: u64) -> String {
+    let (name, unit_ms) =
+        UNITS.into_iter().rfind(|(_, unit_ms)| ms.is_multiple_of(*unit_ms)).unwrap_or(UNITS[0]);
+    format!("{}{name}", ms / unit_ms)
+}
+
+/// Formats a time as RFC 3339, on the clock of `module run`.
+fn shown_time(time_ms: u64) -> String {
+    let elapsed_ms = time_ms - START_MS;
+    let (mut year, mut month, mut day) = (START_YEAR, 1, 1 + elapsed_ms / DAY_MS);
+    while day > days_of(year, month) {
+        day -= days_of(year, month);
+        (year, month) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
+    }
+    let (seconds, ms) = (elapsed_ms % DAY_MS / 1_000, elapsed_ms % 1_000);
+    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+}
+
+fn days_of(year: u64, month: u8) -> u64 {
+    match month {
+        2 if year.is_multiple_of(if year.is_multiple_of(100) { 400 } else { 4 }) => 29,
+        2 => 28,
+        4 | 6 | 9 | 11 => 30,
+        _ => 31,
+    }
 }

@@ -1,17 +1,20 @@
-//! Keeps a machine's map, leases and events in memory, and enforces the contract's limits.
+//! Keeps a machine's map, leases, events and outbox in memory, and enforces the contract's limits.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::host::{EventKind, Host, LeaseFailure, LogLevel, Map};
+use super::outbox::{Entries, Entry, EntryKind};
+use crate::host::{EventKind, Host, LeaseFailure, LogLevel, Map, Outbox};
 use crate::machine::LeaseEnd;
+use crate::{Outcome, SendFailure};
 
 const KEY_BYTES_MAX: usize = 64 << 10;
 const VALUE_BYTES_MAX: usize = 4 << 20;
 const WRITE_BYTES_MAX: usize = 16 << 20;
 const EVENTS_MAX: usize = 10_000;
 const LEASE_CHANGES_MAX: usize = 10_000;
+const OUTBOX_CHANGES_MAX: usize = 10_000;
 const GET_MANY_KEYS_MAX: usize = 1_024;
 const GET_MANY_BYTES_MAX: usize = 4 << 20;
 const SCAN_BYTES: usize = 1 << 20;
@@ -43,6 +46,7 @@ pub struct State {
     leases: BTreeMap<u64, Lease>,
     attached: BTreeMap<Vec<u8>, u64>,
     last_lease: u64,
+    entries: Entries,
     index: u64,
     time_ms: u64,
     revision: u64,
@@ -54,10 +58,24 @@ struct Usage {
     write_bytes: usize,
     events: usize,
     lease_changes: usize,
+    outbox_changes: usize,
     log_lines: usize,
 }
 
+/// The source of the current input.
+#[derive(Default)]
+pub enum Origin {
+    /// A client, or the host.
+    #[default]
+    Other,
+    Timer(u64),
+    /// A message from the machine with this name.
+    Machine(String),
+    Reply(Outcome),
+}
+
 pub struct Simulated {
+    origin: RefCell<Origin>,
     state: RefCell<State>,
     usage: RefCell<Usage>,
     lines: RefCell<Vec<(LogLevel, String)>>,
@@ -82,11 +100,13 @@ impl Simulated {
             leases: BTreeMap::new(),
             attached: BTreeMap::new(),
             last_lease: 0,
+            entries: Entries::new(),
             index: 0,
             time_ms,
             revision: 1,
         };
         Simulated {
+            origin: RefCell::default(),
             state: RefCell::new(state),
             usage: RefCell::default(),
             lines: RefCell::default(),
@@ -108,12 +128,17 @@ impl Simulated {
         self.state.replace(state);
     }
 
+    pub fn entries(&self) -> RefMut<'_, Entries> {
+        RefMut::map(self.state.borrow_mut(), |state| &mut state.entries)
+    }
+
     pub fn log(&self) -> Vec<(LogLevel, String)> {
         self.lines.borrow().clone()
     }
 
     /// Begins an input: a batch of its own.
-    pub fn begin(&self) -> (u64, u64, u64) {
+    pub fn begin(&self, origin: Origin) -> (u64, u64, u64) {
+        self.origin.replace(origin);
         self.usage.take();
         self.state.borrow_mut().index += 1;
         self.place()
@@ -126,7 +151,7 @@ impl Simulated {
         }
     }
 
-    /// Ends an input that was refused: only its place in the log remains.
+    /// Ends an input that was refused or crashed: only its place in the log remains.
     pub fn undo(&self, before: State) {
         let index = self.place().0;
         self.set_state(State { index, ..before });
@@ -145,11 +170,11 @@ impl Simulated {
         self.state.borrow_mut().time_ms = time_ms;
     }
 
-    /// The lease that ends first, by deadline and id, if its time is over.
-    pub fn next_due(&self, now_ms: u64) -> Option<u64> {
+    /// The deadline and id of the lease that ends first, if its time is over.
+    pub fn next_due(&self, now_ms: u64) -> Option<(u64, u64)> {
         let state = self.state.borrow();
         let due = state.leases.iter().filter(|(_, lease)| lease.deadline_ms <= now_ms);
-        due.min_by_key(|(id, lease)| (lease.deadline_ms, **id)).map(|(id, _)| *id)
+        due.map(|(id, lease)| (lease.deadline_ms, *id)).min()
     }
 
     /// Removes a lease, and returns the keys that were attached to it.
@@ -201,6 +226,20 @@ impl Simulated {
         let mut usage = self.usage.borrow_mut();
         usage.lease_changes += 1;
         check("lease changes of one input", usage.lease_changes, LEASE_CHANGES_MAX);
+    }
+
+    fn change_outbox(&self) {
+        let mut usage = self.usage.borrow_mut();
+        usage.outbox_changes += 1;
+        check("outbox entries and cancellations of one input", usage.outbox_changes, OUTBOX_CHANGES_MAX);
+    }
+
+    fn enqueue(&self, entry: Entry) -> Result<u64, SendFailure> {
+        self.change_outbox();
+        let (bytes, now_ms) = (entry.bytes(), self.place().1);
+        let id = self.entries().enqueue(entry, now_ms)?;
+        self.write("an entry of the outbox", bytes);
+        Ok(id)
     }
 }
 
@@ -259,6 +298,49 @@ impl Host for Simulated {
         check("log lines of one call", usage.log_lines, LOG_LINES_MAX);
         check("bytes of a log line", message.len(), LOG_LINE_BYTES_MAX);
         self.lines.borrow_mut().push((level, message.to_owned()));
+    }
+
+    fn outbox(&self) -> &dyn Outbox {
+        self
+    }
+}
+
+/// A message or a webhook.
+fn outgoing(kind: EntryKind, target: &str, payload: &[u8], reply: Option<&[u8]>) -> Entry {
+    let (target, payload, reply) = (target.to_owned(), payload.to_vec(), reply.map(<[u8]>::to_vec));
+    Entry { kind, target, payload, reply, ..Entry::default() }
+}
+
+impl Outbox for Simulated {
+    fn schedule(&self, command: &[u8], at_ms: u64, interval_ms: u64) -> Result<u64, SendFailure> {
+        self.enqueue(Entry { payload: command.to_vec(), start_ms: at_ms, interval_ms, ..Entry::default() })
+    }
+
+    fn cancel(&self, timer: u64) -> bool {
+        self.change_outbox();
+        let mut entries = self.entries();
+        entries.get(timer).is_some_and(|entry| entry.kind == EntryKind::Timer)
+            && entries.remove(timer).is_some()
+    }
+
+    fn send(&self, machine: &str, command: &[u8], reply: Option<&[u8]>) -> Result<u64, SendFailure> {
+        self.enqueue(outgoing(EntryKind::Message, machine, command, reply))
+    }
+
+    fn post(&self, destination: &str, body: &[u8], reply: Option<&[u8]>) -> Result<u64, SendFailure> {
+        self.enqueue(outgoing(EntryKind::Webhook, destination, body, reply))
+    }
+
+    fn current_timer(&self) -> Option<u64> {
+        if let Origin::Timer(id) = *self.origin.borrow() { Some(id) } else { None }
+    }
+
+    fn current_sender(&self) -> Option<String> {
+        if let Origin::Machine(name) = &*self.origin.borrow() { Some(name.clone()) } else { None }
+    }
+
+    fn current_outcome(&self) -> Option<Outcome> {
+        if let Origin::Reply(outcome) = &*self.origin.borrow() { Some(outcome.clone()) } else { None }
     }
 }
 

@@ -32,7 +32,8 @@ impl<'a> View<'a> {
         self.place.time_ms()
     }
 
-    /// The user that made the call. `None` if the cluster has no users, and when a lease ends.
+    /// The user that made the call. `None` if the cluster has no users, when a lease ends, and for a
+    /// timer or a reply.
     pub fn user(&self) -> Option<String> {
         self.place.user()
     }
@@ -66,12 +67,13 @@ impl<'a> View<'a> {
     }
 }
 
-/// Write access to the machine, for commands and hooks. `E` is the machine's enum of events.
+/// Write access to the machine, for commands, tasks and hooks. `E` is the machine's enum of events.
 ///
-/// If the function returns an error or panics, its writes, events and changes to leases are undone.
+/// If the function returns an error or panics, its writes, events, and changes to leases and the outbox are
+/// undone.
 pub struct Context<'a, E = NoEvents> {
     view: View<'a>,
-    change: Change<'a>,
+    pub(super) change: Change<'a>,
     events: PhantomData<fn(E)>,
 }
 
@@ -100,7 +102,7 @@ impl<'a, E> Context<'a, E> {
     /// # Errors
     /// `TooMany` if the machine has reached its limit on leases.
     pub fn grant(&self, ttl: Duration) -> Result<u64, LeaseFailure> {
-        self.change.grant(u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
+        self.change.grant(milliseconds(ttl))
     }
 
     /// Ends a lease without calling the `#[lease_ended]` function.
@@ -144,6 +146,12 @@ impl<E: Variant> Context<'_, E> {
             self.change.put(key.as_bytes(), json);
         });
     }
+}
+
+/// Rounds up, so that nothing happens early.
+#[inline]
+pub(super) fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 /// The event type of a plain `Context`. To emit events, take a `&Context<Event>` with an enum of your own.

@@ -18,7 +18,7 @@ pub struct Interface {
     pub event: Shape,
 }
 
-/// A command, query or hook.
+/// A command, task, query or hook.
 pub struct Function {
     pub name: &'static str,
     pub docs: &'static str,

@@ -6,6 +6,7 @@
 mod context;
 mod interface;
 mod key;
+mod messages;
 #[doc(hidden)]
 pub mod runtime;
 mod table;
@@ -15,8 +16,10 @@ mod testing;
 /// The JSON encoding, for use outside of calls and tables.
 pub use statehouse_codec as codec;
 pub use statehouse_codec::value::Type;
-pub use statehouse_macros::{GuestType as Type, machine};
+pub use statehouse_macros::{GuestType as Type, machine, remote};
 
 pub use self::context::{Context, EndedLease, NoEvents, View};
 pub use self::key::{AsKey, Key, Prefix};
+pub use self::messages::{Call, RemoteCall};
 pub use self::table::{Rows, Table};
+pub use crate::{Outcome, SendFailure, Status};

@@ -1,13 +1,15 @@
-//! The functions that the code of `#[machine]` calls. They are not a stable interface.
+//! The functions that the code of `#[machine]` and `#[remote]` calls. They are not a stable interface.
 
-use statehouse_codec::{Error, Member, Mode, Reader, Type, Variant, words};
+use std::borrow::Cow;
+
+use statehouse_codec::{Error, Member, Mode, Object, Reader, Type, Variant, encode_call, words};
 
 pub use super::interface::{Function, Interface};
 #[cfg(not(target_family = "wasm"))]
 pub use super::testing::{
     test_command, test_create, test_events, test_new, test_query, test_upgrade, test_view,
 };
-use super::{Context, View};
+use super::{Context, RemoteCall, View};
 use crate::{Answer, Change, Refusal, Store};
 
 /// The query that is answered with the interface.
@@ -37,6 +39,24 @@ impl Interface {
         self.find(self.commands, "command", json)
     }
 
+    /// Finds the function of a command or a task, and returns its index. The tasks are numbered after the
+    /// commands, and exist only for timers and replies.
+    pub fn command_or_task<'a>(
+        &self,
+        tasks: &[Function],
+        change: &Change,
+        json: &'a [u8],
+    ) -> Result<(usize, Call<'a>), Refusal> {
+        let (name, reader) = begin_call(json)?;
+        let mut functions = self.commands.iter().chain(tasks).enumerate();
+        let found = functions.find(|(_, function)| function.is_called(&name)).filter(|(index, _)| {
+            *index < self.commands.len() || change.timer().is_some() || change.outcome().is_some()
+        });
+        let (index, &Function { name, parameters, .. }) =
+            found.ok_or_else(|| self.unknown("command", &name))?;
+        Ok((index, Call { name, parameters, reader, is_hook: false }))
+    }
+
     /// Finds the function of a query, and returns its index.
     pub fn query<'a>(&self, json: &'a [u8]) -> Result<(usize, Call<'a>), Refusal> {
         self.find(self.queries, "query", json)
@@ -51,10 +71,8 @@ impl Interface {
     }
 
     fn find<'a>(&self, among: &[Function], kind: &str, json: &'a [u8]) -> Result<(usize, Call<'a>), Refusal> {
-        let malformed = |error: Error| bad_call(error.to_string());
-        let mut reader = Reader::new(json, Mode::Strict).map_err(malformed)?;
-        let name = reader.begin_call().map_err(malformed)?;
-        let index = among.iter().position(|function| words::equal(function.name.as_bytes(), name.as_bytes()));
+        let (name, reader) = begin_call(json)?;
+        let index = among.iter().position(|function| function.is_called(&name));
         let index = index.ok_or_else(|| self.unknown(kind, &name))?;
         let Function { name, parameters, .. } = among[index];
         Ok((index, Call { name, parameters, reader, is_hook: false }))
@@ -69,6 +87,21 @@ impl Interface {
         let name = name.as_bytes()[..name.len().min(NAME_BYTES_MAX)].escape_ascii();
         bad_call(format!("unknown {kind} \"{name}\" (commands: {commands}; queries: {queries})"))
     }
+}
+
+impl Function {
+    #[inline(always)]
+    fn is_called(&self, name: &str) -> bool {
+        words::equal(self.name.as_bytes(), name.as_bytes())
+    }
+}
+
+/// Reads the name of a call's function. The reader is then at the arguments.
+#[inline(always)]
+fn begin_call(json: &[u8]) -> Result<(Cow<'_, str>, Reader<'_>), Refusal> {
+    let malformed = |error: Error| bad_call(error.to_string());
+    let mut reader = Reader::new(json, Mode::Strict).map_err(malformed)?;
+    Ok((reader.begin_call().map_err(malformed)?, reader))
 }
 
 impl<'a> Call<'a> {
@@ -104,7 +137,7 @@ fn bad_call(mut message: String) -> Refusal {
     Refusal::new(BAD_CALL, message)
 }
 
-/// The first argument of a command or hook.
+/// The first argument of a command, task or hook.
 pub fn context<'a, E: Variant>(change: &Change<'a>, store: &Store<'a>) -> Context<'a, E> {
     Context::new(change, store)
 }
@@ -112,6 +145,16 @@ pub fn context<'a, E: Variant>(change: &Change<'a>, store: &Store<'a>) -> Contex
 /// The first argument of a query.
 pub fn view<'a>(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
     View::new(view, store)
+}
+
+/// Encodes a call of one of the machine's own functions.
+pub fn own_call(name: &str, arguments: impl FnOnce(&mut Object)) -> super::Call {
+    super::Call(encode_call(name, arguments))
+}
+
+/// Encodes a command of another machine.
+pub fn remote_call(name: &str, arguments: impl FnOnce(&mut Object)) -> RemoteCall {
+    RemoteCall(encode_call(name, arguments))
 }
 
 /// Encodes a function's result. An `Err` becomes a refusal, which undoes the function's changes.

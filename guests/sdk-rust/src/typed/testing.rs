@@ -4,7 +4,21 @@ use statehouse_codec::{Mode, Object, Shape, Type, decode, encode_call, encode_ob
 
 use super::View;
 use super::runtime::{Interface, TYPED_ERROR};
-use crate::{Answer, Event, Refusal, Stored, TestHost};
+use crate::{Answer, Event, Refusal, Status, Stored, TestHost};
+
+impl TestHost {
+    /// Ends a message as if the receiver's function had returned `result`, and applies its reply. An `Err`
+    /// arrives as a typed error.
+    ///
+    /// # Panics
+    /// If no message with this id is waiting.
+    pub fn answer(&mut self, id: u64, result: &impl Type) {
+        match result.to_outcome() {
+            Ok(json) => self.settle(id, Status::Answered, 0, json),
+            Err(json) => self.settle(id, Status::Refused, TYPED_ERROR, json),
+        }
+    }
+}
 
 pub fn test_events<E: Type>(host: &TestHost) -> Vec<(String, E)> {
     let typed = |event: Event| (String::from_utf8_lossy(&event.key).into(), read(&event.value));
