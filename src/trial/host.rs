@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::outbox::Attempt;
 use super::replay_log::{Journal, Past, Snapshot};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, Index, Revision};
@@ -31,8 +32,8 @@ pub const START_MS: u64 = 1_767_225_600_000;
 /// Leases that one operation proposes to expire, as on a node.
 const EXPIRE_MAX: usize = 1_000;
 
-/// Batches of expired leases in one advance of the clock. Without this limit, a machine that grants itself a
-/// lease of 1 ms whenever one expires would keep its caller busy for a lifetime.
+/// Deadlines of leases and timers in one advance of the clock. Without this limit, a machine with a timer for
+/// every millisecond would keep its caller busy for a lifetime.
 const ADVANCE_BATCHES_MAX: usize = 100_000;
 
 /// Creates the component's source of instances, for a new, restored or rebuilt machine.
@@ -62,7 +63,7 @@ pub struct Host {
     journal: Journal,
     now_ms: u64,
     /// The user of the next commands and queries; empty if there is none.
-    user: String,
+    pub(super) user: String,
 }
 
 /// Runs inputs and queries, depending on the world of the component.
@@ -102,6 +103,24 @@ pub struct EndedLease {
     pub id: u64,
     /// The machine's clock when the lease expired.
     pub at_ms: u64,
+}
+
+/// Something that happens because time passes.
+#[derive(Debug)]
+pub(crate) enum Occurrence {
+    LeaseEnd(EndedLease),
+    Attempt(Attempt),
+}
+
+/// The occurrences in one movement of the clock, in order, each with its batch.
+pub(crate) type Passed = Vec<(Occurrence, Done)>;
+
+/// Whether timers fire while the clock moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Timers {
+    Fire,
+    /// They become overdue, as on a machine without a leader.
+    Wait,
 }
 
 /// A lease with its keys and remaining time.
@@ -265,51 +284,85 @@ impl Host {
         })
     }
 
-    /// Advances the clock. Leases expire at their deadlines, in order, each in a batch with the clock at that
-    /// deadline.
+    /// Advances the clock. Leases expire and timers fire in the order of their times, each in a batch with
+    /// the clock at that time. Returns the leases.
     ///
     /// # Errors
-    /// `LimitReached` after `ADVANCE_BATCHES_MAX` deadlines. The leases up to there have expired.
+    /// `LimitReached` after `ADVANCE_BATCHES_MAX` deadlines and timers. Those up to there have taken effect.
     pub fn advance(&mut self, by_ms: u64) -> Result<Vec<(EndedLease, Done)>, Error> {
-        let (ended, is_there) = self.advance_at_most(by_ms, ADVANCE_BATCHES_MAX)?;
-        if is_there {
-            return Ok(ended);
-        }
-        Err(Error::LimitReached(format!(
-            "leases expire more than {ADVANCE_BATCHES_MAX} times within {by_ms} ms; the clock is now at {} \
-             ms: advance it by less",
-            self.now_ms
-        )))
+        self.pass_time(by_ms).map(ended_leases)
     }
 
-    /// Advances the clock over at most `times_max` deadlines of leases. Returns whether it reached its
-    /// target.
+    /// Advances the clock over at most `times_max` deadlines of leases and timers. Returns the leases, and
+    /// whether the clock reached its target.
     pub fn advance_at_most(
         &mut self,
         by_ms: u64,
         times_max: usize,
     ) -> Result<(Vec<(EndedLease, Done)>, bool), Error> {
+        let (passed, is_there) =
+            self.run_until(self.now_ms.saturating_add(by_ms), times_max, Timers::Fire)?;
+        Ok((ended_leases(passed), is_there))
+    }
+
+    /// Like [`advance`](Host::advance), but also returns the timers and replies.
+    pub(crate) fn pass_time(&mut self, by_ms: u64) -> Result<Passed, Error> {
         let until_ms = self.now_ms.saturating_add(by_ms);
-        let mut ended = Vec::new();
+        let (passed, is_there) = self.run_until(until_ms, ADVANCE_BATCHES_MAX, Timers::Fire)?;
+        if is_there {
+            return Ok(passed);
+        }
+        Err(Error::LimitReached(format!(
+            "leases expire or timers fire more than {ADVANCE_BATCHES_MAX} times within {by_ms} ms; the clock \
+             is now at {} ms: advance it by less",
+            self.now_ms
+        )))
+    }
+
+    /// Moves the clock to `until_ms`, over at most `times_max` deadlines of leases and timers. At the same
+    /// time, leases come first. Returns whether the clock reached its target.
+    pub(super) fn run_until(
+        &mut self,
+        until_ms: u64,
+        times_max: usize,
+        timers: Timers,
+    ) -> Result<(Passed, bool), Error> {
+        let mut passed = Vec::new();
         for _ in 0..times_max {
-            let Some(due_ms) = self.next_due_ms(until_ms)? else {
-                self.now_ms = until_ms;
-                return Ok((ended, true));
-            };
-            self.now_ms = self.now_ms.max(due_ms);
-            // Each lease has a batch of its own, so that its effects can be reported separately.
-            for id in lease::due(&*self.rows, self.now_ms, EXPIRE_MAX)? {
-                // The machine may have revoked this lease when the one before it expired.
-                if lease::find_in(&*self.rows, id)?.is_none() {
-                    continue;
+            let deadline_ms = self.next_due_ms(until_ms)?;
+            let timer = if timers == Timers::Fire { self.next_timer(until_ms)? } else { None };
+            match (timer.filter(|timer| deadline_ms.is_none_or(|ms| timer.due_ms < ms)), deadline_ms) {
+                (Some(timer), _) => {
+                    self.now_ms = self.now_ms.max(timer.due_ms);
+                    let (attempt, done) = self.fire(&timer)?;
+                    passed.push((Occurrence::Attempt(attempt), done));
                 }
-                let done = self.submit(vec![Act::Expire(Expire { leases: vec![id] }).into()])?;
-                if lease::find_in(&*self.rows, id)?.is_none() {
-                    ended.push((EndedLease { id, at_ms: self.now_ms }, done));
+                (None, Some(deadline_ms)) => {
+                    self.now_ms = self.now_ms.max(deadline_ms);
+                    self.expire_leases(&mut passed)?;
+                }
+                (None, None) => {
+                    self.now_ms = until_ms;
+                    return Ok((passed, true));
                 }
             }
         }
-        Ok((ended, false))
+        Ok((passed, false))
+    }
+
+    /// Ends the leases that are due, each in a batch of its own, so that its effects can be reported.
+    fn expire_leases(&mut self, passed: &mut Passed) -> Result<(), Error> {
+        for id in lease::due(&*self.rows, self.now_ms, EXPIRE_MAX)? {
+            // The machine may have revoked this lease when the one before it expired.
+            if lease::find_in(&*self.rows, id)?.is_none() {
+                continue;
+            }
+            let done = self.submit(vec![Act::Expire(Expire { leases: vec![id] }).into()])?;
+            if lease::find_in(&*self.rows, id)?.is_none() {
+                passed.push((Occurrence::LeaseEnd(EndedLease { id, at_ms: self.now_ms }), done));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the earliest deadline of a lease, unless it is after `until_ms`.
@@ -439,6 +492,14 @@ impl Behavior {
             }
         }
     }
+}
+
+fn ended_leases(passed: Passed) -> Vec<(EndedLease, Done)> {
+    let lease = |(occurrence, done)| match occurrence {
+        Occurrence::LeaseEnd(lease) => Some((lease, done)),
+        Occurrence::Attempt(_) => None,
+    };
+    passed.into_iter().filter_map(lease).collect()
 }
 
 fn halted(halt: Halt) -> Error {

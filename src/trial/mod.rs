@@ -2,8 +2,8 @@
 //!
 //! The component runs as on a node, with the same machine code and the same instances: each batch of a stored
 //! machine in a fresh instance, inputs run again one by one after a trap, a resident machine restored and
-//! replayed, leases that expire as inputs when the clock passes their deadline. Left out are Raft, disks,
-//! sockets and other nodes.
+//! replayed, leases that expire and timers that fire when the clock passes their time. Left out are Raft,
+//! disks, sockets, other nodes and other machines.
 //!
 //! Promises: the same calls give the same answers, hashes and snapshots on any computer at any time, because
 //! the caller sets the clock. Must never leave a file behind, open a socket, read this computer's clock
@@ -32,6 +32,7 @@
 //! # Layout
 //! - [`component`]: inspects, compiles and loads a file's bytes
 //! - [`host`]: the machine; `replay_log`: the snapshot and batches from which a resident machine is rebuilt
+//! - `outbox`: fires the machine's timers, and stands in for other machines and destinations
 //! - [`script`]: parses script lines and compares a command's output with the expected lines
 //! - [`check`]: the determinism certificate
 
@@ -40,11 +41,14 @@ pub mod component;
 pub mod host;
 pub mod script;
 
+mod outbox;
 mod replay_log;
 
 #[cfg(test)]
 mod tests;
 
 pub use component::{Inspected, engine};
+pub(crate) use host::Occurrence;
 pub use host::{Done, EndedLease, Host, LeaseLine, MakeGuest, START_MS};
+pub(crate) use outbox::Attempt;
 pub use replay_log::Snapshot;

@@ -18,13 +18,16 @@ use super::recorder::{
 use crate::error::Error;
 use crate::id::{Digest, Index, StateHash};
 use crate::machine::batch::{Act, Grant, Operation};
+use crate::machine::crashes::Crashes;
 use crate::machine::event::Event;
 use crate::machine::guest::{Guest, World};
+use crate::machine::outbox;
 use crate::machine::outcome::Outcome;
+use crate::machine::settings::Settings;
 use crate::machine::view::Table;
 use crate::time::Clock;
 use crate::trial::check::action::TestAction;
-use crate::trial::host::{Done, Host, MakeGuest, START_MS};
+use crate::trial::host::{Done, Host, MakeGuest, START_MS, Timers};
 use crate::wasm::{GuestSettings, LoadedComponent};
 
 /// Operations of a long batch. A node limits a batch by its bytes instead.
@@ -33,12 +36,18 @@ const LONG_MAX: usize = 4_096;
 /// Maximum number of operations in a batch of random size.
 const RANDOM_MAX: usize = 32;
 
-/// The clock advances by this at the end of a run, so that leases expire.
+/// The clock advances by this at the end of a run, so that leases expire and timers fire.
 const LAST_ADVANCE_MS: u64 = 3_600_000;
 
 /// Leases that may expire in one movement of the clock. Otherwise a machine that sets itself a new timer
 /// whenever one expires would never finish. Here the clock stops at the same time in all runs.
 const ENDS_MAX: usize = 1_000;
+
+/// Timers that may fire on time in one movement of the clock, and again at its end.
+const FIRINGS_MAX: usize = 32;
+
+/// Attempts of a timer that crashes. They are few, because a resident machine replays its log after each.
+const ATTEMPTS: u64 = 2;
 
 /// In a run with failures, one in this many inputs is first run so that it fails.
 const FAILURE_EVERY: usize = 8;
@@ -336,9 +345,32 @@ impl Runner<'_> {
 
     fn advance(&mut self, by_ms: u64) -> Result<(), Error> {
         self.flush()?;
-        let (ended, _) = self.host.advance_at_most(by_ms, ENDS_MAX)?;
-        ended.iter().for_each(|(_, done)| self.take_in(done));
+        self.limit_attempts()?;
+        let until_ms = self.host.now_ms().saturating_add(by_ms);
+        // Frequent timers must not hold the clock back. They miss ticks, and those that are overdue fire at
+        // the end.
+        if !self.run_until(until_ms, FIRINGS_MAX, Timers::Fire)?
+            && self.run_until(until_ms, ENDS_MAX - FIRINGS_MAX, Timers::Wait)?
+        {
+            self.run_until(until_ms, FIRINGS_MAX, Timers::Fire)?;
+        }
         Ok(())
+    }
+
+    /// Moves the clock, and returns whether it reached its target.
+    fn run_until(&mut self, until_ms: u64, times_max: usize, timers: Timers) -> Result<bool, Error> {
+        let (passed, is_there) = self.host.run_until(until_ms, times_max, timers)?;
+        passed.iter().for_each(|(_, done)| self.take_in(done));
+        Ok(is_there)
+    }
+
+    /// Sets `delivery_attempts`, once the machine uses its outbox.
+    fn limit_attempts(&mut self) -> Result<(), Error> {
+        let is_set = self.host.head().settings.delivery_attempts.is_some();
+        if is_set || outbox::summary(self.host.rows())?.is_none() {
+            return Ok(());
+        }
+        self.alone(Act::Configure(Settings { delivery_attempts: Some(ATTEMPTS), ..Settings::default() }))
     }
 
     fn take_in(&mut self, done: &Done) {
@@ -370,7 +402,8 @@ impl Runner<'_> {
     fn finish(self, halted: Option<(u64, String)>) -> RunRecord {
         let mut rows = BTreeMap::new();
         for (table, key, value) in self.host.rows().rows() {
-            if matches!(table, Table::Store | Table::Leases) {
+            // The record of crashes has the index of a batch, which rightly differs between runs.
+            if table == Table::Store || table == Table::Leases && key != Crashes::KEY {
                 rows.insert((table, key.to_vec()), Bytes::copy_from_slice(value));
             }
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::super::super::{Usage, duration, output, payload, typed};
+use super::outbox::{attempt_json, attempt_text};
 use super::{Next, Prompt};
 use crate::id::{Index, LogTime, Revision};
 use crate::interface::{BAD_CALL_CODE, FunctionKind};
@@ -16,12 +17,13 @@ use crate::machine::batch::{Act, Grant, Operation, Renew, RenewOutcome};
 use crate::machine::event::{Event, EventKind};
 use crate::machine::outcome::Outcome;
 use crate::machine::view::Table;
-use crate::trial::{Done, LeaseLine};
+use crate::trial::{Done, LeaseLine, Occurrence};
 
 const HELP: &str = "\
 call FUNCTION [VALUE|NAME=VALUE]...\n\
 apply [--hex] TEXT|@FILE   query [--hex] TEXT|@FILE   user [NAME]      advance TIME\n\
 grant TIME [ID]            renew ID                   revoke ID        leases\n\
+outbox                     settle ID STATUS [CODE] [BODY]              sender [NAME]\n\
 events [REVISION]          watch [PREFIX]             unwatch          state [PREFIX]\n\
 snapshot [NAME]            restore [NAME]             hash             quit";
 
@@ -38,6 +40,9 @@ impl Prompt {
             "renew" => self.renew(lease_id(rest)?)?,
             "revoke" => self.act(Act::Revoke(lease_id(rest)?))?,
             "leases" => self.leases()?,
+            "outbox" => self.outbox()?,
+            "settle" => self.settle(rest)?,
+            "sender" => self.sender(rest)?,
             "events" => self.events(rest)?,
             "watch" => self.watched = Some(rest.as_bytes().to_vec()),
             "unwatch" => self.watched = None,
@@ -53,7 +58,7 @@ impl Prompt {
     }
 
     /// Prints a line of output, as text or as JSON.
-    fn say(&mut self, text: &str, as_json: impl FnOnce() -> Value) -> anyhow::Result<()> {
+    pub(super) fn say(&mut self, text: &str, as_json: impl FnOnce() -> Value) -> anyhow::Result<()> {
         self.said.say(text);
         let written = if self.json { output::json(&as_json()) } else { output::line(text) };
         Ok(written?)
@@ -85,12 +90,7 @@ impl Prompt {
             anyhow::Error::msg(why)
         })?;
         let (outcome, at) = match kind {
-            FunctionKind::Command => {
-                let done = self.host.apply(request.into())?;
-                self.show_effects(&done)?;
-                let last = done.last();
-                (last.outcome.clone(), (last.index, last.revision))
-            }
+            FunctionKind::Command => self.submit(request.into())?,
             FunctionKind::Query => {
                 let answered = self.host.query(&request)?;
                 (answered.outcome.into(), (answered.index, answered.revision))
@@ -109,10 +109,19 @@ impl Prompt {
 
     fn apply(&mut self, rest: &str) -> anyhow::Result<()> {
         let (command, hex) = bytes(rest)?;
-        let done = self.host.apply(command)?;
-        let at = done.last().clone();
+        let (outcome, at) = self.submit(command)?;
+        self.outcome(&outcome, at, hex)
+    }
+
+    /// Applies a command of a client, or a message if there is a sender, and prints its effects.
+    fn submit(&mut self, command: Bytes) -> anyhow::Result<(Outcome, (Index, Revision))> {
+        let done = match &self.sender {
+            Some(sender) => self.host.receive(sender, command)?,
+            None => self.host.apply(command)?,
+        };
         self.show_effects(&done)?;
-        self.outcome(&at.outcome, (at.index, at.revision), hex)
+        let last = done.last();
+        Ok((last.outcome.clone(), (last.index, last.revision)))
     }
 
     fn query(&mut self, rest: &str) -> anyhow::Result<()> {
@@ -133,24 +142,31 @@ impl Prompt {
 
     fn advance(&mut self, rest: &str) -> anyhow::Result<()> {
         let by_ms = duration::milliseconds(rest).map_err(Usage)?;
-        let ended = self.host.advance(by_ms)?;
-        for (_, done) in &ended {
-            self.show_effects(done)?;
+        let (mut lines, mut ended, mut fired) = (Vec::new(), Vec::new(), Vec::new());
+        for (occurrence, done) in self.host.pass_time(by_ms)? {
+            self.show_effects(&done)?;
+            match occurrence {
+                Occurrence::LeaseEnd(lease) => {
+                    lines.push(format!("lease {} ended at {}", lease.id, time(lease.at_ms)));
+                    ended.push(json!({ "id": lease.id, "time_ms": lease.at_ms }));
+                }
+                Occurrence::Attempt(attempt) => {
+                    lines.push(attempt_text(&attempt));
+                    fired.push(attempt_json(&attempt));
+                }
+            }
         }
         let now_ms = self.host.now_ms();
-        for (lease, _) in &ended {
-            self.said.say(&format!("lease {} ended at {}", lease.id, time(lease.at_ms)));
+        lines.push(time(now_ms));
+        lines.iter().for_each(|line| self.said.say(line));
+        if !self.json {
+            return Ok(output::line(lines.join("\n"))?);
         }
-        self.said.say(&time(now_ms));
-        if self.json {
-            let leases = ended.iter().map(|(lease, _)| json!({ "id": lease.id, "time_ms": lease.at_ms }));
-            let leases: Vec<Value> = leases.collect();
-            return Ok(output::json(&json!({ "time_ms": now_ms, "ended": leases }))?);
+        let mut report = json!({ "time_ms": now_ms, "ended": ended });
+        if !fired.is_empty() {
+            report["fired"] = fired.into();
         }
-        for (lease, _) in ended {
-            output::line(format_args!("lease {} ended at {}", lease.id, time(lease.at_ms)))?;
-        }
-        Ok(output::line(time(now_ms))?)
+        Ok(output::json(&report)?)
     }
 
     fn grant(&mut self, rest: &str) -> anyhow::Result<()> {
@@ -254,7 +270,7 @@ impl Prompt {
     }
 
     /// Prints the log lines of a batch, and its events on watched keys.
-    fn show_effects(&mut self, done: &Done) -> anyhow::Result<()> {
+    pub(super) fn show_effects(&mut self, done: &Done) -> anyhow::Result<()> {
         print_notes(&done.notes);
         let Some(prefix) = self.watched.clone() else { return Ok(()) };
         let mut watched = done.events.iter().filter(|event| event.key.starts_with(&prefix));
@@ -291,6 +307,7 @@ pub(super) fn print_notes(notes: &[Note]) {
                 let message = output::printable(line.message.as_bytes());
                 output::notice(format_args!("log {:?}: {message}", line.level));
             }
+            Note::Unattended(..) => {}
             Note::Ended(_, why) => {
                 output::notice(format_args!(
                     "the host ended the input: {}",
@@ -302,7 +319,7 @@ pub(super) fn print_notes(notes: &[Note]) {
 }
 
 /// Parses the rest of a line. Also returns whether it has hexadecimal digits.
-fn bytes(rest: &str) -> anyhow::Result<(Bytes, bool)> {
+pub(super) fn bytes(rest: &str) -> anyhow::Result<(Bytes, bool)> {
     let (text, hex) = match rest.strip_prefix("--hex") {
         Some(digits) if digits.is_empty() || digits.starts_with(char::is_whitespace) => (digits.trim(), true),
         _ => (rest.strip_prefix("-- ").unwrap_or(rest), false),
@@ -351,7 +368,7 @@ fn lease_json(line: &LeaseLine) -> Value {
     })
 }
 
-fn time(ms: u64) -> String {
+pub(super) fn time(ms: u64) -> String {
     let shown = output::time(LogTime(ms));
     format!("{}.{:03}Z", shown.trim_end_matches('Z'), ms % 1_000)
 }

@@ -6,9 +6,10 @@
 //!
 //! # Layout
 //! - here: reads the lines and handles their errors
-//! - `command`: the commands, one function each
+//! - `command`: the commands, one function each; `outbox`: those for timers, messages and webhooks
 
 mod command;
+mod outbox;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -35,8 +36,14 @@ Commands, at the prompt or on standard input:
   apply [--hex] TEXT|@FILE     send a command; the rest of the line is its text
   query [--hex] TEXT|@FILE     send a query
   user [NAME]                  send what follows as this user; without a name, as nobody
-  advance TIME                 advance the clock: 500ms, 10s, 1m30s, 2h, 30d; leases expire
+  advance TIME                 advance the clock: 500ms, 10s, 1m30s, 2h, 30d; leases expire, timers fire
   grant TIME [ID]              grant a client's lease; also renew ID, revoke ID, leases
+  outbox                       show the timers, messages and webhooks that wait or have failed
+  settle ID STATUS [CODE] [BODY]
+                               end a message or webhook, and run its reply; nothing is ever delivered.
+                               STATUS: answered, refused, failed, unknown-receiver, denied or unknown.
+                               CODE: a refusal's code, or a webhook's HTTP status (200 if left out)
+  sender [NAME]                send the next commands as messages from this machine; without a name, stop
   events [REVISION]            show the events that are kept, from a revision on
   watch [PREFIX], unwatch      show events as they are emitted
   state [PREFIX]               show the keys and values of a stored machine
@@ -108,6 +115,8 @@ struct Prompt {
     host: Host,
     interface: Option<Rc<Interface>>,
     json: bool,
+    /// The machine from which commands come as messages.
+    sender: Option<String>,
     /// The prefix of keys whose events are shown as they are emitted.
     watched: Option<Vec<u8>>,
     snapshots: BTreeMap<String, Snapshot>,
@@ -128,8 +137,17 @@ enum Next {
 
 impl Prompt {
     fn begin(host: Host, json: bool) -> Prompt {
-        let (snapshots, said) = (BTreeMap::new(), Said::default());
-        Prompt { host, interface: None, json, watched: None, snapshots, said, failure: None, refused: None }
+        Prompt {
+            host,
+            interface: None,
+            json,
+            sender: None,
+            watched: None,
+            snapshots: BTreeMap::new(),
+            said: Said::default(),
+            failure: None,
+            refused: None,
+        }
     }
 
     fn create(&mut self, creation: Operation) -> anyhow::Result<()> {
