@@ -3,7 +3,8 @@
 //! An input is text: actions joined by `;`, each a word with its arguments. `@100` stands for a hundred times
 //! `x` and `""` for an empty word. Values that an action reads become part of the answer. The end of a lease
 //! runs the actions stored under the key `on-end` (`$lease` and `$keys` are filled in), or else emits the
-//! deletion of each attached key.
+//! deletion of each attached key. The commands of timers, messages and replies are single words, with `+` for
+//! `;` and `_` for spaces. `run KEY` runs such a word from the store or the memory.
 //!
 //! Like a component, it has a memory that dies with the instance, and a budget of 100 units. An action costs
 //! 1 unit, or 2 in an instance that was restored, so that the use of the budget depends on how the instance
@@ -15,11 +16,13 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
+use super::outbox_script::receipt_text;
 use crate::error::Fault;
 use crate::id::Digest;
 use crate::machine::call::{CallError, CallState, LeaseFailure, LogLevel};
 use crate::machine::event::EventKind;
 use crate::machine::guest::{Components, Ending, Guest, Input, Instance, QueryView, Unready};
+use crate::machine::outbox::{Kind, Origin};
 use crate::machine::outcome::{Context, Refusal};
 use crate::machine::view::Direction;
 
@@ -230,6 +233,7 @@ impl Call<'_> {
         let known = self.own(name, &arguments)?
             || self.store(name, &arguments)?
             || self.events_and_leases(name, &arguments)?
+            || self.messages(name, &arguments)?
             || self.snapshot(name, &arguments)?;
         assert!(known, "the scripted guest does not know {action:?}");
         Ok(())
@@ -346,6 +350,51 @@ impl Call<'_> {
             ("remaining", [lease]) => {
                 let remaining = self.call_state.remaining(number(lease))?;
                 self.say_lease(remaining);
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn messages(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
+        let command = |word: &&str| Bytes::from(unpack(word));
+        let sent = match (name, arguments) {
+            ("schedule", [at, interval, actions]) => {
+                self.call_state.schedule(command(actions), number(at), number(interval))?
+            }
+            ("send" | "post", [target, payload, reply @ ..]) => {
+                let kind = if name == "send" { Kind::Message } else { Kind::Webhook };
+                self.call_state.send(kind, (*target).into(), command(payload), reply.first().map(command))?
+            }
+            _ => return self.around_messages(name, arguments),
+        };
+        self.say(sent.map_or_else(|failure| format!("{failure:?}"), |id| id.to_string()));
+        Ok(true)
+    }
+
+    /// Actions that cancel timers, or serve as the commands of timers, messages and replies.
+    fn around_messages(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
+        match (name, arguments) {
+            ("cancel", [id]) => {
+                let was_there = self.call_state.cancel(number(id))?;
+                self.say(was_there);
+            }
+            // Emits the source and the user of the input.
+            ("origin", []) => {
+                let source = match self.call_state.origin() {
+                    Origin::Other => "other".to_owned(),
+                    Origin::Timer(id) => format!("timer {id}"),
+                    Origin::Machine(name) => format!("machine {name}"),
+                    Origin::Reply(receipt) => format!("reply [{}]", receipt_text(receipt)),
+                };
+                let user = self.call_state.user().map(|user| format!(" as {user}")).unwrap_or_default();
+                self.call_state.emit(EventKind::Put, "origin".into(), (source + &user).into())?;
+            }
+            ("run", [key]) => {
+                let stored = self.call_state.get(key.as_bytes()).ok().flatten().map(|text| text_of(&text));
+                let actions = stored.or_else(|| self.instance.memory.get(*key).cloned());
+                let actions = unpack(&actions.expect("`run` is given a key with actions"));
+                actions.split(';').try_for_each(|action| self.action(action))?;
             }
             _ => return Ok(false),
         }

@@ -6,6 +6,8 @@
 pub(crate) mod guest;
 mod idempotency;
 mod leases;
+mod outbox;
+mod outbox_script;
 mod properties;
 mod script;
 
@@ -60,6 +62,15 @@ scripts! {
     quota_state
     undone_inputs
     fork
+    timers
+    timer_failures
+    outbox_control
+    outbox_limits
+    messages_sent
+    messages_received
+    webhooks
+    crashes
+    resident_outbox
 }
 
 #[test]

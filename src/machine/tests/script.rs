@@ -9,6 +9,7 @@
 //! | `version NUMBER` | sets the cluster version of the following batches; 0 at first |
 //! | `query ACTIONS` | runs a query on the state after the last batch |
 //! | `state` | prints all rows |
+//! | `lanes` | prints the lanes of the outbox, as a leader reads them |
 //! | `save` | resident: takes a snapshot and drops the log that it covers |
 //! | `restart` | resident: loses everything but the state, the log and the snapshot |
 //!
@@ -24,6 +25,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::guest::{ABSENT, Memory, ScriptedGuest, short, text_of};
+use super::outbox_script;
 use crate::error::Fault;
 use crate::id::{Digest, Index};
 use crate::machine::apply::{Applied, Note};
@@ -117,6 +119,7 @@ fn directive(world: &mut Option<World>, line: &str, input: &[&str]) -> String {
         }
         "query" => world.query(rest),
         "state" => world.state(),
+        "lanes" => outbox_script::lanes_text(&world.view),
         "save" => world.save(),
         "restart" => world.restart(),
         _ => panic!("there is no directive {line:?}"),
@@ -203,7 +206,7 @@ impl World {
             match self.apply(index, &batch) {
                 Ok(applied) => {
                     let made = self.guest.instances.load(Ordering::Relaxed) - made;
-                    print_applied(&mut out, &applied, made);
+                    print_applied(&mut out, &batch, &applied, made);
                     self.keep(applied);
                 }
                 Err(Halt::NeedsVerdict { offset }) => {
@@ -352,7 +355,7 @@ fn live(guest: &ScriptedGuest) -> (Resident, Reader) {
 /// The module that every scripted machine is created from.
 const MODULE: Digest = Digest([7; 32]);
 
-fn operation(text: &str) -> Operation {
+pub(super) fn operation(text: &str) -> Operation {
     let (name, rest) = text.split_once(' ').unwrap_or((text, ""));
     let numbers = || rest.split(' ').filter_map(|word| word.parse::<u64>().ok());
     let act = match name {
@@ -412,7 +415,9 @@ fn operation(text: &str) -> Operation {
             return sent_by(user, operation(command));
         }
         "!unknown" => return Operation::default(),
-        _ => Act::Command(Bytes::from(text.to_owned())),
+        _ => {
+            return outbox_script::operation(name, rest).unwrap_or(Operation::command(text.to_owned().into()));
+        }
     };
     act.into()
 }
@@ -453,10 +458,12 @@ fn line(out: &mut String, text: impl AsRef<str>) {
     out.push('\n');
 }
 
-fn print_applied(out: &mut String, applied: &Applied, instances: u32) {
-    for OutcomeAt { index, revision, outcome } in &applied.outcomes {
+fn print_applied(out: &mut String, batch: &Batch, applied: &Applied, instances: u32) {
+    for (operation, OutcomeAt { index, revision, outcome }) in batch.operations.iter().zip(&applied.outcomes)
+    {
         let before = if *index == applied.head.index { String::new() } else { format!(" of index {index}") };
-        line(out, format!("{} @{revision}{before}", outcome_text(outcome)));
+        let text = outbox_script::answer_text(operation, outcome).unwrap_or_else(|| outcome_text(outcome));
+        line(out, format!("{text} @{revision}{before}"));
     }
     for write in &applied.writes {
         for text in row_texts(write.table, &write.key, write.value.as_deref()) {
@@ -532,6 +539,7 @@ fn row_text(table: Table, key: &[u8], value: Option<&[u8]>) -> String {
     let text = |bytes: &[u8]| short(&text_of(bytes));
     match table {
         Table::Leases if b"iqcb".contains(&key[0]) => idempotency_text(key, value),
+        Table::Leases if key[0] == b'O' => outbox_script::row_text(key, value),
         Table::Leases => lease_text(key, value),
         Table::Head if key == b"size" => match value {
             Some(row) => {
