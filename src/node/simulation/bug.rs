@@ -19,4 +19,24 @@ pub(super) enum Mistake {
     SkipOnMove,
     /// A watcher that moves asks for a revision that it already has.
     RepeatOnMove,
+    /// Each leader delivers messages as a new sender.
+    NumberByLeader,
+    /// A receiver has one last id for all its senders.
+    ShareNumbers,
+    /// Two messages of a delivery have each other's ids.
+    SwapNumbers,
+    /// A delivery begins after a message that its sender has not settled, and so acknowledges it.
+    AcknowledgeEarly,
+    /// Two messages of a delivery get each other's outcomes.
+    SwapOutcomes,
+    /// The messages of a delivery without a result count as answered.
+    AssumeApplied,
+    /// The messages of a delivery without a result count as failed.
+    AssumeFailed,
+    /// A sender without the right ends its messages itself, although the receiver may have applied them.
+    DenyAtSender,
+    /// Timers fire by a clock that is ahead of the log's.
+    FireAhead,
+    /// The rows of entries that have ended are not deleted.
+    KeepEntries,
 }

@@ -11,12 +11,14 @@
 //! - [`sessions`]: clients with numbered commands
 //! - [`idempotency`]: clients with idempotency keys
 //! - [`watchers`]: watches that move from node to node
+//! - [`payments`]: a workload of its own, for timers and messages between machines
 //! - [`bug`]: bugs that are injected to test the checks
 
 mod bug;
 mod idempotency;
 mod leases;
 mod model;
+mod payments;
 mod sessions;
 mod watchers;
 
@@ -181,15 +183,20 @@ fn mistakes_are_noticed() {
         (Mistake::SkipOnMove, "misses something"),
         (Mistake::RepeatOnMove, "sees it again"),
     ];
-    const SEEDS_MAX: u64 = 300;
     for (mistake, expected) in cases {
-        let finds = |seed: &u64| {
-            let panic = std::panic::catch_unwind(|| drop(run(*seed, Some(mistake)))).err();
-            let said = panic.and_then(|panic| panic.downcast_ref::<String>().cloned());
-            said.is_some_and(|said| said.contains(expected))
-        };
-        let seed = (1..=SEEDS_MAX).find(finds);
-        assert!(seed.is_some(), "{mistake:?} is not noticed in {SEEDS_MAX} seeds");
-        println!("{mistake:?} is noticed by seed {}", seed.unwrap_or_default());
+        assert_noticed(mistake, expected, run);
     }
+}
+
+/// Asserts that a run with the mistake panics with the `expected` words, for one of the first seeds.
+fn assert_noticed<T>(mistake: Mistake, expected: &str, run: fn(u64, Option<Mistake>) -> T) {
+    const SEEDS_MAX: u64 = 300;
+    let finds = |seed: &u64| {
+        let panic = std::panic::catch_unwind(|| drop(run(*seed, Some(mistake)))).err();
+        let said = panic.and_then(|panic| panic.downcast_ref::<String>().cloned());
+        said.is_some_and(|said| said.contains(expected))
+    };
+    let seed = (1..=SEEDS_MAX).find(finds);
+    assert!(seed.is_some(), "{mistake:?} is not noticed in {SEEDS_MAX} seeds");
+    println!("{mistake:?} is noticed by seed {}", seed.unwrap_or_default());
 }

@@ -24,7 +24,7 @@ impl World {
             }
             let only_reads =
                 self.only_read.is_some_and(|(node, until_ms)| node == id && self.now_ms < until_ms);
-            if !only_reads && self.rng.one_in(if leads { 3 } else { 40 }) {
+            if !only_reads && self.rng.one_in(self.command_rarity * if leads { 3 } else { 40 }) {
                 for _ in 0..1 + self.rng.below(8) {
                     let padding = self.rng.below(200) as usize;
                     self.propose(id, group, |id| command(id, padding));

@@ -1,6 +1,6 @@
 //! An interface for other workloads on the simulated cluster. A workload sees what nodes commit and apply and
 //! when they crash, and proposes operations. The simulation in `crate::node` has one for leases, sessions and
-//! watches.
+//! watches, and one for payments between machines.
 
 use crate::id::{GroupId, Index, LogTime, NodeId, Term};
 use crate::machine::batch::Operation;
@@ -128,5 +128,15 @@ pub(crate) fn run_with_tenant(seed: u64, tenant: Box<dyn Tenant>) -> Box<dyn Ten
     world.trouble(3_000);
     world.heal();
     world.rest_and_wake();
+    world.tenant.take().expect("it is there between two steps")
+}
+
+/// Runs a cluster with a workload through faults and recovery. Other clients are few, so that a workload with
+/// many operations gets its turn in slow clusters. Returns the workload.
+pub(crate) fn run_until_settled(seed: u64, tenant: Box<dyn Tenant>) -> Box<dyn Tenant> {
+    let mut world = World::with_tenant(seed, tenant);
+    world.command_rarity = 12;
+    world.trouble(2_000);
+    world.heal();
     world.tenant.take().expect("it is there between two steps")
 }

@@ -29,6 +29,8 @@ pub(super) struct World {
     heard: BTreeMap<(NodeId, NodeId), (u64, bool)>,
     /// Clients are inactive until then.
     pub(super) idle_until_ms: u64,
+    /// Clients send commands this many times less often than usual.
+    pub(super) command_rarity: u64,
     /// Clients only read at this node until then.
     pub(super) only_read: Option<(NodeId, u64)>,
     /// Planned faults, with their times.
@@ -124,6 +126,7 @@ impl World {
             transfers: Vec::new(),
             heard: BTreeMap::new(),
             idle_until_ms: 0,
+            command_rarity: 1,
             only_read: None,
             plots: Vec::new(),
             coming,
