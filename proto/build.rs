@@ -12,8 +12,26 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet};
 const ROOT: &str = "proto";
 
 /// Messages that nodes also send each other. The crate defines their types itself, with the same tags.
-const SHARED: [&str; 7] =
-    ["NodeReport", "HealthCheck", "Behind", "DiskUse", "ReplicaLog", "LeaseInfo", "LeasePage"];
+const SHARED: [&str; 14] = [
+    "NodeReport",
+    "HealthCheck",
+    "Behind",
+    "DiskUse",
+    "ReplicaLog",
+    "LeaseInfo",
+    "LeasePage",
+    "OutboxStatus",
+    "OutboxObstacle",
+    "UnattendedCrashes",
+    "OutboxEntry",
+    "OutboxPage",
+    "OutboxSweep",
+    "OutboxChange",
+];
+
+/// Messages that were released with `Eq` and `Hash`. prost no longer derives those, because the messages have
+/// gained a list of other messages.
+const HASHABLE: [&str; 2] = ["Machine", "UpgradeMachineResponse"];
 
 /// Messages that the module `access` stores as they are sent, with its names for them.
 const OF_ACCESS: [(&str, &str); 3] =
@@ -76,6 +94,9 @@ fn statehouse(out: &Path) -> Done {
     for message in SHARED {
         let (wire, own) = (format!(".statehouse.v1.{message}"), format!("crate::node::types::{message}"));
         generator = generator.extern_path(wire, own);
+    }
+    for message in HASHABLE {
+        generator = generator.message_attribute(format!(".statehouse.v1.{message}"), "#[derive(Eq, Hash)]");
     }
     for (message, own) in OF_ACCESS {
         generator =

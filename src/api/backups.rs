@@ -26,6 +26,7 @@ impl Backups for BackupsService {
                 audit::note_machine(&machine.name)
             }
             ImportStep::Rules(rules) => audit::note_details(format_args!("{} users", rules.users.len())),
+            ImportStep::Destination(_) => audit::note_details("a destination"),
             _ => {}
         }
         self.0.node.import(step).await.map(Response::new).map_err(refused)

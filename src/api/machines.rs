@@ -77,7 +77,8 @@ impl Machines for MachinesService {
         let v1::GetMachineRequest { name } = request.into_inner();
         caller.check_seen(&self.context.node, &name)?;
         let machine = self.context.node.find_machine(&name).await.map_err(refused)?;
-        Ok(Response::new(machine.into()))
+        let (outbox, crashes) = self.context.node.describe_outbox(&name).await;
+        Ok(Response::new(v1::Machine { outbox, crashes, ..machine.into() }))
     }
 
     async fn describe(

@@ -7,8 +7,8 @@
 //! answers the requests that it has begun.
 //!
 //! # Layout
-//! - `backups`, `commands`, `leases`, `sessions`, `modules`, `machines`, `members`, `nodes`, `watches`: the
-//!   services of `proto/statehouse/v1`, one file each
+//! - `backups`, `commands`, `leases`, `sessions`, `modules`, `machines`, `members`, `nodes`, `watches`,
+//!   `outboxes`, `destinations`: the services of `proto/statehouse/v1`, one file each
 //! - `auth`: checks every request by users and roles; `audit`: writes requests to the audit log
 //! - `sites`: refuses requests of foreign web pages
 //! - `in_flight`: runs many requests of one stream at once; `watch_set`: the watches of one stream; `ending`:
@@ -26,6 +26,7 @@ mod backups;
 mod commands;
 mod connection;
 mod console;
+mod destinations;
 mod ending;
 mod etcd;
 mod health;
@@ -36,6 +37,7 @@ mod machines;
 mod members;
 mod modules;
 mod nodes;
+mod outboxes;
 mod readiness;
 mod sessions;
 mod sites;
@@ -76,11 +78,13 @@ use crate::id::{Digest, NotADigest};
 use crate::node::Node;
 use crate::proto::v1::backups_server::BackupsServer;
 use crate::proto::v1::commands_server::CommandsServer;
+use crate::proto::v1::destinations_server::DestinationsServer;
 use crate::proto::v1::leases_server::LeasesServer;
 use crate::proto::v1::machines_server::MachinesServer;
 use crate::proto::v1::members_server::MembersServer;
 use crate::proto::v1::modules_server::ModulesServer;
 use crate::proto::v1::nodes_server::NodesServer;
+use crate::proto::v1::outboxes_server::OutboxesServer;
 use crate::proto::v1::sessions_server::SessionsServer;
 use crate::proto::v1::users_server::UsersServer;
 use crate::proto::v1::watches_server::WatchesServer;
@@ -463,11 +467,13 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
         .map_err(|_| Error::Invalid("limits.command_bytes_max is over this computer's memory".into()))?;
     let backups = BackupsServer::new(backups::BackupsService(context.clone()));
     let commands = CommandsServer::new(commands::CommandsService::new(context.clone()));
+    let destinations = DestinationsServer::new(destinations::DestinationsService(context.clone()));
     let leases = LeasesServer::new(leases::LeasesService::new(context.clone()));
     let machines = MachinesServer::new(machines::MachinesService::new(context.clone()));
     let members = MembersServer::new(members::MembersService::new(context.clone()));
     let modules = ModulesServer::new(modules::ModulesService::new(context.clone()));
     let nodes = NodesServer::new(nodes::NodesService::new(context.clone()));
+    let outboxes = OutboxesServer::new(outboxes::OutboxesService(context.clone()));
     let sessions = SessionsServer::new(sessions::SessionsService::new(context.clone()));
     let users = UsersServer::new(UsersService::new(context.clone()));
     let watches = WatchesServer::new(watches::WatchesService::new(context.clone()));
@@ -487,6 +493,8 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
         )
         .add_service(nodes.accept_compressed(Gzip))
         .add_service(members.accept_compressed(Gzip))
+        .add_service(outboxes.accept_compressed(Gzip))
+        .add_service(destinations.accept_compressed(Gzip))
         .add_service(sessions.accept_compressed(Gzip))
         .add_service(users.accept_compressed(Gzip))
         .add_service(watches.accept_compressed(Gzip))

@@ -116,12 +116,13 @@ impl Manifest {
         self.only.is_empty() || self.archives_log || is_unknown
     }
 
-    /// Whether both have the same machines, modules, users and roles.
+    /// Whether both have the same machines, modules, destinations, users and roles.
     fn has_catalog_of(&self, other: &Manifest) -> bool {
         let groups = |of: &Manifest| Vec::from_iter(of.machines.iter().map(|machine| machine.group));
         let digests = |of: &Manifest| Vec::from_iter(of.modules.iter().map(|module| module.digest.clone()));
         groups(self) == groups(other)
             && digests(self) == digests(other)
+            && self.destinations == other.destinations
             && (&self.rules, self.cluster_version) == (&other.rules, other.cluster_version)
     }
 

@@ -1,4 +1,4 @@
-//! Restores a backup: sends its modules, states, archived log and users to a cluster.
+//! Restores a backup: sends its modules, states, archived log, destinations and users to a cluster.
 //!
 //! Promises: a restore that may not have reached the requested moment fails, or returns a warning with the
 //! times that the backups cover.
@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::coverage::SegmentIndex;
 use super::messages::{
-    Content, Cursor, LogSegment, Manifest, Piece, RestoreMachine, SavedMachine, SavedRules,
+    Content, Cursor, LogSegment, Manifest, Piece, RestoreMachine, SavedMachine, SavedRules, StepResponse,
 };
 use super::repository::{Inventory, Repository};
 use super::selection::{RestoreOptions, RestorePoint};
@@ -34,6 +34,8 @@ pub struct Restored {
     pub machines: Vec<RestoredMachine>,
     /// The number of restored users.
     pub users: usize,
+    /// The number of restored destinations of webhooks.
+    pub destinations: usize,
     /// What was not restored, and why.
     pub warnings: Vec<String>,
 }
@@ -47,9 +49,11 @@ pub struct RestoredMachine {
     pub index: u64,
     /// The time of the last restored batch, in milliseconds since the Unix epoch.
     pub time_ms: u64,
+    /// Whether it has an outbox, which stays paused until an operator resumes it.
+    pub outbox_paused: bool,
 }
 
-/// Restores a backup. Never replaces a machine or a user that the cluster has.
+/// Restores a backup. Never replaces a machine, a destination or a user that the cluster has.
 pub async fn restore(
     cluster: &impl BackupEndpoint,
     repository: &Repository,
@@ -94,8 +98,14 @@ async fn restore_protected(
     };
     let errors = inventory.errors().cloned().chain(backup.check_complete().err());
     let warnings = errors.map(|why| why.to_string()).collect();
-    let mut restored =
-        Restored { backup: backup.id(), cluster: backup.cluster, machines: Vec::new(), users: 0, warnings };
+    let mut restored = Restored {
+        backup: backup.id(),
+        cluster: backup.cluster,
+        machines: Vec::new(),
+        users: 0,
+        destinations: 0,
+        warnings,
+    };
     for machine in machines {
         restored.machines.push(restorer.machine(machine).await?);
     }
@@ -106,6 +116,7 @@ async fn restore_protected(
     for module in &backup.modules {
         restorer.module(&module.digest).await?;
     }
+    restorer.destinations(&mut restored).await?;
     // Last, because the rules may lock this client out.
     let if_any = |rules: Option<SavedRules>| rules.filter(|rules| *rules != SavedRules::default());
     match (if_any(backup.rules.clone()), if_any(present.rules)) {
@@ -161,13 +172,26 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
             name: machine.name,
             index: applied_state.index.0,
             time_ms: applied_state.time.0,
+            outbox_paused: false,
         };
         let sent = async {
             self.send_content(&mut cursor, &restored.name, &machine.state.unwrap_or_default()).await?;
             self.send_log(&mut cursor, machine.group, &mut restored).await
         };
         let sent = sent.await;
-        self.end(cursor, sent).await.map(|()| restored)
+        Ok(RestoredMachine { outbox_paused: self.end(cursor, sent).await?.outbox_paused, ..restored })
+    }
+
+    /// Sends the destinations, with a warning for each that the cluster has already.
+    async fn destinations(&self, restored: &mut Restored) -> Result<(), Error> {
+        for record in self.backup.destinations.values() {
+            match self.cluster.import(ImportStep::Destination(record.clone())).await {
+                Ok(_) => restored.destinations += 1,
+                Err(Error::AlreadyExists(why)) => restored.warnings.push(why),
+                Err(why) => return Err(why),
+            }
+        }
+        Ok(())
     }
 
     /// Sends a module unless the cluster has it. One that only the archived log names is in a later backup.
@@ -189,7 +213,7 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
         let sent = self
             .send_content(&mut cursor, &module.label, &module.component.clone().unwrap_or_default())
             .await;
-        self.end(cursor, sent).await
+        self.end(cursor, sent).await.map(drop)
     }
 
     /// Sends the archived entries up to the restore point.
@@ -357,9 +381,9 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
     }
 
     /// Finishes a transfer, or cancels it after an error.
-    async fn end(&self, cursor: Cursor, sent: Result<(), Error>) -> Result<(), Error> {
+    async fn end(&self, cursor: Cursor, sent: Result<(), Error>) -> Result<StepResponse, Error> {
         let step = if sent.is_ok() { ImportStep::Finish(cursor) } else { ImportStep::Cancel(cursor) };
-        sent.and(self.cluster.import(step).await.map(drop))
+        sent.and(self.cluster.import(step).await)
     }
 }
 

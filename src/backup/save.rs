@@ -127,7 +127,7 @@ pub(super) async fn wanted(cluster: &impl BackupEndpoint, options: &SaveOptions)
     if manifest.machines.is_empty() {
         return Err(Error::NotFound(format!("there is no machine {name:?}; see `statehouse machine list`")));
     }
-    Ok(Manifest { only: name.clone(), rules: None, ..manifest })
+    Ok(Manifest { only: name.clone(), rules: None, destinations: Default::default(), ..manifest })
 }
 
 struct Saver<'a, C> {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::input::confirmation::confirm;
 use super::progress::Progress;
 use super::settings::{self, Assignment};
-use super::{AlreadyPrinted, Global, Usage, explain, machine_rows, module, output, payload, typed};
+use super::{AlreadyPrinted, Global, Usage, explain, machine_rows, module, outbox, output, payload, typed};
 use crate::catalog::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use crate::client::Client;
 use crate::config::ETCD_MACHINE;
@@ -25,6 +25,7 @@ use crate::kv::Call;
 use crate::kv::messages::RangeRequest;
 use crate::machine::settings::Settings;
 use crate::node::types::{Consistency, MachineInfo, MemberInfo, ReplicaReport, Verified, VerifiedReplica};
+use crate::proto::v1;
 
 /// The label of the built-in key-value module.
 const BUILTIN_KV: &str = "builtin:kv";
@@ -162,8 +163,9 @@ pub enum Machine {
     },
     /// Print the rows of a stored machine as JSON lines
     #[command(
-        after_help = "The first line describes the machine. Leases, timers, sessions, events and settings, \
-            except the limits of an input, are left out: `statehouse backup` has them.\n\nExamples:\n  \
+        after_help = "The first line describes the machine. Leases, sessions, the outbox with its timers, \
+            events and settings, except the limits of an input, are left out: `statehouse backup` has them. \
+            Warns if the outbox has entries.\n\nExamples:\n  \
             statehouse machine export notes > notes.jsonl"
     )]
     Export {
@@ -219,9 +221,9 @@ impl Machine {
             }
             Machine::List => list(global, &client.machines().await?, &Names::of(&client).await?),
             Machine::Show { name } => {
-                let machine = client.machine(&name).await?;
+                let machine = client.machine_message(&name).await?;
                 let replicas = client.replicas(&name).await?;
-                show_whole(global, &machine, &replicas, &Names::of(&client).await?)
+                show_whole(global, machine, &replicas, &Names::of(&client).await?)
             }
             Machine::Describe { name } => describe(global, &client, &name).await,
             Machine::Verify { name } => {
@@ -494,20 +496,32 @@ pub fn table(machines: &[MachineInfo], names: &Names) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints a machine with the log positions of its replicas.
+/// Prints a machine with its outbox, its crashes, and the log positions of its replicas.
 fn show_whole(
     global: &Global,
-    machine: &MachineInfo,
+    mut machine: v1::Machine,
     replicas: &[ReplicaReport],
     names: &Names,
 ) -> anyhow::Result<()> {
+    let (status, crashes) = (machine.outbox.take(), machine.crashes.take());
+    let machine = &MachineInfo::try_from(machine)?;
     if global.json {
         let mut whole = machine_json(machine);
+        if let Some(status) = &status {
+            whole["outbox"] = outbox::status_json(status);
+        }
+        if let Some(crashes) = &crashes {
+            whole["crashes"] = outbox::crashes_json(crashes);
+        }
         whole["replica_logs"] = replicas.iter().map(|replica| replica_json(replica, names)).collect();
         output::json(&whole)?;
         return Ok(());
     }
     show(global, machine, names)?;
+    let lines = outbox::show_lines(status.as_ref(), crashes.as_ref());
+    if !lines.is_empty() {
+        output::line(format_args!("\n{}", lines.join("\n")))?;
+    }
     output::line("")?;
     let last = replicas.iter().filter_map(|replica| Some(replica.log.as_ref().ok()?.last)).max();
     let row = |replica: &ReplicaReport| {

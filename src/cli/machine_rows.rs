@@ -10,10 +10,10 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 use serde_json::json;
 
-use super::Usage;
 use super::input::export_lines::{ExportLines, HEADER_FIELD, trailer};
 use super::input::json_lines::JsonLines;
 use super::input::object::Found;
+use super::{Usage, output};
 use crate::backup::messages::{Content, Piece, ReadMachine, RestoreMachine, SavedMachine};
 use crate::backup::{BackupEndpoint, ExportStep, ImportStep, PIECE_BYTES, rows};
 use crate::catalog::MachineRecord;
@@ -25,7 +25,7 @@ use crate::machine::call::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::machine::lease::LeaseCounts;
 use crate::machine::settings::{Setting, Settings};
 use crate::machine::view::Table;
-use crate::node::types::World;
+use crate::node::types::{MachineInfo, World};
 
 /// Fails unless the state of the module's machines is a map that makes sense without their leases.
 async fn check_module(client: &Client, module: Digest) -> anyhow::Result<()> {
@@ -43,8 +43,16 @@ async fn check_module(client: &Client, module: Digest) -> anyhow::Result<()> {
 
 /// Prints a line that describes the machine, then one for each row, all as of one index, then the trailer.
 pub async fn export(client: &Client, name: &str, has_trailer: bool) -> anyhow::Result<()> {
-    let machine = client.machine(name).await?;
+    let mut machine = client.machine_message(name).await?;
+    let entries = machine.outbox.take().unwrap_or_default().entries();
+    let machine = MachineInfo::try_from(machine)?;
     check_module(client, machine.module).await?;
+    if entries > 0 {
+        output::notice(format_args!(
+            "warning: the export leaves out the timers, messages and webhooks of {name} ({entries}): to keep \
+             them, use `statehouse backup --machine {name}`"
+        ));
+    }
     let request = ReadMachine { group: machine.group.0, ..ReadMachine::default() };
     let opened = client.export(ExportStep::Machine(request)).await?;
     let (head, mut cursor) = (AppliedState::decode(&opened.head)?, opened.cursor.unwrap_or_default());

@@ -8,6 +8,7 @@
 //! - `serve`, `dev`: run a node; `lifecycle`: ties its start and stop to signals; `soak`: runs a cluster
 //!   under churn
 //! - `auth`, `user`, `role`: users, their roles and their tokens
+//! - `outbox`, `destination`: timers, messages and webhooks, and the addresses of webhooks
 //! - `module`, `machine`, `member`, `call`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`,
 //!   `doctor`: send requests to a node; `typed`: reads calls of typed machines and prints their answers
 //! - `backup`, `restore`, `recover`: save a cluster and bring it back; `import_etcd`: imports keys from etcd
@@ -26,6 +27,7 @@ mod call;
 mod client_urls;
 mod compile_module;
 mod completions;
+mod destination;
 mod dev;
 mod doctor;
 mod exit;
@@ -43,6 +45,7 @@ mod machine_rows;
 mod man;
 mod member;
 mod module;
+mod outbox;
 mod output;
 mod progress;
 mod query;
@@ -214,6 +217,10 @@ enum Command {
     Session(session::SessionCommand),
     Watch(watch::Watch),
     Lease(lease::LeaseCommand),
+    #[command(subcommand)]
+    Outbox(outbox::OutboxCommand),
+    #[command(subcommand)]
+    Destination(destination::DestinationCommand),
     Status(status::Status),
     Doctor(doctor::Doctor),
     #[command(subcommand)]
@@ -375,6 +382,8 @@ impl Command {
             Command::Client(command) => command.run(global).await?,
             Command::Kv(command) => return command.run(global).await,
             Command::Lease(command) => command.run(global).await?,
+            Command::Outbox(command) => command.run(global).await?,
+            Command::Destination(command) => command.run(global).await?,
             Command::Session(command) => command.run(global).await?,
             Command::Watch(command) => command.run(global).await?,
             Command::Status(command) => command.run(global).await?,
@@ -576,6 +585,11 @@ mod tests {
         "statehouse lease revoke 7",
         "statehouse lease show 7",
         "statehouse lease list",
+        "statehouse outbox list NAME --failed --limit 10",
+        "statehouse outbox retry NAME 7 8",
+        "statehouse outbox drop NAME --all --yes",
+        "statehouse destination set NAME URL --machine a b-* --header A:b --timeout 5s --request-timeout 9",
+        "statehouse destination rotate NAME --finish",
         "statehouse status --endpoints a:1,b:2 --timeout 5 --log debug",
         "statehouse status --endpoints http://a:1/ --timeout 1m30s",
         "statehouse completions bash",

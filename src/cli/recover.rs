@@ -69,6 +69,12 @@ fn print(recovery: &Recovery) -> std::io::Result<()> {
          applied.",
     )?;
     output::line("Sessions will end, and watches will have to start again.")?;
+    for SurvivingMachine { name, .. } in recovery.machines.iter().filter(|machine| machine.may_have_outbox) {
+        output::line(format_args!(
+            "If {name} has used its outbox, that will be paused: no timer fires and nothing is delivered \
+             until\n  statehouse outbox resume {name}"
+        ))?;
+    }
     for (name, why) in &recovery.lost_machines {
         output::line(format_args!("The machine {name} will be deleted: {why}."))?;
     }
@@ -86,6 +92,7 @@ fn as_json(recovery: &Recovery) -> Value {
             "time": output::time(machine.time),
             "unconfirmed": machine.unconfirmed,
             "halted": machine.halted,
+            "may_have_outbox": machine.may_have_outbox,
         })
     });
     let lost = recovery.lost_machines.iter().map(|(name, why)| json!({ "name": name, "reason": why }));

@@ -19,7 +19,8 @@ use crate::wasm::compile::CompileLimits;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Without --id, --to or --to-index, restores the newest backup and the log that was archived \
-        after it. Existing machines and users are never replaced.\n\nExamples:\n  statehouse restore \
+        after it. Existing machines, destinations and users are never replaced. The outbox of a restored \
+        machine is paused.\n\nExamples:\n  statehouse restore \
         /var/backups/statehouse --data-dir /var/lib/statehouse --name a\n  statehouse restore \
         s3://backups/production --machine kv --as kv-before --to 2026-12-24T18:30:00Z"
 )]
@@ -116,7 +117,8 @@ async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
 }
 
 fn print(global: &Global, repository: &Repository, restored: &Restored) -> anyhow::Result<()> {
-    let Restored { backup, cluster, machines, users, warnings } = restored;
+    let Restored { backup, cluster, machines, users, destinations, warnings } = restored;
+    let paused = machines.iter().filter(|machine| machine.outbox_paused).map(|machine| &machine.name);
     let (cluster, location) = (format!("{cluster:016x}"), repository.location());
     let machines =
         machines.iter().map(|machine| (&machine.name, machine.index, backup::timestamp(machine.time_ms)));
@@ -131,6 +133,8 @@ fn print(global: &Global, repository: &Repository, restored: &Restored) -> anyho
             "location": location,
             "machines": machines,
             "users": users,
+            "destinations": destinations,
+            "paused_outboxes": paused.collect::<Vec<_>>(),
             "warnings": warnings,
         }))?);
     }
@@ -141,6 +145,15 @@ fn print(global: &Global, repository: &Repository, restored: &Restored) -> anyho
     if *users > 0 {
         output::line(format_args!(
             "users: {users}; their passwords and certificates work, but they need new tokens"
+        ))?;
+    }
+    if *destinations > 0 {
+        output::line(format_args!("destinations: {destinations}, with their secrets"))?;
+    }
+    for name in paused {
+        output::line(format_args!(
+            "The outbox of {name} is paused: no timer fires and nothing is delivered until\n  statehouse \
+             outbox resume {name}"
         ))?;
     }
     warn(warnings);

@@ -18,7 +18,7 @@ const VARIABLES: [&str; 4] =
 /// A shorter value may also be an ordinary word of a message, and hiding that word would give it away.
 const VALUE_BYTES_MIN: usize = 12;
 /// Commands and options after which a surplus argument may be a password or a token.
-const TAKE_SECRETS: [&str; 6] = ["login", "user", "auth", "token", "--user", "--token"];
+const TAKE_SECRETS: [&str; 7] = ["login", "user", "auth", "token", "destination", "--user", "--token"];
 
 /// Returns a message without private keys, passwords in URLs, and the values of secret variables.
 pub fn hide(message: &str) -> String {

@@ -10,6 +10,7 @@ mod leader_cache;
 mod lease_keep_alive;
 mod leases;
 mod members;
+mod outboxes;
 mod peer;
 mod retries;
 mod session;
@@ -473,9 +474,7 @@ impl Client {
     /// # Errors
     /// `NotFound`.
     pub async fn machine(&self, name: &str) -> Result<MachineInfo, Error> {
-        let message = v1::GetMachineRequest { name: name.into() };
-        let call = |channel, message| async move { MachinesClient::new(channel).get(message).await };
-        self.call(RetryPolicy::Always, message, call).await?.try_into()
+        self.machine_message(name).await?.try_into()
     }
 
     /// Makes the leader write its state hash to the machine's log, and returns how each replica compares with

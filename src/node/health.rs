@@ -2,6 +2,8 @@
 //!
 //! Must never send a request or wake a Raft group: checks run often, and must answer without a majority.
 
+mod outboxes;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -14,7 +14,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
 use self::machines::MachineMetrics;
-pub use self::machines::MachineUsage;
+pub use self::machines::{MachineFigures, MachineUsage};
 use crate::net::NetCounters;
 use crate::node::background::DeadTasks;
 use crate::node::types::NodeReport;
@@ -388,12 +388,7 @@ impl Metrics {
     }
 
     /// Returns the text for a scrape, with the node's state from `report`, `links` and `machines`.
-    pub fn text(
-        &self,
-        report: &NodeReport,
-        links: &NetCounters,
-        machines: Vec<(String, MachineUsage)>,
-    ) -> String {
+    pub fn text(&self, report: &NodeReport, links: &NetCounters, machines: Vec<MachineFigures>) -> String {
         // One scrape at a time: each sets the values that it then reads.
         let registry = self.registry.lock();
         self.standing.set(report);

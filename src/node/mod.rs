@@ -12,7 +12,7 @@
 //! The features, each of which may use those in later lines:
 //! - `backups`: backups, restores and recoveries
 //! - `cluster`: adds and removes nodes, and moves replicas to where the catalog wants them
-//! - `users`: users, roles and their limits
+//! - `users`: users, roles and their limits; `outboxes`: operators' changes of outboxes and destinations
 //! - `report`: the status of nodes and replicas
 //! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];
 //!   `consistency`: compares and repairs replicas; `upkeep`: work in the background; `health`: health checks;
@@ -52,6 +52,7 @@ mod machines;
 mod metrics;
 mod module_cache;
 mod modules;
+mod outboxes;
 mod parts;
 mod peers;
 mod replica;
@@ -78,3 +79,5 @@ pub use self::leases::recent_renewals as renewed;
 
 pub use self::backups::recover::{Recovery, SurvivingMachine};
 pub use self::facade::Node;
+pub(crate) use self::outboxes::Repair;
+pub(crate) use self::outboxes::destinations::origin;

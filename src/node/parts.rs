@@ -21,6 +21,8 @@ use super::local_catalog::LocalCatalog;
 use super::machines::Machines;
 use super::module_cache::ModuleCache;
 use super::modules::Modules;
+use super::outboxes::Outboxes;
+use super::outboxes::destinations::Destinations;
 use super::peers::Peers;
 use super::replica::context::NodeContext;
 use super::replica::open::StartupState;
@@ -62,6 +64,8 @@ pub(in crate::node) struct NodeParts {
     pub health: Arc<Health>,
     pub reports: Arc<Reports>,
     pub users: Arc<Users>,
+    pub outboxes: Arc<Outboxes>,
+    pub destinations: Arc<Destinations>,
     pub membership: Arc<ClusterMembership>,
     pub reconciler: Arc<Reconciler>,
     pub controller: Arc<ReplicationController>,
@@ -73,7 +77,8 @@ pub(in crate::node) struct NodeParts {
 
 thread_safe!(NodeParts: id, config, directory, context, registry, module_cache, catalog, lifecycle, peers,
     router, modules, commands, machines, leases, deliveries, watches, consistency, snapshot_transfers,
-    disk_upkeep, health, reports, users, membership, reconciler, controller, backups, threads, startup_task);
+    disk_upkeep, health, reports, users, outboxes, destinations, membership, reconciler, controller, backups,
+    threads, startup_task);
 
 impl NodeParts {
     /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
@@ -91,6 +96,8 @@ impl NodeParts {
         let health = Arc::new(Health::new(&base));
         let reports = Arc::new(Reports::new(&base, &router, &health));
         let users = Arc::new(Users::new(&base, &router, &reports));
+        let outboxes = Arc::new(Outboxes::new(&base, &router));
+        let destinations = Arc::new(Destinations::new(&base, &router, &reports));
         let membership = Arc::new(ClusterMembership::new(&base, &router));
         let reconciler = Arc::new(Reconciler::new(&base, &router, &modules, removal, found));
         let controller = Arc::new(ReplicationController::new(&base, &router, &machines, &membership));
@@ -119,6 +126,8 @@ impl NodeParts {
             health,
             reports,
             users,
+            outboxes,
+            destinations,
             membership,
             reconciler,
             controller,

@@ -12,10 +12,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
+use super::background;
 use super::base::Base;
 use super::health::Health;
 use super::local_catalog::LocalCatalog;
-use super::metrics::MachineUsage;
+use super::metrics::{MachineFigures, MachineUsage};
 use super::peers::Peers;
 use super::replica::context::NodeContext;
 use super::replica::machine::QueryExecutor;
@@ -23,7 +24,7 @@ use super::replica::raft_loop::RaftRequest;
 use super::replica::registry::Registry;
 use super::router::Router;
 use super::rpc::{RpcMethod, RpcResult};
-use super::types::{Behind, DiskUse, NodeOverview, NodeReport, ReplicaLog, ReplicaReport};
+use super::types::{Behind, DiskUse, HealthCheck, NodeOverview, NodeReport, ReplicaLog, ReplicaReport};
 use crate::catalog::Catalog;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, NodeId, ReplicaId};
@@ -33,8 +34,13 @@ use crate::storage::directory::Directory;
 /// Timeout for the report of another node.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for measuring disk use: a disk that hangs must not delay the rest of the report.
+/// Timeout for the parts of a report that read the disk: one that hangs must not delay the rest.
 const DISK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a change of the catalog waits for other nodes to apply it.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Pause between two looks at a node.
+const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Builds this node's reports and metrics, and collects the reports of other nodes.
 pub(in crate::node) struct Reports {
@@ -84,7 +90,7 @@ impl Reports {
 
     async fn report_of(&self, node: NodeId) -> Result<NodeReport, Error> {
         if node == self.id {
-            return Ok(self.report().await);
+            return Ok(self.survey_report().await);
         }
         let wall_ms = || self.context.clock.now().wall_ms;
         let sent_ms = wall_ms();
@@ -111,12 +117,53 @@ impl Reports {
         }
     }
 
+    /// Waits until all nodes have applied the catalog's log up to `index`. Returns the names of the other
+    /// nodes that cannot be reached, or are too slow.
+    pub async fn wait_catalog_applied(&self, index: Index) -> Result<Vec<String>, Error> {
+        self.router.wait_applied(&self.catalog.replica, index).await?;
+        let catalog = self.catalog.load_full();
+        let others = catalog.nodes.values().filter(|node| node.node() != self.id);
+        let late = others.map(|node| async {
+            let applied = tokio::time::timeout(APPLY_TIMEOUT, self.wait_applied_at(node.node(), index)).await;
+            applied.is_err().then(|| node.name.clone())
+        });
+        Ok(join_all(late).await.into_iter().flatten().collect())
+    }
+
+    /// Waits until a node has applied the catalog's log up to `index`.
+    async fn wait_applied_at(&self, node: NodeId, index: Index) {
+        loop {
+            match self.replica_log_of(node, GroupId::CATALOG).await {
+                Ok(log) if log.applied >= index.0 => return,
+                Ok(_) | Err(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+            }
+        }
+    }
+
     async fn ask_for_report(&self, node: NodeId, question: RpcMethod) -> Result<RpcResult, Error> {
         self.router.ask(node, question, REPORT_TIMEOUT).await.map_err(|why| match why {
             Error::NotLeader { .. } => Error::Unavailable("it cannot be reached".into()),
             Error::Unknown(_) => Error::Unavailable("it does not answer".into()),
             why => why,
         })
+    }
+
+    /// The report of this node, with the problems of the outboxes that it serves.
+    pub async fn survey_report(&self) -> NodeReport {
+        let health = self.health.clone();
+        let examined = background::blocking("examining outboxes", move || health.outbox_problems());
+        let (mut report, problems) =
+            tokio::join!(self.report(), tokio::time::timeout(DISK_TIMEOUT, examined));
+        let unexamined = |why: String| {
+            let problem = format!("the outboxes were not examined ({why}): try again");
+            vec![HealthCheck { name: "outboxes".into(), problem, fails: false }]
+        };
+        let problems = problems.map_err(|_| unexamined("the disk is too slow".into()));
+        report.checks.extend(match problems {
+            Ok(Ok(problems)) | Err(problems) => problems,
+            Ok(Err(fault)) => unexamined(fault.to_string()),
+        });
+        report
     }
 
     /// The report of this node.
@@ -165,7 +212,7 @@ impl Reports {
     }
 
     /// The figures of each replica on this node, by the name of its machine, the oldest machine first.
-    fn machine_usage(&self) -> Vec<(String, MachineUsage)> {
+    fn machine_usage(&self) -> Vec<MachineFigures> {
         let context = &self.context;
         let mut usage = BTreeMap::new();
         for machine in self.registry.all().iter() {
@@ -178,7 +225,9 @@ impl Reports {
             let (state_bytes, watches) =
                 (context.state.file_bytes(group) + saved_bytes, open.watches.used() as u64);
             let figures = MachineUsage { state_bytes, watches, ..*open.replica.usage.lock() };
-            usage.insert(group, (machine.record.name.clone(), figures));
+            // A view that cannot be read shows elsewhere.
+            let outbox = open.outbox_status(&open.replica.read_state()).ok().flatten();
+            usage.insert(group, (machine.record.name.clone(), figures, outbox));
         }
         usage.into_values().collect()
     }

@@ -1,11 +1,16 @@
 //! Requests, responses and status types of a node, shared by the library and the gRPC API.
 
+mod outbox;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
 
+pub use self::outbox::{
+    OutboxChange, OutboxEntry, OutboxObstacle, OutboxPage, OutboxStatus, OutboxSweep, UnattendedCrashes,
+};
 use crate::error::Error;
 use crate::id::{
     ClusterVersion, Digest, GroupId, Index, LogTime, NodeId, ReplicaId, Revision, StateHash, Term,

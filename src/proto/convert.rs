@@ -297,6 +297,8 @@ impl From<MachineInfo> for v1::Machine {
             settings: machine.settings.map(Into::into),
             in_force,
             memory_bytes_max: machine.memory_bytes_max,
+            outbox: None,
+            crashes: None,
         }
     }
 }

@@ -196,7 +196,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["threads"],
     &["backups"],
     &["cluster"],
-    &["users"],
+    &["users", "outboxes"],
     &["report"],
     &["machines", "leases", "watches", "consistency", "upkeep", "health", "delivery"],
     &["commands", "modules"],

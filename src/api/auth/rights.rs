@@ -78,6 +78,8 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
             (ADMINISTER, &["Join", "Remove", "Update", "Promote", "TransferLeader"], &[]),
         ],
     ),
+    ("statehouse.v1.Outboxes", &[(Need::OfMachine, &["Retry", "Drop", "Pause", "Resume"], &["List"])]),
+    ("statehouse.v1.Destinations", &[(ADMINISTER, &["Set", "Rotate", "Remove"], &["List"])]),
     ("statehouse.v1.Backups", &[(ADMINISTER, &["Import"], &["Export"])]),
     ("statehouse.v1.Nodes", &[(Need::User, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),
     (

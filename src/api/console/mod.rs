@@ -33,13 +33,14 @@ use super::socket::ClientInfo;
 use crate::proto::DESCRIPTORS;
 
 /// The methods that the page calls, by service. No others are served.
-const METHODS: [(&str, &[&str]); 8] = [
+const METHODS: [(&str, &[&str]); 9] = [
     ("Commands", &["Apply", "Query"]),
     ("Leases", &["List", "Get"]),
     ("Machines", &["List", "Get", "Replicas", "Create"]),
     ("Members", &["List"]),
     ("Modules", &["List", "Get", "Push"]),
     ("Nodes", &["Status", "Survey"]),
+    ("Outboxes", &["List", "Retry", "Drop", "Pause", "Resume"]),
     ("Users", &["WhoAmI", "Login"]),
     ("Watches", &["Watch"]),
 ];

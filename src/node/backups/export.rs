@@ -66,12 +66,15 @@ impl Backups {
             users: catalog.rules.users.values().map(|user| user.encode_to_vec().into()).collect(),
             roles: catalog.rules.roles.values().map(|role| role.encode_to_vec().into()).collect(),
         };
+        let destinations =
+            catalog.destinations.values().map(|record| (record.name.clone(), record.encode_to_vec().into()));
         Manifest {
             cluster: self.peers.cluster(),
             cluster_version: catalog.version().0,
             machines: machines.collect(),
             modules: modules.collect(),
             rules: Some(rules),
+            destinations: destinations.collect(),
             wall_ms: self.context.clock.now().wall_ms,
             ..Manifest::default()
         }

@@ -23,7 +23,7 @@ use crate::backup::messages::{
     Content, Cursor, LogSegment, Piece, RestoreMachine, SavedModule, SavedRules, StepResponse,
 };
 use crate::backup::rows::END_OF_ROWS;
-use crate::catalog::{Change, MachineRecord, ReplicaRecord};
+use crate::catalog::{Change, Destination, MachineRecord, ReplicaRecord};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
 use crate::machine::batch::{AppliedState, Batch};
@@ -31,6 +31,7 @@ use crate::machine::outbox::{self, Step};
 use crate::machine::view::Table;
 use crate::node::background;
 use crate::node::module_cache::builtin::kv_modules;
+use crate::node::outboxes::destinations;
 use crate::node::replica::machine::{NotOpen, memory_bytes_max};
 use crate::node::replica::registry::Registry;
 use crate::node::requester::Requester;
@@ -65,9 +66,10 @@ impl Backups {
                     .begin_import(|backups, data| backups.import_module(requester.clone(), module, data));
             }
             ImportStep::Write(piece) => self.take_piece(piece).await?,
-            ImportStep::Finish(cursor) => self.end_import(cursor, true).await?,
+            ImportStep::Finish(cursor) => return self.end_import(cursor, true).await,
             ImportStep::Cancel(cursor) => drop(self.end_import(cursor, false).await),
             ImportStep::Rules(rules) => self.import_rules(requester, rules).await?,
+            ImportStep::Destination(record) => self.import_destination(requester, record).await?,
         }
         Ok(StepResponse::default())
     }
@@ -77,7 +79,7 @@ impl Backups {
         work: impl FnOnce(Arc<Backups>, PieceReader) -> F,
     ) -> Result<StepResponse, Error>
     where
-        F: Future<Output = Result<(), Error>> + Send + 'static,
+        F: Future<Output = Result<StepResponse, Error>> + Send + 'static,
     {
         self.router.check_disks()?;
         let ((sender, pieces), (done, result)) = (mpsc::channel(PIECES_MAX), oneshot::channel());
@@ -102,7 +104,7 @@ impl Backups {
     }
 
     /// Ends the data of a transfer, and waits for the result.
-    async fn end_import(&self, cursor: Cursor, is_complete: bool) -> Result<(), Error> {
+    async fn end_import(&self, cursor: Cursor, is_complete: bool) -> Result<StepResponse, Error> {
         let Pipe::Import(pieces, result) = self.transfers.take(cursor)? else {
             return Err(interrupted());
         };
@@ -119,7 +121,7 @@ impl Backups {
         requester: Requester,
         module: SavedModule,
         data: PieceReader,
-    ) -> Result<(), Error> {
+    ) -> Result<StepResponse, Error> {
         let digest = module.digest[..].try_into().map(Digest).map_err(malformed)?;
         let (bytes, bytes_max) =
             (module.component.unwrap_or_default().bytes, self.config.limits.module_bytes_max);
@@ -137,7 +139,7 @@ impl Backups {
         self.modules
             .add_module(&requester, Push { digest, label: module.label, bytes: component.into() })
             .await
-            .map(drop)
+            .map(|_| StepResponse::default())
     }
 
     async fn import_machine(
@@ -145,7 +147,7 @@ impl Backups {
         requester: Requester,
         request: RestoreMachine,
         data: PieceReader,
-    ) -> Result<(), Error> {
+    ) -> Result<StepResponse, Error> {
         let saved = request.machine.unwrap_or_default();
         let (applied_state, former) =
             (saved.head()?, MachineRecord::decode(saved.record).map_err(malformed)?);
@@ -288,7 +290,7 @@ impl Backups {
         group: GroupId,
         applied_state: AppliedState,
         log: GroupLog,
-    ) -> Result<(), Error> {
+    ) -> Result<StepResponse, Error> {
         let last = log.hard_state.commit;
         self.reconciler.add_restored(group, log, applied_state);
         self.router.change_catalog(requester, Change::MachineReady(group.0)).await?;
@@ -301,7 +303,13 @@ impl Backups {
         let machine = self.registry.wait(opened).await;
         let machine =
             machine.ok_or_else(|| Error::NotFound("the machine was deleted during its restore".into()))?;
-        machine.serving()?.replica.wait_applied(last).await
+        let replica = &machine.serving()?.replica;
+        replica.wait_applied(last).await?;
+        let summary = outbox::summary(&*replica.read_state().view)?;
+        Ok(StepResponse {
+            outbox_paused: summary.is_some_and(|summary| summary.is_paused),
+            ..StepResponse::default()
+        })
     }
 
     /// Runs a restore into this new node, whose data directory cannot be served unless it succeeds.
@@ -336,6 +344,19 @@ impl Backups {
                 }
             }
         }
+    }
+
+    /// Adds a destination with its secrets, unless the cluster has one of that name.
+    async fn import_destination(&self, requester: &Requester, record: Bytes) -> Result<(), Error> {
+        self.catalog.check_version(ClusterVersion::MESSAGES, "destinations").await?;
+        let destination = Destination::decode(record).map_err(malformed)?;
+        self.router.confirm_catalog().await?;
+        if self.catalog.load().destinations.contains_key(destination.name.as_str()) {
+            let text =
+                format!("the destination {:?} was not restored: the cluster has its own", destination.name);
+            return Err(Error::AlreadyExists(text));
+        }
+        self.router.command_catalog(requester, destinations::setting(destination)?.command()).await.map(drop)
     }
 
     /// Adds users and roles. Their tokens are not valid here: backups do not contain the secret.

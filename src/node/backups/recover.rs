@@ -5,6 +5,7 @@
 //! Promises: the directory gets a new cluster id before its data changes, so the old and the new history
 //! never meet; after a crash the node refuses to start until the recovery is repeated.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use prost::Message;
@@ -12,8 +13,9 @@ use prost::Message;
 use super::take_over;
 use crate::catalog::{Catalog, Change, FOUNDER, MachineRecord, Survivor};
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, GroupId, Index, LogTime, NodeId, ReplicaId};
+use crate::id::{ClusterVersion, Digest, GroupId, Index, LogTime, NodeId, ReplicaId};
 use crate::machine::batch::{AppliedState, Batch, KvModules};
+use crate::machine::outbox;
 use crate::machine::view::Table;
 use crate::node::cluster::version::check_supported;
 use crate::node::local_catalog::uncommitted::{foreseen, replay};
@@ -59,6 +61,8 @@ pub struct SurvivingMachine {
     pub unconfirmed: u64,
     /// Whether the replica was halted because it differed from the leader. It stays halted.
     pub halted: bool,
+    /// Whether it has an outbox, or its module can use one. The recovery pauses it.
+    pub(crate) may_have_outbox: bool,
     group: GroupId,
     replica: ReplicaId,
 }
@@ -86,11 +90,16 @@ impl Recovery {
         let (mut machines, mut lost_machines) = (Vec::new(), Vec::new());
         let mut lost_modules = catalog.modules.clone();
         lost_modules.retain(|digest, _| !modules.contains(*digest));
+        let mut senders = BTreeMap::new();
         for record in catalog.machines.values() {
             match surviving(record, node, &found) {
-                Ok(machine) => {
+                Ok(mut machine) => {
                     // The machine waits until the module is pushed again.
-                    lost_modules.remove(&record.module()?);
+                    let module = record.module()?;
+                    lost_modules.remove(&module);
+                    // The saved state may be from before the first use of the outbox.
+                    machine.may_have_outbox = outbox::summary(&*state.view(machine.group))?.is_some()
+                        || *senders.entry(module).or_insert_with(|| names_messages(&modules, module));
                     machines.push(machine);
                 }
                 Err(why) => lost_machines.push((record.name.clone(), why)),
@@ -166,6 +175,12 @@ impl Recovery {
     }
 }
 
+/// Whether a stored module contains the name of the interface `messages`, as one that imports it does.
+fn names_messages(modules: &Modules, module: Digest) -> bool {
+    let name = b"statehouse:machine/messages@";
+    modules.load(module).is_ok_and(|bytes| bytes.windows(name.len()).any(|window| window == name))
+}
+
 /// What the node has of a machine, or why the machine is lost.
 fn surviving(
     record: &MachineRecord,
@@ -190,6 +205,7 @@ fn surviving(
         time: batches.next_back().map_or(applied_state.time, |batch| LogTime(batch.time_ms)),
         unconfirmed: last.0.saturating_sub(log.hard_state.commit.max(applied_state.index).0),
         halted: found.halted.contains_key(&group),
+        may_have_outbox: false,
         group,
         replica,
     })

@@ -26,7 +26,7 @@ pub enum Pipe {
     /// With the archiver whose holds on the logs last as long as the transfer, if there is one.
     Export(mpsc::Receiver<Result<StepResponse, Error>>, Option<u64>),
     /// An empty piece marks the end of the data.
-    Import(mpsc::Sender<Bytes>, oneshot::Receiver<Result<(), Error>>),
+    Import(mpsc::Sender<Bytes>, oneshot::Receiver<Result<StepResponse, Error>>),
 }
 
 /// The transfers of a node, by id.

@@ -175,7 +175,7 @@ impl NodeParts {
             RpcMethod::GetHash(LogPosition { group, index }) => Ok(RpcResult::Standing(
                 self.consistency.applied_hash_here(GroupId(group), Index(index)).await?,
             )),
-            RpcMethod::Report(()) => Ok(RpcResult::Report(self.reports.report().await)),
+            RpcMethod::Report(()) => Ok(RpcResult::Report(self.reports.survey_report().await)),
             RpcMethod::ReplicaLog(group) => {
                 Ok(RpcResult::ReplicaLog(self.reports.replica_log(GroupId(group)).await?))
             }
@@ -206,6 +206,7 @@ impl NodeParts {
             RpcMethod::Import(request) => Ok(RpcResult::Step(
                 Box::pin(self.backups.import_here(Requester::NONE, step(request.step)?)).await?.into(),
             )),
+            RpcMethod::Outbox(query) => Ok(RpcResult::Outbox(self.outboxes.read_here(query).await?.into())),
             RpcMethod::DiskAlarm(level) => Ok(self.take_disk_alarm(from, level)),
             RpcMethod::Transfer(Transfer { group, to }) => {
                 self.router.transfer_here(GroupId(group), ReplicaId(to)).await?;

@@ -9,6 +9,7 @@ mod development;
 mod leases;
 mod machines;
 mod modules;
+mod outboxes;
 mod status;
 mod users;
 

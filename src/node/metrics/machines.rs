@@ -9,11 +9,15 @@ use super::Label;
 use crate::machine::apply::{Applied, Note};
 use crate::machine::batch::{Act, Batch};
 use crate::machine::outcome::{HostCode, Outcome};
+use crate::node::types::OutboxStatus;
 
 /// This many machines have a label of their own.
 const LABELS_MAX: usize = 100;
 /// The label for the sum of the others. No machine can have this name.
 const OTHERS: &str = "_other";
+
+/// The name of a machine, the figures of its replica, and its outbox if it has one.
+pub type MachineFigures = (String, MachineUsage, Option<OutboxStatus>);
 
 /// The figures of one replica.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,7 +57,7 @@ impl MachineUsage {
 }
 
 /// The name of a metric, its help, and its value.
-type Definition = (&'static str, &'static str, fn(&MachineUsage) -> u64);
+type Definition<T = MachineUsage> = (&'static str, &'static str, fn(&T) -> u64);
 
 const COUNTERS: [Definition; 6] = [
     ("machine_commands", "Commands that the replica has applied", |usage| usage.commands),
@@ -69,12 +73,25 @@ const GAUGES: [Definition; 2] = [
     ("machine_state_bytes", "Estimated size on disk, as of the last flush", |usage| usage.state_bytes),
     ("machine_watches", "Open watches of the replica", |usage| usage.watches),
 ];
+const OUTBOX_GAUGES: [Definition<OutboxStatus>; 8] = [
+    ("machine_outbox_timers", "Timers and replies that wait", |outbox| outbox.timers),
+    ("machine_outbox_messages", "Messages that wait", |outbox| outbox.messages),
+    ("machine_outbox_webhooks", "Webhooks that wait", |outbox| outbox.webhooks),
+    ("machine_outbox_retrying", "Waiting entries whose last attempt failed", |outbox| outbox.retrying),
+    ("machine_outbox_failed", "Entries that wait for an operator", |outbox| outbox.failed),
+    ("machine_outbox_bytes", "Bytes that count against the setting outbox_bytes", |outbox| outbox.bytes),
+    ("machine_outbox_paused", "1 if the outbox is paused", |outbox| outbox.paused.into()),
+    ("machine_outbox_blocked", "Lanes that make no progress; 0 except on the leader", |outbox| {
+        outbox.blocked
+    }),
+];
 
 /// The metrics of all machines, as of the last scrape.
 #[derive(Default)]
 pub struct MachineMetrics {
     counters: [Family<Label, Counter>; COUNTERS.len()],
     gauges: [Family<Label, Gauge>; GAUGES.len()],
+    outbox_gauges: [Family<Label, Gauge>; OUTBOX_GAUGES.len()],
 }
 
 impl MachineMetrics {
@@ -85,19 +102,26 @@ impl MachineMetrics {
         for (family, (name, help, _)) in self.gauges.iter().zip(GAUGES) {
             registry.register(name, help, family.clone());
         }
+        for (family, (name, help, _)) in self.outbox_gauges.iter().zip(OUTBOX_GAUGES) {
+            registry.register(name, help, family.clone());
+        }
     }
 
     /// Replaces all values. The first machines get the labels.
-    pub fn set(&self, machines: Vec<(String, MachineUsage)>) {
+    pub fn set(&self, machines: Vec<MachineFigures>) {
         self.counters.iter().for_each(Family::clear);
-        self.gauges.iter().for_each(Family::clear);
-        for (number, (name, usage)) in machines.into_iter().enumerate() {
+        self.gauges.iter().chain(&self.outbox_gauges).for_each(Family::clear);
+        for (number, (name, usage, outbox)) in machines.into_iter().enumerate() {
             let label = [("machine", if number < LABELS_MAX { name } else { OTHERS.to_owned() })];
             for (family, (_, _, value)) in self.counters.iter().zip(COUNTERS) {
                 family.get_or_create(&label).inc_by(value(&usage));
             }
             for (family, (_, _, value)) in self.gauges.iter().zip(GAUGES) {
                 family.get_or_create(&label).inc_by(value(&usage) as i64);
+            }
+            let Some(outbox) = outbox else { continue };
+            for (family, (_, _, value)) in self.outbox_gauges.iter().zip(OUTBOX_GAUGES) {
+                family.get_or_create(&label).inc_by(value(&outbox) as i64);
             }
         }
     }
@@ -113,10 +137,11 @@ mod tests {
             (MachineMetrics::default(), Registry::default(), String::new());
         metrics.register(&mut registry);
         let usage = MachineUsage { traps: 2, ..MachineUsage::default() };
-        metrics.set(vec![("deleted".into(), usage)]);
-        metrics.set((0..1_000).map(|number| (format!("m{number}"), usage)).collect());
+        metrics.set(vec![("deleted".into(), usage, Some(OutboxStatus::default()))]);
+        metrics.set((0..1_000).map(|number| (format!("m{number}"), usage, None)).collect());
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         assert_eq!(text.matches("machine_traps_total{").count(), LABELS_MAX + 1);
         assert!(text.contains("machine_traps_total{machine=\"_other\"} 1800"), "{text}");
+        assert!(!text.contains("machine_outbox_timers{"), "{text}");
     }
 }

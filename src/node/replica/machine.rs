@@ -1,5 +1,6 @@
 //! A machine on this node: its replica, and how its queries run.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,18 +10,22 @@ use tokio::sync::Semaphore;
 use super::replay_source::ReplaySource;
 use super::{ReadState, Replica, query_log};
 use crate::catalog::MachineRecord;
-use crate::error::Error;
+use crate::error::{Error, Fault};
 use crate::id::{Digest, Index, LogTime, StateHash};
 use crate::limit::{Limit, Rate};
 use crate::machine::batch::AppliedState;
+use crate::machine::crashes::Crashes;
 use crate::machine::guest::Ending;
+use crate::machine::outbox::{self, Kind as EntryKind, Lane};
 use crate::machine::resident::{Halt, Reader};
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
 use crate::node::module_cache::components::MachineComponents;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::stored_queries::StoredQueries;
-use crate::node::types::{MachineInfo, QueryResponse, ReplicaInfo, World};
+use crate::node::types::{
+    MachineInfo, OutboxObstacle, OutboxStatus, QueryResponse, ReplicaInfo, UnattendedCrashes, World,
+};
 use crate::storage::entry::Membership;
 use crate::storage::snapshot::{Header, Kind, SnapshotWriter};
 use crate::thread_safe::thread_safe;
@@ -28,6 +33,9 @@ use crate::wasm::{EngineSettings, engine, rules};
 
 /// The words by which a node reports a replica that waits for its module. Other nodes look for them.
 pub const COMPILING: &str = "is being fetched or compiled";
+
+/// The most obstacles in the status of an outbox.
+const OBSTACLES_MAX: usize = 100;
 
 /// How queries of a machine run.
 pub enum QueryExecutor {
@@ -74,6 +82,50 @@ pub struct OpenMachine {
     pub commands: Rate,
     /// The open watches of the replica.
     pub watches: Limit,
+}
+
+impl OpenMachine {
+    /// The counters of the outbox in `state`, with its present obstacles; `None` if it was never used.
+    pub fn outbox_status(&self, state: &ReadState) -> Result<Option<OutboxStatus>, Fault> {
+        let Some(summary) = outbox::summary(&*state.view)? else { return Ok(None) };
+        let obstacles = self.obstacles();
+        let describe = |(lane, reason): (Lane, String)| {
+            let (kind, target) = match lane {
+                Lane::Timers => (EntryKind::Timer, String::new()),
+                Lane::Machine(name) => (EntryKind::Message, name),
+                Lane::Destination(name) => (EntryKind::Webhook, name),
+            };
+            OutboxObstacle { kind: kind.name().into(), target, reason }
+        };
+        Ok(Some(OutboxStatus {
+            paused: summary.is_paused,
+            timers: summary.timers,
+            messages: summary.messages,
+            webhooks: summary.webhooks,
+            retrying: summary.retrying,
+            failed: summary.failed,
+            bytes: summary.bytes,
+            bytes_max: state.applied.settings.in_force().outbox_bytes,
+            blocked: obstacles.len() as u64,
+            obstacles: obstacles.into_iter().take(OBSTACLES_MAX).map(describe).collect(),
+        }))
+    }
+
+    /// The lanes of the outbox that make no progress, with the reasons. Only the leader knows any.
+    pub(in crate::node) fn obstacles(&self) -> BTreeMap<Lane, String> {
+        if self.replica.is_leader() { self.replica.outbox.obstacles() } else { BTreeMap::new() }
+    }
+
+    /// The crashes of inputs that no client sent, if there were any.
+    pub fn crashes(&self) -> Result<Option<UnattendedCrashes>, Fault> {
+        Ok(Crashes::read(&*self.replica.read_state().view)?.map(|crashes| UnattendedCrashes {
+            count: crashes.count,
+            kind: crashes.source().name().into(),
+            index: crashes.index,
+            time_ms: crashes.time_ms,
+            module: hex::encode(crashes.module),
+        }))
+    }
 }
 
 impl Machine {

@@ -1,10 +1,12 @@
 //! RPC messages between nodes, besides Raft's: our own protobuf, inside the frames of the peer connections.
 
+mod outbox;
 mod watch;
 
 use bytes::Bytes;
 use prost::Message;
 
+pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
 pub use self::watch::{WatchPoll, WatchPollResponse};
 use crate::backup::messages::{ExportRequest, ImportRequest, StepResponse};
 use crate::error::{Error, Fault};
@@ -37,7 +39,7 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -106,6 +108,9 @@ pub enum RpcMethod {
     /// Take a step of a restore.
     #[prost(message, tag = "20")]
     Import(ImportRequest),
+    /// Read the outbox of a machine that the receiver leads. From cluster version 8 on.
+    #[prost(message, tag = "21")]
+    Outbox(OutboxQuery),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -361,7 +366,7 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub answer: Option<RpcResult>,
 }
 
@@ -404,6 +409,9 @@ pub enum RpcResult {
     /// The response to a step of a backup or a restore.
     #[prost(message, tag = "12")]
     Step(Box<StepResponse>),
+    /// The status of an outbox, and a part of its entries.
+    #[prost(message, tag = "13")]
+    Outbox(Box<OutboxAnswer>),
 }
 
 /// An error that is sent to another node.
@@ -528,6 +536,11 @@ impl RpcResult {
             RpcResult::Leases(page) => Ok(page),
             _ => Err(not_understood()),
         }
+    }
+
+    /// The status of an outbox, and a part of its entries.
+    pub fn outbox(self) -> Result<OutboxAnswer, Error> {
+        if let RpcResult::Outbox(answer) = self { Ok(*answer) } else { Err(not_understood()) }
     }
 
     /// The settings of a machine.

@@ -10,8 +10,6 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use self::usage::UserUsage;
 use super::base::Base;
 use super::lifecycle::Lifecycle;
@@ -23,19 +21,14 @@ use super::router::Router;
 use crate::access::{self, RulesChange};
 use crate::catalog::Change;
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId, Index, NodeId};
+use crate::id::ClusterVersion;
 
-/// How long a change waits for nodes to apply it.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a login waits for the leader to confirm the rules. Operators also log in to repair a cluster that
 /// has no leader.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two looks at a node.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Changes users and roles, and enforces the limits of users on this node.
 pub(in crate::node) struct Users {
-    id: NodeId,
     context: Arc<NodeContext>,
     catalog: Arc<LocalCatalog>,
     lifecycle: Arc<Lifecycle>,
@@ -47,7 +40,6 @@ pub(in crate::node) struct Users {
 impl Users {
     pub fn new(base: &Base, router: &Arc<Router>, reports: &Arc<Reports>) -> Users {
         Users {
-            id: base.id,
             context: base.context.clone(),
             catalog: base.catalog.clone(),
             lifecycle: base.lifecycle.clone(),
@@ -79,23 +71,6 @@ impl Users {
         self.catalog.check_version(version, feature).await?;
         let change = Change::Access(access::Change { action: Some(action) });
         let (_, index) = self.router.change_catalog_at(requester, change).await?;
-        self.router.wait_applied(&self.catalog.replica, index).await?;
-        let catalog = self.catalog.load_full();
-        let others = catalog.nodes.values().filter(|node| node.node() != self.id);
-        let late = others.map(|node| async {
-            let applied = tokio::time::timeout(APPLY_TIMEOUT, self.wait_applied_at(node.node(), index)).await;
-            applied.is_err().then(|| node.name.clone())
-        });
-        Ok(join_all(late).await.into_iter().flatten().collect())
-    }
-
-    /// Waits until a node has applied the catalog's log up to `index`.
-    async fn wait_applied_at(&self, node: NodeId, index: Index) {
-        loop {
-            match self.reports.replica_log_of(node, GroupId::CATALOG).await {
-                Ok(log) if log.applied >= index.0 => return,
-                Ok(_) | Err(_) => tokio::time::sleep(LOOK_INTERVAL).await,
-            }
-        }
+        self.reports.wait_catalog_applied(index).await
     }
 }

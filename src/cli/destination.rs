@@ -1,0 +1,229 @@
+//! `statehouse destination`: sets, rotates, lists and removes the destinations of webhooks.
+//!
+//! Promises: no error repeats a URL, a header or a secret.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::input::text;
+use super::{Global, Usage, duration, output};
+use crate::client::Client;
+use crate::proto::v1::{self, ChangeDestinationResponse, DestinationHeader};
+use crate::time;
+
+/// Begins the text of a secret, by the Standard Webhooks convention.
+const SECRET_PREFIX: &str = "whsec_";
+/// The size of a generated secret.
+const SECRET_BYTES: usize = 32;
+
+/// Set, list and remove the addresses to which machines may post webhooks
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Only for administrators.\n\nExamples:\n  \
+        statehouse destination set payments https://pay.example.com/charges --machine orders\n  \
+        statehouse destination list")]
+pub enum DestinationCommand {
+    Set(SetDestination),
+    /// List the destinations, without their secrets, paths and header values
+    #[command(after_help = "Examples:\n  statehouse destination list")]
+    List,
+    /// Remove a destination; its webhooks end at their next attempt
+    #[command(after_help = "Examples:\n  statehouse destination remove payments")]
+    Remove {
+        /// Name of the destination
+        name: String,
+    },
+    /// Change the secret of a destination without losing a webhook
+    #[command(
+        after_help = "Each request is signed with both secrets until --finish. Without --secret-file, \
+            the new secret is random, and is printed once.\n\nExamples:\n  \
+            statehouse destination rotate payments\n  statehouse destination rotate payments --finish"
+    )]
+    Rotate {
+        /// Name of the destination
+        name: String,
+        /// Read the new secret from this file: `whsec_` and the base64 of 24 to 64 bytes
+        #[arg(long, value_name = "FILE|-")]
+        secret_file: Option<PathBuf>,
+        /// Remove the older secret, once the receiver has the new one
+        #[arg(long, conflicts_with = "secret_file")]
+        finish: bool,
+    },
+}
+
+/// Add a destination, or replace the one with this name
+#[derive(Debug, Args)]
+#[command(after_help = "Without --secret-file, a new destination gets a random secret, which is printed \
+        once, and an existing one keeps its secret. All else is replaced.\n\nExamples:\n  \
+        statehouse destination set payments https://pay.example.com/charges --machine orders\n  \
+        statehouse destination set mail https://mail.example.com/send --machine 'shop-*' \\\n    \
+        --headers-file mail.headers --secret-file mail.secret --timeout 10s")]
+pub struct SetDestination {
+    /// Name of the destination, by which machines use it
+    name: String,
+    /// The URL: http or https, without a user or password
+    url: String,
+    /// The machines that may use it: a name, or the beginning of names followed by `*`
+    #[arg(long, value_name = "PATTERN", required = true, num_args = 1..)]
+    machine: Vec<String>,
+    /// A header for each request. Other users of this computer can see arguments: put keys in --headers-file
+    #[arg(long, value_name = "NAME: VALUE")]
+    header: Vec<String>,
+    /// Read headers from this file, one on each line
+    #[arg(long, value_name = "FILE|-")]
+    headers_file: Option<PathBuf>,
+    /// Read the secret that signs requests from this file: `whsec_` and the base64 of 24 to 64 bytes
+    #[arg(long, value_name = "FILE|-")]
+    secret_file: Option<PathBuf>,
+    /// Time limit of one attempt, 100ms to 5m
+    #[arg(long = "timeout", value_name = "TIME", default_value = "30s", value_parser = duration::timeout)]
+    attempt_timeout: Duration,
+    /// Timeout of this command's request to the cluster
+    // It has the id of the global `--timeout`, and so takes its place.
+    #[arg(long = "request-timeout", value_name = "TIME", default_value = "30s")]
+    #[arg(value_parser = duration::timeout)]
+    timeout: Duration,
+}
+
+impl DestinationCommand {
+    pub async fn run(self, global: &Global) -> anyhow::Result<()> {
+        let client = global.client()?;
+        match self {
+            DestinationCommand::Set(command) => command.run(global, client).await,
+            DestinationCommand::List => list(global, &client.destinations().await?),
+            DestinationCommand::Remove { name } => {
+                print(global, &client.remove_destination(&name).await?, None)
+            }
+            DestinationCommand::Rotate { name, secret_file, finish } => {
+                let secret = if finish { Bytes::new() } else { secret(secret_file.as_deref())? };
+                let request = v1::RotateDestinationRequest { name, secret: secret.clone(), finish };
+                let changed = client.rotate_destination(request).await?;
+                print(global, &changed, (!finish && secret_file.is_none()).then_some(secret))
+            }
+        }
+    }
+}
+
+impl SetDestination {
+    async fn run(self, global: &Global, client: Client) -> anyhow::Result<()> {
+        let (headers, secret) = (self.headers()?, secret(self.secret_file.as_deref())?);
+        let is_generated = self.secret_file.is_none();
+        let request = v1::SetDestinationRequest {
+            name: self.name,
+            url: self.url,
+            machines: self.machine,
+            headers,
+            secret: secret.clone(),
+            keep_secrets: is_generated,
+            timeout_ms: self.attempt_timeout.as_millis() as u64,
+        };
+        let changed = client.with_timeout(self.timeout).set_destination(request).await?;
+        print(global, &changed, (is_generated && changed.created).then_some(secret))
+    }
+
+    fn headers(&self) -> anyhow::Result<Vec<DestinationHeader>> {
+        let mut headers = Vec::new();
+        for (number, line) in (1..).zip(&self.header) {
+            headers.push(header(line, &format!("--header number {number}"))?);
+        }
+        if let Some(path) = &self.headers_file {
+            let (content, file) = read(path)?;
+            text::check_line_ends(content.as_bytes(), &file)?;
+            for (number, line) in (1..).zip(content.lines()).filter(|(_, line)| !line.trim().is_empty()) {
+                headers.push(header(line, &format!("line {number} of {file}"))?);
+            }
+        }
+        Ok(headers)
+    }
+}
+
+fn header(line: &str, place: &str) -> Result<DestinationHeader, Usage> {
+    let no_header = || Usage(format!("{place} has no colon: write a header as `Name: value`"));
+    let (name, value) = line.split_once(':').ok_or_else(no_header)?;
+    Ok(DestinationHeader { name: name.trim().into(), value: value.trim().into() })
+}
+
+/// Reads a file, or standard input for `-`. Also returns its name for errors.
+fn read(path: &Path) -> anyhow::Result<(String, String)> {
+    if path == Path::new("-") {
+        return Ok((text::decode(text::read_stdin()?, "standard input")?, "standard input".into()));
+    }
+    let name = path.display().to_string();
+    if !path.exists() && (name.starts_with(SECRET_PREFIX) || name.contains(": ")) {
+        let text = "--secret-file and --headers-file take the name of a file, not its content";
+        return Err(Usage(text.into()).into());
+    }
+    Ok((text::file(path)?, name))
+}
+
+/// The secret in a file, or else a random one.
+fn secret(file: Option<&Path>) -> anyhow::Result<Bytes> {
+    let Some(path) = file else {
+        return Ok(std::iter::repeat_with(|| time::seed().to_be_bytes())
+            .flatten()
+            .take(SECRET_BYTES)
+            .collect());
+    };
+    let (content, name) = read(path)?;
+    // `base64` wraps its output after 76 characters.
+    let content: String = content.split_whitespace().collect();
+    let encoded = content.strip_prefix(SECRET_PREFIX).unwrap_or(&content).trim_end_matches('=');
+    let secret = STANDARD_NO_PAD.decode(encoded).ok().filter(|secret| !secret.is_empty());
+    let no_secret =
+        || Usage(format!("{name} has no secret: write `{SECRET_PREFIX}` and the base64 of 24 to 64 bytes"));
+    Ok(secret.ok_or_else(no_secret)?.into())
+}
+
+/// Reports a change, with the secret that was generated for it.
+fn print(global: &Global, changed: &ChangeDestinationResponse, secret: Option<Bytes>) -> anyhow::Result<()> {
+    let ChangeDestinationResponse { created, late_nodes } = changed;
+    let secret = secret.map(|secret| format!("{SECRET_PREFIX}{}", STANDARD.encode(secret)));
+    if global.json {
+        let done = json!({ "done": true, "created": created, "secret": secret, "late_nodes": late_nodes });
+        return Ok(output::json(&done)?);
+    }
+    if let Some(secret) = secret {
+        output::line(secret)?;
+        output::notice("Give this secret to the receiver. It is not shown again.");
+    }
+    if !late_nodes.is_empty() {
+        let nodes = late_nodes.join(", ");
+        output::notice(format_args!(
+            "warning: cannot reach {nodes}; the change applies there once they catch up"
+        ));
+    }
+    Ok(())
+}
+
+fn list(global: &Global, destinations: &[v1::Destination]) -> anyhow::Result<()> {
+    if global.json {
+        let object = |destination: &v1::Destination| {
+            json!({
+                "name": destination.name,
+                "origin": destination.origin,
+                "machines": destination.machines,
+                "headers": destination.header_names,
+                "secrets": destination.secrets,
+                "timeout_ms": destination.timeout_ms,
+            })
+        };
+        return Ok(output::json(&destinations.iter().map(object).collect::<Value>())?);
+    }
+    let row = |destination: &v1::Destination| {
+        vec![
+            destination.name.clone(),
+            destination.origin.clone(),
+            destination.machines.join(","),
+            duration::shown(destination.timeout_ms),
+            destination.secrets.to_string(),
+            destination.header_names.join(","),
+        ]
+    };
+    let rows: Vec<_> = destinations.iter().map(row).collect();
+    Ok(output::table(&["NAME", "ORIGIN", "MACHINES", "TIMEOUT", "SECRETS", "HEADERS"], &rows)?)
+}
