@@ -133,10 +133,10 @@ impl View for MemoryView {
             row.0 == table && span.end.is_none_or(|end| row.1.as_slice() < end)
         };
         let rows = self.rows.range((table, span.start.to_vec())..).take_while(inside);
-        let mut rows: Vec<_> = rows.collect();
-        if direction == Direction::Backward {
-            rows.reverse();
-        }
+        let rows: Box<dyn Iterator<Item = _>> = match direction {
+            Direction::Forward => Box::new(rows),
+            Direction::Backward => Box::new(Vec::from_iter(rows).into_iter().rev()),
+        };
         for ((_, key), value) in rows {
             if visit(key, value).is_break() {
                 break;

@@ -48,7 +48,7 @@ pub(crate) enum Step {
     /// Makes entries due at once whose last attempt failed. The answer has the [`Ids`] of those.
     #[prost(message, tag = "5")]
     Retry(Ids),
-    /// Deletes entries. The answer has the [`Ids`] of those that existed.
+    /// Deletes entries, except replies that were never tried. The answer has the [`Ids`] of those deleted.
     #[prost(message, tag = "6")]
     Drop(Ids),
     /// Treats the outbox as a fork does, in a restore that keeps the history.
@@ -233,9 +233,7 @@ impl<'a> BatchRun<'a> {
     ) -> Result<Outcome, Fault> {
         let (mut outbox, mut changed) = (self.outbox(), Ids::default());
         for &id in &named.ids {
-            // A second change would meet the reply that the first has left.
-            if !changed.ids.contains(&id)
-                && let Some(entry) = outbox.find(id)?
+            if let Some(entry) = outbox.find(id)?
                 && change(&mut outbox, entry)?
             {
                 changed.ids.push(id);
@@ -257,6 +255,10 @@ fn retry(outbox: &mut Outbox, entry: Entry) -> Result<bool, Fault> {
 }
 
 fn drop_entry(outbox: &mut Outbox, entry: Entry) -> Result<bool, Fault> {
+    // A repeated drop must not delete the reply that the first one made.
+    if entry.kind() == Kind::Reply && entry.reason.is_empty() {
+        return Ok(false);
+    }
     outbox.remove(&entry)?;
     let receipt = Receipt::new(entry.id, Status::Unknown, "an operator dropped it");
     reply_to(&entry, receipt).map(|reply| outbox.insert(reply)).transpose()?;

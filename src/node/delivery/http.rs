@@ -1,4 +1,5 @@
-//! The HTTP request of a webhook, signed by the Standard Webhooks convention, and the meaning of its response.
+//! The HTTP request of a webhook, signed by the Standard Webhooks convention, and the meaning of its
+//! response.
 //!
 //! Promises: contacts only the destination's URL, or the proxy that the environment names, and follows no
 //! redirect. Reasons never contain the URL, which may have a secret.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use prost::Message;
 
-use super::{Deliveries, Sender};
+use super::{Deliveries, Sender, check_room};
 use crate::access::{Right, UserIdentity};
 use crate::error::Error;
+use crate::id::GroupId;
 use crate::machine::batch::Act;
 use crate::machine::outbox::{self, Delivery, Receipt, Receipts, Status, Step};
 use crate::machine::outcome::Outcome;
@@ -23,6 +24,7 @@ impl Deliveries {
         receiver: String,
         mut delivery: Delivery,
     ) -> Result<(), Error> {
+        check_room(sender)?;
         let user = outbox::user_of(&sender.record.name);
         if !self.may_command(&user, &receiver) {
             // The right may just have been granted through another node.
@@ -32,11 +34,26 @@ impl Deliveries {
             }
         }
         let is_denied = delivery.is_denied;
-        let receipts = self.receipts_of(user, &receiver, delivery).await?;
+        let receipts = self.receipts_of(sender, user, &receiver, delivery).await?;
         self.propose(sender, Step::Settle(receipts)).await?;
         if is_denied {
             tokio::time::sleep(DENIED_PAUSE).await;
         }
+        Ok(())
+    }
+
+    /// Confirms that this node still leads the sender, before its first delivery to a receiver. Otherwise a
+    /// later leader may have ended the same messages as `unknown-receiver`, just before the receiver was
+    /// created.
+    async fn confirm_leadership(&self, sender: &Sender, receiver: GroupId) -> Result<(), Error> {
+        if sender.receivers.lock().contains(&receiver) {
+            return Ok(());
+        }
+        self.router.read_point(sender.replica.group, false).await?;
+        if !sender.is_leading() {
+            return Err(Error::NotLeader { leader: None });
+        }
+        sender.receivers.lock().insert(receiver);
         Ok(())
     }
 
@@ -46,7 +63,13 @@ impl Deliveries {
         !rules.settings.enabled || rules.user(&identity).is_ok_and(|user| user.has(Right::Command, machine))
     }
 
-    async fn receipts_of(&self, user: String, receiver: &str, delivery: Delivery) -> Result<Receipts, Error> {
+    async fn receipts_of(
+        &self,
+        sender: &Sender,
+        user: String,
+        receiver: &str,
+        delivery: Delivery,
+    ) -> Result<Receipts, Error> {
         let group = match self.router.find_ready(receiver).await {
             Ok(machine) => machine.record.group(),
             Err(Error::NotFound(_)) if !self.catalog.load().machines.contains_key(receiver) => {
@@ -65,6 +88,7 @@ impl Deliveries {
             }
             Err(why) => return Err(why),
         };
+        self.confirm_leadership(sender, group).await?;
         let requester =
             if self.catalog.has_rules() { &Requester::user(user.into()) } else { Requester::NONE };
         match self.router.propose(requester, group, Act::Deliver(delivery).into()).await?.outcome {

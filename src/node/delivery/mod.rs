@@ -15,11 +15,13 @@ mod messages;
 mod schedule;
 mod webhooks;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 
 use self::schedule::Schedule;
 use self::webhooks::Poster;
@@ -38,6 +40,8 @@ use crate::thread_safe::thread_safe;
 
 /// The most deliveries and webhooks of one machine that are under way. Its timers do not count.
 const JOBS_MAX: usize = 256;
+/// How far the outcomes in stored replies may take an outbox over its limit.
+const REPLIES_MARGIN_BYTES: u64 = 16 << 20;
 /// How often a task looks for its machine while the node opens it.
 const OPEN_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -58,6 +62,8 @@ struct Sender {
     record: MachineRecord,
     replica: Arc<Replica>,
     term: Term,
+    /// The receivers that existed while this node was confirmed as the leader.
+    receivers: Mutex<HashSet<GroupId>>,
 }
 
 impl Sender {
@@ -94,7 +100,12 @@ impl Deliveries {
             if let Some(machine) = self.registry.by_group(group)
                 && let Some(replica) = machine.replica().cloned()
             {
-                let sender = Sender { record: MachineRecord::clone(&machine.record), replica, term };
+                let sender = Sender {
+                    record: MachineRecord::clone(&machine.record),
+                    replica,
+                    term,
+                    receivers: Mutex::default(),
+                };
                 drop(machine);
                 return self.run(&sender).await.unwrap_or_else(|fault| self.context.fail(fault));
             }
@@ -199,6 +210,22 @@ impl Deliveries {
 fn is_held(sender: &Sender, state: &ReadState) -> Result<bool, Fault> {
     let is_paused = outbox::summary(&*state.view)?.is_some_and(|summary| summary.is_paused);
     Ok(is_paused || sender.replica.halted().is_some())
+}
+
+/// Fails while replies that crash or are refused overfill the outbox. Each keeps its outcome, which may be
+/// much larger than the message was.
+fn check_room(sender: &Sender) -> Result<(), Error> {
+    let state = sender.replica.read_state();
+    let summary = outbox::summary(&*state.view)?.unwrap_or_default();
+    let limit = state.applied.settings.in_force().outbox_bytes;
+    if summary.bytes <= limit + REPLIES_MARGIN_BYTES || summary.retrying + summary.failed == 0 {
+        return Ok(());
+    }
+    Err(Error::LimitReached(format!(
+        "the outbox has {} bytes, and its limit is {limit}: retry or drop the entries that fail, or raise \
+         the setting `outbox_bytes`",
+        summary.bytes
+    )))
 }
 
 /// Sleeps for this time, or for ever.

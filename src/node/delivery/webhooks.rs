@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::http::{Attempt, Clients};
-use super::{Deliveries, Sender, is_held};
+use super::{Deliveries, Sender, check_room, is_held};
 use crate::catalog::Destination;
 use crate::error::Error;
 use crate::fd_limit;
@@ -63,6 +63,7 @@ impl Deliveries {
 
     /// Sends the request, and returns the step that records its result. `None` if it is no longer due.
     async fn attempt(&self, sender: &Sender, name: &str, due: Due) -> Result<Option<Step>, Error> {
+        check_room(sender)?;
         let permits = self.poster.permits_of(name);
         let _of_destination = permits.acquire().await;
         let _of_node = self.poster.requests.acquire().await;
