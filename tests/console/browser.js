@@ -43,11 +43,14 @@ function cli(line, input = "") {
   return execFileSync(BINARY, line.split(" "), options).trim();
 }
 
+const apply = (machine, command) => cli(`apply ${machine} -`, command);
 const putAll = (rows) => cli("kv import -", rows.map((row) => JSON.stringify(row)).join("\n"));
 const see = (text, within = page) => within.getByText(text).first().waitFor();
 const row = (hasText) => page.locator("tbody tr", { hasText });
 const region = (name) => page.getByRole("region", { name, exact: true });
 const click = (name) => page.getByRole("button", { name, exact: true }).click();
+const buttons = (name) => page.getByRole("button", { name });
+const fact = (name, value) => page.locator(`dt:text-is("${name}") + dd`, { hasText: RegExp(`^${value}$`) });
 const fill = (label, text) => page.getByLabel(label, { exact: true }).fill(text);
 
 // Goes to a view, and waits until it has replaced the former one.
@@ -266,6 +269,111 @@ describe("the console", () => {
     assert.deepEqual(request.postDataJSON(), { mood: "cross", "is-sure": false, marks: [1, 2] });
   });
 
+  it("shows a crash that no client saw, and no outbox before the machine has one", async () => {
+    const courier = path.join(__dirname, "../../guests/courier/courier.component.wasm");
+    cli(`machine create courier --module ${courier}`);
+    apply("courier", "break");
+    apply("courier", "lease 1000");
+    await open("machines/courier/");
+    await see(/no client sent: 1\. Last crash: lease-ended at /);
+    await page.reload();
+    await see("Last crash");
+    assert.equal(await page.getByRole("link", { name: "Outbox" }).count(), 0);
+  });
+
+  it("pages through an outbox, and shows payloads and reasons as text", async () => {
+    apply("courier", `send nobody note ${MARKUP}`);
+    apply("courier", `post nowhere ${MARKUP}${"ä".repeat(200)}`);
+    apply("courier", "after 0 refuse note refused");
+    apply("courier", "after 0 fragile note mended");
+    apply("courier", "times 22 after 86400000 note later");
+    await page.reload();
+    await page.getByRole("link", { name: "Outbox" }).click();
+    const [failed, waiting] = [region("Failed entries"), region("Waiting entries")];
+    await see(`note ${MARKUP}`, row('no machine is called "nobody"'));
+    await see("refused with code 7: no", failed);
+    await see("the command crashed", row("fragile note mended"));
+    await see("Last crash: timer");
+    const counts = { "Timers and replies": 23, Messages: 0, Webhooks: 0, Retrying: 1, Failed: 3 };
+    for (const [name, value] of Object.entries(counts)) await fact(name, value).waitFor();
+    assert.equal(await waiting.getByRole("button", { name: "Retry" }).count(), 1);
+    await inspect("outbox");
+    await click("Show webhook 2");
+    await see("439 B", page.locator("dialog"));
+    assert.equal(await page.locator("dialog pre").textContent(), `${MARKUP}${"ä".repeat(108)}…`);
+    assert.equal(await page.locator("main img, main b").count(), 0);
+    await page.keyboard.press("Escape");
+    assert.equal(await waiting.locator("tbody tr").count(), 20);
+    await click("Next");
+    await buttons("Show timer 26").waitFor();
+    assert.deepEqual(await waiting.locator(".link").allTextContents(), ["24", "25", "26"]);
+    await click("Previous");
+  });
+
+  it("drops an entry only after confirmation", async () => {
+    await click("Drop message 1");
+    await see(`note ${MARKUP}`, page.locator("dialog"));
+    await inspect("drop");
+    // The focus is on Cancel.
+    await page.keyboard.press("Enter");
+    await page.locator("dialog").waitFor({ state: "detached" });
+    // The second entry moves into the row of the first, and its button must not drop the first again.
+    for (const entry of ["message 1", "webhook 2"]) {
+      await click(`Drop ${entry}`);
+      await click("Drop");
+      await see(`Dropped ${entry}.`);
+      await buttons(`Drop ${entry}`).waitFor({ state: "detached" });
+    }
+    await fact("Failed", 1).waitFor();
+    await click("Drop timer 3");
+    cli("outbox drop courier 3 --yes");
+    await click("Drop");
+    await see("Nothing was done: timer 3");
+  });
+
+  it("pauses an outbox, retries an entry, and resumes", async () => {
+    await click("Pause");
+    await fact("State", "paused").waitFor();
+    apply("courier", "mend");
+    await click("Retry timer 4");
+    await see("Retrying timer 4.");
+    await fact("Retrying", 0).waitFor();
+    assert.equal(cli("query courier log"), "");
+    await inspect("paused");
+    await click("Resume");
+    await fact("State", "running").waitFor();
+    await fact("Timers and replies", 22).waitFor();
+    assert.match(cli("query courier log"), /^mended timer=4 at=\d+$/);
+  });
+
+  it("handles the large ids of a restored machine, whose outbox is paused", async () => {
+    const backups = path.join(directory, "backups");
+    cli(`backup ${backups}`);
+    cli(`restore ${backups} --machine courier --as copy`);
+    const id = apply("copy", "after 0 note large");
+    assert.ok(BigInt(id) > 2n ** 32n, id);
+    await open("machines/copy/outbox");
+    await see("The outbox is paused");
+    await click("Next");
+    await click(`Drop timer ${id}`);
+    const [request] = await Promise.all([page.waitForRequest("**/Outboxes/Drop"), click("Drop")]);
+    assert.deepEqual(request.postDataJSON(), { machine: "copy", ids: [id] });
+    await see(`Dropped timer ${id}.`);
+  });
+
+  it("shows why lanes are blocked", async () => {
+    // A receiver cannot lose its majority while the sender keeps one, so obstacles are added to real answers.
+    await page.route("**/Machines/Get", async (route) => {
+      const json = await (await route.fetch()).json();
+      json.outbox.obstacles = [{ kind: "message", target: "stock", reason: MARKUP }];
+      json.outbox.blocked = "3";
+      await route.fulfill({ json });
+    });
+    await see(`The messages to stock are blocked: ${MARKUP}`);
+    await see("Other blocked lanes: 2.").finally(() => page.unrouteAll({ behavior: "wait" }));
+    assert.equal(await page.locator("main img, main b").count(), 0);
+  });
+
   it("remembers the theme and fits a phone", async () => {
     const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
     const light = await background();
@@ -336,6 +444,24 @@ describe("the console", () => {
     await fill("Password", PASSWORD);
     await click("Log in");
     await see("green", row("colour"));
+  });
+
+  it("shows only the counts of an outbox to a user who may not manage the machine", async () => {
+    cli("role grant readers query --machine courier");
+    const reader = await browser.newPage();
+    await reader.goto(`${origin}/#/machines/courier/outbox`);
+    await reader.getByLabel("Or paste a token").fill(cli("token create ann"));
+    await reader.keyboard.press("Enter");
+    await see("running", reader);
+    for (const name of ["Failed entries", "Waiting entries"]) {
+      await see("no role that grants", reader.getByRole("region", { name }));
+    }
+    assert.equal(await reader.locator("tbody tr").count(), 0);
+    await reader.getByRole("button", { name: "Pause" }).click();
+    await see("no role that grants", reader.locator("form"));
+    await reader.reload();
+    await see("running", reader);
+    await reader.close();
   });
 
   it("says when nodes are gone", async () => {

@@ -9,11 +9,14 @@ import { machineState } from "./cluster.js";
 import { functionForms } from "./functions.js";
 import { plot } from "./plot.js";
 import {
-  badge, block, button, card, code, count, dateTime, div, duration, element, facts, field, form, heading,
-  hint, input, machinePath, message, notice, pagedTable, showDialog, size, submit, table, update, world,
+  attempt, badge, block, button, card, code, count, dateTime, div, duration, element, facts, field, form,
+  heading, hint, input, machinePath, message, notice, pagedTable, showConfirmation, showDialog, size, submit,
+  table, update, world,
 } from "./widgets.js";
 
 const PAGE_ROWS = 50;
+// The outbox shows two tables at once.
+const OUTBOX_PAGE_ROWS = 20;
 const EVENTS_MAX = 200;
 // How many past revisions the list of events begins with.
 const RECENT_REVISIONS = 100;
@@ -30,6 +33,7 @@ export async function machineView(signal, name, tab) {
     ["keys", "Keys", isKv ? keys : privateKeys],
     ["events", "Events", events],
     ["leases", "Leases and sessions", leases],
+    ...(machine.outbox ? [["outbox", "Outbox", outbox]] : []),
     ["try", "Try a command", isKv ? tryKv : tryCommand],
   ];
   const [current, , content] = tabs.find(([path]) => path === tab) ?? tabs[0];
@@ -59,7 +63,17 @@ function leaseId(id) {
   return /^(\d{16}|-\d{15,16})$/.test(text) ? `0x${BigInt(id).toString(16)}` : text;
 }
 
+// Describes the last crash of an input that no client sent. Returns one message, or none.
+function crashMessages({ crashes }) {
+  if (!crashes) return [];
+  const { kind, timeMs, index, module } = crashes;
+  return [message("warning", `Crashes of inputs that no client sent: ${count(crashes.count)}. Last crash: `
+    + `${kind} at ${dateTime(timeMs)}, in module ${module.slice(0, 12)}. `
+    + `The node's log has its trace at index ${index}.`)];
+}
+
 function overview({ name, signal }) {
+  const crashes = notice();
   const [summary, errors, replicaErrors, problems] = [div("card"), notice(), notice(), notice()];
   const rows = table(["Node", "Role", "#Term", "#Last entry", "#Committed", "#Applied"]);
   const load = plot("Load", "Log entries committed a second");
@@ -74,6 +88,7 @@ function overview({ name, signal }) {
       ...(stateBytes && { Size: size(stateBytes) }),
       "Memory limit": size(machine.memoryBytesMax), Created: dateTime(machine.createdAtMs),
     })]);
+    update(crashes, crashMessages(machine));
   });
   poll(signal, replicaErrors, async () => {
     const [{ replicas }, nameOf] = await Promise.all([call("Machines/Replicas", { name }), nodeNames()]);
@@ -89,7 +104,7 @@ function overview({ name, signal }) {
     load.addCounters({ entries: committed || undefined });
     lag.add(replicas.map(({ node, log }) => [nameOf(node), log && Math.max(0, committed - log.applied)]));
   });
-  return [errors, problems, summary, plots, card("Replicas", replicaErrors, rows)];
+  return [errors, problems, crashes, summary, plots, card("Replicas", replicaErrors, rows)];
 }
 
 // Reads a page of keys, with fewer of them if their values do not fit into one answer.
@@ -218,6 +233,102 @@ function leases({ name, signal }) {
   const errors = notice();
   poll(signal, errors, list.refresh);
   return [errors, div("card", list)];
+}
+
+// Shows text from a guest or a destination on one line, without characters that hide or reorder text.
+const reasonText = (reason) => printable(utf8(reason)).replaceAll("\n", "\\n");
+
+function outbox({ name, signal }) {
+  const [summary, errors, problems] = [div(""), notice(), notice()];
+  const toggle = Object.assign(submit("Pause", ""), { hidden: true });
+  const pausing = form([div("row", toggle)], async (_, action) => {
+    await call(`Outboxes/${action}`, { machine: name });
+    await refresh();
+  });
+  let latest = 0;
+  async function refresh() {
+    const request = ++latest;
+    const machine = await call("Machines/Get", { name });
+    if (request !== latest) return;
+    if (!machine.outbox) throw new Error("No replica of the machine reports an outbox.");
+    update(summary, [outboxFacts(machine.outbox)]);
+    update(problems, [...outboxMessages(machine.outbox), ...crashMessages(machine)]);
+    toggle.textContent = toggle.value = machine.outbox.paused ? "Resume" : "Pause";
+    toggle.hidden = false;
+  }
+  poll(signal, errors, refresh);
+  const lists = [true, false].map((failed) => outboxEntries(name, failed, signal));
+  return [errors, problems, card("Outbox", summary, pausing), ...lists];
+}
+
+function outboxFacts({ paused, timers, messages, webhooks, retrying, failed, bytes, bytesMax }) {
+  return facts({
+    State: paused ? badge("warning", "paused") : badge("good", "running"),
+    "Timers and replies": count(timers), Messages: count(messages), Webhooks: count(webhooks),
+    Retrying: count(retrying), Failed: count(failed), Size: `${size(bytes)} of ${size(bytesMax)}`,
+  });
+}
+
+function outboxMessages({ paused, obstacles, blocked }) {
+  const lines = obstacles.map(({ kind, target, reason }) =>
+    `${target ? `The ${kind}s to ${target}` : "Timers and replies"} are blocked: ${reasonText(reason)}`);
+  if (blocked > lines.length) lines.push(`Other blocked lanes: ${count(blocked - lines.length)}.`);
+  if (paused) lines.unshift("The outbox is paused: no timer fires and nothing is delivered.");
+  return lines.length ? [message("warning", lines.join("\n"))] : [];
+}
+
+function entryDetails({ target, createdAtMs, intervalMs, payload, payloadBytes }) {
+  const bytes = fromBase64(payload);
+  // The node sends only the beginning of a long payload, which may end within a character.
+  const text = printable(bytes, payloadBytes > bytes.length ? bytes.length - 1 : Infinity);
+  return [facts({
+    ...(target && { Target: target }), Created: dateTime(createdAtMs),
+    ...(intervalMs > 0 && { Interval: duration(intervalMs) }), "Payload size": size(payloadBytes),
+  }), block(text)];
+}
+
+// The card with the failed entries, or with the waiting ones. Ids stay strings, because they have 64 bits.
+function outboxEntries(machine, failed, signal) {
+  const [errors, result] = [notice(), notice()];
+  async function change(method, { id, kind }, done) {
+    const { ids } = await call(`Outboxes/${method}`, { machine, ids: [id] });
+    if (ids.length) result.show("good", `${done} ${kind} ${id}.`);
+    else result.show("warning", `Nothing was done: ${kind} ${id} has ended or changed in the meantime.`);
+    // If this fails, the next poll shows the reason.
+    list.refresh().catch(() => {});
+  }
+  const retry = (entry) => attempt(result, () => change("Retry", entry, "Retrying"));
+  function drop(entry) {
+    const isSent = !failed && ["message", "webhook"].includes(entry.kind);
+    const effect = " It may already have arrived. If the machine waits for a reply, its status is “unknown”.";
+    const warning = hint(`This cannot be undone.${isSent ? effect : ""}`);
+    showConfirmation(`Drop ${entry.kind} ${entry.id}?`, "Drop", [warning, ...entryDetails(entry)],
+      () => change("Drop", entry, "Dropped"));
+  }
+  const open = (entry) => showDialog(`Details of ${entry.kind} ${entry.id}`, ...entryDetails(entry));
+  function row(entry) {
+    const { id, kind, target, timeMs, attempts, reason, obstacle, payload } = entry;
+    // A refresh keeps a button that looks the same, so its label must name the entry. The second click of a
+    // double click could meet the next entry.
+    const control = (verb, action, className, text = verb) => Object.assign(
+      button(text, (event) => event.detail > 1 || action(entry), className),
+      { ariaLabel: `${verb} ${kind} ${id}` },
+    );
+    return [
+      control("Show", open, "link", id), kind, target || undefined, dateTime(timeMs), count(attempts),
+      div("wrapped", reasonText(obstacle || reason)), div("brief", code(preview(fromBase64(payload)))),
+      div("row", attempts > 0 ? control("Retry", retry) : "", control("Drop", drop, "bad")),
+    ];
+  }
+  const time = failed ? "Failed at" : "Due";
+  const columns = ["Id", "Kind", "Target", time, "#Attempts", "Reason", "Payload", "#Actions"];
+  const list = pagedTable(columns, "None.", async (after) => {
+    const request = { machine, failed, after, limit: OUTBOX_PAGE_ROWS };
+    const { entries, more } = await call("Outboxes/List", request);
+    return { rows: entries.map(row), next: more && entries.at(-1).id };
+  });
+  poll(signal, errors, list.refresh);
+  return card(failed ? "Failed entries" : "Waiting entries", errors, result, list);
 }
 
 const textArea = () => element("textarea", { rows: 4, spellcheck: false });

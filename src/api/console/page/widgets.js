@@ -95,6 +95,16 @@ export function pagedTable(columns, emptyText, load) {
   return Object.assign(whole, { refresh: () => show(false), restart: () => turn([]) });
 }
 
+// Runs a request that may change something, and shows its error in the notice `result`.
+export async function attempt(result, action) {
+  result.clear();
+  try {
+    await action();
+  } catch (error) {
+    result.show("bad", error.message + (error.unanswered ? " The request may have been carried out." : ""));
+  }
+}
+
 // A form that runs `action(result, button)`, one at a time, and shows its error in the notice `result`.
 export function form(children, action) {
   const result = notice();
@@ -103,12 +113,7 @@ export function form(children, action) {
     event.preventDefault();
     if (whole.ariaBusy) return;
     whole.ariaBusy = true;
-    result.clear();
-    try {
-      await action(result, event.submitter?.value);
-    } catch (error) {
-      result.show("bad", error.message + (error.unanswered ? " The request may have been carried out." : ""));
-    }
+    await attempt(result, () => action(result, event.submitter?.value));
     whole.ariaBusy = null;
   };
   return whole;
@@ -117,6 +122,16 @@ export function form(children, action) {
 export function showDialog(title, ...children) {
   const dialog = element("dialog", { ariaLabel: title, onclose: () => dialog.remove() });
   dialog.append(element("h2", {}, title), ...children, div("row", button("Close", () => dialog.close())));
+  document.querySelector("main").append(dialog);
+  dialog.showModal();
+}
+
+// Asks before it runs `action`, whose error the dialog shows. The focus begins on Cancel.
+export function showConfirmation(title, verb, children, action) {
+  const dialog = element("dialog", { ariaLabel: title, onclose: () => dialog.remove() });
+  const cancel = Object.assign(button("Cancel", () => dialog.close()), { autofocus: true });
+  const confirm = form([div("row", submit(verb, "bad"), cancel)], () => action().then(() => dialog.close()));
+  dialog.append(element("h2", {}, title), ...children, confirm);
   document.querySelector("main").append(dialog);
   dialog.showModal();
 }
