@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::cli::module::build::origin;
-use crate::wasm::{OPTIONAL_IMPORTS, OptionalImport};
+use crate::wasm::OPTIONAL_IMPORTS;
 
 /// The folder of the library for typed machines.
 const LIBRARY: &str = "statehouse";
@@ -25,11 +25,11 @@ pub(super) fn used(directory: &Path) -> Vec<&'static str> {
         origin::sources(directory).into_iter().filter(is_python).partition(is_of_library);
     // The import of the machine reports the files that cannot be read.
     let sources: Vec<String> = own.iter().filter_map(|file| std::fs::read_to_string(file).ok()).collect();
-    let is_used = |import: &&OptionalImport| {
-        (!library.is_empty() && library_uses(import, &sources))
-            || sources.iter().any(|source| uses_bindings(source, import))
-    };
-    OPTIONAL_IMPORTS.iter().filter(is_used).map(|import| import.name).collect()
+    let used = OPTIONAL_IMPORTS.iter().filter(|import| {
+        (!library.is_empty() && library_uses(import.name, &sources))
+            || sources.iter().any(|source| uses_bindings(source, import.name, import.functions))
+    });
+    used.map(|import| import.name).collect()
 }
 
 /// Removes the optional imports that are not `used` from the worlds of a contract.
@@ -39,21 +39,21 @@ pub(super) fn narrow(contract: &str, used: &[&str]) -> String {
 }
 
 /// Whether the library needs an import for a typed machine with these sources.
-fn library_uses(import: &OptionalImport, sources: &[String]) -> bool {
+fn library_uses(import: &str, sources: &[String]) -> bool {
     let has_member = |source: &String| MESSAGES_MEMBERS.split(' ').any(|member| mentions(source, member));
-    import.name != "messages" || sources.iter().any(has_member)
+    import != "messages" || sources.iter().any(has_member)
 }
 
 /// Whether a source file uses the generated bindings of an import.
-fn uses_bindings(source: &str, import: &OptionalImport) -> bool {
-    let module = import.name.replace('-', "_");
+fn uses_bindings(source: &str, import: &str, functions: &[&str]) -> bool {
+    let module = import.replace('-', "_");
     // After such an import only the calls show the interfaces. Elsewhere `messages.send` may be anything.
     let has_unnamed_imports = source.contains("wit_world")
         && (source.contains("import_module") || imported_names(source).any(|name| name == "*"));
     let is_called = |function: &&str| mentions(source, &format!("{module}.{}", function.replace('-', "_")));
     mentions(source, &format!("imports.{module}"))
         || imported_names(source).any(|name| name == module)
-        || (has_unnamed_imports && import.functions.iter().any(is_called))
+        || (has_unnamed_imports && functions.iter().any(is_called))
 }
 
 /// Lists the words of all statements `from wit_world.imports import ...`.
