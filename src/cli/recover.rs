@@ -71,7 +71,7 @@ fn print(recovery: &Recovery) -> std::io::Result<()> {
     output::line("Sessions will end, and watches will have to start again.")?;
     for SurvivingMachine { name, .. } in recovery.machines.iter().filter(|machine| machine.may_have_outbox) {
         output::line(format_args!(
-            "If {name} has used its outbox, that will be paused: no timer fires and nothing is delivered \
+            "The outbox of {name}, if in use, will be paused: no timer fires and nothing is delivered \
              until\n  statehouse outbox resume {name}"
         ))?;
     }

@@ -167,11 +167,7 @@ impl NodeParts {
                 self.snapshot_transfers.take_snapshot(from, offer).await?;
                 Ok(RpcResult::Done(()))
             }
-            RpcMethod::Beacon(group) => {
-                let index = self.consistency.beacon_here(GroupId(group)).await?;
-                let (revision, outcome) = (Revision::default(), Outcome::Ok(Bytes::new()));
-                Ok(Applied { index, revision, outcome }.into())
-            }
+            RpcMethod::Beacon(group) => Ok(done_at(self.consistency.beacon_here(GroupId(group)).await?)),
             RpcMethod::GetHash(LogPosition { group, index }) => Ok(RpcResult::Standing(
                 self.consistency.applied_hash_here(GroupId(group), Index(index)).await?,
             )),
@@ -179,11 +175,7 @@ impl NodeParts {
             RpcMethod::ReplicaLog(group) => {
                 Ok(RpcResult::ReplicaLog(self.reports.replica_log(GroupId(group)).await?))
             }
-            RpcMethod::Reseed(group) => {
-                let index = self.consistency.reseed_here(GroupId(group)).await?;
-                let (revision, outcome) = (Revision::default(), Outcome::Ok(Bytes::new()));
-                Ok(Applied { index, revision, outcome }.into())
-            }
+            RpcMethod::Reseed(group) => Ok(done_at(self.consistency.reseed_here(GroupId(group)).await?)),
             RpcMethod::SnapshotRequest(SnapshotRequest { group, to }) => {
                 self.consistency.seed(from, GroupId(group), ReplicaId(to)).await?;
                 Ok(RpcResult::Done(()))
@@ -214,6 +206,11 @@ impl NodeParts {
             }
         }
     }
+}
+
+/// The result of a request that returns only an index.
+fn done_at(index: Index) -> RpcResult {
+    Applied { index, revision: Revision::default(), outcome: Outcome::Ok(Bytes::new()) }.into()
 }
 
 fn digest_of(bytes: Vec<u8>) -> Result<Digest, Error> {

@@ -2,8 +2,6 @@
 //!
 //! A node examines only the machines that it leads, so each problem is reported once.
 
-use std::sync::Arc;
-
 use super::{Health, listed};
 use crate::node::replica::machine::Machine;
 use crate::node::types::{HealthCheck, OutboxStatus, UnattendedCrashes};
@@ -53,7 +51,7 @@ impl Health {
         RULES.iter().filter_map(check).collect()
     }
 
-    fn examine(&self, machine: &Arc<Machine>) -> Option<Examined> {
+    fn examine(&self, machine: &Machine) -> Option<Examined> {
         let open = machine.open.as_ref().ok().filter(|open| open.replica.is_leader())?;
         let state = open.replica.read_state();
         let is_current = |crash: &UnattendedCrashes| {
@@ -82,8 +80,8 @@ fn crashed(Examined { name, crash, .. }: &Examined) -> Option<String> {
 fn failed(Examined { name, outbox, .. }: &Examined) -> Option<String> {
     (outbox.failed > 0).then(|| {
         format!(
-            "the outbox of {name} has failed entries ({}): see `statehouse outbox list {name} --failed`, then \
-             `statehouse outbox retry` or `statehouse outbox drop`",
+            "the outbox of {name} has failed entries ({}): see `statehouse outbox list {name} --failed`, \
+             then `statehouse outbox retry` or `statehouse outbox drop`",
             outbox.failed
         )
     })

@@ -148,9 +148,10 @@ impl Outboxes {
         let (clock, query, mut hint) = (Clock::start(), OutboxQuery { group: group.0, part }, None);
         while clock.elapsed_ns() / 1_000_000 < self.config.leader_wait_ms {
             let node = match hint.take() {
-                Some(node) => node,
-                None => self.router.leader_node(group).await?,
+                Some(node) => Ok(node),
+                None => self.router.leader_node(group).await,
             };
+            let Ok(node) = node else { break };
             let answer = match node == self.router.id() {
                 true => self.read_here(query).await,
                 false => {

@@ -37,6 +37,8 @@ fn machines_and_client_errors_are_counted_under_the_names_that_alerts_use() {
     assert!(of_sum("fuel") > 0);
     assert!(metric(&node, "client_errors_total{code=\"NotFound\"}") >= 1);
 
+    // Only a machine with an outbox has its gauges.
+    node.run(["outbox", "pause", "sum"]).ok();
     let page = node.page("/metrics").1;
     for file in ["prometheus/alerts.yml", "grafana/dashboard.json"] {
         let text = std::fs::read_to_string(format!("{}/deploy/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
