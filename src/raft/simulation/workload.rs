@@ -137,6 +137,8 @@ pub(crate) fn run_until_settled(seed: u64, tenant: Box<dyn Tenant>) -> Box<dyn T
     let mut world = World::with_tenant(seed, tenant);
     world.command_rarity = 12;
     world.trouble(2_000);
+    // The slowest clusters commit nine operations a second, and must work off their queues.
+    world.command_rarity = 200;
     world.heal();
     world.tenant.take().expect("it is there between two steps")
 }

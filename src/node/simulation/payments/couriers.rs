@@ -76,7 +76,9 @@ impl Couriers {
             if first_ms > until_ms || self.waiting.get(&courier).is_some_and(|ms| asked.now_ms < *ms) {
                 continue;
             }
-            self.waiting.insert(courier.clone(), asked.now_ms + TIMEOUT_MS);
+            // Without faults every result arrives, and repetitions would only overload a slow cluster.
+            let deadline_ms = if asked.calm { u64::MAX } else { asked.now_ms + TIMEOUT_MS };
+            self.waiting.insert(courier.clone(), deadline_ms);
             let limit = 1 + rng.below(ENTRIES_MAX) as usize;
             let queued =
                 outbox::due(rows, &courier.lane, (0, until_ms), limit).expect("memory has no faults");
