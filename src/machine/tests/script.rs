@@ -416,7 +416,8 @@ pub(super) fn operation(text: &str) -> Operation {
         }
         "!unknown" => return Operation::default(),
         _ => {
-            return outbox_script::operation(name, rest).unwrap_or(Operation::command(text.to_owned().into()));
+            return outbox_script::operation(name, rest)
+                .unwrap_or(Operation::command(text.to_owned().into()));
         }
     };
     act.into()

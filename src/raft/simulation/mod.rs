@@ -195,7 +195,7 @@ fn the_simulation_finds_known_mistakes() {
         (Bug::PromiseInTicks, "acknowledged before the read arrived"),
         (Bug::IgnoreDrift, "acknowledged before the read arrived"),
         (Bug::ReuseReplica, "votes twice"),
-        (Bug::HoldVerdictsBack, "no progress within a minute without faults"),
+        (Bug::HoldVerdictsBack, "no progress within 60 s without faults"),
         (Bug::DecideAlone, "another replica applied it with other outcomes"),
         (Bug::DenyMemoryAlone, "another replica applied it with other outcomes"),
         (Bug::ForgetLateChange, "starts with an outdated membership of group"),

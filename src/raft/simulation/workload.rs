@@ -139,6 +139,6 @@ pub(crate) fn run_until_settled(seed: u64, tenant: Box<dyn Tenant>) -> Box<dyn T
     world.trouble(2_000);
     // The slowest clusters commit nine operations a second, and must work off their queues.
     world.command_rarity = 200;
-    world.heal();
+    world.heal_within(300);
     world.tenant.take().expect("it is there between two steps")
 }

@@ -160,6 +160,11 @@ impl World {
     /// Ends all faults and starts all nodes. Then every proposal must get an outcome, and new commands must
     /// succeed.
     pub(super) fn heal(&mut self) {
+        self.heal_within(60);
+    }
+
+    /// Like [`heal`](World::heal), with another limit on the time that recovery may take.
+    pub(super) fn heal_within(&mut self, limit_s: u64) {
         self.calm = true;
         self.network.heal();
         self.plots.clear();
@@ -168,12 +173,16 @@ impl World {
             (node.back_at_ms, node.paused_until_ms, node.slow_until_ms) = (0, 0, 0);
         }
         self.idle_until_ms = 0;
-        let end_ms = self.now_ms + 60_000;
+        let end_ms = self.now_ms + limit_s * 1_000;
         let (before, last_id) = (self.oracle.acknowledged.len(), self.last_id);
         let committed: Vec<u64> = self.groups.iter().map(|&group| self.oracle.committed(group)).collect();
         while !self.settled(last_id, &committed) || self.oracle.acknowledged.len() < before + 10 {
             self.step();
-            assert!(self.now_ms < end_ms, "no progress within a minute without faults: {}", self.describe());
+            assert!(
+                self.now_ms < end_ms,
+                "no progress within {limit_s} s without faults: {}",
+                self.describe()
+            );
         }
         self.faults.count_times("acknowledged", before as u64);
         self.faults.count_times("read answered", self.oracle.reads_answered);
