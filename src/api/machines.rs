@@ -159,12 +159,15 @@ impl Machines for MachinesService {
         request: Request<v1::UpgradeMachineRequest>,
     ) -> Result<Response<v1::UpgradeMachineResponse>, Status> {
         let caller = Caller::of(request.extensions());
-        let v1::UpgradeMachineRequest { name, module, argument } = request.into_inner();
+        let v1::UpgradeMachineRequest { name, module, argument, force } = request.into_inner();
         caller.check(&self.context.node, Right::Manage, &name)?;
         self.check_size("argument", argument.len()).map_err(refused)?;
         let module = self.context.module_digest(&module).await.map_err(refused)?;
-        audit::note_details(format_args!("the module {module}"));
+        audit::note_details(format_args!("the module {module}{}", if force { ", forced" } else { "" }));
         let node = caller.through(&self.context.node);
+        if !force {
+            node.check_compatible(&name, module).await.map_err(refused)?;
+        }
         let upgraded = node.upgrade_machine(&name, module, argument).await;
         let (machine, answer) = upgraded.map_err(refused)?;
         Ok(Response::new(v1::UpgradeMachineResponse { machine: Some(machine.into()), answer }))

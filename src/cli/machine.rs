@@ -105,6 +105,9 @@ pub enum Machine {
         /// arguments of `upgrade` as a JSON object or as NAME=VALUE words
         #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
         argument: Option<OsString>,
+        /// Upgrade a typed machine even if the new interface would break its clients
+        #[arg(long)]
+        force: bool,
     },
     /// List all machines
     #[command(after_help = "Examples:\n  \
@@ -215,9 +218,9 @@ impl Machine {
                 settings::check_taken(&change, &changed.settings.unwrap_or(change))?;
                 show(global, &changed, &Names::of(&client).await?)
             }
-            Machine::Upgrade { name, module, argument } => {
+            Machine::Upgrade { name, module, argument, force } => {
                 let argument = payload::read(argument.as_deref().unwrap_or_default(), false)?;
-                upgrade(global, &client, &name, &resolve(&client, &module).await?, argument).await
+                upgrade(global, &client, &name, &resolve(&client, &module).await?, argument, force).await
             }
             Machine::List => list(global, &client.machines().await?, &Names::of(&client).await?),
             Machine::Show { name } => {
@@ -336,12 +339,16 @@ async fn upgrade(
     name: &str,
     module: &str,
     argument: Bytes,
+    force: bool,
 ) -> anyhow::Result<()> {
     let interface = typed::module_interface(client, name, module).await?;
     let hook = interface.as_ref().and_then(|interface| interface.upgrade.as_ref());
     let argument = typed::hook_input(hook, "--argument", argument)?;
     let progress = Progress::start("upgrading the machine, once its replicas have compiled the module");
-    let (machine, answer) = client.upgrade_machine(name, module, argument).await?;
+    let (machine, answer) = match force {
+        true => client.force_upgrade_machine(name, module, argument).await?,
+        false => client.upgrade_machine(name, module, argument).await?,
+    };
     drop(progress);
     if global.json {
         output::json(&json!({ "machine": machine_json(&machine), "answer": bytes_json(&answer) }))?;

@@ -411,16 +411,37 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// `NotFound`; `Invalid` if the module is of another world, or refuses; `Guest` if it fails; `Unknown`:
-    /// it may have been done, which the machine's module shows.
+    /// `NotFound`; `Invalid` if the module is of another world, or refuses; `Guest` if it fails;
+    /// `FailedPrecondition` if it would break the clients of a typed machine; `Unknown`: it may have been
+    /// done, which the machine's module shows.
     pub async fn upgrade_machine(
         &self,
         name: &str,
         module: &str,
         argument: impl Into<Bytes>,
     ) -> Result<(MachineInfo, Bytes), Error> {
-        let message =
-            v1::UpgradeMachineRequest { name: name.into(), module: module.into(), argument: argument.into() };
+        self.upgrade(name, module, argument.into(), false).await
+    }
+
+    /// Like [`upgrade_machine`](Client::upgrade_machine), also if the new interface breaks the machine's
+    /// clients.
+    pub async fn force_upgrade_machine(
+        &self,
+        name: &str,
+        module: &str,
+        argument: impl Into<Bytes>,
+    ) -> Result<(MachineInfo, Bytes), Error> {
+        self.upgrade(name, module, argument.into(), true).await
+    }
+
+    async fn upgrade(
+        &self,
+        name: &str,
+        module: &str,
+        argument: Bytes,
+        force: bool,
+    ) -> Result<(MachineInfo, Bytes), Error> {
+        let message = v1::UpgradeMachineRequest { name: name.into(), module: module.into(), argument, force };
         let call = |channel, message| async move { MachinesClient::new(channel).upgrade(message).await };
         let upgraded = self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await?;
         let machine = upgraded.machine.ok_or_else(|| Error::Unknown("an answer without a machine".into()))?;

@@ -9,8 +9,9 @@
 //! - `parse`: reads and checks WIT; `print`: writes it; `summary`: describes an interface as JSON
 //! - `section`: the custom section that carries an interface in a component
 //! - `encode`: checks JSON against types, and writes its canonical form; `scan`: the tokens of JSON
-//! - `sample`: generates arguments
+//! - `sample`: generates arguments; `compare`: finds the changes that break clients
 
+mod compare;
 mod encode;
 mod model;
 mod parse;
@@ -22,6 +23,7 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::compare::breaking_changes;
 pub(crate) use self::model::{
     Case, Definition, DefinitionKind, Field, Function, FunctionKind, Interface, Type,
 };

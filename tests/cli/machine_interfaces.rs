@@ -119,14 +119,39 @@ fn the_interface_follows_upgrades_also_on_a_node_without_the_module() {
     );
 
     let second = notes_with(&directory, "second.wasm", SECOND);
-    node.run(["machine", "upgrade", "notes", "--module", &second, "--argument", "true"]).ok();
+    node.run(["machine", "upgrade", "notes", "--module", &second, "--argument", "true", "--force"]).ok();
     assert_eq!(other.run(describe).ok(), SECOND);
     other.run(["call", "notes", "keep", "1", "a=b"]).failed(2, &["unknown function `keep`"]);
-    node.run(["machine", "upgrade", "notes", "--module", &component("notes")]).ok();
+    node.run(["machine", "upgrade", "notes", "--module", &component("notes"), "--force"]).ok();
     other.run(describe).failed(1, &["has no interface", "statehouse apply"]);
     node.run(["machine", "upgrade", "notes", "--module", &first]).ok();
     assert_eq!(other.run(describe).ok(), FIRST);
     other.run(["machine", "describe", "none"]).failed(1, &["no machine is called \"none\""]);
+}
+
+#[test]
+fn an_upgrade_that_would_break_clients_is_refused_with_each_change() {
+    let directory = directory();
+    let (node, first) = node_with_notes(&directory);
+    let changed =
+        FIRST.replace("size: u64, text: string);\n}\n\ninterface q", "text: string);\n}\n\ninterface q");
+    let breaking = notes_with(&directory, "breaking.wasm", &changed.replace("find:", "search:"));
+    let changes = ["keep.size: it was removed", "find: the function was removed"];
+    let upgrade = |module: &str| node.run(["machine", "upgrade", "notes", "--module", module]);
+    upgrade(&breaking).failed(1, &[changes[0], changes[1], "--force"]);
+    upgrade(&component("notes")).failed(1, &["the new module has no interface"]);
+    assert_eq!(node.run(["machine", "describe", "notes"]).ok(), FIRST);
+
+    let check = |new: &str, old: &str| node.run(["module", "check", new, "--against", old, "--count", "5"]);
+    let former = notes_with(&directory, "former.wasm", FIRST);
+    check(&breaking, &former).failed(1, &changes);
+    check(&former, &component("notes")).failed(2, &["no interface to compare"]);
+    let extended = FIRST.replace("find: func(name: string)", "find: func(name: string, limit: option<u8>)");
+    let extended = notes_with(&directory, "extended.wasm", &extended);
+    let checked = check(&extended, &former);
+    assert!(checked.code == 0 && checked.stderr.contains("is compatible"), "{checked:?}");
+    upgrade(&extended).ok();
+    upgrade(&first).failed(1, &["find.limit: it was removed"]);
 }
 
 #[test]

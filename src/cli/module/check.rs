@@ -1,7 +1,7 @@
 //! `statehouse module check`: the determinism certificate of a component.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use super::super::settings::{self, Assignment};
 use super::super::{AlreadyPrinted, Global, Usage, output, payload, typed};
 use super::compiler;
 use crate::cli::progress::{self, Progress};
-use crate::interface::{FunctionKind, Interface, Sampler};
+use crate::interface::{FunctionKind, Interface, Sampler, breaking_changes};
 use crate::machine::batch::Operation;
 use crate::trial::Inspected;
 use crate::trial::check::certificate::certify_compiled;
@@ -47,6 +47,7 @@ const COUNT_MAX: u64 = 100_000;
         Examples:\n  \
         statehouse module check notes.component.wasm --commands examples.txt --count 5000\n  \
         statehouse module check notes.component.wasm --commands exactly-these.txt\n  \
+        statehouse module check bank.component.wasm --against deployed.component.wasm\n  \
         statehouse module check counter.component.wasm --seed 7 --count 2000 --json"
 )]
 pub struct Check {
@@ -61,6 +62,9 @@ pub struct Check {
     /// File of commands, one on each line
     #[arg(long, value_name = "FILE")]
     commands: Option<PathBuf>,
+    /// The component that this one is to replace: fail first if the new interface would break its clients
+    #[arg(long, value_name = "FILE")]
+    against: Option<PathBuf>,
     /// Seed for generated commands, sizes of batches, snapshots and failures
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
@@ -85,6 +89,30 @@ struct Inputs {
     seed: u64,
 }
 
+/// Fails if `interface` would break the clients of the component in the file `former`, and names the changes.
+fn check_compatible(
+    former: &Path,
+    interface: Option<&Interface>,
+    compiler: &LocalCompiler,
+) -> anyhow::Result<()> {
+    let name = former.display();
+    let read =
+        || anyhow::Ok(Inspected::look(&super::file::read(former)?, compiler.compiler())?.0.interface()?);
+    let Some(former) = read().with_context(|| format!("--against {name}"))? else {
+        return Err(
+            Usage(format!("--against: {name} has no interface to compare: name a typed component")).into()
+        );
+    };
+    let changes = breaking_changes(&former, interface);
+    anyhow::ensure!(
+        changes.is_empty(),
+        "the component would break the clients of {name}:\n  {}",
+        changes.join("\n  ")
+    );
+    output::notice(format_args!("the interface is compatible with that of {name}"));
+    Ok(())
+}
+
 impl Check {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let configuration = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
@@ -97,6 +125,9 @@ impl Check {
             return refuse(global, &inspected, &rejected);
         }
         let interface = inspected.interface()?;
+        if let Some(former) = &self.against {
+            check_compatible(former, interface.as_ref(), &compiler)?;
+        }
         let configuration = self.configuration(interface.as_ref(), configuration)?;
         let inputs = self.inputs(&inspected, interface.as_ref())?;
         let optimised = self.compile(&compiler, &inspected, Codegen::Optimised)?;

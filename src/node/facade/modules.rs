@@ -70,6 +70,11 @@ impl Node {
         self.parts.modules.confirmed_interface(machine).await
     }
 
+    /// Fails with `FailedPrecondition` if an upgrade to `module` would break the clients of a typed machine.
+    pub(crate) async fn check_compatible(&self, machine: &str, module: Digest) -> Result<(), Error> {
+        self.parts.modules.check_compatible(machine, module).await
+    }
+
     /// The interface of a module that no machine needs to run yet.
     pub(crate) async fn module_interface(&self, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
         self.parts.modules.module_interface(module).await

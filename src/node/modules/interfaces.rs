@@ -1,11 +1,11 @@
-//! Finds the interfaces of typed machines, and keeps them parsed.
+//! Finds the interfaces of typed machines, keeps them parsed, and compares them before an upgrade.
 
 use std::sync::Arc;
 
 use super::Modules;
 use crate::error::Error;
 use crate::id::Digest;
-use crate::interface::Interface;
+use crate::interface::{Interface, breaking_changes};
 use crate::node::background;
 use crate::wasm::validate;
 
@@ -33,6 +33,20 @@ impl Modules {
     pub async fn module_interface(self: &Arc<Self>, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
         self.find_module(module).await?;
         self.cached_interface(module).await
+    }
+
+    /// Fails if an upgrade to `module` would break the clients of a typed machine, and names the changes.
+    pub async fn check_compatible(self: &Arc<Self>, machine: &str, module: Digest) -> Result<(), Error> {
+        let Some(present) = self.confirmed_interface(machine).await? else { return Ok(()) };
+        let changes = breaking_changes(&present, self.module_interface(module).await?.as_deref());
+        if changes.is_empty() {
+            return Ok(());
+        }
+        Err(Error::FailedPrecondition(format!(
+            "the machine {machine:?} was not upgraded, because the new module would break its clients:\n  \
+             {}\nCheck that it is the right module. `--force` upgrades nevertheless",
+            changes.join("\n  ")
+        )))
     }
 
     async fn cached_interface(self: &Arc<Self>, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
