@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
 use super::transfers::{PIECES_MAX, Pipe, interrupted};
-use super::{Backups, take_over};
+use super::{Backups, batch_of, take_over};
 use crate::access::{self, Enable, GrantChange, RoleRecord, RulesChange, SECRET_BYTES};
 use crate::backup::ImportStep;
 use crate::backup::messages::{
@@ -39,6 +39,7 @@ use crate::node::types::{Push, World};
 use crate::storage::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
 use crate::storage::snapshot::{self, Header, Kind};
 use crate::time::{self, Clock};
+use crate::wasm::validate;
 
 /// The term of a restored state. No entry has a lower one.
 const FIRST_TERM: Term = Term(1);
@@ -190,8 +191,7 @@ impl Backups {
             backups.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
             let mut log = receive_log(applied_state.index, &mut data)?;
             backups.install_state(&header)?;
-            let mark =
-                if request.keep_history { backups.outbox_fork(group, &log)? } else { Some(backups.fork()) };
+            let mark = backups.mark(&header, &log, request.keep_history)?;
             backups.write_log(take_over(group, &mut log, replica, mark))?;
             Ok::<_, Error>(log)
         };
@@ -215,16 +215,33 @@ impl Backups {
         }
     }
 
-    /// The batch that pauses the outbox of a machine that is restored without a fork, if it may have one.
-    fn outbox_fork(&self, group: GroupId, log: &GroupLog) -> Result<Option<Batch>, Error> {
-        let version = ClusterVersion::MESSAGES.0;
-        // The archived entries are not applied yet, and may use the outbox for the first time.
-        let may_use =
-            |entry: &Entry| Batch::read(entry.data.clone()).is_ok_and(|batch| batch.version >= version);
-        let may_have =
-            outbox::summary(&*self.context.state.view(group))?.is_some() || log.entries.iter().any(may_use);
-        let (time_ms, operations) = (Clock::start().now().wall_ms, vec![Step::Fork(()).into()]);
-        Ok(may_have.then_some(Batch { time_ms, operations, begins_term: true, version }))
+    /// The batch that follows the history of a restored machine: it marks the fork, and pauses the outbox.
+    /// Blocks.
+    fn mark(&self, header: &Header, log: &GroupLog, keep_history: bool) -> Result<Option<Batch>, Error> {
+        let fork = (!keep_history).then(|| self.fork());
+        if !self.may_use_outbox(header, log)? {
+            return Ok(fork);
+        }
+        let (time_ms, version) = (Clock::start().now().wall_ms, ClusterVersion::MESSAGES.0);
+        let mut batch = fork.unwrap_or(Batch { time_ms, operations: Vec::new(), begins_term: true, version });
+        // The pause creates a missing outbox. Its ids must then skip those that imported rows may contain.
+        batch.operations.push(Step::Pause(true).into());
+        batch.operations.extend(keep_history.then(|| Step::Fork(()).into()));
+        Ok(Some(batch))
+    }
+
+    /// Whether a restored machine has an outbox, or may use one with a module of its state or archived log.
+    fn may_use_outbox(&self, header: &Header, log: &GroupLog) -> Result<bool, Error> {
+        let upgrades = log.entries.iter().filter_map(|entry| Batch::read(batch_of(entry)).ok()?.upgrade());
+        for module in header.head.module.into_iter().chain(upgrades) {
+            // The module of an upgrade that failed may be gone.
+            if self.module_cache.has(module)
+                && validate::imports(&self.module_cache.bytes(module)?, "messages")
+            {
+                return Ok(true);
+            }
+        }
+        Ok(outbox::summary(&*self.context.state.view(header.group))?.is_some())
     }
 
     /// Writes a received state to a snapshot file. Blocks.

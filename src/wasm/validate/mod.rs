@@ -69,10 +69,7 @@ impl Inspected<'_> {
 
     /// The optional import that needs the highest cluster version, if the module has any.
     pub(crate) fn newest_import(&self) -> Option<&'static OptionalImport> {
-        let is_imported = |import: &&OptionalImport| {
-            let prefix = format!("statehouse:machine/{}@", import.name);
-            self.imports.iter().any(|name| name.starts_with(&prefix))
-        };
+        let is_imported = |import: &&OptionalImport| has_import(&self.imports, import.name);
         OPTIONAL_IMPORTS.iter().filter(is_imported).max_by_key(|import| import.since)
     }
 }
@@ -116,6 +113,16 @@ pub fn look<'a>(bytes: &'a [u8], limits: &Limits, compiler: &Compiler) -> Result
 /// earlier releases accepted must stay valid whatever their custom sections contain.
 pub(crate) fn interface(module: &[u8]) -> Result<Option<Interface>, Rejected> {
     section::read(module).map_err(Rejected::Interface)
+}
+
+/// Whether an accepted component imports the contract's interface with this name.
+pub(crate) fn imports(component: &[u8], interface: &str) -> bool {
+    world::by_names(component).is_ok_and(|(named, _)| has_import(&named.imports, interface))
+}
+
+fn has_import(imports: &[String], interface: &str) -> bool {
+    let prefix = format!("statehouse:machine/{interface}@");
+    imports.iter().any(|name| name.starts_with(&prefix))
 }
 
 fn look_here<'a>(bytes: &'a [u8], limits: &Limits, compiler: &Compiler) -> Result<Look<'a>, Rejected> {
