@@ -85,7 +85,7 @@ pub(crate) enum DestinationChange {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-struct Command {
+struct DestinationCommand {
     #[prost(oneof = "DestinationChange", tags = "101, 102")]
     change: Option<DestinationChange>,
 }
@@ -93,12 +93,12 @@ struct Command {
 impl DestinationChange {
     /// The bytes of the command that makes this change.
     pub(crate) fn command(self) -> Bytes {
-        Command { change: Some(self) }.encode_to_vec().into()
+        DestinationCommand { change: Some(self) }.encode_to_vec().into()
     }
 
     /// Decodes the command. `None` if the bytes are another command, or the cluster's version is too low.
     pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<DestinationChange>, ChangeError> {
-        let change = Command::decode(bytes).ok().and_then(|command| command.change);
+        let change = DestinationCommand::decode(bytes).ok().and_then(|command| command.change);
         Ok(if store.version()? >= ClusterVersion::MESSAGES { change } else { None })
     }
 

@@ -65,7 +65,7 @@ impl RefUnwindSafe for AuditLog {}
 
 /// A request that the audit log may mention.
 #[derive(Clone)]
-pub struct Entry {
+pub struct AuditEntry {
     log: Arc<AuditLog>,
     method: Arc<str>,
     address: Option<IpAddr>,
@@ -148,8 +148,8 @@ impl AuditLog {
     }
 
     /// Begins the entry of a call. `reads` says whether its method changes nothing.
-    pub fn entry(self: &Arc<Self>, path: &str, reads: bool, client: Option<&ClientInfo>) -> Entry {
-        Entry {
+    pub fn entry(self: &Arc<Self>, path: &str, reads: bool, client: Option<&ClientInfo>) -> AuditEntry {
+        AuditEntry {
             log: self.clone(),
             method: shortened(path.trim_start_matches('/'), NAME_BYTES_MAX).into(),
             address: client.and_then(|client| client.address),
@@ -168,16 +168,16 @@ impl AuditLog {
     }
 }
 
-impl Entry {
+impl AuditEntry {
     /// Sets the user that the client has proved to be.
-    pub fn of_user(mut self, name: Option<&str>) -> Entry {
+    pub fn of_user(mut self, name: Option<&str>) -> AuditEntry {
         self.user = name.map(Into::into).or(self.user);
         self
     }
 
     /// Marks the client as not recognized: if its request fails, the line is subject to a rate limit.
-    pub fn of_stranger(self) -> Entry {
-        Entry { is_stranger: true, ..self }
+    pub fn of_stranger(self) -> AuditEntry {
+        AuditEntry { is_stranger: true, ..self }
     }
 
     /// Writes the line, if it is wanted and was not written before.
@@ -219,7 +219,7 @@ impl Entry {
 }
 
 /// Writes the line of a request that ends without an answer, because its client is gone.
-struct Unanswered<'a>(&'a Entry);
+struct Unanswered<'a>(&'a AuditEntry);
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
@@ -229,11 +229,15 @@ impl Drop for Unanswered<'_> {
 
 tokio::task_local! {
     /// The entry of the request that the task answers.
-    static CURRENT: Entry;
+    static CURRENT: AuditEntry;
 }
 
 /// Answers a request, and writes its line with the outcome that `code` finds in the answer.
-pub async fn follow<R>(entry: Entry, answer: impl Future<Output = R>, code: impl FnOnce(&R) -> Code) -> R {
+pub async fn follow<R>(
+    entry: AuditEntry,
+    answer: impl Future<Output = R>,
+    code: impl FnOnce(&R) -> Code,
+) -> R {
     let unanswered = Unanswered(&entry);
     let answer = CURRENT.scope(entry.clone(), answer).await;
     entry.finish(code(&answer));
@@ -258,20 +262,20 @@ pub fn code_of_result<T>(result: &Result<T, Error>) -> Code {
 
 /// The requests of a stream. Each has a line of its own, and the stream has none.
 #[derive(Clone)]
-pub struct StreamEntries(Option<Entry>);
+pub struct StreamEntries(Option<AuditEntry>);
 
 impl StreamEntries {
     /// For the stream that the current call opens.
     pub fn of_call() -> StreamEntries {
-        let stream = CURRENT.try_with(Entry::clone).ok();
+        let stream = CURRENT.try_with(AuditEntry::clone).ok();
         if let Some(stream) = &stream {
             stream.about.lock().done = true;
         }
         StreamEntries(stream)
     }
 
-    fn next(&self) -> Option<Entry> {
-        self.0.as_ref().map(|stream| Entry { about: Arc::default(), ..stream.clone() })
+    fn next(&self) -> Option<AuditEntry> {
+        self.0.as_ref().map(|stream| AuditEntry { about: Arc::default(), ..stream.clone() })
     }
 
     /// Answers the next request, like [`follow`]. Without an audit log, the future stays as it is.

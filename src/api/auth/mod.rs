@@ -44,7 +44,7 @@ use crate::node::Node;
 pub fn admit<B>(
     context: &ServiceContext,
     request: &mut http::Request<B>,
-) -> Result<Option<audit::Entry>, Refusal> {
+) -> Result<Option<audit::AuditEntry>, Refusal> {
     // The node sends itself requests to check its health.
     if request.extensions().get::<Caller>().is_some() {
         return Ok(None);
@@ -63,7 +63,7 @@ pub fn admit_call(
     path: &str,
     headers: &http::HeaderMap,
     client: Option<&ClientInfo>,
-) -> Result<(Caller, Option<audit::Entry>), Refusal> {
+) -> Result<(Caller, Option<audit::AuditEntry>), Refusal> {
     let node = &context.node;
     let is_checked = node.has_rules();
     if !is_checked && context.audit.is_none() && node.ready().is_ok() {

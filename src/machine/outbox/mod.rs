@@ -24,7 +24,9 @@ pub(crate) use self::calls::{Origin, SendFailure};
 pub(crate) use self::entry::{Entry, Kind, Lane, Receipt, Receipts, Status};
 pub use self::inbox::Delivery;
 pub(crate) use self::inbox::Envelope;
-pub(crate) use self::rows::{Due, Summary, due, find, lanes, list, queued_by, summary};
+#[cfg(test)]
+pub(crate) use self::rows::Summary;
+pub(crate) use self::rows::{Due, due, find, lanes, list, queued_by, summary};
 pub use self::steps::OutboxStep;
 pub(crate) use self::steps::{Ids, Postponement, Step};
 

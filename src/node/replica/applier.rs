@@ -481,7 +481,7 @@ impl Applier {
                     tracing::warn!(machine, %index, offset, "the host ended an input: {why}");
                 }
                 Note::Unattended(offset, kind, _) => {
-                    tracing::error!(machine, %index, offset, kind, "an input that no client sent has crashed");
+                    tracing::error!(machine, %index, offset, kind, "an input without a client crashed");
                 }
                 Note::Line(offset, line) => match line.level {
                     LogLevel::Debug => tracing::debug!(machine, %index, offset, "{}", line.message),

@@ -14,13 +14,13 @@ use crate::machine::outbox::Lane;
 /// The link between a leading replica and its delivery task.
 #[derive(Default)]
 pub(in crate::node) struct OutboxSignal {
-    state: Mutex<State>,
+    state: Mutex<SignalState>,
     /// Wakes the task when the outbox, the replica's role or its halt changes.
     changed: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct SignalState {
     /// The term for which a task was started.
     term: Option<Term>,
     /// The lanes with new entries, each with the earliest due time of those.
@@ -35,7 +35,7 @@ impl OutboxSignal {
         let mut state = self.state.lock();
         let is_first = state.term != Some(term);
         if is_first {
-            *state = State { term: Some(term), ..State::default() };
+            *state = SignalState { term: Some(term), ..SignalState::default() };
         }
         for (lane, due_ms) in queued {
             state.queued.entry(lane).and_modify(|known| *known = due_ms.min(*known)).or_insert(due_ms);
