@@ -1,0 +1,145 @@
+//! Measures timers and messages on three nodes with synced disks, with the guest `courier`.
+//!
+//! - Timers: 1,000 are due each second. The guest logs how long after its time each one was applied, by the
+//!   log's clock.
+//! - Messages: 100 clients send commands, in turn plain ones and ones that also send a message to a machine
+//!   on another node. The cost of a message is the difference in the nodes' processor time, until all have
+//!   arrived.
+//! - Waiting timers: the processor time of idle nodes, without timers and with a million.
+//!
+//! `cargo bench --profile release --bench messages -- [SECONDS] [ROUNDS]`: 5 seconds and 5 rounds by default.
+
+#[path = "process/mod.rs"]
+mod process;
+
+use std::time::{Duration, Instant};
+
+use process::{Cluster, Node};
+use statehouse::client::Client;
+use statehouse::machine::outcome::Outcome;
+use statehouse::node::types::Consistency;
+
+const CLIENTS: usize = 100;
+const COURIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/courier/courier.component.wasm");
+
+async fn create(cluster: &Cluster, name: &str, leader: &str) {
+    let mut create = process::program();
+    create.args(["--endpoints", cluster.nodes[0].address(), "machine", "create", name, "--module", COURIER]);
+    let created = create.output();
+    assert!(created.as_ref().is_ok_and(|created| created.status.success()), "{created:?}");
+    let (client, begun) = (cluster.nodes[0].client(), Instant::now());
+    while let Err(why) = client.transfer_leader(Some(name), leader).await {
+        assert!(begun.elapsed() < Duration::from_secs(60), "{why}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn apply(client: &Client, machine: &str, command: &str) {
+    let outcome = client.apply(machine, command.to_owned()).await.expect("applied").outcome;
+    assert!(matches!(outcome, Outcome::Ok(_)), "{outcome:?}");
+}
+
+async fn query(client: &Client, machine: &str, query: &'static str) -> String {
+    let answer = client.query(machine, query, Consistency::Linearizable).await.expect("answered").outcome;
+    String::from_utf8(answer.expect("not refused").into()).expect("text")
+}
+
+fn cpu_us(cluster: &Cluster) -> u64 {
+    cluster.nodes.iter().map(Node::cpu_us).sum()
+}
+
+/// The 99th percentile of the timers' lateness, in milliseconds.
+async fn lateness_ms(cluster: &Cluster, machine: &str, time: Duration) -> f64 {
+    let (client, count) = (cluster.nodes[0].client(), time.as_millis() as usize);
+    create(cluster, machine, "bench-1").await;
+    apply(&client, machine, "note now").await;
+    let now_ms: u64 = query(&client, machine, "log").await["now at=".len()..].parse().expect("a time");
+    for first in (0..count).step_by(1_000) {
+        apply(&client, machine, &format!("spread 1000 1 {}", now_ms + 2_000 + first as u64)).await;
+    }
+    tokio::time::sleep(time + Duration::from_secs(3)).await;
+    let log = query(&client, machine, "log").await;
+    let mut lateness: Vec<u32> = log.lines().skip(1).map(|row| row.parse().expect("never early")).collect();
+    assert_eq!(lateness.len(), count);
+    lateness.sort_unstable();
+    lateness[count * 99 / 100].into()
+}
+
+/// The nodes' processor time for each command, in microseconds, and the commands a second.
+async fn cost(cluster: &Cluster, command: &'static str, time: Duration) -> (f64, f64) {
+    let client = cluster.nodes[0].client();
+    let received = async || query(&client, "receiver", "count").await.parse::<u64>().expect("a number");
+    let (received_before, cpu_before_us, begun) = (received().await, cpu_us(cluster), Instant::now());
+    let repeat = async |_| {
+        let mut count = 0;
+        while begun.elapsed() < time {
+            apply(&client, "sender", command).await;
+            count += 1;
+        }
+        count
+    };
+    let count: u64 = futures_util::future::join_all((0..CLIENTS).map(repeat)).await.iter().sum();
+    while command.starts_with("send") && received().await < received_before + count {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    ((cpu_us(cluster) - cpu_before_us) as f64 / count as f64, count as f64 / begun.elapsed().as_secs_f64())
+}
+
+/// The processor time of all nodes without load, in percent of a core.
+async fn idle_percent(cluster: &Cluster) -> f64 {
+    // Compactions end, and groups fall asleep.
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    let before_us = cpu_us(cluster);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    (cpu_us(cluster) - before_us) as f64 / 100_000.0
+}
+
+fn report(name: &str, mut values: Vec<f64>) {
+    values.sort_by(f64::total_cmp);
+    let (least, median, most) = (values[0], values[values.len() / 2], values[values.len() - 1]);
+    println!("{name:<46} {median:>9.1} ({least:.1} to {most:.1})");
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() {
+    let mut numbers = std::env::args().filter_map(|argument| argument.parse::<u64>().ok());
+    let (time, rounds) = (Duration::from_secs(numbers.next().unwrap_or(5)), numbers.next().unwrap_or(5));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::start(directory.path()).await;
+    create(&cluster, "sender", "bench-1").await;
+    create(&cluster, "receiver", "bench-2").await;
+
+    let mut lateness = Vec::new();
+    for round in 0..rounds {
+        lateness.push(lateness_ms(&cluster, &format!("timers-{round}"), time).await);
+    }
+    report("lateness of timers, 99th percentile, ms", lateness);
+
+    let mut pairs = Vec::new();
+    for _ in 0..rounds {
+        pairs.push((cost(&cluster, "add 1", time).await, cost(&cluster, "send receiver add 1", time).await));
+    }
+    report("commands a second", pairs.iter().map(|(plain, _)| plain.1).collect());
+    report(
+        "commands a second that each send a message",
+        pairs.iter().map(|(_, sending)| sending.1).collect(),
+    );
+    report("processor time of a command, us", pairs.iter().map(|(plain, _)| plain.0).collect());
+    report(
+        "processor time of a message, us",
+        pairs.iter().map(|(plain, sending)| sending.0 - plain.0).collect(),
+    );
+    report(
+        "a message, in commands",
+        pairs.iter().map(|(plain, sending)| sending.0 / plain.0 - 1.0).collect(),
+    );
+
+    let (client, without) = (cluster.nodes[0].client(), idle_percent(&cluster).await);
+    for _ in 0..200 {
+        apply(&client, "sender", "times 5000 after 86400000 add 1").await;
+    }
+    println!(
+        "idle, % of a core: {without:.1} without timers, {:.1} with a million",
+        idle_percent(&cluster).await
+    );
+}

@@ -1,0 +1,98 @@
+//! Timers, messages and webhooks on real nodes, with the guest `courier`.
+
+mod messages;
+mod receiver;
+mod timers;
+mod webhooks;
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::harness::cluster::{ThreeNodes, lead, ports, serve, wait_for_replicas};
+use crate::harness::process::{Node, component, directory};
+use crate::harness::wait::Wait;
+
+const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
+
+fn create(node: &Node, name: &str) {
+    node.run([
+        "machine",
+        "create",
+        name,
+        "--module",
+        &component("courier"),
+        "--init",
+        name,
+        "--timeout",
+        "600",
+    ])
+    .ok();
+}
+
+/// Three nodes with couriers. The first node leads the first machine, the second the next, and so on.
+fn three_nodes(machines: &[&str]) -> ThreeNodes {
+    let ports = [ports(), ports(), ports()];
+    let three = ThreeNodes::start_with(move |root, number| serve(root, number, &ports));
+    let node = three.node(0);
+    for (number, name) in machines.iter().enumerate() {
+        create(node, name);
+        wait_for_replicas(node, name);
+        // A replica that has led has a vote.
+        (1..=3).for_each(|step| lead(node, name, &format!("n{}", (number + step) % 3)));
+    }
+    three
+}
+
+#[track_caller]
+fn apply(node: &Node, machine: &str, command: &str) -> String {
+    node.run(["apply", machine, command]).ok().to_owned()
+}
+
+/// The answer to a query, once the machine has a leader.
+#[track_caller]
+fn ask(node: &Node, machine: &str, query: &str) -> String {
+    WAIT.until_ok("the query is answered", || {
+        let done = node.run(["query", machine, query]);
+        if done.code == 0 { Ok(done.ok().to_owned()) } else { Err(done.stderr) }
+    })
+}
+
+#[track_caller]
+fn log(node: &Node, machine: &str) -> Vec<String> {
+    ask(node, machine, "log").lines().map(str::to_owned).collect()
+}
+
+/// Waits until a machine has logged at least `count` rows, and returns all.
+#[track_caller]
+fn wait_rows(node: &Node, machine: &str, count: usize) -> Vec<String> {
+    WAIT.until_ok(&format!("{machine} has logged {count} rows"), || {
+        let rows = log(node, machine);
+        if rows.len() >= count { Ok(rows) } else { Err(format!("{rows:?}")) }
+    })
+}
+
+/// The time in a row of `note`.
+#[track_caller]
+fn time_of(row: &str) -> u64 {
+    row.rsplit_once(" at=")
+        .and_then(|(_, time)| time.parse().ok())
+        .unwrap_or_else(|| panic!("no time in {row:?}"))
+}
+
+/// Waits until a machine's outbox has these counts, and returns its listing.
+#[track_caller]
+fn wait_outbox(node: &Node, machine: &str, counts: &[(&str, u64)]) -> Value {
+    WAIT.until_ok(&format!("the outbox of {machine} has {counts:?}"), || {
+        let done = node.run(["outbox", "list", machine, "--json"]);
+        let listed = if done.code == 0 { done.json() } else { return Err(done.stderr) };
+        let is_reached = counts.iter().all(|(name, count)| listed[name] == *count);
+        if is_reached { Ok(listed) } else { Err(listed.to_string()) }
+    })
+}
+
+/// Waits until nothing waits or has failed in a machine's outbox.
+#[track_caller]
+fn wait_drained(node: &Node, machine: &str) {
+    wait_outbox(node, machine, &[("bytes", 0)]);
+}

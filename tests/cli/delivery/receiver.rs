@@ -1,0 +1,82 @@
+//! A receiver of webhooks on loopback, whose responses a test chooses.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use axum::http::{HeaderMap, HeaderName};
+
+/// A request that has arrived.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub path: String,
+    pub headers: HeaderMap,
+    pub body: String,
+    pub arrived: Instant,
+}
+
+/// Chooses the bytes of a response by a request's body and the number of earlier requests with that body.
+/// `None` never responds.
+type Respond = fn(&str, usize) -> Option<String>;
+
+pub struct Receiver {
+    pub url: String,
+    requests: Arc<Mutex<Vec<Request>>>,
+}
+
+impl Receiver {
+    pub fn start(respond: Respond) -> Receiver {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/hook", listener.local_addr().unwrap());
+        let requests = Arc::<Mutex<Vec<Request>>>::default();
+        let shared = requests.clone();
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let requests = shared.clone();
+                // A node may be killed in the middle of a request.
+                thread::spawn(move || serve(&stream, respond, &requests).ok());
+            }
+        });
+        Receiver { url, requests }
+    }
+
+    pub fn requests(&self) -> Vec<Request> {
+        self.requests.lock().unwrap().clone()
+    }
+
+    pub fn with_body(&self, body: &str) -> Vec<Request> {
+        self.requests().into_iter().filter(|request| request.body == body).collect()
+    }
+}
+
+/// A response that closes its connection.
+pub fn response(status: u16, headers: &str, body: &str) -> String {
+    format!(
+        "HTTP/1.1 {status} X\r\nconnection: close\r\n{headers}content-length: {}\r\n\r\n{body}",
+        body.len()
+    )
+}
+
+fn serve(mut stream: &TcpStream, respond: Respond, requests: &Mutex<Vec<Request>>) -> io::Result<()> {
+    stream.set_read_timeout(Some(Duration::from_secs(300)))?;
+    let mut reader = BufReader::new(stream);
+    let lines = reader.by_ref().lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
+    let lines: Vec<String> = lines.collect::<io::Result<_>>()?;
+    let pairs = lines.iter().filter_map(|line| line.split_once(": "));
+    let headers: HeaderMap =
+        pairs.map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())).collect();
+    let length = headers.get("content-length").ok_or(io::ErrorKind::UnexpectedEof)?;
+    let mut body = vec![0; length.to_str().unwrap().parse().unwrap()];
+    reader.read_exact(&mut body)?;
+    let (path, body) = (lines[0].split(' ').nth(1).unwrap().to_owned(), String::from_utf8(body).unwrap());
+    let mut requests = requests.lock().unwrap();
+    let chosen = respond(&body, requests.iter().filter(|request| request.body == body).count());
+    requests.push(Request { path, headers, body, arrived: Instant::now() });
+    drop(requests);
+    match chosen {
+        Some(bytes) => stream.write_all(bytes.as_bytes()),
+        None => reader.read(&mut [0]).map(drop),
+    }
+}
