@@ -28,6 +28,7 @@ use crate::storage::modules::Modules;
 use crate::storage::snapshot::{Header, Kind, Snapshots};
 use crate::storage::state::{StateDb, StateSizes};
 use crate::time::{self, Clock};
+use crate::wasm::validate;
 
 /// A data directory that was examined, and is locked until it is recovered or this is dropped.
 pub struct Recovery {
@@ -99,7 +100,7 @@ impl Recovery {
                     lost_modules.remove(&module);
                     // The saved state may be from before the first use of the outbox.
                     machine.may_have_outbox = outbox::summary(&*state.view(machine.group))?.is_some()
-                        || *senders.entry(module).or_insert_with(|| names_messages(&modules, module));
+                        || *senders.entry(module).or_insert_with(|| imports_messages(&modules, module));
                     machines.push(machine);
                 }
                 Err(why) => lost_machines.push((record.name.clone(), why)),
@@ -175,10 +176,8 @@ impl Recovery {
     }
 }
 
-/// Whether a stored module contains the name of the interface `messages`, as one that imports it does.
-fn names_messages(modules: &Modules, module: Digest) -> bool {
-    let name = b"statehouse:machine/messages@";
-    modules.load(module).is_ok_and(|bytes| bytes.windows(name.len()).any(|window| window == name))
+fn imports_messages(modules: &Modules, module: Digest) -> bool {
+    modules.load(module).is_ok_and(|bytes| validate::imports(&bytes, "messages"))
 }
 
 /// What the node has of a machine, or why the machine is lost.
