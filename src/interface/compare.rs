@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_long_list_of_changes_is_counted() {
-        let functions: String = (0..1_000).map(|number| format!("f{number}: func();")).collect();
+        let functions: String = (0..1_000).map(|number| format!("c{number}: func();")).collect();
         let old = Interface::parse(&format!("package a:b; interface commands {{ {functions} }}")).unwrap();
         let lines = breaking_changes(&old, Some(&Interface::parse(SHOP).unwrap()));
         assert_eq!((lines.len(), lines[NAMED_MAX].as_str()), (NAMED_MAX + 1, "and 970 more"));
