@@ -142,7 +142,9 @@ fn an_upgrade_that_would_break_clients_is_refused_with_each_change() {
     upgrade(&component("notes")).failed(1, &["the new module has no interface"]);
     assert_eq!(node.run(["machine", "describe", "notes"]).ok(), FIRST);
 
-    let check = |new: &str, old: &str| node.run(["module", "check", new, "--against", old, "--count", "5"]);
+    let check = |new: &str, old: &str| {
+        node.run(["module", "check", new, "--against", old, "--count", "5", "--init", "1 x=y"])
+    };
     let former = notes_with(&directory, "former.wasm", FIRST);
     check(&breaking, &former).failed(1, &changes);
     check(&former, &component("notes")).failed(2, &["no interface to compare"]);

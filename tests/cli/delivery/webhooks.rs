@@ -130,9 +130,7 @@ fn the_example_of_the_manual_takes_orders() {
     }
     for (order, count) in [("declined", "2"), ("too-large", "8")] {
         node.run(["call", "checkout", "place", order, "tea", count, "100"]).ok();
-        WAIT.until("the order ends", || {
-            node.run(["call", "checkout", "state", order]).ok() == "\"cancelled\""
-        });
+        WAIT.until("the order ends", || node.run(["call", "checkout", "state", order]).ok() == "cancelled");
     }
     wait_outbox(&node, "checkout", &[("messages", 0), ("failed", 0)]);
     assert_eq!(node.run(["call", "stock", "available", "tea"]).ok(), "7");

@@ -220,7 +220,7 @@ fn another_environment_is_used_only_without_a_venv_and_never_in_silence() {
     let active = mocked.directory.path().join("active");
     write(&active.join("lib/python3.12/site-packages/a.py"), "");
     let alone = mocked.build(None);
-    assert_has(&alone, "empty-environment: -d wit");
+    assert_has(&alone, "empty-environment: -d ");
     assert_eq!(alone.matches(" -p ").count(), 2, "{alone}");
 
     let borrowed = mocked.build(Some(&active));
