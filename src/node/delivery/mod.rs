@@ -228,7 +228,7 @@ fn check_room(sender: &Sender) -> Result<(), Error> {
     )))
 }
 
-/// Sleeps for this time, or for ever.
+/// Sleeps for `pause`. Never returns if there is none.
 async fn sleep(pause: Option<Duration>) {
     match pause {
         Some(pause) => tokio::time::sleep(pause).await,
