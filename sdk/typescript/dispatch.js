@@ -5,6 +5,8 @@ import { Signature, isObject, t, u64 } from "./codec.js";
 import { BAD_ARGUMENTS, CodecError, Refusal, TYPED_ERROR } from "./errors.js";
 import { DUPLICATE, fromUtf8, isJsonObject, parse, show, toUtf8 } from "./json.js";
 import * as messages from "./messages.js";
+import * as migration from "./migration.js";
+import { Table } from "./table.js";
 import { toWit } from "./wit.js";
 
 /** @import { Host } from "./call.js" */
@@ -313,6 +315,8 @@ export class Machine {
    * @type {Map<Kind, string>}
    */
   singles = new Map();
+  /** @type {migration.Tables} */
+  versioned = new Map();
   /** @type {AnyType | undefined} */
   event;
   metadata = { package: "local:machine", description: "" };
@@ -328,6 +332,9 @@ export class Machine {
       if (["command", "query", "task"].includes(declaration.kind)) this.#add(key, value, declaration);
       else this.#addSingle(key, declaration);
     }
+    const tables = Object.values(module).filter((value) => value instanceof Table && value.version > 1);
+    tables.sort((a, b) => (a.name === b.name ? a.version - b.version : a.name < b.name ? -1 : 1));
+    for (const table of tables) this.versioned.set(table.name, table);
     if (this.commands.size + this.queries.size === 0) {
       throw new TypeError(
         "the machine exports no command or query: write `export const name = command(...)`",
@@ -401,13 +408,14 @@ export class Machine {
         case "command":
           return this.#dispatch("command", input.val, context);
         case "created":
+          migration.recordCreation(this.versioned);
           return this.#hook("init", input.val, context);
-        case "upgraded":
-          return this.#hook(
-            "upgrade",
-            input.val.argument,
-            Object.assign(context, { previous: input.val.previous }),
-          );
+        case "upgraded": {
+          const { argument, previous } = input.val;
+          const answer = this.#hook("upgrade", argument, Object.assign(context, { previous }));
+          migration.start(this.versioned);
+          return answer;
+        }
         case "lease-ended": {
           const handler = this.hooks.get("leaseEnded");
           if (handler) run(handler, { lease: input.val.lease, keys: input.val.keys.map(fromUtf8) }, context);
@@ -446,20 +454,31 @@ export class Machine {
         throw new CodecError(`expected {"NAME":{ARGUMENTS}} with one name, found ${show(json)}`);
       }
       handler = this.#find(kind, name);
-      args = handler.signature.args.read(object[name], "strict");
+      if (typeof handler !== "function") args = handler.signature.args.read(object[name], "strict");
     } catch (error) {
       throw badArguments(error);
     }
-    return run(handler, args, context);
+    return typeof handler === "function" ? handler() : run(handler, args, context);
   }
 
   /**
+   * Returns the machine's handler, or a function of the library that returns the JSON of its answer.
    * @param {"command" | "query"} kind
    * @param {string} name
+   * @returns {Handler | (() => string)}
    */
   #find(kind, name) {
     const handler = (kind === "command" ? this.commands : this.queries).get(name);
     if (handler) return handler;
+    if (kind === "query" && name === migration.STATUS) return () => migration.encodeStatus(this.versioned);
+    const isStep = kind === "command" && name === migration.STEP && this.versioned.size > 0;
+    const timer = isStep ? messages.currentTimer() : undefined;
+    if (timer !== undefined) {
+      return () => {
+        migration.step(this.versioned, timer);
+        return "null";
+      };
+    }
     // Only the machine's own timers and replies reach a task. For any other caller it does not exist.
     const task = kind === "command" ? this.tasks.get(name) : undefined;
     if (task && (messages.currentTimer() !== undefined || messages.currentOutcome())) return task;

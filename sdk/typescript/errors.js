@@ -61,6 +61,25 @@ export class CodecError extends TypeError {
   }
 }
 
+/** A stored row that cannot be read or converted, or that is of a later version than its table. */
+export class RowError extends CodecError {
+  /**
+   * @param {string} table
+   * @param {string} key
+   * @param {string} reason
+   * @param {unknown} [cause]
+   */
+  constructor(table, key, reason, cause) {
+    super(`cannot read the row ${key.slice(0, 100)} of the table ${table}: ${reason}`);
+    this.name = "RowError";
+    this.table = table;
+    /** The key's JSON, without the quotes if that is a string. */
+    this.key = key;
+    this.reason = reason;
+    if (cause !== undefined) this.cause = cause;
+  }
+}
+
 /**
  * Prepends a step to the path of a `CodecError`. Returns other errors unchanged.
  * @param {string} step

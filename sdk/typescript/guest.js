@@ -5,11 +5,11 @@ import { t } from "./codec.js";
 import { Machine, declarations, keyBytes } from "./dispatch.js";
 import { toUtf8 } from "./json.js";
 import { Remote } from "./messages.js";
-import { Table } from "./table.js";
+import { Table, versionedTables } from "./table.js";
 
 export { t };
 export { LeaseError } from "./dispatch.js";
-export { Refusal } from "./errors.js";
+export { Refusal, RowError } from "./errors.js";
 export { OutboxError } from "./messages.js";
 
 /** @import { Host } from "./call.js" */
@@ -225,6 +225,13 @@ export function connect(module, host) {
     if (kind !== "command" && kind !== "query" && !isExported) {
       throw new TypeError(
         `the machine declares ${kind === "task" ? "a task" : kind} but does not export it: write \`export const\` before it`,
+      );
+    }
+  }
+  for (const { name, version } of versionedTables) {
+    if (version > (machine.versioned.get(name)?.version ?? 1)) {
+      throw new TypeError(
+        `the machine declares version ${version} of the table ${name} but does not export it: write \`export const\` before it`,
       );
     }
   }

@@ -182,8 +182,19 @@ function explained(error, subject, { bytes, aheadMs, name }) {
  * @param {bigint} intervalMs
  */
 export function schedule(subject, invocation, aheadMs, intervalMs) {
+  writing(subject);
+  return scheduleCommand(subject, encode(subject, invocation, "task"), aheadMs, intervalMs);
+}
+
+/**
+ * The same for the bytes of a command.
+ * @param {string} subject
+ * @param {Uint8Array} command
+ * @param {bigint} aheadMs
+ * @param {bigint} intervalMs
+ */
+export function scheduleCommand(subject, command, aheadMs, intervalMs) {
   const call = writing(subject);
-  const command = encode(subject, invocation, "task");
   const atMs = call.time + aheadMs;
   try {
     return messagesOf(call).schedule(command, atMs < U64_MAX ? atMs : U64_MAX, intervalMs);

@@ -71,8 +71,8 @@ export class Outbox {
   entries = new Map();
   bytesMax = 256 << 20;
   attemptsMax = 20;
+  lastId = 0n;
   #bytes = 0;
-  #lastId = 0n;
   #clock;
 
   /** @param {{time: bigint}} clock */
@@ -156,6 +156,22 @@ export class Outbox {
     }
   }
 
+  /**
+   * Notes that a replay applies an entry's command or reply. An earlier input may have made the entry.
+   * @param {Origin} origin
+   */
+  noteReplayed({ timer, outcome }) {
+    const entry = this.entries.get(timer ?? outcome?.id ?? 0n);
+    if (!entry) return;
+    this.#remove(entry);
+    if (entry.intervalMs > 0) this.#insert({ ...entry, due: this.#nextTick(entry) });
+  }
+
+  /** @param {Entry} timer */
+  #nextTick({ start, intervalMs }) {
+    return start + (Math.floor((this.#now - start) / intervalMs) + 1) * intervalMs;
+  }
+
   get #now() {
     return Number(this.#clock.time);
   }
@@ -165,15 +181,15 @@ export class Outbox {
    * @param {Omit<Entry, "id">} fields
    */
   #enqueue(input, fields) {
-    const entry = { id: this.#lastId + 1n, ...fields, due: Math.max(fields.due, this.#now) };
+    const entry = { id: this.lastId + 1n, ...fields, due: Math.max(fields.due, this.#now) };
     if (Math.max(entry.payload.length, entry.reply?.length ?? 0) > PAYLOAD_BYTES_MAX)
       throw failure("too-large");
     if (this.#bytes + bytesOf(entry) > this.bytesMax) throw failure("outbox-full");
     input.countWrite(bytesOf(entry));
-    this.#lastId++;
+    this.lastId++;
     this.#insert(entry);
     input.onRollBack(() => {
-      this.#lastId--;
+      this.lastId--;
       this.#remove(entry);
     });
     return entry.id;
@@ -211,9 +227,8 @@ export class Outbox {
     const receipt = run(timer.payload, { timer: timer.id });
     if (!this.entries.has(timer.id)) return;
     this.#remove(timer);
-    const ticks = Math.floor((this.#now - timer.start) / timer.intervalMs) + 1;
     const reason = receipt.status === "refused" ? reasonOf(receipt) : "";
-    const next = { ...timer, due: timer.start + ticks * timer.intervalMs, attempts: 0, reason };
+    const next = { ...timer, due: this.#nextTick(timer), attempts: 0, reason };
     this.#insert(receipt.status === "failed" ? this.#crashed(timer, receipt) : next);
   }
 

@@ -2,7 +2,7 @@
 
 import { reading, writing } from "./call.js";
 import { checkType, t } from "./codec.js";
-import { CodecError, within } from "./errors.js";
+import { CodecError, RowError, within } from "./errors.js";
 import { fromBinary, fromUtf8, show, textToBinary, toBinary, toUtf8 } from "./json.js";
 
 /** @import { AnyType, Type } from "./codec.js" */
@@ -27,6 +27,16 @@ const RANGE_OPTIONS = ["start", "end", "after", "prefix", "reverse"];
 /** Rows of the first scan of an iteration, and of any scan. */
 const SCAN_ROWS_FIRST = 16;
 const SCAN_ROWS_MAX = 1024;
+const VALUE_BYTES_MAX = 4 << 20;
+/** The first byte of a version's tag, with which no JSON begins. */
+const TAG_START = 0x76;
+const TAG = /^v([2-9]|[1-9]\d{1,9}):/;
+
+/**
+ * All tables with a version above 1, so that the build can check that the machine exports them.
+ * @type {Table<any, any>[]}
+ */
+export const versionedTables = [];
 
 const word = new DataView(new ArrayBuffer(8));
 const wordBytes = new Uint8Array(word.buffer);
@@ -94,6 +104,11 @@ function above(prefix) {
   return prefix.slice(0, last) + String.fromCharCode(prefix.charCodeAt(last) + 1);
 }
 
+/** @param {unknown} error */
+function messageOf(error) {
+  return error instanceof Error ? error.message : show(error);
+}
+
 /**
  * An ordered map in the machine's state. Values are copies: change a row with `set`.
  * @template K
@@ -104,6 +119,12 @@ export class Table {
   #prefix;
   #keys;
   #values;
+  #tag = "";
+  /**
+   * The type of each former version, from 1 on, with the function to the next one.
+   * @type {{type: AnyType, convert: (value: any) => unknown}[]}
+   */
+  #former = [];
   /** Counts writes, so that an iteration notices when its scanned rows are stale. */
   #writes = 0;
 
@@ -116,6 +137,8 @@ export class Table {
     if (typeof name !== "string" || name === "" || name.includes("\0")) {
       throw new TypeError(`${show(name)} cannot name a table: use a text without U+0000`);
     }
+    /** @readonly */
+    this.name = name;
     this.#label = `table ${name}`;
     this.#prefix = `${textToBinary(name)}\0`;
     this.#keys = checkType(keys, `${this.#label}: key`);
@@ -126,13 +149,43 @@ export class Table {
     }
   }
 
+  /** The version in which rows are written. */
+  get version() {
+    return this.#former.length + 1;
+  }
+
+  /**
+   * Returns the table in its next version, which the machine must export. Rows are converted when they are
+   * read, and after an upgrade in the background.
+   * @template W
+   * @param {number} version
+   * @param {Type<W, any>} values
+   * @param {NoInfer<(former: V) => W>} convert
+   * @returns {Table<K, W>}
+   */
+  withVersion(version, values, convert) {
+    if (version !== this.version + 1) {
+      const problem = `has version ${this.version}, so the next is ${this.version + 1}, not ${show(version)}`;
+      throw new TypeError(`${this.#label} ${problem}: keep every former version`);
+    }
+    if (typeof convert !== "function") {
+      throw new TypeError(`${this.#label}: expected a function, found ${show(convert)}`);
+    }
+    const table = new Table(this.name, this.#keys, values);
+    table.#tag = `v${version}:`;
+    table.#former = [...this.#former, { type: this.#values, convert }];
+    versionedTables.push(table);
+    return table;
+  }
+
   /**
    * @param {K} key
    * @returns {V | undefined}
    */
   get(key) {
-    const row = reading(this.#label).host.store.get(fromBinary(this.#encode(key)));
-    return row === undefined ? undefined : this.#decodeRow(row);
+    const stored = this.#encode(key);
+    const row = reading(this.#label).host.store.get(fromBinary(stored));
+    return row === undefined ? undefined : this.#decodeRow(stored, row);
   }
 
   /** @param {K} key */
@@ -145,7 +198,7 @@ export class Table {
    * @param {V} value
    */
   set(key, value) {
-    const row = toUtf8(this.#values.encode(value, `${this.#label}: value`));
+    const row = toUtf8(this.#tag + this.#values.encode(value, `${this.#label}: value`));
     this.#writable().set(fromBinary(this.#encode(key)), row);
   }
 
@@ -170,7 +223,7 @@ export class Table {
    * @returns {Generator<[K, V], void, undefined>}
    */
   *entries(range = {}) {
-    for (const [key, row] of this.#scan(range)) yield [this.#decodeKey(key), this.#decodeRow(row)];
+    for (const [key, row] of this.#scan(range)) yield [this.#decodeKey(key), this.#decodeRow(key, row)];
   }
 
   /**
@@ -186,7 +239,7 @@ export class Table {
    * @returns {Generator<V, void, undefined>}
    */
   *values(range = {}) {
-    for (const [, row] of this.#scan(range)) yield this.#decodeRow(row);
+    for (const [key, row] of this.#scan(range)) yield this.#decodeRow(key, row);
   }
 
   [Symbol.iterator]() {
@@ -206,9 +259,45 @@ export class Table {
     const rows = [];
     if (limit === 0) return rows;
     for (const [key, row] of this.#scan({ ...range, after }, Math.min(limit, SCAN_ROWS_MAX))) {
-      if (rows.push([this.#decodeKey(key), this.#decodeRow(row)]) === limit) break;
+      if (rows.push([this.#decodeKey(key), this.#decodeRow(key, row)]) === limit) break;
     }
     return rows;
+  }
+
+  /**
+   * Whether a stored row needs no conversion. For the library's own use.
+   * @param {Uint8Array} row
+   */
+  isPresentVersion(row) {
+    const tag = this.#tag;
+    if (tag === "") return row[0] !== TAG_START;
+    for (let at = 0; at < tag.length; at++) if (row[at] !== tag.charCodeAt(at)) return false;
+    return true;
+  }
+
+  /**
+   * Returns the next stored rows, or none at the table's end. For the library's own use.
+   * @param {string | undefined} after
+   * @param {number} limit
+   * @returns {[string, Uint8Array][]}
+   */
+  storedRows(after, limit) {
+    const start = fromBinary(after === undefined ? this.#prefix : `${after}\0`);
+    const pairs = reading(this.#label).host.store.scan(start, fromBinary(above(this.#prefix)), limit, false);
+    return pairs.map(({ key, value }) => [toBinary(key), value]);
+  }
+
+  /**
+   * Converts a stored row in place, or throws a `RowError`. For the library's own use.
+   * @param {string} key
+   * @param {Uint8Array} row
+   */
+  rewrite(key, row) {
+    const converted = toUtf8(this.#tag + this.#convert(key, row));
+    if (converted.length > VALUE_BYTES_MAX) {
+      throw this.#rowError(key, `it grows to ${converted.length} bytes, and the limit is ${VALUE_BYTES_MAX}`);
+    }
+    this.#writable().set(fromBinary(key), converted);
   }
 
   #writable() {
@@ -238,11 +327,70 @@ export class Table {
   }
 
   /**
+   * @param {string} key
    * @param {Uint8Array} row
    * @returns {V}
    */
-  #decodeRow(row) {
-    return this.#values.decode(fromUtf8(row), "row", `${this.#label}: row`);
+  #decodeRow(key, row) {
+    const converted = this.isPresentVersion(row) ? undefined : this.#convert(key, row);
+    try {
+      return this.#values.decode(converted ?? fromUtf8(row).slice(this.#tag.length), "row", "");
+    } catch (error) {
+      throw this.#rowError(key, messageOf(error), error);
+    }
+  }
+
+  /**
+   * Returns the JSON of a row in the present version.
+   * @param {string} key
+   * @param {Uint8Array} row
+   */
+  #convert(key, row) {
+    const tag = row[0] === TAG_START ? TAG.exec(toBinary(row.subarray(0, 12))) : null;
+    const version = tag ? Number(tag[1]) : 1;
+    if (version > this.version) {
+      const problem = `it has version ${version}, and this module knows only up to ${this.version}`;
+      const remedy =
+        "upgrade again, or return to the former state with `statehouse machine rollback --state`";
+      throw this.#rowError(key, `${problem}: ${remedy}`);
+    }
+    let json;
+    try {
+      json = fromUtf8(row).slice(tag ? tag[0].length : 0);
+    } catch (error) {
+      throw this.#rowError(key, messageOf(error), error);
+    }
+    // Each step passes through JSON, so that a value does not depend on when its row was converted.
+    for (let at = version, former = this.#former[at - 1]; former; former = this.#former[at++]) {
+      let value;
+      try {
+        value = former.type.decode(json, "row", "");
+      } catch (error) {
+        throw this.#rowError(key, `it does not fit version ${at}: ${messageOf(error)}`, error);
+      }
+      try {
+        json = (this.#former[at]?.type ?? this.#values).encode(former.convert(value), "");
+      } catch (error) {
+        throw this.#rowError(key, `the conversion to version ${at + 1} failed: ${messageOf(error)}`, error);
+      }
+    }
+    return json;
+  }
+
+  /**
+   * @param {string} key
+   * @param {string} reason
+   * @param {unknown} [cause]
+   */
+  #rowError(key, reason, cause) {
+    let shown;
+    try {
+      shown = this.#keys.encode(this.#decodeKey(key)).replace(/^"|"$/g, "");
+    } catch {
+      const bytes = fromBinary(key.slice(this.#prefix.length));
+      shown = `0x${Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
+    }
+    return new RowError(this.name, shown, reason, cause);
   }
 
   /**

@@ -5,15 +5,18 @@ import { Machine, Rejection } from "./dispatch.js";
 import { BAD_ARGUMENTS, Refusal, StatehouseError, TYPED_ERROR } from "./errors.js";
 import { fromBinary, fromUtf8, show, toBinary, toUtf8 } from "./json.js";
 import { PAYLOAD_BYTES_MAX } from "./messages.js";
+import { STEP_COMMAND, status } from "./migration.js";
 import { Outbox } from "./outbox.js";
+import { Coverage, ReplayError, isSameEnding, readRecording, showEnding } from "./replay.js";
 
-export { Refusal, StatehouseError };
+export { Refusal, ReplayError, StatehouseError };
 
 /** @import { Host, HostLeases, Status, Store } from "./call.js" */
 /** @import { Type } from "./codec.js" */
 /** @import { Input } from "./dispatch.js" */
 /** @import { MachineFunction } from "./guest.js" */
 /** @import { Entry, Origin, Receipt } from "./outbox.js" */
+/** @import { Played, Recording } from "./replay.js" */
 /** @import { AnySignature } from "./wit.js" */
 
 /**
@@ -58,6 +61,10 @@ const COMMAND_BYTES_MAX = 2 << 20;
 const FIRINGS_MAX = 100_000;
 const STATUSES = ["answered", "refused", "failed", "unknown-receiver", "denied", "unknown"];
 
+const AFTER_ALL_KEYS = "\xff".repeat(KEY_BYTES_MAX + 1);
+/** The option with which `replay` makes a host without creating its machine. */
+const UNCREATED = Symbol("uncreated");
+
 const lenient = new TextDecoder();
 
 /** The state that a node keeps of a machine. A failed call is undone. */
@@ -80,6 +87,40 @@ class State {
   leasesMax = 0;
   /** @type {Outbox} */
   outbox = new Outbox(this);
+  /**
+   * After a replay, the keys that the host knows about.
+   * @type {Coverage | undefined}
+   */
+  coverage;
+
+  /** @param {Recording} recording */
+  restore({ time, revision, lastLease, lastEntry, rows, spans, leases }) {
+    const coverage = new Coverage(this.rows);
+    Object.assign(this, { time, revision, lastLease, coverage });
+    this.outbox.lastId = lastEntry;
+    for (const [key, value] of rows) {
+      if (value) this.rows.set(key, value);
+      else coverage.spans.set(key, `${key}\0`);
+    }
+    for (const { start, end = AFTER_ALL_KEYS } of spans) {
+      if (coverage.isNew(start, end)) coverage.spans.set(start, end);
+    }
+    for (const { id, end, keys } of leases) {
+      this.leases.set(id, { ttlMs: 0n, deadline: end, isOfMachine: true });
+      for (const key of keys) this.attached.set(key, id);
+    }
+  }
+
+  /**
+   * Deletes a lease, and returns its keys.
+   * @param {bigint} lease
+   */
+  forget(lease) {
+    const keys = this.keysOf(lease);
+    for (const key of keys) this.attached.delete(key);
+    this.leases.delete(lease);
+    return keys;
+  }
 
   /** @param {bigint} lease */
   keysOf(lease) {
@@ -194,27 +235,71 @@ class Call {
     put(value);
   }
 
+  /**
+   * @param {string} subject
+   * @param {string} key
+   */
+  #failUnknown(subject, key) {
+    const remedy = "write it with `statehouse machine replay --all-rows`";
+    this.#fail(`the replay file lacks ${subject} ${JSON.stringify(key.slice(0, 200))}: ${remedy}`);
+  }
+
+  /**
+   * Notes that a replay knows all rows of a span.
+   * @param {string} start
+   * @param {string} end
+   */
+  #learn(start, end) {
+    const { coverage } = this.#state;
+    if (coverage?.isNew(start, end)) this.#change(coverage.spans, start, end);
+  }
+
   /** @returns {Store} */
   #store() {
     const state = this.#state;
-    /** @type {(start: Uint8Array, end: Uint8Array) => string[]} */
-    const span = (start, end) => {
+    /** @type {(start: Uint8Array, end: Uint8Array) => [string, string]} */
+    const bounds = (start, end) => {
       this.check("bytes of a bound", Math.max(start.length, end.length), KEY_BYTES_MAX + 1);
-      const [low, high] = [toBinary(start), toBinary(end)];
+      return [toBinary(start), toBinary(end)];
+    };
+    /** @type {(low: string, high: string) => string[]} */
+    const span = (low, high) => {
       state.sorted ??= [...state.rows.keys()].sort();
       return state.sorted.filter((key) => key >= low && key < high);
     };
+    /**
+     * A scan ends early where a replay file's rows end. Only a scan that begins there fails.
+     * @type {(start: string, end: string, backward: boolean) => string[]}
+     */
+    const knownSpan = (start, end, backward) => {
+      const low = backward ? (state.coverage?.since(start, end) ?? start) : start;
+      const high = backward ? end : (state.coverage?.until(start, end) ?? end);
+      const keys = span(low, high);
+      if (keys.length === 0 && low !== start) this.#failUnknown("the keys before", low);
+      if (keys.length === 0 && high !== end) this.#failUnknown("the keys from", high);
+      return backward ? keys.reverse() : keys;
+    };
     return {
-      get: (key) => state.rows.get(this.#key(key)),
+      get: (bytes) => {
+        const key = this.#key(bytes);
+        if (state.coverage?.until(key, `${key}\0`) === key) this.#failUnknown("the key", key);
+        return state.rows.get(key);
+      },
       set: (key, value) => this.#change(state.rows, this.#write(key, value), value),
-      delete: (key) => this.#change(state.rows, this.#write(key)),
+      delete: (bytes) => {
+        const key = this.#write(bytes);
+        this.#change(state.rows, key);
+        this.#learn(key, `${key}\0`);
+      },
       deleteSpan: (start, end) => {
-        for (const key of span(start, end)) this.#change(state.rows, this.#write(fromBinary(key)));
+        const [low, high] = bounds(start, end);
+        for (const key of span(low, high)) this.#change(state.rows, this.#write(fromBinary(key)));
+        this.#learn(low, high);
       },
       scan: (start, end, limit, backward) => {
         const pairs = [];
         let bytes = 0;
-        for (const key of backward ? span(start, end).reverse() : span(start, end)) {
+        for (const key of knownSpan(...bounds(start, end), backward)) {
           const value = /** @type {Uint8Array} */ (state.rows.get(key));
           bytes += key.length + value.length;
           if (pairs.push({ key: fromBinary(key), value }) === limit || bytes >= SCAN_BYTES) break;
@@ -347,6 +432,7 @@ export class TestHost {
   user;
   /** The machine's name, which the receivers of its messages see. */
   name;
+  /** @type {Machine} */
   #machine;
   #state = new State();
 
@@ -365,8 +451,33 @@ export class TestHost {
     outbox.attemptsMax = options.deliveryAttempts ?? outbox.attemptsMax;
     this.user = options.user;
     this.name = options.name ?? "machine";
+    if (UNCREATED in options) return;
     const { signature, bytes } = hookArguments(this.#machine, "init", options.init);
     this.#apply({ tag: "created", val: bytes }, signature);
+  }
+
+  /**
+   * Plays a file of `statehouse machine replay`, and returns the host with the resulting state. Throws a
+   * `ReplayError` if an input crashes, or, unless `compare` is false, ends differently than in production.
+   * @template {object} N
+   * @param {N} module
+   * @param {string | Uint8Array} content The file's content: `readFileSync("crash.jsonl")`.
+   * @param {{compare?: boolean}} [options]
+   * @returns {TestHost<N>}
+   */
+  static replay(module, content, { compare = true } = {}) {
+    const recording = readRecording(content);
+    const host = new TestHost(module, /** @type {{}} */ ({ [UNCREATED]: true }));
+    host.#state.restore(recording);
+    for (const played of recording.inputs) {
+      if (played.isSkipped) continue;
+      const ending = host.#play(played);
+      if (compare && played.ending && !isSameEnding(ending, played.ending)) {
+        const change = `had ${showEnding(played.ending)} in production, and now has ${showEnding(ending)}`;
+        throw new ReplayError(`${played.label} ${change}; if that is intended, pass \`{ compare: false }\``);
+      }
+    }
+    return host;
   }
 
   /** The clock, in milliseconds since the Unix epoch. */
@@ -496,11 +607,12 @@ export class TestHost {
         if (firings > FIRINGS_MAX) {
           throw new RangeError(`over ${FIRINGS_MAX} timers fired at one time: give the next timer a delay`);
         }
-        state.time = BigInt(timer.due);
+        // A replay may leave timers and leases that are overdue.
+        if (timer.due > state.time) state.time = BigInt(timer.due);
         state.outbox.fire(timer, this.#runUnattended);
         continue;
       }
-      state.time = next?.deadline ?? end;
+      if (!next || next.deadline > state.time) state.time = next?.deadline ?? end;
       if (!next) return;
       this.#endLease(next.id);
     }
@@ -547,6 +659,54 @@ export class TestHost {
     );
     this.#machine = machine;
     return /** @type {any} */ (this);
+  }
+
+  /** The progress of each table that has versions, as the query `$migrations` reports it. */
+  get migrations() {
+    return this.read(() => status(this.#machine.versioned));
+  }
+
+  /**
+   * Runs the background conversion to its end, or for some steps, and returns `migrations`. The clock stands
+   * still, and no other timer fires. Throws if a step fails.
+   * @param {number} [steps]
+   */
+  migrate(steps = Infinity) {
+    const { outbox } = this.#state;
+    const isStep = (/** @type {Entry} */ { kind, payload }) =>
+      kind === "timer" && lenient.decode(payload) === STEP_COMMAND;
+    for (let count = 0; count < steps; count++) {
+      const timer = [...outbox.entries.values()].find(isStep);
+      if (!timer) break;
+      outbox.fire(timer, this.#runUnattended);
+      const failed = outbox.entries.get(timer.id);
+      if (failed)
+        throw new StatehouseError("GUEST_FAILED", `a step of the conversion failed: ${failed.reason}`);
+    }
+    return this.migrations;
+  }
+
+  /**
+   * Applies an input of a replay file, and returns its answer or refusal.
+   * @param {Played} played
+   */
+  #play({ label, position, user, origin, input }) {
+    const state = this.#state;
+    Object.assign(state, {
+      time: position.time,
+      index: position.index - 1n,
+      revision: position.revision - 1n,
+    });
+    if (input.tag === "lease-ended") state.forget(input.val.lease);
+    state.outbox.noteReplayed(origin);
+    try {
+      return { text: this.#applyIn(new Call(state, user, origin), input, undefined, this.#machine) };
+    } catch (error) {
+      if (!(error instanceof StatehouseError)) throw error;
+      const code = Number(error.details["code"] ?? 0);
+      if (code === 0) throw new ReplayError(`${label}: ${error.message}`, { cause: error.cause });
+      return { text: error.message, code };
+    }
   }
 
   /**
@@ -609,9 +769,7 @@ export class TestHost {
 
   /** @param {bigint} lease */
   #endLease(lease) {
-    const keys = this.#state.keysOf(lease);
-    for (const key of keys) this.#state.attached.delete(key);
-    this.#state.leases.delete(lease);
+    const keys = this.#state.forget(lease);
     this.#apply({ tag: "lease-ended", val: { lease, keys: keys.map(fromBinary) } });
   }
 
@@ -637,8 +795,22 @@ export class TestHost {
    * @param {Origin} [origin]
    */
   #apply(input, signature, origin = {}, machine = this.#machine) {
+    return this.#applyIn(
+      new Call(this.#state, this.#userOf(input, origin), origin),
+      input,
+      signature,
+      machine,
+    );
+  }
+
+  /**
+   * @param {Call} call
+   * @param {Input} input
+   * @param {AnySignature | undefined} signature
+   * @param {Machine} machine
+   */
+  #applyIn(call, input, signature, machine) {
     const state = this.#state;
-    const call = new Call(state, this.#userOf(input, origin), origin);
     const position = { index: ++state.index, time: state.time, revision: state.revision + 1n };
     const answer = this.#run(call, signature, () => machine.apply(call.host, position, input));
     for (const { key, value } of call.emitted) {

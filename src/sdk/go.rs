@@ -78,10 +78,14 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/guest/context.go" <- "sdk-go/guest/context.go",
     "statehouse/guest/guest.go" <- "sdk-go/guest/guest.go",
     "statehouse/guest/host.go" <- "sdk-go/guest/host.go",
+    "statehouse/guest/migration.go" <- "sdk-go/guest/migration.go",
     "statehouse/guest/outbox.go" <- "sdk-go/guest/outbox.go",
     "statehouse/guest/table.go" <- "sdk-go/guest/table.go",
+    "statehouse/guest/versions.go" <- "sdk-go/guest/versions.go",
     "statehouse/guest/guesttest/guesttest.go" <- "sdk-go/guest/guesttest/guesttest.go",
+    "statehouse/guest/guesttest/migration.go" <- "sdk-go/guest/guesttest/migration.go",
     "statehouse/guest/guesttest/outbox.go" <- "sdk-go/guest/guesttest/outbox.go",
+    "statehouse/guest/guesttest/replay.go" <- "sdk-go/guest/guesttest/replay.go",
     "statehouse/guest/guesttest/state.go" <- "sdk-go/guest/guesttest/state.go",
 };
 

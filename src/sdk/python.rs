@@ -16,9 +16,9 @@ macro_rules! with_library {
     ($($own:expr),*) => {
         with_library!(@ $($own),*;
             "README.md", "py.typed", "__init__.py", "calls.py", "codec.py", "component.py", "context.py",
-            "describe.py", "hints.py", "machine.py", "outbox.py", "syntax.py", "table.py", "testing.py",
-            "values.py", "client/__init__.py", "client/calls.py", "client/lease.py", "client/session.py",
-            "client/transport.py", "client/watch.py")
+            "describe.py", "hints.py", "machine.py", "migration.py", "outbox.py", "replay.py", "syntax.py",
+            "table.py", "testing.py", "values.py", "client/__init__.py", "client/calls.py", "client/lease.py",
+            "client/session.py", "client/transport.py", "client/watch.py")
     };
     (@ $($own:expr),*; $readme:literal, $($file:literal),*) => {
         &[

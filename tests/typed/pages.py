@@ -1,7 +1,8 @@
 """Runs the code and commands of the tutorial and the README, as a reader would.
 
-A block of Python is saved under the last file name before it. In a console block, each line with `$` is run. The
-lines below it, if any, are its output, in which `...` stands for any text. Ports are replaced by free ones.
+A block of Python is saved under the last file name before it, and a diff is applied to that file. In a console block,
+each line with `$` is run. The lines below it, if any, are its output, in which `...` stands for any text. A command
+must fail if its output has a line that begins with `error`. Ports are replaced by free ones.
 """
 
 import contextlib
@@ -45,7 +46,8 @@ class Shell:
         wait_for(command, self.status.read_text)
         output = self.output.read_text().strip()
         failed = self.status.read_text().strip() != "0"
-        assert failed == expected.startswith("error"), f"{command} exited with {self.status.read_text()}{output}"
+        must_fail = any(line.startswith("error") for line in expected.splitlines())
+        assert failed == must_fail, f"{command} exited with {self.status.read_text()}{output}"
         pattern = ".*".join(map(re.escape, expected.split("...")))
         assert not expected or re.fullmatch(pattern, output, re.DOTALL), f"{command} printed:\n{output}"
         # A reader is slower than a node's start.
@@ -72,12 +74,20 @@ def open_shell(folder: Path, variables: dict[str, str]) -> Iterator[Shell]:
         shell.process.wait()
 
 
+def patched(text: str, diff: str) -> str:
+    lines = diff.splitlines(keepends=True)
+    old, new = ("".join(line[1:] for line in lines if line[0] != sign) for sign in "+-")
+    assert text.count(old) == 1, f"the file has these lines {text.count(old)} times:\n{old}"
+    return text.replace(old, new)
+
+
 def follow(page: str, folder: Path, variables: dict[str, str]) -> str:
     commands = 0
     with open_shell(folder, variables) as shell:
-        for block in re.finditer(r"^```(python|console)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
-            if block[1] == "python":
-                (folder / re.findall(r"`([\w/]+\.py)`", page[: block.start()])[-1]).write_text(block[2])
+        for block in re.finditer(r"^```(python|diff|console)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
+            if block[1] != "console":
+                file = folder / re.findall(r"`([\w/]+\.py)`", page[: block.start()])[-1]
+                file.write_text(block[2] if block[1] == "python" else patched(file.read_text(), block[2]))
                 continue
             for part in re.split(r"^\$ ", block[2], flags=re.MULTILINE)[1:]:
                 command, _, expected = part.partition("\n")

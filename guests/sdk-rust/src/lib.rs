@@ -73,7 +73,7 @@ pub use self::place::{Change, View};
 pub use self::store::{Pair, Store, after_prefix};
 pub use self::table::{Key, Rows, Table, Value};
 #[cfg(not(target_family = "wasm"))]
-pub use self::testing::{Ended, Entry, EntryKind, Event, Snapshot, TestHost};
+pub use self::testing::{Ended, Entry, EntryKind, Event, Replay, Snapshot, TestHost};
 
 /// Exports a stored machine as the component: `stored!(Type);`, once in a crate. Only affects WebAssembly.
 #[macro_export]

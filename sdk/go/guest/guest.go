@@ -49,6 +49,10 @@ type declarations struct {
 	remotes   []declaredRemote
 	// mayRunTask is set by Task, so that the linker leaves the interface messages out of a machine that does not use it.
 	mayRunTask func(ctx *Context) bool
+	// versions has every version above 1 of every table.
+	versions []*tableVersion
+	// handleMigration is set by WithVersion, for the same reason as mayRunTask.
+	handleMigration func(ctx *Context) (answer []byte, refusal *Refusal)
 }
 
 // Package names and describes the machine's interface. The default name is local:machine.
@@ -196,7 +200,7 @@ func Describe() (string, error) {
 	lists := map[role]*[]wit.Function{
 		roleCommand: &described.Commands, roleQuery: &described.Queries, roleHook: &described.Hooks,
 	}
-	problems := checkTables()
+	problems := append(checkTables(), checkVersions()...)
 	for at, f := range machine.functions {
 		for _, earlier := range machine.functions[:at] {
 			if earlier.Name == f.Name && (earlier.role == roleHook) == (f.role == roleHook) {

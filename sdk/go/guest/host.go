@@ -94,10 +94,14 @@ func (r *Refusal) Error() string {
 }
 
 func invalid(message string) *Refusal {
-	if len(message) > messageBytesMax {
-		message = strings.ToValidUTF8(message[:messageBytesMax-3], "") + "..."
+	return &Refusal{CodeInvalid, shorten(message, messageBytesMax)}
+}
+
+func shorten(text string, bytesMax int) string {
+	if len(text) > bytesMax {
+		return strings.ToValidUTF8(text[:bytesMax-3], "") + "..."
 	}
-	return &Refusal{CodeInvalid, message}
+	return text
 }
 
 // NewContext returns the context of an input.
@@ -106,6 +110,11 @@ func NewContext(host Host, input Input) *Context { return &Context{View{host: ho
 // Handle runs the function that an input asks for.
 func Handle(host Host, input Input) (answer []byte, refusal *Refusal) {
 	ctx := NewContext(host, input)
+	if machine.handleMigration != nil {
+		if answer, refusal := machine.handleMigration(ctx); answer != nil || refusal != nil {
+			return answer, refusal
+		}
+	}
 	switch input.Kind {
 	case InputCreated:
 		return callHook(ctx, "init")

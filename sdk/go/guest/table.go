@@ -22,9 +22,12 @@ const (
 // Table is an ordered map in the machine's state, of any size.
 //
 // K is an integer, a bool, a string, []byte, or a wit.Tuple of them. V is any type of package wit. A record in V can
-// later lose fields and gain optional ones. A row that does not fit the types crashes the input.
+// later lose fields and gain optional ones; for other changes, see [WithVersion]. A row that cannot be read or converted
+// crashes the input.
 type Table[K, V any] struct {
 	name string
+	// latest is nil in version 1.
+	latest *tableVersion
 }
 
 type declaredTable struct {
@@ -35,7 +38,7 @@ type declaredTable struct {
 // NewTable declares a table. Its name is a part of each row's key in the store.
 func NewTable[K, V any](name string) Table[K, V] {
 	machine.tables = append(machine.tables, declaredTable{name, reflect.TypeFor[K](), reflect.TypeFor[V]()})
-	return Table[K, V]{name}
+	return Table[K, V]{name: name}
 }
 
 func checkTables() (problems []error) {
@@ -55,9 +58,10 @@ func checkTables() (problems []error) {
 
 // Get returns the value of a key. If the table has no such row, it returns the zero value and false.
 func (t Table[K, V]) Get(from Reader, key K) (value V, ok bool) {
-	json, ok := from.view().host.Get(t.key(key))
+	stored := t.key(key)
+	row, ok := from.view().host.Get(stored)
 	if ok {
-		t.check(wit.Unmarshal(json, &value, wit.Stored))
+		t.read(Pair{stored, row}, &value)
 	}
 	return value, ok
 }
@@ -70,7 +74,7 @@ func (t Table[K, V]) Contains(from Reader, key K) bool {
 
 // Set adds or replaces a row.
 func (t Table[K, V]) Set(ctx *Context, key K, value V) {
-	json, err := wit.Append(make([]byte, 0, 64), "value", reflect.ValueOf(&value).Elem())
+	json, err := wit.Append(t.latest.appendTag(make([]byte, 0, 64)), "value", reflect.ValueOf(&value).Elem())
 	t.check(err)
 	ctx.writes++
 	ctx.host.Set(t.key(key), json)
@@ -179,8 +183,18 @@ func (t Table[K, V]) key(key K) []byte {
 
 func (t Table[K, V]) row(pair Pair) (key K, value V) {
 	t.check(wit.ReadKey(pair.Key[len(t.name)+1:], reflect.ValueOf(&key).Elem()))
-	t.check(wit.Unmarshal(pair.Value, &value, wit.Stored))
+	t.read(pair, &value)
 	return key, value
+}
+
+func (t Table[K, V]) read(pair Pair, value *V) {
+	json, err := t.latest.read(pair.Value)
+	if err == nil {
+		err = wit.Unmarshal(json, value, wit.Stored)
+	}
+	if err != nil {
+		panic("table " + t.name + ": " + err.Error() + " (the key is " + showKey(t.name, reflect.TypeFor[K](), pair.Key) + ")")
+	}
 }
 
 func (t Table[K, V]) check(err error) {

@@ -17,7 +17,7 @@ from .outbox import (
     TooFarError,
     TooLargeError,
 )
-from .table import Table
+from .table import RowError, Table
 from .values import (
     F32,
     S8,
@@ -67,6 +67,7 @@ __all__ = [
     "Remote",
     "RemoteCall",
     "Result",
+    "RowError",
     "Status",
     "Table",
     "TooFarError",

@@ -132,7 +132,7 @@ def behavior_of(module: ModuleType) -> type:
         remote.prepare()
     description = describe(machine).encode()
     messages = _NodeMessages(sys.modules[_MESSAGES]) if _MESSAGES in sys.modules else None
-    if messages is None and (machine.tasks or calls.declared):
+    if messages is None and (machine.tasks or machine.versioned or calls.declared):
         raise DeclarationError(_NO_MESSAGES)
     context.current = _NodeImports(messages)
 

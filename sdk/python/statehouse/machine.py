@@ -8,11 +8,13 @@ from dataclasses import dataclass
 from types import ModuleType
 from typing import Any, Final, TypeVar, overload
 
+from . import migration
 from .codec import NOTHING, STRICT, Field, Fields, OptionCodec, ResultCodec, VariantCodec
 from .context import Context
 from .hints import check_unique, codec_of, hints_of, leaves, member_name, optional_codec_of, variant_of
 from .syntax import DEPTH_MAX, Json, parse, show
 from .table import Table
+from .table import declared as declared_tables
 from .values import DeclarationError, Event, MismatchError, Refusal
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -263,9 +265,12 @@ class Machine:
             types = [field.codec.wit for field in hook.parameters.fields]
             if types not in (["s64", "list<string>"], ["u64", "list<string>"]):
                 raise DeclarationError(f"{hook.name}: @on_lease_end needs `lease: int, keys: list[str]`")
-        for member in members:
-            if isinstance(member, Table):
-                member.prepare()
+        tables = [member for member in members if isinstance(member, Table)]
+        for table in tables:
+            table.prepare()
+        tables.sort(key=lambda table: (table.name, table.version))
+        self.versioned = {table.name: table for table in tables if table.version > 1}
+        """The last version of each table that has several."""
 
     def _hook(self, kind: str) -> Function | None:
         found = [function for function in self.functions if function.kind == kind]
@@ -280,6 +285,11 @@ class Machine:
         lost = [declaration.place for declaration in declared if declaration not in named]
         classes = leaves(Refusal) + leaves(Event)
         lost += [f"{cls.__module__}.{cls.__qualname__}" for cls in classes if cls not in named]
+        lost += [
+            f"version {table.version} of the table `{table.name}`"
+            for table in declared_tables
+            if table.version > (self.versioned[table.name].version if table.name in self.versioned else 1)
+        ]
         if lost:
             raise DeclarationError(
                 f"{lost[0]} is not part of the machine: import it by name in machine.py, "
@@ -300,6 +310,12 @@ class Machine:
             raise _bad_request(f'expected {{"FUNCTION":{{ARGUMENTS}}}}, found {show(found)}')
         name, arguments = found[0]
         if name not in functions:
+            if kind == "query" and name == migration.STATUS:
+                return migration.encode_status(self.versioned)
+            is_step = kind == "command" and name == migration.STEP
+            if is_step and self.versioned and (timer := context.timer) is not None:
+                migration.step(self.versioned, timer, context.time_ms)
+                return b"null"
             is_task = kind == "command" and name in self.tasks
             if is_task and (context.timer is not None or context.outcome is not None):
                 return self.tasks[name].call(context, arguments)
@@ -309,12 +325,15 @@ class Machine:
 
     def created(self, context: Context, configuration: bytes) -> bytes:
         """Runs the `@on_create` function."""
+        migration.record_creation(self.versioned, context.time_ms)
         return _call_hook(self.on_create, "on_create", context, configuration)
 
     def upgraded(self, context: Context, previous: str, argument: bytes) -> bytes:
-        """Runs the `@on_upgrade` function."""
+        """Runs the `@on_upgrade` function, and starts the conversion of rows."""
         context.previous_module = previous
-        return _call_hook(self.on_upgrade, "on_upgrade", context, argument)
+        answer = _call_hook(self.on_upgrade, "on_upgrade", context, argument)
+        migration.start(self.versioned, context.time_ms)
+        return answer
 
     def lease_ended(self, context: Context, lease: int, keys: Sequence[bytes]) -> bytes:
         """Runs the `@on_lease_end` function."""

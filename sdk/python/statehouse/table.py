@@ -1,6 +1,7 @@
 """Typed, ordered tables in the machine's store."""
 
-from collections.abc import Iterator
+import re
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
 from weakref import WeakSet
@@ -13,12 +14,26 @@ from .values import DeclarationError, MismatchError
 K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
+W = TypeVar("W")
 
 # A loop that ends early reads little, and a long one makes few calls.
 _FIRST_SCAN_ROWS = 16
 _SCAN_ROWS_MAX = 1024
+_VALUE_BYTES_MAX = 4 << 20
+_VERSION_TAG = re.compile(rb"v([2-9]|[1-9][0-9]{1,9}):")
 
 declared: "WeakSet[Table[Any, Any]]" = WeakSet()
+
+
+class RowError(MismatchError):
+    """A stored row cannot be read or converted, or is of a later version than its table."""
+
+    def __init__(self, table: str, key: str, reason: str) -> None:
+        super().__init__(f"cannot read the row {key:.100} of the table `{table}`: {reason}")
+        self.table = table
+        self.key = key
+        """The key's JSON, without the quotes if that is a string."""
+        self.reason = reason
 
 
 def encode_key(codec: Codec, key: Any) -> bytes:
@@ -93,7 +108,32 @@ class Table(Generic[K, V]):
         self._prefix = name.encode() + b"\0"
         self._key_hint = key
         self._value_hint = value
+        self._tag = b""
+        self._former: list[tuple[Table[K, Any], Callable[[Any], Any]]] = []
+        """Each former version, from 1 on, with the function to the next one."""
         declared.add(self)
+
+    @property
+    def version(self) -> int:
+        """The version in which rows are written."""
+        return len(self._former) + 1
+
+    def with_version(self, version: int, value: type[W], convert: Callable[[V], W]) -> "Table[K, W]":
+        """Returns the table in its next version. `convert` makes a value from one of this version.
+
+        Rows are converted when they are read, and after an upgrade in the background.
+        """
+        if version != self.version + 1:
+            raise DeclarationError(
+                f"the table `{self.name}` has version {self.version}, so the next is {self.version + 1}, "
+                f"not {version!r}: keep every former version"
+            )
+        if not callable(convert):
+            raise DeclarationError(f"the table `{self.name}`: {convert!r:.60} is not a function")
+        table = Table(self.name, key=self._key_hint, value=value)
+        table._tag = f"v{version}:".encode()
+        table._former = [*self._former, (self, convert)]
+        return table
 
     # The codecs are derived late, because the cases of a variant may be declared after the table.
     @cached_property
@@ -112,6 +152,8 @@ class Table(Generic[K, V]):
 
     def prepare(self) -> tuple[Codec, Codec]:
         """Checks the table's types. The build calls this, so that no command has to."""
+        for former, _ in self._former:
+            former.prepare()
         return self._key, self._value
 
     def _store_key(self, key: object) -> bytes:
@@ -121,11 +163,63 @@ class Table(Generic[K, V]):
             raise error.inside(f"a key of the table `{self.name}`") from None
 
     def _read(self, key: object, row: bytes) -> V:
+        if not self.is_present_version(row):
+            row = self._convert(key, row)
         try:
-            value: V = self._value.decode(row, STORED)
+            value: V = self._value.decode(row[len(self._tag) :], STORED)
         except MismatchError as error:
-            raise error.inside(f"{self.name}[{key!r:.60}]") from None
+            raise self._row_error(key, str(error)) from None
         return value
+
+    def _row_error(self, key: object, reason: str) -> RowError:
+        return RowError(self.name, self._key.write(key).removeprefix('"').removesuffix('"'), reason)
+
+    def _convert(self, key: object, row: bytes) -> bytes:
+        """Returns the row in the present version."""
+        tag = _VERSION_TAG.match(row)
+        version, data = (int(tag[1]), row[tag.end() :]) if tag else (1, row)
+        if version > self.version:
+            raise self._row_error(
+                key,
+                f"it has version {version}, and this module knows only up to {self.version}: "
+                "upgrade again, or return to the former state with `statehouse machine rollback --state`",
+            )
+        # Each step passes through JSON, so that a value does not depend on when its row was converted.
+        for at in range(version, self.version):
+            former, convert = self._former[at - 1]
+            following = self._former[at][0] if at < len(self._former) else self
+            try:
+                value = former._value.decode(data, STORED)
+            except Exception as error:
+                raise self._row_error(key, f"it does not fit version {at}: {error}") from error
+            try:
+                data = following._value.write(convert(value)).encode()
+            except Exception as error:
+                reason = f"the conversion to version {at + 1} failed: {type(error).__name__}: {error}"
+                raise self._row_error(key, reason) from error
+        return self._tag + data
+
+    def is_present_version(self, row: bytes) -> bool:
+        """Whether a stored row needs no conversion. For the library's own use."""
+        return row.startswith(self._tag) if self._tag else not row.startswith(b"v")
+
+    def stored_rows(self, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
+        """Returns the next stored rows, or none at the table's end. For the library's own use."""
+        start = self._prefix if after is None else after + b"\0"
+        return list(imports().scan(start, _end_of(self._prefix), limit, False))
+
+    def rewrite(self, stored: bytes, row: bytes) -> None:
+        """Converts a stored row in place. Raises `RowError`. For the library's own use."""
+        try:
+            key = self._read_key(stored)
+            self._key.write(key)
+        except MismatchError:
+            reason = f"the key is no {self._key.expected()}"
+            raise RowError(self.name, f"0x{stored[len(self._prefix) :].hex()}", reason) from None
+        row = self._convert(key, row)
+        if len(row) > _VALUE_BYTES_MAX:
+            raise self._row_error(key, f"it grows to {len(row)} bytes, and the limit is {_VALUE_BYTES_MAX}")
+        imports().set(stored, row)
 
     def _read_key(self, stored: bytes) -> K:
         try:
@@ -156,7 +250,7 @@ class Table(Generic[K, V]):
 
     def __setitem__(self, key: K, value: V) -> None:
         try:
-            row = self._value.write(value).encode()
+            row = self._tag + self._value.write(value).encode()
         except MismatchError as error:
             raise error.inside(f"{self.name}[{key!r:.60}]") from None
         imports().set(self._store_key(key), row)

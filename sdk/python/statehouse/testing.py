@@ -5,6 +5,7 @@ Fuel and memory are not limited, and globals are not reset between commands.
 """
 
 import bisect
+import os
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -12,17 +13,19 @@ from datetime import timedelta
 from types import ModuleType
 from typing import Any, Concatenate, Literal, NoReturn, ParamSpec, TypeVar, overload
 
-from . import context
+from . import context, migration
 from .calls import Remote
 from .codec import STRICT
 from .context import Context, TooManyLeasesError, UnknownLeaseError, milliseconds
 from .describe import describe
 from .machine import DESCRIBE, TYPED_ERROR, Function, Machine, RefusedError
+from .migration import FailedRow, Migration
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
+from .replay import Ending, Input, Recording, ReplayError, read_recording
 from .table import Table
 from .values import Event
 
-__all__ = ["CrashError", "Emitted", "Entry", "Host", "RefusedError"]
+__all__ = ["CrashError", "Emitted", "Entry", "FailedRow", "Host", "Migration", "RefusedError", "ReplayError"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -46,6 +49,12 @@ PAUSE_MS_FIRST = 1_000
 PAUSE_MS_MAX = 3_600_000
 ENTRY_OVERHEAD_BYTES = 100
 
+# The defaults of a machine's settings.
+_LEASES_MAX = 1_000_000
+_OUTBOX_BYTES = 256 << 20
+_DELIVERY_ATTEMPTS = 20
+
+_AFTER_ALL_KEYS = b"\xff" * (KEY_BYTES_MAX + 1)
 _NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 
 
@@ -126,6 +135,30 @@ class _State:
     outbox: dict[int, Entry] = field(default_factory=dict)
     outbox_bytes: int = 0
     last_entry: int = 0
+    known: dict[bytes, bytes] | None = None
+    """After a replay, the start and end of each span whose keys are absent unless they are in `rows`."""
+
+    def known_until(self, start: bytes, end: bytes) -> bytes:
+        """Returns the first key from `start` on that may exist without being in `rows`, or else `end`."""
+        while self.known is not None and start < end:
+            if start in self.known or start in self.rows:
+                start = self.known.get(start, start + b"\0")
+            elif ends := [high for low, high in self.known.items() if low <= start < high]:
+                start = max(ends)
+            else:
+                return start
+        return end
+
+    def known_since(self, start: bytes, end: bytes) -> bytes:
+        """Returns the lowest bound from which all rows up to `end` are known, but at least `start`."""
+        while self.known is not None and start < end:
+            if end.endswith(b"\0") and end[:-1] in self.rows:
+                end = end[:-1]
+            elif starts := [low for low, high in self.known.items() if low < end <= high]:
+                end = min(starts)
+            else:
+                return end
+        return start
 
     def set_entry(self, id: int, entry: Entry | None) -> None:
         if former := self.outbox.pop(id, None):
@@ -220,7 +253,16 @@ class _Call:
 
     def get(self, key: bytes) -> bytes | None:
         self._check_key(key)
+        if self.state.known_until(key, key + b"\0") == key:
+            self._fail_unknown(f"the key {key!r:.200}")
         return self.state.rows.get(key)
+
+    def _fail_unknown(self, subject: str) -> NoReturn:
+        self._fail(f"the replay file lacks {subject}: write it with `statehouse machine replay --all-rows`")
+
+    def _learn(self, start: bytes, end: bytes) -> None:
+        if self.state.known is not None and end > self.state.known.get(start, start):
+            self._change(self.state.known, start, end)
 
     def set(self, key: bytes, value: bytes) -> None:
         self._charge_pair(key, value)
@@ -229,15 +271,25 @@ class _Call:
     def delete(self, key: bytes) -> None:
         self._charge_pair(key, b"")
         self._change(self.state.rows, key, None)
+        self._learn(key, key + b"\0")
 
     def delete_span(self, start: bytes, end: bytes) -> None:
         self._charge_write(0)
         for key in self._keys(start, end):
             self.delete(key)
+        self._learn(start, end)
 
     def scan(self, start: bytes, end: bytes, limit: int, backward: bool) -> list[tuple[bytes, bytes]]:
+        # A scan ends early where a replay file's rows end. Only a scan that begins there fails.
+        low = self.state.known_since(start, end) if backward else start
+        high = end if backward else self.state.known_until(start, end)
+        keys = self._keys(low, high)
+        if not keys and (low, high) != (start, end):
+            self._fail_unknown(
+                f"the keys before {low!r:.200}" if backward else f"the keys from {high!r:.200}"
+            )
         pairs, size = [], 0
-        for key in self._keys(start, end)[:: -1 if backward else 1]:
+        for key in keys[:: -1 if backward else 1]:
             pairs.append((key, self.state.rows[key]))
             size += len(key) + len(self.state.rows[key])
             if len(pairs) == limit or size >= SCAN_BYTES:
@@ -343,6 +395,12 @@ class _Call:
 class Host:
     """Creates a machine from its module. `arguments` are those of its `@on_create` function."""
 
+    user: str | None = None
+    """The user of the following calls."""
+    leases_max = _LEASES_MAX
+    outbox_bytes = _OUTBOX_BYTES
+    delivery_attempts = _DELIVERY_ATTEMPTS
+
     def __init__(
         self,
         module: ModuleType,
@@ -350,17 +408,23 @@ class Host:
         *,
         user: str | None = None,
         time_ms: int = 1_700_000_000_000,
-        leases_max: int = 1_000_000,
-        outbox_bytes: int = 256 << 20,
-        delivery_attempts: int = 20,
+        leases_max: int = _LEASES_MAX,
+        outbox_bytes: int = _OUTBOX_BYTES,
+        delivery_attempts: int = _DELIVERY_ATTEMPTS,
     ) -> None:
+        self._load(module, time_ms)
         self.user = user
-        """The user of the following calls."""
-        self.sender: str | None = None
-        """The machine that sends the following commands as messages. With a `user`, it is `machine:NAME`."""
         self.leases_max = leases_max
         self.outbox_bytes = outbox_bytes
         self.delivery_attempts = delivery_attempts
+        machine, origin = self._machine, _Origin(user)
+        data = _hook_arguments(machine.on_create, arguments)
+        _typed(machine, lambda: self._run(machine, lambda ctx: machine.created(ctx, data), origin, True))
+
+    def _load(self, module: ModuleType, time_ms: int) -> None:
+        """Sets up a host whose machine has had no input."""
+        self.sender: str | None = None
+        """The machine that sends the following commands as messages. With a `user`, it is `machine:NAME`."""
         self.events: list[Emitted] = []
         """All events so far."""
         self._time_ms = time_ms
@@ -369,12 +433,63 @@ class Host:
         self._state = _State()
         self._machine = machine = Machine(module)
         self._interface = describe(machine)
-        data = _hook_arguments(machine.on_create, arguments)
         for member in vars(module).values():
             if isinstance(member, Remote):
                 member.prepare()
-        origin = _Origin(user)
-        _typed(machine, lambda: self._run(machine, lambda ctx: machine.created(ctx, data), origin, True))
+
+    @classmethod
+    def replay(cls, module: ModuleType, path: str | os.PathLike[str], *, compare: bool = True) -> "Host":
+        """Plays a file of `statehouse machine replay`, and returns the host with the resulting state.
+
+        Raises `ReplayError` if an input crashes, or with `compare` if it ends differently than in production.
+        """
+        recording, host = read_recording(path), cls.__new__(cls)
+        host._load(module, recording.time_ms)
+        host._restore(recording)
+        for played in recording.inputs:
+            if played.is_skipped:
+                continue
+            try:
+                ending = Ending(host._play(played))
+            except RefusedError as refused:
+                ending = Ending(refused.message.encode(), refused.code)
+            except CrashError as crash:
+                raise ReplayError(f"{path}: {played} crashed: {crash}") from crash.__cause__
+            if compare and played.ending and not ending.matches(played.ending):
+                raise ReplayError(
+                    f"{path}: {played} had {played.ending} in production, and now has {ending}; "
+                    "if that is intended, pass `compare=False`"
+                )
+        return host
+
+    def _restore(self, recording: Recording) -> None:
+        state = self._state
+        self._revision = recording.revision
+        state.last_lease, state.last_entry = recording.last_lease, recording.last_entry
+        state.rows = {key: value for key, value in recording.rows.items() if value is not None}
+        state.known = {key: key + b"\0" for key, value in recording.rows.items() if value is None}
+        for start, end in recording.spans:
+            state.known[start] = max(_AFTER_ALL_KEYS if end is None else end, state.known.get(start, b""))
+        for id, end_ms, keys in recording.leases:
+            state.leases[id] = _Lease(0, end_ms, of_machine=True)
+            state.attached.update(dict.fromkeys(keys, id))
+
+    def _play(self, played: Input) -> bytes:
+        machine, state = self._machine, self._state
+        self._time_ms, self._index, self._revision = played.time_ms, played.index - 1, played.revision - 1
+        if played.kind == "lease_ended":
+            self._forget_lease(played.lease)
+        # An earlier input of the file may have made the entry that this one ends.
+        if entry := state.outbox.get(played.outcome.id if played.outcome else played.timer or 0):
+            state.set_entry(entry.id, self._next_tick(entry, ""))
+        steps: dict[str, Callable[[Context], bytes]] = {
+            "command": lambda ctx: machine.apply(ctx, played.data),
+            "lease_ended": lambda ctx: machine.lease_ended(ctx, played.lease, played.keys),
+            "created": lambda ctx: machine.created(ctx, played.data),
+            "upgraded": lambda ctx: machine.upgraded(ctx, played.previous, played.data),
+        }
+        origin = _Origin(played.user, played.sender, played.timer, played.outcome)
+        return self._run(machine, steps[played.kind], origin, True)
 
     @property
     def time_ms(self) -> int:
@@ -428,9 +543,14 @@ class Host:
 
     def rows(self, table: Table[K, T]) -> dict[K, T]:
         """Returns the content of a table."""
+        return self._read(lambda: dict(table.items()))
+
+    def _read(self, read: Callable[[], T]) -> T:
         outer, context.current = context.current, _Call(self, self._state, _Origin(), may_write=False)
         try:
-            return dict(table.items())
+            return read()
+        except _Trap as trap:
+            raise CrashError(str(trap)) from None
         finally:
             context.current = outer
 
@@ -442,6 +562,27 @@ class Host:
         _typed(new, lambda: self._run(new, lambda ctx: new.upgraded(ctx, "0" * 64, data), origin, True))
         self._machine, self._interface = new, interface
 
+    @property
+    def migrations(self) -> list[Migration]:
+        """The progress of each table that has versions, as the query `$migrations` reports it."""
+        return self._read(lambda: migration.status(self._machine.versioned))
+
+    def migrate(self, steps: int | None = None) -> list[Migration]:
+        """Runs the background conversion to its end, or for some steps, and returns `migrations`.
+
+        The clock stands still, and no other timer fires. Raises `CrashError` if a step fails.
+        """
+        while steps != 0 and (timer := self._next_step()):
+            self._fire(timer)
+            if failed := self._state.outbox.get(timer.id):
+                raise CrashError(f"a step of the conversion failed: {failed.reason}")
+            steps = None if steps is None else steps - 1
+        return self.migrations
+
+    def _next_step(self) -> Entry | None:
+        timers = (entry for entry in self._state.outbox.values() if entry.kind == "timer")
+        return next((timer for timer in timers if timer.payload == migration.STEP_COMMAND), None)
+
     def advance(self, seconds: float | timedelta) -> None:
         """Moves the clock forward, and on the way ends leases and fires timers, each at its time.
 
@@ -451,6 +592,8 @@ class Host:
         until, ended = self._time_ms + milliseconds(seconds), 0
         while (due := self._next_due()) and due[0] <= until:
             due_ms, is_entry, id = due
+            # A replay may leave leases and timers that are overdue.
+            due_ms = max(due_ms, self._time_ms)
             ended = ended + 1 if due_ms == self._time_ms else 0
             if ended > LEASE_ENDS_MAX and is_entry:
                 raise CrashError(f"{LEASE_ENDS_MAX} timers fired at once: does each set one of 0 s?")
@@ -563,11 +706,15 @@ class Host:
             raise UnknownLeaseError(f"the lease {lease} does not exist, has ended, or is the machine's own")
         return found
 
-    def _end(self, lease: int) -> None:
-        machine, keys = self._machine, self._state.keys_of(lease)
-        del self._state.leases[lease]
+    def _forget_lease(self, lease: int) -> list[bytes]:
+        keys = self._state.keys_of(lease)
+        self._state.leases.pop(lease, None)
         for key in keys:
             del self._state.attached[key]
+        return keys
+
+    def _end(self, lease: int) -> None:
+        machine, keys = self._machine, self._forget_lease(lease)
         _typed(
             machine,
             lambda: self._run(machine, lambda ctx: machine.lease_ended(ctx, lease, keys), _Origin(), True),

@@ -40,6 +40,18 @@ command({ returns: t.u64 }, () => 1);
 // @ts-expect-error
 query({}, (_, context) => void context.leases.grant(1));
 
+const colours = table("colours", t.u8, t.u32)
+  .withVersion(2, t.string, (former) => former.toFixed())
+  .withVersion(3, Colour, (former) => (former.startsWith("0") ? "red" : "darkGreen"));
+same<ReturnType<typeof colours.get>, Infer<typeof Colour> | undefined>(true);
+// @ts-expect-error
+colours.withVersion(4, Account, (colour) => ({ colour }));
+// @ts-expect-error
+colours.withVersion(4, t.u32, (former: number) => former);
+TestHost.replay({ pay, colours }, new Uint8Array()).migrate()[0]?.failures[0]?.key satisfies
+  | string
+  | undefined;
+
 const take = remote("take", { args: { count: t.u32 }, returns: t.u64 });
 const tick = task({ args: { round: t.u8 } }, ({ round }, { after, send, outcome }) => {
   after(1, tick.with({ round })) satisfies bigint;

@@ -4,6 +4,7 @@ mod derive;
 mod machine;
 mod members;
 mod remote;
+mod tables;
 
 use proc_macro::TokenStream;
 use quote::quote;
@@ -39,6 +40,9 @@ pub fn derive_guest_type(input: TokenStream) -> TokenStream {
 ///
 /// Adds two types to the module. The component exports `Machine`, whose functions encode the commands and
 /// tasks for timers and replies. `TestHost` has a method for each command and query.
+///
+/// `#[table(version = 3, from_1 = f, from_2 = g)]` on a table's constant in the module gives the table a
+/// version. Each function converts a row of its version to the next one.
 ///
 /// `#[machine(package = "example:bank")]` names the interface's package.
 #[proc_macro_attribute]

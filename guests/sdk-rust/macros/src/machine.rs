@@ -10,6 +10,7 @@ use syn::{
 };
 
 use crate::members::{Field, Label, Passing, Record, check_unique, docs, is_name};
+use crate::tables;
 
 /// The purposes of a machine's functions.
 #[derive(Clone, Copy, PartialEq)]
@@ -39,7 +40,8 @@ const ATTRIBUTES: [(&str, Role); 6] = [
 ];
 
 /// The methods of every test host. A function with such a name gets a method with a trailing `_`.
-const TEST_METHODS: [&str; 6] = ["new", "create", "upgrade_from", "events", "keyed_events", "view"];
+const TEST_METHODS: [&str; 7] =
+    ["new", "create", "upgrade_from", "from_replay", "events", "keyed_events", "view"];
 
 /// The functions of every `Machine`. A command or task with such a name gets a function with a trailing `_`.
 const MACHINE_FUNCTIONS: [&str; 6] = ["interface", "created", "upgraded", "command", "query", "lease_ended"];
@@ -77,19 +79,21 @@ pub fn expand(options: TokenStream, module: TokenStream) -> Result<TokenStream> 
     };
     let docs = docs(&module.attrs);
     let (_, items) = module.content.as_mut().expect("the pattern checks it");
-    let (mut functions, mut errors) = (Vec::new(), Vec::new());
+    let (mut functions, mut versioned, mut errors) = (Vec::new(), Vec::new(), Vec::new());
     for item in items.iter_mut() {
-        let Item::Fn(item) = item else { continue };
-        match Function::take(item) {
-            Ok(function) => functions.extend(function),
-            Err(error) => errors.push(error),
-        }
+        let taken = match item {
+            Item::Fn(item) => Function::take(item).map(|function| functions.extend(function)),
+            Item::Const(item) => tables::take(item).map(|table| versioned.extend(table)),
+            _ => Ok(()),
+        };
+        errors.extend(taken.err());
     }
     errors.extend(check(&functions).err());
     // The functions stay in any case, so that the compiler and editors go on checking them.
     items.push(Item::Verbatim(if errors.is_empty() {
         let interface = interface(&package, &docs, &functions);
-        [interface, calls(&functions), dispatch(&functions), test_host(&functions)].into_iter().collect()
+        let dispatch = dispatch(&functions, &versioned);
+        [interface, calls(&functions), dispatch, test_host(&functions)].into_iter().collect()
     } else {
         errors.iter().map(Error::to_compile_error).collect()
     }));
@@ -379,7 +383,7 @@ fn find_command(functions: &[Function]) -> TokenStream {
 }
 
 /// Implements `Stored`.
-fn dispatch(functions: &[Function]) -> TokenStream {
+fn dispatch(functions: &[Function], versioned: &[syn::Ident]) -> TokenStream {
     let (guest, runtime, event) = (quote!(::statehouse_guest), runtime(), event_type(functions));
     let [commands, queries] = [&[Role::Command, Role::Task][..], &[Role::Query]].map(|roles| {
         let arms =
@@ -395,21 +399,25 @@ fn dispatch(functions: &[Function]) -> TokenStream {
     });
     let lease_ended = with_role(functions, Role::LeaseEnded).map(|f| f.call(&event, &quote!(ended.into())));
     let find_command = find_command(functions);
+    let [on_creation, on_upgrade, on_command, on_query] = tables::migration_calls(versioned);
     let context = quote!(change: &#guest::Change<'_>, store: &mut #guest::Store<'_>);
     quote! {
         #[automatically_derived]
         impl #guest::Stored for Machine {
             fn created(#context, configuration: &[u8]) -> #guest::Answer {
                 let call = Self::INTERFACE.hook("init", configuration)?;
+                #on_creation
                 #init
             }
 
             fn upgraded(#context, upgrade: &#guest::Upgrade) -> #guest::Answer {
                 let call = Self::INTERFACE.hook("upgrade", &upgrade.argument)?;
+                #on_upgrade
                 #upgrade
             }
 
             fn command(#context, command: &[u8]) -> #guest::Answer {
+                #on_command
                 let (index, call) = #find_command?;
                 #commands
             }
@@ -418,6 +426,7 @@ fn dispatch(functions: &[Function]) -> TokenStream {
                 if query == #runtime::DESCRIBE {
                     return ::core::result::Result::Ok(Self::INTERFACE.to_wit().into_bytes());
                 }
+                #on_query
                 let (index, call) = Self::INTERFACE.query(query)?;
                 #queries
             }
@@ -478,6 +487,15 @@ fn test_constructors(functions: &[Function]) -> TokenStream {
             #upgrade
         ) -> ::core::result::Result<Self, #upgrade_error> {
             #runtime::test_upgrade::<Machine, _>(Machine::INTERFACE, __previous, #write_upgrade).map(Self)
+        }
+
+        /// Plays a file of `statehouse machine replay`. Panics if an input crashes, or ends differently.
+        #[track_caller]
+        pub fn from_replay(replay: impl ::core::convert::Into<::statehouse_guest::Replay>) -> Self {
+            match ::statehouse_guest::TestHost::replay::<Machine>(replay) {
+                ::core::result::Result::Ok(host) => Self(host),
+                ::core::result::Result::Err(error) => ::core::panic!("{}", error),
+            }
         }
     }
 }

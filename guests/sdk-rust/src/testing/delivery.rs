@@ -159,7 +159,7 @@ impl TestHost {
     fn run_command(&mut self, entry: &Entry) -> Option<Answer> {
         let origin = entry.outcome.clone().map_or(Origin::Timer(entry.id), Origin::Reply);
         let input = &Input::Command(&entry.payload);
-        let (before, memory) = (self.host.state(), self.guest.save());
+        let (before, memory) = (self.host.checkpoint(), self.guest.save());
         let Ok(answer) = catch_unwind(AssertUnwindSafe(|| self.call_guest(input, origin))) else {
             self.host.undo(before);
             self.guest.restore(&memory);

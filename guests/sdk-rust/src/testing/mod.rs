@@ -5,9 +5,12 @@
 //! [`TestHost::settle`] ends them. Exceeding a limit of the contract panics, where a node would trap. The
 //! host also panics if a resident machine changes its memory and then refuses the input.
 
+mod coverage;
 mod delivery;
 mod guest;
+mod json;
 mod outbox;
+mod replay;
 mod script;
 mod simulated;
 mod syntax;
@@ -16,8 +19,9 @@ use std::cell::{Cell, RefCell};
 
 use self::guest::{Guest, Input, ResidentGuest, StoredGuest};
 pub use self::outbox::{Entry, EntryKind};
+pub use self::replay::Replay;
 pub use self::simulated::Event;
-use self::simulated::{Origin, Simulated, State, check};
+use self::simulated::{Checkpoint, Origin, Simulated, State, check};
 use crate::host::EventKind;
 use crate::machine::{Answer, LeaseEnd, Refusal, Resident, Stored, Upgrade};
 use crate::{Change, View};
@@ -229,7 +233,7 @@ impl TestHost {
 
     fn input(&mut self, input: &Input) -> Answer {
         let sender = self.sender.clone().filter(|_| matches!(input, Input::Command(_)));
-        let (before, memory) = (self.host.state(), self.guest.save());
+        let (before, memory) = (self.host.checkpoint(), self.guest.save());
         let answer = self.call_guest(input, sender.map_or(Origin::Other, Origin::Machine));
         self.conclude(input, &answer, before, &memory);
         answer
@@ -242,15 +246,20 @@ impl TestHost {
             (Origin::Machine(name), _) => self.user.as_ref().map(|_| format!("machine:{name}")),
             (Origin::Other, _) => self.user.clone(),
         });
+        self.call_guest_at(input, origin, 0)
+    }
+
+    /// The same for an input at this offset of its batch, whose user has been set.
+    fn call_guest_at(&mut self, input: &Input, origin: Origin, offset: u32) -> Answer {
         let (index, time_ms, revision) = self.host.begin(origin);
-        let change = Change { host: &self.host, index, offset: 0, time_ms, revision: revision + 1 };
+        let change = Change { host: &self.host, index, offset, time_ms, revision: revision + 1 };
         let answer = self.guest.apply(&change, &self.host, input);
         check_answer(&answer);
         answer
     }
 
     /// Ends an input. If it was refused, the machine returns to the state `before` it.
-    fn conclude(&self, input: &Input, answer: &Answer, before: State, memory: &[u8]) {
+    fn conclude(&self, input: &Input, answer: &Answer, before: Checkpoint, memory: &[u8]) {
         if answer.is_err() {
             self.host.undo(before);
             assert!(self.guest.save() == memory, "the machine refused, but changed: {input}");
@@ -268,6 +277,12 @@ impl TestHost {
         let mut copy = TestHost { guest, host, user: self.user.clone(), sender: None };
         copy.restore(&Snapshot { state: self.host.state(), memory: self.guest.save() });
         copy
+    }
+
+    /// Changes the store between inputs.
+    pub(crate) fn edit(&mut self, change: impl FnOnce(&mut crate::Store)) {
+        self.host.reset_usage();
+        change(&mut crate::Store { map: &self.host });
     }
 
     /// Runs `read` in place of a query.

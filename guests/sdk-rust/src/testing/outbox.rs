@@ -115,7 +115,7 @@ impl Entry {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entries {
     by_id: BTreeMap<u64, Entry>,
-    last_id: u64,
+    pub last_id: u64,
     bytes: usize,
     pub bytes_max: usize,
 }

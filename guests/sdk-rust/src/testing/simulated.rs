@@ -2,8 +2,10 @@
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::ops::Bound;
 
+use super::coverage::{Coverage, successor};
 use super::outbox::{Entries, Entry, EntryKind};
 use crate::host::{EventKind, Host, LeaseFailure, LogLevel, Map, Outbox};
 use crate::machine::LeaseEnd;
@@ -50,6 +52,14 @@ pub struct State {
     index: u64,
     time_ms: u64,
     revision: u64,
+    /// After a replay, the keys whose rows are known. Otherwise all are.
+    pub coverage: Option<Coverage>,
+}
+
+/// The state before an input, without its rows and events, which are too many to copy.
+pub struct Checkpoint {
+    state: State,
+    events: usize,
 }
 
 /// The resources that one call has used.
@@ -60,6 +70,8 @@ struct Usage {
     lease_changes: usize,
     outbox_changes: usize,
     log_lines: usize,
+    /// The former value of each key that was written, in order.
+    overwritten: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
 /// The source of the current input.
@@ -104,6 +116,7 @@ impl Simulated {
             index: 0,
             time_ms,
             revision: 1,
+            coverage: None,
         };
         Simulated {
             origin: RefCell::default(),
@@ -151,10 +164,67 @@ impl Simulated {
         }
     }
 
+    pub fn checkpoint(&self) -> Checkpoint {
+        let mut state = self.state.borrow_mut();
+        let (map, events) = (take(&mut state.map), take(&mut state.events));
+        let checkpoint = Checkpoint { state: state.clone(), events: events.len() };
+        (state.map, state.events) = (map, events);
+        checkpoint
+    }
+
     /// Ends an input that was refused or crashed: only its place in the log remains.
-    pub fn undo(&self, before: State) {
-        let index = self.place().0;
-        self.set_state(State { index, ..before });
+    pub fn undo(&self, before: Checkpoint) {
+        let mut state = self.state.borrow_mut();
+        let (mut map, mut events) = (take(&mut state.map), take(&mut state.events));
+        events.truncate(before.events);
+        for (key, former) in self.usage.take().overwritten.into_iter().rev() {
+            match former {
+                Some(value) => map.insert(key, value),
+                None => map.remove(&key),
+            };
+        }
+        *state = State { map, events, index: state.index, ..before.state };
+    }
+
+    #[cfg(feature = "typed")]
+    pub fn reset_usage(&self) {
+        self.usage.take();
+    }
+
+    /// Sets the index, time and revision after which the next input comes.
+    pub fn set_place(&self, index: u64, time_ms: u64, revision: u64) {
+        let mut state = self.state.borrow_mut();
+        (state.index, state.time_ms, state.revision) = (index, time_ms, revision);
+    }
+
+    /// Takes the rows and the last lease id of a replay file.
+    pub fn load(&self, map: BTreeMap<Vec<u8>, Vec<u8>>, coverage: Coverage, last_lease: u64) {
+        let mut state = self.state.borrow_mut();
+        (state.map, state.coverage, state.last_lease) = (map, Some(coverage), last_lease);
+    }
+
+    /// Adds a lease of a replay file. Its time to live is unknown, so a renewal gives it the time that it has
+    /// left now.
+    pub fn load_lease(&self, id: u64, deadline_ms: u64, keys: Vec<Vec<u8>>) {
+        let mut state = self.state.borrow_mut();
+        let ttl_ms = deadline_ms.saturating_sub(state.time_ms);
+        state.leases.insert(id, Lease { ttl_ms, deadline_ms });
+        state.attached.extend(keys.into_iter().map(|key| (key, id)));
+    }
+
+    /// Panics if a read of this span depends on rows that a replay file lacks.
+    fn check_known(&self, start: &[u8], end: Option<&[u8]>) {
+        let state = self.state.borrow();
+        if let Some(coverage) = &state.coverage {
+            coverage.check(start, end, &state.map);
+        }
+    }
+
+    /// Notes that a span has been deleted, so its rows are known.
+    fn cover(&self, start: &[u8], end: Option<&[u8]>) {
+        if let Some(coverage) = &mut self.state.borrow_mut().coverage {
+            coverage.add_deleted(start, end);
+        }
     }
 
     /// Runs a query.
@@ -188,6 +258,10 @@ impl Simulated {
     pub fn grant_lease(&self, ttl_ms: u64) -> u64 {
         let mut state = self.state.borrow_mut();
         state.last_lease += 1;
+        // A replay file can have leases that clients were granted between its inputs.
+        while state.leases.contains_key(&state.last_lease) {
+            state.last_lease += 1;
+        }
         let (id, deadline_ms) = (state.last_lease, state.time_ms.saturating_add(ttl_ms));
         state.leases.insert(id, Lease { ttl_ms, deadline_ms });
         id
@@ -360,6 +434,7 @@ fn bounds(start: &[u8], end: Option<&[u8]>) -> Option<(KeyBound, KeyBound)> {
 impl Map for Simulated {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         check_key(key);
+        self.check_known(key, Some(&successor(key)));
         self.state.borrow().map.get(key).cloned()
     }
 
@@ -375,20 +450,26 @@ impl Map for Simulated {
         self.write("a set", key.len() + value.len());
         check_key(key);
         check("bytes of a value", value.len(), VALUE_BYTES_MAX);
-        self.state.borrow_mut().map.insert(key.to_vec(), value.to_vec());
+        let former = self.state.borrow_mut().map.insert(key.to_vec(), value.to_vec());
+        self.usage.borrow_mut().overwritten.push((key.to_vec(), former));
     }
 
     fn delete(&self, key: &[u8]) {
         self.write("a delete", key.len());
         check_key(key);
-        self.state.borrow_mut().map.remove(key);
+        self.cover(key, Some(&successor(key)));
+        let former = self.state.borrow_mut().map.remove(key);
+        self.usage.borrow_mut().overwritten.push((key.to_vec(), former));
     }
 
     fn delete_span(&self, start: &[u8], end: Option<&[u8]>) {
         let Some(bounds) = bounds(start, end) else { return self.write("a delete", 0) };
         let bytes = self.state.borrow().map.range(bounds.clone()).map(|(key, _)| key.len()).sum();
         self.write("a delete", bytes);
-        self.state.borrow_mut().map.extract_if(bounds, |_, _| true).for_each(drop);
+        self.cover(start, end);
+        let mut state = self.state.borrow_mut();
+        let deleted = state.map.extract_if(bounds, |_, _| true).map(|(key, value)| (key, Some(value)));
+        self.usage.borrow_mut().overwritten.extend(deleted);
     }
 
     fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32, backward: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -403,9 +484,15 @@ impl Map for Simulated {
             scanned.push((key.clone(), value.clone()));
             bytes += key.len() + value.len();
             if scanned.len() == limit as usize || bytes >= SCAN_BYTES {
-                break;
+                if backward {
+                    self.check_known(key, end);
+                } else {
+                    self.check_known(start, Some(&successor(key)));
+                }
+                return scanned;
             }
         }
+        self.check_known(start, end);
         scanned
     }
 }

@@ -1,6 +1,6 @@
 //! Encodes the keys of tables so that their bytes sort like their values, as in the other languages.
 
-use statehouse_codec::words;
+use statehouse_codec::{Type, words};
 
 /// The key type of a table: an integer, `bool`, `String`, `Vec<u8>`, a tuple of up to six of these, or `()`
 /// for a table with a single row.
@@ -11,6 +11,10 @@ use statehouse_codec::words;
 pub trait Key: AsKey<Self> + Sized {
     /// Removes a key from the front of `bytes`; `None` if they do not begin with one.
     fn read_key(bytes: &mut &[u8]) -> Option<Self>;
+
+    /// Appends the key as JSON, for messages. Keys that append nothing are shown as bytes.
+    #[doc(hidden)]
+    fn write_json(&self, _to: &mut Vec<u8>) {}
 }
 
 /// A key of type `K`, or a borrowed form of it, such as `&str` for `String`.
@@ -47,6 +51,10 @@ macro_rules! integers {
                 let wide = <$wide>::from_be_bytes(*bytes.split_off(..8)?.first_chunk()?);
                 Self::try_from(wide ^ $flip).ok()
             }
+
+            fn write_json(&self, to: &mut Vec<u8>) {
+                self.write(to);
+            }
         }
     )*};
 }
@@ -63,6 +71,10 @@ impl AsKey<bool> for bool {
 impl Key for bool {
     fn read_key(bytes: &mut &[u8]) -> Option<bool> {
         bytes.split_off_first().filter(|byte| **byte <= 1).map(|byte| *byte == 1)
+    }
+
+    fn write_json(&self, to: &mut Vec<u8>) {
+        self.write(to);
     }
 }
 
@@ -113,6 +125,10 @@ impl Key for Vec<u8> {
             }
         }
     }
+
+    fn write_json(&self, to: &mut Vec<u8>) {
+        self.write(to);
+    }
 }
 
 impl AsKey<String> for str {
@@ -131,6 +147,10 @@ impl Key for String {
     fn read_key(bytes: &mut &[u8]) -> Option<String> {
         String::from_utf8(Vec::read_key(bytes)?).ok()
     }
+
+    fn write_json(&self, to: &mut Vec<u8>) {
+        self.write(to);
+    }
 }
 
 impl AsKey<()> for () {
@@ -140,6 +160,10 @@ impl AsKey<()> for () {
 impl Key for () {
     fn read_key(_: &mut &[u8]) -> Option<()> {
         Some(())
+    }
+
+    fn write_json(&self, to: &mut Vec<u8>) {
+        to.extend_from_slice(b"null");
     }
 }
 
@@ -154,6 +178,14 @@ macro_rules! tuple {
         impl<$($key: Key),*> Key for ($($key,)*) {
             fn read_key(bytes: &mut &[u8]) -> Option<Self> {
                 Some(($($key::read_key(bytes)?,)*))
+            }
+
+            fn write_json(&self, to: &mut Vec<u8>) {
+                $(
+                    to.push(if $index == 0 { b'[' } else { b',' });
+                    self.$index.write_json(to);
+                )*
+                to.push(b']');
             }
         }
     };

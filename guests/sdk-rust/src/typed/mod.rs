@@ -8,10 +8,14 @@ mod interface;
 mod key;
 mod messages;
 #[doc(hidden)]
+pub mod migration;
+#[doc(hidden)]
 pub mod runtime;
 mod table;
 #[cfg(not(target_family = "wasm"))]
 mod testing;
+#[doc(hidden)]
+pub mod versions;
 
 /// The JSON encoding, for use outside of calls and tables.
 pub use statehouse_codec as codec;
@@ -21,5 +25,6 @@ pub use statehouse_macros::{GuestType as Type, machine, remote};
 pub use self::context::{Context, EndedLease, NoEvents, View};
 pub use self::key::{AsKey, Key, Prefix};
 pub use self::messages::{Call, RemoteCall};
+pub use self::migration::{FailedRow, Migration};
 pub use self::table::{Rows, Table};
 pub use crate::{Outcome, SendFailure, Status};

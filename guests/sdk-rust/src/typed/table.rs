@@ -1,4 +1,5 @@
-//! Ordered tables. A row is stored under the table's name, a zero byte and its key; its value is JSON.
+//! Ordered tables. A row is stored under the table's name, a zero byte and its key; its value is JSON,
+//! with a prefix if the table has a version above 1.
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -6,19 +7,26 @@ use std::marker::PhantomData;
 
 use statehouse_codec::{Mode, Type, decode, words};
 
+use super::versions::{Reader, StoredRow, Versioned, write_row};
 use super::{AsKey, Context, Key, Prefix, View};
 use crate::{Pair, after_prefix};
 
 /// Rows in an iterator's first page. Pages then double, so that stopping early wastes little.
 const FIRST_PAGE_ROWS: u32 = 16;
 const PAGE_ROWS_MAX: u32 = 1_024;
+/// Messages show at most this much of a key.
+pub(super) const SHOWN_KEY_BYTES_MAX: usize = 200;
 
 /// An ordered table with keys of type `K` and values of type `V`. Declare it as a constant.
 ///
-/// Reading panics if a stored row does not have these types: convert such rows in an `#[upgrade]` function.
-/// Unknown fields are ignored, and a missing field is `None` if it is optional.
+/// Unknown fields of a row are ignored, and a missing field is `None` if it is optional. For other changes of
+/// `V`, give the table a version: `#[table(version = 2, from_1 = function)]` in the module of `#[machine]`.
+/// Reading panics if a row cannot be read or converted.
 pub struct Table<K, V> {
     name: &'static str,
+    version: u32,
+    /// Reads a row of any version up to the table's. Tables of version 1 need none.
+    reader: Option<Reader<V>>,
     rows: PhantomData<fn(K) -> V>,
 }
 
@@ -31,7 +39,13 @@ impl<K: Key, V: Type> Table<K, V> {
             assert!(name.as_bytes()[at] != 0, "a table's name must not contain a zero byte");
             at += 1;
         }
-        Table { name, rows: PhantomData }
+        Table { name, version: 1, reader: None, rows: PhantomData }
+    }
+
+    /// Only for `#[table]`, which also starts the conversion in the background.
+    #[doc(hidden)]
+    pub const fn with_version(self, version: u32, reader: Reader<V>) -> Table<K, V> {
+        Table { version, reader: Some(reader), ..self }
     }
 
     /// The value of a row.
@@ -48,7 +62,7 @@ impl<K: Key, V: Type> Table<K, V> {
     pub fn set<E>(&self, ctx: &Context<E>, key: impl AsKey<K>, value: impl Borrow<V>) {
         self.with_key(ctx, key, |buffer| {
             let key_len = buffer.len();
-            value.borrow().write(buffer);
+            write_row(self.version, value.borrow(), buffer);
             let (key, json) = buffer.split_at(key_len);
             ctx.map.set(key, json);
         });
@@ -83,7 +97,12 @@ impl<K: Key, V: Type> Table<K, V> {
 
     /// Calls `then` with a buffer that holds a row's key in the store.
     #[inline]
-    fn with_key<T>(&self, view: &View, key: impl AsKey<K>, then: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+    pub(super) fn with_key<T>(
+        &self,
+        view: &View,
+        key: impl AsKey<K>,
+        then: impl FnOnce(&mut Vec<u8>) -> T,
+    ) -> T {
         view.with_buffer(|buffer| {
             words::append(b"", self.name.as_bytes(), &[0], buffer);
             key.write_key(buffer);
@@ -91,23 +110,75 @@ impl<K: Key, V: Type> Table<K, V> {
         })
     }
 
-    fn value(&self, key: &[u8], json: &[u8]) -> V {
-        decode(json, Mode::Lenient).unwrap_or_else(|error| unreadable(self.name, key, "value", &error))
+    fn value(&self, key: &[u8], stored: &[u8]) -> V {
+        self.read(stored)
+            .unwrap_or_else(|reason| unreadable(self.name, &self.key_text(key), "value", &reason))
+    }
+
+    #[inline]
+    fn read(&self, stored: &[u8]) -> Result<V, String> {
+        match self.reader {
+            Some(reader) => reader(StoredRow::parse(stored, self.version)?),
+            // The prefix of a later version is not JSON.
+            None => decode(stored, Mode::Lenient)
+                .map_err(|error| StoredRow::parse(stored, 1).err().unwrap_or_else(|| error.to_string())),
+        }
+    }
+
+    /// Decodes a row's key in the store.
+    fn key(&self, stored: &[u8]) -> Option<K> {
+        let mut rest = &stored[self.name.len() + 1..];
+        K::read_key(&mut rest).filter(|_| rest.is_empty())
+    }
+
+    #[cold]
+    fn key_text(&self, stored: &[u8]) -> String {
+        let mut json = Vec::new();
+        if let Some(key) = self.key(stored) {
+            key.write_json(&mut json);
+        }
+        if json.is_empty() {
+            let bytes = stored[self.name.len() + 1..].iter();
+            return bytes.fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}"));
+        }
+        String::from_utf8_lossy(&json).into_owned()
     }
 
     fn row(&self, (stored, json): Pair) -> (K, V) {
-        let mut rest = &stored[self.name.len() + 1..];
-        match K::read_key(&mut rest) {
-            Some(key) if rest.is_empty() => (key, self.value(&stored, &json)),
-            _ => unreadable(self.name, &stored, "key", &"it has another type"),
+        match self.key(&stored) {
+            Some(key) => (key, self.value(&stored, &json)),
+            None => unreadable(self.name, &self.key_text(&stored), "key", "it has another type"),
         }
     }
 }
 
+impl<K: Key, V: Type> Versioned for Table<K, V> {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn version(&self) -> u32 {
+        self.version
+    }
+
+    fn convert(&self, stored: &[u8]) -> Result<Option<Vec<u8>>, String> {
+        if StoredRow::parse(stored, self.version)?.version == self.version {
+            return Ok(None);
+        }
+        let mut converted = Vec::with_capacity(2 * stored.len());
+        write_row(self.version, &self.read(stored)?, &mut converted);
+        Ok(Some(converted))
+    }
+
+    fn show_key(&self, stored: &[u8]) -> String {
+        self.key_text(stored)
+    }
+}
+
 #[cold]
-fn unreadable(table: &str, key: &[u8], part: &str, reason: &dyn std::fmt::Display) -> ! {
-    let key = key[table.len() + 1..].escape_ascii();
-    panic!("cannot read a {part} of the table {table:?}: {reason} (the key's bytes are \"{key}\")");
+fn unreadable(table: &str, key: &str, part: &str, reason: &str) -> ! {
+    let key = &key[..key.floor_char_boundary(SHOWN_KEY_BYTES_MAX)];
+    panic!("cannot read a {part} of the table {table:?}: {reason} (the key is {key})");
 }
 
 /// An iterator over the rows of a table, which fetches them page by page.

@@ -2,8 +2,10 @@
 
 use statehouse_codec::{Mode, Object, Shape, Type, decode, encode_call, encode_object};
 
-use super::View;
+use super::migration::{self, MIGRATE, MIGRATIONS};
 use super::runtime::{Interface, TYPED_ERROR};
+use super::versions::{Versioned, write_row};
+use super::{AsKey, Key, Migration, Table, View};
 use crate::{Answer, Event, Refusal, Status, Stored, TestHost};
 
 impl TestHost {
@@ -17,6 +19,45 @@ impl TestHost {
             Ok(json) => self.settle(id, Status::Answered, 0, json),
             Err(json) => self.settle(id, Status::Refused, TYPED_ERROR, json),
         }
+    }
+
+    /// Stores a row as a former version of the machine would have. The next upgrade converts the table.
+    pub fn set_former_row<K: Key, V: Type>(
+        &mut self,
+        table: &Table<K, V>,
+        version: u32,
+        key: impl AsKey<K>,
+        value: &impl Type,
+    ) {
+        let key = test_view(self, |view| table.with_key(view, key, |key| key.clone()));
+        let mut row = Vec::new();
+        write_row(version, value, &mut row);
+        self.edit(|store| {
+            store.set(&key, &row);
+            migration::forget(store, table.name());
+        });
+    }
+
+    /// The progress of each table whose version is above 1.
+    ///
+    /// # Panics
+    /// If the machine has no such table.
+    pub fn migrations(&self) -> Vec<Migration> {
+        let answer = self.query(MIGRATIONS);
+        read(&answer.unwrap_or_else(|_| panic!("the machine has no table with `#[table(version = ..)]`")))
+    }
+
+    /// Advances the clock until the conversion that an upgrade has started is over, and returns its result.
+    /// Each step takes a millisecond.
+    ///
+    /// # Panics
+    /// If a step crashes, or if the machine has no table whose version is above 1.
+    pub fn finish_migrations(&mut self) -> Vec<Migration> {
+        while let Some(step) = self.outbox().into_iter().find(|entry| entry.payload == MIGRATE) {
+            assert!(step.reason.is_empty(), "the conversion of rows has stopped: {}", step.reason);
+            self.advance(step.due_ms.saturating_sub(self.time_ms()));
+        }
+        self.migrations()
     }
 }
 

@@ -38,6 +38,8 @@ type Host struct {
 	state  state
 	index  uint64
 	timeMs uint64
+	// replayedUser is set during an input of a replay file.
+	replayedUser *string
 }
 
 // New creates the machine, with the arguments of its hook init. Mistakes in declarations end the test.
@@ -158,6 +160,8 @@ func (h *Host) run(input guest.Input, f func(*call, guest.Input) error) (err err
 	defer func() {
 		if reason := recover(); reason != nil {
 			err = &Crash{fmt.Sprint(reason), string(debug.Stack())}
+		} else if call.unknownRead != "" {
+			err = &Crash{Reason: call.unknownRead}
 		}
 		call.finish(err == nil)
 	}()
@@ -202,7 +206,7 @@ func (h *Host) Advance(by time.Duration) {
 
 // Grant starts a lease, as a client does.
 func (h *Host) Grant(ttl time.Duration) guest.Lease {
-	h.state.lastLease++
+	h.state.takeLeaseID()
 	ms := uint64(ttl.Milliseconds())
 	h.state.leases[h.state.lastLease] = lease{ttlMs: ms, deadlineMs: h.timeMs + ms, ofClient: true}
 	return guest.Lease(h.state.lastLease)

@@ -31,6 +31,8 @@ type state struct {
 	attached  map[string]uint64
 	lastLease uint64
 	outbox
+	// coverage is nil unless the rows come from a replay file.
+	coverage *coverage
 }
 
 type lease struct {
@@ -55,6 +57,13 @@ func (s *state) due(untilMs uint64) (first uint64, ok bool) {
 	return first, ok
 }
 
+// takeLeaseID advances lastLease. A replay file can have leases that clients were granted between its inputs.
+func (s *state) takeLeaseID() {
+	for isTaken := true; isTaken; _, isTaken = s.leases[s.lastLease] {
+		s.lastLease++
+	}
+}
+
 // search returns the position of the first row at or after a key.
 func (s *state) search(key []byte) (at int, found bool) {
 	return slices.BinarySearchFunc(s.rows, key, func(row guest.Pair, key []byte) int { return bytes.Compare(row.Key, key) })
@@ -63,11 +72,13 @@ func (s *state) search(key []byte) (at int, found bool) {
 // put sets a row, or deletes it if value is nil. It returns the former value.
 func (s *state) put(key, value []byte) (former []byte) {
 	at, found := s.search(key)
-	if found {
+	switch {
+	case found && value != nil:
+		former, s.rows[at].Value = s.rows[at].Value, value
+	case found:
 		former = s.rows[at].Value
 		s.rows = slices.Delete(s.rows, at, at+1)
-	}
-	if value != nil {
+	case value != nil:
 		s.rows = slices.Insert(s.rows, at, guest.Pair{Key: key, Value: value})
 	}
 	return former
@@ -80,6 +91,8 @@ type call struct {
 	kind guest.InputKind
 	// fired is the timer or reply whose command this is.
 	fired *Entry
+	// unknownRead is the mistake of reading a row that a replay file lacks. The machine cannot recover from it.
+	unknownRead string
 	// undo has the inverse of every change so far.
 	undo                                              []func()
 	emitted                                           []Event[[]byte]
@@ -149,6 +162,7 @@ func (c *call) Get(key []byte) ([]byte, bool) {
 	if at, found := c.search(key); found {
 		return c.rows[at].Value, true
 	}
+	c.checkKnown(key, successor(key))
 	return nil, false
 }
 
@@ -160,6 +174,10 @@ func (c *call) Set(key, value []byte) {
 
 func (c *call) Delete(key []byte) {
 	c.write("delete a row", key, nil)
+	if c.coverage != nil {
+		remember(c, c.coverage.absent, string(key))
+		c.coverage.absent[string(key)] = true
+	}
 	former := c.put(key, nil)
 	c.undo = append(c.undo, func() { c.put(key, former) })
 }
@@ -176,9 +194,15 @@ func (c *call) Scan(start, end []byte, rowsMax uint32, backward bool) (pairs []g
 	for _, row := range rows {
 		pairs = append(pairs, row)
 		if size += len(row.Key) + len(row.Value); size >= scanBytes || len(pairs) == int(rowsMax) {
+			if backward {
+				start = row.Key
+			} else {
+				end = successor(row.Key)
+			}
 			break
 		}
 	}
+	c.checkKnown(start, end)
 	return pairs
 }
 
@@ -193,8 +217,9 @@ func (c *call) Grant(ttlMs uint64) (uint64, bool) {
 	if len(c.leases) >= c.host.LeasesMax {
 		return 0, false
 	}
-	c.lastLease++
-	c.undo = append(c.undo, func() { c.lastLease-- })
+	last := c.lastLease
+	c.undo = append(c.undo, func() { c.lastLease = last })
+	c.takeLeaseID()
 	remember(c, c.leases, c.lastLease)
 	c.leases[c.lastLease] = lease{ttlMs: ttlMs, deadlineMs: c.host.timeMs + ttlMs}
 	return c.lastLease, true
@@ -253,6 +278,9 @@ func (c *call) Remaining(id uint64) (uint64, bool) {
 }
 
 func (c *call) User() (string, bool) {
+	if user := c.host.replayedUser; user != nil {
+		return *user, *user != ""
+	}
 	if c.kind == guest.InputLeaseEnded || c.fired != nil {
 		return "", false
 	}
