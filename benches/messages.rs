@@ -5,6 +5,8 @@
 //! - Messages: 100 clients send commands, in turn plain ones and ones that also send a message to a machine
 //!   on another node. The cost of a message is the difference in the nodes' processor time, until all have
 //!   arrived.
+//! - Endless messages: the latency of a lone client of another machine, in turn without and beside two
+//!   machines that message each other for ever.
 //! - Waiting timers: the processor time of idle nodes, without timers and with a million.
 //!
 //! `cargo bench --profile release --bench messages -- [SECONDS] [ROUNDS]`: 5 seconds and 5 rounds by default.
@@ -14,7 +16,7 @@ mod process;
 
 use std::time::{Duration, Instant};
 
-use process::{Cluster, Node};
+use process::{Cluster, Node, report};
 use statehouse::client::Client;
 use statehouse::machine::outcome::Outcome;
 use statehouse::node::types::Consistency;
@@ -22,11 +24,13 @@ use statehouse::node::types::Consistency;
 const CLIENTS: usize = 100;
 const COURIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/courier/courier.component.wasm");
 
+fn run(cluster: &Cluster, arguments: &[&str]) {
+    let done = process::program().args(["--endpoints", cluster.nodes[0].address()]).args(arguments).output();
+    assert!(done.as_ref().is_ok_and(|done| done.status.success()), "{done:?}");
+}
+
 async fn create(cluster: &Cluster, name: &str, leader: &str) {
-    let mut create = process::program();
-    create.args(["--endpoints", cluster.nodes[0].address(), "machine", "create", name, "--module", COURIER]);
-    let created = create.output();
-    assert!(created.as_ref().is_ok_and(|created| created.status.success()), "{created:?}");
+    run(cluster, &["machine", "create", name, "--module", COURIER, "--init", name]);
     let (client, begun) = (cluster.nodes[0].client(), Instant::now());
     while let Err(why) = client.transfer_leader(Some(name), leader).await {
         assert!(begun.elapsed() < Duration::from_secs(60), "{why}");
@@ -85,6 +89,36 @@ async fn cost(cluster: &Cluster, command: &'static str, time: Duration) -> (f64,
     ((cpu_us(cluster) - cpu_before_us) as f64 / count as f64, count as f64 / begun.elapsed().as_secs_f64())
 }
 
+/// The 99th percentile of a lone client's commands, in milliseconds.
+async fn latency_ms(client: &Client, time: Duration) -> f64 {
+    let (begun, mut latencies) = (Instant::now(), Vec::new());
+    while begun.elapsed() < time {
+        let sent = Instant::now();
+        apply(client, "sender", "add 1").await;
+        latencies.push(sent.elapsed());
+    }
+    latencies.sort_unstable();
+    latencies[latencies.len() * 99 / 100].as_secs_f64() * 1_000.0
+}
+
+/// Compares a machine's latency without and beside an endless exchange of messages.
+async fn compare_beside_loop(cluster: &Cluster, time: Duration, rounds: u64) {
+    let (client, mut pairs) = (cluster.nodes[0].client(), Vec::new());
+    create(cluster, "ping", "bench-1").await;
+    create(cluster, "pong", "bench-2").await;
+    apply(&client, "ping", "echo pong").await;
+    for _ in 0..rounds {
+        run(cluster, &["outbox", "pause", "ping"]);
+        let alone = latency_ms(&client, time).await;
+        run(cluster, &["outbox", "resume", "ping"]);
+        pairs.push((alone, latency_ms(&client, time).await));
+    }
+    run(cluster, &["outbox", "pause", "ping"]);
+    assert!(query(&client, "pong", "count").await.parse::<u64>().is_ok_and(|count| count > 100));
+    report("a lone client, 99th percentile, ms", pairs.iter().map(|pair| pair.0).collect());
+    report("the same beside endless messages", pairs.iter().map(|pair| pair.1).collect());
+}
+
 /// The processor time of all nodes without load, in percent of a core.
 async fn idle_percent(cluster: &Cluster) -> f64 {
     // Compactions end, and groups fall asleep.
@@ -92,12 +126,6 @@ async fn idle_percent(cluster: &Cluster) -> f64 {
     let before_us = cpu_us(cluster);
     tokio::time::sleep(Duration::from_secs(10)).await;
     (cpu_us(cluster) - before_us) as f64 / 100_000.0
-}
-
-fn report(name: &str, mut values: Vec<f64>) {
-    values.sort_by(f64::total_cmp);
-    let (least, median, most) = (values[0], values[values.len() / 2], values[values.len() - 1]);
-    println!("{name:<46} {median:>9.1} ({least:.1} to {most:.1})");
 }
 
 #[tokio::main(worker_threads = 2)]
@@ -108,12 +136,14 @@ async fn main() {
     let cluster = Cluster::start(directory.path()).await;
     create(&cluster, "sender", "bench-1").await;
     create(&cluster, "receiver", "bench-2").await;
+    let idle_without = idle_percent(&cluster).await;
 
     let mut lateness = Vec::new();
     for round in 0..rounds {
         lateness.push(lateness_ms(&cluster, &format!("timers-{round}"), time).await);
     }
     report("lateness of timers, 99th percentile, ms", lateness);
+    compare_beside_loop(&cluster, time, rounds).await;
 
     let mut pairs = Vec::new();
     for _ in 0..rounds {
@@ -134,12 +164,12 @@ async fn main() {
         pairs.iter().map(|(plain, sending)| sending.0 / plain.0 - 1.0).collect(),
     );
 
-    let (client, without) = (cluster.nodes[0].client(), idle_percent(&cluster).await);
+    let client = cluster.nodes[0].client();
     for _ in 0..200 {
         apply(&client, "sender", "times 5000 after 86400000 add 1").await;
     }
     println!(
-        "idle, % of a core: {without:.1} without timers, {:.1} with a million",
+        "idle, % of a core: {idle_without:.1} without timers, {:.1} with a million",
         idle_percent(&cluster).await
     );
 }

@@ -12,7 +12,7 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet};
 const ROOT: &str = "proto";
 
 /// Messages that nodes also send each other. The crate defines their types itself, with the same tags.
-const SHARED: [&str; 14] = [
+const SHARED: [&str; 22] = [
     "NodeReport",
     "HealthCheck",
     "Behind",
@@ -27,6 +27,14 @@ const SHARED: [&str; 14] = [
     "OutboxPage",
     "OutboxSweep",
     "OutboxChange",
+    "VersionStatus",
+    "KeptStateStatus",
+    "GuardStatus",
+    "AlarmStatus",
+    "HistoryEntry",
+    "LostKeys",
+    "LostKey",
+    "RollbackPreview",
 ];
 
 /// Messages that were released with `Eq` and `Hash`. prost no longer derives those, because the messages have
@@ -64,7 +72,7 @@ const SERVED_RAW: [&str; 2] = ["KV", "Watch"];
 /// Services that have gained methods since a release. Their server traits have defaults, so that
 /// implementations written for that release still compile. Not for services that stream responses: tonic's
 /// defaults change the signatures of those methods.
-const EXTENDED: [&str; 2] = ["Machines", "Members"];
+const EXTENDED: [&str; 3] = ["Machines", "Members", "Modules"];
 
 type Done = Result<(), Box<dyn error::Error>>;
 

@@ -98,6 +98,8 @@ impl ClusterVersion {
     pub(crate) const INPUT_LIMITS: ClusterVersion = ClusterVersion(8);
     /// From this one on, machines have outboxes, and the catalog has destinations of webhooks.
     pub(crate) const MESSAGES: ClusterVersion = ClusterVersion(8);
+    /// From this one on, machines record their upgrades and can be rolled back, rehearsed and replayed.
+    pub(crate) const ROLLBACKS: ClusterVersion = ClusterVersion(8);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::IDEMPOTENCY_KEYS;
 

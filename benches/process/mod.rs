@@ -172,3 +172,10 @@ impl Cluster {
         }
     }
 }
+
+/// Prints the median and the range of some values.
+pub fn report(name: &str, mut values: Vec<f64>) {
+    values.sort_by(f64::total_cmp);
+    let (least, median, most) = (values[0], values[values.len() / 2], values[values.len() - 1]);
+    println!("{name:<46} {median:>9.1} ({least:.1} to {most:.1})");
+}

@@ -179,6 +179,16 @@ groups:
             `statehouse machine show {{ $labels.machine }}` names the last crash, and the node's log has its trace.
             Fix the component, and run `statehouse machine upgrade`.
 
+      # The gauge stays at 1 until the machine's next upgrade, rollback or confirmation.
+      - alert: StatehouseGuardFired
+        expr: max by (job, machine) (statehouse_machine_guard_alarm) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The new module of the machine {{ $labels.machine }} crashed, and the guard of its upgrade has fired."
+          description: >-
+            `statehouse machine history {{ $labels.machine }}` shows whether the previous module runs again, and the node's
+            log has the traces. Upgrade to a fixed module, or run `statehouse machine confirm {{ $labels.machine }}`.
+
       - alert: StatehouseOutboxFailed
         expr: max by (job, machine) (statehouse_machine_outbox_failed) > 0
         for: 5m

@@ -9,7 +9,10 @@ use super::{PAGE_MAX, ServiceContext, audit, page, refused};
 use crate::access::Right;
 use crate::catalog::REPLICAS_DEFAULT;
 use crate::error::Error;
+use crate::id::Index;
 use crate::machine::settings::Settings;
+use crate::node::UpgradeOptions;
+use crate::node::types::RollbackPreview;
 use crate::proto::v1;
 use crate::proto::v1::machines_server::Machines;
 
@@ -77,8 +80,10 @@ impl Machines for MachinesService {
         let v1::GetMachineRequest { name } = request.into_inner();
         caller.check_seen(&self.context.node, &name)?;
         let machine = self.context.node.find_machine(&name).await.map_err(refused)?;
-        let (outbox, crashes) = self.context.node.describe_outbox(&name).await;
-        Ok(Response::new(v1::Machine { outbox, crashes, ..machine.into() }))
+        let node = &self.context.node;
+        let ((outbox, crashes), versions) =
+            tokio::join!(node.describe_outbox(&name), node.describe_versions(&name, Index(0)));
+        Ok(Response::new(v1::Machine { outbox, crashes, versions, ..machine.into() }))
     }
 
     async fn describe(
@@ -159,18 +164,79 @@ impl Machines for MachinesService {
         request: Request<v1::UpgradeMachineRequest>,
     ) -> Result<Response<v1::UpgradeMachineResponse>, Status> {
         let caller = Caller::of(request.extensions());
-        let v1::UpgradeMachineRequest { name, module, argument, force } = request.into_inner();
+        let v1::UpgradeMachineRequest { name, module, argument, force, keep_ms, guard_ms, guard_crashes } =
+            request.into_inner();
         caller.check(&self.context.node, Right::Manage, &name)?;
         self.check_size("argument", argument.len()).map_err(refused)?;
         let module = self.context.module_digest(&module).await.map_err(refused)?;
-        audit::note_details(format_args!("the module {module}{}", if force { ", forced" } else { "" }));
+        let forced = if force { ", forced" } else { "" };
+        let kept = keep_ms.map(|keep_ms| format!(", state kept for {keep_ms} ms")).unwrap_or_default();
+        let guarded = if guard_ms > 0 { format!(", guarded for {guard_ms} ms") } else { String::new() };
+        audit::note_details(format_args!("the module {module}{forced}{kept}{guarded}"));
         let node = caller.through(&self.context.node);
         if !force {
             node.check_compatible(&name, module).await.map_err(refused)?;
         }
-        let upgraded = node.upgrade_machine(&name, module, argument).await;
-        let (machine, answer) = upgraded.map_err(refused)?;
-        Ok(Response::new(v1::UpgradeMachineResponse { machine: Some(machine.into()), answer }))
+        let options = UpgradeOptions { keep_ms, guard_ms, guard_crashes };
+        let upgraded = node.upgrade_with(&name, module, argument, options).await.map_err(refused)?;
+        let versions = node.describe_versions(&name, upgraded.index).await;
+        let machine = Some(v1::Machine { versions, ..upgraded.machine.into() });
+        Ok(Response::new(v1::UpgradeMachineResponse { machine, answer: upgraded.answer }))
+    }
+
+    async fn history(
+        &self,
+        request: Request<v1::MachineHistoryRequest>,
+    ) -> Result<Response<v1::MachineHistoryResponse>, Status> {
+        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+        let v1::MachineHistoryRequest { name } = request.into_inner();
+        caller.check_seen(node, &name)?;
+        let (versions, entries) = node.machine_history(&name).await.map_err(refused)?;
+        Ok(Response::new(v1::MachineHistoryResponse { entries, versions: Some(versions) }))
+    }
+
+    async fn preview_rollback(
+        &self,
+        request: Request<v1::PreviewRollbackRequest>,
+    ) -> Result<Response<RollbackPreview>, Status> {
+        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+        let v1::PreviewRollbackRequest { name, with_state, limit } = request.into_inner();
+        caller.check(node, Right::Manage, &name)?;
+        let keys_withheld = with_state && caller.check(node, Right::Query, &name).is_err();
+        let keys_max = if keys_withheld { 0 } else { limit };
+        let preview = node.preview_rollback(&name, with_state, keys_max).await.map_err(refused)?;
+        if let Some(lost) = &preview.lost_keys {
+            audit::note_details(format_args!("keys listed: {}", lost.keys.len()));
+        }
+        Ok(Response::new(RollbackPreview { keys_withheld, ..preview }))
+    }
+
+    async fn rollback(
+        &self,
+        request: Request<v1::RollbackMachineRequest>,
+    ) -> Result<Response<v1::RollbackMachineResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let v1::RollbackMachineRequest { name, with_state, last_index } = request.into_inner();
+        let scope = if with_state { "the code and the state" } else { "the code" };
+        audit::note_details(scope);
+        caller.check(&self.context.node, Right::Manage, &name)?;
+        let node = caller.through(&self.context.node);
+        let done = node.roll_back_machine(&name, with_state, last_index).await.map_err(refused)?;
+        let (module, index, lost_commands) = (done.module.to_string(), done.index.0, done.lost_commands);
+        let lost = lost_commands.map(|count| format!(", commands lost: {count}")).unwrap_or_default();
+        audit::note_details(format_args!("{scope}, to the module {module}{lost}"));
+        Ok(Response::new(v1::RollbackMachineResponse { module, index, lost_commands }))
+    }
+
+    async fn confirm(
+        &self,
+        request: Request<v1::ConfirmUpgradeRequest>,
+    ) -> Result<Response<v1::ConfirmUpgradeResponse>, Status> {
+        let caller = Caller::of(request.extensions());
+        let v1::ConfirmUpgradeRequest { name } = request.into_inner();
+        caller.check(&self.context.node, Right::Manage, &name)?;
+        caller.through(&self.context.node).confirm_upgrade(&name).await.map_err(refused)?;
+        Ok(Response::new(v1::ConfirmUpgradeResponse {}))
     }
 
     async fn delete(

@@ -39,6 +39,8 @@ mod modules;
 mod nodes;
 mod outboxes;
 mod readiness;
+mod rehearsals;
+mod replays;
 mod sessions;
 mod sites;
 mod socket;
@@ -85,6 +87,8 @@ use crate::proto::v1::members_server::MembersServer;
 use crate::proto::v1::modules_server::ModulesServer;
 use crate::proto::v1::nodes_server::NodesServer;
 use crate::proto::v1::outboxes_server::OutboxesServer;
+use crate::proto::v1::rehearsals_server::RehearsalsServer;
+use crate::proto::v1::replays_server::ReplaysServer;
 use crate::proto::v1::sessions_server::SessionsServer;
 use crate::proto::v1::users_server::UsersServer;
 use crate::proto::v1::watches_server::WatchesServer;
@@ -474,6 +478,8 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
     let modules = ModulesServer::new(modules::ModulesService::new(context.clone()));
     let nodes = NodesServer::new(nodes::NodesService::new(context.clone()));
     let outboxes = OutboxesServer::new(outboxes::OutboxesService(context.clone()));
+    let replays = ReplaysServer::new(replays::ReplaysService(context.clone()));
+    let rehearsals = RehearsalsServer::new(rehearsals::RehearsalsService(context.clone()));
     let sessions = SessionsServer::new(sessions::SessionsService::new(context.clone()));
     let users = UsersServer::new(UsersService::new(context.clone()));
     let watches = WatchesServer::new(watches::WatchesService::new(context.clone()));
@@ -495,6 +501,8 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
         .add_service(members.accept_compressed(Gzip))
         .add_service(outboxes.accept_compressed(Gzip))
         .add_service(destinations.accept_compressed(Gzip))
+        .add_service(replays.accept_compressed(Gzip))
+        .add_service(rehearsals.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(sessions.accept_compressed(Gzip))
         .add_service(users.accept_compressed(Gzip))
         .add_service(watches.accept_compressed(Gzip))

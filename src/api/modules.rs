@@ -1,4 +1,4 @@
-//! The gRPC service `Modules`: uploads and lists modules.
+//! The gRPC service `Modules`: uploads, lists and deletes modules.
 
 use std::sync::Arc;
 
@@ -8,12 +8,16 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{PAGE_MAX, ServiceContext, audit, page, parse_digest, refused};
 use crate::error::Error;
 use crate::id::Digest;
+use crate::node::Deletion;
 use crate::node::types::Push;
 use crate::proto::v1::modules_server::Modules;
 use crate::proto::v1::{self, push_module_request::Part};
 
 /// Maximum size of a label.
 const LABEL_BYTES_MAX: usize = 255;
+
+/// The most modules in one request to delete them.
+const DELETIONS_MAX: usize = 1_000;
 
 /// Implements the gRPC service `Modules`.
 pub struct ModulesService {
@@ -131,6 +135,38 @@ impl Modules for ModulesService {
         let digest = self.context.module_digest(&request.into_inner().digest).await.map_err(refused)?;
         let module = self.context.node.find_module(digest).await.map_err(refused)?;
         Ok(Response::new(module.into()))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<v1::DeleteModulesRequest>,
+    ) -> Result<Response<v1::DeleteModulesResponse>, Status> {
+        let v1::DeleteModulesRequest { digests, age_min_ms, dry_run } = request.into_inner();
+        if digests.len() > DELETIONS_MAX {
+            return Err(refused(Error::TooLarge(format!(
+                "the request names {} modules, the limit is {DELETIONS_MAX}: send several",
+                digests.len()
+            ))));
+        }
+        let modules = digests.iter().map(|digest| parse_digest(digest)).collect::<Result<_, _>>();
+        let deletion = Deletion { modules: modules.map_err(refused)?, age_min_ms, is_dry_run: dry_run };
+        let report = self.context.node.delete_modules(deletion).await.map_err(refused)?;
+        let deleted = Vec::from_iter(report.deleted.keys().map(Digest::to_string));
+        match (dry_run, deleted.is_empty()) {
+            (true, _) => audit::note_details(format_args!("a dry run")),
+            (false, true) => audit::note_details(format_args!("no module was deleted")),
+            (false, false) => {
+                audit::note_details(format_args!("deleted {}: {}", deleted.len(), deleted.join(" ")))
+            }
+        }
+        let deleted = report.deleted.into_iter().map(|(digest, bytes)| (digest, String::new(), bytes));
+        let kept = report.kept.into_iter().map(|(digest, reason)| (digest, reason, 0));
+        let mut modules = Vec::from_iter(deleted.chain(kept).map(|(digest, kept_because, freed_bytes)| {
+            v1::ModuleDeletion { digest: digest.to_string(), kept_because, freed_bytes }
+        }));
+        modules.sort_by(|a, b| a.digest.cmp(&b.digest));
+        let absent_nodes = report.absent_nodes.into_iter().collect();
+        Ok(Response::new(v1::DeleteModulesResponse { modules, absent_nodes }))
     }
 }
 

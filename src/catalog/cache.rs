@@ -21,6 +21,8 @@ use crate::machine::view::{Direction, Span, Table, View};
 pub struct Catalog {
     /// By digest.
     pub modules: BTreeMap<Digest, ModuleRecord>,
+    /// The modules that a deletion has marked.
+    pub(crate) marked_modules: BTreeSet<Digest>,
     /// By name.
     pub machines: BTreeMap<Arc<str>, Arc<MachineRecord>>,
     /// Machines by group.
@@ -67,6 +69,8 @@ impl Catalog {
                 self.modules.insert(record.digest()?, record);
             }
             (keys::MODULES, None) => drop(self.modules.remove(&digest_of(name)?)),
+            (keys::REMOVAL_MARKS, Some(_)) => drop(self.marked_modules.insert(digest_of(name)?)),
+            (keys::REMOVAL_MARKS, None) => drop(self.marked_modules.remove(&digest_of(name)?)),
             (keys::MACHINES, Some(value)) => {
                 self.insert_machine(MachineRecord::decode(value).map_err(|_| damaged())?);
             }

@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::record::{Change, Command, ModuleRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
-use super::{DestinationChange, RemoveModule, access, keys, machines, nodes};
+use super::{DestinationChange, RemoveModule, access, keys, machines, modules, nodes};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, GroupId};
 use crate::machine::call::{CallError, CallState};
@@ -88,7 +88,7 @@ fn change(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Result
         }
         Some(Change::Access(change)) => access::change(store, context, change),
         None => match RemoveModule::read(store, bytes)? {
-            Some(removal) => removal.apply(store),
+            Some(removal) => removal.apply(store, context.index),
             None => match DestinationChange::read(store, bytes)? {
                 Some(change) => change.apply(store),
                 None => refuse(RefusalCode::Malformed, "not a command of the catalog"),
@@ -106,6 +106,7 @@ fn register_module(
         let message = format!("a digest of {} bytes; 32 are needed", record.digest.len());
         return refuse(RefusalCode::Malformed, message);
     }
+    modules::unmark(store, &record.digest)?;
     if !store.has_module(&record.digest)? {
         record.pushed_ms = context.time;
         store.call_state.set(keys::key(keys::MODULES, &record.digest), record.encode_to_vec())?;

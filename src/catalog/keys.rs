@@ -2,6 +2,8 @@
 
 /// Modules. The digest follows.
 pub(super) const MODULES: u8 = b'm';
+/// Marks of modules that are about to be removed. The digest follows.
+pub(super) const REMOVAL_MARKS: u8 = b'k';
 /// Machines. The name follows.
 pub(super) const MACHINES: u8 = b'n';
 /// Nodes. The id follows, big-endian.

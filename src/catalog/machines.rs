@@ -7,7 +7,7 @@ use prost::Message;
 use super::placement::Load;
 use super::record::{MachineRecord, MachineUpgraded, RefusalCode, ReplicaRecord};
 use super::store::{ChangeError, Store, refuse};
-use super::{check_name, check_replicas, keys};
+use super::{RemoveModule, check_name, check_replicas, keys, modules};
 use crate::machine::outcome::Context;
 
 pub(super) fn create(
@@ -25,6 +25,11 @@ pub(super) fn create(
     if !store.has_module(&record.module)? {
         let message = format!("no module {}; push it first", hex::encode(&record.module));
         return refuse(RefusalCode::UnknownModule, message);
+    }
+    match record.restoring {
+        // Its archived log may name any module.
+        true => modules::unmark_all(store)?,
+        false => modules::unmark(store, &record.module)?,
     }
     record.group = store.next_id(keys::LAST_GROUP)?;
     record.created_ms = context.time;
@@ -77,6 +82,10 @@ pub(super) fn ready(store: &mut Store, group: u64) -> Result<Bytes, ChangeError>
 
 /// Records the module that a machine was upgraded to.
 pub(super) fn upgraded(store: &mut Store, upgraded: &MachineUpgraded) -> Result<Bytes, ChangeError> {
+    // A report that comes so late is not of the machine's last change.
+    if store.version()? >= RemoveModule::VERSION && !store.has_module(&upgraded.module)? {
+        return Ok(Bytes::new());
+    }
     if let Some(mut record) = store.machine_of(upgraded.group)? {
         record.module.clone_from(&upgraded.module);
         store.put_machine(&record)?;

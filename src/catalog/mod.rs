@@ -28,7 +28,7 @@ mod tests;
 pub use self::cache::Catalog;
 pub(crate) use self::destinations::{Destination, DestinationChange, Header};
 pub use self::guest::CatalogGuest;
-pub(crate) use self::modules::RemoveModule;
+pub(crate) use self::modules::{RemovalStep, RemoveModule};
 pub use self::nodes::{VOTERS_MAX, removed};
 pub use self::record::{
     Change, MachineRecord, MachineUpgraded, ModuleRecord, NodeRecord, RefusalCode, ReplicaGone,

@@ -14,7 +14,7 @@ use crate::access::{
     UserRecord,
 };
 use crate::error::Fault;
-use crate::id::{GroupId, NodeId};
+use crate::id::{GroupId, Index, NodeId};
 use crate::machine::apply;
 use crate::machine::batch::{AppliedState, Batch, Operation};
 use crate::machine::outcome::Outcome;
@@ -501,4 +501,36 @@ fn only_an_unused_module_is_removed_and_only_from_version_8_on() {
     bench.change(Change::RemoveMachine(bench.copy.machines["a"].group));
     bench.operation(remove());
     assert!(bench.copy.modules.is_empty());
+}
+
+#[test]
+fn a_marked_module_is_removed_unless_it_was_used_or_marked_again_since() {
+    let module = Digest::of(b"m");
+    let step = |bench: &mut Bench, step, marked_at| {
+        bench.operation(Operation::command(RemoveModule::step_command(step, [module], marked_at)));
+    };
+    let uses: [&dyn Fn(&mut Bench); 5] = [
+        &|_| {},
+        &|bench| step(bench, RemovalStep::Unmark, Index(0)),
+        &|bench| step(bench, RemovalStep::Mark, Index(0)),
+        &|bench| {
+            let record = ModuleRecord { digest: module.0.to_vec(), ..Default::default() };
+            bench.change(Change::RegisterModule(record));
+        },
+        &|bench| {
+            bench.create("a", 1);
+            bench.change(Change::RemoveMachine(bench.copy.machines["a"].group));
+        },
+    ];
+    for (number, meanwhile) in uses.into_iter().enumerate() {
+        let mut bench = Bench::of_nodes(1);
+        bench.change(Change::RaiseVersion(RemoveModule::VERSION.0));
+        step(&mut bench, RemovalStep::Mark, Index(0));
+        assert!(bench.copy.marked_modules.contains(&module));
+        let marked_at = bench.applied_state.index;
+        meanwhile(&mut bench);
+        step(&mut bench, RemovalStep::Finish, marked_at);
+        assert_eq!(bench.copy.modules.contains_key(&module), number > 0, "case {number}");
+        assert_eq!(bench.copy.marked_modules.contains(&module), number == 2, "case {number}");
+    }
 }

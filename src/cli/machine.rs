@@ -13,14 +13,17 @@ use serde_json::{Value, json};
 
 use super::input::confirmation::confirm;
 use super::progress::Progress;
+use super::rehearse::RehearseCommand;
+use super::replay::ReplayCommand;
+use super::rollback::{self, VersionCommand};
 use super::settings::{self, Assignment};
+use super::upgrade::UpgradeCommand;
 use super::{AlreadyPrinted, Global, Usage, explain, machine_rows, module, outbox, output, payload, typed};
 use crate::catalog::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use crate::client::Client;
 use crate::config::ETCD_MACHINE;
 use crate::error::Error;
 use crate::id::{Digest, NodeId, Revision};
-use crate::json::bytes_json;
 use crate::kv::Call;
 use crate::kv::messages::RangeRequest;
 use crate::machine::settings::Settings;
@@ -87,28 +90,11 @@ pub enum Machine {
         #[arg(value_name = "NAME=VALUE", required = true, value_parser = settings::assignment)]
         set: Vec<Assignment>,
     },
-    /// Switch a machine to another module, keeping its state, leases, sessions and history
-    #[command(
-        after_help = "Every replica switches at the same index of the log. The new component receives the \
-            argument as an input; if it refuses or fails, the machine keeps its present module and state. \
-            Prints the new component's answer.\n\nExamples:\n  statehouse machine upgrade notes --module \
-            notes2.component.wasm\n  statehouse machine upgrade orders --module orders2.component.wasm \
-            --argument 'currency=EUR'"
-    )]
-    Upgrade {
-        /// Name of the machine
-        name: String,
-        /// The module to run: its digest, a file to push first, or `builtin:kv`
-        #[arg(long, value_name = "DIGEST|FILE|builtin:kv")]
-        module: String,
-        /// An argument for the new component, such as instructions for a migration; for a typed machine, the
-        /// arguments of `upgrade` as a JSON object or as NAME=VALUE words
-        #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
-        argument: Option<OsString>,
-        /// Upgrade a typed machine even if the new interface would break its clients
-        #[arg(long)]
-        force: bool,
-    },
+    Rehearse(RehearseCommand),
+    Upgrade(UpgradeCommand),
+    #[command(flatten)]
+    Versions(VersionCommand),
+    Replay(ReplayCommand),
     /// List all machines
     #[command(after_help = "Examples:\n  \
             statehouse machine list\n  \
@@ -218,10 +204,10 @@ impl Machine {
                 settings::check_taken(&change, &changed.settings.unwrap_or(change))?;
                 show(global, &changed, &Names::of(&client).await?)
             }
-            Machine::Upgrade { name, module, argument, force } => {
-                let argument = payload::read(argument.as_deref().unwrap_or_default(), false)?;
-                upgrade(global, &client, &name, &resolve(&client, &module).await?, argument, force).await
-            }
+            Machine::Rehearse(command) => command.run(global, &client).await,
+            Machine::Upgrade(command) => command.run(global, &client).await,
+            Machine::Replay(command) => command.run(global, &client).await,
+            Machine::Versions(command) => command.run(global, &client).await,
             Machine::List => list(global, &client.machines().await?, &Names::of(&client).await?),
             Machine::Show { name } => {
                 let machine = client.machine_message(&name).await?;
@@ -333,35 +319,6 @@ async fn describe(global: &Global, client: &Client, name: &str) -> anyhow::Resul
     Ok(output::json(&described)?)
 }
 
-async fn upgrade(
-    global: &Global,
-    client: &Client,
-    name: &str,
-    module: &str,
-    argument: Bytes,
-    force: bool,
-) -> anyhow::Result<()> {
-    let interface = typed::module_interface(client, name, module).await?;
-    let hook = interface.as_ref().and_then(|interface| interface.upgrade.as_ref());
-    let argument = typed::hook_input(hook, "--argument", argument)?;
-    let progress = Progress::start("upgrading the machine, once its replicas have compiled the module");
-    let (machine, answer) = match force {
-        true => client.force_upgrade_machine(name, module, argument).await?,
-        false => client.upgrade_machine(name, module, argument).await?,
-    };
-    drop(progress);
-    if global.json {
-        output::json(&json!({ "machine": machine_json(&machine), "answer": bytes_json(&answer) }))?;
-        return Ok(());
-    }
-    output::line(format_args!("{} runs {}", machine.name, machine.module))?;
-    let is_empty = answer.is_empty() || (interface.is_some() && answer == "null");
-    if !is_empty {
-        output::line(output::printable(&answer))?;
-    }
-    Ok(())
-}
-
 fn verify(global: &Global, verified: &Verified, names: &Names) -> anyhow::Result<()> {
     if global.json {
         let replica = |replica: &VerifiedReplica| {
@@ -420,7 +377,7 @@ impl From<&Vec<MemberInfo>> for Names {
 }
 
 /// Resolves `--module`: pushes a file and returns its digest.
-async fn resolve(client: &Client, module: &str) -> anyhow::Result<String> {
+pub async fn resolve(client: &Client, module: &str) -> anyhow::Result<String> {
     if module.starts_with("builtin:") || module.parse::<Digest>().is_ok() {
         return Ok(module.to_string());
     }
@@ -510,7 +467,8 @@ fn show_whole(
     replicas: &[ReplicaReport],
     names: &Names,
 ) -> anyhow::Result<()> {
-    let (status, crashes) = (machine.outbox.take(), machine.crashes.take());
+    let (status, crashes, versions) =
+        (machine.outbox.take(), machine.crashes.take(), machine.versions.take());
     let machine = &MachineInfo::try_from(machine)?;
     if global.json {
         let mut whole = machine_json(machine);
@@ -520,12 +478,16 @@ fn show_whole(
         if let Some(crashes) = &crashes {
             whole["crashes"] = outbox::crashes_json(crashes);
         }
+        if let Some(versions) = &versions {
+            whole["versions"] = rollback::status_json(versions);
+        }
         whole["replica_logs"] = replicas.iter().map(|replica| replica_json(replica, names)).collect();
         output::json(&whole)?;
         return Ok(());
     }
     show(global, machine, names)?;
-    let lines = outbox::show_lines(status.as_ref(), crashes.as_ref());
+    let mut lines = rollback::show_lines(versions.as_ref());
+    lines.extend(outbox::show_lines(status.as_ref(), crashes.as_ref()));
     if !lines.is_empty() {
         output::line(format_args!("\n{}", lines.join("\n")))?;
     }

@@ -56,6 +56,7 @@ pub async fn export(client: &Client, name: &str, has_trailer: bool) -> anyhow::R
     let request = ReadMachine { group: machine.group.0, ..ReadMachine::default() };
     let opened = client.export(ExportStep::Machine(request)).await?;
     let (head, mut cursor) = (AppliedState::decode(&opened.head)?, opened.cursor.unwrap_or_default());
+    anyhow::ensure!(!head.is_rolling_back, "the state of {name} is being rolled back: export it afterwards");
     let mut header = json!({
         "module": head.module.unwrap_or(machine.module).to_string(),
         "index": head.index.0,

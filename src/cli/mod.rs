@@ -8,6 +8,7 @@
 //! - `serve`, `dev`: run a node; `lifecycle`: ties its start and stop to signals; `soak`: runs a cluster
 //!   under churn
 //! - `auth`, `user`, `role`: users, their roles and their tokens
+//! - `upgrade`, `rollback`: the subcommands of `machine` that change its module
 //! - `outbox`, `destination`: timers, messages and webhooks, and the addresses of webhooks
 //! - `module`, `machine`, `member`, `call`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`,
 //!   `doctor`: send requests to a node; `typed`: reads calls of typed machines and prints their answers
@@ -50,8 +51,11 @@ mod output;
 mod progress;
 mod query;
 mod recover;
+mod rehearse;
+mod replay;
 mod restore;
 mod role;
+mod rollback;
 mod secrets;
 mod serve;
 mod session;
@@ -62,6 +66,7 @@ mod status;
 mod telemetry;
 mod tls;
 mod typed;
+mod upgrade;
 mod user;
 mod watch;
 
@@ -587,6 +592,8 @@ mod tests {
         "statehouse lease list",
         "statehouse outbox list NAME --failed --limit 10",
         "statehouse outbox retry NAME 7 8",
+        "statehouse machine upgrade NAME --module FILE --keep 0 --guard 10m --guard-crashes 1",
+        "statehouse machine rollback NAME --state --yes --limit 5 --index 7",
         "statehouse outbox drop NAME --all --yes",
         "statehouse destination set NAME URL --machine a b-* --header A:b --timeout 5s --request-timeout 9",
         "statehouse destination rotate NAME --finish",

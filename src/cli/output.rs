@@ -164,7 +164,7 @@ fn outcome_json(outcome: &Outcome, index: Index, revision: Revision, as_hex: boo
 }
 
 /// Returns the name of a host code and a description.
-fn host_code(code: HostCode) -> (&'static str, &'static str) {
+pub fn host_code(code: HostCode) -> (&'static str, &'static str) {
     match code {
         HostCode::Trapped => ("trapped", "the guest trapped (the node's log says where)"),
         HostCode::Exhausted => {
@@ -191,6 +191,7 @@ fn host_code(code: HostCode) -> (&'static str, &'static str) {
         HostCode::ForeignSession => ("foreign-session", "the session belongs to another user"),
         HostCode::KeyReused => ("key-reused", "the idempotency key was used for another command"),
         HostCode::TooManyKeys => ("too-many-keys", "the user's idempotency keys have reached their limit"),
+        HostCode::RollingBack => ("rolling-back", "the machine's state is being rolled back"),
     }
 }
 

@@ -12,12 +12,15 @@ mod leases;
 mod members;
 mod outboxes;
 mod peer;
+mod rehearsals;
+mod replays;
 mod retries;
 mod session;
 mod shared_stream;
 mod stream;
 mod upload;
 mod users;
+mod versions;
 mod watch;
 
 #[cfg(test)]
@@ -441,9 +444,9 @@ impl Client {
         argument: Bytes,
         force: bool,
     ) -> Result<(MachineInfo, Bytes), Error> {
-        let message = v1::UpgradeMachineRequest { name: name.into(), module: module.into(), argument, force };
-        let call = |channel, message| async move { MachinesClient::new(channel).upgrade(message).await };
-        let upgraded = self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await?;
+        let (name, module) = (name.into(), module.into());
+        let message = v1::UpgradeMachineRequest { name, module, argument, force, ..Default::default() };
+        let upgraded = self.send_upgrade(message).await?;
         let machine = upgraded.machine.ok_or_else(|| Error::Unknown("an answer without a machine".into()))?;
         Ok((machine.try_into()?, upgraded.answer))
     }

@@ -1,4 +1,4 @@
-//! Uploads modules, and reports the progress.
+//! Uploads modules with a report of the progress, and deletes them.
 
 use std::sync::Arc;
 
@@ -16,6 +16,9 @@ use crate::proto::v1::{self, push_module_request::Part};
 
 /// Size of one message of an upload.
 const CHUNK_BYTES: usize = 128 << 10;
+
+/// The most modules in one request to delete them.
+const DELETIONS_MAX: usize = 1_000;
 
 impl Client {
     /// Uploads a module, and waits until it is checked, durable and compiled. `label` is for people: a file
@@ -61,6 +64,27 @@ impl Client {
             Ok(_) | Err(Error::Invalid(_)) => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Deletes those of the modules that nothing needs, and that were pushed at least `age_min_ms` ago.
+    pub(crate) async fn delete_modules(
+        &self,
+        digests: &[Digest],
+        age_min_ms: u64,
+        dry_run: bool,
+    ) -> Result<v1::DeleteModulesResponse, Error> {
+        let (client, mut all) = (self.waiting_for_compilers(), v1::DeleteModulesResponse::default());
+        for digests in digests.chunks(DELETIONS_MAX) {
+            let digests = digests.iter().map(Digest::to_string).collect();
+            let message = v1::DeleteModulesRequest { digests, age_min_ms, dry_run };
+            let call = |channel, message| async move { ModulesClient::new(channel).delete(message).await };
+            let response = client.call(RetryPolicy::IfNotDone, message, call).await?;
+            all.modules.extend(response.modules);
+            all.absent_nodes.extend(response.absent_nodes);
+        }
+        all.absent_nodes.sort();
+        all.absent_nodes.dedup();
+        Ok(all)
     }
 
     /// Sends the messages of an upload to one node after another, until one answers.

@@ -10,12 +10,14 @@
 //! - `section`: the custom section that carries an interface in a component
 //! - `encode`: checks JSON against types, and writes its canonical form; `scan`: the tokens of JSON
 //! - `sample`: generates arguments; `compare`: finds the changes that break clients
+//! - `row_key`: shows the keys of tables
 
 mod compare;
 mod encode;
 mod model;
 mod parse;
 mod print;
+mod row_key;
 mod sample;
 mod scan;
 pub(crate) mod section;
@@ -27,6 +29,7 @@ pub(crate) use self::compare::breaking_changes;
 pub(crate) use self::model::{
     Case, Definition, DefinitionKind, Field, Function, FunctionKind, Interface, Type,
 };
+pub(crate) use self::row_key::row_key_text;
 pub(crate) use self::sample::Sampler;
 
 /// The query that a guest library answers with the WIT of its machine.

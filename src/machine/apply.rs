@@ -24,6 +24,7 @@ use super::overlay::{Overlay, Write};
 use super::session::{self, DedupDecision};
 use super::settings::Settings;
 use super::state_size::{self, StateSize};
+use super::versions::{Safeguards, Tally};
 use super::view::{Table, View};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision};
@@ -219,10 +220,12 @@ pub(super) struct BatchRun<'a> {
     pub(super) version: ClusterVersion,
     pub(super) module: Option<Digest>,
     /// Whether the batch has one operation.
-    is_alone: bool,
+    pub(super) is_alone: bool,
     pub(super) revision: Revision,
     pub(super) history_first: Revision,
     pub(super) settings: Settings,
+    pub(super) safeguards: Safeguards,
+    pub(super) tally: Tally,
     /// The offset of the next input.
     offset: u32,
     /// `None` while the guest has it.
@@ -256,6 +259,8 @@ impl<'a> BatchRun<'a> {
             revision: applied_state.revision,
             history_first: applied_state.history_first,
             settings: applied_state.settings,
+            safeguards: Safeguards::default(),
+            tally: Tally::default(),
             offset: 0,
             call_state: Some(CallState::for_batch(view, &AppliedState { term_began, ..*applied_state })),
             size: None,
@@ -268,6 +273,9 @@ impl<'a> BatchRun<'a> {
     fn all(mut self, batch: &Batch) -> Result<Applied, Abort<'a>> {
         let mut outcomes = Vec::with_capacity(batch.operations.len());
         self.read_size()?;
+        self.safeguards = Safeguards::of_batch(self.host_rows().0)?;
+        let had_safeguards = self.safeguards != Safeguards::default();
+        self.safeguards.expire(self.time_ms);
         self.call_state().read_owners()?;
         self.call_state().expect_inputs(batch.operations.len());
         for operations in batch.operations.chunks(PREFETCHED_OPERATIONS) {
@@ -275,6 +283,9 @@ impl<'a> BatchRun<'a> {
             for operation in operations {
                 self.begin_operation(operation);
                 outcomes.push(match (&operation.numbered, &operation.act) {
+                    _ if self.safeguards.is_rolling_back() && !operation.runs_during_rollback() => {
+                        self.here(Outcome::Host(HostCode::RollingBack))
+                    }
                     (Some(numbered), _) => self.numbered(operation, numbered)?,
                     (None, Some(Act::Command(command))) if !operation.idempotency_key.is_empty() => {
                         self.idempotent(operation, command)?
@@ -287,6 +298,9 @@ impl<'a> BatchRun<'a> {
             }
         }
         self.write_size()?;
+        if had_safeguards || self.is_alone && self.safeguards != Safeguards::default() {
+            self.write_safeguards(batch.upgrade().is_some())?;
+        }
         let call_state = self.call_state.take().expect("the call state is back after every call");
         let (overlay, leases, event_bytes) = call_state.finish();
         let writes = overlay.into_writes();
@@ -301,6 +315,7 @@ impl<'a> BatchRun<'a> {
             history_first: self.history_first,
             event_bytes,
             settings: self.settings,
+            is_rolling_back: self.safeguards.is_rolling_back(),
         };
         applied_state.hash = chain::next(&applied_state, &outcomes, &writes);
         let one_by_one = matches!(self.runner, Runner::OneByOne(_));
@@ -390,6 +405,7 @@ impl<'a> BatchRun<'a> {
             Act::ExpireKeys(()) => self.expire_keys(),
             Act::Outbox(step) => self.outbox_step(step),
             Act::Deliver(delivery) => self.deliver(delivery),
+            Act::Version(step) => self.version_step(module, step),
             Act::Create(_) | Act::Verdict(_) | Act::Beacon(_) => {
                 unreachable!("these are handled before, because they need no machine")
             }
@@ -422,6 +438,9 @@ impl<'a> BatchRun<'a> {
         let outcome = self.input(Input::Upgraded { previous: previous.to_string(), argument })?;
         if matches!(outcome, Outcome::Ok(_)) {
             self.module = Some(module);
+            if self.version >= ClusterVersion::ROLLBACKS {
+                self.safeguard(upgrade, previous)?;
+            }
         }
         Ok(outcome)
     }
@@ -460,6 +479,15 @@ impl<'a> BatchRun<'a> {
         Ok(())
     }
 
+    /// Goes on with rows that were replaced without any input. Nobody could renew their leases meanwhile.
+    pub(super) fn resume_replaced_state(&mut self) -> Result<(), Fault> {
+        self.size = self.size.take().map(|_| StateSize::uncounted());
+        self.term_began_ms = self.time_ms;
+        let time_ms = self.time_ms;
+        self.call_state().begin_term(time_ms);
+        self.call_state().read_owners()
+    }
+
     /// Whether the machine keeps its state in its own memory.
     fn is_resident(&self) -> bool {
         matches!(self.runner, Runner::Resident { .. })
@@ -483,18 +511,34 @@ impl<'a> BatchRun<'a> {
 
     /// Runs one input with a savepoint.
     pub(super) fn input(&mut self, input: Input) -> Result<Outcome, Abort<'a>> {
+        let outcome = match self.skip_failed_input() {
+            Some(code) => Outcome::Host(code),
+            None => self.run_input(self.offset - 1, &input)?,
+        };
+        match outcome {
+            Outcome::Ok(_) => self.tally.commands += u64::from(matches!(input, Input::Command(_))),
+            Outcome::Host(HostCode::Trapped | HostCode::Exhausted) => self.tally.crashes += 1,
+            _ => {}
+        }
+        Ok(outcome)
+    }
+
+    /// Takes the offset of the next input. Returns its outcome if it is known to fail.
+    pub(super) fn skip_failed_input(&mut self) -> Option<HostCode> {
         let offset = self.offset;
         self.offset += 1;
-        if let Some(&code) = self.terms.failed.get(&offset) {
-            if let Runner::Resident { .. } = &self.runner {
-                let (key, value) = failed_inputs::row(self.index, offset, code);
-                self.host_rows().0.put(Table::Head, key, Some(value));
-            }
-            return Ok(Outcome::Host(code));
+        let code = *self.terms.failed.get(&offset)?;
+        if self.is_resident() {
+            let (key, value) = failed_inputs::row(self.index, offset, code);
+            self.host_rows().0.put(Table::Head, key, Some(value));
         }
+        Some(code)
+    }
+
+    fn run_input(&mut self, offset: u32, input: &Input) -> Result<Outcome, Abort<'a>> {
         let context =
             Context { index: self.index.0, offset, time: self.time_ms, revision: self.revision.next().0 };
-        let (ending, overflowed) = self.call(context, &input)?;
+        let (ending, overflowed) = self.call(context, input)?;
         let call_state = self.call_state.as_mut().expect("the call state is back after every call");
         self.notes.extend(call_state.take_log_lines().into_iter().map(|line| Note::Line(offset, line)));
         match ending {
@@ -502,7 +546,7 @@ impl<'a> BatchRun<'a> {
                 if !self.is_resident() && !self.call_state().charge_rows()? {
                     return Ok(self.undo(HostCode::UserStateFull));
                 }
-                if !self.fits(&input)? {
+                if !self.fits(input)? {
                     return Ok(self.undo(HostCode::StateFull));
                 }
                 let call_state = self.call_state.as_mut().expect("the call state is back after every call");

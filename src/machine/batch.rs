@@ -9,6 +9,7 @@ use super::outbox::{Delivery, OutboxStep};
 use super::outcome::HostCode;
 use super::quota::Quota;
 use super::settings::Settings;
+use super::versions::{Rollback, Step, VersionStep};
 use crate::error::{Fault, REPAIR};
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision, StateHash};
 
@@ -37,7 +38,7 @@ pub struct Batch {
 pub struct Operation {
     /// The kind. `None` means that a newer version wrote it; the outcome is `HostCode::Invalid`.
     // A variant whose tag is missing here would be written, but read as `None`. A test compares the two.
-    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 19, 21, 22, 23")]
+    #[prost(oneof = "Act", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 19, 21, 22, 23, 24")]
     pub act: Option<Act>,
     /// For a command in a session: its sequence number, which makes it safe to retry.
     #[prost(message, optional, tag = "14")]
@@ -119,6 +120,10 @@ pub enum Act {
     /// Applies messages from another machine. From cluster version 8 on.
     #[prost(message, tag = "23")]
     Deliver(Delivery),
+    /// Rolls the machine back, confirms an upgrade, or continues the work of either. From cluster version 8
+    /// on.
+    #[prost(message, tag = "24")]
+    Version(VersionStep),
 }
 
 /// How the host treats a kind of operation. The methods of [`Operation`] explain the fields.
@@ -141,6 +146,7 @@ impl Handling {
                 Handling { is_charged: true, ..plain }
             }
             Act::Upgrade(_) => Handling { is_alone: true, ..plain },
+            Act::Version(_) => Handling { is_alone: operation.rollback().is_some(), ..plain },
             Act::Verdict(_) => Handling { unblocks_machine: true, ..plain },
             Act::Revoke(_) | Act::Expire(_) | Act::Outbox(_) => Handling { hides_user: true, ..plain },
             Act::Create(_)
@@ -229,6 +235,15 @@ pub struct Upgrade {
     /// The operator's argument for the migration.
     #[prost(bytes = "bytes", tag = "2")]
     pub argument: Bytes,
+    /// How long the state before the upgrade is kept for a rollback. From cluster version 8 on.
+    #[prost(uint64, tag = "3")]
+    pub keep_ms: u64,
+    /// How long crashes are counted, to return to the previous module. From cluster version 8 on.
+    #[prost(uint64, tag = "4")]
+    pub guard_ms: u64,
+    /// The number of crashes at which it returns.
+    #[prost(uint32, tag = "5")]
+    pub guard_crashes: u32,
 }
 
 impl Upgrade {
@@ -317,10 +332,10 @@ impl Batch {
         self.version >= ClusterVersion::AGREED_ENDINGS.0
     }
 
-    /// The new component, if the batch is an upgrade.
+    /// The new component, if the batch is an upgrade or a rollback.
     pub fn upgrade(&self) -> Option<Digest> {
         match self.operations.as_slice() {
-            [Operation { act: Some(Act::Upgrade(upgrade)), .. }] => upgrade.module(),
+            [operation] => operation.next_module(),
             _ => None,
         }
     }
@@ -371,6 +386,29 @@ impl Operation {
     /// nor have timers and replies.
     pub fn input_user(&self) -> &str {
         if Handling::of(self).hides_user { "" } else { &self.user }
+    }
+
+    /// The module to which it switches the machine.
+    pub(crate) fn next_module(&self) -> Option<Digest> {
+        match &self.act {
+            Some(Act::Upgrade(upgrade)) => upgrade.module(),
+            _ => self.rollback()?.module(),
+        }
+    }
+
+    pub(crate) fn rollback(&self) -> Option<&Rollback> {
+        match &self.act {
+            Some(Act::Version(VersionStep { step: Some(Step::Rollback(rollback)) })) => Some(rollback),
+            _ => None,
+        }
+    }
+
+    /// Whether it is applied while the machine's state is rolled back.
+    pub(super) fn runs_during_rollback(&self) -> bool {
+        match &self.act {
+            Some(Act::Version(version)) => version.step == Some(Step::Continue(())),
+            act => matches!(act, Some(Act::Verdict(_) | Act::Beacon(_))),
+        }
     }
 
     /// Whether a user's quota applies to it.
@@ -445,6 +483,8 @@ pub struct AppliedState {
     pub event_bytes: u64,
     /// The machine's own settings.
     pub settings: Settings,
+    /// Whether the rows are partly those from before the last upgrade. Queries must not read them.
+    pub is_rolling_back: bool,
 }
 
 impl Default for AppliedState {
@@ -460,6 +500,7 @@ impl Default for AppliedState {
             history_first: Revision::FIRST,
             event_bytes: 0,
             settings: Settings::default(),
+            is_rolling_back: false,
         }
     }
 }
@@ -491,6 +532,8 @@ struct HeadRow {
     event_bytes: u64,
     #[prost(message, optional, tag = "12")]
     settings: Option<Settings>,
+    #[prost(bool, tag = "13")]
+    is_rolling_back: bool,
 }
 
 impl AppliedState {
@@ -512,6 +555,7 @@ impl AppliedState {
             history_first: self.history_first.0,
             event_bytes: self.event_bytes,
             settings: (self.settings != Settings::default()).then_some(self.settings),
+            is_rolling_back: self.is_rolling_back,
         }
         .encode_to_vec()
     }
@@ -532,6 +576,7 @@ impl AppliedState {
             history_first: Revision(row.history_first),
             event_bytes: row.event_bytes,
             settings: row.settings.unwrap_or_default(),
+            is_rolling_back: row.is_rolling_back,
         })
     }
 }

@@ -275,6 +275,11 @@ impl CallState {
         (&mut self.overlay, &mut self.leases)
     }
 
+    /// Extends clients' leases from this time on, as at the start of a leader's term.
+    pub(super) fn begin_term(&mut self, time_ms: u64) {
+        self.term_began_ms = time_ms;
+    }
+
     /// Takes over the limits of changed settings, from the next input on.
     pub(super) fn set_limits(&mut self, settings: &Settings) {
         let in_force = settings.in_force();

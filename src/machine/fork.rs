@@ -56,6 +56,11 @@ impl<'a> BatchRun<'a> {
         if !modules.digests.iter().any(|digest| *digest == module.0) {
             return Ok(done());
         }
+        self.compact_kv()
+    }
+
+    /// Compacts a machine of `builtin:kv` at its present revision.
+    pub(super) fn compact_kv(&mut self) -> Result<Outcome, Abort<'a>> {
         let revision = i64::try_from(self.revision.0).unwrap_or(i64::MAX);
         self.input(Input::Command(CompactionRequest { revision, physical: false }.to_envelope().into()))
     }

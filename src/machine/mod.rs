@@ -18,6 +18,7 @@
 //!   [`retention`]: how much history is kept
 //! - `idempotency`: applies a command with an idempotency key once, and deletes expired keys
 //! - [`outbox`]: timers, messages and webhooks; `crashes`: records crashes of inputs that no client sent
+//! - [`versions`]: the history of upgrades, the state before the last one, rollbacks and guards
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
@@ -47,6 +48,7 @@ pub mod settings;
 pub mod state_size;
 pub mod stored;
 pub mod verdicts;
+pub mod versions;
 pub mod view;
 
 #[cfg(test)]

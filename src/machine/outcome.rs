@@ -69,12 +69,15 @@ pub enum HostCode {
     KeyReused = 16,
     /// The user's idempotency keys have reached their limit in this machine. The command is not applied.
     TooManyKeys = 17,
+    /// The machine's state is being rolled back. The operation is not applied.
+    RollingBack = 18,
 }
 
 impl HostCode {
     /// The code with this number; `None` if this version does not know it.
     pub fn read(number: u32) -> Option<HostCode> {
-        let later = [HostCode::ForeignSession, HostCode::KeyReused, HostCode::TooManyKeys];
+        let later =
+            [HostCode::ForeignSession, HostCode::KeyReused, HostCode::TooManyKeys, HostCode::RollingBack];
         HostCode::ALL.into_iter().chain(later).find(|&code| code as u32 == number)
     }
 

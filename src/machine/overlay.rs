@@ -58,6 +58,16 @@ impl Overlay {
         self.base.prefetch(table, keys);
     }
 
+    /// The state before the batch.
+    pub(super) fn base(&self) -> &dyn View {
+        &*self.base
+    }
+
+    /// The last write to each key of a table, in key order.
+    pub(super) fn written(&self, table: Table) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
+        self.rows[table as usize].iter().map(|(key, row)| (key.as_slice(), row.as_ref()))
+    }
+
     /// Writes or deletes one row.
     pub fn put(&mut self, table: Table, key: Vec<u8>, value: Option<Bytes>) {
         let former = self.rows[table as usize].insert(key.clone(), value);

@@ -8,7 +8,8 @@
 //!
 //! At an upgrade the present component saves the state; the new one restores it and then receives the upgrade
 //! as an input. If it refuses, a fresh instance of the present component restores the same bytes. So all
-//! replicas continue with an instance that was created at this index.
+//! replicas continue with an instance that was created at this index. A rollback does the same without the
+//! input, or restores the bytes that were saved for the upgrade.
 
 mod sink;
 mod upgrade;
@@ -17,11 +18,14 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 pub use self::sink::Sink;
 use super::apply::{self, Applied, BatchError, Note};
-use super::batch::{AppliedState, Batch};
+use super::batch::{AppliedState, Batch, Operation};
 use super::guest::{Components, Ending, Instance, Nobody, QueryView, Unready};
 use super::outcome::{HostCode, Outcome, OutcomeAt};
+use super::versions::memory;
 use super::view::{MemoryView, Table, View};
 use crate::error::Fault;
 use crate::id::{Digest, Index};
@@ -113,6 +117,12 @@ impl From<BatchError> for BatchFailure {
             BatchError::Died { offset, code, why } => BatchFailure::Died { offset, code, why },
             BatchError::Overran { offset, overrun } => BatchFailure::Overran { offset, overrun },
         }
+    }
+}
+
+impl From<Fault> for BatchFailure {
+    fn from(fault: Fault) -> BatchFailure {
+        BatchFailure::Halt(fault.into())
     }
 }
 
@@ -225,35 +235,43 @@ impl Resident {
     ) -> Result<(Applied, Box<dyn Instance>), BatchFailure> {
         let InstanceAt { mut instance, applied_state, budget } = at;
         let agreed = batch.has_agreed_endings();
+        let rollback = batch.operations.first().and_then(Operation::rollback);
+        let is_due = match rollback {
+            Some(rollback) => rollback.is_due(&*view, batch.time_ms.max(applied_state.time.0))?,
+            None => !applied_state.is_rolling_back,
+        };
+        let (mut state, mut former) = (Bytes::new(), None);
         match (applied_state.module, batch.upgrade()) {
-            (Some(present), Some(next)) if !settled.contains_key(&0) => {
-                let state = upgrade::save(instance.as_mut(), view.clone(), agreed)?;
+            (Some(present), Some(next)) if is_due && !settled.contains_key(&0) => {
+                state = match rollback.is_some_and(|rollback| rollback.with_state) {
+                    true => memory::read(&*view)?,
+                    false => upgrade::save(instance.as_mut(), view.clone(), agreed)?,
+                };
                 drop(instance);
-                let mut upgraded = self.made(next, budget)?;
-                upgrade::restore(upgraded.as_mut(), &state, view.clone(), agreed)?;
-                let applied =
-                    apply::resident(applied_state, index, batch, view.clone(), upgraded.as_mut(), settled)?;
-                if matches!(applied.outcomes[..], [OutcomeAt { outcome: Outcome::Ok(_), .. }]) {
-                    return Ok((applied, upgraded));
-                }
-                let mut back = self.made(present, budget)?;
-                upgrade::go_back(back.as_mut(), &state, view)?;
-                Ok((applied, back))
+                instance = self.made(next, budget)?;
+                upgrade::restore(instance.as_mut(), &state, view.clone(), agreed)?;
+                former = Some(present);
             }
+            // The machine does not exist yet: this batch may create its first instance.
             (None, _) => {
-                // The machine does not exist yet: this batch may create its first instance.
                 instance = match batch.component(applied_state) {
                     Some(module) => self.made(module, budget)?,
                     None => Box::new(Nobody),
                 };
-                let applied = apply::resident(applied_state, index, batch, view, instance.as_mut(), settled)?;
-                Ok((applied, instance))
             }
-            _ => {
-                let applied = apply::resident(applied_state, index, batch, view, instance.as_mut(), settled)?;
-                Ok((applied, instance))
-            }
+            _ => {}
         }
+        let mut applied =
+            apply::resident(applied_state, index, batch, view.clone(), instance.as_mut(), settled)?;
+        memory::update(&mut applied.writes, &*view, &state)?;
+        // Only an upgrade fails here: a rollback that is due has no input that could.
+        if let Some(former) = former
+            && !matches!(applied.outcomes[..], [OutcomeAt { outcome: Outcome::Ok(_), .. }])
+        {
+            instance = self.made(former, budget)?;
+            upgrade::go_back(instance.as_mut(), &state, view)?;
+        }
+        Ok((applied, instance))
     }
 
     /// A fresh instance of a component.

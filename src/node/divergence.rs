@@ -216,6 +216,7 @@ impl Explanation {
                 Some(Act::Outbox(_)) => "outbox",
                 Some(Act::Deliver(_)) => "deliver",
                 Some(Act::Upgrade(_)) => "upgrade",
+                Some(Act::Version(_)) => "rollback",
                 None => "unknown",
             };
             let bytes = match &operation.act {

@@ -2,6 +2,7 @@
 //!
 //! Must never send a request or wake a Raft group: checks run often, and must answer without a majority.
 
+mod guards;
 mod outboxes;
 
 use std::collections::BTreeSet;

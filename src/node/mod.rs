@@ -12,7 +12,11 @@
 //! The features, each of which may use those in later lines:
 //! - `backups`: backups, restores and recoveries
 //! - `cluster`: adds and removes nodes, and moves replicas to where the catalog wants them
+//! - `replays`: records replay files
 //! - `users`: users, roles and their limits; `outboxes`: operators' changes of outboxes and destinations
+//! - `safeguards`: the leader's steps after an upgrade: guards, rollbacks, the deletion of kept states
+//! - `versions`: operators' histories, rollbacks and confirmations of upgrades
+//! - `rehearsals`: tries upgrades on copies of machines
 //! - `report`: the status of nodes and replicas
 //! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];
 //!   `consistency`: compares and repairs replicas; `upkeep`: work in the background; `health`: health checks;
@@ -55,12 +59,15 @@ mod modules;
 mod outboxes;
 mod parts;
 mod peers;
+mod rehearsals;
+mod replays;
 mod replica;
 mod report;
 mod request_tracker;
 mod requester;
 mod router;
 mod rpc;
+mod safeguards;
 #[cfg(test)]
 mod simulation;
 mod startup;
@@ -68,6 +75,7 @@ mod threads;
 pub mod types;
 mod upkeep;
 mod users;
+mod versions;
 pub mod watches;
 
 // The former names of modules, for programs that use them.
@@ -79,5 +87,8 @@ pub use self::leases::recent_renewals as renewed;
 
 pub use self::backups::recover::{Recovery, SurvivingMachine};
 pub use self::facade::Node;
+pub(crate) use self::machines::UpgradeOptions;
+pub(crate) use self::modules::Deletion;
 pub(crate) use self::outboxes::Repair;
 pub(crate) use self::outboxes::destinations::origin;
+pub(crate) use self::rpc::{ReplayAnswer, ReplayQuery};

@@ -24,16 +24,20 @@ use super::modules::Modules;
 use super::outboxes::Outboxes;
 use super::outboxes::destinations::Destinations;
 use super::peers::Peers;
+use super::rehearsals::Rehearsals;
+use super::replays::Replays;
 use super::replica::context::NodeContext;
 use super::replica::open::StartupState;
 use super::replica::registry::Registry;
 use super::report::Reports;
 use super::router::Router;
+use super::safeguards::SafeguardTasks;
 use super::threads::Threads;
 use super::upkeep::disk_space::DiskUpkeep;
 use super::upkeep::machine_gc::Removal;
 use super::upkeep::snapshot_transfer::SnapshotTransfers;
 use super::users::Users;
+use super::versions::Versions;
 use super::watches::WatchServer;
 use crate::error::Error;
 use crate::id::NodeId;
@@ -55,6 +59,7 @@ pub(in crate::node) struct NodeParts {
     pub modules: Arc<Modules>,
     pub commands: Arc<Commands>,
     pub machines: Arc<Machines>,
+    pub safeguards: Arc<SafeguardTasks>,
     pub leases: Arc<Leases>,
     pub deliveries: Arc<Deliveries>,
     pub watches: Arc<WatchServer>,
@@ -64,7 +69,10 @@ pub(in crate::node) struct NodeParts {
     pub health: Arc<Health>,
     pub reports: Arc<Reports>,
     pub users: Arc<Users>,
+    pub versions: Arc<Versions>,
+    pub rehearsals: Arc<Rehearsals>,
     pub outboxes: Arc<Outboxes>,
+    pub replays: Replays,
     pub destinations: Arc<Destinations>,
     pub membership: Arc<ClusterMembership>,
     pub reconciler: Arc<Reconciler>,
@@ -78,7 +86,8 @@ pub(in crate::node) struct NodeParts {
 thread_safe!(NodeParts: id, config, directory, context, registry, module_cache, catalog, lifecycle, peers,
     router, modules, commands, machines, leases, deliveries, watches, consistency, snapshot_transfers,
     disk_upkeep, health, reports, users, outboxes, destinations, membership, reconciler, controller, backups,
-    threads, startup_task);
+    safeguards, threads, versions, replays,
+    rehearsals, startup_task);
 
 impl NodeParts {
     /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
@@ -87,6 +96,7 @@ impl NodeParts {
         let modules = Arc::new(Modules::new(&base, &router));
         let commands = Arc::new(Commands::new(&base, &router));
         let machines = Arc::new(Machines::new(&base, &router, &modules));
+        let safeguards = Arc::new(SafeguardTasks::new(&base, &router, &modules, &machines));
         let leases = Arc::new(Leases::new(&base, &router));
         let deliveries = Arc::new(Deliveries::new(&base, &router));
         let watches = Arc::new(WatchServer::new(&base, &router, &modules, &commands));
@@ -96,7 +106,10 @@ impl NodeParts {
         let health = Arc::new(Health::new(&base));
         let reports = Arc::new(Reports::new(&base, &router, &health));
         let users = Arc::new(Users::new(&base, &router, &reports));
+        let versions = Arc::new(Versions::new(&base, &router, &modules, &machines));
+        let rehearsals = Arc::new(Rehearsals::new(&base, &router, &modules));
         let outboxes = Arc::new(Outboxes::new(&base, &router));
+        let replays = Replays::new(&base, &router, &modules);
         let destinations = Arc::new(Destinations::new(&base, &router, &reports));
         let membership = Arc::new(ClusterMembership::new(&base, &router));
         let reconciler = Arc::new(Reconciler::new(&base, &router, &modules, removal, found));
@@ -117,6 +130,7 @@ impl NodeParts {
             modules,
             commands,
             machines,
+            safeguards,
             leases,
             deliveries,
             watches,
@@ -126,7 +140,10 @@ impl NodeParts {
             health,
             reports,
             users,
+            versions,
+            rehearsals,
             outboxes,
+            replays,
             destinations,
             membership,
             reconciler,

@@ -28,6 +28,7 @@ use super::types::{Behind, DiskUse, HealthCheck, NodeOverview, NodeReport, Repli
 use crate::catalog::Catalog;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, NodeId, ReplicaId};
+use crate::machine::versions::Safeguards;
 use crate::raft::{GroupStatus, Role};
 use crate::storage::directory::Directory;
 
@@ -148,14 +149,15 @@ impl Reports {
         })
     }
 
-    /// The report of this node, with the problems of the outboxes that it serves.
+    /// The report of this node, with the problems of the guards and outboxes of the machines that it leads.
     pub async fn survey_report(&self) -> NodeReport {
         let health = self.health.clone();
-        let examined = background::blocking("examining outboxes", move || health.outbox_problems());
+        let examine = move || [health.guard_problems(), health.outbox_problems()].concat();
+        let examined = background::blocking("examining guards and outboxes", examine);
         let (mut report, problems) =
             tokio::join!(self.report(), tokio::time::timeout(DISK_TIMEOUT, examined));
         let unexamined = |why: String| {
-            let problem = format!("the outboxes were not examined ({why}): try again");
+            let problem = format!("the guards and outboxes were not examined ({why}): try again");
             vec![HealthCheck { name: "outboxes".into(), problem, fails: false }]
         };
         let problems = problems.map_err(|_| unexamined("the disk is too slow".into()));
@@ -224,9 +226,18 @@ impl Reports {
             };
             let (state_bytes, watches) =
                 (context.state.file_bytes(group) + saved_bytes, open.watches.used() as u64);
-            let figures = MachineUsage { state_bytes, watches, ..*open.replica.usage.lock() };
             // A view that cannot be read shows elsewhere.
-            let outbox = open.outbox_status(&open.replica.read_state()).ok().flatten();
+            let state = open.replica.read_state();
+            let outbox = open.outbox_status(&state).ok().flatten();
+            let safeguards = Safeguards::read(&*state.view).unwrap_or_default();
+            let kept = safeguards.kept_at(open.replica.time_ms(&state, &context.clock));
+            let figures = MachineUsage {
+                state_bytes,
+                watches,
+                kept_bytes: kept.map_or(0, |kept| kept.bytes),
+                has_guard_alarm: safeguards.alarm.is_some(),
+                ..*open.replica.usage.lock()
+            };
             usage.insert(group, (machine.record.name.clone(), figures, outbox));
         }
         usage.into_values().collect()

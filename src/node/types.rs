@@ -1,6 +1,7 @@
 //! Requests, responses and status types of a node, shared by the library and the gRPC API.
 
 mod outbox;
+mod versions;
 
 use std::time::Duration;
 
@@ -10,6 +11,10 @@ use prost::Message;
 
 pub use self::outbox::{
     OutboxChange, OutboxEntry, OutboxObstacle, OutboxPage, OutboxStatus, OutboxSweep, UnattendedCrashes,
+};
+pub use self::versions::{
+    AlarmStatus, GuardStatus, HistoryEntry, KeptStateStatus, LostKey, LostKeys, RollbackPreview,
+    VersionStatus,
 };
 use crate::error::Error;
 use crate::id::{

@@ -45,6 +45,7 @@ impl From<HostCode> for v1::HostCode {
             HostCode::ForeignSession => v1::HostCode::ForeignSession,
             HostCode::KeyReused => v1::HostCode::KeyReused,
             HostCode::TooManyKeys => v1::HostCode::TooManyKeys,
+            HostCode::RollingBack => v1::HostCode::RollingBack,
         }
     }
 }
@@ -68,6 +69,7 @@ fn host_code(code: i32) -> Result<HostCode, Error> {
         Ok(v1::HostCode::ForeignSession) => Ok(HostCode::ForeignSession),
         Ok(v1::HostCode::KeyReused) => Ok(HostCode::KeyReused),
         Ok(v1::HostCode::TooManyKeys) => Ok(HostCode::TooManyKeys),
+        Ok(v1::HostCode::RollingBack) => Ok(HostCode::RollingBack),
         Ok(v1::HostCode::Unspecified) | Err(_) => Err(unexpected_response(format_args!("host code {code}"))),
     }
 }
@@ -299,6 +301,7 @@ impl From<MachineInfo> for v1::Machine {
             memory_bytes_max: machine.memory_bytes_max,
             outbox: None,
             crashes: None,
+            versions: None,
         }
     }
 }

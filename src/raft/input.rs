@@ -57,6 +57,13 @@ pub enum Input {
         /// The last index that this node no longer needs.
         to: Index,
     },
+    /// Like [`Truncate`](Input::Truncate), but also for entries that others need: they then get a snapshot.
+    Discard {
+        /// The group.
+        group: GroupId,
+        /// The last index that this node no longer needs.
+        to: Index,
+    },
     /// Request a read index: from there on, a read sees everything that was acknowledged before this request.
     Read {
         /// The group.

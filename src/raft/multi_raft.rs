@@ -78,6 +78,9 @@ impl MultiRaft {
             Input::Applied { group, index } => {
                 self.touch(now, group, out, |group, _| group.applied_to(index))
             }
+            Input::Discard { group, to } => {
+                self.touch(now, group, out, |group, context| group.discard(to, context))
+            }
             Input::Truncate { group, to } => {
                 self.touch(now, group, out, |group, context| group.truncate(to, context))
             }

@@ -116,6 +116,18 @@ impl Modules {
         Ok(modules)
     }
 
+    /// The size of a module's file and of its compiled artefacts; 0 if it has none.
+    pub(crate) fn file_bytes(&self, digest: Digest) -> Result<u64, Fault> {
+        let mut paths = self.artefacts(digest).map_err(|e| fault("listing", &self.compiled(), &e))?;
+        paths.push(self.path(digest));
+        let size = |path: &PathBuf| match std::fs::metadata(path) {
+            Ok(metadata) => Ok(metadata.len()),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(0),
+            Err(e) => Err(fault("reading", path, &e)),
+        };
+        paths.iter().map(size).sum()
+    }
+
     /// Removes a module and its compiled artefacts. Succeeds if it does not exist.
     pub fn remove(&self, digest: Digest) -> Result<(), Fault> {
         let failed = |e| fault("removing a module from", &self.directory, &e);
@@ -125,13 +137,19 @@ impl Modules {
     }
 
     fn remove_artefacts(&self, digest: Digest) -> io::Result<()> {
+        self.artefacts(digest)?.iter().try_for_each(|path| remove_if_there(path))
+    }
+
+    /// The files that any engine has compiled from a module, with their checksums.
+    fn artefacts(&self, digest: Digest) -> io::Result<Vec<PathBuf>> {
+        let (prefix, mut paths) = (format!("{digest}-"), Vec::new());
         for entry in std::fs::read_dir(self.compiled())? {
             let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(&format!("{digest}-")) {
-                remove_if_there(&entry.path())?;
+            if entry.file_name().to_string_lossy().starts_with(&prefix) {
+                paths.push(entry.path());
             }
         }
-        Ok(())
+        Ok(paths)
     }
 
     /// Looks up what the engine with this `fingerprint` compiled from `digest`, and checks every byte of it.

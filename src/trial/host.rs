@@ -3,17 +3,20 @@
 //! Promises: the result of a call is a function of the component, the seed and the calls before it. A call
 //! that fails changes nothing, unless its error says that the machine halts. Must never read a clock.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::outbox::Attempt;
+use super::replay::{Coverage, CoveredView, GuestProfile};
 use super::replay_log::{Journal, Past, Snapshot};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, Index, Revision};
 use crate::machine::apply::{Applied, Note};
-use crate::machine::batch::{Act, AppliedState, Batch, Expire, Operation};
+use crate::machine::batch::{Act, AppliedState, Batch, Expire, Operation, Upgrade};
 use crate::machine::call::{CallState, LogLine};
 use crate::machine::event::{self, Event};
 use crate::machine::failed_inputs;
@@ -24,7 +27,7 @@ use crate::machine::resident::{Halt, Reader, Resident, Sink};
 use crate::machine::stored::Stored;
 use crate::machine::view::{MemoryView, Table, View};
 use crate::wasm::limits::{QUERY_FUEL, QUERY_TIME};
-use crate::wasm::{Budget, GuestSettings, LoadedComponent, QueryPool};
+use crate::wasm::{Budget, LoadedComponent, QueryPool};
 
 /// The clock's default start: 1 January 2026, so that the same commands give the same answers on every day.
 pub const START_MS: u64 = 1_767_225_600_000;
@@ -39,27 +42,42 @@ const ADVANCE_BATCHES_MAX: usize = 100_000;
 /// Creates the component's source of instances, for a new, restored or rebuilt machine.
 pub type MakeGuest = Arc<dyn Fn() -> Box<dyn Guest> + Send + Sync>;
 
-/// Provides the component under test, and no other.
-struct OnTrial {
-    module: Digest,
-    make: MakeGuest,
-}
+/// Provides the components under test, and no others. Clones share them.
+#[derive(Clone)]
+struct OnTrial(Arc<Mutex<BTreeMap<Digest, MakeGuest>>>);
 
 impl Components for OnTrial {
     fn component(&mut self, module: Digest) -> Result<Box<dyn Guest>, Unready> {
-        if module == self.module { Ok((self.make)()) } else { Err(Unready::Absent(module)) }
+        self.0.lock().get(&module).map(|make| make()).ok_or(Unready::Absent(module))
     }
+}
+
+/// A loaded component with its digest.
+#[derive(Clone)]
+pub(crate) struct TrialModule {
+    pub digest: Digest,
+    pub component: LoadedComponent,
+}
+
+/// A snapshot with all else that a host needs to continue from it, except the module.
+pub(crate) struct HostImage {
+    pub snapshot: Snapshot,
+    pub(super) profile: GuestProfile,
+    pub(super) coverage: Option<Arc<Coverage>>,
 }
 
 /// A machine in memory.
 pub struct Host {
     module: Digest,
     world: World,
-    make: MakeGuest,
+    components: OnTrial,
+    profile: GuestProfile,
     queries: QueryPool,
     behavior: Behavior,
     applied_state: AppliedState,
     rows: Arc<MemoryView>,
+    /// After a replay: the keys for which `rows` is complete.
+    coverage: Option<Arc<Coverage>>,
     journal: Journal,
     now_ms: u64,
     /// The user of the next commands and queries; empty if there is none.
@@ -140,25 +158,29 @@ impl Host {
     /// Creates a host for a machine that runs `module`, with the clock at `now_ms`. [`create`](Host::create)
     /// must follow.
     pub fn of_module(module: &LoadedComponent, digest: Digest, now_ms: u64) -> Host {
-        // The seed that a node derives for its first machine.
-        let seed = *blake3::hash(&1u64.to_be_bytes()).as_bytes();
-        let guests = module.clone();
-        let make: MakeGuest = Arc::new(move || guests.guest(seed, GuestSettings::default()));
-        Host::of_guests(module.world(), digest, make, module.queries(seed), now_ms)
+        Host::of_profile(module, digest, GuestProfile::default(), now_ms)
+    }
+
+    fn of_profile(module: &LoadedComponent, digest: Digest, profile: GuestProfile, now_ms: u64) -> Host {
+        let (make, queries) = guests(module, profile);
+        Host { profile, ..Host::of_guests(module.world(), digest, make, queries, now_ms) }
     }
 
     /// Creates a host whose instances come from `make`.
     pub fn of_guests(world: World, module: Digest, make: MakeGuest, queries: QueryPool, now_ms: u64) -> Host {
-        let behavior = Behavior::begin(world, module, &make);
+        let components = OnTrial(Arc::new(Mutex::new(BTreeMap::from([(module, make)]))));
+        let behavior = Behavior::begin(world, &components);
         let (applied_state, rows, journal) = (AppliedState::default(), Arc::default(), Journal::default());
         Host {
             module,
             world,
-            make,
+            components,
+            profile: GuestProfile::default(),
             queries,
             behavior,
             applied_state,
             rows,
+            coverage: None,
             journal,
             now_ms,
             user: String::new(),
@@ -173,6 +195,29 @@ impl Host {
     /// Applies one command, in a batch of its own.
     pub fn apply(&mut self, command: Bytes) -> Result<Done, Error> {
         self.submit(vec![Operation { user: self.user.clone(), ..Operation::command(command) }])
+    }
+
+    /// Upgrades the machine, which keeps its present module unless the batch succeeds.
+    ///
+    /// # Errors
+    /// `Invalid` if the module is of another world.
+    pub(crate) fn upgrade(&mut self, module: &TrialModule, argument: Bytes) -> Result<Done, Error> {
+        if module.component.world() != self.world {
+            return Err(Error::Invalid(format!(
+                "the machine is {}, but the new module is {}: an upgrade cannot change the world",
+                self.world.name(),
+                module.component.world().name()
+            )));
+        }
+        let (make, queries) = guests(&module.component, self.profile);
+        self.components.0.lock().insert(module.digest, make);
+        let upgrade = Upgrade { module: module.digest.0.to_vec(), argument, ..Upgrade::default() };
+        let done =
+            self.submit(vec![Operation { user: self.user.clone(), ..Act::Upgrade(upgrade).into() }])?;
+        if done.is_ok() {
+            (self.module, self.queries) = (module.digest, queries);
+        }
+        Ok(done)
     }
 
     /// Sends the next commands and queries as this user; without a user if the name is empty.
@@ -204,6 +249,9 @@ impl Host {
         let rows = Arc::get_mut(&mut self.rows)
             .ok_or_else(|| Fault::new("a guest kept its view after a call; please report this bug"))?;
         for write in writes {
+            if let Some(coverage) = &mut self.coverage {
+                Arc::make_mut(coverage).add_key(write.table, &write.key);
+            }
             rows.put(write.table, write.key, write.value);
         }
         self.applied_state = applied_state;
@@ -214,7 +262,7 @@ impl Host {
     }
 
     fn run(&mut self, index: Index, batch: &Batch) -> Result<Applied, Error> {
-        let view: Arc<dyn View> = self.rows.clone();
+        let view = self.view();
         let (resident, _) = match &mut self.behavior {
             Behavior::Stored(stored) => {
                 let applied = stored.apply_alone(&self.applied_state, index, batch, view);
@@ -263,11 +311,11 @@ impl Host {
         index: u64,
         request: &[u8],
     ) -> Result<(Ending, Vec<LogLine>), Error> {
+        let view = self.view();
         Ok(match &mut self.behavior {
             Behavior::Stored(_) => {
                 let seen = QueryView { index, time: self.now_ms, revision: self.applied_state.revision.0 };
-                let call_state =
-                    CallState::for_query(self.rows.clone(), seen, &self.applied_state).with_user(&self.user);
+                let call_state = CallState::for_query(view, seen, &self.applied_state).with_user(&self.user);
                 let (mut call_state, ending) =
                     self.queries.query(call_state, seen, request, Budget::new(QUERY_FUEL, QUERY_TIME));
                 (ending, call_state.take_log_lines())
@@ -352,9 +400,10 @@ impl Host {
 
     /// Ends the leases that are due, each in a batch of its own, so that its effects can be reported.
     fn expire_leases(&mut self, passed: &mut Passed) -> Result<(), Error> {
-        for id in lease::due(&*self.rows, self.now_ms, EXPIRE_MAX)? {
+        let due = lease::due(&*self.view(), self.now_ms, EXPIRE_MAX)?;
+        for id in due {
             // The machine may have revoked this lease when the one before it expired.
-            if lease::find_in(&*self.rows, id)?.is_none() {
+            if lease::find_in(&*self.view(), id)?.is_none() {
                 continue;
             }
             let done = self.submit(vec![Act::Expire(Expire { leases: vec![id] }).into()])?;
@@ -367,9 +416,9 @@ impl Host {
 
     /// Returns the earliest deadline of a lease, unless it is after `until_ms`.
     fn next_due_ms(&self, until_ms: u64) -> Result<Option<u64>, Fault> {
-        let first = lease::due(&*self.rows, until_ms, 1)?;
+        let first = lease::due(&*self.view(), until_ms, 1)?;
         let Some(&id) = first.first() else { return Ok(None) };
-        Ok(lease::find_in(&*self.rows, id)?.map(|lease| lease.due_ms))
+        Ok(lease::find_in(&*self.view(), id)?.map(|lease| lease.due_ms))
     }
 
     /// Returns the whole state, from which this host or another one can continue.
@@ -407,7 +456,7 @@ impl Host {
                 snapshot.head.module, self.module
             )));
         }
-        let mut behavior = Behavior::begin(self.world, self.module, &self.make);
+        let mut behavior = Behavior::begin(self.world, &self.components);
         let (rows, journal) = (Arc::new(snapshot.rows.clone()), Journal::after(snapshot.clone()));
         if let Behavior::Resident(pair) = &mut behavior {
             let past = Past { journal: &journal, rows: &rows };
@@ -416,6 +465,19 @@ impl Host {
         self.behavior = behavior;
         (self.applied_state, self.now_ms) = (snapshot.head, snapshot.now_ms);
         (self.rows, self.journal) = (rows, journal);
+        Ok(())
+    }
+
+    /// Like [`snapshot`](Host::snapshot), for a return that may cross upgrades and replays.
+    pub(crate) fn image(&mut self) -> Result<HostImage, Error> {
+        Ok(HostImage { snapshot: self.snapshot()?, profile: self.profile, coverage: self.coverage.clone() })
+    }
+
+    /// Continues from an image of a machine that runs `module`. After an error, the host is unchanged.
+    pub(crate) fn resume(&mut self, module: &TrialModule, image: &HostImage) -> Result<(), Error> {
+        let mut host = Host::of_profile(&module.component, module.digest, image.profile, self.now_ms);
+        host.restore(&image.snapshot)?;
+        *self = Host { coverage: image.coverage.clone(), user: std::mem::take(&mut self.user), ..host };
         Ok(())
     }
 }
@@ -447,6 +509,20 @@ impl Host {
         &self.rows
     }
 
+    /// The rows as a guest reads them: after a replay, reading a key that its file lacks is a fault.
+    pub(super) fn view(&self) -> Arc<dyn View> {
+        match &self.coverage {
+            Some(coverage) => Arc::new(CoveredView { rows: self.rows.clone(), coverage: coverage.clone() }),
+            None => self.rows.clone(),
+        }
+    }
+
+    /// Whether the machine has rows in its store that are unknown here, because a replay file lacks them.
+    pub(crate) fn lacks_rows(&self) -> bool {
+        self.world == World::Stored
+            && self.coverage.as_ref().is_some_and(|known| !known.is_whole(Table::Store))
+    }
+
     /// The events from revision `from` on, in order.
     pub fn events(&self, from: Revision) -> Result<Vec<Event>, Fault> {
         let mut events = Vec::new();
@@ -460,7 +536,7 @@ impl Host {
     /// All leases, by id.
     pub fn leases(&self) -> Result<Vec<LeaseLine>, Fault> {
         let mut lines = Vec::new();
-        for id in lease::ids_after(&*self.rows, 0, usize::MAX)? {
+        for id in lease::ids_after(&*self.view(), 0, usize::MAX)? {
             let Some(lease) = lease::find_in(&*self.rows, id)? else { continue };
             let keys = lease::attached_in(&*self.rows, id, None, usize::MAX)?;
             let remaining_ms = lease.end_ms(self.applied_state.term_began.0).saturating_sub(self.now_ms);
@@ -483,8 +559,8 @@ impl Done {
 }
 
 impl Behavior {
-    fn begin(world: World, module: Digest, make: &MakeGuest) -> Behavior {
-        let components = || Box::new(OnTrial { module, make: make.clone() });
+    fn begin(world: World, components: &OnTrial) -> Behavior {
+        let components = || Box::new(components.clone());
         match world {
             World::Stored => Behavior::Stored(Stored::new(components())),
             World::Resident => {
@@ -492,6 +568,13 @@ impl Behavior {
             }
         }
     }
+}
+
+/// The sources of a component's instances: for inputs, and for the queries of a stored machine.
+fn guests(component: &LoadedComponent, profile: GuestProfile) -> (MakeGuest, QueryPool) {
+    let queries = component.queries_within(profile.seed, profile.memory_bytes_in(component));
+    let component = component.clone();
+    (Arc::new(move || profile.guest(&component)), queries)
 }
 
 fn ended_leases(passed: Passed) -> Vec<(EndedLease, Done)> {

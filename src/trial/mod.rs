@@ -34,12 +34,18 @@
 //! - [`host`]: the machine; `replay_log`: the snapshot and batches from which a resident machine is rebuilt
 //! - `outbox`: fires the machine's timers, and stands in for other machines and destinations
 //! - [`script`]: parses script lines and compares a command's output with the expected lines
+//! - `shadow`: applies batches to a copy of a running machine
+//! - `replay`: records a range of a machine's inputs in a file, and plays it
+//! - `rehearsal`: compares two modules on such copies
 //! - [`check`]: the determinism certificate
 
 pub mod check;
 pub mod component;
 pub mod host;
+pub(crate) mod rehearsal;
+pub(crate) mod replay;
 pub mod script;
+pub(crate) mod shadow;
 
 mod outbox;
 mod replay_log;

@@ -38,7 +38,7 @@ impl Host {
     pub(crate) fn outbox(&self) -> Result<Vec<Entry>, Fault> {
         let mut entries = Vec::new();
         for is_failed in [false, true] {
-            outbox::list(self.rows(), is_failed, 0, |entry| {
+            outbox::list(&*self.view(), is_failed, 0, |entry| {
                 entries.push(entry);
                 ControlFlow::Continue(())
             })?;
@@ -54,7 +54,7 @@ impl Host {
     pub(crate) fn sent(&self, id: u64) -> Result<Entry, Error> {
         let is_sent = |entry: &Entry| matches!(entry.kind(), Kind::Message | Kind::Webhook);
         let missing = || Error::NotFound(format!("no message or webhook {id} waits; `outbox` lists them"));
-        outbox::find(self.rows(), id)?.filter(is_sent).ok_or_else(missing)
+        outbox::find(&*self.view(), id)?.filter(is_sent).ok_or_else(missing)
     }
 
     /// Ends a message or webhook with this outcome, and applies its reply.
@@ -84,11 +84,11 @@ impl Host {
 
     /// The timer or reply that is due first, unless that is after `until_ms`.
     pub(super) fn next_timer(&self, until_ms: u64) -> Result<Option<Entry>, Fault> {
-        if outbox::summary(self.rows())?.is_none_or(|summary| summary.is_paused) {
+        if outbox::summary(&*self.view())?.is_none_or(|summary| summary.is_paused) {
             return Ok(None);
         }
-        match outbox::due(self.rows(), &Lane::Timers, (0, until_ms), 1)?.first() {
-            Some(due) => outbox::find(self.rows(), due.id),
+        match outbox::due(&*self.view(), &Lane::Timers, (0, until_ms), 1)?.first() {
+            Some(due) => outbox::find(&*self.view(), due.id),
             None => Ok(None),
         }
     }
@@ -101,8 +101,8 @@ impl Host {
     /// Applies a step, and reads its result from the entry that it leaves.
     fn attempt(&mut self, id: u64, kind: Kind, step: Step) -> Result<(Attempt, Done), Error> {
         let done = self.submit(vec![step.into()])?;
-        let mut left = outbox::find(self.rows(), id)?.filter(|entry| !entry.reason.is_empty());
-        outbox::list(self.rows(), true, id - 1, |failed| {
+        let mut left = outbox::find(&*self.view(), id)?.filter(|entry| !entry.reason.is_empty());
+        outbox::list(&*self.view(), true, id - 1, |failed| {
             if failed.id == id {
                 left = Some(failed);
             }

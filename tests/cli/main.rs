@@ -58,6 +58,7 @@ mod tls;
 mod traces;
 mod typed_calls;
 mod undone_commands;
+mod upgrades;
 mod user_input;
 mod users;
 mod watches;

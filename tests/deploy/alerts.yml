@@ -322,6 +322,25 @@ tests:
                 Fix the component, and run `statehouse machine upgrade`.
       - {alertname: StatehouseUnattendedCrash, eval_time: 140m, exp_alerts: []}
 
+  # Two replicas report the guard of orders, which an operator confirms after five minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machine_guard_alarm{job="statehouse", instance="a", machine="orders"}', values: "0x2 1x4 0x5"}
+      - {series: 'statehouse_machine_guard_alarm{job="statehouse", instance="b", machine="orders"}', values: "0x2 1x4 0x5"}
+      - {series: 'statehouse_machine_guard_alarm{job="statehouse", instance="a", machine="stock"}', values: "0x13"}
+    alert_rule_test:
+      - {alertname: StatehouseGuardFired, eval_time: 2m, exp_alerts: []}
+      - alertname: StatehouseGuardFired
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: orders}
+            exp_annotations:
+              summary: The new module of the machine orders crashed, and the guard of its upgrade has fired.
+              description: >-
+                `statehouse machine history orders` shows whether the previous module runs again, and the node's
+                log has the traces. Upgrade to a fixed module, or run `statehouse machine confirm orders`.
+      - {alertname: StatehouseGuardFired, eval_time: 10m, exp_alerts: []}
+
   # An operator drops the failed entries of orders after ten minutes.
   - interval: 1m
     input_series:

@@ -63,13 +63,19 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
                 &["Configure", "Upgrade", "Delete"],
                 &["List", "Get", "Describe", "Verify", "Replicas"],
             ),
+            // A preview lists keys, so the audit log has it as it has a change.
+            (Need::OfMachine, &["PreviewRollback", "Rollback", "Confirm"], &["History"]),
             (Need::NewMachine, &["Create"], &[]),
             (ADMINISTER, &["Reseed"], &["Explain"]),
         ],
     ),
     (
         "statehouse.v1.Modules",
-        &[(Need::Right(Right::Upload), &["Push"], &[]), (Need::User, &[], &["List", "Get"])],
+        &[
+            (Need::Right(Right::Upload), &["Push"], &[]),
+            (ADMINISTER, &["Delete"], &[]),
+            (Need::User, &[], &["List", "Get"]),
+        ],
     ),
     (
         "statehouse.v1.Members",
@@ -79,6 +85,10 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
         ],
     ),
     ("statehouse.v1.Outboxes", &[(Need::OfMachine, &["Retry", "Drop", "Pause", "Resume"], &["List"])]),
+    // It only reads, but the audit log must always have it.
+    ("statehouse.v1.Replays", &[(Need::OfMachine, &["Record"], &[])]),
+    // A rehearsal shows a machine's data, so the audit log has its start as it has a change.
+    ("statehouse.v1.Rehearsals", &[(Need::OfMachine, &["Start"], &["Poll", "Stop"])]),
     ("statehouse.v1.Destinations", &[(ADMINISTER, &["Set", "Rotate", "Remove"], &["List"])]),
     ("statehouse.v1.Backups", &[(ADMINISTER, &["Import"], &["Export"])]),
     ("statehouse.v1.Nodes", &[(Need::User, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),

@@ -8,11 +8,13 @@
 //! - `compiler`: compiles for these commands, with the user's cache
 //! - `interface`: puts an interface into a component
 //! - `file`: reads and writes a module's file
+//! - `delete`: deletes modules that nothing needs
 //! - here: uploads, lists and shows the modules of a cluster
 
 mod build;
 mod check;
 mod compiler;
+mod delete;
 mod dev;
 mod file;
 mod interface;
@@ -37,7 +39,7 @@ use crate::client::Client;
 use crate::id::Digest;
 use crate::node::types::ModuleInfo;
 
-/// Create, build, test, upload and list components
+/// Create, build, test, upload, list and delete components
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:\n  \
         statehouse module new notes --lang rust\n  \
@@ -73,6 +75,8 @@ pub enum Module {
         /// Its digest: 64 hexadecimal digits
         digest: Digest,
     },
+    Delete(delete::DeleteModules),
+    Prune(delete::Prune),
 }
 
 impl Module {
@@ -92,6 +96,8 @@ impl Module {
             }
             Module::List => list(global, &global.client()?.modules().await?)?,
             Module::Show { digest } => show(global, &global.client()?.module(digest).await?)?,
+            Module::Delete(command) => command.run(global).await?,
+            Module::Prune(command) => command.run(global).await?,
             Module::Run(command) => command.run(global)?,
             Module::Check(command) => command.run(global)?,
         }

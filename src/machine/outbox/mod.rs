@@ -26,7 +26,7 @@ pub use self::inbox::Delivery;
 pub(crate) use self::inbox::Envelope;
 #[cfg(test)]
 pub(crate) use self::rows::Summary;
-pub(crate) use self::rows::{Due, due, find, lanes, list, queued_by, summary};
+pub(crate) use self::rows::{Due, changed_by, due, find, lanes, list, queued_by, summary, write_last_id};
 pub use self::steps::OutboxStep;
 pub(crate) use self::steps::{Ids, Postponement, Step};
 

@@ -208,6 +208,22 @@ pub(crate) fn queued_by(writes: &[Write]) -> Option<impl Iterator<Item = (Lane, 
     Some(places.filter_map(|write| read_place(&write.key)))
 }
 
+/// The waiting entries that some writes have stored, and the ids of those that they have deleted.
+pub(crate) fn changed_by(writes: &[Write]) -> Result<Vec<(u64, Option<Entry>)>, Fault> {
+    let change = |write: &Write| {
+        let id = write.key.strip_prefix(WAITING).filter(|_| write.table == Table::Leases)?;
+        let id = u64::from_be_bytes(id.try_into().ok()?);
+        Some(write.value.clone().map(decode).transpose().map(|entry| (id, entry)))
+    };
+    writes.iter().filter_map(change).collect()
+}
+
+/// The write after which a copy of a machine goes on with the id after `last_id`.
+pub(crate) fn write_last_id(view: &dyn View, last_id: u64) -> Result<Write, Fault> {
+    let row = Summary { last_id, ..summary(view)?.unwrap_or_default() }.encode_to_vec();
+    Ok(Write { table: Table::Leases, key: SUMMARY_KEY.to_vec(), value: Some(row.into()) })
+}
+
 fn entry_key(is_failed: bool, id: u64) -> Vec<u8> {
     [if is_failed { FAILED } else { WAITING }, &id.to_be_bytes()].concat()
 }

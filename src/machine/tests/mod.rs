@@ -10,6 +10,7 @@ mod outbox;
 mod outbox_script;
 mod properties;
 mod script;
+mod versions_script;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -71,6 +72,9 @@ scripts! {
     webhooks
     crashes
     resident_outbox
+    rollbacks
+    guards
+    resident_rollbacks
 }
 
 #[test]

@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::guest::{ABSENT, Memory, ScriptedGuest, short, text_of};
-use super::outbox_script;
+use super::{outbox_script, versions_script};
 use crate::error::Fault;
 use crate::id::{Digest, Index};
 use crate::machine::apply::{Applied, Note};
@@ -367,7 +367,7 @@ pub(super) fn operation(text: &str) -> Operation {
                 "short" => vec![8; 31],
                 number => vec![number.parse().expect("a component is a number"); 32],
             };
-            Act::Upgrade(Upgrade { module, argument: Bytes::from(argument.to_owned()) })
+            Act::Upgrade(Upgrade { module, argument: Bytes::from(argument.to_owned()), ..Upgrade::default() })
         }
         "!create-short" => Act::Create(Create { module: MODULE.0[..31].to_vec(), ..Create::default() }),
         "!expire" => Act::Expire(Expire { leases: numbers().collect() }),
@@ -417,6 +417,7 @@ pub(super) fn operation(text: &str) -> Operation {
         "!unknown" => return Operation::default(),
         _ => {
             return outbox_script::operation(name, rest)
+                .or_else(|| versions_script::operation(name, rest))
                 .unwrap_or(Operation::command(text.to_owned().into()));
         }
     };
@@ -463,7 +464,9 @@ fn print_applied(out: &mut String, batch: &Batch, applied: &Applied, instances: 
     for (operation, OutcomeAt { index, revision, outcome }) in batch.operations.iter().zip(&applied.outcomes)
     {
         let before = if *index == applied.head.index { String::new() } else { format!(" of index {index}") };
-        let text = outbox_script::answer_text(operation, outcome).unwrap_or_else(|| outcome_text(outcome));
+        let text = outbox_script::answer_text(operation, outcome)
+            .or_else(|| versions_script::answer_text(operation, outcome))
+            .unwrap_or_else(|| outcome_text(outcome));
         line(out, format!("{text} @{revision}{before}"));
     }
     for write in &applied.writes {
@@ -541,6 +544,7 @@ fn row_text(table: Table, key: &[u8], value: Option<&[u8]>) -> String {
     match table {
         Table::Leases if b"iqcb".contains(&key[0]) => idempotency_text(key, value),
         Table::Leases if key[0] == b'O' => outbox_script::row_text(key, value),
+        Table::Leases if key[0] == b'V' => versions_script::row_text(key, value),
         Table::Leases => lease_text(key, value),
         Table::Head if key == b"size" => match value {
             Some(row) => {

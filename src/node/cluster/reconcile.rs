@@ -152,6 +152,9 @@ impl Reconciler {
         // controller looks for it.
         self.context.roles_changed();
         self.context.metrics.machines.set(catalog.machines.len() as i64);
+        if let Err(why) = self.modules.sweep(&BTreeSet::new()) {
+            tracing::error!(%why, "cannot remove the files of a deleted module");
+        }
         Ok(())
     }
 
@@ -231,13 +234,13 @@ impl Reconciler {
         let (executor, queries) = match world {
             World::Stored => (
                 Executor::Stored(Stored::new(Box::new(components.clone()))),
-                QueryExecutor::Stored(StoredQueries::new(components)),
+                QueryExecutor::Stored(StoredQueries::new(components.clone())),
             ),
             World::Resident => {
                 let saved = self.context.snapshots.latest(record.group())?.unwrap_or_default();
                 let queries = ResidentQueries::new(components.clone(), saved, record.engine.clone());
                 (
-                    Executor::Resident(Resident::new(Box::new(components))),
+                    Executor::Resident(Resident::new(Box::new(components.clone()))),
                     QueryExecutor::Resident(Box::new(queries)),
                 )
             }
@@ -256,6 +259,7 @@ impl Reconciler {
         Ok(OpenMachine {
             replica,
             queries,
+            components,
             long_queries: Arc::new(Semaphore::new(at_a_time)),
             commands: Rate::default(),
             watches: Limit::new(usize::MAX),

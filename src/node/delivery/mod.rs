@@ -35,7 +35,7 @@ use super::router::Router;
 use crate::catalog::MachineRecord;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Term};
-use crate::machine::outbox::{self, Delivery, Due, Ids, Lane, STEP_ENTRIES_MAX, Step};
+use crate::machine::outbox::{self, Delivery, Due, Ids, Lane, Step};
 use crate::thread_safe::thread_safe;
 
 /// The most deliveries and webhooks of one machine that are under way. Its timers do not count.
@@ -116,12 +116,18 @@ impl Deliveries {
     async fn run(&self, sender: &Sender) -> Result<(), Fault> {
         let (signal, mut schedule) = (&sender.replica.outbox, Schedule::default());
         let mut jobs = FuturesUnordered::<Job>::new();
-        for (lane, due_ms) in outbox::lanes(&*sender.replica.read_state().view)? {
-            schedule.add(lane, due_ms);
-        }
+        let mut listed_forks = None;
         // The state is read after the signal, so that it has the entries that were reported.
         while let Some(queued) = signal.take(sender.term).filter(|_| sender.is_leading()) {
             queued.into_iter().for_each(|(lane, due_ms)| schedule.add(lane, due_ms));
+            // A rollback of the state restores entries without reporting them.
+            let (forks, state) = (sender.replica.forks(), sender.replica.read_state());
+            if !state.applied.is_rolling_back && listed_forks.replace(forks) != Some(forks) {
+                outbox::lanes(&*state.view)?
+                    .into_iter()
+                    .for_each(|(lane, due_ms)| schedule.add(lane, due_ms));
+            }
+            drop(state);
             let pause = self.start_jobs(sender, &mut schedule, &mut jobs)?;
             tokio::select! {
                 () = signal.changed() => {}
@@ -189,7 +195,7 @@ impl Deliveries {
     }
 
     async fn fire(&self, sender: &Sender, due: Vec<Due>) -> Result<(), Error> {
-        let ids = due.iter().take(STEP_ENTRIES_MAX).map(|due| due.id).collect();
+        let ids = due.iter().map(|due| due.id).collect();
         self.propose(sender, Step::Fire(Ids { ids })).await?;
         // The log's clock may be behind the clock that found the timers.
         let early_ms = due[0].due_ms.saturating_sub(sender.replica.read_state().applied.time.0);
@@ -206,10 +212,10 @@ impl Deliveries {
     }
 }
 
-/// Whether an operator has paused the outbox, or the replica is halted.
+/// Whether an operator has paused the outbox, or the replica is halted or rolls back.
 fn is_held(sender: &Sender, state: &ReadState) -> Result<bool, Fault> {
     let is_paused = outbox::summary(&*state.view)?.is_some_and(|summary| summary.is_paused);
-    Ok(is_paused || sender.replica.halted().is_some())
+    Ok(is_paused || state.applied.is_rolling_back || sender.replica.halted().is_some())
 }
 
 /// Fails while replies that crash or are refused overfill the outbox. Each keeps its outcome, which may be

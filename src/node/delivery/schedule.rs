@@ -76,7 +76,7 @@ impl Schedule {
         &mut self,
         lane: &Lane,
         (state_ms, now_ms): (u64, u64),
-        scan: impl FnOnce((u64, u64), usize) -> Result<Vec<Due>, Fault>,
+        mut scan: impl FnMut((u64, u64), usize) -> Result<Vec<Due>, Fault>,
     ) -> Result<Vec<Vec<Due>>, Fault> {
         let (jobs_max, job_entries) = match lane {
             Lane::Timers | Lane::Machine(_) => (1, STEP_ENTRIES_MAX),
@@ -90,7 +90,11 @@ impl Schedule {
         if until_ms == u64::MAX {
             state.horizon_ms = now_ms + HORIZON_MS;
         }
-        let mut found = scan((state.floor_ms, until_ms), jobs_max * job_entries)?;
+        let mut found = scan((state.floor_ms, now_ms), jobs_max * job_entries)?;
+        // Of the entries that are not due, only the first matters.
+        if found.len() < jobs_max * job_entries {
+            found.extend(scan((state.floor_ms.max(now_ms + 1), until_ms), 1)?);
+        }
         // Later batches queue nothing before `state_ms`, also if they are noted only after the next scan.
         state.floor_ms = found.first().map_or(u64::MAX, |first| first.due_ms).min(state_ms);
         found.retain(|due| !state.running.contains(&due.id));
@@ -162,7 +166,8 @@ mod tests {
             while let Some(lane) = self.schedule.pop(now_ms, true) {
                 let scan = |(from_ms, until_ms), limit| {
                     self.scans += 1;
-                    let places = self.places.range((from_ms, 0)..=(until_ms, u64::MAX)).take(limit);
+                    let places = self.places.range((from_ms, 0)..).take(limit);
+                    let places = places.take_while(|(due_ms, _)| *due_ms <= until_ms);
                     Ok(places.map(|&(due_ms, id)| Due { due_ms, id }).collect())
                 };
                 jobs.extend(self.schedule.visit(&lane, (now_ms, now_ms), scan).unwrap());

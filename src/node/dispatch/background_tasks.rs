@@ -9,7 +9,8 @@ use crate::node::replica::background_tasks::BackgroundTask;
 
 /// Runs background tasks until the node stops. Keeps the parts, and so the node's threads, alive until then.
 pub(in crate::node) async fn run(parts: Arc<NodeParts>, mut queue: mpsc::UnboundedReceiver<BackgroundTask>) {
-    let NodeParts { lifecycle, modules, snapshot_transfers, consistency, deliveries, .. } = &*parts;
+    let NodeParts { lifecycle, modules, snapshot_transfers, consistency, deliveries, safeguards, .. } =
+        &*parts;
     let mut stopping = lifecycle.stopping.subscribe();
     loop {
         let task = tokio::select! {
@@ -40,6 +41,9 @@ pub(in crate::node) async fn run(parts: Arc<NodeParts>, mut queue: mpsc::Unbound
             }
             BackgroundTask::Deliver(group, term) => {
                 lifecycle.spawn(deliveries.clone().serve(group, term));
+            }
+            BackgroundTask::VersionStep(group) => {
+                lifecycle.spawn(safeguards.clone().serve(group));
             }
             BackgroundTask::DropStaged(group, index) => snapshot_transfers.drop_staged(group, index).await,
         }

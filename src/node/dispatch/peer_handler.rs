@@ -199,6 +199,14 @@ impl NodeParts {
                 Box::pin(self.backups.import_here(Requester::NONE, step(request.step)?)).await?.into(),
             )),
             RpcMethod::Outbox(query) => Ok(RpcResult::Outbox(self.outboxes.read_here(query).await?.into())),
+            RpcMethod::Versions(query) => Ok(self.versions.read_here(query).await?.into()),
+            RpcMethod::Replay(query) => Ok(RpcResult::Replay(self.replays.record_here(query).await?)),
+            RpcMethod::Rehearsal(call) => {
+                Ok(RpcResult::Rehearsal(self.rehearsals.answer(call).await?.into()))
+            }
+            RpcMethod::SurveyModules(survey) => {
+                Box::pin(self.modules.survey_here(survey)).await.map(RpcResult::ModuleFindings)
+            }
             RpcMethod::DiskAlarm(level) => Ok(self.take_disk_alarm(from, level)),
             RpcMethod::Transfer(Transfer { group, to }) => {
                 self.router.transfer_here(GroupId(group), ReplicaId(to)).await?;

@@ -23,6 +23,7 @@ impl Node {
         // A machine that is created in the first moments of a cluster would keep the first release's rules.
         self.parts.catalog.check_version(ClusterVersion::NEWEST, "machines in development").await?;
         let (cache, digest) = (self.parts.module_cache.clone(), push.digest);
+        let _used = cache.begin_use(digest, None);
         background::blocking("storing compiled code", move || cache.put_compiled(digest, &code)).await??;
         self.push_module(push).await
     }
@@ -52,14 +53,10 @@ impl Node {
                 .router
                 .propose(&self.requester, GroupId::CATALOG, Operation::command(RemoveModule::command(module)))
                 .await?;
-            self.parts.router.catch_up().await?;
-            // The catalog keeps a module that a client has begun to use meanwhile.
-            if !self.parts.catalog.load().modules.contains_key(&module) {
-                let cache = self.parts.module_cache.clone();
-                background::blocking("removing a module", move || cache.remove(module)).await??;
-            }
         }
-        Ok(())
+        self.parts.router.catch_up().await?;
+        // The catalog keeps a module that a client has begun to use meanwhile.
+        self.parts.modules.remove_deleted_files().await
     }
 }
 

@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::id::{Digest, Index, Term};
 use crate::machine::settings::Settings;
 use crate::node::divergence::Explanation;
+use crate::node::machines::{AppliedUpgrade, UpgradeOptions};
 use crate::node::types::{MachineInfo, ReplicaInfo, ReplicaReport, Verified};
 
 /// Machines.
@@ -68,7 +69,8 @@ impl Node {
 
     /// Upgrades a machine to another module, on every replica from the same log index on. The new component
     /// receives `argument`, and its answer is returned. If it refuses or fails, the machine keeps its present
-    /// component, and nothing has changed.
+    /// component, and nothing has changed. The former state is kept for 24 hours, for `statehouse machine
+    /// rollback --state`.
     ///
     /// # Errors
     /// `NotFound` for the machine or the module; `Invalid` if the module has another world, if a replica
@@ -80,7 +82,19 @@ impl Node {
         module: Digest,
         argument: Bytes,
     ) -> Result<(MachineInfo, Bytes), Error> {
-        self.parts.machines.upgrade_machine(&self.requester, name, module, argument).await
+        let upgraded = self.upgrade_with(name, module, argument, UpgradeOptions::default()).await?;
+        Ok((upgraded.machine, upgraded.answer))
+    }
+
+    /// Upgrades a machine with other safeguards than the default.
+    pub(crate) async fn upgrade_with(
+        &self,
+        name: &str,
+        module: Digest,
+        argument: Bytes,
+        options: UpgradeOptions,
+    ) -> Result<AppliedUpgrade, Error> {
+        self.parts.machines.upgrade_machine(&self.requester, name, module, argument, options).await
     }
 
     /// Deletes a machine with all its state.

@@ -10,8 +10,11 @@ mod leases;
 mod machines;
 mod modules;
 mod outboxes;
+mod rehearsals;
+mod replays;
 mod status;
 mod users;
+mod versions;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

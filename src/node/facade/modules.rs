@@ -6,6 +6,7 @@ use super::Node;
 use crate::error::Error;
 use crate::id::Digest;
 use crate::interface::Interface;
+use crate::node::modules::{Deletion, DeletionReport};
 use crate::node::types::{ModuleInfo, Push};
 
 /// Modules.
@@ -53,6 +54,11 @@ impl Node {
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn module(&self, digest: Digest) -> Result<ModuleInfo, Error> {
         self.parts.modules.module(digest)
+    }
+
+    /// Deletes those of the modules that no machine, history or log needs.
+    pub(crate) async fn delete_modules(&self, deletion: Deletion) -> Result<DeletionReport, Error> {
+        self.parts.modules.delete_modules(&self.requester, deletion).await
     }
 
     /// The interface of a machine; `None` if it has no types. Cheap after the first call for a module, also

@@ -42,6 +42,8 @@ struct ExpiryCheck {
     busy: bool,
     /// No lease is due before this time.
     none_before_ms: u64,
+    /// The forks of the machine before that was found. A rollback restores leases that were due earlier.
+    forks: u64,
 }
 
 /// Due leases of a machine.
@@ -82,9 +84,13 @@ impl Leases {
     /// Starts to end the due leases of a machine, unless that is already in progress.
     fn end_leases_of(self: &Arc<Self>, machine: &Arc<Machine>, known: &Known) {
         let group = machine.record.group();
-        let looked = *known.lock().entry(group).or_default();
+        let mut looked = *known.lock().entry(group).or_default();
         if looked.busy || self.is_expiry_paused.load(Ordering::Acquire) {
             return;
+        }
+        let forks = machine.replica().map_or(0, |replica| replica.forks());
+        if looked.forks != forks {
+            looked = ExpiryCheck { forks, ..ExpiryCheck::default() };
         }
         let due = match self.due_leases(machine, looked.none_before_ms) {
             Ok(Some(due)) => due,
@@ -96,7 +102,7 @@ impl Leases {
             Err(fault) => return self.context.fail(fault),
         };
         if due.ids.is_empty() {
-            known.lock().insert(group, ExpiryCheck { busy: false, none_before_ms: due.none_before_ms });
+            known.lock().insert(group, ExpiryCheck { none_before_ms: due.none_before_ms, ..looked });
             return;
         }
         known.lock().insert(group, ExpiryCheck { busy: true, ..looked });
@@ -128,13 +134,14 @@ impl Leases {
         Ok(())
     }
 
-    /// The due leases of a machine, or `None` if this node does not lead it.
+    /// The due leases of a machine, or `None` if this node does not lead it or its state is being rolled
+    /// back.
     fn due_leases(&self, machine: &Machine, none_before_ms: u64) -> Result<Option<Due>, Fault> {
         let Ok(parts) = machine.serving() else { return Ok(None) };
-        if !parts.replica.is_leader() {
+        let read_state = parts.replica.read_state();
+        if !parts.replica.is_leader() || read_state.applied.is_rolling_back {
             return Ok(None);
         }
-        let read_state = parts.replica.read_state();
         let (view, now_ms) = (&*read_state.view, parts.replica.time_ms(&read_state, &self.context.clock));
         let ids = lease::due_since(view, none_before_ms, now_ms, EXPIRE_MAX)?;
         let last = ids.last().map(|&id| lease::find_in(view, id)).transpose()?.flatten();

@@ -1,9 +1,10 @@
 //! Creates, upgrades, describes and deletes machines.
 //!
 //! # Layout
-//! - `settings`: changes their settings
+//! - `settings`: changes their settings; `upgrade`: changes their modules
 
 mod settings;
+mod upgrade;
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use self::settings::check_world;
+pub(crate) use self::upgrade::{AppliedUpgrade, UpgradeOptions};
 use super::base::Base;
 use super::config::NodeConfig;
 use super::lifecycle::Lifecycle;
@@ -24,7 +26,7 @@ use super::types::{MachineInfo, ReplicaInfo};
 use crate::catalog::{Change, MachineRecord, MachineUpgraded};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
-use crate::machine::batch::{Act, Operation, Upgrade};
+use crate::machine::batch::Operation;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::settings::Settings;
 use crate::wasm::rules;
@@ -174,53 +176,6 @@ impl Machines {
         Err(failure)
     }
 
-    /// Upgrades a machine to another module, on every replica from the same log index on.
-    pub async fn upgrade_machine(
-        self: &Arc<Self>,
-        requester: &Requester,
-        name: &str,
-        module: Digest,
-        argument: Bytes,
-    ) -> Result<(MachineInfo, Bytes), Error> {
-        let info = self.modules.find_module(module).await?;
-        let found = self.router.find_ready(name).await?;
-        if info.world != found.world {
-            return Err(Error::Invalid(format!(
-                "the machine {name:?} has the world `{}`, and the module {module} has `{}`: a machine keeps \
-                 its world; create a new one",
-                found.world.name(),
-                info.world.name()
-            )));
-        }
-        // The machine keeps serving meanwhile. A replica that compiled at the upgrade's index would not.
-        self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
-        let (machines, group, name) = (self.clone(), found.record.group(), name.to_owned());
-        let requester = requester.clone();
-        // In a task of its own, so that it finishes even if the caller is dropped.
-        let upgraded = tokio::spawn(async move {
-            let upgrade = Upgrade { module: module.0.to_vec(), argument };
-            let proposed =
-                machines.router.propose_explained(&requester, group, Act::Upgrade(upgrade).into()).await?;
-            let answer = match proposed.applied.outcome {
-                Outcome::Ok(answer) => answer,
-                failed => return Err(not_upgraded(&name, failed, proposed.reason)),
-            };
-            match machines.note_upgraded(&requester, group, module).await {
-                Ok(()) => {
-                    let known = |registry: &Registry| match registry.by_group(group) {
-                        Some(machine) => (machine.module == module).then_some(()),
-                        None => Some(()),
-                    };
-                    machines.registry.wait(known).await;
-                }
-                // The leader of the machine's group records it too.
-                Err(why) => tracing::debug!(%group, %why, "cannot record an upgrade in the catalog"),
-            }
-            Ok((MachineInfo { module, ..machines.find_machine(&name).await? }, answer))
-        });
-        upgraded.await.map_err(|e| Fault::new(format!("upgrading a machine panicked: {e}")))?
-    }
-
     /// Records in the catalog which module a machine runs.
     pub async fn note_upgraded(
         &self,
@@ -285,24 +240,8 @@ fn begun(why: Error) -> Error {
     }
 }
 
-/// Error of an upgrade that was not applied.
-fn not_upgraded(name: &str, outcome: Outcome, reason: Option<String>) -> Error {
-    match outcome {
-        Outcome::Refused(refusal) => Error::Invalid(format!(
-            "the new component refused with code {}: {}; the machine {name:?} keeps its present one",
-            refusal.code, refusal.message
-        )),
-        Outcome::Host(HostCode::NotCreated) => Error::NotFound(format!("machine {name:?} was not created")),
-        Outcome::Host(code) => Error::Guest(format!(
-            "the machine {name:?} keeps its present component, because the upgrade {}",
-            ended(code, reason)
-        )),
-        Outcome::Ok(_) => Error::Fault(Fault::new("a successful upgrade was handled as a failed one")),
-    }
-}
-
 /// Describes how the host ended an input, with the reason if it is known.
-fn ended(code: HostCode, reason: Option<String>) -> String {
+pub(in crate::node) fn ended(code: HostCode, reason: Option<String>) -> String {
     let how = match code {
         HostCode::Trapped => "trapped".to_owned(),
         HostCode::Exhausted => "used up its budget".to_owned(),

@@ -31,6 +31,9 @@ pub struct MachineUsage {
     pub fuel: u64,
     pub state_bytes: u64,
     pub watches: u64,
+    /// The bytes of the state that is kept from before the last upgrade.
+    pub kept_bytes: u64,
+    pub has_guard_alarm: bool,
 }
 
 impl MachineUsage {
@@ -69,9 +72,11 @@ const COUNTERS: [Definition; 6] = [
     }),
     ("machine_fuel", "Fuel that inputs used; small commands of builtin:kv use none", |usage| usage.fuel),
 ];
-const GAUGES: [Definition; 2] = [
+const GAUGES: [Definition; 4] = [
     ("machine_state_bytes", "Estimated size on disk, as of the last flush", |usage| usage.state_bytes),
     ("machine_watches", "Open watches of the replica", |usage| usage.watches),
+    ("machine_kept_state_bytes", "Bytes kept for a rollback of the last upgrade", |usage| usage.kept_bytes),
+    ("machine_guard_alarm", "1 if the guard of an upgrade has fired", |usage| usage.has_guard_alarm.into()),
 ];
 const OUTBOX_GAUGES: [Definition<OutboxStatus>; 8] = [
     ("machine_outbox_timers", "Timers and replies that wait", |outbox| outbox.timers),

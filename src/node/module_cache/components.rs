@@ -12,6 +12,7 @@ use crate::id::{Digest, GroupId};
 use crate::machine::guest::{Components, Guest, Unready};
 use crate::native_kv::commands::{self, NativeGuest};
 use crate::node::types::World;
+use crate::trial::replay::GuestProfile;
 use crate::wasm::{GuestSettings, QueryPool};
 
 /// Loads the components of one machine.
@@ -34,6 +35,12 @@ impl MachineComponents {
     ) -> MachineComponents {
         let seed = *blake3::hash(&group.0.to_be_bytes()).as_bytes();
         MachineComponents { module_cache, world, seed, settings }
+    }
+
+    /// The constants that a replay needs to run the machine elsewhere.
+    pub(in crate::node) fn profile(&self) -> GuestProfile {
+        let GuestSettings { input_fuel, memory_bytes_max, .. } = self.settings;
+        GuestProfile { seed: self.seed, input_fuel, memory_bytes_max }
     }
 }
 

@@ -6,8 +6,8 @@
 pub(in crate::node) mod builtin;
 pub(in crate::node) mod components;
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -15,7 +15,7 @@ use tokio::sync::OnceCell;
 
 use super::types::World;
 use crate::error::Error;
-use crate::id::Digest;
+use crate::id::{Digest, GroupId};
 use crate::interface::Interface;
 use crate::storage::modules::{Artefact, Modules};
 use crate::thread_safe::thread_safe;
@@ -38,9 +38,18 @@ pub struct ModuleCache {
     failed: Mutex<HashMap<Digest, Error>>,
     /// The interfaces that were asked for: at most one entry for each module of the catalog.
     pub(in crate::node) interfaces: RwLock<HashMap<Digest, Arc<InterfaceCell>>>,
+    /// Locked while a module is removed.
+    uses: Mutex<Vec<Weak<ModuleUse>>>,
 }
 
-thread_safe!(ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces);
+thread_safe!(ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces, uses);
+
+/// A request in flight that needs a module, for as long as it is held.
+pub struct ModuleUse {
+    pub module: Digest,
+    /// The machine that switches to the module; `None` for a push.
+    pub group: Option<GroupId>,
+}
 
 /// A module that was stored.
 pub struct StoredModule {
@@ -54,6 +63,8 @@ pub struct StoredModule {
     pub newest_import: Option<&'static wasm::OptionalImport>,
     /// Whether its instances have several memories, which needs `ClusterVersion::COMPOSITION`.
     pub is_composed: bool,
+    /// Keeps its files from being removed before the catalog has the module.
+    _used: Arc<ModuleUse>,
 }
 
 impl ModuleCache {
@@ -68,6 +79,7 @@ impl ModuleCache {
             compiling: Mutex::default(),
             failed: Mutex::default(),
             interfaces: RwLock::default(),
+            uses: Mutex::default(),
         }
     }
 
@@ -119,11 +131,40 @@ impl ModuleCache {
         Ok(self.files.store_artefact(digest, self.fingerprint(), code).map(drop)?)
     }
 
-    /// Removes a module from memory and from the disk.
-    pub fn remove(&self, digest: Digest) -> Result<(), Error> {
+    /// The modules whose bytes are here.
+    pub fn stored(&self) -> Result<BTreeSet<Digest>, Error> {
+        Ok(self.files.list()?.into_iter().map(|(digest, _)| digest).collect())
+    }
+
+    /// The size of a module's files, with its compiled code.
+    pub fn file_bytes(&self, digest: Digest) -> Result<u64, Error> {
+        Ok(self.files.file_bytes(digest)?)
+    }
+
+    /// Records a use of a module until the result is dropped.
+    pub fn begin_use(&self, module: Digest, group: Option<GroupId>) -> Arc<ModuleUse> {
+        let (used, mut uses) = (Arc::new(ModuleUse { module, group }), self.uses.lock());
+        uses.retain(|used| used.strong_count() > 0);
+        uses.push(Arc::downgrade(&used));
+        used
+    }
+
+    /// The uses in flight.
+    pub fn uses(&self) -> Vec<Arc<ModuleUse>> {
+        self.uses.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Removes a module from memory and from the disk, unless it is being pushed. Returns whether it did.
+    pub fn remove_unless_pushed(&self, digest: Digest) -> Result<bool, Error> {
+        let uses = self.uses.lock();
+        if uses.iter().filter_map(Weak::upgrade).any(|used| used.module == digest && used.group.is_none()) {
+            return Ok(false);
+        }
+        self.files.remove(digest)?;
         self.loaded.lock().remove(&digest);
+        self.failed.lock().remove(&digest);
         self.interfaces.write().remove(&digest);
-        Ok(self.files.remove(digest)?)
+        Ok(true)
     }
 
     /// Stores an uploaded module: checks its digest, its structure and its world, makes it durable and
@@ -142,6 +183,7 @@ impl ModuleCache {
             wasm::inspect(&bytes, &limits, &self.compiler).map_err(|why| Error::Invalid(why.to_string()))?;
         let (digest, world) = (Digest::of(&inspected.component), inspected.world);
         let newest_import = inspected.newest_import();
+        let _used = self.begin_use(digest, None);
         let is_new = !self.files.contains(digest);
         let mut upload = self.files.upload()?;
         upload.write(&inspected.component)?;
@@ -159,7 +201,7 @@ impl ModuleCache {
             }
         }
         let bytes = inspected.component.len() as u64;
-        Ok(StoredModule { digest, bytes, world, newest_import, is_composed: tried? })
+        Ok(StoredModule { digest, bytes, world, newest_import, is_composed: tried?, _used })
     }
 
     /// Loads a module, and compiles it first if needed. Blocks, but a compiled module does not wait for the
@@ -236,7 +278,13 @@ impl ModuleCache {
             .compiler
             .compile(&self.files.load(digest)?)
             .map_err(|why| Error::Invalid(format!("the module {digest} cannot be compiled: {why}")))?;
-        Ok(self.files.store_artefact(digest, self.fingerprint(), &compiled)?)
+        let artefact = self.files.store_artefact(digest, self.fingerprint(), &compiled)?;
+        let _no_removal_meanwhile = self.uses.lock();
+        if !self.has(digest) {
+            self.files.remove(digest)?;
+            return Err(Error::NotFound(format!("the module {digest} was deleted while it was compiled")));
+        }
+        Ok(artefact)
     }
 }
 

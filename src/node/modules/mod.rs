@@ -1,17 +1,22 @@
-//! Uploads modules to the cluster, and finds them.
+//! Uploads modules to the cluster, finds them, and deletes them.
 //!
 //! # Layout
 //! - `compilation`: compiles modules ahead of their use, and waits for other nodes to do so
+//! - `deletion`: deletes modules; `needs`: finds those that this node's replicas need
 //! - `interfaces`: the interfaces of typed machines
 //! - `replication`: copies modules to a majority before the catalog names them, and fetches missing ones
 
 mod compilation;
+mod deletion;
 mod interfaces;
+mod needs;
 mod replication;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::background;
 use super::base::Base;
@@ -25,12 +30,13 @@ use super::replica::registry::Registry;
 use super::requester::Requester;
 use super::router::Router;
 use super::types::{ModuleInfo, Push, World};
-use crate::catalog::{Change, ModuleRecord};
+use crate::catalog::{Change, ModuleRecord, RemoveModule};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, LogTime, NodeId};
 use crate::wasm::validate;
 
 pub(in crate::node) use self::compilation::Quorum;
+pub(crate) use self::deletion::{Deletion, DeletionReport};
 
 /// Uploads modules, copies them between nodes, and has them compiled.
 pub(in crate::node) struct Modules {
@@ -43,6 +49,8 @@ pub(in crate::node) struct Modules {
     lifecycle: Arc<Lifecycle>,
     peers: Arc<Peers>,
     router: Arc<Router>,
+    /// The modules whose files are removed once the catalog lacks them; `None` before the first sweep.
+    known: Mutex<Option<BTreeSet<Digest>>>,
 }
 
 impl Modules {
@@ -57,6 +65,7 @@ impl Modules {
             lifecycle: base.lifecycle.clone(),
             peers: base.peers.clone(),
             router: router.clone(),
+            known: Mutex::default(),
         }
     }
 
@@ -110,7 +119,17 @@ impl Modules {
         };
         self.router.change_catalog(requester, Change::RegisterModule(record)).await?;
         self.router.catch_up().await?;
+        if self.catalog.load().version() >= RemoveModule::VERSION {
+            // Until now, other nodes could take their copies for those of a deleted module.
+            self.replicate_module(stored.digest).await?;
+        }
         self.module(stored.digest)
+    }
+
+    /// Removes the files of modules that have left the catalog, which must have caught up since the start.
+    pub async fn remove_deleted_files(self: &Arc<Self>) -> Result<(), Error> {
+        let modules = self.clone();
+        background::blocking("removing modules", move || modules.sweep(&BTreeSet::new())).await?
     }
 
     /// The digest of a built-in module, which is uploaded at its first use.

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::Modules;
+use crate::catalog::RemoveModule;
 use crate::error::Error;
 use crate::id::{Digest, GroupId, NodeId};
 use crate::net::{DownloadError, DownloadTarget, FileId, Net};
@@ -99,6 +100,11 @@ impl Modules {
 
     /// Stores a module that was pushed to another node, and begins to compile it.
     pub async fn take_module(self: &Arc<Self>, from: NodeId, digest: Digest) -> Result<RpcResult, Error> {
+        if self.module_cache.has(digest) && self.catalog.load().version() >= RemoveModule::VERSION {
+            // The file may be that of a deleted module, and about to be removed.
+            self.router.confirm_catalog().await?;
+            self.remove_deleted_files().await?;
+        }
         self.fetch_module(digest, &[from]).await?;
         self.module_cache.try_again(digest);
         let modules = self.clone();

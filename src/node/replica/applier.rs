@@ -28,6 +28,7 @@ use crate::machine::plan::Plans;
 use crate::machine::resident::{Halt, Resident};
 use crate::machine::stored::Stored;
 use crate::machine::verdicts::{Next, Permission, Verdicts};
+use crate::machine::versions;
 use crate::machine::view::{Table, View};
 use crate::node::replica::background_tasks::BackgroundTask;
 use crate::node::replica::consistency_check::{
@@ -343,6 +344,7 @@ impl Applier {
         let rows = applied.writes.iter().map(|write| (write.table, &*write.key, write.value.as_deref()));
         let rows = Arc::new(PackedRows::new(rows));
         context.state.write_packed(self.group, rows.clone(), &applied.head)?;
+        self.record(replica, (&entry.data, &batch), &applied, context);
         let trimmed = applied.head.history_first > self.applied_state.history_first;
         let forked = applied.head.history_first > self.applied_state.revision.next();
         self.applied_state = applied.head;
@@ -354,7 +356,13 @@ impl Applier {
         }
         self.log_notes(entry.index, &applied.notes);
         replica.hub().announce(self.applied_state.revision);
+        if forked {
+            replica.note_fork();
+        }
         self.publish(replica, entry, context);
+        if replica.is_leader() && versions::wants_step(&applied.writes) {
+            context.background_tasks.submit(BackgroundTask::VersionStep(self.group));
+        }
         self.signal_outbox(replica, entry.term, &applied.writes, context);
         if forked {
             // Open watches read from disk, and find that their next revision is gone.
@@ -366,6 +374,22 @@ impl Applier {
         context.note_written(entry.data.len() as u64);
         context.metrics.batch_applied(batch.operations.len(), context.clock.elapsed_ns() - begun_ns);
         Ok(Some((applied, rows)))
+    }
+
+    /// Adds a batch that was written, but is not published yet, to the replica's recent past.
+    fn record(&self, replica: &Replica, batch: (&[u8], &Batch), applied: &Applied, context: &NodeContext) {
+        match self.executor {
+            Executor::Resident(_) => replica.recent.record_resident(applied),
+            Executor::Stored(_) if self.group == GroupId::CATALOG => {}
+            // A fault has kept the state before this batch from being published.
+            Executor::Stored(_) if replica.read_state.load().applied.index != self.applied_state.index => {
+                replica.recent.forget();
+            }
+            Executor::Stored(_) => {
+                let now_ms = context.clock.now().monotonic_ms;
+                replica.recent.record(batch, applied, now_ms, || replica.published());
+            }
+        }
     }
 
     /// Reports a published change of the outbox to the task that serves it, if this replica leads. That task

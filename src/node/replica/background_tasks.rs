@@ -26,6 +26,8 @@ pub enum BackgroundTask {
     AwaitDecision(GroupId, Index),
     /// Serve the outbox of a machine that this node leads in this term.
     Deliver(GroupId, Term),
+    /// Propose the next step of a rollback, a guard or a kept state of a machine that this node leads.
+    VersionStep(GroupId),
     /// Delete a received snapshot that is not needed.
     DropStaged(GroupId, Index),
 }

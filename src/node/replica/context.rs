@@ -138,9 +138,17 @@ impl NodeContext {
 
     /// Truncates a group's log up to `to`. Entries that a backup holds remain, unless the disk is full.
     pub fn truncate_log(&self, group: GroupId, to: Index) {
+        self.raft_loop.send(RaftRequest::Input(Input::Truncate { group, to: self.unheld(group, to) }));
+    }
+
+    /// The same, but also for entries that another replica might ask for. It then gets a snapshot.
+    pub fn discard_log(&self, group: GroupId, to: Index) {
+        self.raft_loop.send(RaftRequest::Input(Input::Discard { group, to: self.unheld(group, to) }));
+    }
+
+    fn unheld(&self, group: GroupId, to: Index) -> Index {
         let held = self.log_holds.limit(group).filter(|_| self.disks.own() < DiskLevel::Full);
-        self.raft_loop
-            .send(RaftRequest::Input(Input::Truncate { group, to: held.map_or(to, |held| held.min(to)) }));
+        held.map_or(to, |held| held.min(to))
     }
 
     /// Reports to the raft loop up to which index a group is applied.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
@@ -17,9 +18,10 @@ use crate::machine::batch::AppliedState;
 use crate::machine::crashes::Crashes;
 use crate::machine::guest::Ending;
 use crate::machine::outbox::{self, Kind as EntryKind, Lane};
-use crate::machine::resident::{Halt, Reader};
+use crate::machine::resident::{Halt, Reader, Sink};
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
+use crate::machine::view::MemoryView;
 use crate::node::module_cache::components::MachineComponents;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::stored_queries::StoredQueries;
@@ -76,6 +78,8 @@ pub struct OpenMachine {
     pub replica: Arc<Replica>,
     /// How its queries run.
     pub queries: QueryExecutor,
+    /// Loads its components, with its seed and its limits.
+    pub components: MachineComponents,
     /// Limits the queries that run with the full budget at the same time.
     pub long_queries: Arc<Semaphore>,
     /// The commands of clients while this node leads.
@@ -276,6 +280,21 @@ impl ResidentQueries {
         let _no_save_meanwhile = self.saving();
         let history = ReplaySource::of(context, replica.group);
         self.aside().rehearse_upgrade(&history, replica.read_state().applied.index, module)
+    }
+
+    /// The state after the entry `index`, which is not before the last snapshot: the applied state, the
+    /// host's rows, and the bytes that the guest saves. Blocks for as long as the guest takes.
+    pub(super) fn state_at(
+        &self,
+        history: &ReplaySource,
+        index: Index,
+    ) -> Result<(AppliedState, MemoryView, Bytes), Error> {
+        let (sink, mut host_rows) = (Sink::default(), MemoryView::default());
+        let saved = self.aside().save(history, index, |_, rows| {
+            host_rows = rows.clone();
+            Ok(Box::new(sink.clone()))
+        });
+        Ok((saved.map_err(halt_error)?, host_rows, sink.take()))
     }
 
     /// Waits for a running save, and keeps others from starting.

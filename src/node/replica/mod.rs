@@ -10,7 +10,7 @@
 //! - `consistency_check`: compares hashes with the leader; `halt_record`: the stored reason of a halt
 //! - `leader_wait`: holds requests while their group has no leader
 //! - `outbox_signal`: wakes the task that delivers timers, messages and webhooks
-//! - `replay_source`: what resident machines are rebuilt from
+//! - `replay_source`: what resident machines are rebuilt from; `recent`: the last batches and states
 //! - `recovery`: finishes snapshot installs after a crash
 
 pub(in crate::node) mod applier;
@@ -26,6 +26,7 @@ mod outbox_signal;
 mod query_log;
 pub(in crate::node) mod raft_loop;
 pub(in crate::node) mod read_time;
+pub(in crate::node) mod recent;
 pub(in crate::node) mod recovery;
 pub(in crate::node) mod registry;
 pub(in crate::node) mod replay_source;
@@ -51,6 +52,7 @@ use crate::node::replica::context::NodeContext;
 use crate::node::replica::outbox_signal::OutboxSignal;
 use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
+use crate::node::replica::recent::Window;
 use crate::raft::{Role, RoleChange, SnapshotHead};
 use crate::storage::entry::Entry;
 use crate::thread_safe::thread_safe;
@@ -125,6 +127,9 @@ pub struct Replica {
     missing_module: ArcSwapOption<Digest>,
     /// How many snapshots have replaced the state.
     installs: watch::Sender<u64>,
+    /// How many forks it has applied since the node started.
+    forks: AtomicU64,
+    recent: Window,
     /// The machine's watchers on this node.
     hub: Arc<Hub>,
     /// What the replica has applied since the node started, for the metrics.
@@ -134,7 +139,7 @@ pub struct Replica {
 }
 
 thread_safe!(Replica: group, queue, taken, applier, read_state, applied, role, time, applied_term, halted,
-    left_leadership_ms, missing_module, installs, hub, usage, outbox);
+    left_leadership_ms, missing_module, installs, forks, recent, hub, usage, outbox);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -172,6 +177,8 @@ impl Replica {
             left_leadership_ms: AtomicU64::new(0),
             missing_module: ArcSwapOption::empty(),
             installs: watch::Sender::new(0),
+            forks: AtomicU64::new(0),
+            recent: Window::default(),
             hub,
             usage: Mutex::default(),
             outbox: OutboxSignal::default(),
@@ -247,6 +254,27 @@ impl Replica {
     /// The state that queries read.
     pub fn read_state(&self) -> Arc<ReadState> {
         self.read_state.load_full()
+    }
+
+    /// The applied state and the rows that queries read.
+    fn published(&self) -> (AppliedState, Arc<dyn View>) {
+        let read_state = self.read_state.load();
+        (read_state.applied, read_state.view.clone())
+    }
+
+    /// Counts a fork, before its state is published.
+    fn note_fork(&self) {
+        self.forks.fetch_add(1, Ordering::Release);
+    }
+
+    /// How many forks it has applied, for tasks that must drop what they cached.
+    pub fn forks(&self) -> u64 {
+        self.forks.load(Ordering::Acquire)
+    }
+
+    /// Forgets the recent batches that cannot be run again without `module`.
+    pub(in crate::node) fn forget_module(&self, module: Digest) {
+        self.recent.forget_module(module);
     }
 
     /// This replica's role in its Raft group.

@@ -1,11 +1,14 @@
 //! Queries of stored machines: in parallel, on the published view.
 
+use std::sync::Arc;
+
 use super::machine::{answered, exhausted};
 use super::{ReadState, Replica, query_log};
 use crate::error::Error;
 use crate::id::Digest;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
+use crate::machine::versions;
 use crate::native_kv::{self, KeyCounts};
 use crate::node::module_cache::builtin::is_builtin_kv;
 use crate::node::module_cache::components::{MachineComponents, Pools};
@@ -36,7 +39,7 @@ impl StoredQueries {
         (user, request): (&str, &[u8]),
         budget: Budget,
     ) -> Result<Option<QueryResponse>, Error> {
-        let read_state = replica.read_state();
+        let read_state = whole_state(replica)?;
         let seen = seen(&read_state, replica, context);
         let ending = match read_state.applied.module {
             Some(module) if is_builtin_kv(module) => self.query_natively(&read_state, seen, request, budget),
@@ -58,7 +61,7 @@ impl StoredQueries {
         (user, request): (&str, &[u8]),
         budget: Budget,
     ) -> Result<QueryResponse, Error> {
-        let read_state = replica.read_state();
+        let read_state = whole_state(replica)?;
         let module: Digest = read_state
             .applied
             .module
@@ -89,6 +92,13 @@ impl StoredQueries {
             &self.key_counts,
         )
     }
+}
+
+/// The published state, unless it is partly rolled back.
+fn whole_state(replica: &Replica) -> Result<Arc<ReadState>, Error> {
+    Some(replica.read_state())
+        .filter(|state| !state.applied.is_rolling_back)
+        .ok_or_else(versions::rolling_back)
 }
 
 fn seen(read_state: &ReadState, replica: &Replica, context: &NodeContext) -> QueryView {

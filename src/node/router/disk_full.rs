@@ -54,6 +54,7 @@ impl Router {
                     | Act::Configure(_)
                     | Act::Trim(_)
                     | Act::Upgrade(_)
+                    | Act::Version(_)
                     | Act::Fork(())
                     | Act::Compact(_)
                     | Act::ExpireKeys(()),

@@ -11,6 +11,7 @@ use crate::machine::idempotency;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::quota::Quota;
 use crate::machine::settings::InForce;
+use crate::machine::versions;
 use crate::node::types::Applied;
 
 impl Router {
@@ -23,6 +24,9 @@ impl Router {
         applied: Applied,
     ) -> Result<Applied, Error> {
         let Outcome::Host(code) = &applied.outcome else { return Ok(applied) };
+        if *code == HostCode::RollingBack {
+            return Err(versions::rolling_back());
+        }
         let Some(machine) = self.registry.by_group(group) else { return Ok(applied) };
         let settings =
             machine.replica().map(|replica| replica.read_state().applied.settings).unwrap_or_default();

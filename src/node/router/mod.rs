@@ -10,6 +10,7 @@
 //! - `find`: finds machines by name; `wait`: waits until a replica is up to date
 //! - `catalog`: changes the catalog, and waits for its changes; `groups`: the Raft groups on this node
 //! - `disk_full`: refuses operations that a full disk has no room for; `rehearsal`: tests upgrades first
+//! - `module_switch`: keeps the module of an upgrade from being deleted
 //! - `host_codes`, `compiling`: the errors that clients get
 
 mod catalog;
@@ -18,6 +19,7 @@ mod disk_full;
 mod find;
 mod groups;
 mod host_codes;
+mod module_switch;
 mod rehearsal;
 mod wait;
 
@@ -218,9 +220,15 @@ impl Router {
         operation: &Operation,
     ) -> Result<OutcomeWithReason, Error> {
         self.check_disks_of(group, operation)?;
-        if let Some(Act::Upgrade(upgrade)) = &operation.act {
-            Box::pin(self.rehearse_upgrade(group, upgrade)).await?;
+        if let Some(module) = operation.next_module()
+            && !operation.rollback().is_some_and(|rollback| rollback.with_state)
+        {
+            Box::pin(self.rehearse_upgrade(group, module)).await?;
         }
+        let used = match operation.next_module() {
+            Some(module) => Some(Box::pin(self.admit_switch(group, module)).await?),
+            None => None,
+        };
         let mut admitted = operation.clone();
         match &mut admitted.act {
             Some(Act::Command(_)) if group != GroupId::CATALOG => self.check_rate(group)?,
@@ -236,6 +244,10 @@ impl Router {
         let (waiter, reply) = oneshot::channel();
         let raft_loop = &self.context.raft_loop;
         raft_loop.send(RaftRequest::Propose { group, operation: admitted, waiter: Some(waiter) });
+        let reply = match used {
+            Some(used) => module_switch::hold_until(used, reply),
+            None => reply,
+        };
         match reply.await {
             Ok(answer) => answer.and_then(|OutcomeWithReason { applied, reason }| {
                 Ok(OutcomeWithReason { applied: self.as_answered(group, operation, applied)?, reason })
@@ -337,8 +349,7 @@ impl Router {
             operation.trace = within.to_bytes();
             span
         });
-        let timeout =
-            if matches!(operation.act, Some(Act::Upgrade(_))) { UPGRADE_TIMEOUT } else { ANSWER_TIMEOUT };
+        let timeout = if operation.next_module().is_some() { UPGRADE_TIMEOUT } else { ANSWER_TIMEOUT };
         let fuel = self.registry.by_group(group).map_or(0, |machine| machine.input_fuel());
         let timeout = timeout.max(Duration::from_secs(fuel / FUEL_PER_SECOND));
         let question = RpcMethod::Propose(Propose { group: group.0, operation });

@@ -6,21 +6,19 @@
 
 use super::Router;
 use crate::error::Error;
-use crate::id::GroupId;
-use crate::machine::batch::Upgrade;
+use crate::id::{Digest, GroupId};
 use crate::machine::resident::Halt;
 use crate::node::background;
 use crate::node::replica::machine::QueryExecutor;
 
 impl Router {
-    /// Tests an upgrade of a machine that this node leads. For other machines, their leader does it.
+    /// Tests an upgrade or a rollback of a machine that this node leads. For other machines, their leader
+    /// does it.
     ///
     /// # Errors
     /// `Guest` if the state cannot be saved or restored, with the reason.
-    pub(super) async fn rehearse_upgrade(&self, group: GroupId, upgrade: &Upgrade) -> Result<(), Error> {
-        let (Some(module), Some(machine)) = (upgrade.module(), self.registry.by_group(group)) else {
-            return Ok(());
-        };
+    pub(super) async fn rehearse_upgrade(&self, group: GroupId, module: Digest) -> Result<(), Error> {
+        let Some(machine) = self.registry.by_group(group) else { return Ok(()) };
         if !machine.replica().is_some_and(|replica| replica.is_leader()) {
             return Ok(());
         }

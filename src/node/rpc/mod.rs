@@ -1,12 +1,20 @@
 //! RPC messages between nodes, besides Raft's: our own protobuf, inside the frames of the peer connections.
 
+mod modules;
 mod outbox;
+mod rehearsal;
+mod replay;
+mod versions;
 mod watch;
 
 use bytes::Bytes;
 use prost::Message;
 
+pub use self::modules::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage};
 pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
+pub use self::rehearsal::{RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep};
+pub use self::replay::{ReplayAnswer, ReplayQuery};
+pub use self::versions::{VersionsAnswer, VersionsQuery};
 pub use self::watch::{WatchPoll, WatchPollResponse};
 use crate::backup::messages::{ExportRequest, ImportRequest, StepResponse};
 use crate::error::{Error, Fault};
@@ -39,7 +47,7 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -111,6 +119,18 @@ pub enum RpcMethod {
     /// Read the outbox of a machine that the receiver leads. From cluster version 8 on.
     #[prost(message, tag = "21")]
     Outbox(OutboxQuery),
+    /// Take part in the deletion of modules. From cluster version 8 on.
+    #[prost(message, tag = "25")]
+    SurveyModules(ModuleSurvey),
+    /// Read a machine's upgrades from the receiver's replica. From cluster version 8 on.
+    #[prost(message, tag = "22")]
+    Versions(VersionsQuery),
+    /// Record a replay file from the receiver's replica. From cluster version 8 on.
+    #[prost(message, tag = "23")]
+    Replay(ReplayQuery),
+    /// Take a step of a rehearsal on the receiver's replica. From cluster version 8 on.
+    #[prost(message, tag = "24")]
+    Rehearsal(RehearsalCall),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -366,7 +386,7 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
     pub answer: Option<RpcResult>,
 }
 
@@ -412,6 +432,18 @@ pub enum RpcResult {
     /// The status of an outbox, and a part of its entries.
     #[prost(message, tag = "13")]
     Outbox(Box<OutboxAnswer>),
+    /// Which modules a node needs.
+    #[prost(message, tag = "17")]
+    ModuleFindings(ModuleFindings),
+    /// The history and the safeguards of a machine's upgrades.
+    #[prost(message, tag = "14")]
+    Versions(Box<VersionsAnswer>),
+    /// A replay file.
+    #[prost(message, tag = "15")]
+    Replay(ReplayAnswer),
+    /// The answer to a step of a rehearsal.
+    #[prost(message, tag = "16")]
+    Rehearsal(Box<RehearsalAnswer>),
 }
 
 /// An error that is sent to another node.
@@ -541,6 +573,11 @@ impl RpcResult {
     /// The status of an outbox, and a part of its entries.
     pub fn outbox(self) -> Result<OutboxAnswer, Error> {
         if let RpcResult::Outbox(answer) = self { Ok(*answer) } else { Err(not_understood()) }
+    }
+
+    /// The answer to [`RpcMethod::Replay`].
+    pub fn replay(self) -> Result<ReplayAnswer, Error> {
+        if let RpcResult::Replay(answer) = self { Ok(answer) } else { Err(not_understood()) }
     }
 
     /// The settings of a machine.

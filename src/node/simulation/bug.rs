@@ -39,4 +39,8 @@ pub(super) enum Mistake {
     FireAhead,
     /// The rows of entries that have ended are not deleted.
     KeepEntries,
+    /// The undo rows of one key are not written.
+    LoseUndoRows,
+    /// The state that a resident guest saved for an upgrade is not written.
+    LoseKeptMemory,
 }

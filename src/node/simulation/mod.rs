@@ -12,6 +12,7 @@
 //! - [`idempotency`]: clients with idempotency keys
 //! - [`watchers`]: watches that move from node to node
 //! - [`payments`]: a workload of its own, for timers and messages between machines
+//! - [`upgrades`]: another, for rollbacks and guards
 //! - [`bug`]: bugs that are injected to test the checks
 
 mod bug;
@@ -20,6 +21,7 @@ mod leases;
 mod model;
 mod payments;
 mod sessions;
+mod upgrades;
 mod watchers;
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Checkpoints: flushes the state and truncates the log behind it. The same thread deletes replaced rows and
-//! proposes trims of event history and the deletion of expired idempotency keys.
+//! Checkpoints: flushes the state and truncates the log behind it. The same thread deletes replaced rows,
+//! releases old views, and proposes trims of event history and the deletion of expired idempotency keys.
 //!
 //! Promises: the log is never truncated beyond what `state` has flushed, nor, for a resident machine, beyond
 //! its last snapshot. Must never wait for a guest, because it serves all machines.
@@ -10,11 +10,13 @@ use std::sync::atomic::Ordering;
 use super::key_expiry::KeyExpiry;
 use super::periodic::PeriodicThread;
 use super::retention::Retention;
+use super::version_steps::VersionSteps;
 use crate::error::Fault;
 use crate::id::Index;
 use crate::node::disk::DiskLevel;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, QueryExecutor};
+use crate::node::replica::recent::RecentUpkeep;
 use crate::node::replica::registry::Registry;
 
 /// The log's files are preallocated this long after the start, when the initial load is over.
@@ -50,6 +52,8 @@ pub fn start(
         rounds: 0,
         retention: Retention::default(),
         key_expiry: KeyExpiry::default(),
+        version_steps: VersionSteps::default(),
+        recent: RecentUpkeep::new(settings.flush_interval_ms),
     };
     PeriodicThread::start("checkpointer", context, move |stopping| checkpointer.round(stopping))
 }
@@ -64,6 +68,8 @@ struct Checkpointer {
     rounds: u32,
     retention: Retention,
     key_expiry: KeyExpiry,
+    version_steps: VersionSteps,
+    recent: RecentUpkeep,
 }
 
 impl Checkpointer {
@@ -71,6 +77,8 @@ impl Checkpointer {
         if self.rounds.is_multiple_of(RETENTION_ROUNDS) {
             self.retention.round(&self.registry.all(), &self.context)?;
             self.key_expiry.round(&self.registry.all(), &self.context)?;
+            self.version_steps.round(&self.registry.all(), &self.context)?;
+            self.recent.round(&self.registry.all(), &self.context)?;
         }
         self.rounds = self.rounds.wrapping_add(1);
         self.context.state.drop_replaced()?;

@@ -5,6 +5,7 @@
 //! - `checkpoint`: flushes state and truncates the log; `resident_snapshots`: snapshots resident machines
 //! - `snapshot_transfer`: sends snapshots to replicas that are behind the log
 //! - `retention`: trims event history; `key_expiry`: deletes expired idempotency keys
+//! - `version_steps`: finds rollbacks that are unfinished, and kept states whose time is over
 //! - `machine_gc`: deletes the state of removed machines
 //! - `disk_space`: watches the disk, and frees space when it is full
 
@@ -16,3 +17,4 @@ pub(in crate::node) mod periodic;
 pub(in crate::node) mod resident_snapshots;
 pub(in crate::node) mod retention;
 pub(in crate::node) mod snapshot_transfer;
+mod version_steps;

@@ -48,7 +48,12 @@ pub(in crate::raft) struct ReceivedSnapshot {
 impl Group {
     /// Truncates the log up to `to`, except for entries that are not applied or that other replicas need.
     pub(in crate::raft) fn truncate(&mut self, to: Index, context: &mut StepContext) {
-        let to = to.min(self.applied).min(self.needed_by_others(context.config));
+        self.discard(to.min(self.needed_by_others(context.config)), context);
+    }
+
+    /// Truncates the log up to `to`, except for entries that are not applied.
+    pub(in crate::raft) fn discard(&mut self, to: Index, context: &mut StepContext) {
+        let to = to.min(self.applied);
         if to <= self.node.store().start() {
             return;
         }

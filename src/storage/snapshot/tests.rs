@@ -22,6 +22,7 @@ fn applied_at(index: u64) -> AppliedState {
         history_first: Revision(2),
         event_bytes: 9,
         settings: Settings { leases_max: Some(4), ..Settings::default() },
+        is_rolling_back: true,
     }
 }
 

@@ -50,7 +50,7 @@ pub mod certificate;
 pub mod difference;
 pub mod generate;
 
-mod recorder;
+pub(super) mod recorder;
 mod run;
 
 #[cfg(test)]

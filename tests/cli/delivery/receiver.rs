@@ -1,12 +1,16 @@
 //! A receiver of webhooks on loopback, whose responses a test chooses.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, HeaderName};
+use rcgen::{CertifiedKey, KeyPair};
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 /// A request that has arrived.
 #[derive(Clone, Debug)]
@@ -28,15 +32,34 @@ pub struct Receiver {
 
 impl Receiver {
     pub fn start(respond: Respond) -> Receiver {
+        Receiver::start_with(respond, None)
+    }
+
+    /// A receiver that speaks HTTPS with this certificate.
+    pub fn start_secure(respond: Respond, identity: &CertifiedKey<KeyPair>) -> Receiver {
+        let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+        let builder = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into());
+        let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let config = builder.with_single_cert(vec![identity.cert.der().clone()], key).unwrap();
+        Receiver::start_with(respond, Some(Arc::new(config)))
+    }
+
+    fn start_with(respond: Respond, tls: Option<Arc<ServerConfig>>) -> Receiver {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}/hook", listener.local_addr().unwrap());
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let url = format!("{scheme}://{}/hook", listener.local_addr().unwrap());
         let requests = Arc::<Mutex<Vec<Request>>>::default();
         let shared = requests.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
+                stream.set_read_timeout(Some(Duration::from_secs(300))).unwrap();
                 let requests = shared.clone();
+                let session = tls.clone().map(|config| ServerConnection::new(config).unwrap());
                 // A node may be killed in the middle of a request.
-                thread::spawn(move || serve(&stream, respond, &requests).ok());
+                thread::spawn(move || match session {
+                    Some(session) => serve(StreamOwned::new(session, stream), respond, &requests).ok(),
+                    None => serve(stream, respond, &requests).ok(),
+                });
             }
         });
         Receiver { url, requests }
@@ -59,8 +82,7 @@ pub fn response(status: u16, headers: &str, body: &str) -> String {
     )
 }
 
-fn serve(mut stream: &TcpStream, respond: Respond, requests: &Mutex<Vec<Request>>) -> io::Result<()> {
-    stream.set_read_timeout(Some(Duration::from_secs(300)))?;
+fn serve(stream: impl Read + Write, respond: Respond, requests: &Mutex<Vec<Request>>) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     let lines = reader.by_ref().lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
     let lines: Vec<String> = lines.collect::<io::Result<_>>()?;
@@ -76,7 +98,7 @@ fn serve(mut stream: &TcpStream, respond: Respond, requests: &Mutex<Vec<Request>
     requests.push(Request { path, headers, body, arrived: Instant::now() });
     drop(requests);
     match chosen {
-        Some(bytes) => stream.write_all(bytes.as_bytes()),
+        Some(bytes) => reader.get_mut().write_all(bytes.as_bytes()),
         None => reader.read(&mut [0]).map(drop),
     }
 }

@@ -6,7 +6,7 @@ use standardwebhooks::Webhook;
 
 use super::receiver::{Receiver, response};
 use super::*;
-use crate::harness::process::run_with;
+use crate::harness::process::{program, run_with, serve_arguments};
 
 /// Sets a destination for the machine `a`, and returns the verifier of its signatures.
 fn set_destination(node: &Node, name: &str, url: &str, options: &[&str]) -> Webhook {
@@ -69,6 +69,30 @@ fn each_webhook_ends_once_whatever_its_receiver_does() {
     assert_eq!(keys.len(), 8, "each webhook has one key, and the stranger's was not sent");
     let pause = |body| receiver.with_body(body)[1].arrived - receiver.with_body(body)[0].arrived;
     assert!(pause("busy").as_millis() >= 2_990 && pause("fails").as_millis() >= 990);
+}
+
+#[test]
+fn a_webhook_goes_over_https_only_to_a_trusted_certificate() {
+    let (data, files) = (directory(), directory());
+    let identity = |_| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let [known, unknown] = std::array::from_fn(identity);
+    let authorities = files.path().join("authorities.pem");
+    std::fs::write(&authorities, known.cert.pem()).unwrap();
+    let mut command = program();
+    serve_arguments(&mut command, data.path());
+    let node = Node::start(command.env("SSL_CERT_FILE", &authorities));
+    create(&node, "a");
+    node.run(["machine", "set", "a", "delivery_attempts=1"]).ok();
+    let [trusted, impostor] = [known, unknown].map(|identity| Receiver::start_secure(unreliable, &identity));
+    let verifier = set_destination(&node, "pay", &trusted.url, &[]);
+    set_destination(&node, "impostor", &impostor.url, &[]);
+
+    apply(&node, "a", "call pay secret");
+    assert_eq!(wait_rows(&node, "a", 1), ["reply 1 answered 201 secret"]);
+    verifier.verify(b"secret", &trusted.requests()[0].headers).unwrap();
+    apply(&node, "a", "call impostor secret");
+    let listed = wait_outbox(&node, "a", &[("failed", 1)]).to_string();
+    assert!(listed.contains("certificate") && impostor.requests().is_empty(), "{listed}");
 }
 
 #[test]

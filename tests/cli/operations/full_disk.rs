@@ -9,7 +9,7 @@ use statehouse::kv::messages::PutRequest;
 
 use super::*;
 use crate::faults::{SmallDisk, value};
-use crate::harness::process::directory;
+use crate::harness::process::{component, directory};
 
 /// Puts keys at about 30 MB a second until they are refused, and returns the reason.
 fn fill(node: &Node, machine: &str) -> String {
@@ -101,4 +101,31 @@ fn the_full_disk_of_a_follower_stops_puts_until_it_has_room() {
     assert!(metric(&b, "disk_full") == 1 && metric(&b, "disk_used_percent") > 75);
     std::fs::remove_file(small.path().join("other")).unwrap();
     WAIT.until("puts are accepted", || a.run(["kv", "put", "k", "v"]).code == 0);
+}
+
+#[test]
+#[ignore = "mounts a file system: make test-disks"]
+fn on_a_full_disk_timers_wait_and_a_machine_can_be_rolled_back() {
+    let root = directory();
+    let _disk = SmallDisk::mount(root.path(), "256m");
+    let (node, courier) = (start(root.path(), "a", &["--bootstrap"]), component("courier"));
+    for name in ["timed", "upgraded"] {
+        node.run(["machine", "create", name, "--module", &courier, "--init", name, "--timeout", "600"]).ok();
+    }
+    node.run(["machine", "upgrade", "upgraded", "--module", &courier]).ok();
+    node.run(["apply", "upgraded", "add 5"]).ok();
+    node.run(["outbox", "pause", "timed"]).ok();
+    node.run(["apply", "timed", "after 1 send timed add 1"]).ok();
+    occupy(&root.path().join("other"), 50 << 20);
+    WAIT.until("puts are refused", || node.run(["kv", "put", "k", "v"]).stderr.contains("is full"));
+
+    node.run(["outbox", "resume", "timed"]).ok();
+    WAIT.until("the timer waits", || node.run(["outbox", "list", "timed"]).ok().contains("is full"));
+    assert_eq!(node.run(["query", "timed", "count"]).ok(), "0");
+    node.run(["machine", "rollback", "upgraded", "--state", "--yes"]).ok();
+    assert_eq!(node.run(["query", "upgraded", "count"]).ok(), "0");
+
+    std::fs::remove_file(root.path().join("other")).unwrap();
+    WAIT.until("the outbox drains", || node.run(["outbox", "list", "timed", "--json"]).json()["bytes"] == 0);
+    assert_eq!(node.run(["query", "timed", "count"]).ok(), "1");
 }

@@ -72,6 +72,16 @@ function crashMessages({ crashes }) {
     + `The node's log has its trace at index ${index}.`)];
 }
 
+// Describes a guard that has fired, and a rollback of the state that is under way.
+function rollbackMessages({ name, versions }) {
+  if (versions?.rollingBack) return [message("warning", "The state is being rolled back, so requests are refused.")];
+  if (!versions?.alarm) return [];
+  const { failed, module, crashes, timeMs } = versions.alarm;
+  return [message(failed ? "bad" : "warning", `The guard ${failed ? "failed to roll back" : "rolled back"} `
+    + `module ${module.slice(0, 12)} at ${dateTime(timeMs)}. Crashes: ${count(crashes)}. `
+    + `"statehouse machine confirm ${name}" clears this alarm.`)];
+}
+
 function overview({ name, signal }) {
   const crashes = notice();
   const [summary, errors, replicaErrors, problems] = [div("card"), notice(), notice(), notice()];
@@ -82,13 +92,17 @@ function overview({ name, signal }) {
   poll(signal, errors, async () => {
     const machine = await call("Machines/Get", { name });
     const { revision, stateBytes } = machine.replica ?? {};
+    const { previousModule, keptState, guard } = machine.versions ?? {};
     update(summary, [facts({
       State: machineState(machine), Revision: count(revision),
       Replicas: `${machine.replicas.length} of ${machine.replicasWanted}`,
       ...(stateBytes && { Size: size(stateBytes) }),
       "Memory limit": size(machine.memoryBytesMax), Created: dateTime(machine.createdAtMs),
+      ...(previousModule && { "Previous module": previousModule.slice(0, 12) }),
+      ...(keptState && { "Former state kept until": dateTime(keptState.untilMs) }),
+      ...(guard && { "Guarded until": dateTime(guard.untilMs) }),
     })]);
-    update(crashes, crashMessages(machine));
+    update(crashes, [...rollbackMessages(machine), ...crashMessages(machine)]);
   });
   poll(signal, replicaErrors, async () => {
     const [{ replicas }, nameOf] = await Promise.all([call("Machines/Replicas", { name }), nodeNames()]);

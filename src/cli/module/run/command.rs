@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::super::super::{Usage, duration, output, payload, typed};
 use super::outbox::{attempt_json, attempt_text};
-use super::{Next, Prompt};
+use super::{Next, Prompt, SavedMachine};
 use crate::id::{Index, LogTime, Revision};
 use crate::interface::{BAD_CALL_CODE, FunctionKind};
 use crate::json::bytes_json;
@@ -25,6 +25,7 @@ apply [--hex] TEXT|@FILE   query [--hex] TEXT|@FILE   user [NAME]      advance T
 grant TIME [ID]            renew ID                   revoke ID        leases\n\
 outbox                     settle ID STATUS [CODE] [BODY]              sender [NAME]\n\
 events [REVISION]          watch [PREFIX]             unwatch          state [PREFIX]\n\
+upgrade [--force] FILE [ARGUMENT]                     replay [--no-compare] FILE\n\
 snapshot [NAME]            restore [NAME]             hash             quit";
 
 impl Prompt {
@@ -49,6 +50,8 @@ impl Prompt {
             "state" => self.state(rest.as_bytes())?,
             "snapshot" => self.snapshot(rest)?,
             "restore" => self.restore(rest)?,
+            "upgrade" => self.upgrade(rest)?,
+            "replay" => self.replay(rest)?,
             "hash" => self.hash()?,
             "help" => output::line(HELP)?,
             "quit" | "exit" => return Ok(Next::End),
@@ -65,7 +68,12 @@ impl Prompt {
     }
 
     /// Prints the outcome of a command or a query.
-    fn outcome(&mut self, outcome: &Outcome, at: (Index, Revision), hex: bool) -> anyhow::Result<()> {
+    pub(super) fn outcome(
+        &mut self,
+        outcome: &Outcome,
+        at: (Index, Revision),
+        hex: bool,
+    ) -> anyhow::Result<()> {
         match output::answer(outcome) {
             Ok(answer) if hex => self.said.say(&hex::encode(answer)),
             Ok(answer) => self.said.say(&output::printable(answer)),
@@ -233,25 +241,32 @@ impl Prompt {
             let as_json = || json!({ "key": bytes_json(&key), "value": bytes_json(&value) });
             self.say(&text, as_json)?;
         }
+        if self.host.lacks_rows() {
+            output::notice("these are only the rows of the replay file, and those written since");
+        }
         Ok(())
     }
 
     fn snapshot(&mut self, name: &str) -> anyhow::Result<()> {
-        let snapshot = self.host.snapshot()?;
+        let image = self.host.image()?;
+        let snapshot = &image.snapshot;
         let (rows, bytes) = (snapshot.rows.rows().count(), snapshot.state.len());
         let text = format!("index {}: {rows} rows, {bytes} bytes of its own", snapshot.head.index);
         let index = snapshot.head.index.0;
         self.say(&text, || json!({ "index": index, "rows": rows, "state_bytes": bytes }))?;
-        self.snapshots.insert(name.to_owned(), snapshot);
+        let saved = SavedMachine { image, module: self.module.clone(), interface: self.interface.clone() };
+        self.snapshots.insert(name.to_owned(), saved);
         Ok(())
     }
 
     fn restore(&mut self, name: &str) -> anyhow::Result<()> {
-        let Some(snapshot) = self.snapshots.get(name) else {
+        let Some(saved) = self.snapshots.get(name) else {
             let known: Vec<String> = self.snapshots.keys().map(|name| format!("{name:?}")).collect();
             bail!("there is no snapshot {name:?}; there are: [{}]", known.join(", "));
         };
-        Ok(self.host.restore(snapshot)?)
+        self.host.resume(&saved.module, &saved.image)?;
+        (self.module, self.interface) = (saved.module.clone(), saved.interface.clone());
+        Ok(())
     }
 
     fn hash(&mut self) -> anyhow::Result<()> {

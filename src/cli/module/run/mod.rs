@@ -7,9 +7,11 @@
 //! # Layout
 //! - here: reads the lines and handles their errors
 //! - `command`: the commands, one function each; `outbox`: those for timers, messages and webhooks
+//! - `versions`: those for upgrades and replays
 
 mod command;
 mod outbox;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,6 +20,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use anyhow::{Context, bail};
+use bytes::Bytes;
 use clap::Args;
 
 use super::super::input::text;
@@ -26,9 +29,12 @@ use super::super::{Global, Usage, output, payload, typed};
 use super::compiler;
 use crate::interface::Interface;
 use crate::machine::batch::Operation;
+use crate::machine::settings::Settings;
+use crate::trial::host::{HostImage, TrialModule};
 use crate::trial::script::{Ending, Line, Said};
-use crate::trial::{Host, Inspected, START_MS, Snapshot, engine};
+use crate::trial::{Host, Inspected, START_MS, engine};
 use crate::wasm::Codegen;
+use crate::wasm::compile::LocalCompiler;
 
 const HELP: &str = "\
 Commands, at the prompt or on standard input:
@@ -48,11 +54,16 @@ Commands, at the prompt or on standard input:
   watch [PREFIX], unwatch      show events as they are emitted
   state [PREFIX]               show the keys and values of a stored machine
   snapshot [NAME]              save the state; restore [NAME] returns to it
+  upgrade [--force] FILE [ARGUMENT]
+                               switch to another component, as `statehouse machine upgrade` does
+  replay [--no-compare] FILE   take the state in a file of `statehouse machine replay`, and play its inputs.
+                               Fails if one crashes, or ends otherwise than in production
   hash                         show the position in the log, and the hash of all changes
   help, quit
 
 Empty lines and lines that begin with # are ignored. A text that begins with @ is written with @@, \
-and - is the text itself, because standard input has the commands.
+and - is the text itself, because standard input has the commands. The FILE of `upgrade` and `replay` is \
+relative to the script, if standard input is a file.
 From a pipe or a file, the first line that fails ends the program with exit code 1. In test scripts:
   ! LINE                       LINE must fail; !3 LINE: the machine must refuse it with code 3
   = TEXT                       expected output of the line before: answer, refusal or next event
@@ -62,6 +73,7 @@ The clock starts at 2026-01-01 and only `advance` moves it, so a script always g
 Examples:
   statehouse module run notes.component.wasm
   statehouse module run counter.component.wasm --argument 40 < session.txt
+  statehouse module run bank.component.wasm --replay crash.jsonl
   printf 'apply a=1\\nquery a\\n' | statehouse module run notes.component.wasm --json";
 
 /// Run a component in memory, without a node, with a prompt for commands
@@ -76,6 +88,13 @@ pub struct Run {
     /// Set the machine's `input_fuel` or `input_write_bytes`; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = settings::input_limit)]
     set: Vec<Assignment>,
+    /// Begin with the state in a file of `statehouse machine replay`, and play its inputs; exits with 1 if
+    /// one crashes or ends otherwise than in production. A script goes on from there
+    #[arg(long, value_name = "FILE", conflicts_with = "argument")]
+    replay: Option<PathBuf>,
+    /// With --replay: fail only for crashes
+    #[arg(long, requires = "replay")]
+    no_compare: bool,
     /// For `module dev`: compile without optimisation
     #[arg(long, hide = true)]
     draft: bool,
@@ -88,24 +107,30 @@ impl Run {
         let inspected = Inspected::of(&super::file::read(&self.file)?, compiler.compiler())?;
         let interface = inspected.interface()?;
         let init = interface.as_ref().and_then(|interface| interface.init.as_ref());
-        let configuration = typed::hook_input(init, "--init", configuration)?;
+        // The machine of a replay exists already.
+        let configuration =
+            typed::hook_input(init.filter(|_| self.replay.is_none()), "--init", configuration)?;
         let code = compiler::compile_quickly(&compiler, &inspected.component)?;
-        let module = inspected.load_compiled(&engine(Codegen::Optimised)?, &code)?;
+        let component = inspected.load_compiled(&engine(Codegen::Optimised)?, &code)?;
         drop(code);
-        let mut session = Prompt::begin(Host::of_module(&module, inspected.digest, START_MS), global.json);
+        let module = TrialModule { digest: inspected.digest, component };
+        let mut session = Prompt::begin(module, compiler, settings::settings(&self.set), global.json);
         session.interface = interface.map(Rc::new);
-        let limits = Some(settings::settings(&self.set));
-        let creation = Operation::create_settled(inspected.digest, configuration, limits);
-        session.create(creation)?;
-        if std::io::stdin().is_terminal() {
+        match &self.replay {
+            Some(path) => session.play(path, self.no_compare)?,
+            None => session.create(configuration)?,
+        }
+        if !std::io::stdin().is_terminal() {
+            session.script(std::io::stdin().lock())
+        } else if self.replay.is_some() {
+            Ok(())
+        } else {
             let name = self.file.display();
             output::notice(format_args!(
                 "{name}: a {} machine in memory. Try `help`.",
                 inspected.world.name()
             ));
             session.prompt()
-        } else {
-            session.script(std::io::stdin().lock())
         }
     }
 }
@@ -113,19 +138,33 @@ impl Run {
 /// A machine in memory, with the state of its prompt.
 struct Prompt {
     host: Host,
+    /// The module that the machine runs.
+    module: TrialModule,
     interface: Option<Rc<Interface>>,
+    compiler: LocalCompiler,
+    /// The settings that the command line gives.
+    limits: Settings,
+    /// The paths of modules and replay files are relative to it.
+    folder: PathBuf,
     json: bool,
     /// The machine from which commands come as messages.
     sender: Option<String>,
     /// The prefix of keys whose events are shown as they are emitted.
     watched: Option<Vec<u8>>,
-    snapshots: BTreeMap<String, Snapshot>,
+    snapshots: BTreeMap<String, SavedMachine>,
     /// The output of the last command.
     said: Said,
     /// The machine's error for the last command, if it was printed already.
     failure: Option<String>,
     /// The code with which the machine refused the last command.
     refused: Option<u32>,
+}
+
+/// A snapshot, with the module that the machine ran then.
+struct SavedMachine {
+    image: HostImage,
+    module: TrialModule,
+    interface: Option<Rc<Interface>>,
 }
 
 /// Whether to read another line.
@@ -136,10 +175,14 @@ enum Next {
 }
 
 impl Prompt {
-    fn begin(host: Host, json: bool) -> Prompt {
+    fn begin(module: TrialModule, compiler: LocalCompiler, limits: Settings, json: bool) -> Prompt {
         Prompt {
-            host,
+            host: Host::of_module(&module.component, module.digest, START_MS),
+            module,
             interface: None,
+            compiler,
+            limits,
+            folder: versions::script_folder(),
             json,
             sender: None,
             watched: None,
@@ -150,7 +193,8 @@ impl Prompt {
         }
     }
 
-    fn create(&mut self, creation: Operation) -> anyhow::Result<()> {
+    fn create(&mut self, configuration: Bytes) -> anyhow::Result<()> {
+        let creation = Operation::create_settled(self.module.digest, configuration, Some(self.limits));
         let done = self.host.submit(vec![creation])?;
         command::print_notes(&done.notes);
         output::answer(&done.last().outcome).context("the machine was not created").map(drop)

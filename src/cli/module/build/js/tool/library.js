@@ -12,10 +12,11 @@ const ALWAYS = ["events", "identity", "leases", "store"];
  * In code without white space: a use of `task`, or one of the properties that lead to the interface `messages`.
  * `after`, `at`, `every` and `send` are common names, and are not needed: their calls come from `with`.
  */
-const MESSAGES_USE = /\btask\d*\b|(?<=[.{,"])(?:with|post|postRaw|cancel|sender|timer|outcome)\b/g;
+const MESSAGES_USE =
+  /\btask\d*\b|(?<=[.{,"])(?:with|withVersion|post|postRaw|cancel|sender|timer|outcome)\b/g;
 
 /**
- * Whether the machine or one of its packages may use timers, messages or webhooks.
+ * Whether the machine or one of its packages may use timers, messages, webhooks or versions of tables.
  * @param {{code: string, sourceMap: string}} surveyed
  */
 function usesMessages({ code, sourceMap }) {

@@ -12,8 +12,8 @@ use crate::wasm::OPTIONAL_IMPORTS;
 /// The folder of the library for typed machines.
 const LIBRARY: &str = "statehouse";
 /// The members of the library that need the interface `messages`, as a machine spells their use.
-const MESSAGES_MEMBERS: &str =
-    "@task .task @remote .remote .after .at .every .cancel .send .post .post_raw .sender .timer .outcome";
+const MESSAGES_MEMBERS: &str = "@task .task @remote .remote .after .at .every .cancel .send .post .post_raw \
+    .sender .timer .outcome .with_version";
 
 /// Returns the names of the optional imports that the project uses.
 pub(super) fn used(directory: &Path) -> Vec<&'static str> {
@@ -123,9 +123,13 @@ mod tests {
         for source in ["", "ctx.attach(lease, key)"] {
             assert_eq!(used_with(&project, source), ["identity"], "{source}");
         }
-        for source in
-            ["@task\ndef tick(): ...", "ctx.at(t, c)", "context.sender", "# wit_world.imports.messages."]
-        {
+        for source in [
+            "@task\ndef tick(): ...",
+            "ctx.at(t, c)",
+            "context.sender",
+            "seats.with_version(2, Seat, convert)",
+            "# wit_world.imports.messages.",
+        ] {
             assert_eq!(used_with(&project, source), ["identity", "messages"], "{source}");
         }
     }

@@ -1,0 +1,373 @@
+//! `statehouse machine history`, `rollback` and `confirm`: the ways back from an upgrade.
+
+use std::io::{self, IsTerminal};
+
+use anyhow::Context;
+use clap::Subcommand;
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use super::input::confirmation::confirm;
+use super::progress::Progress;
+use super::{Global, output};
+use crate::client::Client;
+use crate::id::LogTime;
+use crate::interface::row_key_text;
+use crate::json::bytes_json;
+use crate::node::types::{AlarmStatus, HistoryEntry, LostKey, LostKeys, RollbackPreview, VersionStatus};
+use crate::proto::v1;
+
+/// The subcommands of `machine` that follow an upgrade.
+#[derive(Debug, Subcommand)]
+pub enum VersionCommand {
+    /// List the modules that a machine has run, with its kept state and its guard
+    #[command(after_help = "Shows the last 100 upgrades and rollbacks, oldest first.\n\n\
+            Examples:\n  statehouse machine history bank")]
+    History {
+        /// Name of the machine
+        name: String,
+    },
+    /// Return a machine to its previous module, and with --state to the state before the upgrade
+    #[command(after_help = "Without --state, nothing is lost: the previous module continues on the present \
+            state, and receives no input. Each further rollback goes further back.\n\n\
+            --state discards all that the machine has done since its last upgrade. It first shows the loss, \
+            and asks. Sessions end, watches must start again, and the outbox is paused.\n\nExamples:\n  \
+            statehouse machine rollback bank\n  \
+            statehouse machine rollback bank --state --dry-run --limit 1000\n  \
+            statehouse machine rollback bank --state --yes --index 812")]
+    Rollback(RollbackOptions),
+    /// Accept a machine as it is: end its guard, clear the alarm, and discard the kept state
+    #[command(after_help = "Afterwards `machine rollback` can return only to the previous code.\n\n\
+            Examples:\n  statehouse machine confirm bank")]
+    Confirm {
+        /// Name of the machine
+        name: String,
+    },
+}
+
+/// The arguments of `machine rollback`.
+#[derive(Debug, clap::Args)]
+pub struct RollbackOptions {
+    /// Name of the machine
+    name: String,
+    /// Also return to the state before the last upgrade
+    #[arg(long)]
+    state: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Show the effects, and change nothing
+    #[arg(long, conflicts_with = "index")]
+    dry_run: bool,
+    /// The most keys to list
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 20,
+        requires = "state",
+        value_parser = clap::value_parser!(u32).range(0..=1_000)
+    )]
+    limit: u32,
+    /// Roll back only if the last change in `machine history` has this index. The command can then be
+    /// repeated without going further back
+    #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
+    index: Option<u64>,
+}
+
+impl VersionCommand {
+    pub async fn run(self, global: &Global, client: &Client) -> anyhow::Result<()> {
+        match self {
+            VersionCommand::History { name } => history(global, client.machine_history(&name).await?),
+            VersionCommand::Rollback(options) => options.run(global, client).await,
+            VersionCommand::Confirm { name } => {
+                client.confirm_upgrade(&name).await?;
+                match global.json {
+                    true => output::json(&json!({ "confirmed": name }))?,
+                    false => output::line(format_args!("{name} has no guard, alarm or kept state any more"))?,
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+fn history(global: &Global, response: v1::MachineHistoryResponse) -> anyhow::Result<()> {
+    let status = response.versions.unwrap_or_default();
+    if global.json {
+        let entry_json = |entry: &HistoryEntry| {
+            json!({
+                "index": (entry.index > 0).then_some(entry.index),
+                "time": time(entry.time_ms),
+                "user": (!entry.user.is_empty()).then_some(&entry.user),
+                "module": entry.module,
+                "label": entry.label,
+                "cause": entry.cause,
+            })
+        };
+        let entries: Vec<Value> = response.entries.iter().map(entry_json).collect();
+        return Ok(output::json(&json!({ "history": entries, "versions": status_json(&status) }))?);
+    }
+    let row = |entry: &HistoryEntry| {
+        let index = if entry.index > 0 { entry.index.to_string() } else { String::new() };
+        let [cause, user, label] =
+            [&entry.cause, &entry.user, &entry.label].map(|text| output::printable(text.as_bytes()));
+        vec![index, time(entry.time_ms), cause, user, short(&entry.module).into(), label]
+    };
+    let rows: Vec<Vec<String>> = response.entries.iter().map(row).collect();
+    output::table(&["INDEX", "TIME", "CAUSE", "USER", "MODULE", "LABEL"], &rows)?;
+    let lines = show_lines(Some(&status));
+    if !lines.is_empty() {
+        output::line(format_args!("\n{}", lines.join("\n")))?;
+    }
+    Ok(())
+}
+
+impl RollbackOptions {
+    async fn run(self, global: &Global, client: &Client) -> anyhow::Result<()> {
+        let (name, with_state) = (&self.name, self.state);
+        if let Some(index) = self.index
+            && client.machine_history(name).await?.versions.unwrap_or_default().last_index != index
+        {
+            // Nothing more can be lost: the node reports this rollback as done already, or refuses it.
+            return self.roll_back(global, client, index, None).await;
+        }
+        let request = v1::PreviewRollbackRequest { name: name.clone(), with_state, limit: self.limit };
+        let preview = client.preview_rollback(&request).await?;
+        if self.dry_run {
+            return Ok(match global.json {
+                true => output::json(&json!({ "preview": preview_json(&preview, with_state) })),
+                false => output::line(preview_lines(name, &preview, with_state).join("\n")),
+            }?);
+        }
+        let asks = with_state && !self.yes;
+        let is_terminal = io::stdin().is_terminal();
+        if !global.json || (asks && is_terminal) {
+            let lines = if with_state { preview_lines(name, &preview, true) } else { warnings(&preview) };
+            lines.into_iter().for_each(output::notice);
+        }
+        if asks {
+            let is_confirmed = is_terminal && confirm(&format!("Discard these changes of {name:?}?"))?;
+            anyhow::ensure!(is_confirmed, "nothing was rolled back: confirm on a terminal, or give --yes");
+        }
+        let index = self.index.unwrap_or(preview.versions.last_index);
+        self.roll_back(global, client, index, Some(&preview)).await
+    }
+
+    async fn roll_back(
+        &self,
+        global: &Global,
+        client: &Client,
+        last_index: u64,
+        preview: Option<&RollbackPreview>,
+    ) -> anyhow::Result<()> {
+        let (name, with_state) = (&self.name, self.state);
+        let state_option = if with_state { " --state" } else { "" };
+        let repeat = format!("`statehouse machine rollback {name}{state_option} --index {last_index}`");
+        let progress =
+            Progress::start("rolling the machine back, once its replicas have compiled the module");
+        let request = v1::RollbackMachineRequest { name: name.clone(), with_state, last_index };
+        let done = match client.roll_back_machine(&request).await {
+            Err(why) if why.may_have_been_applied() => {
+                return Err(why)
+                    .context(format!("the rollback may have been done; {repeat} repeats it safely"));
+            }
+            done => done?,
+        };
+        drop(progress);
+        let progress = Progress::start("waiting until the rollback has finished");
+        let unfinished =
+            || format!("the rollback is in the log, and finishes by itself; {repeat} waits for it");
+        let status = client.wait_rolled_back(name).await.with_context(unfinished)?;
+        let outbox = match with_state {
+            true => client.machine_message(name).await.with_context(unfinished)?.outbox,
+            false => None,
+        };
+        drop(progress);
+        let is_paused = outbox.is_some_and(|outbox| outbox.paused);
+        if global.json {
+            let mut result = json!({
+                "name": name,
+                "module": done.module,
+                "index": done.index,
+                "versions": status_json(&status),
+                "preview": preview.map(|preview| preview_json(preview, with_state)),
+            });
+            if with_state {
+                result["lost_commands"] = json!(done.lost_commands);
+                result["outbox_paused"] = json!(is_paused);
+            }
+            return Ok(output::json(&result)?);
+        }
+        output::line(format_args!("{name} runs {} from index {} on", done.module, done.index))?;
+        if with_state {
+            let lost = done.lost_commands.map(|count| format!("; {} lost", counted(count, "command")));
+            output::line(format_args!(
+                "it has its state from before the upgrade{}",
+                lost.unwrap_or_default()
+            ))?;
+            output::line("its sessions have ended, and its watchers must read the state again")?;
+        } else if let Some(kept) = &status.kept_state {
+            output::line(format_args!(
+                "its state is unchanged; `statehouse machine rollback {name} --state` can still return to \
+                 the one before index {} until {}",
+                kept.index,
+                time(kept.until_ms)
+            ))?;
+        }
+        if is_paused {
+            output::line(format_args!(
+                "its outbox is paused, because entries may have been delivered already: review `statehouse \
+                 outbox list {name}`, then run `statehouse outbox resume {name}`"
+            ))?;
+        }
+        Ok(())
+    }
+}
+
+/// Describes the effects that a rollback would have.
+fn preview_lines(name: &str, preview: &RollbackPreview, with_state: bool) -> Vec<String> {
+    let label = output::printable(preview.label.as_bytes());
+    let mut lines = vec![format!("{name} would return to the module {} ({label})", short(&preview.module))];
+    if let Some(kept) = preview.versions.kept_state.as_ref().filter(|_| with_state) {
+        lines.push(format!(
+            "and to its state before the upgrade at index {}, {}",
+            kept.index,
+            time(kept.time_ms)
+        ));
+        lines.push(format!("lost      the upgrade and {} so far", counted(kept.commands, "command")));
+        match &preview.lost_keys {
+            Some(lost) => lines.extend(key_lines(lost, preview.keys_withheld)),
+            None => lines.push("keys      none to list: the machine keeps its state in its memory".into()),
+        }
+    }
+    lines.extend(warnings(preview));
+    lines
+}
+
+fn key_lines(lost: &LostKeys, are_withheld: bool) -> Vec<String> {
+    let LostKeys { added, changed, deleted, .. } = lost;
+    let uncounted = if lost.more { ", and more that were not counted" } else { "" };
+    let mut lines = vec![format!("keys      {added} added, {changed} changed, {deleted} deleted{uncounted}")];
+    for LostKey { key, key_bytes, change } in &lost.keys {
+        let cut =
+            if *key_bytes > key.len() as u64 { format!("... ({key_bytes} bytes)") } else { String::new() };
+        let text = row_key_text(key).filter(|_| cut.is_empty());
+        let key = output::printable(text.as_ref().map_or(key, String::as_bytes));
+        lines.push(format!("  {:7} {key}{cut}", output::printable(change.as_bytes())));
+    }
+    match lost.count().saturating_sub(lost.keys.len() as u64) {
+        0 => {}
+        _ if are_withheld => lines.push("  listing them needs the right `query` on the machine".into()),
+        rest => lines.push(format!("  and {rest} more; `--limit` lists up to 1000")),
+    }
+    lines
+}
+
+fn warnings(preview: &RollbackPreview) -> Vec<String> {
+    let heading = "warning: the rollback breaks clients that rely on the present interface:".to_owned();
+    let changes = preview.breaking_changes.iter();
+    let changes = changes.map(|change| format!("  {}", output::printable(change.as_bytes())));
+    (!preview.breaking_changes.is_empty()).then_some(heading).into_iter().chain(changes).collect()
+}
+
+fn preview_json(preview: &RollbackPreview, with_state: bool) -> Value {
+    let key_json = |lost: &LostKey| json!({ "key": bytes_json(&lost.key), "bytes": lost.key_bytes, "change": lost.change });
+    let keys_json = |lost: &LostKeys| {
+        json!({
+            "added": lost.added,
+            "changed": lost.changed,
+            "deleted": lost.deleted,
+            "more": lost.more,
+            "first": (!preview.keys_withheld).then(|| lost.keys.iter().map(key_json).collect::<Vec<_>>()),
+        })
+    };
+    json!({
+        "module": preview.module,
+        "label": preview.label,
+        "last_index": preview.versions.last_index,
+        "breaking_changes": preview.breaking_changes,
+        "lost_commands": preview.versions.kept_state.as_ref().filter(|_| with_state).map(|kept| kept.commands),
+        "lost_keys": preview.lost_keys.as_ref().map(keys_json),
+    })
+}
+
+/// The lines of `machine show` about the ways back from an upgrade. Empty if there are none.
+pub fn show_lines(status: Option<&VersionStatus>) -> Vec<String> {
+    let Some(status) = status else { return Vec::new() };
+    let mut lines = Vec::new();
+    if !status.previous_module.is_empty() {
+        lines.push(format!("previous  {}", status.previous_module));
+    }
+    if let Some(kept) = &status.kept_state {
+        lines.push(format!(
+            "kept      the state before index {}, until {}; {} since, {}",
+            kept.index,
+            time(kept.until_ms),
+            counted(kept.commands, "command"),
+            HumanBytes(kept.bytes)
+        ));
+    }
+    if let Some(guard) = &status.guard {
+        let (until, limit) = (time(guard.until_ms), crashes(guard.crashes_max));
+        lines.push(format!("guard     until {until}; {} of {limit}", guard.crashes));
+    }
+    if let Some(alarm) = &status.alarm {
+        lines.push(format!("alarm     {}", alarm_text(alarm)));
+    }
+    if status.rolling_back {
+        lines.push("rollback  the state is being rolled back; requests are refused meanwhile".into());
+    }
+    lines
+}
+
+/// Describes a guard that has fired.
+pub fn alarm_text(alarm: &AlarmStatus) -> String {
+    let action = if alarm.failed { "failed to roll back" } else { "rolled back" };
+    let (module, count) = (short(&alarm.module), crashes(alarm.crashes));
+    format!("the guard {action} {module} after {count}, at index {}, {}", alarm.index, time(alarm.time_ms))
+}
+
+pub fn status_json(status: &VersionStatus) -> Value {
+    json!({
+        "previous_module": (!status.previous_module.is_empty()).then_some(&status.previous_module),
+        "last_index": status.last_index,
+        "kept_state": status.kept_state.as_ref().map(|kept| json!({
+            "index": kept.index,
+            "time": time(kept.time_ms),
+            "until": time(kept.until_ms),
+            "module": kept.module,
+            "commands": kept.commands,
+            "bytes": kept.bytes,
+        })),
+        "guard": status.guard.map(|guard| json!({
+            "until": time(guard.until_ms),
+            "crashes": guard.crashes,
+            "crashes_max": guard.crashes_max,
+        })),
+        "alarm": status.alarm.as_ref().map(|alarm| json!({
+            "index": alarm.index,
+            "time": time(alarm.time_ms),
+            "module": alarm.module,
+            "crashes": alarm.crashes,
+            "failed": alarm.failed,
+        })),
+        "rolling_back": status.rolling_back,
+    })
+}
+
+/// The beginning of a digest, as tables show it.
+pub fn short(digest: &str) -> &str {
+    digest.get(..12).unwrap_or(digest)
+}
+
+pub fn crashes(count: u32) -> String {
+    format!("{count} {}", if count == 1 { "crash" } else { "crashes" })
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn time(time_ms: u64) -> String {
+    output::time(LogTime(time_ms))
+}

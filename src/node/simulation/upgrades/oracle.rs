@@ -1,0 +1,137 @@
+//! A model of upgrades that copies the whole state, and the checks of a machine against it.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+
+use super::replica::State;
+use crate::id::{Digest, Revision};
+use crate::machine::batch::{Act, Batch, Operation, Upgrade};
+use crate::machine::lease;
+use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
+use crate::machine::tests::guest::{Memory, text_of};
+use crate::machine::versions::{KeptState, Rollback, Safeguards, Step, VersionStep};
+
+/// The part of a machine that a rollback of the state restores.
+#[derive(Clone)]
+struct Contents {
+    module: Digest,
+    data: Memory,
+    /// The number of leases that the guest has granted itself.
+    timers: u64,
+    commands: u64,
+}
+
+pub(super) struct Oracle {
+    present: Contents,
+    /// With the end of its time.
+    kept: Option<(Contents, u64)>,
+    /// The end of the guard's time, and the crashes that are left until it fires.
+    guard: Option<(u64, u32)>,
+    /// While the state is rolled back: the revision before.
+    lost_revision: Option<Revision>,
+    time_ms: u64,
+    pub counts: BTreeMap<&'static str, u64>,
+}
+
+impl Oracle {
+    pub fn new() -> Oracle {
+        let module = State::created().applied.module.expect("it is created");
+        let present = Contents { module, data: Memory::new(), timers: 0, commands: 0 };
+        Oracle { present, kept: None, guard: None, lost_revision: None, time_ms: 0, counts: BTreeMap::new() }
+    }
+
+    /// Follows a batch, and compares the machine after it, which has this `data`.
+    pub fn see(&mut self, batch: &Batch, outcomes: &[OutcomeAt], state: &State, data: &Memory) {
+        self.time_ms = state.applied.time.0;
+        self.guard = self.guard.filter(|(until_ms, left)| self.time_ms < *until_ms || *left == 0);
+        if self.kept.take_if(|(_, until_ms)| *until_ms <= state.applied.time.0).is_some() {
+            self.count("expired state");
+        }
+        batch.operations.iter().zip(outcomes).for_each(|(operation, first)| self.follow(operation, first));
+        let safeguards = Safeguards::read(&*state.rows).expect("memory has no faults");
+        assert_eq!(safeguards.has_guard_fired(), matches!(self.guard, Some((_, 0))), "the guard miscounts");
+        assert_eq!(safeguards.kept_at(self.time_ms).is_some(), self.kept.is_some(), "a state is kept or not");
+        assert_eq!(state.applied.module, Some(self.present.module));
+        if state.applied.is_rolling_back {
+            assert!(self.lost_revision.is_some(), "a rollback began by itself");
+            return;
+        }
+        if let Some(revision) = self.lost_revision.take() {
+            assert!(state.applied.history_first > revision.next(), "watchers do not learn of the fork");
+        }
+        assert!(*data == self.present.data, "the data differs: {data:?}, not {:?}", self.present.data);
+        let leases =
+            lease::ids_after(&*state.rows, 0, usize::MAX).expect("memory has no faults").len() as u64;
+        assert_eq!(leases, state.applied.leases.live);
+        assert_eq!(leases - state.applied.leases.sessions, self.present.timers);
+    }
+
+    fn follow(&mut self, operation: &Operation, first: &OutcomeAt) {
+        match (&operation.act, &first.outcome) {
+            (_, Outcome::Host(HostCode::RollingBack)) => {
+                assert!(self.lost_revision.is_some(), "an operation is refused without a rollback");
+                self.count("operation during a rollback");
+            }
+            (Some(Act::Command(text)), Outcome::Ok(_)) => {
+                self.present.commands += 1;
+                self.run(text);
+            }
+            (Some(Act::Command(_)), Outcome::Host(HostCode::Trapped)) => {
+                self.guard = self.guard.map(|(until_ms, left)| (until_ms, left.saturating_sub(1)));
+            }
+            (Some(Act::Upgrade(upgrade)), Outcome::Ok(_)) => self.upgrade(upgrade),
+            (Some(Act::Version(VersionStep { step: Some(step) })), outcome) => match (step, outcome) {
+                (Step::Rollback(rollback), Outcome::Ok(answer)) => self.roll_back(rollback, answer, first),
+                (Step::Rollback(rollback), _) => {
+                    self.count("stale rollback");
+                    // The guard of an upgrade to the same module may have none to return to.
+                    self.guard.take_if(|(_, left)| *left == 0 && rollback.module.is_empty());
+                }
+                (Step::Confirm(()), _) => (self.kept, self.guard) = (None, None),
+                (Step::Continue(()), _) => {}
+            },
+            _ => {}
+        }
+    }
+
+    fn upgrade(&mut self, upgrade: &Upgrade) {
+        self.count("upgrade");
+        self.kept = (upgrade.keep_ms > 0).then(|| (self.present.clone(), self.time_ms + upgrade.keep_ms));
+        self.guard =
+            (upgrade.guard_ms > 0).then_some((self.time_ms + upgrade.guard_ms, upgrade.guard_crashes));
+        self.present.module = upgrade.module().expect("a digest");
+        self.run(&upgrade.argument);
+    }
+
+    fn roll_back(&mut self, rollback: &Rollback, answer: &[u8], first: &OutcomeAt) {
+        let guard = self.guard.take();
+        if rollback.with_state {
+            self.count("rollback with state");
+            let (kept, _) = self.kept.take().expect("a state is kept");
+            let lost = KeptState::decode(answer).expect("the answer of a rollback").commands;
+            assert_eq!(lost, self.present.commands - kept.commands, "the lost commands are miscounted");
+            (self.present, self.lost_revision) = (kept, Some(first.revision));
+            return;
+        }
+        assert!(!rollback.by_guard || matches!(guard, Some((_, 0))), "a guard fires too early");
+        self.count(if rollback.by_guard { "rollback by a guard" } else { "rollback" });
+        self.present.module = rollback.module().expect("a digest");
+    }
+
+    /// Carries out an input of the scripted guest.
+    fn run(&mut self, input: &[u8]) {
+        for action in text_of(input).split("; ") {
+            match action.split(' ').collect::<Vec<_>>()[..] {
+                ["set" | "remember", key, value] => drop(self.present.data.insert(key.into(), value.into())),
+                ["delete", key] => drop(self.present.data.remove(key)),
+                ["grant", _] => self.present.timers += 1,
+                _ => {}
+            }
+        }
+    }
+
+    fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
+    }
+}

@@ -1,0 +1,31 @@
+//! Changing a running machine: rehearsals, rollbacks, guards, replays, and the removal of modules.
+
+mod modules;
+mod rehearse;
+mod replay;
+mod rollback;
+mod variants;
+
+use std::path::Path;
+
+use crate::harness::process::{Done, Node, component, run_with};
+
+/// Runs a command line whose arguments have no spaces.
+fn run(node: &Node, line: &str) -> Done {
+    run_with(&mut node.command(line.split(' ')), b"")
+}
+
+/// Uploads a guest's component with another digest, and returns that.
+fn push_copy(node: &Node, directory: &Path, guest: &str) -> String {
+    let (path, bytes) = (directory.join(format!("{guest}-2.wasm")), std::fs::read(component(guest)).unwrap());
+    // An empty custom section.
+    std::fs::write(&path, [&bytes[..], b"\0\x05\x04copy"].concat()).unwrap();
+    run(node, &format!("module push {}", path.display())).ok().to_owned()
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in: {text}");
+    }
+}
