@@ -2,7 +2,7 @@
 
 A block of Python is saved under the last file name before it, and a diff is applied to that file. In a console block,
 each line with `$` is run. The lines below it, if any, are its output, in which `...` stands for any text. A command
-must fail if its output has a line that begins with `error`. Ports are replaced by free ones.
+must fail if its output has a line that begins with `error`, or reports problems. Ports are replaced by free ones.
 """
 
 import contextlib
@@ -46,7 +46,7 @@ class Shell:
         wait_for(command, self.status.read_text)
         output = self.output.read_text().strip()
         failed = self.status.read_text().strip() != "0"
-        must_fail = any(line.startswith("error") for line in expected.splitlines())
+        must_fail = bool(re.search(r"^error|^\d+ problems? found", expected, re.MULTILINE))
         assert failed == must_fail, f"{command} exited with {self.status.read_text()}{output}"
         pattern = ".*".join(map(re.escape, expected.split("...")))
         assert not expected or re.fullmatch(pattern, output, re.DOTALL), f"{command} printed:\n{output}"

@@ -46,7 +46,7 @@ fn planted_faults_are_caught_a_good_version_passes_and_the_machine_does_not_chan
     create_tariff(&node);
     let position = || {
         let replica = run(&node, "machine show t --json").json()["replica"].take();
-        (replica["index"].as_u64().unwrap(), replica["hash"].as_str().unwrap().to_owned())
+        (replica["applied_index"].as_u64().unwrap(), replica["state_hash"].as_str().unwrap().to_owned())
     };
     let rehearse = |variant| {
         let module = variants::write(directory.path(), variant);
