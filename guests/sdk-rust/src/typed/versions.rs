@@ -56,9 +56,6 @@ impl<'a> StoredRow<'a> {
 }
 
 /// The result of a function that converts a row to the type `V`.
-#[diagnostic::on_unimplemented(
-    message = "this function must return `{V}` or `Result<{V}, impl Display>`, not `{Self}`"
-)]
 pub trait Converted<V> {
     fn into_row(self) -> Result<V, String>;
 }
