@@ -268,6 +268,8 @@ pub struct ConfigFile {
     pub data_dir: Option<PathBuf>,
     /// `name`
     pub name: Option<String>,
+    /// `zone`
+    pub zone: Option<String>,
     /// `bootstrap`
     pub bootstrap: Option<bool>,
     /// `first_machine`
@@ -383,8 +385,8 @@ impl ConfigFile {
 }
 
 /// Top-level keys and tables, for error messages.
-const ROOT_KEYS: &str = "data_dir, name, bootstrap, first_machine, join, otlp, [listen], [tls], [audit], \
-    [backup], [limits], [guests], [storage]";
+const ROOT_KEYS: &str = "data_dir, name, zone, bootstrap, first_machine, join, otlp, [listen], [tls], \
+    [audit], [backup], [limits], [guests], [storage]";
 
 /// Keys of `[tls]`, for error messages.
 const TLS_KEYS: &str = "auto, cert, key, client_ca, peer_cert, peer_key, peer_ca, peer_names";
@@ -411,6 +413,7 @@ impl ConfigReader<'_> {
             match key.get_ref().as_ref() {
                 "data_dir" => file.data_dir = self.path("data_dir", value),
                 "name" => file.name = self.name(value),
+                "zone" => file.zone = self.read("zone", value, zone),
                 "bootstrap" => file.bootstrap = self.truth("bootstrap", value),
                 "first_machine" => file.first_machine = self.truth("first_machine", value),
                 "join" => file.join = self.list("join", value, address::server),
@@ -726,6 +729,13 @@ pub fn check_node_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("{name:?} is not a valid node name: 1 to 64 letters, digits, `-`, `_` and `.` are allowed"))
+}
+
+/// Parses the name of a zone.
+pub(crate) fn zone(text: &str) -> Result<String, String> {
+    check_node_name(text)
+        .map(|()| text.to_owned())
+        .map_err(|why| why.replace("valid node name", "valid zone"))
 }
 
 /// Parses a name that the certificate of a node may have: a common name, a host, or `*.` and a domain.

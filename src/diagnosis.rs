@@ -14,8 +14,8 @@ const CLUSTER: &str = "cluster";
 /// The problems of a cluster, as `statehouse doctor` prints them.
 ///
 /// Covers majorities, halted machines, background tasks, disk space and speed, certificates, the peer port,
-/// backups, limits of the system, clocks, lag, versions, outboxes, guards that have fired, and crashes of
-/// inputs that no client sent.
+/// backups, limits of the system, clocks, lag, versions, zones, outboxes, guards that have fired, and crashes
+/// of inputs that no client sent.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Diagnosis {

@@ -100,6 +100,8 @@ impl ClusterVersion {
     pub(crate) const MESSAGES: ClusterVersion = ClusterVersion(8);
     /// From this one on, machines record their upgrades and can be rolled back, rehearsed and replayed.
     pub(crate) const ROLLBACKS: ClusterVersion = ClusterVersion(8);
+    /// From this one on, nodes have zones, and replicas and leaders move by themselves.
+    pub(crate) const BALANCING: ClusterVersion = ClusterVersion(8);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::IDEMPOTENCY_KEYS;
 

@@ -3,13 +3,25 @@
 //! On Linux each thread has its own priority, and inherits that of the thread that created it. Failures are
 //! only logged: the work is done at any priority.
 
+use std::cell::Cell;
+
 use rustix::process::{Pid, getpriority_process, nice, setpriority_process};
 
 /// Niceness of background threads: they get about a tenth of a core that other threads want too.
 pub const NICENESS: i32 = 10;
 
+thread_local! {
+    static IS_LOW: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the calling thread has lowered its priority.
+pub fn is_low() -> bool {
+    IS_LOW.get()
+}
+
 /// Lowers the priority of the calling thread.
 pub fn lower_priority() {
+    IS_LOW.set(true);
     if let Err(why) = nice(NICENESS) {
         tracing::debug!(%why, "cannot lower the priority of a thread");
     }

@@ -33,6 +33,7 @@ const Migration = t.record("migration", {
   failed: t.u64,
   failures: t.list(t.record("failure", { key: t.string, reason: t.string })),
 });
+/** @typedef {Infer<typeof Migration>} MigrationStatus */
 const TableProgress = t.record("table-progress", { migration: Migration, cursor: t.option(t.bytes) });
 const Progress = t.record("progress", { timer: t.option(t.u64), tables: t.list(TableProgress) });
 
@@ -161,7 +162,7 @@ function convert(table, progress) {
 }
 
 /**
- * @param {Infer<typeof Migration>} migration
+ * @param {MigrationStatus} migration
  * @param {RowError} error
  */
 function recordFailure(migration, error) {

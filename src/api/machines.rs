@@ -66,11 +66,9 @@ impl Machines for MachinesService {
     ) -> Result<Response<v1::ListMachinesResponse>, Status> {
         let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
         let v1::ListMachinesRequest { limit, after } = request.into_inner();
-        let after = if after.is_empty() { None } else { Some(after) };
         node.check_started().map_err(refused)?;
-        let mut machines = node.machines();
-        machines.retain(|machine| caller.sees(node, &machine.name));
-        let (machines, more) = page(machines, after.as_ref(), limit, PAGE_MAX, |m| &m.name);
+        let machines = node.machine_page(&after, PAGE_MAX + 1, |name| caller.sees(node, name));
+        let (machines, more) = page(machines, None, limit, PAGE_MAX, |m| &m.name);
         let machines = machines.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::ListMachinesResponse { machines, more }))
     }

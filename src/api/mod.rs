@@ -23,6 +23,7 @@
 mod audit;
 mod auth;
 mod backups;
+mod balancing;
 mod commands;
 mod connection;
 mod console;
@@ -79,6 +80,7 @@ use crate::fd_limit::ConnectionLimit;
 use crate::id::{Digest, NotADigest};
 use crate::node::Node;
 use crate::proto::v1::backups_server::BackupsServer;
+use crate::proto::v1::balancing_server::BalancingServer;
 use crate::proto::v1::commands_server::CommandsServer;
 use crate::proto::v1::destinations_server::DestinationsServer;
 use crate::proto::v1::leases_server::LeasesServer;
@@ -470,6 +472,7 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
     let message_bytes_max = usize::try_from(command_bytes_max.max(query_bytes_max) + OVERHEAD_BYTES)
         .map_err(|_| Error::Invalid("limits.command_bytes_max is over this computer's memory".into()))?;
     let backups = BackupsServer::new(backups::BackupsService(context.clone()));
+    let balancing = BalancingServer::new(balancing::BalancingService(context.clone()));
     let commands = CommandsServer::new(commands::CommandsService::new(context.clone()));
     let destinations = DestinationsServer::new(destinations::DestinationsService(context.clone()));
     let leases = LeasesServer::new(leases::LeasesService::new(context.clone()));
@@ -497,6 +500,7 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
                 .max_decoding_message_size(CHUNK_BYTES_MAX + OVERHEAD_BYTES as usize)
                 .accept_compressed(Gzip),
         )
+        .add_service(balancing.accept_compressed(Gzip))
         .add_service(nodes.accept_compressed(Gzip))
         .add_service(members.accept_compressed(Gzip))
         .add_service(outboxes.accept_compressed(Gzip))

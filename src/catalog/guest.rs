@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::record::{Change, Command, ModuleRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
-use super::{DestinationChange, RemoveModule, access, keys, machines, modules, nodes};
+use super::{BalanceChange, DestinationChange, RemoveModule, access, keys, machines, modules, nodes};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, GroupId};
 use crate::machine::call::{CallError, CallState};
@@ -87,13 +87,20 @@ fn change(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Result
             Ok(Bytes::new())
         }
         Some(Change::Access(change)) => access::change(store, context, change),
-        None => match RemoveModule::read(store, bytes)? {
-            Some(removal) => removal.apply(store, context.index),
-            None => match DestinationChange::read(store, bytes)? {
-                Some(change) => change.apply(store),
-                None => refuse(RefusalCode::Malformed, "not a command of the catalog"),
-            },
-        },
+        None => later_change(store, context, bytes),
+    }
+}
+
+/// Executes a command that is no [`Change`].
+fn later_change(store: &mut Store, context: Context, bytes: &[u8]) -> Result<Bytes, ChangeError> {
+    if let Some(removal) = RemoveModule::read(store, bytes)? {
+        removal.apply(store, context.index)
+    } else if let Some(change) = DestinationChange::read(store, bytes)? {
+        change.apply(store)
+    } else if let Some(change) = BalanceChange::read(store, bytes)? {
+        change.apply(store)
+    } else {
+        refuse(RefusalCode::Malformed, "not a command of the catalog")
     }
 }
 

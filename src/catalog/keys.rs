@@ -21,6 +21,12 @@ pub(super) const USERS: u8 = b'u';
 pub(super) const ROLES: u8 = b'w';
 /// Destinations of webhooks. The name follows.
 pub(super) const DESTINATIONS: u8 = b'h';
+/// Zones and losses of nodes. The id follows, big-endian.
+pub(super) const NODE_PLACEMENTS: u8 = b'z';
+/// Pinned leaders, leftovers and reasons of moves. The group's id follows, big-endian.
+pub(super) const MACHINE_PLACEMENTS: u8 = b'l';
+/// The balancer's settings.
+pub(super) const BALANCE: &[u8] = b"b";
 /// Whether requests are checked by users and roles, and what those records share.
 pub(super) const ACCESS: &[u8] = b"a";
 /// Exists once [`REPLICA_COUNTS`] and [`NAMES`] are maintained: earlier versions did not have them.

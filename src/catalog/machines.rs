@@ -8,7 +8,11 @@ use super::placement::Load;
 use super::record::{MachineRecord, MachineUpgraded, RefusalCode, ReplicaRecord};
 use super::store::{ChangeError, Store, refuse};
 use super::{RemoveModule, check_name, check_replicas, keys, modules};
+use crate::id::ClusterVersion;
 use crate::machine::outcome::Context;
+
+/// The most machines whose replicas one command changes for a node that joins or leaves.
+pub(crate) const STEP_MACHINES_MAX: usize = 2_000;
 
 pub(super) fn create(
     store: &mut Store,
@@ -51,19 +55,44 @@ pub(super) fn create(
     Ok(record.encode_to_vec().into())
 }
 
-/// Adds the replicas that a machine lacks, as far as there are nodes. Returns whether any was added.
+/// Adds the replicas that a machine lacks, as far as there are nodes. A replica that was moving away from a
+/// usable node stays instead. Returns whether the record has changed.
 pub(super) fn fill(
     store: &mut Store,
     load: &mut Load,
     record: &mut MachineRecord,
 ) -> Result<bool, ChangeError> {
-    let before = record.replicas.len();
+    let before = record.staying();
     while !record.restoring && record.staying() < record.replicas_wanted as usize {
-        let Some(node) = load.place(record) else { break };
+        if let Some(former) = record.replicas.iter_mut().find(|it| it.leaving && load.is_usable(it.node)) {
+            former.leaving = false;
+            continue;
+        }
+        let Some(node) = load.place(record, &store.machine_placement(record.group)?.leftovers) else { break };
         let replica = store.next_id(keys::LAST_REPLICA)?;
         record.replicas.push(ReplicaRecord { replica, node, leaving: false });
     }
-    Ok(record.replicas.len() > before)
+    Ok(record.staying() > before)
+}
+
+/// Replaces the replicas on nodes that are leaving, and adds those that machines lack. From
+/// [`ClusterVersion::BALANCING`] on it changes at most [`STEP_MACHINES_MAX`] machines, and the balancer calls
+/// it again.
+pub(super) fn follow_nodes(store: &mut Store) -> Result<(), ChangeError> {
+    let mut left = if store.version()? >= ClusterVersion::BALANCING { STEP_MACHINES_MAX } else { usize::MAX };
+    let mut load = Load::of(store)?;
+    for mut machine in store.machines()? {
+        let evicted = machine.replicas.iter_mut().filter(|it| !it.leaving && !load.has(it.node));
+        let is_evicted = evicted.map(|replica| replica.leaving = true).count() > 0;
+        if fill(store, &mut load, &mut machine)? || is_evicted {
+            store.put_machine(&machine)?;
+            left -= 1;
+        }
+        if left == 0 {
+            break;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn ready(store: &mut Store, group: u64) -> Result<Bytes, ChangeError> {
@@ -103,13 +132,17 @@ pub(super) fn remove(store: &mut Store, group: u64) -> Result<Bytes, ChangeError
 /// Deletes a leaving replica from the record, after the group has removed it.
 pub(super) fn replica_gone(store: &mut Store, group: u64, replica: u64) -> Result<Bytes, ChangeError> {
     let Some(mut record) = store.machine_of(group)? else { return Ok(Bytes::new()) };
-    let before = record.replicas.len();
-    record.replicas.retain(|known| !(known.leaving && known.replica == replica));
-    if record.replicas.len() < before {
-        // Its node can now hold a new replica of the machine.
-        let mut load = Load::of(store)?;
-        fill(store, &mut load, &mut record)?;
-        store.put_machine(&record)?;
-    }
+    let Some(at) = record.replicas.iter().position(|known| known.leaving && known.replica == replica) else {
+        return Ok(Bytes::new());
+    };
+    let (gone, mut load) = (record.replicas.remove(at), Load::of(store)?);
+    store.change_placement(group, |placement| {
+        placement.leftovers.extend(Some(gone).filter(|gone| load.has(gone.node)));
+        if record.staying() == record.replicas.len() {
+            placement.reason = 0;
+        }
+    })?;
+    fill(store, &mut load, &mut record)?;
+    store.put_machine(&record)?;
     Ok(Bytes::new())
 }

@@ -7,12 +7,14 @@
 //!
 //! # Layout
 //! - [`record`](self): the records, and the commands that change them; `keys`: the keys of the records
-//! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `destinations`: the
+//! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `destinations`, `balance`: the
 //!   changes to each; `placement`: chooses nodes for replicas
-//! - `cache`: the in-memory copy of the catalog on each node
+//! - `cache`: the in-memory copy of the catalog on each node; `copies`: makes the next one
 
 mod access;
+mod balance;
 mod cache;
+mod copies;
 mod destinations;
 mod guest;
 mod keys;
@@ -25,9 +27,15 @@ mod store;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::balance::{
+    BalanceChange, BalanceSettings, DeletedReplicas, LeaderPin, MoveReason, NodeUpdate, ReplicaCount,
+    ReplicaMove, ReplicaMoves,
+};
 pub use self::cache::Catalog;
+pub(crate) use self::copies::SpareCopies;
 pub(crate) use self::destinations::{Destination, DestinationChange, Header};
 pub use self::guest::CatalogGuest;
+pub(crate) use self::machines::STEP_MACHINES_MAX;
 pub(crate) use self::modules::{RemovalStep, RemoveModule};
 pub use self::nodes::{VOTERS_MAX, removed};
 pub use self::record::{
@@ -50,6 +58,20 @@ pub const REPLICAS_DEFAULT: u32 = 3;
 
 /// Maximum number of replicas of a machine.
 pub const REPLICAS_MAX: u32 = 7;
+
+/// The most machines of a cluster.
+const MACHINES_MAX: usize = 200_000;
+
+/// Checks that a cluster with this many machines can take another one.
+pub(crate) fn check_room(machines: usize) -> Result<(), String> {
+    if machines < MACHINES_MAX {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster has {machines} machines, and the limit is {MACHINES_MAX}: delete some, or use a second \
+         cluster"
+    ))
+}
 
 /// Checks a machine's name. The error contains the name and the rules.
 pub fn check_name(name: &str) -> Result<(), String> {

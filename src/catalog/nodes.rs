@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::keys;
 use super::machines;
-use super::placement::Load;
+use super::placement::spread_voters;
 use super::record::{NodeRecord, RefusalCode, Survivor};
 use super::store::{ChangeError, Store, refuse};
 use crate::id::{ClusterVersion, NodeId};
@@ -48,7 +48,7 @@ pub(super) fn add(store: &mut Store, context: Context, asked: NodeRecord) -> Res
     };
     store.put_node(&record)?;
     // Machines that lacked a replica because there were too few nodes get one here.
-    fill_all(store)?;
+    machines::follow_nodes(store)?;
     Ok(record.encode_to_vec().into())
 }
 
@@ -117,14 +117,9 @@ pub(super) fn remove(store: &mut Store, node: u64) -> Result<Bytes, ChangeError>
     }
     record.leaving = true;
     store.put_node(&record)?;
-    for mut machine in store.machines()? {
-        let gone = machine.replicas.iter_mut().filter(|replica| replica.node == node && !replica.leaving);
-        if gone.map(|replica| replica.leaving = true).count() > 0 {
-            store.put_machine(&machine)?;
-        }
-    }
-    fill_all(store)?;
+    machines::follow_nodes(store)?;
     promote_learners(store)?;
+    spread_voters(store)?;
     Ok(Bytes::new())
 }
 
@@ -187,16 +182,6 @@ pub(super) fn recover(store: &mut Store, survivor: &Survivor) -> Result<Bytes, C
     }
     store.raise_version(ClusterVersion::OWNERS)?;
     Ok(Bytes::new())
-}
-
-fn fill_all(store: &mut Store) -> Result<(), ChangeError> {
-    let mut load = Load::of(store)?;
-    for mut machine in store.machines()? {
-        if machines::fill(store, &mut load, &mut machine)? {
-            store.put_machine(&machine)?;
-        }
-    }
-    Ok(())
 }
 
 /// Promotes learners while there is room for voters, in the order in which they joined.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 
+use super::balance::{MachinePlacement, NodePlacement};
 use super::keys;
 use super::record::{MachineRecord, NodeRecord, RefusalCode};
 use crate::error::Fault;
@@ -55,11 +56,12 @@ impl Store<'_> {
 
     pub(super) fn delete_machine(&mut self, record: &MachineRecord) -> Result<(), ChangeError> {
         self.count_replicas(Some(record), None)?;
+        self.change_placement(record.group, |placement| *placement = MachinePlacement::default())?;
         self.call_state.delete(keys::key(keys::NAMES, &record.group.to_be_bytes()))?;
         Ok(self.call_state.delete(keys::key(keys::MACHINES, record.name.as_bytes()))?)
     }
 
-    /// All machines, by name. There may be ten thousand, so only changes of nodes use this, which are rare.
+    /// All machines, by name. There may be very many, so only changes of nodes use this, which are rare.
     pub(super) fn machines(&self) -> Result<Vec<MachineRecord>, ChangeError> {
         self.all(keys::MACHINES)
     }
@@ -129,7 +131,53 @@ impl Store<'_> {
     pub(super) fn tombstone_node(&mut self, record: &NodeRecord) -> Result<(), ChangeError> {
         let id = record.node.to_be_bytes();
         self.call_state.delete(keys::key(keys::NODES, &id))?;
+        self.put_unless_empty(keys::key(keys::NODE_PLACEMENTS, &id), &NodePlacement::default())?;
+        for MachinePlacement { group, .. } in self.all(keys::MACHINE_PLACEMENTS)? {
+            self.change_placement(group, |placement| {
+                placement.leftovers.retain(|leftover| leftover.node != record.node);
+                if placement.pinned == record.node {
+                    placement.pinned = 0;
+                }
+            })?;
+        }
         Ok(self.call_state.set(keys::key(keys::REMOVED_NODES, &id), record.name.clone().into_bytes())?)
+    }
+
+    pub(super) fn node_placement(&self, node: u64) -> Result<NodePlacement, ChangeError> {
+        Ok(self.record(&keys::key(keys::NODE_PLACEMENTS, &node.to_be_bytes()))?.unwrap_or_default())
+    }
+
+    pub(super) fn machine_placement(&self, group: u64) -> Result<MachinePlacement, ChangeError> {
+        Ok(self.record(&keys::key(keys::MACHINE_PLACEMENTS, &group.to_be_bytes()))?.unwrap_or_default())
+    }
+
+    /// Changes the placement of a machine. An empty one has no row.
+    pub(super) fn change_placement(
+        &mut self,
+        group: u64,
+        change: impl FnOnce(&mut MachinePlacement),
+    ) -> Result<(), ChangeError> {
+        let mut placement = self.machine_placement(group)?;
+        change(&mut placement);
+        placement.group = 0;
+        if placement != MachinePlacement::default() {
+            placement.group = group;
+        }
+        self.put_unless_empty(keys::key(keys::MACHINE_PLACEMENTS, &group.to_be_bytes()), &placement)
+    }
+
+    /// Writes a record, or deletes its row if the record is empty. Writes nothing if that changes nothing, so
+    /// that the writes of a command stay those of earlier releases.
+    pub(super) fn put_unless_empty(
+        &mut self,
+        key: Vec<u8>,
+        record: &impl Message,
+    ) -> Result<(), ChangeError> {
+        let bytes = record.encode_to_vec();
+        if self.call_state.get(&key)?.map_or(bytes.is_empty(), |row| row[..] == bytes) {
+            return Ok(());
+        }
+        Ok(if bytes.is_empty() { self.call_state.delete(key) } else { self.call_state.set(key, bytes) }?)
     }
 
     pub(super) fn is_buried(&self, node: NodeId) -> Result<bool, ChangeError> {

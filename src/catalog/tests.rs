@@ -1,5 +1,7 @@
 //! Tests of the catalog's commands, which check the stored rows and the in-memory copy.
 
+mod balance;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,6 +27,10 @@ struct Bench {
     applied_state: AppliedState,
     rows: MemoryView,
     copy: Catalog,
+    /// The same, made as a node makes it. A reader holds every third copy for a while.
+    shared: Arc<Catalog>,
+    spares: SpareCopies,
+    held: Arc<Catalog>,
 }
 
 impl Bench {
@@ -33,6 +39,9 @@ impl Bench {
             applied_state: AppliedState::default(),
             rows: MemoryView::default(),
             copy: Catalog::default(),
+            shared: Arc::default(),
+            spares: SpareCopies::default(),
+            held: Arc::default(),
         };
         bench.operation(Operation::create(CATALOG_MODULE, Bytes::new()));
         bench
@@ -54,6 +63,11 @@ impl Bench {
         let applied = apply::stored(&self.applied_state, index, &batch, view, &mut CatalogGuest).unwrap();
         self.applied_state = applied.head;
         self.copy.absorb(&applied.writes).unwrap();
+        self.shared = Arc::new(self.spares.next(self.shared.clone(), &applied.writes).unwrap().0);
+        assert_eq!(*self.shared, self.copy);
+        if index.0.is_multiple_of(3) {
+            self.held = self.shared.clone();
+        }
         for write in applied.writes {
             self.rows.put(write.table, write.key, write.value);
         }

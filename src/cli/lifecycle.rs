@@ -74,6 +74,7 @@ pub fn node_config(
         addresses => Some(Join(Arc::new(joining(addresses)?))),
     };
     Ok(NodeConfig {
+        zone: file.zone.clone(),
         bootstrap: file.bootstrap.unwrap_or_default(),
         join,
         peer: peer_config(file, listen)?,

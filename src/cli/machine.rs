@@ -11,6 +11,7 @@ use clap::Subcommand;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
+use super::balance::ReplicasCommand;
 use super::input::confirmation::confirm;
 use super::progress::Progress;
 use super::rehearse::RehearseCommand;
@@ -27,7 +28,7 @@ use crate::id::{Digest, NodeId, Revision};
 use crate::kv::Call;
 use crate::kv::messages::RangeRequest;
 use crate::machine::settings::Settings;
-use crate::node::types::{Consistency, MachineInfo, MemberInfo, ReplicaReport, Verified, VerifiedReplica};
+use crate::node::types::{Consistency, MachineInfo, MemberInfo, ReplicaReport, VerifiedReplica};
 use crate::proto::v1;
 
 /// The label of the built-in key-value module.
@@ -90,6 +91,7 @@ pub enum Machine {
         #[arg(value_name = "NAME=VALUE", required = true, value_parser = settings::assignment)]
         set: Vec<Assignment>,
     },
+    Replicas(ReplicasCommand),
     Rehearse(RehearseCommand),
     Upgrade(UpgradeCommand),
     #[command(flatten)]
@@ -204,6 +206,7 @@ impl Machine {
                 settings::check_taken(&change, &changed.settings.unwrap_or(change))?;
                 show(global, &changed, &Names::of(&client).await?)
             }
+            Machine::Replicas(command) => command.run(global, &client).await,
             Machine::Rehearse(command) => command.run(global, &client).await,
             Machine::Upgrade(command) => command.run(global, &client).await,
             Machine::Replay(command) => command.run(global, &client).await,
@@ -215,12 +218,7 @@ impl Machine {
                 show_whole(global, machine, &replicas, &Names::of(&client).await?)
             }
             Machine::Describe { name } => describe(global, &client, &name).await,
-            Machine::Verify { name } => {
-                let progress = Progress::start("waiting for the replicas, which may be compiling the module");
-                let verified = client.verify_machine(&name).await?;
-                drop(progress);
-                verify(global, &verified, &Names::of(&client).await?)
-            }
+            Machine::Verify { name } => verify(global, &client, &name).await,
             Machine::Reseed { name, node } => {
                 let index = client.reseed_machine(&name, &node).await?;
                 if global.json {
@@ -319,7 +317,11 @@ async fn describe(global: &Global, client: &Client, name: &str) -> anyhow::Resul
     Ok(output::json(&described)?)
 }
 
-fn verify(global: &Global, verified: &Verified, names: &Names) -> anyhow::Result<()> {
+async fn verify(global: &Global, client: &Client, name: &str) -> anyhow::Result<()> {
+    let progress = Progress::start("waiting for the replicas, which may be compiling the module");
+    let verified = client.verify_machine(name).await?;
+    drop(progress);
+    let names = Names::of(client).await?;
     if global.json {
         let replica = |replica: &VerifiedReplica| {
             let (index, hash) = replica.standing.clone().ok().unzip();

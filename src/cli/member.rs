@@ -52,7 +52,8 @@ pub enum Member {
         name: String,
     },
     /// Transfer the leadership of a machine, or of the catalog, to a node
-    #[command(after_help = "Examples:\n  \
+    #[command(after_help = "The balancer leaves a machine's leader there until `statehouse balance \
+            unpin`.\n\nExamples:\n  \
             statehouse member transfer-leader --machine kv --to node-2\n  \
             statehouse member transfer-leader --to node-2")]
     TransferLeader {
@@ -99,10 +100,11 @@ fn list(global: &Global, cluster: u64, members: &[MemberInfo]) -> anyhow::Result
 
 /// Prints the nodes as a table.
 fn table(members: &[MemberInfo]) -> anyhow::Result<()> {
+    let has_zones = members.iter().any(|member| !member.zone.is_empty());
     let rows: Vec<Vec<String>> = members
         .iter()
         .map(|member| {
-            vec![
+            let mut row = vec![
                 member.name.clone(),
                 role(member).into(),
                 if member.reachable { "yes" } else { "no" }.into(),
@@ -110,10 +112,14 @@ fn table(members: &[MemberInfo]) -> anyhow::Result<()> {
                 member.peer_address.clone(),
                 member.version.clone(),
                 member.node.to_string(),
-            ]
+            ];
+            row.extend(has_zones.then(|| member.zone.clone()));
+            row
         })
         .collect();
-    output::table(&["NAME", "ROLE", "REACHED", "CLIENTS", "PEERS", "VERSION", "ID"], &rows)?;
+    let mut heading = vec!["NAME", "ROLE", "REACHED", "CLIENTS", "PEERS", "VERSION", "ID"];
+    heading.extend(has_zones.then_some("ZONE"));
+    output::table(&heading, &rows)?;
     Ok(())
 }
 
@@ -132,6 +138,7 @@ pub fn member_json(member: &MemberInfo) -> serde_json::Value {
     json!({
         "node": member.node.to_string(),
         "name": member.name,
+        "zone": Some(&member.zone).filter(|zone| !zone.is_empty()),
         "role": role(member),
         "reachable": member.reachable,
         "client_address": member.client_address,

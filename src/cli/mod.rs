@@ -9,6 +9,7 @@
 //!   under churn
 //! - `auth`, `user`, `role`: users, their roles and their tokens
 //! - `upgrade`, `rollback`: the subcommands of `machine` that change its module
+//! - `balance`: the moves of leaders and replicas between nodes
 //! - `outbox`, `destination`: timers, messages and webhooks, and the addresses of webhooks
 //! - `module`, `machine`, `member`, `call`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`,
 //!   `doctor`: send requests to a node; `typed`: reads calls of typed machines and prints their answers
@@ -24,6 +25,7 @@ mod apply;
 mod audit;
 mod auth;
 mod backup;
+mod balance;
 mod call;
 mod client_urls;
 mod compile_module;
@@ -212,6 +214,8 @@ enum Command {
     Machine(machine::Machine),
     #[command(subcommand)]
     Member(member::Member),
+    #[command(subcommand)]
+    Balance(balance::BalanceCommand),
     Call(call::CallCommand),
     Apply(apply::Apply),
     Query(query::Query),
@@ -380,6 +384,7 @@ impl Command {
             Command::Module(command) => return command.run(global).await,
             Command::Machine(command) => command.run(global).await?,
             Command::Member(command) => command.run(global).await?,
+            Command::Balance(command) => command.run(global).await?,
             Command::CompleteNames(command) => return command.run().await,
             Command::Call(command) => command.run(global).await?,
             Command::Apply(command) => command.run(global).await?,
@@ -563,6 +568,8 @@ mod tests {
         "statehouse member remove NAME",
         "statehouse member transfer-leader --to NAME",
         "statehouse member transfer-leader --machine kv --to NAME",
+        "statehouse balance set --moves 8 --bandwidth 10MiB --repair-after 1h --settle-time 0s",
+        "statehouse machine replicas NAME 5",
         "statehouse dev --nodes 3",
         "statehouse apply NAME TEXT",
         "statehouse apply NAME @FILE --hex",

@@ -8,7 +8,6 @@ use anyhow::Context;
 use clap::Args;
 use indicatif::HumanCount;
 use serde_json::json;
-use tokio::time::Instant;
 
 use super::input::duration;
 use super::progress::Progress;
@@ -16,6 +15,7 @@ use super::signals::Signals;
 use super::{AlreadyPrinted, Global, machine, output, payload, typed};
 use crate::client::Client;
 use crate::proto::v1::{RehearsalId, RehearsalProgress, StartRehearsalRequest};
+use crate::time::Clock;
 use crate::trial::rehearsal::report::{
     FindingKind, Findings, FunctionCost, MigrationReport, RehearsalFinding, RehearsalReport, RehearsalStage,
 };
@@ -94,7 +94,9 @@ impl RehearseCommand {
     ) -> anyhow::Result<RehearsalReport> {
         let (mut signals, mut seen, mut deadline) = (Signals::catch()?, 0, None);
         let mut waiting = Some(Progress::start("compiling the module, and migrating a copy of the state"));
-        while deadline.is_none_or(|deadline| Instant::now() < deadline) {
+        let clock = Clock::start();
+        let elapsed = || Duration::from_nanos(clock.elapsed_ns());
+        while deadline.is_none_or(|deadline| elapsed() < deadline) {
             let progress = tokio::select! {
                 progress = client.poll_rehearsal(id, seen) => progress?,
                 _ = signals.next() => break,
@@ -105,7 +107,7 @@ impl RehearseCommand {
             match report.stage {
                 RehearsalStage::Done => return Ok(report),
                 RehearsalStage::Following => {
-                    deadline = deadline.or(self.follow_for.map(|time| Instant::now() + time));
+                    deadline = deadline.or(self.follow_for.map(|time| elapsed().saturating_add(time)));
                 }
                 RehearsalStage::Migration | RehearsalStage::Recent => {}
             }

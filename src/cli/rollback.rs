@@ -271,7 +271,11 @@ fn warnings(preview: &RollbackPreview) -> Vec<String> {
 }
 
 fn preview_json(preview: &RollbackPreview, with_state: bool) -> Value {
-    let key_json = |lost: &LostKey| json!({ "key": bytes_json(&lost.key), "bytes": lost.key_bytes, "change": lost.change });
+    let key_json = |lost: &LostKey| {
+        let key = bytes_json(&lost.key);
+        json!({ "key": key, "bytes": lost.key_bytes, "change": lost.change })
+    };
+    let kept = preview.versions.kept_state.as_ref().filter(|_| with_state);
     let keys_json = |lost: &LostKeys| {
         json!({
             "added": lost.added,
@@ -286,7 +290,7 @@ fn preview_json(preview: &RollbackPreview, with_state: bool) -> Value {
         "label": preview.label,
         "last_index": preview.versions.last_index,
         "breaking_changes": preview.breaking_changes,
-        "lost_commands": preview.versions.kept_state.as_ref().filter(|_| with_state).map(|kept| kept.commands),
+        "lost_commands": kept.map(|kept| kept.commands),
         "lost_keys": preview.lost_keys.as_ref().map(keys_json),
     })
 }

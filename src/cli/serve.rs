@@ -37,6 +37,9 @@ pub struct Serve {
     /// Name of the node [default: node-1]
     #[arg(long, value_name = "NAME", value_parser = node_name)]
     name: Option<String>,
+    /// Zone of the node, such as a rack or a data centre; the replicas of a machine go to different zones
+    #[arg(long, value_name = "NAME", value_parser = config::zone)]
+    zone: Option<String>,
     /// Address for clients [default: 127.0.0.1:7070]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     client: Option<String>,
@@ -187,6 +190,7 @@ impl Serve {
         Ok(ConfigFile {
             data_dir: self.data_dir.clone().or(file.data_dir),
             name: self.name.clone().or(file.name),
+            zone: self.zone.clone().or(file.zone),
             bootstrap: if self.bootstrap { Some(true) } else { file.bootstrap },
             first_machine: match (self.no_machine, &self.machine) {
                 (true, _) => Some(false),
@@ -276,6 +280,7 @@ mod tests {
         Serve {
             data_dir: None,
             name: None,
+            zone: None,
             client: None,
             peer: None,
             http: None,

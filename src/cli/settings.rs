@@ -95,7 +95,7 @@ pub fn settings(assignments: &[Assignment]) -> Settings {
     settings
 }
 
-fn read(unit: Unit, text: &str) -> Option<u64> {
+pub fn read(unit: Unit, text: &str) -> Option<u64> {
     match unit {
         Unit::Count => text.parse().ok(),
         Unit::Milliseconds => duration::milliseconds(text).ok(),
@@ -119,7 +119,7 @@ fn bounds(setting: &Setting) -> String {
 }
 
 /// Formats a number of bytes in the largest unit that leaves a whole number.
-fn bytes(number: u64) -> String {
+pub fn bytes(number: u64) -> String {
     let fits = |unit: &&(&str, u64)| number.is_multiple_of(unit.1);
     let (name, factor) = BYTES.iter().filter(fits).max_by_key(|unit| unit.1).unwrap_or(&("", 1));
     format!("{}{name}", number / factor)

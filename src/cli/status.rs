@@ -5,11 +5,15 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use super::machine::Names;
-use super::{Global, doctor, machine, member, output};
+use super::{Global, balance, doctor, machine, member, output};
 use crate::client::RemoteStatus;
 use crate::diagnosis::{self, lag, upgrade_advice};
 use crate::id::ClusterVersion;
 use crate::node::types::{DiskUse, MachineInfo, MemberInfo, NodeOverview, NodeReport};
+use crate::proto::v1::BalanceStatus;
+
+/// The text lists the machines up to this number. The problems name those that need attention.
+const LISTED_MAX: u64 = 50;
 
 /// Show the state of a node, all nodes of the cluster, and the machines
 #[derive(Debug, Args)]
@@ -23,16 +27,24 @@ impl Status {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let client = global.client()?;
         let status = client.status().await?;
-        let machines = client.machines().await?;
+        let is_listed = global.json || status.machines <= LISTED_MAX;
+        let machines = if is_listed { client.machines().await? } else { Vec::new() };
         let nodes = client.survey().await?;
+        let balances = status.cluster_version >= ClusterVersion::BALANCING && nodes.len() > 1;
+        let balance = if balances { Some(client.balance().await?) } else { None };
         match global.json {
-            true => json(&status, &machines, &nodes),
-            false => text(&status, &machines, &nodes),
+            true => json(&status, &machines, &nodes, balance.as_ref()),
+            false => text(&status, &machines, &nodes, balance.as_ref()),
         }
     }
 }
 
-fn json(status: &RemoteStatus, machines: &[MachineInfo], nodes: &[NodeOverview]) -> anyhow::Result<()> {
+fn json(
+    status: &RemoteStatus,
+    machines: &[MachineInfo],
+    nodes: &[NodeOverview],
+    balance: Option<&BalanceStatus>,
+) -> anyhow::Result<()> {
     let members = nodes.iter().map(|node| {
         let mut member = member::member_json(&node.member);
         member["lag"] = json!(lag(node, nodes));
@@ -52,6 +64,7 @@ fn json(status: &RemoteStatus, machines: &[MachineInfo], nodes: &[NodeOverview])
         "outdated_machines": status.outdated_machines,
         "not_ready": status.not_ready,
         "problems": doctor::problems_json(&diagnosis::reported(nodes)),
+        "balance": balance.map(balance::status_json),
         "members": members.collect::<Vec<_>>(),
         "machines": machines.iter().map(machine::machine_json).collect::<Vec<_>>(),
     }))?;
@@ -77,7 +90,12 @@ fn report_json(report: &NodeReport) -> Value {
     })
 }
 
-fn text(status: &RemoteStatus, machines: &[MachineInfo], nodes: &[NodeOverview]) -> anyhow::Result<()> {
+fn text(
+    status: &RemoteStatus,
+    machines: &[MachineInfo],
+    nodes: &[NodeOverview],
+    balance: Option<&BalanceStatus>,
+) -> anyhow::Result<()> {
     let ready = status.not_ready.as_ref().map_or("yes".into(), |why| format!("no: {why}"));
     output::line(format_args!("node      {} ({})", status.name, status.node))?;
     output::line(format_args!("ready     {ready}"))?;
@@ -89,11 +107,13 @@ fn text(status: &RemoteStatus, machines: &[MachineInfo], nodes: &[NodeOverview])
         output::line(format_args!("disk      {}", disk_text(&disk)))?;
     }
     output::line(format_args!("modules   {}", status.modules))?;
-    output::line(format_args!("machines  {}", status.machines))?;
+    let unlisted = if status.machines > LISTED_MAX { "; `statehouse machine list` shows them" } else { "" };
+    output::line(format_args!("machines  {}{unlisted}", status.machines))?;
     output::line(format_args!("cluster   version {}{}", status.cluster_version, behind(status, nodes)))?;
     for machine in &status.outdated_machines {
         output::line(format_args!("upgrade   {}", upgrade_advice(machine)))?;
     }
+    balance.map_or(Ok(()), balance::print_activity)?;
     doctor::print(&diagnosis::reported(nodes))?;
     output::line("")?;
     table(nodes)?;

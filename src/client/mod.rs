@@ -2,6 +2,8 @@
 
 #[cfg(feature = "server")]
 mod backups;
+#[cfg(feature = "server")]
+mod balancing;
 mod credentials;
 mod idempotent;
 mod interface;

@@ -9,7 +9,7 @@ use super::outbox::{Delivery, OutboxStep};
 use super::outcome::HostCode;
 use super::quota::Quota;
 use super::settings::Settings;
-use super::versions::{Rollback, Step, VersionStep};
+use super::versions::{Rollback, VersionAct, VersionStep};
 use crate::error::{Fault, REPAIR};
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision, StateHash};
 
@@ -398,7 +398,7 @@ impl Operation {
 
     pub(crate) fn rollback(&self) -> Option<&Rollback> {
         match &self.act {
-            Some(Act::Version(VersionStep { step: Some(Step::Rollback(rollback)) })) => Some(rollback),
+            Some(Act::Version(VersionStep { step: Some(VersionAct::Rollback(rollback)) })) => Some(rollback),
             _ => None,
         }
     }
@@ -406,7 +406,7 @@ impl Operation {
     /// Whether it is applied while the machine's state is rolled back.
     pub(super) fn runs_during_rollback(&self) -> bool {
         match &self.act {
-            Some(Act::Version(version)) => version.step == Some(Step::Continue(())),
+            Some(Act::Version(version)) => version.step == Some(VersionAct::Continue(())),
             act => matches!(act, Some(Act::Verdict(_) | Act::Beacon(_))),
         }
     }

@@ -15,10 +15,11 @@ use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
 use super::metrics::seconds;
 use super::replica::context::NodeContext;
-use super::replica::machine::{Machine, NotOpen, QueryExecutor};
+use super::replica::machine::{Machine, QueryExecutor};
 use super::requester::Requester;
 use super::router::Router;
 use super::rpc::{OutcomeWithReason, Query, RpcMethod};
+use super::types::World;
 use super::types::{Applied, Consistency, QueryResponse};
 use crate::catalog::MachineRecord;
 use crate::error::Error;
@@ -135,15 +136,18 @@ impl Commands {
     ) -> Result<QueryResponse, Error> {
         let _inside = self.lifecycle.enter()?;
         let found = self.router.find_ready(machine).await?;
-        let group = found.record.group();
-        let answered = match &found.open {
-            Err(NotOpen::Elsewhere | NotOpen::Waiting) => {
-                Box::pin(self.query_elsewhere(requester, &found.record, request, consistency)).await
-            }
-            _ => self.query_open(requester, found, request, consistency).await,
-        };
+        let mut answered = Err(Error::NotLeader { leader: None });
+        if !found.is_read_elsewhere() {
+            answered = self.query_open(requester, found.clone(), request.clone(), consistency).await;
+        }
+        // Also if the replica has moved away during the query.
+        if answered.is_err()
+            && (found.is_read_elsewhere() || matches!(answered, Err(Error::NotLeader { .. })))
+        {
+            answered = Box::pin(self.query_elsewhere(requester, &found.record, request, consistency)).await;
+        }
         match answered {
-            Err(why) => Err(Box::pin(self.router.explain_compiling(group, why)).await),
+            Err(why) => Err(Box::pin(self.router.explain_compiling(found.record.group(), why)).await),
             answered => answered,
         }
     }
@@ -157,7 +161,7 @@ impl Commands {
         consistency: Consistency,
     ) -> Result<QueryResponse, Error> {
         let found = self.router.find_ready(machine).await?;
-        self.query_open(requester, found, request, consistency).await
+        found.read_here(self.query_open(requester, found.clone(), request, consistency)).await
     }
 
     async fn query_open(
@@ -175,6 +179,7 @@ impl Commands {
             let asked = (requester.name(), &*request);
             let answered = queries.query(&parts.replica, &self.context, asked, short);
             if let Some(answered) = answered.map_err(|why| self.lifecycle.stop_after_fault(why))? {
+                self.context.fairness.note_light(&parts.replica, self.context.clock.elapsed_ns() / 1_000_000);
                 return Ok(answered);
             }
             // The first try may have held this thread for milliseconds: other tasks come first.
@@ -198,6 +203,11 @@ impl Commands {
         self.context.metrics.queries_long.inc();
         let (context, requester) = (self.context.clone(), requester.clone());
         let budget = self.config.query_budget();
+        // All queries of a resident machine run here, also the light ones.
+        let gives_way = machine.world == World::Stored
+            && context
+                .fairness
+                .has_light_neighbour(machine.record.group(), context.clock.elapsed_ns() / 1_000_000);
         let run = move || {
             let parts = machine.serving()?;
             let (context, request) = (&context, (requester.name(), &*request));
@@ -208,7 +218,11 @@ impl Commands {
                 QueryExecutor::Resident(resident) => resident.query(&parts.replica, context, request),
             }
         };
-        match background::blocking("a query", run).await? {
+        let answered = match gives_way {
+            true => background::run("query", run).await?,
+            false => background::blocking("a query", run).await?,
+        };
+        match answered {
             Err(Error::Fault(_)) if self.context.is_interrupted() => {
                 Err(Error::Unavailable("the node is stopping; the query was not answered".into()))
             }

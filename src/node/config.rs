@@ -66,6 +66,8 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// The node's name. A data directory belongs to one name, once a cluster has admitted its node.
     pub name: String,
+    /// The node's zone, such as a rack or a data centre. The replicas of a machine go to different zones.
+    pub zone: Option<String>,
     /// Begin a new cluster if the data directory is empty.
     pub bootstrap: bool,
     /// Join a cluster if the data directory is empty.
@@ -166,6 +168,7 @@ impl NodeConfig {
         NodeConfig {
             data_dir: data_dir.into(),
             name: name.into(),
+            zone: None,
             bootstrap: false,
             join: None,
             peer: None,

@@ -4,6 +4,7 @@
 
 mod guards;
 mod outboxes;
+mod zones;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

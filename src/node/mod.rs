@@ -10,7 +10,7 @@
 //! - `parts`: builds and owns the parts; `startup`: opens the databases; `threads`: stops the threads
 //!
 //! The features, each of which may use those in later lines:
-//! - `backups`: backups, restores and recoveries
+//! - `backups`: backups, restores and recoveries; `balancer`: moves leaders and replicas between nodes
 //! - `cluster`: adds and removes nodes, and moves replicas to where the catalog wants them
 //! - `replays`: records replay files
 //! - `users`: users, roles and their limits; `outboxes`: operators' changes of outboxes and destinations
@@ -19,9 +19,11 @@
 //! - `rehearsals`: tries upgrades on copies of machines
 //! - `report`: the status of nodes and replicas
 //! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];
-//!   `consistency`: compares and repairs replicas; `upkeep`: work in the background; `health`: health checks;
+//!   `consistency`: compares and repairs replicas; `health`: health checks;
 //!   `delivery`: fires timers, and delivers messages and webhooks
-//! - `commands`: clients' commands and queries; `modules`: uploads modules, and copies them between nodes
+//! - `modules`: uploads and deletes modules, and copies them between nodes
+//! - `upkeep`: work in the background
+//! - `commands`: clients' commands and queries
 //!
 //! Below the features:
 //! - `router`: proposes operations, finds machines, waits for replicas and asks other nodes
@@ -38,6 +40,7 @@
 
 mod background;
 mod backups;
+mod balancer;
 mod base;
 mod cluster;
 mod commands;
@@ -86,6 +89,7 @@ pub use self::types as request;
 pub use self::leases::recent_renewals as renewed;
 
 pub use self::backups::recover::{Recovery, SurvivingMachine};
+pub(crate) use self::balancer::BalanceReport;
 pub use self::facade::Node;
 pub(crate) use self::machines::UpgradeOptions;
 pub(crate) use self::modules::Deletion;

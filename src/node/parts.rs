@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::backups::Backups;
+use super::balancer::Balancer;
 use super::base::Base;
 use super::cluster::ClusterMembership;
 use super::cluster::reconcile::Reconciler;
@@ -78,6 +79,7 @@ pub(in crate::node) struct NodeParts {
     pub reconciler: Arc<Reconciler>,
     pub controller: Arc<ReplicationController>,
     pub backups: Arc<Backups>,
+    pub balancer: Arc<Balancer>,
     pub threads: Mutex<Option<Threads>>,
     /// The startup task, which opens the machines.
     pub startup_task: Mutex<Option<JoinHandle<Result<(), Error>>>>,
@@ -86,8 +88,7 @@ pub(in crate::node) struct NodeParts {
 thread_safe!(NodeParts: id, config, directory, context, registry, module_cache, catalog, lifecycle, peers,
     router, modules, commands, machines, leases, deliveries, watches, consistency, snapshot_transfers,
     disk_upkeep, health, reports, users, outboxes, destinations, membership, reconciler, controller, backups,
-    safeguards, threads, versions, replays,
-    rehearsals, startup_task);
+    safeguards, threads, versions, replays, rehearsals, balancer, startup_task);
 
 impl NodeParts {
     /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
@@ -117,6 +118,7 @@ impl NodeParts {
         let backups =
             Arc::new(Backups::new(&base, &router, &modules, &machines, &leases, &users, &reconciler));
         NodeParts {
+            balancer: Arc::new(Balancer::new(&base, &router)),
             id: base.id,
             config: base.config,
             directory: base.directory,

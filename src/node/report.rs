@@ -19,7 +19,6 @@ use super::local_catalog::LocalCatalog;
 use super::metrics::{MachineFigures, MachineUsage};
 use super::peers::Peers;
 use super::replica::context::NodeContext;
-use super::replica::machine::QueryExecutor;
 use super::replica::raft_loop::RaftRequest;
 use super::replica::registry::Registry;
 use super::router::Router;
@@ -152,7 +151,8 @@ impl Reports {
     /// The report of this node, with the problems of the guards and outboxes of the machines that it leads.
     pub async fn survey_report(&self) -> NodeReport {
         let health = self.health.clone();
-        let examine = move || [health.guard_problems(), health.outbox_problems()].concat();
+        let examine =
+            move || [health.guard_problems(), health.outbox_problems(), health.zone_problems()].concat();
         let examined = background::blocking("examining guards and outboxes", examine);
         let (mut report, problems) =
             tokio::join!(self.report(), tokio::time::timeout(DISK_TIMEOUT, examined));
@@ -220,12 +220,7 @@ impl Reports {
         for machine in self.registry.all().iter() {
             let Ok(open) = &machine.open else { continue };
             let group = open.replica.group;
-            let saved_bytes = match &open.queries {
-                QueryExecutor::Resident(resident) => context.snapshots.file_bytes(group, resident.saved()),
-                QueryExecutor::Stored(_) => 0,
-            };
-            let (state_bytes, watches) =
-                (context.state.file_bytes(group) + saved_bytes, open.watches.used() as u64);
+            let (state_bytes, watches) = (open.file_bytes(context), open.watches.used() as u64);
             // A view that cannot be read shows elsewhere.
             let state = open.replica.read_state();
             let outbox = open.outbox_status(&state).ok().flatten();

@@ -20,7 +20,7 @@ use super::router::Router;
 use crate::error::Error;
 use crate::id::{Digest, GroupId};
 use crate::machine::outcome::Outcome;
-use crate::machine::versions::{History, Rollback, Safeguards, Step};
+use crate::machine::versions::{History, Rollback, Safeguards, VersionAct};
 use crate::thread_safe::thread_safe;
 
 /// Runs at most one task for each machine.
@@ -78,7 +78,7 @@ impl SafeguardTasks {
             drop(state);
             match safeguards.has_guard_fired() {
                 true => self.roll_back(&machine, &history).await?,
-                false => drop(self.router.propose_here(group, &Step::Continue(()).into()).await?),
+                false => drop(self.router.propose_here(group, &VersionAct::Continue(()).into()).await?),
             }
         }
         Ok(())
@@ -95,7 +95,7 @@ impl SafeguardTasks {
         match switched {
             Err(why @ (Error::NotFound(_) | Error::Invalid(_) | Error::Guest(_))) => {
                 tracing::error!(machine = name, %why, "the guard cannot return to the previous module");
-                self.router.propose_here(group, &Step::Rollback(failure).into()).await.map(drop)
+                self.router.propose_here(group, &VersionAct::Rollback(failure).into()).await.map(drop)
             }
             switched => switched,
         }
@@ -105,7 +105,7 @@ impl SafeguardTasks {
         let (group, name) = (machine.record.group(), &machine.record.name);
         self.modules.find_module(module).await?;
         self.modules.wait_replicas_compiled(module, &machine.record, Quorum::Majority).await?;
-        let operation = Step::Rollback(Rollback { module: module.0.to_vec(), ..rollback }).into();
+        let operation = VersionAct::Rollback(Rollback { module: module.0.to_vec(), ..rollback }).into();
         let applied = self.router.propose_here(group, &operation).await?.applied;
         let Outcome::Ok(_) = applied.outcome else {
             // An operator was faster, or the machine has recorded the failure.

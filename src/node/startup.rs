@@ -22,12 +22,14 @@ use super::replica::Replica;
 use super::replica::background_tasks::{BackgroundTask, BackgroundTasks};
 use super::replica::consistency_check::EffectBudget;
 use super::replica::context::{NodeContext, record_failure};
+use super::replica::fairness::Fairness;
 use super::replica::leader_wait::LeaderWaitQueue;
 use super::replica::log_holds::LogHolds;
 use super::replica::open::StartupState;
 use super::replica::raft_loop::{RaftHandle, RaftRequest};
 use super::replica::registry::Registry;
-use super::replica::workers::Workers;
+use super::replica::sweep::Activity;
+use super::replica::workers::{Pool, Workers};
 use super::threads::Threads;
 use super::upkeep::checkpoint::{self, CheckpointSettings};
 use super::upkeep::machine_gc::Removal;
@@ -64,7 +66,7 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
     let mut found = StartupState::of(logs, opened, &state, &snapshots)?;
 
     let (clock, raft_loop, registry) = (Clock::start(), RaftHandle::default(), Arc::new(Registry::default()));
-    let (ready, ready_receiver) = channel::new();
+    let ((ready, ready_receiver), (heavy, heavy_receiver)) = (channel::new(), channel::new());
     let (background_tasks, queued_tasks) = BackgroundTasks::new();
     let (failure, log_reader, metrics) = (watch::Sender::new(None), log_db.reader(), Metrics::default());
     let log = start_log(log_db, metrics.stages.clone(), raft_loop.clone(), failure.clone())?;
@@ -79,6 +81,9 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
         net,
         background_tasks,
         roles: watch::Sender::new(0),
+        unchecked: Mutex::default(),
+        activity: Activity::default(),
+        fairness: Fairness::new(heavy),
         leader_wait: Arc::new(LeaderWaitQueue::new(config.leader_wait_bytes_max, metrics.routed.clone())),
         watch_budget: Budget::new(config.watch_queue_bytes_max),
         incoming: Mutex::default(),
@@ -91,7 +96,8 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
         failure,
         interrupted: AtomicBool::new(false),
     });
-    let (threads, removal) = start_threads(&config, &directory, &context, &registry, ready_receiver, log)?;
+    let (threads, removal) =
+        start_threads(&config, &directory, &context, &registry, [ready_receiver, heavy_receiver], log)?;
     let (catalog, foreseen) = local_catalog::open(&context, &directory, &mut found)?;
     registry.set_catalog_replica(&catalog.replica);
     let catalog = Arc::new(catalog);
@@ -116,12 +122,13 @@ fn start_threads(
     directory: &Directory,
     context: &Arc<NodeContext>,
     registry: &Arc<Registry>,
-    ready: channel::Receiver<Option<Arc<Replica>>>,
+    [ready, heavy]: [channel::Receiver<Option<Arc<Replica>>>; 2],
     log: LogThread,
 ) -> Result<(Threads, Arc<Removal>), Fault> {
     let raft_loop = context.raft_loop.clone();
     let raft_thread = raft_loop.start(raft_config(config, directory), context.clock, context.clone())?;
-    let workers = Workers::start(config.apply_workers, ready, context.clone())?;
+    let workers = Workers::start(config.apply_workers, Pool::Normal, ready, context.clone())?;
+    let heavy_workers = Workers::start(config.apply_workers, Pool::LowPriority, heavy, context.clone())?;
     let checkpointer = checkpoint::start(checkpoint_settings(config), context.clone(), registry.clone())?;
     let snapshotter =
         resident_snapshots::start(config.resident_snapshot_entries, context.clone(), registry.clone())?;
@@ -134,6 +141,8 @@ fn start_threads(
         checkpointer,
         raft_loop,
         raft_thread,
+        context: context.clone(),
+        heavy_workers,
         workers,
         removal: removing,
         log,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use super::replica::context::NodeContext;
 use super::replica::raft_loop::RaftHandle;
 use super::replica::workers::Workers;
 use super::upkeep::periodic::PeriodicThread;
@@ -16,6 +17,8 @@ pub struct Threads {
     pub checkpointer: PeriodicThread,
     pub raft_loop: RaftHandle,
     pub raft_thread: JoinHandle<()>,
+    pub context: Arc<NodeContext>,
+    pub heavy_workers: Workers,
     pub workers: Workers,
     pub removal: PeriodicThread,
     /// The state database, whose compactions the reclaimer may be waiting for.
@@ -33,6 +36,8 @@ impl Threads {
         self.checkpointer.stop();
         self.raft_loop.end();
         join("raft", self.raft_thread);
+        self.context.fairness.end();
+        self.heavy_workers.stop();
         self.workers.stop();
         self.removal.stop();
         self.state.end_compactions();

@@ -296,6 +296,8 @@ pub struct MemberInfo {
     pub leader: bool,
     /// Whether the answering node can reach it.
     pub reachable: bool,
+    /// Its zone; empty if it has none.
+    pub zone: String,
 }
 
 /// The status of a node, for operators.

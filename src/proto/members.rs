@@ -22,6 +22,7 @@ impl From<MemberInfo> for v1::Member {
             leaving: member.leaving,
             leader: member.leader,
             reachable: member.reachable,
+            zone: member.zone,
         }
     }
 }
@@ -40,6 +41,7 @@ impl From<v1::Member> for MemberInfo {
             leaving: message.leaving,
             leader: message.leader,
             reachable: message.reachable,
+            zone: message.zone,
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::raft::leader_lease;
 use crate::raft::output::Output;
 #[cfg(test)]
 use crate::raft::simulation::Bug;
+use crate::raft::wake_queue::WakeQueue;
 use crate::time::Now;
 
 /// Settings of a [`MultiRaft`](super::MultiRaft). The same on all nodes of a cluster, except `node` and
@@ -156,6 +157,8 @@ pub(super) struct StepContext<'a> {
     pub(super) now: Now,
     /// Whether more than `crowded_groups` are awake.
     pub(super) is_crowded: bool,
+    /// Knows which nodes are absent, and which groups sleep without them.
+    pub(super) wake_queue: &'a mut WakeQueue,
     /// Receives the results.
     pub(super) out: &'a mut Output,
     /// The number of the last log write, of any group: a group that is closed and opened again ignores

@@ -77,6 +77,8 @@ pub(super) struct Group {
     transferring: Option<(ProposalId, ReplicaId)>,
     /// Whether this replica needs no ticks until something happens.
     asleep: bool,
+    /// When it last fell asleep, by the monotonic clock.
+    slept_at_ms: u64,
     /// For how many ticks in a row this leader was idle.
     idle_ticks: usize,
     /// The term and the leader that this replica saw last.
@@ -158,6 +160,7 @@ impl Group {
             held_back_ticks: 0,
             transferring: None,
             asleep: false,
+            slept_at_ms: 0,
             idle_ticks: 0,
             led_by: (hard_state.term.0, raft::INVALID_ID),
             election_timeout: ElectionTimeout::new(seed, config.election_ticks, hard_state.term.0),
@@ -230,7 +233,7 @@ impl Group {
             return;
         }
         if let PeerBody::Sleep { last } = message.body {
-            self.sleep_with(message.from, message.term, last);
+            self.sleep_with(message.from, message.term, last, step_context.now);
             return;
         }
         if self.asleep && self.wakes(&message) {
@@ -306,7 +309,7 @@ impl Group {
         let expired = self.reads.expire(now_ms, wait_ms);
         self.answer(expired, Err(ReadError::NoLeader { waited_ms: wait_ms }), context);
         self.reads.retry(now_ms, context.config.read_retry_ms());
-        self.rest();
+        self.rest(context);
     }
 
     // Processing.

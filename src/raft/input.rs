@@ -163,8 +163,11 @@ pub enum Input {
     /// The cluster's version has risen: the batches of this node's groups record it.
     Version(ClusterVersion),
     /// A node has fallen silent. Sleeping groups that have a replica on it wake, and each checks on its
-    /// leader after its own timeout. Report each silence once.
+    /// leader after its own timeout. If they are many, only those that it led wake, in turn. Report each
+    /// silence once.
     NodeSilent(NodeId),
+    /// A request needs this group. It wakes, ahead of the groups that wait for their turn.
+    Wake(GroupId),
     /// `tick_ms` have passed.
     Tick,
     /// The time that [`MultiRaft::due_ms`](crate::raft::MultiRaft::due_ms) returned has come. A short delay

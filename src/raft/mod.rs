@@ -27,6 +27,7 @@
 //! - [`multi_raft`]: runs many groups, visits those with work, and isolates a group that fails
 //! - `group`: one group around the engine's node: what is written, sent and applied, and when; in its folder
 //!   elections, membership changes, read indexes, snapshots, transfers, idle groups and commit broadcasts
+//! - `wake_queue`: wakes many sleeping groups in turn
 //! - `unsynced`: messages that wait for the log thread
 //! - `proposals`: commands from their arrival to their outcome
 //! - `leader_lease`: the leader lease for reads without a round trip, and the voters' promise behind it
@@ -58,6 +59,7 @@ mod startup_check;
 #[cfg(test)]
 mod tests;
 mod unsynced;
+mod wake_queue;
 
 // The former names of modules, for programs that use them.
 #[doc(hidden)]

@@ -4,6 +4,7 @@
 //! the engine finds a broken invariant, its group is quarantined with the reason, and the other groups are
 //! not affected.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,6 +15,7 @@ use crate::raft::config::{MultiRaftConfig, StepContext};
 use crate::raft::group::{Group, ReceivedSnapshot};
 use crate::raft::input::{GroupStart, Input, ProposalId, ReadId};
 use crate::raft::output::{GroupStatus, Output, ProposeError, ReadError, ReadReady, SnapshotHead};
+use crate::raft::wake_queue::{self, WakeQueue};
 use crate::storage::entry::LogWrite;
 use crate::time::Now;
 
@@ -34,6 +36,7 @@ pub struct MultiRaft {
     touched: Vec<GroupId>,
     /// Groups that need ticks.
     awake: BTreeSet<GroupId>,
+    wake_queue: WakeQueue,
     /// When groups want to be visited, by the monotonic clock.
     deadlines: BTreeSet<(u64, GroupId)>,
     last_write: u64,
@@ -45,6 +48,7 @@ impl MultiRaft {
     /// An instance without groups.
     pub fn new(config: MultiRaftConfig) -> MultiRaft {
         MultiRaft {
+            wake_queue: WakeQueue::new(config.election_ticks),
             config,
             groups: Groups::default(),
             touched: Vec::new(),
@@ -85,6 +89,7 @@ impl MultiRaft {
                 self.touch(now, group, out, |group, context| group.truncate(to, context))
             }
             Input::Message { from, group, message } => {
+                self.wake_queue.heard(from);
                 self.touch(now, group, out, |group, context| group.step(from, message, context));
             }
             Input::ChangeMembership { group, id, steps } => {
@@ -112,6 +117,7 @@ impl MultiRaft {
             Input::Campaign { group } => self.touch(now, group, out, Group::campaign),
             Input::Version(version) => self.config.version = self.config.version.max(version),
             Input::NodeSilent(node) => self.node_unreachable(now, node, out),
+            Input::Wake(group) => self.with(now, group, out, |group, _| group.wake()),
             Input::Tick => self.tick(now, out),
             Input::Due => self.visit_due(now, out),
             Input::Open(start) => self.open(now, *start, out),
@@ -142,7 +148,9 @@ impl MultiRaft {
         let mark = Mark::of(out);
         let (last_write, deadlines) = (&mut self.last_write, &mut self.deadlines);
         let is_crowded = self.awake.len() > self.config.crowded_groups;
-        let mut context = StepContext { config: &self.config, now, is_crowded, out, last_write, deadlines };
+        let wake_queue = &mut self.wake_queue;
+        let mut context =
+            StepContext { config: &self.config, now, is_crowded, wake_queue, out, last_write, deadlines };
         // Sound: of a group that panicked half way, only the lists of ids are used again.
         let end = catch_unwind(AssertUnwindSafe(|| work(group, &mut context)));
         match end {
@@ -184,14 +192,17 @@ impl MultiRaft {
         bytes: usize,
         out: &mut Output,
     ) {
+        let free_bytes = self.config.held_bytes_max.saturating_sub(self.held_bytes);
         let refusal = match self.groups.get_mut(&id) {
             None => Err(ProposeError::UnknownGroup),
             Some(Slot::Quarantined(reason)) => Err(ProposeError::Quarantined(reason.clone())),
-            Some(Slot::Open(_))
-                if self.held_bytes + bytes > self.config.held_bytes_max && !operation.unblocks_machine() =>
-            {
+            Some(Slot::Open(_)) if bytes > free_bytes && !operation.unblocks_machine() => {
                 let bytes_max = self.config.held_bytes_max;
                 Err(ProposeError::Overloaded { held_bytes: self.held_bytes, bytes_max })
+            }
+            // No group may hold more than is free. So groups that flood get equal shares, and leave one more.
+            Some(Slot::Open(group)) if group.held_bytes() > free_bytes && !operation.unblocks_machine() => {
+                Err(ProposeError::Overloaded { held_bytes: group.held_bytes(), bytes_max: free_bytes })
             }
             Some(Slot::Open(group)) => {
                 let before = group.held_bytes();
@@ -248,6 +259,9 @@ impl MultiRaft {
     }
 
     fn tick(&mut self, now: Now, out: &mut Output) {
+        for group in self.wake_queue.tick(self.awake.len()) {
+            self.with(now, group, out, |group, _| group.wake_if_asleep());
+        }
         // A copy, because a tick can put a group to sleep and so change the set.
         let awake: Vec<GroupId> = self.awake.iter().copied().collect();
         for group in awake {
@@ -264,13 +278,27 @@ impl MultiRaft {
         }
     }
 
+    /// Wakes the sleeping groups that have a replica on a silent node. Of many, only those that need another
+    /// leader wake: in turn, and the most recently used first.
     fn node_unreachable(&mut self, now: Now, node: NodeId, out: &mut Output) {
-        let sleeps = |slot: &Slot| matches!(slot, Slot::Open(group) if !group.awake);
-        let mut asleep: Vec<GroupId> =
-            self.groups.iter().filter(|(_, slot)| sleeps(slot)).map(|(id, _)| *id).collect();
-        asleep.sort_unstable();
-        for group in asleep {
-            self.with(now, group, out, |group, _| group.wake_for(node));
+        let concerned = self.groups.iter().filter_map(|(id, slot)| match slot {
+            Slot::Open(group) if !group.awake && group.has_replica_on(node) => {
+                Some((Reverse(group.slept_at_ms()), *id, group.is_led_from(node)))
+            }
+            _ => None,
+        });
+        let mut concerned = Vec::from_iter(concerned);
+        if concerned.len() > wake_queue::TICK_GROUPS_MAX {
+            concerned.retain(|(_, _, is_orphan)| *is_orphan);
+        }
+        concerned.sort_unstable();
+        for (position, (_, id, _)) in concerned.into_iter().enumerate() {
+            if position < wake_queue::TICK_GROUPS_MAX {
+                self.with(now, id, out, |group, _| group.wake());
+            } else {
+                self.with(now, id, out, |group, _| group.doubt_leader());
+                self.wake_queue.push(id);
+            }
         }
     }
 
@@ -280,11 +308,17 @@ impl MultiRaft {
         let mark = Mark::of(out);
         let (last_write, deadlines) = (&mut self.last_write, &mut self.deadlines);
         let is_crowded = self.awake.len() > self.config.crowded_groups;
-        let mut context = StepContext { config: &self.config, now, is_crowded, out, last_write, deadlines };
+        let wake_queue = &mut self.wake_queue;
+        let mut context =
+            StepContext { config: &self.config, now, is_crowded, wake_queue, out, last_write, deadlines };
         let opened = catch_unwind(AssertUnwindSafe(|| Group::open(start, &mut context)))
             .unwrap_or_else(|panic| Err(reason_of(panic.as_ref())));
         match opened {
-            Ok(group) => {
+            Ok(mut group) => {
+                if self.config.sleep_after_ticks > 0 && self.awake.len() >= wake_queue::OPENED_AWAKE_MAX {
+                    group.start_asleep();
+                    self.wake_queue.push(id);
+                }
                 self.groups.insert(id, Slot::Open(Box::new(group)));
                 self.touch(now, id, out, |_, _| {});
             }

@@ -210,6 +210,19 @@ fn all_groups_together_are_bounded_too() {
 }
 
 #[test]
+fn groups_that_flood_are_refused_and_leave_room_for_a_quiet_one() {
+    let mut bench = Bench::new(MultiRaftConfig { held_bytes_max: 100 * 84, ..config() });
+    bench.handle((1..=5).map(|group| Input::Open(Box::new(new_group(GroupId(group))))));
+    let out = bench.handle((0..400).map(|id| propose(GroupId(1 + id % 4), id)));
+    assert!(out.refused.iter().all(|(_, why)| matches!(why, ProposeError::Overloaded { .. })));
+    for group in 1..=4 {
+        let held_bytes = bench.multi_raft.group_status(GroupId(group)).unwrap().held_bytes;
+        assert!((20 * 84..=21 * 84).contains(&held_bytes), "{held_bytes}");
+    }
+    assert_eq!(bench.handle([propose(GroupId(5), 400)]).refused, []);
+}
+
+#[test]
 fn a_restart_recommits_the_entries_of_the_log() {
     let mut bench = Bench::serving();
     let out = bench.propose(0..1);
@@ -303,7 +316,7 @@ fn a_replica_leads_although_its_machine_has_not_applied_a_change_of_membership()
 /// keep the decision out: neither the batches in the log nor the bytes that are held.
 #[test]
 fn a_verdict_goes_into_the_log_whatever_waits_for_the_machine() {
-    let limits = MultiRaftConfig { group_held_bytes_max: 3 * 84, held_bytes_max: 3 * 84, ..config() };
+    let limits = MultiRaftConfig { group_held_bytes_max: 3 * 84, held_bytes_max: 4 * 84, ..config() };
     let mut bench = Bench::new(limits);
     let mut out = bench.handle([Input::Open(Box::new(new_group(G)))]);
     for id in 0..3 {

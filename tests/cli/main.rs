@@ -3,6 +3,7 @@
 mod audit;
 #[path = "../../src/tls/testing.rs"]
 mod authorities;
+mod balancing;
 #[path = "../etcd/calls.rs"]
 #[expect(dead_code, reason = "the comparison with etcd uses the rest of it")]
 mod calls;

@@ -13,6 +13,7 @@ startupSeconds: 7200
 listenHost: "[::]"
 ports: {etcd: 2379}
 spread: false
+zones: true
 nodeSelector: {disk: fast}
 tolerations: [{key: dedicated, operator: Exists}]
 podAnnotations: {prometheus.io/scrape: "true"}

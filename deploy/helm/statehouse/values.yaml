@@ -53,6 +53,9 @@ ports:
 
 # Gives each pod a Kubernetes node of its own. Turn it off for a trial on one computer.
 spread: true
+# Spreads the pods over zones, and gives each node the zone of its Kubernetes node. Needs Kubernetes 1.35, which
+# copies the label topology.kubernetes.io/zone to pods; a pod without it does not start.
+zones: false
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}

@@ -335,7 +335,8 @@ def test_a_page_is_full_although_the_host_limits_the_bytes_of_a_scan(runner: Run
 
 
 def test_the_examples_of_the_readme_run(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
-    machine, versions, _, test, *_ = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.DOTALL)
+    readme = (PACKAGE / "README.md").read_text()
+    machine, versions, _, test, *_ = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
     module = load(versions)
     assert module.to_cents(module.AccountV1(5)) == module.Account(500)
     monkeypatch.setitem(sys.modules, "machine", load(machine))

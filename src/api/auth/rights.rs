@@ -84,6 +84,14 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
             (ADMINISTER, &["Join", "Remove", "Update", "Promote", "TransferLeader"], &[]),
         ],
     ),
+    (
+        "statehouse.v1.Balancing",
+        &[
+            (MONITOR, &[], &["Get"]),
+            (ADMINISTER, &["Configure", "Unpin"], &[]),
+            (Need::OfMachine, &["SetReplicas"], &[]),
+        ],
+    ),
     ("statehouse.v1.Outboxes", &[(Need::OfMachine, &["Retry", "Drop", "Pause", "Resume"], &["List"])]),
     // It only reads, but the audit log must always have it.
     ("statehouse.v1.Replays", &[(Need::OfMachine, &["Record"], &[])]),

@@ -154,6 +154,7 @@ mod tests {
 
     fn member(etcd_address: &str) -> MemberInfo {
         MemberInfo {
+            zone: String::new(),
             node: NodeId(1),
             name: "a".into(),
             peer_address: "a:7071".into(),

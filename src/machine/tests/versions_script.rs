@@ -3,7 +3,7 @@
 //! | word | operation |
 //! | --- | --- |
 //! | `!safe-upgrade MODULE KEEP GUARD CRASHES: ACTIONS` | an upgrade that keeps the state, or is guarded |
-//! | `!rollback MODULE INDEX`, `!rollback-state …`, `!rollback-guard …` | `INDEX` is that of the last change |
+//! | `!rollback MODULE INDEX`, `!rollback-state …`, `!rollback-guard …` | `INDEX` names the last change |
 //! | `!confirm`, `!continue` | the other steps |
 
 use prost::Message;
@@ -11,7 +11,7 @@ use prost::Message;
 use super::guest::{short, text_of};
 use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::Outcome;
-use crate::machine::versions::{History, KeptState, Rollback, Safeguards, Step};
+use crate::machine::versions::{History, KeptState, Rollback, Safeguards, VersionAct};
 use crate::machine::view::{MemoryView, Table};
 
 pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
@@ -27,10 +27,10 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
         ("!rollback" | "!rollback-state" | "!rollback-guard", &[byte, last_index]) => {
             let (with_state, by_guard) = (name == "!rollback-state", name == "!rollback-guard");
             let rollback = Rollback { module: module(byte), last_index, with_state, by_guard, is_kv: false };
-            Step::Rollback(rollback).into()
+            VersionAct::Rollback(rollback).into()
         }
-        ("!confirm", []) => Step::Confirm(()).into(),
-        ("!continue", []) => Step::Continue(()).into(),
+        ("!confirm", []) => VersionAct::Confirm(()).into(),
+        ("!continue", []) => VersionAct::Continue(()).into(),
         _ => return None,
     })
 }

@@ -30,7 +30,7 @@ pub(crate) use self::history::{CHANGES_MAX, Cause, History};
 pub(crate) use self::safeguards::{GuardAlarm, KeptState, Safeguards, wants_step};
 pub(super) use self::steps::Tally;
 pub use self::steps::VersionStep;
-pub(crate) use self::steps::{Rollback, Step};
+pub(crate) use self::steps::{Rollback, VersionAct};
 pub(crate) use self::undo::{KeyChange, changed_keys};
 use crate::error::{Error, Fault, REPAIR};
 

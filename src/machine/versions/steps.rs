@@ -16,13 +16,13 @@ use crate::machine::view::View;
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct VersionStep {
-    #[prost(oneof = "Step", tags = "1, 2, 3")]
-    pub(crate) step: Option<Step>,
+    #[prost(oneof = "VersionAct", tags = "1, 2, 3")]
+    pub(crate) step: Option<VersionAct>,
 }
 
 /// The kinds of [`VersionStep`].
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
-pub(crate) enum Step {
+pub(crate) enum VersionAct {
     /// Returns to an earlier module, which receives no input. It is always alone in its batch.
     #[prost(message, tag = "1")]
     Rollback(Rollback),
@@ -34,7 +34,7 @@ pub(crate) enum Step {
     Continue(()),
 }
 
-/// The parameters of [`Step::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
+/// The parameters of [`VersionAct::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Rollback {
     /// The digest of the module to return to. A guard whose module is gone leaves it empty, and fails.
@@ -53,8 +53,8 @@ pub(crate) struct Rollback {
     pub by_guard: bool,
 }
 
-impl From<Step> for Operation {
-    fn from(step: Step) -> Operation {
+impl From<VersionAct> for Operation {
+    fn from(step: VersionAct) -> Operation {
         Act::Version(VersionStep { step: Some(step) }).into()
     }
 }
@@ -135,16 +135,18 @@ impl<'a> BatchRun<'a> {
         step: &VersionStep,
     ) -> Result<Outcome, Abort<'a>> {
         match &step.step {
-            Some(Step::Rollback(rollback)) if self.is_alone => return Ok(self.roll_back(module, rollback)?),
-            Some(Step::Confirm(())) => {
+            Some(VersionAct::Rollback(rollback)) if self.is_alone => {
+                return Ok(self.roll_back(module, rollback)?);
+            }
+            Some(VersionAct::Confirm(())) => {
                 self.safeguards.discard_state();
                 (self.safeguards.guard, self.safeguards.alarm) = (None, None);
             }
-            Some(Step::Continue(())) => match self.safeguards.restoration.take() {
+            Some(VersionAct::Continue(())) => match self.safeguards.restoration.take() {
                 Some(restoration) => self.restore_rows(restoration)?,
                 None => self.delete_rows()?,
             },
-            Some(Step::Rollback(_)) | None => return Ok(Outcome::Host(HostCode::Invalid)),
+            Some(VersionAct::Rollback(_)) | None => return Ok(Outcome::Host(HostCode::Invalid)),
         }
         Ok(done())
     }

@@ -110,7 +110,10 @@ impl Backups {
             ExportStep::Log(request) => request.group,
             _ => return Box::pin(self.export_here(step)).await,
         };
-        let serves = self.registry.by_group(GroupId(group)).is_some_and(|machine| machine.serving().is_ok());
+        let serves = self
+            .registry
+            .by_group(GroupId(group))
+            .is_some_and(|machine| machine.serving().is_ok() && !machine.is_read_elsewhere());
         let catalog = self.catalog.load_full();
         match catalog.machine_of(GroupId(group)) {
             Some(record) if !serves && !self.peers.replicas_elsewhere(record).is_empty() => {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::ClusterMembership;
 use super::join::introduction;
 use super::version::check_supported;
-use crate::catalog::{Change, NodeRecord};
+use crate::catalog::{BalanceChange, Change, LeaderPin, NodeRecord};
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId};
+use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
 use crate::net::Net;
 use crate::node::background;
 use crate::node::requester::Requester;
@@ -99,8 +99,14 @@ impl ClusterMembership {
         self.router.change_catalog(requester, Change::PromoteNode(node)).await.map(drop)
     }
 
-    /// Transfers the leadership of a machine's group, or of the catalog's, to a node.
-    pub async fn transfer_leader(&self, machine: Option<&str>, to: &str) -> Result<(), Error> {
+    /// Transfers the leadership of a machine's group, or of the catalog's, to a node. The balancer leaves a
+    /// machine's leader there.
+    pub async fn transfer_leader(
+        &self,
+        requester: &Requester,
+        machine: Option<&str>,
+        to: &str,
+    ) -> Result<(), Error> {
         let target = self.catalog.member(to)?;
         let (group, replica) = match machine {
             None => (GroupId::CATALOG, Some(target.replica())),
@@ -112,8 +118,19 @@ impl ClusterMembership {
         let replica = replica.ok_or_else(|| {
             Error::Invalid(format!("the node {to:?} has no replica of {:?}", machine.unwrap_or_default()))
         })?;
+        self.transfer(group, target.node(), replica).await?;
+        let catalog = self.catalog.load_full();
+        let can_pin = group != GroupId::CATALOG && catalog.version() >= ClusterVersion::BALANCING;
+        if can_pin && catalog.pinned(group) != Some(target.node()) {
+            let pin = BalanceChange::Pin(LeaderPin { group: group.0, node: target.node });
+            self.router.change_balance(requester, pin).await?;
+        }
+        Ok(())
+    }
+
+    async fn transfer(&self, group: GroupId, node: NodeId, replica: ReplicaId) -> Result<(), Error> {
         match self.router.leader_node(group).await? {
-            leader if leader == target.node() => Ok(()),
+            leader if leader == node => Ok(()),
             leader if leader == self.id => self.router.transfer_here(group, replica).await,
             leader => {
                 let question = RpcMethod::Transfer(Transfer { group: group.0, to: replica.0 });

@@ -1,7 +1,8 @@
 //! Computes the next step from a group's membership to the one that the catalog wants. Pure.
 //!
 //! New replicas start as learners and become voters when they have caught up. No replica is removed before
-//! all wanted voters have their votes. So a group that works keeps working at every step.
+//! all wanted voters have their votes, nor if the rest would lack a majority. So a group that works keeps
+//! working at every step.
 
 use crate::id::{Index, ReplicaId};
 use crate::raft::{GroupStatus, MembershipStep};
@@ -60,12 +61,23 @@ pub fn next(wanted: &[Wanted], status: &GroupStatus) -> MembershipPlan {
         return MembershipPlan::Wait;
     }
     let all = members.voters.iter().chain(&members.learners).map(|&id| ReplicaId(id));
-    let unwanted: Vec<ReplicaId> =
-        all.filter(|replica| wanted.iter().all(|wanted| wanted.replica != *replica)).collect();
-    match unwanted.iter().find(|replica| **replica != status.replica) {
-        Some(other) => MembershipPlan::Change(vec![MembershipStep::Remove(*other)]),
-        None if unwanted.is_empty() => MembershipPlan::Done,
-        None => successor(wanted, status).map_or(MembershipPlan::Wait, MembershipPlan::HandOver),
+    let step = |replica: ReplicaId| match wanted.iter().find(|wanted| wanted.replica == replica) {
+        None => Some((replica, MembershipStep::Remove(replica))),
+        Some(wanted) => {
+            (!wanted.voter && votes(replica)).then_some((replica, MembershipStep::AddLearner(replica)))
+        }
+    };
+    let answers = |replica: ReplicaId| replica == status.replica || matched(status, replica).is_some();
+    let first =
+        all.filter_map(step).min_by_key(|(replica, _)| (*replica == status.replica, answers(*replica)));
+    let Some((replica, step)) = first else { return MembershipPlan::Done };
+    let rest = || members.voters.iter().map(|&id| ReplicaId(id)).filter(|voter| *voter != replica);
+    if 2 * rest().filter(|voter| answers(*voter)).count() <= rest().count() {
+        MembershipPlan::Wait
+    } else if replica == status.replica {
+        successor(wanted, status).map_or(MembershipPlan::Wait, MembershipPlan::HandOver)
+    } else {
+        MembershipPlan::Change(vec![step])
     }
 }
 
@@ -83,7 +95,7 @@ pub fn random_successor(wanted: &[Wanted], status: &GroupStatus, random: u64) ->
 
 fn other_voters(wanted: &[Wanted], status: &GroupStatus) -> impl Iterator<Item = ReplicaId> {
     let votes = |replica: ReplicaId| status.membership.voters.contains(&replica.0);
-    let others = wanted.iter().map(|wanted| wanted.replica);
+    let others = wanted.iter().filter(|wanted| wanted.voter).map(|wanted| wanted.replica);
     others.filter(move |replica| *replica != status.replica && votes(*replica))
 }
 
@@ -92,9 +104,9 @@ fn lacks(status: &GroupStatus, replica: ReplicaId) -> u64 {
     status.last.0.saturating_sub(matched(status, replica).unwrap_or_default().0)
 }
 
-/// Whether a learner can vote without stopping the group. In a short log, even a replica that is down or
-/// needs a snapshot lacks few entries.
-fn has_caught_up(status: &GroupStatus, replica: ReplicaId) -> bool {
+/// Whether a replica can vote or lead without stopping the group. In a short log, even a replica that is down
+/// or needs a snapshot lacks few entries.
+pub fn has_caught_up(status: &GroupStatus, replica: ReplicaId) -> bool {
     matched(status, replica).is_some_and(|matched| matched >= status.start)
         && lacks(status, replica) <= CAUGHT_UP_ENTRIES
 }
@@ -171,8 +183,24 @@ mod tests {
     fn nobody_is_let_go_before_the_others_have_their_votes() {
         let wanted = wanted(&[1, 3], &[]);
         assert_eq!(next(&wanted, &status(&[1, 2], &[3], &[(2, 1_000), (3, 0)])), MembershipPlan::Wait);
-        let step = next(&wanted, &status(&[1, 2, 3], &[], &[]));
+        let step = next(&wanted, &status(&[1, 2, 3], &[], &[(3, 1_000)]));
         assert_eq!(step, MembershipPlan::Change(vec![MembershipStep::Remove(ReplicaId(2))]));
+    }
+
+    #[test]
+    fn no_voter_goes_if_the_rest_would_lack_a_majority() {
+        let third_is_silent = status(&[1, 2, 3], &[], &[(2, 1_000)]);
+        assert_eq!(next(&wanted(&[1, 3], &[]), &third_is_silent), MembershipPlan::Wait);
+        let step = next(&wanted(&[1], &[]), &third_is_silent);
+        assert_eq!(step, MembershipPlan::Change(vec![MembershipStep::Remove(ReplicaId(3))]));
+    }
+
+    #[test]
+    fn a_voter_that_is_not_to_vote_becomes_a_learner_and_a_leader_hands_over_first() {
+        let status = status(&[1, 2, 3], &[], &[(2, 1_000), (3, 999)]);
+        let step = next(&wanted(&[1, 3], &[2]), &status);
+        assert_eq!(step, MembershipPlan::Change(vec![MembershipStep::AddLearner(ReplicaId(2))]));
+        assert_eq!(next(&wanted(&[2, 3], &[1]), &status), MembershipPlan::HandOver(ReplicaId(2)));
     }
 
     #[test]

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::catalog::{MachineRecord, removed};
+use crate::catalog::{BalanceChange, Catalog, DeletedReplicas, MachineRecord, ReplicaGone, removed};
 use crate::error::{Error, Fault, REPAIR};
 use crate::id::{Digest, GroupId, Index, NodeId, ReplicaId};
 use crate::limit::{Limit, Rate};
@@ -21,8 +22,8 @@ use crate::node::local_catalog::LocalCatalog;
 use crate::node::module_cache::ModuleCache;
 use crate::node::module_cache::components::MachineComponents;
 use crate::node::modules::Modules;
-use crate::node::peers::{Peers, addresses};
-use crate::node::replica::Replica;
+use crate::node::peers::Peers;
+use crate::node::peers::addresses::{self, LocatedNodes};
 use crate::node::replica::applier::Executor;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{
@@ -32,6 +33,8 @@ use crate::node::replica::open::{ReplicaStart, StartupState, open_replica};
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::replica::registry::Registry;
 use crate::node::replica::stored_queries::StoredQueries;
+use crate::node::replica::{MOVED, Replica};
+use crate::node::requester::Requester;
 use crate::node::router::Router;
 use crate::node::types::World;
 use crate::node::upkeep::machine_gc::Removal;
@@ -41,6 +44,12 @@ use crate::storage::entry::GroupLog;
 /// Queries of one machine that may run with the full budget at the same time, so that a guest that loops
 /// leaves room for the others.
 const LONG_QUERIES_OF_ONE_MAX: usize = 2;
+
+/// Pause between two reports of deleted replicas. Each takes a flush of the state.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The most deleted replicas in one report.
+const REPORTED_MAX: usize = 2_000;
 
 /// Keeps this node's replicas in line with the catalog.
 pub(in crate::node) struct Reconciler {
@@ -57,6 +66,11 @@ pub(in crate::node) struct Reconciler {
     removal: Arc<Removal>,
     /// The logs and states of the machines that are not open yet.
     startup_state: Mutex<StartupState>,
+    /// The machines that wait for their modules or their restores.
+    waiting: Mutex<BTreeSet<GroupId>>,
+    /// The groups and ids of the replicas that have left this node, until the catalog knows that their data
+    /// is deleted.
+    dropped: Mutex<BTreeSet<(GroupId, u64)>>,
 }
 
 impl Reconciler {
@@ -80,6 +94,8 @@ impl Reconciler {
             modules: modules.clone(),
             removal,
             startup_state: Mutex::new(found),
+            waiting: Mutex::default(),
+            dropped: Mutex::default(),
         }
     }
 
@@ -90,19 +106,21 @@ impl Reconciler {
         if let Err(fault) = self.delete_unknown_groups() {
             return self.context.fail(fault);
         }
-        let mut readying = HashMap::new();
-        let mut located = Arc::default();
+        let (mut readying, mut located) = (HashMap::new(), LocatedNodes::default());
         loop {
             changes.mark_unchanged();
+            let changed = self.catalog.take_changed_groups();
             let catalog = self.catalog.load_full();
             if catalog.removed.contains(&self.id) {
                 return self.context.fail(Fault::new(removed(self.id)));
             }
-            self.peers.locate_all(&located, &catalog);
-            located = catalog;
-            self.modules.ready_modules(&mut readying);
+            self.peers.locate_nodes(&mut located, &catalog);
+            let mut groups = changed.unwrap_or_else(|| self.all_groups(&catalog));
+            groups.append(&mut self.waiting.lock());
+            self.modules.ready_modules(groups.iter().filter_map(|it| catalog.machine_of(*it)), &mut readying);
             let reconciler = self.clone();
-            let stepped = background::blocking("opening the machines", move || reconciler.reconcile()).await;
+            let reconcile = move || reconciler.reconcile(&catalog, groups);
+            let stepped = background::blocking("opening the machines", reconcile).await;
             match stepped.flatten() {
                 Ok(()) => self.lifecycle.ready.send_replace(true),
                 Err(fault) => return self.context.fail(fault),
@@ -114,6 +132,38 @@ impl Reconciler {
             }
         }
         readying.into_values().for_each(|task| task.abort());
+    }
+
+    /// Reports to the catalog when the data of replicas that have moved away is deleted. Runs until it is
+    /// dropped.
+    pub async fn report_deleted(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(REPORT_INTERVAL).await;
+            let is_deleted = |(group, _): &(GroupId, u64)| !self.removal.is_pending(*group);
+            let deleted =
+                Vec::from_iter(self.dropped.lock().iter().copied().filter(is_deleted).take(REPORTED_MAX));
+            if deleted.is_empty() {
+                continue;
+            }
+            match self.report(&deleted).await {
+                Ok(()) => self.dropped.lock().retain(|replica| deleted.binary_search(replica).is_err()),
+                Err(Error::Fault(fault)) => return self.context.fail(fault),
+                Err(why) => tracing::debug!(%why, "cannot report deleted replicas; retrying later"),
+            }
+        }
+    }
+
+    /// Makes the deletion of replicas durable, and reports it.
+    async fn report(&self, deleted: &[(GroupId, u64)]) -> Result<(), Error> {
+        // A shutdown waits for the flush, which holds the database open.
+        let (inside, state) = (self.lifecycle.enter()?, self.context.state.clone());
+        background::blocking("flushing the state", move || state.flush()).await??;
+        drop(inside);
+        let change = |gone| BalanceChange::Deleted(DeletedReplicas(gone));
+        // The log is written in order. Once this node has applied a new entry, their logs are gone for good.
+        self.router.change_balance(Requester::NONE, change(Vec::new())).await?;
+        let gone = deleted.iter().map(|&(group, replica)| ReplicaGone { group: group.0, replica });
+        self.router.change_balance(Requester::NONE, change(gone.collect())).await.map(drop)
     }
 
     /// Deletes what a stop or a crash left of removed machines.
@@ -133,23 +183,34 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Opens machines that are new in the catalog, and closes those that it no longer has. Blocks.
-    fn reconcile(&self) -> Result<(), Fault> {
-        let catalog = self.catalog.load_full();
-        for machine in &*self.registry.all() {
-            let record = catalog.machines.get(machine.record.name.as_str());
-            if record.is_none_or(|record| record.group != machine.record.group) {
-                self.close(machine);
-            }
+    /// The groups of all machines of the catalog and the registry.
+    fn all_groups(&self, catalog: &Catalog) -> BTreeSet<GroupId> {
+        let known = self.registry.all();
+        let records = catalog.machines.values().map(AsRef::as_ref).chain(known.iter().map(|it| &it.record));
+        records.map(MachineRecord::group).collect()
+    }
+
+    /// Opens those of the groups that are new in the catalog, and closes those that it no longer has. Blocks.
+    fn reconcile(&self, catalog: &Catalog, groups: BTreeSet<GroupId>) -> Result<(), Fault> {
+        let deleted = groups.iter().filter(|group| catalog.machine_of(**group).is_none());
+        for machine in deleted.filter_map(|group| self.registry.by_group(*group)) {
+            self.registry.remove(&machine.record.name);
+            self.close(&machine, "it was deleted");
         }
-        for record in catalog.machines.values() {
+        let mut records = Vec::from_iter(groups.iter().filter_map(|group| catalog.machine_of(*group)));
+        // A start waits for the first machines by name.
+        records.sort_unstable_by_key(|record| &record.name);
+        for record in records {
             match self.registry.get(&record.name) {
                 Some(machine) => self.follow(&machine, record)?,
                 None => self.registry.insert(Arc::new(self.open_machine(record)?)),
             }
+            let own = catalog.leftovers(record.group()).iter().filter(|it| it.node() == self.id);
+            self.dropped.lock().extend(own.map(|leftover| (record.group(), leftover.replica)));
         }
         // A group with one voter may elect it before its machine is in the registry, where the replication
         // controller looks for it.
+        self.context.check_later(groups);
         self.context.roles_changed();
         self.context.metrics.machines.set(catalog.machines.len() as i64);
         if let Err(why) = self.modules.sweep(&BTreeSet::new()) {
@@ -163,11 +224,14 @@ impl Reconciler {
         let own = self.id;
         let (had, has) = (machine.record.replica_on(own), record.replica_on(own));
         if had.is_some() && has.is_none() {
-            self.close(machine);
             self.registry.insert(Arc::new(self.open_machine(record)?));
+            self.close(machine, MOVED);
         } else if has != had || matches!(machine.open, Err(NotOpen::Waiting)) {
             self.registry.insert(Arc::new(self.open_machine(record)?));
         } else if machine.record != *record {
+            if has.is_some() && machine.record.replicas != record.replicas {
+                self.peers.locate_replicas(record);
+            }
             let (record, open) = (record.clone(), machine.open.clone());
             let (module, world) = (record.module()?, machine.world);
             self.registry.insert(Arc::new(Machine { record, module, world, open }));
@@ -190,6 +254,9 @@ impl Reconciler {
                 self.open_parts(record, replica, module, world).map(Arc::new).map_err(NotOpen::Broken)
             }
         };
+        if matches!(open, Err(NotOpen::Waiting)) {
+            self.waiting.lock().insert(record.group());
+        }
         if let Err(NotOpen::Broken(why)) = &open {
             tracing::error!(machine = record.name, %why, "the machine cannot be opened on this node");
         }
@@ -273,12 +340,12 @@ impl Reconciler {
         }
     }
 
-    fn close(&self, machine: &Machine) {
-        self.registry.remove(&machine.record.name);
+    /// Closes a machine that has left the registry, and deletes its data.
+    fn close(&self, machine: &Machine, why: &str) {
         let group = machine.record.group();
         let Ok(parts) = &machine.open else { return self.drop_group(group) };
         // A running batch may take minutes and is not interrupted; later ones are refused.
-        parts.replica.end("it was deleted");
+        parts.replica.end(why);
         self.let_go(group);
         if let Err(fault) = self.removal.remove(parts.replica.clone()) {
             self.context.fail(fault);
@@ -292,7 +359,7 @@ impl Reconciler {
 
     /// Deletes the state of a group that is not open here.
     pub fn drop_group(&self, group: GroupId) {
-        self.startup_state.lock().take(group);
+        self.startup_state.lock().forget(group);
         self.let_go(group);
         if let Err(fault) = self.removal.remove_group(group) {
             self.context.fail(fault);

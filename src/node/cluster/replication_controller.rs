@@ -1,11 +1,11 @@
 //! Replication controller: the leader of each group changes its membership to what the catalog wants, one
 //! step at a time, and records in the catalog when a replica is gone.
 //!
-//! One task handles all groups that this node leads. It checks a group when the catalog or the group's leader
+//! One task handles all groups that this node leads. It checks a group when its record or its leader
 //! has changed, and periodically as long as the membership is not as wanted: all other groups cost nothing.
 //! If the replica that leads is halted, it transfers the leadership.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use crate::node::machines::Machines;
 use crate::node::replica::Replica;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::raft_loop::RaftRequest;
+use crate::node::replica::registry::Registry;
 use crate::node::requester::Requester;
 use crate::node::router::Router;
 use crate::raft::{GroupStatus, MembershipStep};
@@ -43,6 +44,7 @@ const AT_A_TIME: usize = 64;
 /// Keeps the groups that this node leads in line with the catalog.
 pub(in crate::node) struct ReplicationController {
     context: Arc<NodeContext>,
+    registry: Arc<Registry>,
     catalog: Arc<LocalCatalog>,
     lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
@@ -59,6 +61,7 @@ impl ReplicationController {
     ) -> ReplicationController {
         ReplicationController {
             context: base.context.clone(),
+            registry: base.registry.clone(),
             catalog: base.catalog.clone(),
             lifecycle: base.lifecycle.clone(),
             router: router.clone(),
@@ -72,39 +75,23 @@ impl ReplicationController {
         let mut catalog = self.catalog.changes.subscribe();
         let mut roles = self.context.roles.subscribe();
         let mut stopping = self.lifecycle.stopping.subscribe();
-        // Groups that are as wanted, each with the term in which this node led it, and its module.
-        let mut settled = HashSet::new();
+        let mut unsettled = BTreeSet::new();
         loop {
-            let has_unsettled = settled.len() < self.router.led_replicas().len();
-            let changed = tokio::select! {
-                changed = catalog.changed() => changed.is_ok().then_some(true),
-                changed = roles.changed() => changed.is_ok().then_some(false),
-                () = tokio::time::sleep(LOOK_INTERVAL), if has_unsettled => Some(false),
-                _ = stopping.wait_for(|stopping| *stopping) => None,
-            };
-            match changed {
-                None => return,
-                Some(true) => settled.clear(),
-                Some(false) => {}
-            }
-            let led = self.router.led_replicas();
-            let known =
-                |replica: &Replica, term: u64| (replica.group, term, replica.read_state().applied.module);
-            settled.retain(|settled| {
-                let is_settled = |(replica, term): &(Arc<Replica>, u64)| {
-                    replica.halted().is_none() && known(replica, *term) == *settled
-                };
-                led.iter().any(is_settled)
+            unsettled.append(&mut self.context.unchecked.lock());
+            unsettled.insert(GroupId::CATALOG);
+            let replicas = unsettled.iter().filter_map(|group| self.registry.replica_of(*group));
+            let led = Vec::from_iter(replicas.filter(|replica| replica.is_leader()));
+            let looking = stream::iter(led).map(|replica| {
+                let controller = self.clone();
+                async move { (!controller.reconcile_group(&replica).await).then_some(replica.group) }
             });
-            let unsettled: Vec<_> =
-                led.into_iter().filter(|(replica, term)| !settled.contains(&known(replica, *term))).collect();
-            let looking = stream::iter(unsettled).map(|(replica, term)| {
-                let (controller, found) = (self.clone(), known(&replica, term));
-                async move { controller.reconcile_group(&replica).await.then_some(found) }
-            });
-            let mut looking = looking.buffer_unordered(AT_A_TIME);
-            while let Some(found) = looking.next().await {
-                settled.extend(found);
+            unsettled = looking.buffer_unordered(AT_A_TIME).filter_map(std::future::ready).collect().await;
+            tokio::select! {
+                // The senders live as long as the node does.
+                _ = catalog.changed() => {}
+                _ = roles.changed() => {}
+                () = tokio::time::sleep(LOOK_INTERVAL), if !unsettled.is_empty() => {}
+                _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }
     }
@@ -154,6 +141,11 @@ impl ReplicationController {
         }
         let reachable = self.membership.reachable_replicas(group);
         status.matched.retain(|(id, _)| reachable.iter().any(|other| other.replica == *id));
+        if awaits_successor(&catalog, group) {
+            return false;
+        }
+        // Other tasks need a copy of the catalog that nobody holds.
+        drop(catalog);
         match plan::next(&wanted, &status) {
             MembershipPlan::Done => true,
             MembershipPlan::Wait => false,
@@ -208,6 +200,14 @@ fn wanted(catalog: &Catalog, group: GroupId) -> Option<Vec<Wanted>> {
     let busy = |node| catalog.machines.values().any(|m| m.replicas.iter().any(|r| r.node == node));
     let nodes = catalog.nodes.values().filter(|node| !node.leaving || busy(node.node));
     Some(nodes.map(|node| Wanted { replica: node.replica(), voter: node.voter }).collect())
+}
+
+/// Whether a machine lacks a replica that a node will take once it has deleted its former one. No replica may
+/// leave the group before.
+fn awaits_successor(catalog: &Catalog, group: GroupId) -> bool {
+    let will_take = |node| catalog.nodes.get(&node).is_some_and(|it| !it.leaving) && !catalog.is_lost(node);
+    catalog.machine_of(group).is_some_and(|record| record.staying() < record.replicas_wanted as usize)
+        && catalog.leftovers(group).iter().any(|leftover| will_take(leftover.node()))
 }
 
 /// A replica that has left the group, but is still in the catalog.

@@ -133,6 +133,10 @@ impl NodeParts {
             Ok(proposed) => Ok(proposed.into()),
             // The machine may be open here in a moment.
             Err(Error::NotFound(_)) => Err(Error::NotLeader { leader: None }),
+            Err(why @ Error::NotLeader { .. }) => {
+                self.router.wake_if_orphaned(group);
+                Err(why)
+            }
             Err(why) => Err(why),
         }
     }
@@ -164,8 +168,7 @@ impl NodeParts {
             }
             RpcMethod::TakeModule(digest) => self.modules.take_module(from, digest_of(digest)?).await,
             RpcMethod::TakeSnapshot(offer) => {
-                self.snapshot_transfers.take_snapshot(from, offer).await?;
-                Ok(RpcResult::Done(()))
+                self.snapshot_transfers.take_snapshot(from, offer).await.map(RpcResult::Done)
             }
             RpcMethod::Beacon(group) => Ok(done_at(self.consistency.beacon_here(GroupId(group)).await?)),
             RpcMethod::GetHash(LogPosition { group, index }) => Ok(RpcResult::Standing(
@@ -177,8 +180,7 @@ impl NodeParts {
             }
             RpcMethod::Reseed(group) => Ok(done_at(self.consistency.reseed_here(GroupId(group)).await?)),
             RpcMethod::SnapshotRequest(SnapshotRequest { group, to }) => {
-                self.consistency.seed(from, GroupId(group), ReplicaId(to)).await?;
-                Ok(RpcResult::Done(()))
+                self.consistency.seed(from, GroupId(group), ReplicaId(to)).await.map(RpcResult::Done)
             }
             RpcMethod::Leases(words) => Ok(RpcResult::Leases(self.leases.leases_here(&words).await?)),
             RpcMethod::Explain(group) => {
@@ -207,10 +209,11 @@ impl NodeParts {
             RpcMethod::SurveyModules(survey) => {
                 Box::pin(self.modules.survey_here(survey)).await.map(RpcResult::ModuleFindings)
             }
+            RpcMethod::Load(()) => Ok(RpcResult::Load(self.balancer.load_here().await?.into())),
+            RpcMethod::Transfers(transfers) => Ok(Box::pin(self.balancer.transfer_here(transfers)).await),
             RpcMethod::DiskAlarm(level) => Ok(self.take_disk_alarm(from, level)),
             RpcMethod::Transfer(Transfer { group, to }) => {
-                self.router.transfer_here(GroupId(group), ReplicaId(to)).await?;
-                Ok(RpcResult::Done(()))
+                self.router.transfer_here(GroupId(group), ReplicaId(to)).await.map(RpcResult::Done)
             }
         }
     }

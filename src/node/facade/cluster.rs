@@ -52,13 +52,14 @@ impl Node {
         self.parts.membership.promote_member(&self.requester, name).await
     }
 
-    /// Transfers the leadership of a machine's group, or of the catalog's, to a node.
+    /// Transfers the leadership of a machine's group, or of the catalog's, to a node. The balancer leaves a
+    /// machine's leader there.
     ///
     /// # Errors
     /// `NotFound` names the machine or the node; `Invalid` if the node's replica cannot lead; `Unavailable`
     /// if it did not take over in time.
     pub async fn transfer_leader(&self, machine: Option<&str>, to: &str) -> Result<(), Error> {
-        self.parts.membership.transfer_leader(machine, to).await
+        self.parts.membership.transfer_leader(&self.requester, machine, to).await
     }
 
     /// The nodes of the cluster, by name, with every change that was acknowledged before this call.

@@ -109,6 +109,16 @@ impl Node {
         self.parts.machines.machines()
     }
 
+    /// Up to `count` machines, by name, that follow the name `after` and are `listed`.
+    pub(crate) fn machine_page(
+        &self,
+        after: &str,
+        count: usize,
+        listed: impl Fn(&str) -> bool,
+    ) -> Vec<MachineInfo> {
+        self.parts.machines.page(after, count, listed)
+    }
+
     /// One machine, with its settings. Updates the catalog first if the machine is not known here.
     pub async fn find_machine(&self, name: &str) -> Result<MachineInfo, Error> {
         self.parts.machines.find_machine(name).await

@@ -3,6 +3,7 @@
 //! Only the files of this folder add methods to `Node`, each for its topic. The logic belongs in the parts.
 
 mod backups;
+mod balance;
 mod cluster;
 mod commands;
 mod development;
@@ -28,6 +29,7 @@ use super::config::{Join, NodeConfig};
 use super::dispatch::background_tasks;
 use super::dispatch::peer_handler::NodePeerHandler;
 use super::parts::NodeParts;
+use super::peers::addresses::LocatedNodes;
 use super::requester::Requester;
 use super::startup::{self, StartedNode};
 use crate::catalog::{CATALOG_MODULE, Catalog, MachineRecord};
@@ -126,6 +128,7 @@ impl Node {
         mut config: NodeConfig,
         cancelled: impl Future<Output = ()>,
     ) -> Result<Node, Error> {
+        config.zone.as_deref().map(crate::config::zone).transpose().map_err(Error::Invalid)?;
         let peer_handler = Arc::new(NodePeerHandler::default());
         let joined = tokio::select! {
             joined = join::enter(&config, peer_handler.clone()) => joined?,
@@ -303,7 +306,7 @@ impl Node {
                 net.locate(NodeId(contact.node), Some(contact.peer_address.clone()));
             }
         }
-        self.parts.peers.locate_all(&Catalog::default(), foreseen);
+        self.parts.peers.locate_nodes(&mut LocatedNodes::default(), foreseen);
     }
 
     /// Updates the catalog, opens its machines, and finishes interrupted creations.
@@ -318,6 +321,7 @@ impl Node {
             router.propose(Requester::NONE, GroupId::CATALOG, creation).await?;
         }
         membership.register().await?;
+        self.parts.balancer.register_zone().await;
         self.spawn_tasks();
         let mut ready = lifecycle.ready.subscribe();
         let mut failure = context.failure.subscribe();
@@ -349,6 +353,8 @@ impl Node {
         ];
         if parts.context.net.is_some() {
             tasks.push(lifecycle.spawn(parts.controller.clone().run()));
+            tasks.push(lifecycle.spawn(parts.balancer.clone().run()));
+            tasks.push(lifecycle.spawn(parts.reconciler.clone().report_deleted()));
             tasks.push(lifecycle.spawn_to_end(parts.membership.clone().advance_counter()));
             tasks.push(lifecycle.spawn(parts.disk_upkeep.clone().send_disk_alarms()));
         }

@@ -9,7 +9,7 @@
 //!
 //! Must never let a slow guest delay the end of other machines' leases.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use crate::id::GroupId;
 use crate::machine::batch::{Act, Expire};
 use crate::machine::lease;
 use crate::node::replica::machine::Machine;
+use crate::node::replica::sweep::{Sweep, Sweeper};
 
 /// How often machines with leases are checked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -58,14 +59,15 @@ struct Due {
 impl Leases {
     /// Expires leases until the node stops.
     pub async fn end_leases(self: Arc<Self>) {
-        let known = Known::default();
+        let (known, mut sweep) = (Known::default(), Sweep::new(Sweeper::Leases));
+        let mut leasing: BTreeMap<GroupId, Arc<Machine>> = BTreeMap::new();
         loop {
-            let machines = self.registry.all();
-            let leasing: Vec<_> = machines.iter().filter(|machine| has_leases(machine)).cloned().collect();
-            let groups: Vec<GroupId> = leasing.iter().map(|machine| machine.record.group()).collect();
-            known.lock().retain(|group, looked| looked.busy || groups.contains(group));
+            let former = leasing.keys().filter_map(|group| self.registry.by_group(*group));
+            let machines = former.chain(sweep.next(&self.registry, &self.context).machines);
+            leasing = machines.filter(|it| has_leases(it)).map(|it| (it.record.group(), it)).collect();
+            known.lock().retain(|group, looked| looked.busy || leasing.contains_key(group));
             for _ in 0..SEARCH_LOOKS {
-                leasing.iter().for_each(|machine| self.end_leases_of(machine, &known));
+                leasing.values().for_each(|machine| self.end_leases_of(machine, &known));
                 tokio::time::sleep(LOOK_INTERVAL).await;
                 if leasing.is_empty() {
                     // Wakes an idle node as rarely as possible.

@@ -26,7 +26,7 @@ use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
 use super::replica::ReadState;
 use super::replica::context::NodeContext;
-use super::replica::machine::{Machine, NotOpen};
+use super::replica::machine::Machine;
 use super::replica::registry::Registry;
 use super::requester::Requester;
 use super::router::Router;
@@ -223,18 +223,18 @@ impl Leases {
     async fn leases_anywhere(&self, words: LeaseQuery) -> Result<LeasePage, Error> {
         let _inside = self.lifecycle.enter()?;
         let found = self.router.find_ready(&words.machine).await?;
-        match &found.open {
-            Err(NotOpen::Elsewhere | NotOpen::Waiting) => {
+        match found.read_here(self.leases_of(&found, &words)).await {
+            Err(why) if found.is_read_elsewhere() || matches!(why, Error::NotLeader { .. }) => {
                 self.router.ask_any(&found.record, RpcMethod::Leases(words)).await?.leases()
             }
-            _ => self.leases_of(&found, &words).await,
+            read => read,
         }
     }
 
     /// Reads leases for another node, from this node's replica.
     pub async fn leases_here(&self, words: &LeaseQuery) -> Result<LeasePage, Error> {
         let found = self.router.find_ready(&words.machine).await?;
-        self.leases_of(&found, words).await
+        found.read_here(self.leases_of(&found, words)).await
     }
 
     async fn leases_of(&self, found: &Arc<Machine>, words: &LeaseQuery) -> Result<LeasePage, Error> {

@@ -5,10 +5,12 @@
 
 pub(in crate::node) mod uncommitted;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::uncommitted::foreseen;
@@ -19,7 +21,7 @@ use super::replica::context::NodeContext;
 use super::replica::open::{ReplicaStart, StartupState, open_replica};
 use super::replica::raft_loop::{RaftHandle, RaftRequest};
 use crate::access::{Rules, UserRecord};
-use crate::catalog::{Catalog, CatalogGuest, FOUNDER, NodeRecord};
+use crate::catalog::{Catalog, CatalogGuest, FOUNDER, NodeRecord, SpareCopies};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
 use crate::machine::quota::Quota;
@@ -31,11 +33,15 @@ use crate::storage::directory::{Contact, Directory, FormatUpgrade};
 /// How long a request that needs the next version of the cluster waits for it.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The groups whose machines have changed since the last look; `None` if any may have.
+type ChangedGroups = Arc<Mutex<Option<BTreeSet<GroupId>>>>;
+
 /// The catalog on this node, as of its last applied batch.
 pub(in crate::node) struct LocalCatalog {
     current: Arc<ArcSwap<Catalog>>,
     /// Counts the changes of the catalog, and the modules that have become ready for its machines.
     pub changes: Arc<watch::Sender<u64>>,
+    changed_groups: ChangedGroups,
     /// The revision of the rules for users.
     rules_changes: Arc<watch::Sender<u64>>,
     /// This node's replica of the catalog's group.
@@ -51,6 +57,12 @@ impl LocalCatalog {
     /// The present catalog, to be kept.
     pub fn load_full(&self) -> Arc<Catalog> {
         self.current.load_full()
+    }
+
+    /// Takes the groups whose machines have changed since the last call; `None` if any may have. A catalog
+    /// that is loaded afterwards has these changes.
+    pub fn take_changed_groups(&self) -> Option<BTreeSet<GroupId>> {
+        self.changed_groups.lock().replace(BTreeSet::new())
     }
 
     /// Waits for the cluster's version to rise to `needed`, which a new cluster does within seconds.
@@ -149,16 +161,17 @@ pub(in crate::node) fn open(
         founders: vec![FOUNDER.0],
         nodes: catalog_nodes(&foreseen, contacts),
     };
+    let changed_groups = ChangedGroups::default();
     let on_change = keep_catalog(
         view,
-        catalog.clone(),
+        (catalog.clone(), changed_groups.clone()),
         (catalog_changes.clone(), rules_changes.clone()),
         (format_upgrade, context.raft_loop.clone()),
     );
     let executor = Executor::Stored(Stored::new(Box::new(CatalogGuest)));
-    let catalog_replica = open_replica(context, found, replica, executor, Some(on_change));
+    let replica = open_replica(context, found, replica, executor, Some(on_change));
     Ok((
-        LocalCatalog { current: catalog, changes: catalog_changes, rules_changes, replica: catalog_replica },
+        LocalCatalog { current: catalog, changes: catalog_changes, changed_groups, rules_changes, replica },
         foreseen,
     ))
 }
@@ -190,24 +203,31 @@ fn enter_version(
 /// Returns a callback that keeps the node's copy of the catalog up to date.
 fn keep_catalog(
     view: Arc<dyn View>,
-    catalog: Arc<ArcSwap<Catalog>>,
+    (catalog, changed_groups): (Arc<ArcSwap<Catalog>>, ChangedGroups),
     (changes, rules_changes): (Arc<watch::Sender<u64>>, Arc<watch::Sender<u64>>),
     (format_upgrade, raft_loop): (Option<FormatUpgrade>, RaftHandle),
 ) -> OnChange {
+    let spares = Mutex::new(SpareCopies::default());
     Box::new(move |changed| {
-        let next = match changed {
+        let (next, groups) = match changed {
             Changed::Rows(writes) => {
-                let mut next = Catalog::clone(&catalog.load());
-                next.absorb(writes)?;
-                next
+                let (next, groups) = spares.lock().next(catalog.load_full(), writes)?;
+                (next, Some(groups))
             }
-            Changed::All => Catalog::load(&*view)?,
+            Changed::All => {
+                *spares.lock() = SpareCopies::default();
+                (Catalog::load(&*view)?, None)
+            }
         };
         if next.version() > catalog.load().version() {
             enter_version(next.version(), format_upgrade.as_ref(), &raft_loop)?;
         }
         let rules = next.rules.settings.revision;
         catalog.store(Arc::new(next));
+        match (&mut *changed_groups.lock(), groups) {
+            (Some(known), Some(groups)) => known.extend(groups),
+            (known, _) => *known = None,
+        }
         changes.send_modify(|count| *count += 1);
         rules_changes.send_if_modified(|known| std::mem::replace(known, rules) != rules);
         Ok(())

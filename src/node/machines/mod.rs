@@ -66,6 +66,7 @@ impl Machines {
         settings.unwrap_or_default().check().map_err(Error::Invalid)?;
         crate::catalog::check_name(name).map_err(Error::Invalid)?;
         crate::catalog::check_replicas(replicas).map_err(Error::Invalid)?;
+        crate::catalog::check_room(self.catalog.load().machines.len()).map_err(Error::LimitReached)?;
         self.router.check_disks()?;
         if let Some(settings) = &settings {
             self.catalog.check_version(settings.needed_version(), "these settings").await?;
@@ -190,6 +191,19 @@ impl Machines {
     /// All machines, by name.
     pub fn machines(&self) -> Vec<MachineInfo> {
         self.registry.all().iter().map(|machine| machine.info()).collect()
+    }
+
+    /// Up to `count` machines, by name, that follow the name `after` and are `listed`.
+    pub fn page(&self, after: &str, count: usize, listed: impl Fn(&str) -> bool) -> Vec<MachineInfo> {
+        let (mut found, mut after) = (Vec::new(), after.to_owned());
+        while found.len() < count {
+            let page = self.registry.page(&after, count.max(100));
+            let Some(last) = page.last() else { break };
+            after.clone_from(&last.record.name);
+            let listed = page.iter().filter(|machine| listed(&machine.record.name));
+            found.extend(listed.take(count - found.len()).map(|machine| machine.info()));
+        }
+        found
     }
 
     /// One machine, with its settings.

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::Modules;
+use crate::catalog::MachineRecord;
 use crate::catalog::RemoveModule;
 use crate::error::Error;
 use crate::id::{Digest, GroupId, NodeId};
@@ -26,15 +27,18 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const RESUMES_MAX: u32 = 5;
 
 impl Modules {
-    /// Fetches and compiles, in the background, the modules that machines of this node need, and has the
-    /// machines opened afterwards. `readying` has the tasks that are running.
-    pub fn ready_modules(self: &Arc<Self>, readying: &mut HashMap<Digest, tokio::task::JoinHandle<()>>) {
+    /// Fetches and compiles, in the background, the modules that these machines need on this node, and has
+    /// the machines opened afterwards. `readying` has the tasks that are running.
+    pub fn ready_modules<'a>(
+        self: &Arc<Self>,
+        machines: impl Iterator<Item = &'a MachineRecord>,
+        readying: &mut HashMap<Digest, tokio::task::JoinHandle<()>>,
+    ) {
         readying.retain(|_, task| !task.is_finished());
         if self.context.net.is_none() {
             return;
         }
-        let catalog = self.catalog.load_full();
-        for machine in catalog.machines.values().filter(|machine| machine.replica_on(self.id).is_some()) {
+        for machine in machines.filter(|machine| machine.replica_on(self.id).is_some()) {
             let Ok(digest) = machine.module() else { continue };
             if readying.contains_key(&digest) || self.module_cache.is_settled(digest) {
                 continue;

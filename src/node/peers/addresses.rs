@@ -1,6 +1,7 @@
 //! Passes the addresses of the nodes from the catalog to the peer connections and the Raft groups, and
 //! finds nodes that have moved.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -13,6 +14,14 @@ use crate::raft::Input;
 
 /// Pause between two searches for nodes that have moved.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The nodes that have been passed on.
+#[derive(Default)]
+pub struct LocatedNodes {
+    removed: BTreeSet<NodeId>,
+    /// Their replicas of the catalog.
+    replicas: BTreeSet<ReplicaId>,
+}
 
 impl Peers {
     /// Asks the nodes of `--join` for the present addresses of the members that this node cannot reach. If
@@ -29,29 +38,27 @@ impl Peers {
         }
     }
 
-    /// Updates the peer connections with the addresses of the catalog's nodes, and the groups that are open
-    /// here with the node of each replica.
-    pub fn locate_all(&self, before: &Catalog, now: &Catalog) {
+    /// Updates the peer connections with the addresses of the catalog's nodes, and the catalog's group with
+    /// the node of each replica.
+    pub fn locate_nodes(&self, located: &mut LocatedNodes, catalog: &Catalog) {
         let Some(net) = &self.context.net else { return };
-        for gone in now.removed.difference(&before.removed) {
+        for gone in catalog.removed.iter().filter(|gone| located.removed.insert(**gone)) {
             net.locate(*gone, None);
         }
-        for node in now.nodes.values().filter(|node| !node.peer_address.is_empty()) {
-            net.locate(node.node(), Some(node.peer_address.clone()));
-        }
-        let mut requests: Vec<RaftRequest> = Vec::new();
-        for node in now.nodes.values().filter(|node| before.nodes.get(&node.node()) != Some(*node)) {
-            requests.push(locate(GroupId::CATALOG, node.replica(), node.node()));
-        }
-        for machine in now.machines.values() {
-            let known =
-                before.machines.get(machine.name.as_str()).is_some_and(|b| b.replicas == machine.replicas);
-            if !known && machine.replica_on(self.id).is_some() {
-                requests
-                    .extend(replicas(machine).map(|(replica, node)| locate(machine.group(), replica, node)));
+        for node in catalog.nodes.values() {
+            if !node.peer_address.is_empty() {
+                net.locate(node.node(), Some(node.peer_address.clone()));
+            }
+            if located.replicas.insert(node.replica()) {
+                self.context.raft_loop.send(locate(GroupId::CATALOG, node.replica(), node.node()));
             }
         }
-        if !requests.is_empty() {
+    }
+
+    /// Updates a machine's group with the node of each replica.
+    pub fn locate_replicas(&self, machine: &MachineRecord) {
+        if self.context.net.is_some() {
+            let requests = replicas(machine).map(|(replica, node)| locate(machine.group(), replica, node));
             self.context.raft_loop.send_all(requests);
         }
     }

@@ -65,6 +65,7 @@ impl Peers {
                 peer_address: present_address(record.node()).unwrap_or_else(|| record.peer_address.clone()),
                 client_address: record.client_address.clone(),
                 etcd_address: record.etcd_address.clone(),
+                zone: catalog.zone_of(record.node()).unwrap_or_default().to_owned(),
                 version: record.version.clone(),
                 joined: LogTime(record.joined_ms),
                 voter: record.voter,
@@ -76,6 +77,12 @@ impl Peers {
             .collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
         members
+    }
+
+    /// Whether a node is this one, or is connected and not silent.
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        let heard = || self.context.net.iter().flat_map(|net| net.counters().peers);
+        node == self.id || heard().any(|peer| peer.node == node && peer.connected && !peer.silent)
     }
 
     /// The other nodes, except those that are being removed.

@@ -19,7 +19,7 @@ use crate::node::replica::machine::Machine;
 use crate::node::replica::recent::Past;
 use crate::node::replica::registry::Registry;
 use crate::trial::rehearsal::report::{RehearsalReport, RehearsalStage};
-use crate::trial::rehearsal::{Candidate, Comparison, StateAt, replaces_machine};
+use crate::trial::rehearsal::{Candidate, ModuleComparison, StateAt, replaces_machine};
 
 /// The memory for the writes of both copies.
 const KEPT_BYTES_MAX: usize = 128 << 20;
@@ -49,7 +49,7 @@ pub(super) struct RehearsalJob {
 
 /// A comparison with its position in the log.
 struct Copies {
-    comparison: Comparison,
+    comparison: ModuleComparison,
     index: Index,
     /// When they were made, and when a report was last published, on the node's monotonic clock.
     began_ms: u64,

@@ -347,6 +347,9 @@ impl Applier {
         self.record(replica, (&entry.data, &batch), &applied, context);
         let trimmed = applied.head.history_first > self.applied_state.history_first;
         let forked = applied.head.history_first > self.applied_state.revision.next();
+        if applied.head.module != self.applied_state.module {
+            context.check_later([self.group]);
+        }
         self.applied_state = applied.head;
         if trimmed {
             self.forget_events(context)?;

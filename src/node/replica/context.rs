@@ -1,6 +1,6 @@
 //! State that a node's threads share: databases, queues, and whether the node has failed.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -15,9 +15,11 @@ use crate::node::disk::{DiskAlarms, DiskLevel};
 use crate::node::metrics::Metrics;
 use crate::node::replica::background_tasks::BackgroundTasks;
 use crate::node::replica::consistency_check::EffectBudget;
+use crate::node::replica::fairness::Fairness;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
 use crate::node::replica::log_holds::LogHolds;
 use crate::node::replica::raft_loop::{RaftHandle, RaftRequest};
+use crate::node::replica::sweep::Activity;
 use crate::node::replica::{Job, Replica};
 use crate::raft::{Input, PeerOut};
 use crate::storage::log::{LogQueue, LogReader};
@@ -49,6 +51,12 @@ pub struct NodeContext {
     pub background_tasks: BackgroundTasks,
     /// Counts the changes of replicas' roles.
     pub roles: watch::Sender<u64>,
+    /// The groups that the replication controller has to check.
+    pub(in crate::node) unchecked: Mutex<BTreeSet<GroupId>>,
+    /// The replicas that have applied something, for periodic work.
+    pub(in crate::node) activity: Activity,
+    /// Lowers the priority of heavy machines beside light ones.
+    pub(in crate::node) fairness: Fairness,
     /// Requests that wait for a leader.
     pub leader_wait: Arc<LeaderWaitQueue>,
     /// The memory budget for the queues of all watches.
@@ -74,14 +82,21 @@ pub struct NodeContext {
 }
 
 thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net,
-    background_tasks, roles, leader_wait, watch_budget, incoming, effect_budget, disks, clock, metrics,
-    unflushed_bytes, ready, failure, interrupted);
+    background_tasks, roles, unchecked, activity, fairness, leader_wait, watch_budget, incoming,
+    effect_budget, disks, clock, metrics, unflushed_bytes, ready, failure, interrupted);
 
 impl NodeContext {
     /// Notifies those that wait for a leader that a replica's role has changed.
     pub fn roles_changed(&self) {
         self.roles.send_modify(|changes| *changes += 1);
         self.leader_wait.call();
+    }
+
+    /// Has the replication controller check these groups when it next wakes.
+    pub fn check_later(&self, groups: impl IntoIterator<Item = GroupId>) {
+        if self.net.is_some() {
+            self.unchecked.lock().extend(groups);
+        }
     }
 
     /// The number of machines in the catalog.
@@ -111,8 +126,10 @@ impl NodeContext {
 
     /// Gives a replica with entries to apply to a worker.
     pub(in crate::node) fn schedule(&self, replica: Arc<Replica>) {
-        // Fails only when the node stops and the workers have ended.
-        let _ = self.ready.send(Some(replica));
+        if let Some(replica) = self.fairness.divert(replica, &self.clock) {
+            // Fails only when the node stops and the workers have ended.
+            let _ = self.ready.send(Some(replica));
+        }
     }
 
     /// Stops serving, because this computer failed. Only the first failure is recorded.

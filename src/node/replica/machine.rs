@@ -28,6 +28,7 @@ use crate::node::replica::stored_queries::StoredQueries;
 use crate::node::types::{
     MachineInfo, OutboxObstacle, OutboxStatus, QueryResponse, ReplicaInfo, UnattendedCrashes, World,
 };
+use crate::raft::Role;
 use crate::storage::entry::Membership;
 use crate::storage::snapshot::{Header, Kind, SnapshotWriter};
 use crate::thread_safe::thread_safe;
@@ -115,6 +116,16 @@ impl OpenMachine {
         }))
     }
 
+    /// The bytes of the machine's state on this node's disk, as far as it is flushed.
+    pub fn file_bytes(&self, context: &NodeContext) -> u64 {
+        let group = self.replica.group;
+        let saved_bytes = match &self.queries {
+            QueryExecutor::Resident(resident) => context.snapshots.file_bytes(group, resident.saved()),
+            QueryExecutor::Stored(_) => 0,
+        };
+        context.state.file_bytes(group) + saved_bytes
+    }
+
     /// The lanes of the outbox that make no progress, with the reasons. Only the leader knows any.
     pub(in crate::node) fn obstacles(&self) -> BTreeMap<Lane, String> {
         if self.replica.is_leader() { self.replica.outbox.obstacles() } else { BTreeMap::new() }
@@ -151,6 +162,29 @@ impl Machine {
     /// The replica on this node, if the machine is open here.
     pub fn replica(&self) -> Option<&Arc<Replica>> {
         self.open.as_ref().ok().map(|parts| &parts.replica)
+    }
+
+    /// Whether reads go to another node, because this one has no replica, or one that has yet to catch up or
+    /// has left its group.
+    pub fn is_read_elsewhere(&self) -> bool {
+        let replica = match &self.open {
+            Ok(open) => &open.replica,
+            Err(why) => return matches!(why, NotOpen::Elsewhere | NotOpen::Waiting),
+        };
+        let is_new = || replica.read_state().applied.module.is_none();
+        let is_learner = || replica.role().map_or_else(is_new, |role| role.role == Role::Learner);
+        replica.has_moved() || self.record.replicas.len() > 1 && is_learner()
+    }
+
+    /// Runs a read of this node's replica. Fails with `NotLeader`, so that the caller asks another node, if
+    /// [reads go there](Self::is_read_elsewhere), also if that has begun during the read.
+    pub async fn read_here<T>(&self, read: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let elsewhere = Error::NotLeader { leader: None };
+        if self.replica().is_some() && self.is_read_elsewhere() {
+            return Err(elsewhere);
+        }
+        read.await
+            .map_err(|why| if self.replica().is_some() && self.is_read_elsewhere() { elsewhere } else { why })
     }
 
     /// Fails until the machine has applied its first input: clients cannot use it before.

@@ -3,7 +3,8 @@
 //!
 //! # Layout
 //! - `raft_loop`: steps all Raft groups, and queues committed entries
-//! - `applier`, `workers`: apply them; `read_time`: the time that queries see
+//! - `applier`, `workers`: apply them; `fairness`: at which priority; `read_time`: the time that queries see
+//! - `sweep`: selects the machines that periodic work visits
 //! - `context`: state that these threads share; `background_tasks`: what they leave to others
 //! - `open`: opens a replica; `machine`, `registry`: the open machines; `stored_queries`: queries of stored
 //!   ones
@@ -17,6 +18,7 @@ pub(in crate::node) mod applier;
 pub(in crate::node) mod background_tasks;
 pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
+pub(in crate::node) mod fairness;
 pub(in crate::node) mod halt_record;
 pub(in crate::node) mod leader_wait;
 pub(in crate::node) mod log_holds;
@@ -31,11 +33,12 @@ pub(in crate::node) mod recovery;
 pub(in crate::node) mod registry;
 pub(in crate::node) mod replay_source;
 pub(in crate::node) mod stored_queries;
+pub(in crate::node) mod sweep;
 pub(in crate::node) mod workers;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
@@ -61,6 +64,9 @@ use crate::watch::{HistoryView, Hub};
 
 /// The least time between two moments when a halted replica leaves the leadership to another one.
 const LEAVING_INTERVAL_MS: u64 = 10_000;
+
+/// Why a replica is closed whose machine lives on.
+pub(in crate::node) const MOVED: &str = "its replica has moved to another node";
 
 /// A committed entry, with the callers that wait for its outcomes.
 pub struct CommittedEntry {
@@ -112,6 +118,10 @@ pub struct Replica {
     queue: Mutex<VecDeque<Job>>,
     /// Whether a worker has this replica, or it is queued for one.
     taken: AtomicBool,
+    /// A bit for each sweep that knows that the replica has been active.
+    sweeps: AtomicU8,
+    /// Until this time, on the node's monotonic clock, it counts as heavy: see `fairness`.
+    heavy_until_ms: AtomicU64,
     applier: Mutex<Applier>,
     read_state: ArcSwap<ReadState>,
     applied: watch::Sender<Index>,
@@ -138,8 +148,8 @@ pub struct Replica {
     pub(in crate::node) outbox: OutboxSignal,
 }
 
-thread_safe!(Replica: group, queue, taken, applier, read_state, applied, role, time, applied_term, halted,
-    left_leadership_ms, missing_module, installs, forks, recent, hub, usage, outbox);
+thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, applier, read_state, applied, role, time,
+    applied_term, halted, left_leadership_ms, missing_module, installs, forks, recent, hub, usage, outbox);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -167,6 +177,8 @@ impl Replica {
             group,
             queue: Mutex::default(),
             taken: AtomicBool::new(false),
+            sweeps: AtomicU8::new(0),
+            heavy_until_ms: AtomicU64::new(0),
             applier: Mutex::new(applier),
             read_state: ArcSwap::from_pointee(read_state),
             applied,
@@ -199,6 +211,7 @@ impl Replica {
         let has_clients =
             jobs.iter().flat_map(|job| &job.entries).any(|committed| !committed.waiters.is_empty());
         let has_clients = has_clients || self.hub.present() > 0 || self.applied.receiver_count() > 0;
+        let fuel_before = self.usage.lock().fuel;
         for job in jobs {
             let waited_ns = context.clock.elapsed_ns() - job.since_ns;
             context.metrics.stages.apply_wait.observe(seconds(waited_ns));
@@ -211,12 +224,18 @@ impl Replica {
             }
             job.entries.into_iter().for_each(|committed| applier.apply_next(self, committed, context));
         }
+        let fuel = self.usage.lock().fuel - fuel_before;
+        context.fairness.note_pass(self, fuel, context.clock.elapsed_ns() / 1_000_000);
+        context.activity.note(self);
         let is_time = !others_wait();
         if has_clients && is_time {
             // Lets the clients that were just answered run first, if they were woken on this core.
             std::thread::yield_now();
         }
-        context.applied(self.group, applier.passed());
+        // The group may be open again, for another replica.
+        if !self.ended() {
+            context.applied(self.group, applier.passed());
+        }
         // Among many busy machines, a prepared instance would leave the processor's caches before its batch.
         applier.recycle_instance(is_time);
         drop(applier);
@@ -430,6 +449,11 @@ impl Replica {
     /// Whether the machine is closed on this node.
     pub(in crate::node) fn ended(&self) -> bool {
         self.halt_end() == Some(HaltEnd::Never)
+    }
+
+    /// Whether this replica is closed because it has moved to another node.
+    fn has_moved(&self) -> bool {
+        self.halted.load().as_ref().as_ref().is_some_and(|halted| halted.why == MOVED)
     }
 
     /// Whether the machine is halted until another attempt to apply an entry.

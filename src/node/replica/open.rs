@@ -60,6 +60,13 @@ impl StartupState {
         self.heads.insert(group, applied_state);
     }
 
+    /// Removes all that is known of a group.
+    pub fn forget(&mut self, group: GroupId) {
+        self.take(group);
+        self.broken.remove(&group);
+        self.halted.remove(&group);
+    }
+
     /// Removes and returns the log and the applied state of a group.
     pub fn take(&mut self, group: GroupId) -> (GroupLog, AppliedState) {
         (self.logs.remove(&group).unwrap_or_default(), self.heads.remove(&group).unwrap_or_default())

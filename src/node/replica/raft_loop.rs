@@ -13,7 +13,7 @@
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use crate::node::replica::background_tasks::BackgroundTask;
 use crate::node::replica::context::NodeContext;
 use crate::node::request_tracker;
 use crate::node::rpc::OutcomeWithReason;
+use crate::priority;
 use crate::raft::{
     ApplyJob, GroupStatus, Input, LogLoad, MembershipStep, MultiRaft, MultiRaftConfig, Output, ProposalId,
     ProposeError, Proposed, ReadError, ReadId, ReadPoint, ReadReady, RoleChange, SnapshotHead,
@@ -135,6 +136,8 @@ struct SharedLoop {
     queue: Mutex<RequestQueue>,
     /// `None` before the start and after the end. The thread that locks it runs the loop.
     raft_loop: Mutex<Option<RaftLoop>>,
+    /// Reaches the loop's own thread, once that has started.
+    tasks: OnceLock<Sender<Task>>,
 }
 
 #[derive(Default)]
@@ -184,7 +187,11 @@ impl RaftHandle {
             Some((raft_loop, _)) if raft_loop == Arc::as_ptr(&self.shared) => {
                 DEFERRED.set(Some((raft_loop, true)))
             }
-            _ => self.work(),
+            _ => match self.shared.tasks.get().filter(|_| priority::is_low()) {
+                // This thread may wait long for a processor, and all groups would wait with it.
+                Some(tasks) => drop(tasks.send(Task::Work)),
+                None => self.work(),
+            },
         }
     }
 
@@ -203,6 +210,7 @@ impl RaftHandle {
         context: Arc<NodeContext>,
     ) -> Result<JoinHandle<()>, Fault> {
         let (tasks, receiver) = channel::new();
+        self.shared.tasks.get_or_init(|| tasks.clone());
         let tick_ms = config.tick_ms;
         let (raft_loop, reader) = (self.clone(), context.clone());
         let run = move || {
@@ -497,6 +505,7 @@ impl RaftLoop {
         if let Some(replica) = self.replicas.get(&role.group) {
             let now = self.context.clock.now();
             replica.set_role(role, self.multi_raft.log_time(now, role.group), now);
+            self.context.check_later([role.group]);
             self.context.roles_changed();
         }
     }

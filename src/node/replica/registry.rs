@@ -1,14 +1,16 @@
 //! The machines that are open on this node, by name and by group.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockUpgradableReadGuard};
 use tokio::sync::watch;
 
 use super::Replica;
 use super::machine::Machine;
 use crate::id::GroupId;
+use crate::node::types::World;
 
 /// The machines that this node knows. Looked up on every request; changes are rare and quick, so readers
 /// hardly wait.
@@ -23,9 +25,20 @@ pub struct Registry {
 struct Machines {
     by_name: HashMap<String, Arc<Machine>>,
     by_group: HashMap<GroupId, Arc<Machine>>,
-    /// All machines, sorted by name, for threads that scan them several times a second. `None` from a change
-    /// until the next scan.
+    sorted: BTreeMap<String, Arc<Machine>>,
+    resident: BTreeMap<GroupId, Arc<Machine>>,
+    /// All machines, sorted by name. `None` from a change until the next scan.
     all: Option<Arc<Vec<Arc<Machine>>>>,
+}
+
+impl Machines {
+    fn remove(&mut self, name: &str) {
+        if let Some(machine) = self.by_name.remove(name) {
+            self.sorted.remove(name);
+            self.by_group.remove(&machine.record.group());
+            self.resident.remove(&machine.record.group());
+        }
+    }
 }
 
 impl Default for Registry {
@@ -62,35 +75,58 @@ impl Registry {
         if let Some(all) = &self.open.read().all {
             return all.clone();
         }
-        let mut open = self.open.write();
-        let mut all: Vec<Arc<Machine>> = open.by_name.values().cloned().collect();
-        all.sort_unstable_by(|a, b| a.record.name.cmp(&b.record.name));
-        open.all.insert(Arc::new(all)).clone()
+        // Requests go on meanwhile.
+        let open = self.open.upgradable_read();
+        let all = Arc::new(open.sorted.values().cloned().collect());
+        RwLockUpgradableReadGuard::upgrade(open).all.insert(all).clone()
+    }
+
+    /// Up to `count` machines, by name, that follow the name `after`.
+    pub(in crate::node) fn page(&self, after: &str, count: usize) -> Vec<Arc<Machine>> {
+        let open = self.open.read();
+        let following = open.sorted.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
+        following.map(|(_, machine)| machine.clone()).take(count).collect()
+    }
+
+    /// The machines of the world `resident`.
+    pub(in crate::node) fn resident(&self) -> Vec<Arc<Machine>> {
+        self.open.read().resident.values().cloned().collect()
+    }
+
+    /// The replica of a group on this node, also that of the catalog.
+    pub(in crate::node) fn replica_of(&self, group: GroupId) -> Option<Arc<Replica>> {
+        match group {
+            GroupId::CATALOG => self.catalog_replica.get().cloned(),
+            group => self.open.read().by_group.get(&group)?.replica().cloned(),
+        }
     }
 
     /// Adds a machine, or replaces the one of its name.
     pub(in crate::node) fn insert(&self, machine: Arc<Machine>) {
-        let mut open = self.open.write();
-        open.by_group.insert(machine.record.group(), machine.clone());
-        if let Some(before) = open.by_name.insert(machine.record.name.clone(), machine.clone())
-            && before.record.group() != machine.record.group()
-        {
-            open.by_group.remove(&before.record.group());
-        }
-        open.all = None;
-        drop(open);
-        self.notify_change();
+        let (name, group) = (&machine.record.name, machine.record.group());
+        self.change(|open| {
+            open.remove(name);
+            open.by_name.insert(name.clone(), machine.clone());
+            open.sorted.insert(name.clone(), machine.clone());
+            open.by_group.insert(group, machine.clone());
+            if machine.world == World::Resident {
+                open.resident.insert(group, machine.clone());
+            }
+        });
     }
 
     /// Removes a machine.
     pub(in crate::node) fn remove(&self, name: &str) {
+        self.change(|open| open.remove(name));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Machines)) {
         let mut open = self.open.write();
-        if let Some(machine) = open.by_name.remove(name) {
-            open.by_group.remove(&machine.record.group());
-        }
-        open.all = None;
+        change(&mut open);
+        let outdated = open.all.take();
         drop(open);
-        self.notify_change();
+        drop(outdated);
+        self.changes.send_modify(|count| *count += 1);
     }
 
     /// Waits until `found` returns something.
@@ -102,9 +138,5 @@ impl Registry {
             }
             changes.changed().await.expect("the registry holds the sender");
         }
-    }
-
-    fn notify_change(&self) {
-        self.changes.send_modify(|count| *count += 1);
     }
 }

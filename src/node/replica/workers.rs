@@ -18,6 +18,7 @@ use super::Replica;
 use crate::channel::{self, Receiver, Sender};
 use crate::error::Fault;
 use crate::node::replica::context::NodeContext;
+use crate::priority::lower_priority;
 
 /// Pause between two checks by the supervisor. A replica waits for slow ones about twice as long at most.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
@@ -29,7 +30,15 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of replaced workers that are still busy. Each has a stack and one guest's memory.
 const REPLACED_MAX: usize = 64;
 
-/// The apply threads and their supervisor.
+/// The two sets of workers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pool {
+    Normal,
+    /// For heavy replicas, while light ones are active: see `fairness`.
+    LowPriority,
+}
+
+/// The apply threads of a pool, and their supervisor.
 pub struct Workers {
     stop: Sender<()>,
     supervisor: JoinHandle<Supervisor>,
@@ -39,10 +48,12 @@ impl Workers {
     /// Starts `count` workers and their supervisor.
     pub fn start(
         count: usize,
+        pool: Pool,
         ready: Receiver<Option<Arc<Replica>>>,
         context: Arc<NodeContext>,
     ) -> Result<Workers, Fault> {
         let mut supervisor = Supervisor {
+            pool,
             ready,
             context,
             workers: Vec::new(),
@@ -76,6 +87,7 @@ impl Workers {
 
 /// Supervises the workers, and replaces slow ones.
 struct Supervisor {
+    pool: Pool,
     ready: Receiver<Option<Arc<Replica>>>,
     context: Arc<NodeContext>,
     workers: Vec<WorkerHandle>,
@@ -136,7 +148,9 @@ impl Supervisor {
                 self.replace_slow(at);
             }
         }
-        self.context.metrics.apply_threads.set((self.workers.len() + self.replaced.len()) as i64);
+        if self.pool == Pool::Normal {
+            self.context.metrics.apply_threads.set((self.workers.len() + self.replaced.len()) as i64);
+        }
         busy
     }
 
@@ -160,8 +174,14 @@ impl Supervisor {
     fn spawn(&mut self) -> std::io::Result<WorkerHandle> {
         let state = Arc::new(WorkerState::default());
         let (ready, context, own) = (self.ready.clone(), self.context.clone(), state.clone());
-        let name = format!("apply-{}", self.started);
-        let thread = std::thread::Builder::new().name(name).spawn(move || work(&ready, &context, &own))?;
+        let is_low = self.pool == Pool::LowPriority;
+        let name = format!("{}-{}", if is_low { "heavy" } else { "apply" }, self.started);
+        let thread = std::thread::Builder::new().name(name).spawn(move || {
+            if is_low {
+                lower_priority();
+            }
+            work(&ready, &context, &own);
+        })?;
         self.started += 1;
         Ok(WorkerHandle { state, thread, seen: 0 })
     }
@@ -170,10 +190,12 @@ impl Supervisor {
     fn stop_all(self) {
         let threads =
             self.workers.into_iter().map(|worker| worker.thread).chain(self.replaced).collect::<Vec<_>>();
+        let queue =
+            if self.pool == Pool::Normal { &self.context.ready } else { &self.context.fairness.heavy };
         for _ in &threads {
             // Replaced workers get a message too: one may have checked its flag just before it was replaced.
             // Surplus messages are dropped with the queue.
-            let _ = self.context.ready.send(None);
+            let _ = queue.send(None);
         }
         threads.into_iter().for_each(join);
     }

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Router;
-use crate::catalog::{Catalog, Change, RefusalCode};
+use crate::catalog::{BalanceChange, Change, RefusalCode};
 use crate::error::{Error, Fault};
-use crate::id::{GroupId, Index};
+use crate::id::{ClusterVersion, GroupId, Index};
 use crate::machine::batch::Operation;
 use crate::machine::outcome::{HostCode, Outcome, Refusal};
+use crate::node::peers::addresses::LocatedNodes;
 use crate::node::requester::Requester;
 
 impl Router {
@@ -27,7 +28,15 @@ impl Router {
         self.command_catalog(requester, change.command()).await
     }
 
-    /// The same for an encoded command.
+    /// Changes the catalog's records for balancing, and returns the answer once this node has the change.
+    pub async fn change_balance(&self, requester: &Requester, change: BalanceChange) -> Result<Bytes, Error> {
+        self.catalog.check_version(ClusterVersion::BALANCING, "zones and moves of replicas").await?;
+        let (answer, index) = self.command_catalog(requester, change.command()).await?;
+        self.wait_applied(&self.catalog.replica, index).await?;
+        Ok(answer)
+    }
+
+    /// Proposes an encoded command, and returns the answer and its place in the log.
     pub async fn command_catalog(
         &self,
         requester: &Requester,
@@ -61,7 +70,7 @@ impl Router {
                 Err(Error::Unavailable(why)) => {
                     tracing::info!(why, "waiting for the other nodes of the cluster");
                     // The catalog may have received more addresses meanwhile.
-                    self.peers.locate_all(&Catalog::default(), &self.catalog.load());
+                    self.peers.locate_nodes(&mut LocatedNodes::default(), &self.catalog.load());
                     self.lifecycle.check_alive()?;
                     if *self.lifecycle.stopping.borrow() {
                         return Err(Error::Unavailable("the node is stopping".into()));

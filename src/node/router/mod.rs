@@ -207,6 +207,7 @@ impl Router {
                 if place.is_none() {
                     place = Some(self.context.leader_wait.enter(operation.size())?);
                 }
+                self.wake_if_orphaned(group);
                 Box::pin(self.context.leader_wait.wait(timeout - used)).await;
                 self.lifecycle.check_alive()?;
             }
@@ -292,10 +293,14 @@ impl Router {
         let clock = Clock::start();
         let timeout = Duration::from_millis(self.config.leader_wait_ms);
         loop {
-            match self.leader_of(group, None) {
+            let leader = match self.registry.replica_of(group) {
+                Some(_) => self.leader_of(group, None),
+                None => Box::pin(self.find_leader(group)).await.map_or(Leader::Unknown, Leader::At),
+            };
+            match leader {
                 Leader::Here => return Ok(self.id),
-                Leader::At(node) => return Ok(node),
-                Leader::Unknown => {}
+                Leader::At(node) if self.peers.is_reachable(node) => return Ok(node),
+                Leader::At(_) | Leader::Unknown => self.wake_if_orphaned(group),
             }
             let used = Duration::from_nanos(clock.elapsed_ns());
             if used >= timeout {

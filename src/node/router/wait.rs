@@ -20,6 +20,9 @@ use crate::raft::ReadPoint;
 /// Replicas that ask their leaders at the same time, so that one without a leader does not delay the others.
 const AT_A_TIME: usize = 256;
 
+/// The most replicas for which a start waits.
+const CAUGHT_UP_MAX: usize = 1_000;
+
 impl Router {
     /// Waits until a replica has applied all that a read with this consistency must see.
     pub async fn wait_consistent(&self, replica: &Replica, consistency: Consistency) -> Result<(), Error> {
@@ -74,11 +77,13 @@ impl Router {
         }
     }
 
-    /// Waits until the replicas here have applied what was committed before this call.
+    /// Waits until the first [`CAUGHT_UP_MAX`] replicas here have applied what was committed before this
+    /// call. Further ones catch up in the background, or when they are used.
     pub async fn replicas_caught_up(&self) {
         let machines = self.registry.all();
         let ready = machines.iter().filter(|machine| machine.record.ready);
-        let replicas: Vec<_> = ready.filter_map(|machine| machine.replica().cloned()).collect();
+        let replicas: Vec<_> =
+            ready.filter_map(|machine| machine.replica().cloned()).take(CAUGHT_UP_MAX).collect();
         let catch_up = stream::iter(replicas).for_each_concurrent(AT_A_TIME, |replica| async move {
             let caught_up = match self.read_point(replica.group, false).await {
                 Ok(point) => replica.wait_applied(point.index).await,
@@ -94,7 +99,7 @@ impl Router {
     /// The settings of a machine at `index` or later, from the replica here or from one on another node.
     /// Never returns defaults for unknown settings.
     pub async fn settings_of(&self, machine: &Machine, index: Index) -> Result<Settings, Error> {
-        if let Some(replica) = machine.replica() {
+        if let Some(replica) = machine.replica().filter(|_| !machine.is_read_elsewhere()) {
             self.wait_applied(replica, index).await?;
             return Ok(replica.read_state().applied.settings);
         }

@@ -1,5 +1,6 @@
 //! RPC messages between nodes, besides Raft's: our own protobuf, inside the frames of the peer connections.
 
+mod balance;
 mod modules;
 mod outbox;
 mod rehearsal;
@@ -10,6 +11,7 @@ mod watch;
 use bytes::Bytes;
 use prost::Message;
 
+pub use self::balance::{LoadReport, Transfers};
 pub use self::modules::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage};
 pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
 pub use self::rehearsal::{RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep};
@@ -47,7 +49,7 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -131,6 +133,12 @@ pub enum RpcMethod {
     /// Take a step of a rehearsal on the receiver's replica. From cluster version 8 on.
     #[prost(message, tag = "24")]
     Rehearsal(RehearsalCall),
+    /// Report the machines that the receiver leads, for the balancer. From cluster version 8 on.
+    #[prost(message, tag = "26")]
+    Load(()),
+    /// Transfer those of these leaderships whose targets have caught up. From cluster version 8 on.
+    #[prost(message, tag = "27")]
+    Transfers(Transfers),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -386,7 +394,7 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18")]
     pub answer: Option<RpcResult>,
 }
 
@@ -444,6 +452,9 @@ pub enum RpcResult {
     /// The answer to a step of a rehearsal.
     #[prost(message, tag = "16")]
     Rehearsal(Box<RehearsalAnswer>),
+    /// The machines that a node leads.
+    #[prost(message, tag = "18")]
+    Load(Box<LoadReport>),
 }
 
 /// An error that is sent to another node.

@@ -18,6 +18,7 @@ use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, QueryExecutor};
 use crate::node::replica::recent::RecentUpkeep;
 use crate::node::replica::registry::Registry;
+use crate::node::replica::sweep::{Sweep, Sweeper};
 
 /// The log's files are preallocated this long after the start, when the initial load is over.
 const LAY_OUT_AFTER_MS: u64 = 1_000;
@@ -50,6 +51,7 @@ pub fn start(
         flushed_ms: 0,
         laid_out: false,
         rounds: 0,
+        sweep: Sweep::new(Sweeper::Upkeep),
         retention: Retention::default(),
         key_expiry: KeyExpiry::default(),
         version_steps: VersionSteps::default(),
@@ -66,6 +68,7 @@ struct Checkpointer {
     flushed_ms: u64,
     laid_out: bool,
     rounds: u32,
+    sweep: Sweep,
     retention: Retention,
     key_expiry: KeyExpiry,
     version_steps: VersionSteps,
@@ -75,10 +78,11 @@ struct Checkpointer {
 impl Checkpointer {
     fn round(&mut self, stopping: bool) -> Result<(), Fault> {
         if self.rounds.is_multiple_of(RETENTION_ROUNDS) {
-            self.retention.round(&self.registry.all(), &self.context)?;
-            self.key_expiry.round(&self.registry.all(), &self.context)?;
-            self.version_steps.round(&self.registry.all(), &self.context)?;
-            self.recent.round(&self.registry.all(), &self.context)?;
+            let visit = self.sweep.next(&self.registry, &self.context);
+            self.retention.round(&visit, &self.context)?;
+            self.key_expiry.round(&visit, &self.context)?;
+            self.version_steps.round(&visit, &self.context)?;
+            self.recent.round(&visit, &self.context)?;
         }
         self.rounds = self.rounds.wrapping_add(1);
         self.context.state.drop_replaced()?;

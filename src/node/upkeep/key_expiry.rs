@@ -5,15 +5,14 @@
 //! key expires.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use crate::error::Fault;
 use crate::id::{GroupId, Index};
 use crate::machine::batch::Act;
 use crate::machine::idempotency;
 use crate::node::replica::context::NodeContext;
-use crate::node::replica::machine::Machine;
 use crate::node::replica::raft_loop::RaftRequest;
+use crate::node::replica::sweep::Visit;
 
 /// Remembers when each machine has keys to delete.
 #[derive(Default)]
@@ -24,11 +23,9 @@ pub struct KeyExpiry {
 
 impl KeyExpiry {
     /// Proposes one step of deletion for each machine that has expired keys.
-    pub fn round(&mut self, machines: &[Arc<Machine>], context: &NodeContext) -> Result<(), Fault> {
-        if self.next.len() > machines.len() {
-            self.next.retain(|group, _| machines.iter().any(|machine| machine.record.group() == *group));
-        }
-        let replicas = machines.iter().filter_map(|machine| Some(&machine.serving().ok()?.replica));
+    pub fn round(&mut self, visit: &Visit, context: &NodeContext) -> Result<(), Fault> {
+        visit.forget_closed(&mut self.next);
+        let replicas = visit.machines.iter().filter_map(|machine| Some(&machine.serving().ok()?.replica));
         for replica in replicas.filter(|replica| replica.is_leader()) {
             let (group, read_state) = (replica.group, replica.read_state());
             let (index, expiry_ms) = self.next.entry(group).or_default();

@@ -6,7 +6,8 @@
 //!
 //! Promises: rows and snapshots are deleted only while the applier of a halted replica is locked, so that
 //! nothing is written after them. What a stop or a crash leaves is deleted at the next start, because the
-//! catalog does not know its group, and ids of groups are never reused. Must never wait for a guest.
+//! catalog has no replica of its group on this node, and places none here before it is deleted. Must never
+//! wait for a guest.
 
 use std::sync::Arc;
 
@@ -44,6 +45,11 @@ impl Removal {
         Ok(())
     }
 
+    /// Whether the deletion of a group's state waits for its applier.
+    pub fn is_pending(&self, group: GroupId) -> bool {
+        self.busy.lock().iter().any(|replica| replica.group == group)
+    }
+
     /// Deletes the state of a group that is not open here.
     pub fn remove_group(&self, group: GroupId) -> Result<(), Fault> {
         self.context.state.drop_group(group)?;
@@ -53,10 +59,10 @@ impl Removal {
     }
 
     fn look(&self) -> Result<(), Fault> {
-        let busy = std::mem::take(&mut *self.busy.lock());
+        let busy = self.busy.lock().clone();
         for replica in busy {
-            if !self.try_remove(&replica)? {
-                self.busy.lock().push(replica);
+            if self.try_remove(&replica)? {
+                self.busy.lock().retain(|other| !Arc::ptr_eq(other, &replica));
             }
         }
         Ok(())

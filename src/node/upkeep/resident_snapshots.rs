@@ -22,14 +22,7 @@ pub fn start(
     context: Arc<NodeContext>,
     registry: Arc<Registry>,
 ) -> Result<PeriodicThread, Fault> {
-    let mut snapshotter = Snapshotter {
-        entries,
-        context: context.clone(),
-        registry,
-        machines: Arc::default(),
-        resident: Vec::new(),
-        tried: HashMap::new(),
-    };
+    let mut snapshotter = Snapshotter { entries, context: context.clone(), registry, tried: HashMap::new() };
     PeriodicThread::start("snapshotter", context, move |_| snapshotter.round())
 }
 
@@ -37,27 +30,14 @@ struct Snapshotter {
     entries: u64,
     context: Arc<NodeContext>,
     registry: Arc<Registry>,
-    /// The machines of the registry when `resident` was last updated.
-    machines: Arc<Vec<Arc<Machine>>>,
-    resident: Vec<Arc<Machine>>,
     /// The index at which each resident machine was last asked to save.
     tried: HashMap<GroupId, Index>,
 }
 
-fn is_resident(machine: &Machine) -> bool {
-    machine.open.as_ref().is_ok_and(|parts| matches!(parts.queries, QueryExecutor::Resident(_)))
-}
-
 impl Snapshotter {
     fn round(&mut self) -> Result<(), Fault> {
-        let machines = self.registry.all();
-        if !Arc::ptr_eq(&machines, &self.machines) {
-            self.resident = machines.iter().filter(|machine| is_resident(machine)).cloned().collect();
-            let resident = &self.resident;
-            self.tried.retain(|group, _| resident.iter().any(|machine| machine.record.group() == *group));
-            self.machines = machines;
-        }
-        self.resident.clone().iter().try_for_each(|machine| self.save_if_due(machine))
+        self.tried.retain(|group, _| self.registry.replica_of(*group).is_some());
+        self.registry.resident().iter().try_for_each(|machine| self.save_if_due(machine))
     }
 
     /// Saves a resident machine if it has applied enough entries since its last snapshot.
@@ -109,7 +89,7 @@ pub(in crate::node) fn save(
     pending.finish()?;
     // A deleted machine leaves the registry before its data is deleted. So either this check notices that, or
     // the deletion that follows finds the new snapshot too.
-    if registry.by_group(group).is_none() {
+    if registry.replica_of(group).is_none() {
         context.snapshots.remove_all(group)?;
         return Err(Error::NotFound("the machine was deleted".into()));
     }

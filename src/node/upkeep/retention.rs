@@ -4,7 +4,6 @@
 //! Must cost nothing for idle machines: such a machine is checked again only when its oldest events expire.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use crate::error::Fault;
 use crate::id::{GroupId, Revision};
@@ -14,6 +13,7 @@ use crate::machine::settings::Settings;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::Machine;
 use crate::node::replica::raft_loop::RaftRequest;
+use crate::node::replica::sweep::Visit;
 
 /// Remembers the last check of each machine, to skip those that need none.
 #[derive(Default)]
@@ -48,11 +48,9 @@ impl RetentionInputs {
 
 impl Retention {
     /// Checks all machines that have changed, or whose oldest events have expired.
-    pub fn round(&mut self, machines: &[Arc<Machine>], context: &NodeContext) -> Result<(), Fault> {
-        if self.looked.len() > machines.len() {
-            self.looked.retain(|group, _| machines.iter().any(|machine| machine.record.group() == *group));
-        }
-        machines.iter().try_for_each(|machine| self.look(machine, context))
+    pub fn round(&mut self, visit: &Visit, context: &NodeContext) -> Result<(), Fault> {
+        visit.forget_closed(&mut self.looked);
+        visit.machines.iter().try_for_each(|machine| self.look(machine, context))
     }
 
     fn look(&mut self, machine: &Machine, context: &NodeContext) -> Result<(), Fault> {

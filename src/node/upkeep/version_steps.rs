@@ -4,14 +4,13 @@
 //! Must cost nothing for idle machines: such a machine is read again only when it has applied a batch.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use crate::error::Fault;
 use crate::id::{GroupId, Index};
 use crate::machine::versions::Safeguards;
 use crate::node::replica::background_tasks::BackgroundTask;
 use crate::node::replica::context::NodeContext;
-use crate::node::replica::machine::Machine;
+use crate::node::replica::sweep::Visit;
 
 /// Remembers when each machine needs its next step.
 #[derive(Default)]
@@ -22,11 +21,9 @@ pub struct VersionSteps {
 
 impl VersionSteps {
     /// Starts the task of each machine that needs a step.
-    pub fn round(&mut self, machines: &[Arc<Machine>], context: &NodeContext) -> Result<(), Fault> {
-        if self.next.len() > machines.len() {
-            self.next.clear();
-        }
-        let replicas = machines.iter().filter_map(|machine| Some(&machine.serving().ok()?.replica));
+    pub fn round(&mut self, visit: &Visit, context: &NodeContext) -> Result<(), Fault> {
+        visit.forget_closed(&mut self.next);
+        let replicas = visit.machines.iter().filter_map(|machine| Some(&machine.serving().ok()?.replica));
         for replica in replicas.filter(|replica| replica.is_leader()) {
             let (group, read_state) = (replica.group, replica.read_state());
             let (index, step_ms) = self.next.entry(group).or_default();

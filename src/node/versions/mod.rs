@@ -32,7 +32,7 @@ use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index};
 use crate::interface::breaking_changes;
 use crate::machine::outcome::{HostCode, Outcome};
-use crate::machine::versions::{self, Cause, KeptState, Rollback, Step};
+use crate::machine::versions::{self, Cause, KeptState, Rollback, VersionAct};
 use crate::thread_safe::thread_safe;
 
 /// How long the description of a machine waits for a replica. Operators also describe machines without one.
@@ -152,7 +152,7 @@ impl Versions {
     ) -> Result<RolledBack, Error> {
         let (name, group) = (&machine.record.name, machine.record.group());
         let Rollback { with_state, last_index, .. } = rollback;
-        let operation = Step::Rollback(rollback).into();
+        let operation = VersionAct::Rollback(rollback).into();
         let proposed = self.router.propose_explained(requester, group, operation).await?;
         match proposed.applied.outcome {
             Outcome::Ok(answer) => {
@@ -248,7 +248,7 @@ impl Versions {
     /// Ends a machine's guard, clears its alarm, and discards its kept state.
     pub async fn confirm(&self, requester: &Requester, name: &str) -> Result<(), Error> {
         let group = self.find(name).await?.record.group();
-        match self.router.propose(requester, group, Step::Confirm(()).into()).await?.outcome {
+        match self.router.propose(requester, group, VersionAct::Confirm(()).into()).await?.outcome {
             Outcome::Ok(_) => Ok(()),
             outcome => Err(Error::FailedPrecondition(format!("the confirmation ended as {outcome:?}"))),
         }
@@ -268,16 +268,19 @@ impl Versions {
         let _inside = self.lifecycle.enter()?;
         let query = VersionsQuery { group: machine.record.group, ..query };
         match machine.serving() {
-            Ok(_) => self.read_here(query).await,
+            Ok(_) if !machine.is_read_elsewhere() => self.read_here(query).await,
             Err(why) if machine.record.replicas.iter().all(|it| it.node() == self.router.id()) => Err(why),
-            Err(_) => self.router.ask_any(&machine.record, RpcMethod::Versions(query)).await?.try_into(),
+            Ok(_) | Err(_) => {
+                self.router.ask_any(&machine.record, RpcMethod::Versions(query)).await?.try_into()
+            }
         }
     }
 
     /// Answers a query from the replica on this node.
     pub async fn read_here(&self, query: VersionsQuery) -> Result<VersionsAnswer, Error> {
         let elsewhere = || Error::NotLeader { leader: None };
-        let machine = self.registry.by_group(GroupId(query.group)).ok_or_else(elsewhere)?;
+        let machine = self.registry.by_group(GroupId(query.group));
+        let machine = machine.filter(|machine| !machine.is_read_elsewhere()).ok_or_else(elsewhere)?;
         let replica = &machine.serving().map_err(|_| elsewhere())?.replica;
         let local = |index| Consistency::Local { min_index: Index(index) };
         self.router

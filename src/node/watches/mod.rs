@@ -33,7 +33,7 @@ use super::modules::Modules;
 use super::peers::Peers;
 use super::replica::Replica;
 use super::replica::context::NodeContext;
-use super::replica::machine::{Machine, NotOpen};
+use super::replica::machine::Machine;
 use super::replica::registry::Registry;
 use super::requester::Requester;
 use super::router::Router;
@@ -166,8 +166,8 @@ impl WatchServer {
         if let Some(from) = from {
             self.check_not_compacted(requester, &found, from).await?;
         }
-        let source = match &found.open {
-            Err(NotOpen::Elsewhere | NotOpen::Waiting) => {
+        let source = match found.is_read_elsewhere() {
+            true => {
                 remote_permit = Some(self.take_remote_permit()?);
                 let begun = RemoteWatch::begin(
                     self.router.clone(),
@@ -179,7 +179,7 @@ impl WatchServer {
                 .await?;
                 EventSource::Elsewhere(Box::new(begun))
             }
-            _ => EventSource::Here(Box::new(self.watch_here(&found, spec.selection, from).await?)),
+            false => EventSource::Here(Box::new(self.watch_here(&found, spec.selection, from).await?)),
         };
         let first = match &source {
             EventSource::Here(watch) => watch.first,

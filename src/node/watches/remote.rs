@@ -15,7 +15,6 @@ use crate::error::Error;
 use crate::id::Revision;
 use crate::machine::event::Event;
 use crate::node::peers::Peers;
-use crate::node::replica::machine::NotOpen;
 use crate::node::router::Router;
 use crate::node::rpc::{RpcMethod, RpcResult, WatchPoll, WatchPollResponse};
 use crate::watch::{RevisionEvents, Selection};
@@ -169,7 +168,7 @@ impl WatchServer {
     /// Answers another node's request for the next events of a watch.
     pub async fn watch_for_other(self: &Arc<Self>, words: WatchPoll) -> Result<RpcResult, Error> {
         let found = self.router.find_ready(&words.machine).await?;
-        if matches!(&found.open, Err(NotOpen::Elsewhere | NotOpen::Waiting)) {
+        if found.is_read_elsewhere() {
             return Err(Error::NotLeader { leader: None });
         }
         let mut watch = self.watch_here(&found, words.selection()?, words.from()).await?;

@@ -115,3 +115,19 @@ fn a_replica_that_lags_keeps_the_group_awake() {
         assert!(cluster.status(2).awake, "{last}");
     }
 }
+
+#[test]
+fn on_a_crowded_node_a_group_sleeps_without_an_absent_replica_which_catches_up_when_it_returns() {
+    let mut cluster = Cluster::with(3, 3, |node| MultiRaftConfig { crowded_groups: 0, ..config(node) });
+    cluster.tick(5);
+    cluster.down.insert(3);
+    cluster.propose(1, 1);
+    cluster.tick(35);
+    assert!(!cluster.status(1).awake && !cluster.status(2).awake);
+    assert!(cluster.applied(3) < cluster.applied(1));
+    // Its replica sleeps, and has noticed nothing.
+    cluster.down.remove(&3);
+    cluster.tick(50);
+    assert_eq!(cluster.applied(3), cluster.applied(1));
+    assert!((1..=3).all(|node| !cluster.status(node).awake));
+}

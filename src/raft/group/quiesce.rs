@@ -5,6 +5,8 @@
 //! when a node with a replica of the group falls silent. Sleep does not extend the leader lease: reads still
 //! need a quorum. A lost sleep message costs a pre-vote, which wakes all replicas; then the leader tries
 //! again.
+//!
+//! On a crowded node, a group also sleeps while replicas on absent nodes lag: see `wake_queue`.
 
 use raft::{ProgressState, StateRole};
 
@@ -13,6 +15,7 @@ use crate::id::{Index, NodeId, ReplicaId, Term};
 use crate::raft::config::StepContext;
 use crate::raft::message::{PeerBody, PeerMessage};
 use crate::raft::output::PeerOut;
+use crate::time::Now;
 
 impl Group {
     /// Wakes the replica: it needs ticks again.
@@ -27,17 +30,38 @@ impl Group {
         }
     }
 
-    /// Wakes the replica if the silent node has a replica of this group.
-    pub(in crate::raft) fn wake_for(&mut self, silent: NodeId) {
-        let lives_there = |id: &u64| self.nodes.get(&ReplicaId(*id)) == Some(&silent);
-        if self.node.raft.prs().iter().any(|(id, _)| lives_there(id)) {
+    /// Wakes the replica when its turn has come. One that has woken since stays as it is.
+    pub(in crate::raft) fn wake_if_asleep(&mut self) {
+        if self.asleep {
             self.wake();
         }
     }
 
+    /// Has a replica that was just opened sleep until its turn comes, or something happens.
+    pub(in crate::raft) fn start_asleep(&mut self) {
+        self.asleep = true;
+    }
+
+    /// Lets a sleeping follower vote at once, and campaign soon after it wakes. Its promise still binds it.
+    pub(in crate::raft) fn doubt_leader(&mut self) {
+        self.node.raft.election_elapsed = self.node.raft.election_timeout();
+    }
+
+    pub(in crate::raft) fn has_replica_on(&self, node: NodeId) -> bool {
+        self.node.raft.prs().iter().any(|(id, _)| self.nodes.get(&ReplicaId(*id)) == Some(&node))
+    }
+
+    pub(in crate::raft) fn is_led_from(&self, node: NodeId) -> bool {
+        self.leader_node() == Some(node)
+    }
+
+    pub(in crate::raft) fn slept_at_ms(&self) -> u64 {
+        self.slept_at_ms
+    }
+
     /// Counts the ticks in a row at which this leader is idle.
-    pub(super) fn rest(&mut self) {
-        self.idle_ticks = if self.is_idle() { self.idle_ticks + 1 } else { 0 };
+    pub(super) fn rest(&mut self, context: &StepContext) {
+        self.idle_ticks = if self.is_idle(context) { self.idle_ticks + 1 } else { 0 };
     }
 
     /// Puts the group to sleep after enough idle ticks. Called last, so that nothing follows the sleep
@@ -45,10 +69,13 @@ impl Group {
     pub(super) fn fall_asleep(&mut self, context: &mut StepContext) {
         let usual = context.config.sleep_after_ticks;
         let due = if context.is_crowded { usual.min(1) } else { usual };
-        if due == 0 || self.asleep || self.idle_ticks < due || !self.is_idle() {
+        if due == 0 || self.asleep || self.idle_ticks < due || !self.is_idle(context) {
             return;
         }
-        self.asleep = true;
+        (self.asleep, self.slept_at_ms) = (true, context.now.monotonic_ms);
+        for node in self.lagging().filter_map(|replica| self.nodes.get(&replica)) {
+            context.wake_queue.leave_behind(*node, self.id);
+        }
         let (term, body) = (Term(self.node.raft.term), PeerBody::Sleep { last: self.last() });
         for (&to, _) in self.node.raft.prs().iter().filter(|(id, _)| **id != self.replica.0) {
             let to = ReplicaId(to);
@@ -63,15 +90,24 @@ impl Group {
         Index(self.node.raft.raft_log.last_index())
     }
 
-    /// Whether this replica leads a group in which all work is done.
-    fn is_idle(&self) -> bool {
+    /// The replicas that lack an entry, or do not know that all are committed.
+    fn lagging(&self) -> impl Iterator<Item = ReplicaId> {
+        let last = self.last().0;
+        let lags = move |progress: &raft::Progress| {
+            progress.state == ProgressState::Snapshot
+                || progress.matched != last
+                || progress.committed_index != last
+        };
+        self.node.raft.prs().iter().filter(move |(_, progress)| lags(progress)).map(|(id, _)| ReplicaId(*id))
+    }
+
+    /// Whether this replica leads a group in which all work is done. On a crowded node, that of replicas on
+    /// absent nodes can wait.
+    fn is_idle(&self, context: &StepContext) -> bool {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();
-        let done = |progress: &raft::Progress| {
-            progress.state != ProgressState::Snapshot
-                && progress.matched == last
-                && progress.committed_index == last
-        };
+        let is_absent = |node: &NodeId| *node != self.own_node && context.wake_queue.is_absent(*node);
+        let can_wait = |replica| context.is_crowded && self.nodes.get(&replica).is_some_and(is_absent);
         self.leads()
             && self.has_peers()
             && self.own_work_is_done()
@@ -80,7 +116,7 @@ impl Group {
             && raft.raft_log.committed == last
             && raft.pending_read_count() == 0
             && self.membership.1.voters_outgoing.is_empty()
-            && raft.prs().iter().all(|(_, progress)| done(progress))
+            && self.lagging().all(can_wait)
     }
 
     fn own_work_is_done(&self) -> bool {
@@ -91,12 +127,12 @@ impl Group {
     }
 
     /// Handles a sleep message from the leader. A replica that knows of unfinished work stays awake.
-    pub(super) fn sleep_with(&mut self, leader: ReplicaId, term: Term, last: Index) {
+    pub(super) fn sleep_with(&mut self, leader: ReplicaId, term: Term, last: Index, now: Now) {
         let raft = &self.node.raft;
         let follows = raft.state == StateRole::Follower && (raft.term, raft.leader_id) == (term.0, leader.0);
         let complete = self.last() == last && raft.raft_log.committed == last.0;
         if follows && complete && self.own_work_is_done() {
-            self.asleep = true;
+            (self.asleep, self.slept_at_ms) = (true, now.monotonic_ms);
         }
     }
 

@@ -49,7 +49,7 @@ pub(crate) struct StateAt {
 }
 
 /// Two copies of a machine, of which one was upgraded.
-pub(crate) struct Comparison {
+pub(crate) struct ModuleComparison {
     present: Shadow,
     upgraded: Shadow,
     is_typed: bool,
@@ -89,15 +89,15 @@ impl Candidate {
         &self,
         state: StateAt,
         time_ms: u64,
-    ) -> Result<(MigrationReport, Option<Comparison>), Error> {
+    ) -> Result<(MigrationReport, Option<ModuleComparison>), Error> {
         let (report, upgraded) = migration::run(self, &state, time_ms)?;
         let compare =
-            |upgraded| Comparison { present: self.shadow(state), upgraded, is_typed: self.is_typed };
+            |upgraded| ModuleComparison { present: self.shadow(state), upgraded, is_typed: self.is_typed };
         Ok((report, upgraded.map(compare)))
     }
 }
 
-impl Comparison {
+impl ModuleComparison {
     /// Applies a batch to both copies, and adds the differences to the report. The batch must not
     /// [replace the machine](replaces_machine).
     pub(crate) fn apply(

@@ -19,7 +19,7 @@ mod tests;
 use bytes::Bytes;
 
 pub(crate) use self::excerpt::{Coverage, CoveredView, Excerpt};
-pub(crate) use self::play::{Comparison, Mismatch};
+pub(crate) use self::play::{Mismatch, ReplayCheck};
 pub(crate) use self::record::{Production, RecordOptions};
 use crate::id::{Digest, Index};
 use crate::machine::batch::{AppliedState, Batch};

@@ -20,7 +20,7 @@ use crate::wasm::LoadedComponent;
 
 /// Which inputs fail a replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Comparison {
+pub(crate) enum ReplayCheck {
     /// Those that crash, and those that end otherwise than in production.
     Outcomes,
     /// Only those that crash.
@@ -57,7 +57,7 @@ impl Replay {
         &self,
         component: &LoadedComponent,
         module: Digest,
-        comparison: Comparison,
+        comparison: ReplayCheck,
     ) -> Result<Playback, Error> {
         if component.world() != self.world {
             return Err(Error::Invalid(format!(
@@ -74,7 +74,7 @@ impl Replay {
         &self,
         components: Box<dyn Components>,
         module: Digest,
-        comparison: Comparison,
+        comparison: ReplayCheck,
     ) -> Result<Playback, Error> {
         let Excerpt { rows, coverage } = self.excerpt.clone();
         let base = Arc::new(CoveredView { rows: Arc::new(rows), coverage: Arc::new(coverage) });
@@ -149,12 +149,12 @@ fn edited(index: Index) -> Error {
     ))
 }
 
-fn fails(recorded: &RecordedInput, played: Option<&InputRecord>, comparison: Comparison) -> bool {
+fn fails(recorded: &RecordedInput, played: Option<&InputRecord>, comparison: ReplayCheck) -> bool {
     if played.is_some_and(InputRecord::has_crashed) {
         return true;
     }
     match (&recorded.outcome, played.map(|played| &played.outcome)) {
-        _ if comparison == Comparison::Crashes => false,
+        _ if comparison == ReplayCheck::Crashes => false,
         (Outcome::Host(_), _) => false,
         (Outcome::Ok(answer), Some(Outcome::Ok(other))) => !is_equal(answer, other),
         (Outcome::Refused(refusal), Some(Outcome::Refused(other))) => {

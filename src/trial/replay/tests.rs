@@ -138,7 +138,10 @@ fn history(commands: &[&'static str]) -> Vec<(Index, Batch)> {
 }
 
 fn recorded(world: World, batches: Vec<(Index, Batch)>, options: RecordOptions) -> Result<Replay, Error> {
-    let succeeds = |batch: &Batch| matches!(&batch.operations[0].act, Some(Act::Upgrade(upgrade)) if upgrade.argument != "trap");
+    let succeeds = |batch: &Batch| match &batch.operations[0].act {
+        Some(Act::Upgrade(upgrade)) => upgrade.argument != "trap",
+        _ => false,
+    };
     let production = Production {
         machine: "m",
         world,
@@ -161,12 +164,12 @@ fn starting_at(index: u64) -> RecordOptions {
     RecordOptions { from: Some(Index(index)), ..RecordOptions::default() }
 }
 
-fn played(replay: &Replay, comparison: Comparison) -> Result<Vec<Mismatch>, Error> {
+fn played(replay: &Replay, comparison: ReplayCheck) -> Result<Vec<Mismatch>, Error> {
     Ok(replay.play_in(Box::new(ScriptedGuest::default()), MODULE, comparison)?.mismatches)
 }
 
 #[test]
-fn files_decode_to_what_was_encoded_also_with_other_line_ends_and_unknown_fields() {
+fn files_survive_a_round_trip_also_with_other_line_ends_and_unknown_fields() {
     for seed in 0..SEEDS {
         let replay = Choices::of(seed).replay();
         let text = String::from_utf8(replay.encode()).unwrap();
@@ -250,7 +253,7 @@ fn any_range_has_the_outcomes_of_the_whole_history_and_all_rows_that_it_needs() 
         expected.retain(|input| input.context.index >= from);
         let replay = recorded(world, log, starting_at(from)).unwrap();
         assert_eq!(replay.inputs, expected, "seed {seed}, {world:?}");
-        let mismatches = played(&replay, Comparison::Outcomes).unwrap();
+        let mismatches = played(&replay, ReplayCheck::Outcomes).unwrap();
         let failed = Vec::from_iter(mismatches.into_iter().filter_map(|mismatch| mismatch.recorded));
         expected.retain(|input| is_crash(&input.outcome));
         assert_eq!(failed, expected, "seed {seed}, {world:?}: only the crashes fail");
@@ -267,7 +270,7 @@ fn a_file_has_only_the_rows_that_are_read_and_a_missing_one_is_an_error() {
     };
     assert_eq!(keys(&replay), "ab");
     replay.batches[0].1.operations.push(Operation::command("get d".into()));
-    let why = played(&replay, Comparison::Crashes).unwrap_err().to_string();
+    let why = played(&replay, ReplayCheck::Crashes).unwrap_err().to_string();
     assert!(why.contains("lacks the key \"d\"") && why.contains("--all-rows"), "{why}");
     let whole = recorded(World::Stored, log, RecordOptions { all_rows: true, ..starting_at(3) }).unwrap();
     assert_eq!(keys(&whole), "abcd");
@@ -277,12 +280,12 @@ fn a_file_has_only_the_rows_that_are_read_and_a_missing_one_is_an_error() {
 fn answers_are_compared_as_json_values_unless_the_comparison_is_off() {
     let mut replay = recorded(World::Stored, history(&[r#"answer {"a":1,"b":2}"#]), starting_at(2)).unwrap();
     replay.inputs[0].outcome = Outcome::Ok(r#"{"b": 2, "a": 1}"#.into());
-    assert!(played(&replay, Comparison::Outcomes).unwrap().is_empty());
+    assert!(played(&replay, ReplayCheck::Outcomes).unwrap().is_empty());
     replay.inputs[0].outcome = Outcome::Ok(r#"{"a":1,"b":3}"#.into());
-    assert_eq!(played(&replay, Comparison::Outcomes).unwrap().len(), 1);
-    assert!(played(&replay, Comparison::Crashes).unwrap().is_empty());
+    assert_eq!(played(&replay, ReplayCheck::Outcomes).unwrap().len(), 1);
+    assert!(played(&replay, ReplayCheck::Crashes).unwrap().is_empty());
     replay.inputs[0].input = Input::Command("answer edited".into());
-    assert!(played(&replay, Comparison::Crashes).unwrap_err().to_string().contains("can be edited"));
+    assert!(played(&replay, ReplayCheck::Crashes).unwrap_err().to_string().contains("can be edited"));
 }
 
 #[test]

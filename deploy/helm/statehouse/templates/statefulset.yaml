@@ -36,6 +36,14 @@ spec:
               labelSelector:
                 matchLabels: {{- include "statehouse.labels" . | nindent 18 }}
       {{- end }}
+      {{- if .Values.zones }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {{- include "statehouse.labels" . | nindent 14 }}
+      {{- end }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -58,6 +66,9 @@ spec:
             - --client=$(LISTEN_HOST):$(CLIENT_PORT)
             - --peer=$(LISTEN_HOST):{{ .Values.ports.peer }}
             - --http=$(LISTEN_HOST):{{ .Values.ports.http }}
+            {{- if .Values.zones }}
+            - --zone=$(ZONE)
+            {{- end }}
             {{- with .Values.ports.etcd }}
             - --etcd=$(LISTEN_HOST):{{ . }}
             {{- end }}
@@ -68,6 +79,9 @@ spec:
             {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            {{- if .Values.zones }}
+            - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+            {{- end }}
             - {name: DOMAIN, value: "{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}"}
             - {name: REPLICAS, value: "{{ .Values.replicas }}"}
             # The node must own its directory, and the volume itself belongs to root.

@@ -19,7 +19,7 @@ use crate::machine::outbox::Origin;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::trial::Inspected;
 use crate::trial::host::TrialModule;
-use crate::trial::replay::{Comparison, Mismatch, Replay};
+use crate::trial::replay::{Mismatch, Replay, ReplayCheck};
 
 /// The most failed inputs of a replay that are printed.
 const MISMATCHES_MAX: usize = 20;
@@ -80,7 +80,7 @@ impl Prompt {
     pub(super) fn play(&mut self, path: &Path, no_compare: bool) -> anyhow::Result<()> {
         let mut replay = read_replay(path)?;
         replay.applied.settings = replay.applied.settings.with(&self.limits);
-        let comparison = if no_compare { Comparison::Crashes } else { Comparison::Outcomes };
+        let comparison = if no_compare { ReplayCheck::Crashes } else { ReplayCheck::Outcomes };
         let playback = replay.play(&self.module.component, self.module.digest, comparison)?;
         self.host.resume(&self.module, &playback.image)?;
         print_notes(&playback.notes);

@@ -54,6 +54,7 @@ impl Applier {
     /// Tells the Raft group whether this replica is halted, and has the node check who should lead.
     fn report_halted(&self, halted: bool, context: &NodeContext) {
         context.raft_loop.send(RaftRequest::Input(Input::Halted { group: self.group, halted }));
+        context.check_later([self.group]);
         context.roles_changed();
     }
 

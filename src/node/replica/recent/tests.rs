@@ -241,7 +241,8 @@ proptest! {
     ) {
         let mut whole = MemoryView::default();
         keys.into_iter().for_each(|key| whole.put(Table::Store, vec![key], Some(vec![key].into())));
-        let read = |view: &dyn View, &(_, start, end, is_forward, limit): &(bool, u8, Option<u8>, bool, usize)| {
+        let read = |view: &dyn View, order: &(bool, u8, Option<u8>, bool, usize)| {
+            let &(_, start, end, is_forward, limit) = order;
             let (end, direction) = (end.map(|end| [end]), [Direction::Backward, Direction::Forward]);
             let span = Span { start: &[start], end: end.as_ref().map(|end| &end[..]) };
             match limit {

@@ -2,16 +2,19 @@
 //!
 //! Runs on the checkpoint thread, so it must never wait for a guest, nor read for long.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use super::known_rows::KnownRows;
 use crate::error::Fault;
+use crate::id::GroupId;
 use crate::machine::batch::Batch;
 use crate::machine::stored::Stored;
 use crate::node::disk::DiskLevel;
 use crate::node::replica::context::NodeContext;
-use crate::node::replica::machine::{Machine, OpenMachine};
+use crate::node::replica::machine::OpenMachine;
+use crate::node::replica::sweep::Visit;
 use crate::priority::lower_priority;
 
 /// The memory for the windows of all machines.
@@ -26,6 +29,8 @@ const ROWS_OF_ROUND_MAX: usize = 20_000;
 /// Looks after the windows of a node.
 pub(in crate::node) struct RecentUpkeep {
     pinned_ms: u64,
+    /// The size of each window when it was last visited.
+    sizes: HashMap<GroupId, usize>,
     /// The machine with which the next round begins to seal.
     next: usize,
     /// The thread that runs crashed batches again.
@@ -35,21 +40,38 @@ pub(in crate::node) struct RecentUpkeep {
 impl RecentUpkeep {
     /// Keeps views for no longer than the time between two checkpoints, like those of idle replicas.
     pub fn new(flush_interval_ms: u64) -> RecentUpkeep {
-        RecentUpkeep { pinned_ms: flush_interval_ms.min(PINNED_MS_MAX), next: 0, rerun: None }
+        RecentUpkeep {
+            pinned_ms: flush_interval_ms.min(PINNED_MS_MAX),
+            sizes: HashMap::new(),
+            next: 0,
+            rerun: None,
+        }
     }
 
-    pub fn round(&mut self, machines: &[Arc<Machine>], context: &NodeContext) -> Result<(), Fault> {
-        let open = machines.iter().filter_map(|machine| machine.open.as_ref().ok());
-        let sized = open.map(|open| (open, open.replica.recent.size_bytes()));
-        let (open, sizes): (Vec<_>, Vec<_>) = sized.filter(|(_, bytes)| *bytes > 0).unzip();
-        if let Some(share) = fair_share(sizes, NODE_BYTES_MAX) {
-            open.iter().for_each(|open| open.replica.recent.shrink_to(share));
+    pub fn round(&mut self, visit: &Visit, context: &NodeContext) -> Result<(), Fault> {
+        visit.forget_closed(&mut self.sizes);
+        let mut open = Vec::from_iter(visit.machines.iter().filter_map(|machine| machine.open.as_ref().ok()));
+        open.retain(|open| self.measure(open) > 0);
+        if self.sizes.values().sum::<usize>() > NODE_BYTES_MAX
+            && let Some(share) = fair_share(self.sizes.values().copied().collect(), NODE_BYTES_MAX)
+        {
+            for open in &open {
+                open.replica.recent.shrink_to(share);
+                self.measure(open);
+            }
         }
         // Deletions free no space while a view has their rows.
         let pinned_ms = if context.disks.own() >= DiskLevel::Full { 0 } else { self.pinned_ms };
         let Some(due_ms) = context.clock.now().monotonic_ms.checked_sub(pinned_ms) else { return Ok(()) };
         self.seal(&open, due_ms)?;
         self.rerun_crashes(&open, due_ms)
+    }
+
+    /// Records and returns the size of a machine's window.
+    fn measure(&mut self, open: &OpenMachine) -> usize {
+        let bytes = open.replica.recent.size_bytes();
+        self.sizes.insert(open.replica.group, bytes);
+        bytes
     }
 
     /// Seals the segments that began at or before `due_ms`.

@@ -20,7 +20,7 @@ use super::bug::Mistake;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, Term};
 use crate::machine::batch::{Act, Batch, Grant, Operation, Upgrade};
 use crate::machine::guest::World;
-use crate::machine::versions::{History, Rollback, Safeguards, Step};
+use crate::machine::versions::{History, Rollback, Safeguards, VersionAct};
 use crate::raft::simulation::workload::{Asked, Fate, Tenant, Token, WorkloadProposal, run_until_settled};
 use crate::raft::simulation::{Repeat, Rng, seeds};
 use crate::storage::entry::{Entry, EntryKind};
@@ -103,29 +103,34 @@ fn draw_request(world: World, state: &State, now_ms: u64, rng: &mut Rng) -> Opti
             guard_crashes: 1 + rng.below(3) as u32,
         })
         .into(),
-        5 => Step::Rollback(Rollback { module: history.previous()?.0.to_vec(), ..rollback }).into(),
+        5 => VersionAct::Rollback(Rollback { module: history.previous()?.0.to_vec(), ..rollback }).into(),
         6..9 => {
             let module = safeguards.kept_at(now_ms)?.module.clone();
-            Step::Rollback(Rollback { module, with_state: true, ..rollback }).into()
+            VersionAct::Rollback(Rollback { module, with_state: true, ..rollback }).into()
         }
-        9 => Step::Confirm(()).into(),
+        9 => VersionAct::Confirm(()).into(),
         10..12 => Act::OpenSession(Grant { ttl_ms: 100_000, id: 0 }).into(),
         _ => Operation::command(draw_input(world, rng).into()),
     })
 }
 
 /// The step that a leader takes in `state`. Once the faults are over, an operator confirms the last upgrade.
-fn next_step(state: &State, now_ms: u64, is_calm: bool) -> Option<Step> {
+fn next_step(state: &State, now_ms: u64, is_calm: bool) -> Option<VersionAct> {
     let safeguards = Safeguards::read(&*state.rows).expect("memory has no faults");
     if safeguards.has_guard_fired() {
         let history = History::read(&*state.rows).expect("memory has no faults");
         let module = history.previous().map_or(Vec::new(), |Digest(bytes)| bytes.to_vec());
         let last_index = history.last_index();
-        return Some(Step::Rollback(Rollback { module, last_index, by_guard: true, ..Rollback::default() }));
+        return Some(VersionAct::Rollback(Rollback {
+            module,
+            last_index,
+            by_guard: true,
+            ..Rollback::default()
+        }));
     }
     match safeguards.next_step_ms() {
-        Some(step_ms) if step_ms <= now_ms => Some(Step::Continue(())),
-        _ => (is_calm && safeguards != Safeguards::default()).then_some(Step::Confirm(())),
+        Some(step_ms) if step_ms <= now_ms => Some(VersionAct::Continue(())),
+        _ => (is_calm && safeguards != Safeguards::default()).then_some(VersionAct::Confirm(())),
     }
 }
 

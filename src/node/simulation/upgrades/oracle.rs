@@ -10,7 +10,7 @@ use crate::machine::batch::{Act, Batch, Operation, Upgrade};
 use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::machine::tests::guest::{Memory, text_of};
-use crate::machine::versions::{KeptState, Rollback, Safeguards, Step, VersionStep};
+use crate::machine::versions::{KeptState, Rollback, Safeguards, VersionAct, VersionStep};
 
 /// The part of a machine that a rollback of the state restores.
 #[derive(Clone)]
@@ -82,14 +82,16 @@ impl Oracle {
             }
             (Some(Act::Upgrade(upgrade)), Outcome::Ok(_)) => self.upgrade(upgrade),
             (Some(Act::Version(VersionStep { step: Some(step) })), outcome) => match (step, outcome) {
-                (Step::Rollback(rollback), Outcome::Ok(answer)) => self.roll_back(rollback, answer, first),
-                (Step::Rollback(rollback), _) => {
+                (VersionAct::Rollback(rollback), Outcome::Ok(answer)) => {
+                    self.roll_back(rollback, answer, first)
+                }
+                (VersionAct::Rollback(rollback), _) => {
                     self.count("stale rollback");
                     // The guard of an upgrade to the same module may have none to return to.
                     self.guard.take_if(|(_, left)| *left == 0 && rollback.module.is_empty());
                 }
-                (Step::Confirm(()), _) => (self.kept, self.guard) = (None, None),
-                (Step::Continue(()), _) => {}
+                (VersionAct::Confirm(()), _) => (self.kept, self.guard) = (None, None),
+                (VersionAct::Continue(()), _) => {}
             },
             _ => {}
         }

@@ -1,0 +1,169 @@
+//! Measures a cluster of three nodes with synced disks and many machines of the guest `courier`.
+//!
+//! `cargo bench --profile release --bench machines -- many [MACHINES]` creates 100,000 machines by default.
+//! It reports the rate of creation, the cost of idle machines, and the time to fail over and to restart.
+//!
+//! `cargo bench --profile release --bench machines -- neighbours [SECONDS] [ROUNDS]` sends 100 commands a
+//! second to a quiet machine on one node: alone, and in turn beside eight machines that burn fuel, flood, or
+//! write large values.
+
+#[path = "process/mod.rs"]
+mod process;
+
+use std::cell::Cell;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use process::{Cluster, Node, report};
+use statehouse::{Client, Error, Outcome};
+
+const COURIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/courier/courier.component.wasm");
+const CREATORS: usize = 100;
+const NEIGHBOURS: usize = 8;
+/// The machines that are used after a pause, and after a failure.
+const SAMPLES: usize = 200;
+
+/// Runs a command, and returns its output and its seconds.
+fn run(node: &Node, arguments: &[&str]) -> (String, f64) {
+    let begun = Instant::now();
+    let done = process::program().args(["--endpoints", node.address()]).args(arguments).output();
+    let done = done.expect("the program starts");
+    assert!(done.status.success(), "{done:?}");
+    (String::from_utf8(done.stdout).expect("text").trim().to_owned(), begun.elapsed().as_secs_f64())
+}
+
+/// Applies a command, and returns its milliseconds.
+async fn apply(client: &Client, machine: &str, command: &str) -> f64 {
+    let begun = Instant::now();
+    match client.apply(machine, command.to_owned()).await {
+        Ok(applied) => assert!(matches!(applied.outcome, Outcome::Ok(_)), "{applied:?}"),
+        Err(why) => assert!(matches!(why, Error::Overloaded(_)) && machine != "quiet", "{why}"),
+    }
+    begun.elapsed().as_secs_f64() * 1_000.0
+}
+
+/// The median and the 99th percentile.
+fn percentiles(mut values: Vec<f64>) -> [f64; 2] {
+    values.sort_by(f64::total_cmp);
+    [50, 99].map(|percent| values[values.len() * percent / 100])
+}
+
+async fn create(client: &Client, module: &str, count: usize) {
+    let tenth = count / 10;
+    let mut rates = Vec::new();
+    for first in (0..count).step_by(tenth) {
+        let begun = Instant::now();
+        let create = async |creator| {
+            for number in (first + creator..first + tenth).step_by(CREATORS) {
+                client.create_machine(&format!("m{number}"), module, "").await.expect("created");
+            }
+        };
+        join_all((0..CREATORS).map(create)).await;
+        rates.push((tenth as f64 / begun.elapsed().as_secs_f64()).round());
+    }
+    println!("created a second, by tenths: {rates:?}");
+}
+
+async fn report_idle(nodes: &[Node]) {
+    let cpu_us = || nodes.iter().map(Node::cpu_us).sum::<u64>();
+    let mut percents = Vec::new();
+    for _ in 0..5 {
+        let before = cpu_us();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        percents.push((cpu_us() - before) as f64 / 100_000.0);
+    }
+    report("all idle nodes, % of a core", percents);
+    report("memory of a node, MiB", nodes.iter().map(|node| (node.memory_bytes() >> 20) as f64).collect());
+}
+
+async fn many(directory: &Path, count: usize) {
+    let mut nodes = Cluster::start(directory).await.nodes;
+    let client = nodes[0].client().with_timeout(Duration::from_secs(300));
+    let module = run(&nodes[0], &["module", "push", COURIER]).0;
+    create(&client, &module, count).await;
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    report_idle(&nodes).await;
+    let samples = |first| (first..count).step_by(count / SAMPLES).map(|number| format!("m{number}"));
+    let mut first_answers = Vec::new();
+    for machine in samples(0) {
+        first_answers.push(apply(&client, &machine, "add 1").await);
+    }
+    println!("first answer of an idle machine, ms: {:.1?} (median, p99)", percentiles(first_answers));
+    for command in ["status", "doctor"] {
+        let (text, seconds) = run(&nodes[0], &[command]);
+        println!("{command}: {} lines in {seconds:.1} s", text.lines().count());
+    }
+
+    drop(nodes.pop());
+    // A command that is forwarded at the moment of the failure has an unknown outcome.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let answers = join_all(samples(1).map(async |machine| apply(&client, &machine, "add 1").await)).await;
+    println!("answer after a node was killed, ms: {:.0?} (median, p99)", percentiles(answers));
+    let begun = Instant::now();
+    nodes.push(Node::serve(&directory.join("3"), 3, Some(nodes[0].address())));
+    println!("restart of that node: {:.1} s", begun.elapsed().as_secs_f64());
+    let restarted = nodes[2].client();
+    let answers = join_all(samples(2).map(async |machine| apply(&restarted, &machine, "add 1").await)).await;
+    println!("answer through it, ms: {:.0?} (median, p99)", percentiles(answers));
+}
+
+/// The quiet machine's median and 99th percentile, while each neighbour has `clients` that send `command`.
+async fn quiet_ms(node: &Node, (clients, command): (usize, &str), time: Duration) -> [f64; 2] {
+    let (quiet, noisy, is_over) = (node.client(), node.client(), Cell::new(false));
+    let neighbour = async |number: usize| {
+        while !is_over.get() {
+            apply(&noisy, &format!("n{}", number % NEIGHBOURS), command).await;
+        }
+    };
+    let measure = tokio::spawn(async move {
+        let (begun, mut latencies) = (Instant::now(), Vec::new());
+        while begun.elapsed() < time {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            latencies.push(apply(&quiet, "quiet", "add 1").await);
+        }
+        // Without the start of the neighbours.
+        percentiles(latencies.split_off(latencies.len() / 5))
+    });
+    let measured = async { (measure.await.expect("no panic"), is_over.set(true)).0 };
+    tokio::join!(measured, join_all((0..clients * NEIGHBOURS).map(neighbour))).0
+}
+
+async fn neighbours(directory: &Path, time: Duration, rounds: usize) {
+    let node = Node::start(directory);
+    let module = run(&node, &["module", "push", COURIER]).0;
+    for name in (0..NEIGHBOURS).map(|number| format!("n{number}")).chain(["quiet".into()]) {
+        node.client().create_machine(&name, &module, "").await.expect("created");
+    }
+    let large = format!("note {}", "x".repeat(100_000));
+    let loads = [
+        ("alone", (0, "")),
+        ("beside fuel", (1, "times 20000 add 0")),
+        ("beside floods", (100, "add 1")),
+        ("beside values of 100 kB", (1, large.as_str())),
+    ];
+    let mut results = loads.map(|_| Vec::new());
+    for _ in 0..rounds {
+        for ((_, load), results) in loads.iter().zip(&mut results) {
+            results.push(quiet_ms(&node, *load, time).await);
+        }
+    }
+    for ((name, _), results) in loads.iter().zip(results) {
+        report(&format!("{name}: median, ms"), results.iter().map(|result| result[0]).collect());
+        report(&format!("{name}: p99, ms"), results.iter().map(|result| result[1]).collect());
+    }
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() {
+    let arguments = Vec::from_iter(std::env::args());
+    let number = |at| arguments.iter().filter_map(|argument| argument.parse::<usize>().ok()).nth(at);
+    let lacks = |word| !arguments.iter().any(|argument| argument == word);
+    if lacks("many") {
+        let (directory, seconds) = (tempfile::tempdir().expect("a directory"), number(0).unwrap_or(5));
+        neighbours(directory.path(), Duration::from_secs(seconds as u64), number(1).unwrap_or(5)).await;
+    }
+    if lacks("neighbours") {
+        many(tempfile::tempdir().expect("a directory").path(), number(0).unwrap_or(100_000)).await;
+    }
+}

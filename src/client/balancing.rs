@@ -1,0 +1,36 @@
+//! Calls about the moves of leaders and replicas.
+
+use super::{Client, RetryPolicy};
+use crate::error::Error;
+use crate::proto::v1::balancing_client::BalancingClient;
+use crate::proto::v1::{self, BalanceOptions, BalanceStatus};
+
+impl Client {
+    /// The balancer's settings, and the replicas that are moving.
+    pub(crate) async fn balance(&self) -> Result<BalanceStatus, Error> {
+        let call = |channel, message| async move { BalancingClient::new(channel).get(message).await };
+        self.call(RetryPolicy::Always, v1::GetBalanceRequest {}, call).await
+    }
+
+    /// Changes the settings that `change` has.
+    pub(crate) async fn configure_balance(&self, change: BalanceOptions) -> Result<BalanceStatus, Error> {
+        let call = |channel, message| async move { BalancingClient::new(channel).configure(message).await };
+        self.call(RetryPolicy::Always, change, call).await
+    }
+
+    /// Lets the balancer move a machine's leader again.
+    pub(crate) async fn unpin_leader(&self, machine: &str) -> Result<(), Error> {
+        let call = |channel, message| async move { BalancingClient::new(channel).unpin(message).await };
+        self.call(RetryPolicy::Always, v1::UnpinLeaderRequest { machine: machine.into() }, call)
+            .await
+            .map(drop)
+    }
+
+    /// Sets the number of a machine's replicas. Returns the names of the nodes that are to have one.
+    pub(crate) async fn set_replicas(&self, machine: &str, replicas: u32) -> Result<Vec<String>, Error> {
+        let call =
+            |channel, message| async move { BalancingClient::new(channel).set_replicas(message).await };
+        let message = v1::SetReplicasRequest { machine: machine.into(), replicas };
+        Ok(self.call(RetryPolicy::Always, message, call).await?.nodes)
+    }
+}

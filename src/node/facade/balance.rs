@@ -1,0 +1,28 @@
+//! The methods of [`Node`] for balancing.
+
+use super::Node;
+use crate::catalog::BalanceSettings;
+use crate::error::Error;
+use crate::node::balancer::BalanceReport;
+
+impl Node {
+    /// The balancer's settings, and the replicas that are moving.
+    pub(crate) fn balance(&self) -> BalanceReport {
+        self.parts.balancer.report()
+    }
+
+    /// Changes the settings that `change` has.
+    pub(crate) async fn configure_balance(&self, change: BalanceSettings) -> Result<(), Error> {
+        self.parts.balancer.configure(&self.requester, change).await
+    }
+
+    /// Lets the balancer move a machine's leader again.
+    pub(crate) async fn unpin_leader(&self, machine: &str) -> Result<(), Error> {
+        self.parts.balancer.unpin(&self.requester, machine).await
+    }
+
+    /// Sets the number of a machine's replicas. Returns the names of the nodes that are to have one.
+    pub(crate) async fn set_replicas(&self, machine: &str, replicas: u32) -> Result<Vec<String>, Error> {
+        self.parts.balancer.set_replicas(&self.requester, machine, replicas).await
+    }
+}

@@ -1,0 +1,84 @@
+//! Keeps heavy machines from delaying light ones.
+//!
+//! A replica is *heavy* for a while after it has used much fuel in one pass of a worker. As long as a light
+//! machine is active too, heavy replicas are applied by workers of low priority, which the system interrupts
+//! for the light one. A machine that is alone keeps the normal priority.
+//!
+//! Fuel decides, because on a busy computer a light pass can take long too. Only the thread and the time of a
+//! batch depend on this, never its result.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use super::Replica;
+use crate::channel::Sender;
+use crate::id::GroupId;
+use crate::time::Clock;
+
+/// A pass with this much fuel, a few milliseconds of work, makes its replica heavy.
+const HEAVY_FUEL_MIN: u64 = 3_000_000;
+
+/// How long a replica stays heavy, and how long a light one counts as active.
+const MEMORY_MS: u64 = 2_000;
+
+/// Chooses the workers for replicas. Its times are milliseconds since the node's start.
+pub struct Fairness {
+    /// Replicas for the workers of low priority; `None` stops one worker.
+    pub(super) heavy: Sender<Option<Arc<Replica>>>,
+    /// The last light machine that was active, and until when it counts.
+    light_group: AtomicU64,
+    light_until_ms: AtomicU64,
+    has_ended: AtomicBool,
+}
+
+impl Fairness {
+    pub fn new(heavy: Sender<Option<Arc<Replica>>>) -> Fairness {
+        let (light_group, light_until_ms, has_ended) = Default::default();
+        Fairness { heavy, light_group, light_until_ms, has_ended }
+    }
+
+    /// Records the fuel that a worker's pass over a replica has taken.
+    pub(super) fn note_pass(&self, replica: &Replica, fuel: u64, now_ms: u64) {
+        match fuel >= HEAVY_FUEL_MIN {
+            true => replica.heavy_until_ms.store(now_ms + MEMORY_MS, Ordering::Relaxed),
+            false => self.note_light(replica, now_ms),
+        }
+    }
+
+    /// Records light work of a replica.
+    pub fn note_light(&self, replica: &Replica, now_ms: u64) {
+        let until_ms = now_ms + MEMORY_MS;
+        // Most calls find the present millisecond recorded, and write nothing to the shared cache line.
+        if self.light_until_ms.load(Ordering::Relaxed) < until_ms
+            && replica.group != GroupId::CATALOG
+            && replica.heavy_until_ms.load(Ordering::Relaxed) <= now_ms
+        {
+            self.light_group.store(replica.group.0, Ordering::Relaxed);
+            self.light_until_ms.store(until_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a light machine other than that of `group` is active.
+    pub fn has_light_neighbour(&self, group: GroupId, now_ms: u64) -> bool {
+        now_ms < self.light_until_ms.load(Ordering::Relaxed)
+            && self.light_group.load(Ordering::Relaxed) != group.0
+    }
+
+    /// Gives a replica to the workers of low priority if it has to give way. Otherwise returns it.
+    pub(super) fn divert(&self, replica: Arc<Replica>, clock: &Clock) -> Option<Arc<Replica>> {
+        let heavy_until_ms = replica.heavy_until_ms.load(Ordering::Relaxed);
+        if heavy_until_ms == 0 || self.has_ended.load(Ordering::Acquire) {
+            return Some(replica);
+        }
+        let now_ms = clock.elapsed_ns() / 1_000_000;
+        if now_ms >= heavy_until_ms || !self.has_light_neighbour(replica.group, now_ms) {
+            return Some(replica);
+        }
+        self.heavy.send(Some(replica)).err().and_then(|closed| closed.0)
+    }
+
+    /// Diverts no more replicas, so that the workers of low priority can stop first.
+    pub fn end(&self) {
+        self.has_ended.store(true, Ordering::Release);
+    }
+}

@@ -1,0 +1,87 @@
+//! Selects the machines that a round of periodic work visits, so that its cost does not grow with the number
+//! of idle machines.
+//!
+//! A round has every machine whose replica has applied something since the last round, and the next
+//! [`TURN_MACHINES`] of all. So work that only time makes due can be one cycle late.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
+
+use super::Replica;
+use super::context::NodeContext;
+use super::machine::Machine;
+use super::registry::Registry;
+use crate::id::GroupId;
+
+/// The machines whose turn it is in one round.
+const TURN_MACHINES: usize = 1_000;
+
+/// The periodic jobs. Each has one [`Sweep`].
+#[derive(Clone, Copy)]
+pub enum Sweeper {
+    Upkeep = 0,
+    Leases = 1,
+}
+
+/// For each sweep, the groups that have been active since its last round.
+#[derive(Default)]
+pub struct Activity([Mutex<Vec<GroupId>>; 2]);
+
+impl Activity {
+    /// Records that a replica has published a new state.
+    pub(super) fn note(&self, replica: &Replica) {
+        let known = replica.sweeps.swap(u8::MAX, Ordering::AcqRel);
+        for (_, active) in self.0.iter().enumerate().filter(|(bit, _)| known & (1 << bit) == 0) {
+            active.lock().push(replica.group);
+        }
+    }
+}
+
+/// The position of a periodic job among the machines.
+pub struct Sweep {
+    sweeper: Sweeper,
+    /// The name of the last machine that had its turn; empty at the start of a cycle.
+    after: String,
+}
+
+/// The machines of one round.
+pub struct Visit<'a> {
+    /// Some may occur twice.
+    pub machines: Vec<Arc<Machine>>,
+    /// The registry, if the round ends a cycle.
+    cycle_end: Option<&'a Registry>,
+}
+
+impl Sweep {
+    pub fn new(sweeper: Sweeper) -> Sweep {
+        Sweep { sweeper, after: String::new() }
+    }
+
+    pub fn next<'a>(&mut self, registry: &'a Registry, context: &NodeContext) -> Visit<'a> {
+        let mut machines = registry.page(&self.after, TURN_MACHINES);
+        let is_whole = self.after.is_empty() && machines.len() < TURN_MACHINES;
+        self.after = machines.get(TURN_MACHINES - 1).map(|it| it.record.name.clone()).unwrap_or_default();
+        let bit = self.sweeper as usize;
+        let active = std::mem::take(&mut *context.activity.0[bit].lock());
+        for machine in active.into_iter().filter_map(|group| registry.by_group(group)) {
+            let Some(replica) = machine.replica() else { continue };
+            replica.sweeps.fetch_and(!(1 << bit), Ordering::AcqRel);
+            if !is_whole {
+                machines.push(machine);
+            }
+        }
+        Visit { machines, cycle_end: self.after.is_empty().then_some(registry) }
+    }
+}
+
+impl Visit<'_> {
+    /// At the end of a cycle, removes the entries of the groups that have no replica here any more.
+    pub fn forget_closed<T>(&self, entries: &mut HashMap<GroupId, T>) {
+        if let Some(registry) = self.cycle_end {
+            entries.retain(|group, _| registry.replica_of(*group).is_some());
+        }
+    }
+}

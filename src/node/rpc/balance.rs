@@ -1,0 +1,29 @@
+//! The messages between the balancer and the nodes.
+
+use prost::Message;
+
+use super::Transfer;
+
+/// A node's report for the balancer. The first three lists have an element for each machine that it leads.
+#[derive(Clone, PartialEq, Message)]
+pub struct LoadReport {
+    #[prost(uint64, repeated, tag = "1")]
+    pub groups: Vec<u64>,
+    /// The estimated time that the machine's commands have taken since the node started.
+    #[prost(uint64, repeated, tag = "2")]
+    pub work_us: Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub bytes: Vec<u64>,
+    /// The groups whose replicas on this node have many watchers.
+    #[prost(uint64, repeated, tag = "4")]
+    pub watched: Vec<u64>,
+    /// The groups whose replicas on this node are halted, or not open yet.
+    #[prost(uint64, repeated, tag = "5")]
+    pub unfit: Vec<u64>,
+    #[prost(bool, tag = "6")]
+    pub is_disk_low: bool,
+}
+
+/// Transfers of leaderships.
+#[derive(Clone, PartialEq, Message)]
+pub struct Transfers(#[prost(message, repeated, tag = "1")] pub Vec<Transfer>);
