@@ -5,8 +5,8 @@
 //!
 //! | row | meaning |
 //! | --- | --- |
-//! | `Vh` | the [`History`] |
-//! | `Vs` | the [`Safeguards`], while there are any |
+//! | `Vh` | the `History` |
+//! | `Vs` | the `Safeguards`, while there are any |
 //! | `Vu` generation table key | an undo row: the value of that key before the upgrade |
 //! | `Vm` number | a chunk of the state that a resident guest saved for the upgrade |
 //!
