@@ -23,9 +23,9 @@ impl RehearsalsService {
     }
 
     fn checked(&self, caller: &Caller, id: Option<RehearsalId>) -> Result<(String, (NodeId, u64)), Status> {
+        self.check(caller, id.as_ref().map_or("", |id| id.machine.as_str()))?;
         let missing = || refused(Error::Invalid("the request needs the `id` that `Start` returned".into()));
         let RehearsalId { machine, node, number } = id.ok_or_else(missing)?;
-        self.check(caller, &machine)?;
         Ok((machine, (NodeId(node), number)))
     }
 }
