@@ -222,7 +222,10 @@ fn replicas_spread_over_zones_outlive_one_and_are_rebuilt_for_a_lost_node() {
     site.start_nodes(&[2]);
     wait_spread(&site);
 
-    assert!(site.run("machine replicas sum 5").ok().contains("on n0, n1, n2, n3\nit gets the rest of its 5"));
+    // A node takes a replica only after it has deleted the one that has just moved away.
+    WAIT.until("all nodes take a replica", || {
+        site.run("machine replicas sum 5").ok().contains("on n0, n1, n2, n3\nit gets the rest of its 5")
+    });
     site.wait_verified("sum", 4);
     site.run("machine replicas sum 1").ok();
     site.wait_verified("sum", 1);
