@@ -6,7 +6,7 @@
 //!   on another node. The cost of a message is the difference in the nodes' processor time, until all have
 //!   arrived.
 //! - Endless messages: the latency of a lone client of another machine, in turn without and beside two
-//!   machines that message each other for ever.
+//!   machines that message each other endlessly.
 //! - Waiting timers: the processor time of idle nodes, without timers and with a million.
 //!
 //! `cargo bench --profile release --bench messages -- [SECONDS] [ROUNDS]`: 5 seconds and 5 rounds by default.

@@ -315,7 +315,7 @@ impl MultiRaft {
             .unwrap_or_else(|panic| Err(reason_of(panic.as_ref())));
         match opened {
             Ok(mut group) => {
-                if self.config.sleep_after_ticks > 0 && self.awake.len() >= wake_queue::OPENED_AWAKE_MAX {
+                if self.config.sleep_after_ticks > 0 && self.awake.len() >= wake_queue::AWAKE_GROUPS_MAX {
                     group.start_asleep();
                     self.wake_queue.push(id);
                 }

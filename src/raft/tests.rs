@@ -325,6 +325,9 @@ fn a_verdict_goes_into_the_log_whatever_waits_for_the_machine() {
     }
     assert!(out.proposed.is_empty(), "two batches are in the log and not applied: the third waits");
     assert_eq!(bench.propose(3..4).refused.len(), 1, "and no more may wait");
+    let other = GroupId(8);
+    bench.handle([Input::Open(Box::new(new_group(other))), propose(other, 4)]);
+    assert_eq!(bench.multi_raft.held_bytes(), 4 * 84, "the node has no room either");
     let operation = Operation::from(Act::Verdict(ExhaustionDecision {
         index: 2,
         exhausted: true,

@@ -13,7 +13,7 @@ use crate::id::{GroupId, NodeId};
 pub(super) const TICK_GROUPS_MAX: usize = 50;
 
 /// While this many groups are awake, only one queued group wakes at a tick, and groups open asleep.
-pub(super) const OPENED_AWAKE_MAX: usize = 1_200;
+pub(super) const AWAKE_GROUPS_MAX: usize = 1_200;
 
 /// The sleeping groups that have work to do.
 pub(super) struct WakeQueue {
@@ -59,7 +59,7 @@ impl WakeQueue {
     /// Counts a tick at which `awake` groups are awake, and returns the groups to wake.
     pub(super) fn tick(&mut self, awake: usize) -> Vec<GroupId> {
         self.ticks += 1;
-        let count = if awake < OPENED_AWAKE_MAX { TICK_GROUPS_MAX } else { 1 };
+        let count = if awake < AWAKE_GROUPS_MAX { TICK_GROUPS_MAX } else { 1 };
         let mut due = Vec::from_iter(self.queue.drain(..count.min(self.queue.len())));
         if self.ticks.is_multiple_of(self.election_ticks) {
             // A group that still lacks the node is left behind again. One that was closed or has replaced the
@@ -83,6 +83,6 @@ mod tests {
         assert!(queue.is_absent(node));
         queue.heard(node);
         assert!(!queue.is_absent(node));
-        assert_eq!([0, OPENED_AWAKE_MAX, 0, 0, 0].map(|awake| queue.tick(awake).len()), [50, 1, 50, 17, 0]);
+        assert_eq!([0, AWAKE_GROUPS_MAX, 0, 0, 0].map(|awake| queue.tick(awake).len()), [50, 1, 50, 17, 0]);
     }
 }

@@ -38,7 +38,7 @@ impl ClusterMembership {
             let failed = Mutex::default();
             for _ in 0..TRIES {
                 let led = stream::iter(self.router.led_replicas());
-                let led = led.map(|(replica, _)| self.hand_over(replica, &failed));
+                let led = led.map(|replica| self.hand_over(replica, &failed));
                 let handed =
                     led.buffer_unordered(AT_A_TIME).fold(Handed::Nothing, async |all, one| all.max(one));
                 if handed.await == Handed::Nothing {

@@ -15,10 +15,9 @@ use crate::node::rpc::{RpcMethod, RpcResult};
 use crate::raft::{GroupStatus, Input};
 
 impl Router {
-    /// The groups that this node leads, with their terms.
-    pub fn led_replicas(&self) -> Vec<(Arc<Replica>, u64)> {
-        let led = |replica: Arc<Replica>| replica.leading_term().map(|term| (replica, term.0));
-        self.registry.replicas().into_iter().filter_map(led).collect()
+    /// The replicas on this node that lead their groups.
+    pub fn led_replicas(&self) -> Vec<Arc<Replica>> {
+        self.registry.replicas().into_iter().filter(|replica| replica.is_leader()).collect()
     }
 
     /// The status of a group on this node; `None` if it is not open.
