@@ -281,6 +281,14 @@ impl MultiRaft {
     /// Wakes the sleeping groups that have a replica on a silent node. Of many, only those that need another
     /// leader wake: in turn, and the most recently used first.
     fn node_unreachable(&mut self, now: Now, node: NodeId, out: &mut Output) {
+        // An idle leader could fall asleep before it next checks its quorum, and then never step down.
+        for id in &self.awake {
+            if let Some(Slot::Open(group)) = self.groups.get_mut(id)
+                && group.has_replica_on(node)
+            {
+                group.wake();
+            }
+        }
         let concerned = self.groups.iter().filter_map(|(id, slot)| match slot {
             Slot::Open(group) if !group.awake && group.has_replica_on(node) => {
                 Some((Reverse(group.slept_at_ms()), *id, group.is_led_from(node)))

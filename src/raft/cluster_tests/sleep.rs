@@ -131,3 +131,17 @@ fn on_a_crowded_node_a_group_sleeps_without_an_absent_replica_which_catches_up_w
     assert_eq!(cluster.applied(3), cluster.applied(1));
     assert!((1..=3).all(|node| !cluster.status(node).awake));
 }
+
+#[test]
+fn an_idle_leader_steps_down_without_its_majority_whenever_that_falls_silent() {
+    let config = |node| MultiRaftConfig { sleep_after_ticks: 50, ..config(node) };
+    for idle_ticks in 0..60 {
+        let mut cluster = Cluster::with(2, 2, config);
+        cluster.tick(idle_ticks);
+        cluster.down.insert(2);
+        cluster.tick(5);
+        cluster.give(1, Input::NodeSilent(NodeId(2)));
+        cluster.tick(60);
+        assert_ne!(cluster.status(1).standing.role, Role::Leader, "after {idle_ticks} idle ticks");
+    }
+}
