@@ -97,6 +97,7 @@ impl Backups {
         let archiver = request.hold_log.then_some(request.archiver);
         if let Some(archiver) = archiver {
             context.log_holds.begin(replica.group, archiver, applied_state.index);
+            self.share_hold(replica.group, archiver);
         }
         if applied_state.encode() == request.unless_head {
             return Ok(StepResponse { head: request.unless_head, ..StepResponse::default() });
@@ -183,6 +184,9 @@ impl Backups {
         let (context, group, after) = (self.context.clone(), GroupId(request.group), Index(request.after));
         let applied = self.exported_machine(group)?.serving()?.replica.read_state().applied.index;
         context.log_holds.advance(group, request.archiver, after, request.standby);
+        if !request.standby {
+            self.share_hold(group, request.archiver);
+        }
         if applied <= after || request.hold_only {
             return Ok(StepResponse::default());
         }

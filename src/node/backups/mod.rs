@@ -4,11 +4,13 @@
 //! - `export`, `import`: the steps of a backup and of a restore; `transfers`: those in progress
 //! - `scheduled`: records the events of the node's schedule
 //! - `deletion`: lets archivers finish with a machine that is deleted
+//! - `other_replicas`: lets archivers go on with the log of another replica
 //! - `recover`: makes a cluster of one node from a data directory
 
 mod deletion;
 mod export;
 mod import;
+mod other_replicas;
 pub mod recover;
 mod scheduled;
 mod transfers;
@@ -115,11 +117,17 @@ impl Backups {
             .by_group(GroupId(group))
             .is_some_and(|machine| machine.serving().is_ok() && !machine.is_read_elsewhere());
         let catalog = self.catalog.load_full();
-        match catalog.machine_of(GroupId(group)) {
+        let response = match catalog.machine_of(GroupId(group)) {
             Some(record) if !serves && !self.peers.replicas_elsewhere(record).is_empty() => {
-                step_response(self.router.ask_any(record, forwarded()).await?)
+                self.router.ask_any(record, forwarded()).await.and_then(step_response)
             }
-            _ => Box::pin(self.export_here(step)).await,
+            _ => Box::pin(self.export_here(step.clone())).await,
+        };
+        match (response, step) {
+            (Err(why @ Error::NotFound(_)), ExportStep::Log(request)) => {
+                self.read_log_elsewhere(request).await.ok_or(why)
+            }
+            (response, _) => response,
         }
     }
 

@@ -1,4 +1,7 @@
 //! Keeps entries in the log until every archiver has them. A hold ends unless it is renewed.
+//!
+//! An archiver reads from one replica, which shares its hold with the others. So the archive goes on without
+//! a gap when that replica fails or moves.
 
 use std::collections::HashMap;
 
@@ -11,6 +14,9 @@ use crate::time::Clock;
 const HOLD_MS: u64 = 300_000;
 /// An archiver counts as running for this long after it has read the log.
 const RUNNING_MS: u64 = 30_000;
+/// The least time after which a hold is shared again: if it has moved, and if it has not.
+const SHARE_MOVED_MS: u64 = 10_000;
+const SHARE_UNMOVED_MS: u64 = HOLD_MS / 3;
 /// The most holds on one log. Another one replaces the hold that would end first.
 const HOLDS_MAX: usize = 32;
 
@@ -22,6 +28,8 @@ struct Hold {
     end_ms: u64,
     /// Until when the archiver counts as running.
     running_ms: u64,
+    /// The index that was last shared with the other replicas, and when.
+    shared: Option<(Index, u64)>,
 }
 
 type Holds = HashMap<GroupId, Vec<Hold>>;
@@ -42,7 +50,10 @@ impl LogHolds {
         let mut all = self.live();
         let holds = all.entry(group).or_default();
         if !holds.iter().any(|hold| hold.archiver == archiver) {
-            add(holds, Hold { archiver, index, end_ms: self.now_ms() + HOLD_MS, running_ms: 0 });
+            add(
+                holds,
+                Hold { archiver, index, end_ms: self.now_ms() + HOLD_MS, running_ms: 0, shared: None },
+            );
         }
     }
 
@@ -51,8 +62,19 @@ impl LogHolds {
         let (mut all, now_ms) = (self.holds.lock(), self.now_ms());
         let running_ms = if is_standby { 0 } else { now_ms + RUNNING_MS };
         let holds = all.entry(group).or_default();
-        holds.retain(|hold| hold.archiver != archiver);
-        add(holds, Hold { archiver, index, end_ms: now_ms + HOLD_MS, running_ms });
+        let shared =
+            holds.extract_if(.., |hold| hold.archiver == archiver).next().and_then(|hold| hold.shared);
+        add(holds, Hold { archiver, index, end_ms: now_ms + HOLD_MS, running_ms, shared });
+    }
+
+    /// The index of the archiver's hold, if it is time to share it with the other replicas.
+    pub fn take_share(&self, group: GroupId, archiver: u64) -> Option<Index> {
+        let (mut all, now_ms) = (self.holds.lock(), self.now_ms());
+        let hold = all.get_mut(&group)?.iter_mut().find(|hold| hold.archiver == archiver)?;
+        let due_ms = hold.shared.map_or(0, |(index, shared_ms)| {
+            shared_ms + if index == hold.index { SHARE_UNMOVED_MS } else { SHARE_MOVED_MS }
+        });
+        (now_ms >= due_ms).then(|| hold.shared.insert((hold.index, now_ms)).0)
     }
 
     /// Renews the holds of an archiver: its first backup must end before its log is archived.
@@ -110,5 +132,14 @@ mod tests {
         holds.advance(group, 1, Index(15), true);
         assert_eq!((holds.limit(group), holds.archived(group)), (Some(Index(15)), Some(Index(20))));
         assert_eq!(holds.limit(GroupId(2)), None);
+    }
+
+    #[test]
+    fn a_new_hold_is_shared_at_once_and_not_again_with_each_move() {
+        let (holds, group) = (LogHolds::new(Clock::start()), GroupId(1));
+        holds.begin(group, 1, Index(10));
+        assert_eq!([holds.take_share(group, 1), holds.take_share(group, 2)], [Some(Index(10)), None]);
+        holds.advance(group, 1, Index(20), false);
+        assert_eq!(holds.take_share(group, 1), None);
     }
 }

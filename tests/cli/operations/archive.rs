@@ -226,3 +226,46 @@ fn a_node_that_stands_by_takes_over_without_a_gap() {
     assert_eq!(metric(&b, "backup_archive_gaps_total"), 0);
     assert_eq!(restored_sum(&b, &location, &["--to", &between]), "1");
 }
+
+/// Adds 1 and 10 to `sum` while the archiver is stopped, and then calls `meanwhile`. Checks that the moment
+/// between the two commands can be restored.
+fn check_no_gap(archiver: &Background, location: &str, node: &Node, meanwhile: impl FnOnce()) {
+    archiver.signal(Signal::STOP);
+    node.run(["apply", "sum", "1"]).ok();
+    let between = moment();
+    node.run(["apply", "sum", "10"]).ok();
+    meanwhile();
+    archiver.signal(Signal::CONT);
+    wait_covered(location, &moment());
+    assert_eq!(restored_sum(node, location, &["--to", &between]), "1");
+}
+
+#[test]
+fn a_new_replica_on_the_node_that_an_archiver_reads_makes_no_gap() {
+    let root = directory();
+    let (location, a) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));
+    a.run(["balance", "pause"]).ok();
+    a.run(["machine", "replicas", "sum", "1"]).ok();
+    let b = start(root.path(), "b", &["--join", &a.client]);
+    check_no_gap(&archiver(&b, &location), &location, &a, || {
+        truncate_log(&a);
+        a.run(["machine", "replicas", "sum", "2"]).ok();
+        wait_replicated(&b, "sum", 2);
+    });
+}
+
+#[test]
+fn a_failure_of_the_node_that_an_archiver_reads_makes_no_gap() {
+    let root = directory();
+    let (location, a) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));
+    let [b, c] = ["b", "c"].map(|name| start(root.path(), name, &["--join", &a.client]));
+    wait_replicated(&a, "sum", 3);
+    let mut command = program();
+    command.args(["--endpoints", &format!("{},{}", a.client, b.client)]);
+    let archiver = Background::start(command.args(["backup", &location, "--every", "1h", "--archive-log"]));
+    wait_covered(&location, &moment());
+    check_no_gap(&archiver, &location, &b, || {
+        [&b, &c].into_iter().for_each(truncate_log);
+        a.kill();
+    });
+}
