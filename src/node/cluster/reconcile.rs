@@ -234,7 +234,13 @@ impl Reconciler {
             }
             let (record, open) = (record.clone(), machine.open.clone());
             let (module, world) = (record.module()?, machine.world);
-            self.registry.insert(Arc::new(Machine { record, module, world, open }));
+            self.registry.insert(Arc::new(Machine {
+                record,
+                module,
+                world,
+                open,
+                last_leader: Mutex::default(),
+            }));
         }
         Ok(())
     }
@@ -266,7 +272,7 @@ impl Reconciler {
             let (router, replica) = (self.router.clone(), parts.replica.clone());
             self.lifecycle.spawn(async move { router.campaign_until_led(replica).await });
         }
-        Ok(Machine { record: record.clone(), module, world, open })
+        Ok(Machine { record: record.clone(), module, world, open, last_leader: Mutex::default() })
     }
 
     /// Whether a group is new, and this node is to lead it first. The founders take turns, so that leaders

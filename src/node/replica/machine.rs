@@ -12,7 +12,7 @@ use super::replay_source::ReplaySource;
 use super::{ReadState, Replica, query_log};
 use crate::catalog::MachineRecord;
 use crate::error::{Error, Fault};
-use crate::id::{Digest, Index, LogTime, StateHash};
+use crate::id::{Digest, Index, LogTime, NodeId, StateHash};
 use crate::limit::{Limit, Rate};
 use crate::machine::batch::AppliedState;
 use crate::machine::crashes::Crashes;
@@ -58,9 +58,11 @@ pub struct Machine {
     pub world: World,
     /// The open machine, or why it is not open here.
     pub open: Result<Arc<OpenMachine>, NotOpen>,
+    /// Without a replica here: the node that answered the last forwarded operation as the leader.
+    pub last_leader: Mutex<Option<NodeId>>,
 }
 
-thread_safe!(Machine: record, module, world, open);
+thread_safe!(Machine: record, module, world, open, last_leader);
 
 /// Why a machine of the catalog is not open on this node.
 #[derive(Clone, Debug)]

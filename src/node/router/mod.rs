@@ -335,8 +335,12 @@ impl Router {
         }
     }
 
-    /// A node that has a replica of a group without one here: it knows more about the leader.
+    /// A node that has a replica of a group without one here: it leads, or knows more about the leader.
     fn some_replica(&self, group: GroupId) -> Leader {
+        let last_leader = self.registry.by_group(group).and_then(|machine| *machine.last_leader.lock());
+        if let Some(node) = last_leader.filter(|node| self.peers.is_reachable(*node)) {
+            return Leader::At(node);
+        }
         let catalog = self.catalog.load();
         let Some(record) = catalog.machine_of(group) else { return Leader::Unknown };
         self.peers.replicas_elsewhere(record).first().map_or(Leader::Unknown, |node| Leader::At(*node))
@@ -363,6 +367,9 @@ impl Router {
         let answer = self.ask(node, question, timeout).await;
         self.context.metrics.stages.forward.observe(seconds(clock.elapsed_ns() - begun_ns));
         drop(span);
+        if let Some(machine) = self.registry.by_group(group).filter(|machine| machine.open.is_err()) {
+            *machine.last_leader.lock() = answer.is_ok().then_some(node);
+        }
         answer?.into_outcome()
     }
 

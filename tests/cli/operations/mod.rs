@@ -5,6 +5,7 @@ mod addresses;
 mod archive;
 mod backups;
 mod damaged_backups;
+mod forwarding;
 mod full_disk;
 mod health;
 mod locations;
