@@ -61,7 +61,7 @@ impl Host {
     pub(crate) fn settle(&mut self, receipt: Receipt) -> Result<(Attempt, Done), Error> {
         let sent = self.sent(receipt.id)?;
         let kind = if sent.reply.is_some() { Kind::Reply } else { sent.kind() };
-        self.attempt(sent.id, kind, Step::Settle(Receipts { receipts: vec![receipt] }))
+        self.attempt(sent.id, kind, Step::Settle(Receipts::from(vec![receipt])))
     }
 
     /// Applies a command as a message from the machine `sender`. The batch has the command's own outcome. If

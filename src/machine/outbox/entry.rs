@@ -153,4 +153,13 @@ impl fmt::Display for Receipt {
 pub(crate) struct Receipts {
     #[prost(message, repeated, tag = "1")]
     pub receipts: Vec<Receipt>,
+    /// The hops of the delivery that they end. See `chain`.
+    #[prost(uint32, tag = "2")]
+    pub hops: u32,
+}
+
+impl From<Vec<Receipt>> for Receipts {
+    fn from(receipts: Vec<Receipt>) -> Receipts {
+        Receipts { receipts, hops: 0 }
+    }
 }

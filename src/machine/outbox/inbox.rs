@@ -41,6 +41,9 @@ pub struct Delivery {
     /// applied them before the right was revoked.
     #[prost(bool, tag = "4")]
     pub(crate) is_denied: bool,
+    /// How many messages, each caused by the one before, have led to these. See `chain`.
+    #[prost(uint32, tag = "5")]
+    pub(crate) hops: u32,
 }
 
 /// One message of a delivery.
@@ -139,7 +142,7 @@ impl<'a> BatchRun<'a> {
             }
         }
         self.host_rows().0.put(Table::Leases, key, Some(inbox.encode_to_vec().into()));
-        Ok(Outcome::Ok(Receipts { receipts }.encode_to_vec().into()))
+        Ok(Outcome::Ok(Receipts::from(receipts).encode_to_vec().into()))
     }
 
     fn receive(&mut self, delivery: &Delivery, message: &Envelope) -> Result<Receipt, Abort<'a>> {

@@ -12,15 +12,17 @@
 //! - `entry`: the entries and their outcomes; `rows`: their storage, and the leader's reads
 //! - `calls`: the contract's interface `messages`
 //! - `steps`: the operations that fire timers, end messages and webhooks, and serve operators
-//! - `inbox`: the receiver's side of messages
+//! - `inbox`: the receiver's side of messages; `chain`: counts messages that cause each other
 
 mod calls;
+mod chain;
 mod entry;
 mod inbox;
 mod rows;
 mod steps;
 
 pub(crate) use self::calls::{Origin, SendFailure};
+pub(crate) use self::chain::hops_after;
 pub(crate) use self::entry::{Entry, Kind, Lane, Receipt, Receipts, Status};
 pub use self::inbox::Delivery;
 pub(crate) use self::inbox::Envelope;

@@ -43,7 +43,7 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
         "!drop" => Step::Drop(ids()),
         "!pause" | "!resume" => Step::Pause(name == "!pause"),
         "!fork-outbox" => Step::Fork(()),
-        "!settle" => Step::Settle(Receipts { receipts: rest.split(", ").map(receipt).collect() }),
+        "!settle" => Step::Settle(Receipts::from(Vec::from_iter(rest.split(", ").map(receipt)))),
         "!postpone" => {
             let [id, due_ms, retry_after_ms, reason] = words(rest);
             let (id, due_ms, retry_after_ms) = (number(id), number(due_ms), number(retry_after_ms));
@@ -87,7 +87,7 @@ fn delivery(text: &str, is_denied: bool) -> Delivery {
     };
     let messages = messages.split(", ").map(envelope).collect();
     let mut delivery =
-        Delivery { sender: sender.to_owned(), since_ms: number(since_ms), messages, is_denied: false };
+        Delivery { sender: sender.to_owned(), since_ms: number(since_ms), messages, ..Delivery::default() };
     if is_denied {
         delivery.deny();
     }

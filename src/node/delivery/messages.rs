@@ -33,9 +33,9 @@ impl Deliveries {
                 delivery.deny();
             }
         }
-        let is_denied = delivery.is_denied;
+        let Delivery { is_denied, hops, .. } = delivery;
         let receipts = self.receipts_of(sender, user, &receiver, delivery).await?;
-        self.propose(sender, Step::Settle(receipts)).await?;
+        self.propose(sender, Step::Settle(Receipts { hops, ..receipts })).await?;
         if is_denied {
             tokio::time::sleep(DENIED_PAUSE).await;
         }
@@ -82,9 +82,7 @@ impl Deliveries {
                         format!("no machine is called {receiver:?}"),
                     ),
                 };
-                return Ok(Receipts {
-                    receipts: delivery.messages.iter().map(|message| receipt(message.id)).collect(),
-                });
+                return Ok(Vec::from_iter(delivery.messages.iter().map(|message| receipt(message.id))).into());
             }
             Err(why) => return Err(why),
         };

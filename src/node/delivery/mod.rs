@@ -119,7 +119,10 @@ impl Deliveries {
         let mut listed_forks = None;
         // The state is read after the signal, so that it has the entries that were reported.
         while let Some(queued) = signal.take(sender.term).filter(|_| sender.is_leading()) {
-            queued.into_iter().for_each(|(lane, due_ms)| schedule.add(lane, due_ms));
+            for (lane, entries) in queued {
+                schedule.add(lane.clone(), entries.due_ms);
+                schedule.note_hops(&lane, entries.hops);
+            }
             // A rollback of the state restores entries without reporting them.
             let (forks, state) = (sender.replica.forks(), sender.replica.read_state());
             if !state.applied.is_rolling_back && listed_forks.replace(forks) != Some(forks) {
@@ -168,7 +171,7 @@ impl Deliveries {
             }
             for due in rounds {
                 let (id, lane) = (due[0].id, lane.clone());
-                let work = self.work(sender, &state, &lane, due)?;
+                let work = self.work(sender, &state, &lane, due, schedule.hops(&lane))?;
                 jobs.push(Box::pin(async move { (lane, id, work.await) }));
             }
         }
@@ -183,12 +186,13 @@ impl Deliveries {
         state: &ReadState,
         lane: &Lane,
         due: Vec<Due>,
+        hops: u32,
     ) -> Result<BoxFuture<'a, Result<(), Error>>, Fault> {
         Ok(match lane.clone() {
             Lane::Timers => Box::pin(self.fire(sender, due)),
             Lane::Machine(receiver) => {
                 let delivery = Delivery::read(&*state.view, &sender.record.name, &due)?;
-                Box::pin(self.deliver(sender, receiver, delivery))
+                Box::pin(self.deliver(sender, receiver, Delivery { hops, ..delivery }))
             }
             Lane::Destination(destination) => Box::pin(self.post(sender, destination, due[0])),
         })

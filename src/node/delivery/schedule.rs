@@ -16,6 +16,9 @@ const HORIZON_MS: u64 = 1_000;
 /// The pause of a lane after a job has failed. Each further failure doubles it.
 const PAUSE_MS_FIRST: u64 = 25;
 const PAUSE_MS_MAX: u64 = 2_000;
+/// A chain of messages has this many hops at full speed. After those, a lane pauses after each delivery.
+const FAST_HOPS_MAX: u32 = 100;
+const CHAIN_PAUSE_MS: u64 = 100;
 
 /// The lanes that may have entries. Times are log time.
 #[derive(Default)]
@@ -37,6 +40,9 @@ struct LaneState {
     /// The jobs that have failed in a row, and the end of the pause after them.
     failures: u32,
     resume_ms: u64,
+    /// The least hops of the entries that were noted between the last two jobs, and since the last.
+    hops: u32,
+    next_hops: Option<u32>,
 }
 
 impl Schedule {
@@ -46,6 +52,18 @@ impl Schedule {
             self.lanes.entry(lane.clone()).or_insert(LaneState { floor_ms: due_ms, ..LaneState::default() });
         state.floor_ms = state.floor_ms.min(due_ms);
         self.plan(&lane, due_ms);
+    }
+
+    /// Notes the hops of the entries that were just added to a lane.
+    pub fn note_hops(&mut self, lane: &Lane, hops: u32) {
+        if let (Lane::Machine(_), Some(state)) = (lane, self.lanes.get_mut(lane)) {
+            state.next_hops = Some(state.next_hops.map_or(hops, |known| known.min(hops)));
+        }
+    }
+
+    /// The hops of a lane's last job.
+    pub fn hops(&self, lane: &Lane) -> u32 {
+        self.lanes.get(lane).map_or(0, |state| state.hops)
     }
 
     /// Whether a lane may have entries.
@@ -102,6 +120,7 @@ impl Schedule {
         let jobs = due.chunks(job_entries).take(jobs_max - state.running.len());
         let jobs: Vec<Vec<Due>> = jobs.map(<[Due]>::to_vec).collect();
         state.running.extend(jobs.iter().map(|job| job[0].id));
+        state.hops = state.next_hops.take_if(|_| !jobs.is_empty()).unwrap_or(state.hops);
         match later.first() {
             Some(next) => self.plan(lane, next.due_ms),
             None if until_ms < u64::MAX => self.plan(lane, until_ms),
@@ -115,11 +134,13 @@ impl Schedule {
     pub fn finish(&mut self, lane: &Lane, id: u64, is_success: bool, now_ms: u64) {
         let Some(state) = self.lanes.get_mut(lane) else { return };
         state.running.retain(|running| *running != id);
-        if is_success {
-            state.failures = 0;
-        } else {
-            state.resume_ms = now_ms + (PAUSE_MS_FIRST << state.failures.min(10)).min(PAUSE_MS_MAX);
-            state.failures += 1;
+        let pause_ms = match is_success {
+            true => (state.hops > FAST_HOPS_MAX).then_some(CHAIN_PAUSE_MS),
+            false => Some((PAUSE_MS_FIRST << state.failures.min(10)).min(PAUSE_MS_MAX)),
+        };
+        state.failures = if is_success { 0 } else { state.failures + 1 };
+        if let Some(pause_ms) = pause_ms {
+            state.resume_ms = now_ms + pause_ms;
             if let Some(visit_ms) = state.visit_ms.take() {
                 self.visits.remove(&(visit_ms, lane.clone()));
             }
@@ -188,6 +209,28 @@ mod tests {
         assert!(rig.start(5_000_000).is_empty());
         assert_eq!((rig.scans, rig.schedule.next_ms(true)), (0, Some(5_000_001)));
         assert_eq!(rig.start(5_000_001), [[Due { due_ms: 5_000_001, id: 1 }]]);
+    }
+
+    #[test]
+    fn a_long_chain_pauses_its_lane_until_a_message_begins_another_chain() {
+        let (mut rig, lane, mut now_ms, mut id) = (Rig::default(), Lane::Machine("pong".into()), 100, 0);
+        // Queues messages at the moment when the last delivery has ended, and returns their delay.
+        let mut delay_ms = |hops: &[u32]| {
+            for hops in hops {
+                id += 1;
+                rig.add(&lane, now_ms, id);
+                rig.schedule.note_hops(&lane, *hops);
+            }
+            let queued_ms = now_ms;
+            now_ms = rig.schedule.next_ms(true).unwrap().max(now_ms);
+            let job = rig.start(now_ms).remove(0);
+            assert_eq!(Some(&rig.schedule.hops(&lane)), hops.iter().min());
+            rig.finish(&lane, &job, now_ms);
+            now_ms - queued_ms
+        };
+        assert!((0..=FAST_HOPS_MAX + 1).all(|hops| delay_ms(&[hops]) == 0));
+        assert_eq!([delay_ms(&[102]), delay_ms(&[u32::MAX]), delay_ms(&[500, 0])], [CHAIN_PAUSE_MS; 3]);
+        assert_eq!(delay_ms(&[0]), 0);
     }
 
     #[test]

@@ -115,7 +115,7 @@ fn still_due(sender: &Sender, due: Due) -> Result<Option<Entry>, Error> {
 }
 
 fn settle(receipt: Receipt) -> Step {
-    Step::Settle(Receipts { receipts: vec![receipt] })
+    Step::Settle(Receipts::from(vec![receipt]))
 }
 
 /// The outcome of a webhook whose destination does not exist, or does not admit its machine.

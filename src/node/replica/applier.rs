@@ -17,7 +17,7 @@ use super::{CommittedEntry, HaltEnd, ReadState, Replica};
 use crate::error::{Error, Fault};
 use crate::id::{Digest, GroupId, Index, Term};
 use crate::machine::apply::{Applied, Note};
-use crate::machine::batch::{Act, AppliedState, Batch, ExhaustionDecision};
+use crate::machine::batch::{Act, AppliedState, Batch, ExhaustionDecision, Operation};
 use crate::machine::call::LogLevel;
 use crate::machine::event;
 use crate::machine::failed_inputs;
@@ -333,7 +333,7 @@ impl Applier {
             self.applied_state.index = entry.index;
             context.state.write(self.group, no_rows(), &self.applied_state)?;
             self.publish(replica, entry, context);
-            self.signal_outbox(replica, entry.term, &[], context);
+            self.signal_outbox(replica, entry.term, (&[], &[]), context);
             return Ok(None);
         }
         let begun_ns = context.clock.elapsed_ns();
@@ -366,7 +366,7 @@ impl Applier {
         if replica.is_leader() && versions::wants_step(&applied.writes) {
             context.background_tasks.submit(BackgroundTask::VersionStep(self.group));
         }
-        self.signal_outbox(replica, entry.term, &applied.writes, context);
+        self.signal_outbox(replica, entry.term, (&batch.operations, &applied.writes), context);
         if forked {
             // Open watches read from disk, and find that their next revision is gone.
             replica.hub().reset(self.applied_state.revision);
@@ -397,7 +397,13 @@ impl Applier {
 
     /// Reports a published change of the outbox to the task that serves it, if this replica leads. That task
     /// begins after the first entry of the leader's own term, when all earlier entries are applied.
-    fn signal_outbox(&mut self, replica: &Replica, term: Term, writes: &[Write], context: &NodeContext) {
+    fn signal_outbox(
+        &mut self,
+        replica: &Replica,
+        term: Term,
+        (operations, writes): (&[Operation], &[Write]),
+        context: &NodeContext,
+    ) {
         if replica.leading_term() != Some(term) {
             return;
         }
@@ -406,7 +412,7 @@ impl Applier {
         // The task reports a fault when it reads the outbox itself.
         let has_outbox = || !matches!(outbox::summary(&*self.view), Ok(None));
         if (queued.is_some() || is_new_term && has_outbox())
-            && replica.outbox.report(term, queued.into_iter().flatten())
+            && replica.outbox.report(term, queued.into_iter().flatten(), outbox::hops_after(operations))
         {
             context.background_tasks.submit(BackgroundTask::Deliver(self.group, term));
         }

@@ -23,22 +23,30 @@ pub(in crate::node) struct OutboxSignal {
 struct SignalState {
     /// The term for which a task was started.
     term: Option<Term>,
-    /// The lanes with new entries, each with the earliest due time of those.
-    queued: HashMap<Lane, u64>,
+    /// The lanes with new entries.
+    queued: HashMap<Lane, NewEntries>,
     /// Why lanes make no progress. Only the leader knows it.
     obstacles: BTreeMap<Lane, String>,
 }
 
+/// The earliest due time of a lane's new entries, and their least [hops](crate::machine::outbox::hops_after).
+#[derive(Clone, Copy)]
+pub(in crate::node) struct NewEntries {
+    pub due_ms: u64,
+    pub hops: u32,
+}
+
 impl OutboxSignal {
     /// Reports a change in `term`, which this replica leads. Returns true if the caller must start the task.
-    pub(super) fn report(&self, term: Term, queued: impl Iterator<Item = (Lane, u64)>) -> bool {
+    pub(super) fn report(&self, term: Term, queued: impl Iterator<Item = (Lane, u64)>, hops: u32) -> bool {
         let mut state = self.state.lock();
         let is_first = state.term != Some(term);
         if is_first {
             *state = SignalState { term: Some(term), ..SignalState::default() };
         }
         for (lane, due_ms) in queued {
-            state.queued.entry(lane).and_modify(|known| *known = due_ms.min(*known)).or_insert(due_ms);
+            let known = state.queued.entry(lane).or_insert(NewEntries { due_ms, hops });
+            *known = NewEntries { due_ms: due_ms.min(known.due_ms), hops: hops.min(known.hops) };
         }
         drop(state);
         self.wake();
@@ -58,7 +66,7 @@ impl OutboxSignal {
     }
 
     /// Takes the lanes with new entries. `None` if the task of `term` was replaced.
-    pub fn take(&self, term: Term) -> Option<HashMap<Lane, u64>> {
+    pub fn take(&self, term: Term) -> Option<HashMap<Lane, NewEntries>> {
         let mut state = self.state.lock();
         (state.term == Some(term)).then(|| std::mem::take(&mut state.queued))
     }

@@ -113,6 +113,23 @@ fn a_sender_needs_the_rights_of_a_user() {
 }
 
 #[test]
+fn a_long_chain_of_messages_slows_down_and_other_messages_of_its_machines_do_not() {
+    let data = directory();
+    let node = Node::serve(data.path(), &[]);
+    ["a", "b", "quiet"].into_iter().for_each(|name| create(&node, name));
+    let count = || ask(&node, "a", "count").parse::<u128>().unwrap();
+    apply(&node, "a", "echo b");
+    WAIT.until("the chain is long", || count() > 60);
+    let (begun, before) = (std::time::Instant::now(), count());
+    apply(&node, "a", "after 1500 ask quiet add 1");
+    assert!(wait_rows(&node, "a", 1)[0].ends_with("answered 0 1"));
+    WAIT.until("the chain goes on", || count() > before + 10);
+    // Each of the two machines sends at most ten times a second.
+    let (sent, allowed) = (count() - before, begun.elapsed().as_millis() / 100 + 2);
+    assert!(sent <= allowed, "{sent} messages, and {allowed} are allowed");
+}
+
+#[test]
 fn machines_that_message_each_other_for_ever_can_be_stopped() {
     let data = directory();
     let node = Node::serve(data.path(), &[]);

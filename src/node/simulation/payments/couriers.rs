@@ -148,7 +148,7 @@ impl Couriers {
     }
 
     fn settle(&mut self, receipts: Vec<Receipt>, courier: Courier) {
-        let operation = Step::Settle(Receipts { receipts }).into();
+        let operation = Step::Settle(Receipts::from(receipts)).into();
         self.posted.push(Parcel { bank: courier.bank, operation, courier });
     }
 
