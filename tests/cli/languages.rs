@@ -19,6 +19,7 @@ mod edits;
 mod go;
 mod identity;
 mod javascript;
+mod messages;
 mod other;
 mod python;
 mod quick;
