@@ -4,6 +4,7 @@
 //! only logged: the work is done at any priority.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use rustix::process::{Pid, getpriority_process, nice, setpriority_process};
 
@@ -37,6 +38,26 @@ pub fn threads_give_way(name: &str) {
     }
 }
 
+/// Has a process, and the threads that it starts later, run only on idle processors. Unlike with a high
+/// niceness, any other thread that wakes interrupts it at once.
+pub fn run_only_when_idle(process: u32) {
+    let parameters = libc::sched_param { sched_priority: 0 };
+    // SAFETY: the call only reads the parameters, which outlive it.
+    if unsafe { libc::sched_setscheduler(process.cast_signed(), libc::SCHED_IDLE, &parameters) } != 0 {
+        tracing::debug!(why = %std::io::Error::last_os_error(), "cannot lower the priority of a process");
+    }
+}
+
+/// The processor time that all threads of a process have used.
+pub fn processor_time(process: u32) -> Option<Duration> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // The fields 14 and 15 have the ticks in user and in kernel mode. The second, the name, may have any
+    // text.
+    let fields = status.rsplit_once(") ")?.1.split(' ').skip(11).take(2);
+    let ticks = fields.map(|field| field.parse::<u64>().ok()).sum::<Option<u64>>()?;
+    Some(Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second()))
+}
+
 fn threads_called(name: &str) -> Vec<Pid> {
     let Ok(threads) = std::fs::read_dir("/proc/self/task") else { return Vec::new() };
     let named = threads.flatten().filter(|thread| {
@@ -54,6 +75,22 @@ pub fn niceness_of(name: &str) -> Vec<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_processor_time_of_a_process_grows_only_while_it_runs() {
+        let start = |script| std::process::Command::new("sh").args(["-c", script]).spawn().unwrap();
+        let [busy, idle] = [start("while :; do :; done"), start("exec sleep 600")];
+        let enough = Duration::from_millis(200);
+        let has_run = |_| {
+            std::thread::sleep(Duration::from_millis(10));
+            processor_time(busy.id()) >= Some(enough)
+        };
+        let (has_run, idle_time) = ((0..6_000).any(has_run), processor_time(idle.id()));
+        for mut child in [busy, idle] {
+            child.kill().and_then(|()| child.wait()).unwrap();
+        }
+        assert!(has_run && idle_time.unwrap() < enough, "{idle_time:?}");
+    }
 
     #[test]
     fn a_thread_gives_way_by_itself_or_by_its_name_and_others_do_not() {

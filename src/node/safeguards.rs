@@ -6,6 +6,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -22,6 +23,10 @@ use crate::id::{Digest, GroupId};
 use crate::machine::outcome::Outcome;
 use crate::machine::versions::{History, Rollback, Safeguards, VersionAct};
 use crate::thread_safe::thread_safe;
+use crate::time::Clock;
+
+/// The longest pause between two steps of a deletion. A guard that fires meanwhile waits as long.
+const DELETION_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Runs at most one task for each machine.
 pub(in crate::node) struct SafeguardTasks {
@@ -76,9 +81,16 @@ impl SafeguardTasks {
             }
             let history = History::read(&*state.view)?;
             drop(state);
-            match safeguards.has_guard_fired() {
-                true => self.roll_back(&machine, &history).await?,
-                false => drop(self.router.propose_here(group, &VersionAct::Continue(()).into()).await?),
+            if safeguards.has_guard_fired() {
+                self.roll_back(&machine, &history).await?;
+                continue;
+            }
+            let clock = Clock::start();
+            self.router.propose_here(group, &VersionAct::Continue(()).into()).await?;
+            if !safeguards.is_rolling_back() {
+                // A deletion is not urgent: it leaves the machine to its clients half of the time.
+                drop(machine);
+                tokio::time::sleep(Duration::from_nanos(clock.elapsed_ns()).min(DELETION_PAUSE_MAX)).await;
             }
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Compiles modules, and converts core modules into components, in a separate process with limits on memory
 //! and time, because some small modules take minutes and gigabytes to compile. The process has the priority
-//! of the calling thread.
+//! of the calling thread, unless it gives way: see `Urgency`.
 //!
 //! The parent writes the component to the child's standard input and reads the compiled code from its
 //! standard output. The component was validated before (`validate`). If the compiler crashes nevertheless,
@@ -27,6 +27,7 @@ use wit_component::ComponentEncoder;
 pub(crate) use self::cache::CodeCache;
 pub(crate) use self::local::LocalCompiler;
 use super::engine::{self, Codegen};
+use crate::priority;
 
 /// The hidden subcommand that runs the compiler process.
 pub const SUBCOMMAND: &str = "compile-module";
@@ -44,6 +45,20 @@ const EXIT_PANICKED: i32 = 101;
 
 /// How often the parent checks whether the child has ended.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A process that gives way is checked once in this many looks. It starves if it has run for less than one
+/// part in [`STARVATION_FACTOR`] of the time since its start.
+const STARVATION_LOOKS: u64 = 200;
+const STARVATION_FACTOR: u32 = 4;
+
+/// How a compilation shares the processors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    Normal,
+    /// It runs only on idle processors, so that clients do not notice it. If it starves there, it starts
+    /// again at normal priority: a process cannot raise its priority.
+    GiveWay,
+}
 
 /// Limits on compiling one module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +135,16 @@ impl Compiler {
         self.compile_as(component, Codegen::Optimised)
     }
 
+    /// Like [`compile`](Compiler::compile), with an urgency.
+    pub(crate) fn compile_with(&self, component: &[u8], urgency: Urgency) -> Result<Vec<u8>, CompileError> {
+        match self {
+            Compiler::InProcess => self.compile(component),
+            Compiler::Process { program, limits } => {
+                Parent { program, limits: *limits, task: COMPILE }.run_with(component, urgency)
+            }
+        }
+    }
+
     /// Like [`compile`](Compiler::compile), for either kind of code.
     pub fn compile_as(&self, component: &[u8], codegen: Codegen) -> Result<Vec<u8>, CompileError> {
         match self {
@@ -188,7 +213,20 @@ struct Parent<'a> {
 
 impl Parent<'_> {
     fn run(&self, component: &[u8]) -> Result<Vec<u8>, CompileError> {
+        self.run_with(component, Urgency::Normal)
+    }
+
+    fn run_with(&self, component: &[u8], urgency: Urgency) -> Result<Vec<u8>, CompileError> {
+        self.attempt(component, urgency)?.map_or_else(|| self.run(component), Ok)
+    }
+
+    /// Runs the child. Returns `None` if it gave way and starved.
+    fn attempt(&self, component: &[u8], urgency: Urgency) -> Result<Option<Vec<u8>>, CompileError> {
         let mut child = self.spawn().map_err(|e| self.cannot(&e))?;
+        if urgency == Urgency::GiveWay {
+            // The child starts its threads only after it has read its input.
+            priority::run_only_when_idle(child.id());
+        }
         let mut input = child.stdin.take().expect("stdin is piped");
         let mut output = child.stdout.take().expect("stdout is piped");
         let mut complaints = child.stderr.take().expect("stderr is piped");
@@ -197,12 +235,12 @@ impl Parent<'_> {
             scope.spawn(move || drop(input.write_all(component)));
             let output = scope.spawn(move || read_all(&mut output));
             let complaints = scope.spawn(move || read_all(&mut complaints));
-            let status = self.wait(&mut child)?;
+            let Some(status) = self.wait(&mut child, urgency)? else { return Ok(None) };
             let read = |thread: thread::ScopedJoinHandle<io::Result<Vec<u8>>>| {
                 thread.join().expect("reading a pipe does not panic").map_err(|e| self.cannot(&e))
             };
             let (output, complaints) = (read(output)?, read(complaints)?);
-            self.judge(status, output, &complaints)
+            self.judge(status, output, &complaints).map(Some)
         })
     }
 
@@ -222,18 +260,24 @@ impl Parent<'_> {
     }
 
     /// Waits for the child, with a timeout. The kernel limits the child's processor time. The elapsed
-    /// time may be several times as long on a busy computer.
-    fn wait(&self, child: &mut Child) -> Result<ExitStatus, CompileError> {
+    /// time may be several times as long on a busy computer. Returns `None` if the child starved.
+    fn wait(&self, child: &mut Child, urgency: Urgency) -> Result<Option<ExitStatus>, CompileError> {
         const WALL_FACTOR: u64 = 5;
         let looks_max = self.limits.seconds_max * WALL_FACTOR * 1_000 / LOOK_INTERVAL.as_millis() as u64;
-        for _ in 0..looks_max {
+        let kill = |child: &mut Child| child.kill().and_then(|()| child.wait()).map_err(|e| self.cannot(&e));
+        for looks in 1..=looks_max {
             if let Some(status) = child.try_wait().map_err(|e| self.cannot(&e))? {
-                return Ok(status);
+                return Ok(Some(status));
+            }
+            if urgency == Urgency::GiveWay && looks.is_multiple_of(STARVATION_LOOKS) {
+                let share = LOOK_INTERVAL * looks as u32 / STARVATION_FACTOR;
+                if priority::processor_time(child.id()).is_none_or(|time| time < share) {
+                    return kill(child).map(|_| None);
+                }
             }
             thread::sleep(LOOK_INTERVAL);
         }
-        let ended = child.kill().and_then(|()| child.wait());
-        ended.map_err(|e| self.cannot(&e))?;
+        kill(child)?;
         Err(CompileError::TooLong { seconds_max: self.limits.seconds_max })
     }
 

@@ -41,7 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Runs that machine with the code of its component.
     ("native_kv", &["id", "error", "kv", "time", "machine"]),
     ("storage", &["id", "error", "time", "channel", "priority", "config", "machine"]),
-    ("wasm", &["id", "interface", "limit", "error", "time", "config", "machine"]),
+    ("wasm", &["id", "interface", "limit", "error", "time", "priority", "config", "machine"]),
     // Runs a single machine in memory, without disks, sockets or the log. Only the command line uses it.
     ("trial", &["id", "json", "interface", "error", "time", "machine", "wasm"]),
     ("raft", &["id", "error", "time", "machine", "storage::entry"]),

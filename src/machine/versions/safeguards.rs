@@ -155,7 +155,7 @@ impl Safeguards {
         if has_work { Some(0) } else { self.kept.as_ref().map(|kept| kept.until_ms) }
     }
 
-    pub(in crate::machine) fn is_rolling_back(&self) -> bool {
+    pub(crate) fn is_rolling_back(&self) -> bool {
         self.restoration.is_some()
     }
 

@@ -16,10 +16,20 @@ use crate::machine::view::{Direction, Span, Table, View};
 const PREFIX: &[u8] = b"Vu";
 /// The bytes before the table in the key of an undo row.
 const HEADER_BYTES: usize = PREFIX.len() + 8;
-/// The most rows that one step restores or deletes.
-const STEP_ROWS: usize = if cfg!(test) { 3 } else { 2_000 };
-/// A step ends with the row that reaches this many bytes.
-const STEP_BYTES: usize = 4 << 20;
+/// The most rows that are read at once for a list.
+const PAGE_ROWS: usize = if cfg!(test) { 3 } else { 2_000 };
+
+/// The limits of one step. It ends with the row that reaches either.
+#[derive(Clone, Copy)]
+struct StepLimits {
+    rows: usize,
+    bytes: usize,
+}
+
+/// No command is applied during a rollback, so its steps are large.
+const RESTORATION_STEP: StepLimits = StepLimits { rows: PAGE_ROWS, bytes: 4 << 20 };
+/// Commands wait behind each step of a deletion, so those are small.
+const DELETION_STEP: StepLimits = StepLimits { rows: if cfg!(test) { 3 } else { 200 }, bytes: 1 << 20 };
 
 /// How a key of the guest's store differs from the kept state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +69,7 @@ pub(super) fn record(overlay: &mut Overlay, kept: &mut KeptState) -> Result<(), 
 /// Puts the next undo rows of a generation back, and deletes them. Returns the key at which to go on.
 pub(super) fn restore(overlay: &mut Overlay, generation: u64, from: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
     let first = start(generation);
-    take_step(overlay, from.max(&first[..]), generation, |overlay, key, row| {
+    take_step(overlay, from.max(&first[..]), generation, RESTORATION_STEP, |overlay, key, row| {
         let (number, key) = key[HEADER_BYTES..].split_first().ok_or_else(damaged)?;
         let table = *Table::ALL.get(usize::from(*number)).ok_or_else(damaged)?;
         overlay.put(table, key.to_vec(), former_value(row)?.map(Bytes::copy_from_slice));
@@ -69,7 +79,7 @@ pub(super) fn restore(overlay: &mut Overlay, generation: u64, from: &[u8]) -> Re
 
 /// Deletes the next undo rows of the generations up to `last`. Returns the key at which to go on.
 pub(super) fn delete(overlay: &mut Overlay, last: u64, from: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-    take_step(overlay, from.max(PREFIX), last, |_, _, _| Ok(()))
+    take_step(overlay, from.max(PREFIX), last, DELETION_STEP, |_, _, _| Ok(()))
 }
 
 /// Visits and deletes a bounded number of undo rows, from a key to the end of the generation `last`.
@@ -77,12 +87,13 @@ fn take_step(
     overlay: &mut Overlay,
     from: &[u8],
     last: u64,
+    limits: StepLimits,
     visit: impl Fn(&mut Overlay, &[u8], &[u8]) -> Result<(), Fault>,
 ) -> Result<Option<Vec<u8>>, Fault> {
     let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
     let span = Span { start: from, end: Some(&start(last + 1)) };
     overlay.scan(Table::Leases, span, Direction::Forward, &mut |key, row| {
-        if rows.len() == STEP_ROWS || bytes >= STEP_BYTES {
+        if rows.len() == limits.rows || bytes >= limits.bytes {
             next = Some(key.to_vec());
             return ControlFlow::Break(());
         }
@@ -116,7 +127,7 @@ pub(crate) fn changed_keys(
             Direction::Forward,
             &mut |key, row| {
                 page.push((key[first.len()..].to_vec(), row == [0]));
-                if page.len() < STEP_ROWS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                if page.len() < PAGE_ROWS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             },
         )?;
         for (key, was_absent) in &page {

@@ -19,6 +19,7 @@ use crate::id::{Digest, GroupId};
 use crate::interface::Interface;
 use crate::storage::modules::{Artefact, Modules};
 use crate::thread_safe::thread_safe;
+use crate::wasm::compile::Urgency;
 use crate::wasm::{self, Compiler, Engine, LoadError, LoadedComponent};
 
 /// The interface of one module, once it is read. Concurrent requests wait for the same reading.
@@ -93,9 +94,14 @@ impl ModuleCache {
         self.engine.interrupt();
     }
 
-    /// Whether this node has the module compiled.
-    pub fn is_compiled(&self, digest: Digest) -> bool {
+    /// Whether the module is in memory.
+    pub fn is_loaded(&self, digest: Digest) -> bool {
         self.loaded.lock().contains_key(&digest)
+    }
+
+    /// Whether this node has the module compiled. Unless it is loaded, this reads all of its compiled code.
+    pub fn is_compiled(&self, digest: Digest) -> bool {
+        self.is_loaded(digest)
             || matches!(self.files.artefact(digest, self.fingerprint()), Ok(Artefact::Ready(_)))
     }
 
@@ -169,7 +175,7 @@ impl ModuleCache {
 
     /// Stores an uploaded module: checks its digest, its structure and its world, makes it durable and
     /// compiles it. Blocks.
-    pub fn store(&self, expected: Digest, bytes: Bytes) -> Result<StoredModule, Error> {
+    pub fn store(&self, expected: Digest, bytes: Bytes, urgency: Urgency) -> Result<StoredModule, Error> {
         let actual = Digest::of(&bytes);
         if actual != expected {
             return Err(Error::Invalid(format!(
@@ -190,7 +196,8 @@ impl ModuleCache {
         upload.finish(Some(digest))?;
         self.try_again(digest);
         // A module that cannot even be instantiated could never run an input.
-        let tried = self.load(digest, world).and_then(|module| {
+        let tried = self.compile_ahead(digest, urgency).and_then(|()| {
+            let module = self.load(digest, world)?;
             module.try_instance().map_err(unfit)?;
             Ok(module.memories().count > 1)
         });
@@ -214,7 +221,7 @@ impl ModuleCache {
         if let Some(module) = self.load_compiled(digest, world)? {
             return Ok(module);
         }
-        let artefact = self.compile(digest)?;
+        let artefact = self.compile(digest, Urgency::Normal)?;
         let module = LoadedComponent::load(&self.engine, &artefact, world).map_err(unfit)?;
         Ok(self.keep(digest, module))
     }
@@ -250,7 +257,7 @@ impl ModuleCache {
 
     /// Compiles a stored module, unless it is compiled already. Blocks, but a compiled module does not wait
     /// for the compilation of another.
-    pub fn compile_ahead(&self, digest: Digest) -> Result<(), Error> {
+    pub fn compile_ahead(&self, digest: Digest, urgency: Urgency) -> Result<(), Error> {
         if self.is_compiled(digest) {
             return Ok(());
         }
@@ -258,14 +265,14 @@ impl ModuleCache {
         if self.is_compiled(digest) {
             return Ok(());
         }
-        self.compile(digest).map(drop)
+        self.compile(digest, urgency).map(drop)
     }
 
-    fn compile(&self, digest: Digest) -> Result<std::path::PathBuf, Error> {
+    fn compile(&self, digest: Digest, urgency: Urgency) -> Result<std::path::PathBuf, Error> {
         if let Some(why) = self.failed.lock().get(&digest) {
             return Err(why.clone());
         }
-        self.try_compile(digest).inspect_err(|why| {
+        self.try_compile(digest, urgency).inspect_err(|why| {
             // A module that is not stored here yet has not failed.
             if !matches!(why, Error::NotFound(_)) {
                 self.failed.lock().insert(digest, why.clone());
@@ -273,10 +280,10 @@ impl ModuleCache {
         })
     }
 
-    fn try_compile(&self, digest: Digest) -> Result<std::path::PathBuf, Error> {
+    fn try_compile(&self, digest: Digest, urgency: Urgency) -> Result<std::path::PathBuf, Error> {
         let compiled = self
             .compiler
-            .compile(&self.files.load(digest)?)
+            .compile_with(&self.files.load(digest)?, urgency)
             .map_err(|why| Error::Invalid(format!("the module {digest} cannot be compiled: {why}")))?;
         let artefact = self.files.store_artefact(digest, self.fingerprint(), &compiled)?;
         let _no_removal_meanwhile = self.uses.lock();
@@ -314,15 +321,15 @@ mod tests {
         let module_cache = module_cache(directory.path());
         let sound = include_bytes!("../../../guests/counter/counter.component.wasm");
         let digest = Digest::of(sound);
-        assert!(matches!(module_cache.compile_ahead(digest), Err(Error::NotFound(_))));
+        assert!(matches!(module_cache.compile_ahead(digest, Urgency::Normal), Err(Error::NotFound(_))));
         assert!(!module_cache.is_settled(digest));
         module_cache.put(digest, sound).unwrap();
-        module_cache.compile_ahead(digest).unwrap();
+        module_cache.compile_ahead(digest, Urgency::Normal).unwrap();
         assert!(module_cache.is_settled(digest));
 
         let broken = Digest::of(b"no component");
         module_cache.put(broken, b"no component").unwrap();
-        let first = module_cache.compile_ahead(broken).unwrap_err().to_string();
+        let first = module_cache.compile_ahead(broken, Urgency::Normal).unwrap_err().to_string();
         assert!(module_cache.is_settled(broken) && !module_cache.is_compiled(broken));
         assert_eq!(module_cache.load(broken, World::Stored).err().unwrap().to_string(), first);
         module_cache.try_again(broken);

@@ -15,11 +15,13 @@ use super::Modules;
 use super::replication::RETRY_INTERVAL;
 use crate::catalog::MachineRecord;
 use crate::error::Error;
-use crate::id::{Digest, NodeId};
+use crate::id::{Digest, GroupId, NodeId};
 use crate::node::replica::machine::{Machine, NotOpen};
 use crate::node::rpc::{RpcMethod, RpcResult};
+use crate::node::types::World;
 use crate::node::{background, request_tracker};
 use crate::time::Clock;
+use crate::wasm::compile::Urgency;
 
 /// Timeout for other nodes to compile a module. With the default settings, their own limit ends it earlier.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -132,22 +134,46 @@ impl Modules {
 
     /// Fetches a module, from the node `from` if that has it, and answers once it is compiled.
     pub async fn compile_module(self: &Arc<Self>, from: NodeId, digest: Digest) -> Result<RpcResult, Error> {
+        if self.module_cache.is_loaded(digest) {
+            return Ok(RpcResult::Done(()));
+        }
         let mut sources = self.peers.other_nodes();
         sources.retain(|node| *node != from);
         if from != self.id {
             sources.insert(0, from);
         }
         self.fetch_module(digest, &sources).await?;
-        self.compile_ahead(digest).await?;
+        self.compile_ahead(digest, self.urgency()).await?;
+        let is_resident = self.catalog.load().modules.get(&digest).map(|record| record.resident);
+        if let Some(is_resident) = is_resident {
+            // A machine is about to run it. Its commands would wait while a large module is checked and
+            // loaded.
+            let (modules, world) = (self.clone(), if is_resident { World::Resident } else { World::Stored });
+            background::blocking("loading a module", move || modules.module_cache.load(digest, world))
+                .await??;
+        }
         Ok(RpcResult::Done(()))
     }
 
-    /// Compiles a module that machines may soon run here. It has normal priority, because a client or a
-    /// replica waits for it, and other compilations wait behind it.
-    pub(super) async fn compile_ahead(self: &Arc<Self>, digest: Digest) -> Result<(), Error> {
+    /// The urgency of a compilation that no running replica waits for.
+    pub(super) fn urgency(&self) -> Urgency {
+        let now_ms = self.context.clock.elapsed_ns() / 1_000_000;
+        match self.context.fairness.has_light_neighbour(GroupId::CATALOG, now_ms) {
+            true => Urgency::GiveWay,
+            false => Urgency::Normal,
+        }
+    }
+
+    /// Compiles a module that machines may soon run here. The thread has normal priority, because a client or
+    /// a replica waits for it, and other compilations wait behind it.
+    pub(super) async fn compile_ahead(
+        self: &Arc<Self>,
+        digest: Digest,
+        urgency: Urgency,
+    ) -> Result<(), Error> {
         // The thread keeps the data directory locked through `modules`.
         let modules = self.clone();
-        let compile = move || modules.module_cache.compile_ahead(digest);
+        let compile = move || modules.module_cache.compile_ahead(digest, urgency);
         match background::run_at_normal_priority("compilation", compile).await {
             // The caller that needs the module reports the error.
             Ok(compiled) => compiled

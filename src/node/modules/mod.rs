@@ -92,8 +92,8 @@ impl Modules {
     ) -> Result<ModuleInfo, Error> {
         self.lifecycle.check_alive()?;
         self.router.check_disks()?;
-        let (modules, label) = (self.clone(), push.label);
-        let store = move || modules.module_cache.store(push.digest, push.bytes);
+        let (modules, label, urgency) = (self.clone(), push.label, self.urgency());
+        let store = move || modules.module_cache.store(push.digest, push.bytes, urgency);
         let stored = background::blocking("storing a module", store).await??;
         if let Some(import) = stored.newest_import {
             let message = format!("modules that import `{}`", import.name);

@@ -1,7 +1,7 @@
 //! Replicates the bytes of modules: to a majority of the nodes before the catalog names a module, and to
 //! every node that has a machine of it before that machine applies anything.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use crate::id::{Digest, GroupId, NodeId};
 use crate::net::{DownloadError, DownloadTarget, FileId, Net};
 use crate::node::background;
 use crate::node::rpc::{RpcMethod, RpcResult};
+use crate::wasm::compile::Urgency;
 
 /// Timeout for storing a module on a majority of the nodes.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,8 +39,9 @@ impl Modules {
         if self.context.net.is_none() {
             return;
         }
-        for machine in machines.filter(|machine| machine.replica_on(self.id).is_some()) {
-            let Ok(digest) = machine.module() else { continue };
+        let here = machines.filter(|machine| machine.replica_on(self.id).is_some());
+        // Once for each module: the check reads all of its compiled code.
+        for digest in BTreeSet::from_iter(here.filter_map(|machine| machine.module().ok())) {
             if readying.contains_key(&digest) || self.module_cache.is_settled(digest) {
                 continue;
             }
@@ -47,7 +49,7 @@ impl Modules {
             let make_ready = async move {
                 modules.fetch_for_certain(digest).await;
                 // If it cannot be compiled, opening the machine reports that.
-                let _ = modules.compile_ahead(digest).await;
+                let _ = modules.compile_ahead(digest, Urgency::Normal).await;
                 modules.catalog.changes.send_modify(|count| *count += 1);
             };
             let task = self.lifecycle.spawn(make_ready);
@@ -111,8 +113,8 @@ impl Modules {
         }
         self.fetch_module(digest, &[from]).await?;
         self.module_cache.try_again(digest);
-        let modules = self.clone();
-        drop(self.lifecycle.spawn(async move { drop(modules.compile_ahead(digest).await) }));
+        let (modules, urgency) = (self.clone(), self.urgency());
+        drop(self.lifecycle.spawn(async move { drop(modules.compile_ahead(digest, urgency).await) }));
         Ok(RpcResult::Done(()))
     }
 

@@ -71,6 +71,21 @@ fn a_module_that_takes_too_long_is_refused_with_the_limit() {
 }
 
 #[test]
+fn a_process_that_gives_way_and_starves_starts_again_at_normal_priority() {
+    // Field 41 is the scheduling policy, and 5 is `SCHED_IDLE`. The input comes after the policy is set.
+    let script = r#"cat >/dev/null; policy=$(cut -d ' ' -f 41 /proc/$$/stat); echo $policy >>"$0.policies"
+        [ $policy = 5 ] && exec sleep 1000; printf code; exit"#;
+    let directory = tempfile::tempdir().unwrap();
+    let program = program(directory.path(), script);
+    let policies = program.with_extension("policies");
+    let compiler = Compiler::Process { program, limits: CompileLimits::default() };
+    assert_eq!(compiler.compile_with(NOTES, Urgency::GiveWay).unwrap(), b"code");
+    // On a saturated computer, the first process may starve before it has written its line.
+    let policies = fs::read_to_string(policies).unwrap();
+    assert!(["5\n0\n", "0\n"].contains(&&*policies), "{policies:?}");
+}
+
+#[test]
 fn a_process_that_hangs_is_killed() {
     let directory = tempfile::tempdir().unwrap();
     let program = program(directory.path(), "exec sleep 1000");
