@@ -258,7 +258,10 @@ fn a_new_replica_on_the_node_that_an_archiver_reads_makes_no_gap() {
 fn a_failure_of_the_node_that_an_archiver_reads_makes_no_gap() {
     let root = directory();
     let (location, a) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));
-    let [b, c] = ["b", "c"].map(|name| start(root.path(), name, &["--join", &a.client]));
+    let config = path(root.path(), "config.toml");
+    // Followers would otherwise keep the last entries anyway.
+    fs::write(&config, "[storage]\nlog_keep_entries = 1\n").unwrap();
+    let [b, c] = ["b", "c"].map(|name| start(root.path(), name, &["--join", &a.client, "--config", &config]));
     wait_replicated(&a, "sum", 3);
     let mut command = program();
     command.args(["--endpoints", &format!("{},{}", a.client, b.client)]);

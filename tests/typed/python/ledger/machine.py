@@ -1,4 +1,4 @@
-"""Has a table of version 2. Its upgrade first writes rows of version 1, which saves building the former module."""
+"""Has a table of version 2. Its upgrade writes rows of version 1, in place of a former module."""
 
 from dataclasses import dataclass
 
