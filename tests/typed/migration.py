@@ -12,6 +12,13 @@ from pathlib import Path
 
 ROWS = 11_000
 NOTES = Path(__file__).resolve().parents[2] / "guests/notes/notes.component.wasm"
+# For each library's machine: the key of the row that fails, and the beginning of the reason.
+FAILURES = {
+    "rust-ledger": ('"eve"', "from version 1 to 2"),
+    "go-ledger": ('"eve"', "from version 1 to 2"),
+    "python-ledger": ("eve", "the conversion to version 2 failed: ValueError"),
+    "ts-ledger": ("eve", "the conversion to version 2 failed"),
+}
 
 
 def main(machine: str, address: str, component: str) -> None:
@@ -31,11 +38,9 @@ def main(machine: str, address: str, component: str) -> None:
             sys.exit(f"the conversion is not done after 120 s: {report}")
         time.sleep(0.1)
     answers.append(json.loads(node("call", machine, "account", "9999")))
-    # Each library has its own words around the key and the reason.
-    [failure] = report[0].pop("failures")
-    if "eve" not in failure["key"] or "the balance is negative" not in failure["reason"]:
-        sys.exit(f"unexpected failure: {failure}")
-    counts = {"converted": str(ROWS), "failed": "1"}
+    key, prefix = FAILURES[machine]
+    failures = [{"key": key, "reason": f"{prefix}: the balance is negative"}]
+    counts = {"converted": str(ROWS), "failed": "1", "failures": failures}
     if report != [{"table": "accounts", "version": 2, "done": True, **counts}] or answers != [{"cents": 999_900}] * 2:
         sys.exit(f"unexpected report or answers: {report} {answers}")
 

@@ -1,8 +1,8 @@
 //! Counts the hops of chains of messages, in which each message or its reply causes the next one.
 //!
-//! Leaders slow down long chains, so that machines that message each other for ever leave the nodes to
-//! others. The count travels in the operations that deliver and end messages. It is not part of any state, so
-//! it changes no outcome, and begins again under a new leader.
+//! Leaders slow down long chains, so that an endless exchange of messages does not delay other machines. The
+//! count is in the operations that deliver and end messages. It is not part of any state, so it changes no
+//! outcome, and begins again under a new leader.
 
 use super::Step;
 use crate::machine::batch::{Act, Operation};

@@ -113,7 +113,7 @@ fn a_sender_needs_the_rights_of_a_user() {
 }
 
 #[test]
-fn a_long_chain_of_messages_slows_down_and_other_messages_of_its_machines_do_not() {
+fn a_long_chain_of_messages_slows_down_and_other_messages_still_arrive() {
     let data = directory();
     let node = Node::serve(data.path(), &[]);
     ["a", "b", "quiet"].into_iter().for_each(|name| create(&node, name));
