@@ -155,7 +155,12 @@ fn three_nodes_grow_to_five_and_shrink_again_under_load_without_an_error() {
     let paused = site.run("status");
     assert!(paused.ok().contains("balance   paused") && !paused.text().contains("moving"), "{paused:?}");
     site.run("balance resume").ok();
-    WAIT.until("a move is shown", || site.run("status").ok().contains("has more replicas"));
+    // A move is over in a moment. On a busy computer its reason is the load, not the number of replicas.
+    WAIT.every_ms(10).until_ok("a move is shown with its reason", || {
+        let status = site.run("status").ok().to_owned();
+        let is_shown = ["has more replicas", "has more load"].iter().any(|reason| status.contains(reason));
+        if is_shown { Ok(()) } else { Err(status) }
+    });
     site.wait_even(5, 30);
     assert_eq!(site.leader("m0").as_deref(), Some("n1"));
     assert!(site.run("balance show").ok().contains("pinned    the leader of m0 to n1"));
