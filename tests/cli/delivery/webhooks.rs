@@ -96,6 +96,26 @@ fn a_webhook_goes_over_https_only_to_a_trusted_certificate() {
 }
 
 #[test]
+fn a_webhook_goes_through_the_proxy_unless_its_destination_is_local() {
+    let (data, proxy, receiver) = (directory(), Receiver::start(unreliable), Receiver::start(unreliable));
+    let mut command = program();
+    serve_arguments(&mut command, data.path());
+    command.env("HTTP_PROXY", proxy.url.trim_end_matches("/hook")).env("NO_PROXY", "other.invalid");
+    let node = Node::start(&mut command);
+    create(&node, "a");
+    let verifier = set_destination(&node, "remote", "http://payments.invalid/hook", &[]);
+    set_destination(&node, "local", &receiver.url, &[]);
+
+    apply(&node, "a", "call remote far");
+    assert_eq!(wait_rows(&node, "a", 1), ["reply 1 answered 201 far"]);
+    apply(&node, "a", "call local near");
+    assert_eq!(wait_rows(&node, "a", 2)[1], "reply 2 answered 201 near");
+    let [proxied] = &proxy.requests()[..] else { panic!("{:?}", proxy.requests()) };
+    assert_eq!(proxied.path, "http://payments.invalid/hook");
+    verifier.verify(b"far", &proxied.headers).unwrap();
+}
+
+#[test]
 fn a_webhook_is_sent_again_with_its_key_when_its_leader_is_killed() {
     let (mut three, receiver) = (three_nodes(&["a"]), Receiver::start(unreliable));
     let verifier = set_destination(three.node(1), "pay", &receiver.url, &["--timeout", "5m"]);
