@@ -61,21 +61,36 @@ async fn load(client: &Client, rows: usize) {
     join_all((0..LOADERS).map(open)).await;
 }
 
-/// Sends commands for a time. Returns their 99th percentile and their longest latency, in milliseconds.
-async fn latency_ms(client: &Client, rows: usize, time: Duration) -> (f64, f64) {
+/// For each command, the seconds from the start until it was sent, and its latency in milliseconds. The
+/// slowest is last.
+struct Latencies(Vec<(f64, f64)>);
+
+impl Latencies {
+    fn p99_ms(&self) -> f64 {
+        self.0[self.0.len() * 99 / 100].1
+    }
+
+    /// The longest latency of the commands that were sent in the first seconds.
+    fn longest_ms(&self, seconds: f64) -> f64 {
+        self.0.iter().rfind(|(sent_s, _)| *sent_s <= seconds).expect("a command was sent").1
+    }
+}
+
+/// Sends commands for a time.
+async fn send_commands(client: &Client, rows: usize, time: Duration) -> Latencies {
     let deposit = async |_| {
         let (begun, mut latencies, mut pace) = (Instant::now(), Vec::new(), tokio::time::interval(PACE));
         while begun.elapsed() < time {
             pace.tick().await;
             let (row, sent) = (getrandom::u32().expect("a random number") as usize % rows, Instant::now());
             apply(client, format!(r#"{{"deposit":{{"account":"{row}","amount":1}}}}"#)).await;
-            latencies.push(sent.elapsed().as_secs_f64() * 1_000.0);
+            latencies.push(((sent - begun).as_secs_f64(), sent.elapsed().as_secs_f64() * 1_000.0));
         }
         latencies
     };
     let mut latencies = join_all((0..CLIENTS).map(deposit)).await.concat();
-    latencies.sort_by(f64::total_cmp);
-    (latencies[latencies.len() * 99 / 100], latencies[latencies.len() - 1])
+    latencies.sort_by(|a, b| a.1.total_cmp(&b.1));
+    Latencies(latencies)
 }
 
 /// Returns the seconds until a rehearsal prints its first line, and the number of inputs that it compares.
@@ -108,21 +123,23 @@ async fn main() {
     run(&cluster, &format!("machine create bank --module {TARIFF}")).await;
     load(&client, rows).await;
     // Compactions end, and the recent inputs become those of the measured load.
-    latency_ms(&client, rows, time * 6).await;
+    send_commands(&client, rows, time * 6).await;
 
     let mut results = Vec::new();
     for round in 0..rounds {
         let module = write_module(directory.path(), round as u8);
-        let alone = latency_ms(&client, rows, time).await;
+        let alone = send_commands(&client, rows, time).await;
         let line = format!("machine rehearse bank --module {module} --follow --for {seconds}s");
         let rehearsal = command(&cluster, &line);
         let rehearsal = tokio::task::spawn_blocking(|| rehearse(rehearsal));
-        let beside = latency_ms(&client, rows, time).await;
+        let beside = send_commands(&client, rows, time).await;
         let (first_line, inputs) = rehearsal.await.expect("no panic");
         let line = format!("machine upgrade bank --module {module}");
-        let (upgraded, took) = tokio::join!(latency_ms(&client, rows, time), run(&cluster, &line));
+        let (upgraded, took) = tokio::join!(send_commands(&client, rows, time), run(&cluster, &line));
         assert!(took < time.as_secs_f64(), "the upgrade took {took} s, longer than the load");
-        results.push([first_line, inputs, alone.0, beside.0, upgraded.0, alone.1, upgraded.1]);
+        let p99 = [&alone, &beside, &upgraded].map(Latencies::p99_ms);
+        let longest = [alone.longest_ms(f64::MAX), upgraded.longest_ms(f64::MAX), upgraded.longest_ms(took)];
+        results.push([&[first_line, inputs][..], &p99, &longest].concat());
     }
     let names = [
         "first line of a rehearsal, s",
@@ -132,6 +149,7 @@ async fn main() {
         "the same with an upgrade and its kept state",
         "longest command, ms",
         "the same with an upgrade",
+        "the same until `machine upgrade` has returned",
     ];
     for (column, name) in names.into_iter().enumerate() {
         report(name, results.iter().map(|result| result[column]).collect());

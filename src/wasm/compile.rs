@@ -48,8 +48,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A process that gives way is checked once in this many looks. It starves if it has run for less than one
 /// part in [`STARVATION_FACTOR`] of the time since its start.
-const STARVATION_LOOKS: u64 = 200;
-const STARVATION_FACTOR: u32 = 4;
+const STARVATION_LOOKS: u64 = 40;
+const STARVATION_FACTOR: u32 = 2;
 
 /// How a compilation shares the processors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
