@@ -522,6 +522,21 @@ mod tests {
         check(&definition(), "");
     }
 
+    #[test]
+    fn every_usage_line_has_its_arguments_in_order() {
+        fn check(command: &mut clap::Command) {
+            let usage = command.render_usage().to_string();
+            let names = command.get_positionals().filter_map(|argument| argument.get_value_names()?.first());
+            let brackets = usage.replace('[', "<");
+            let places = names.filter_map(|name| brackets.rfind(&format!("<{name}")));
+            assert!(places.is_sorted(), "{usage}");
+            command.get_subcommands_mut().for_each(check);
+        }
+        let mut definition = definition();
+        definition.build();
+        check(&mut definition);
+    }
+
     /// Command lines as the documentation shows them.
     const MANUAL: &[&str] = &[
         "statehouse serve --data-dir D --name N --client 0.0.0.0:0 --peer h:1 --http [::1]:2 --bootstrap",

@@ -52,6 +52,8 @@ pub enum OutboxCommand {
     },
     /// Try entries again at once whose last attempt failed
     #[command(group = ArgGroup::new("entries").required(true))]
+    // The generated usage would put the group before the machine.
+    #[command(override_usage = "statehouse outbox retry [OPTIONS] <MACHINE> <ID...|--all>")]
     #[command(after_help = "A message gets a new id, and follows those that wait. Exits with 1 if a named \
             entry was not changed.\n\nExamples:\n  statehouse outbox retry orders 7 9\n  \
             statehouse outbox retry orders --all")]
@@ -67,6 +69,7 @@ pub enum OutboxCommand {
     },
     /// Delete entries
     #[command(group = ArgGroup::new("entries").required(true))]
+    #[command(override_usage = "statehouse outbox drop [OPTIONS] <MACHINE> <ID...|--failed|--all>")]
     #[command(after_help = "If a message or webhook has a reply, the machine receives it with the status \
             `unknown`. Exits with 1 if a named entry does not exist.\n\nExamples:\n  \
             statehouse outbox drop orders 7 9\n  statehouse outbox drop orders --failed")]
