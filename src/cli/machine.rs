@@ -378,19 +378,23 @@ impl From<&Vec<MemberInfo>> for Names {
     }
 }
 
-/// Resolves `--module`: pushes a file and returns its digest.
+/// Resolves `--module`: pushes a file, or completes a shortened digest, and returns the digest.
 pub async fn resolve(client: &Client, module: &str) -> anyhow::Result<String> {
     if module.starts_with("builtin:") || module.parse::<Digest>().is_ok() {
         return Ok(module.to_string());
     }
     let file = Path::new(module);
-    if !file.exists() {
+    if file.exists() {
+        return Ok(module::push(client, file).await?.digest.to_string());
+    }
+    let Ok(prefix) = module.parse::<module::DigestPrefix>() else {
         let text = format!(
-            "--module {module:?} is neither a file, nor a digest (64 hexadecimal digits), nor `builtin:kv`"
+            "--module {module:?} is neither a file, nor a digest (12 to 64 hexadecimal digits), nor \
+             `builtin:kv`"
         );
         return Err(Usage(text).into());
-    }
-    Ok(module::push(client, file).await?.digest.to_string())
+    };
+    Ok(prefix.complete(client).await?.to_string())
 }
 
 /// Describes the state of the node's own replica.

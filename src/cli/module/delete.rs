@@ -7,6 +7,7 @@ use clap::Args;
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 
+use super::digest::DigestPrefix;
 use crate::cli::input::confirmation::confirm;
 use crate::cli::input::duration;
 use crate::cli::{Global, output};
@@ -16,12 +17,11 @@ use crate::proto::v1::{DeleteModulesResponse, ModuleDeletion};
 
 /// Delete modules and their compiled code on all nodes, unless a machine, its history or a log needs them
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  \
-        statehouse module delete 2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae")]
+#[command(after_help = "Examples:\n  statehouse module delete 2c26b46b68ff")]
 pub struct DeleteModules {
-    /// Their digests: 64 hexadecimal digits each
+    /// Their digests, or at least the first 12 digits of each
     #[arg(required = true, value_name = "DIGEST")]
-    digests: Vec<Digest>,
+    digests: Vec<DigestPrefix>,
 }
 
 /// Delete all modules that no machine, history or log needs
@@ -43,8 +43,11 @@ pub struct Prune {
 
 impl DeleteModules {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
-        let digests = Vec::from_iter(BTreeSet::from_iter(self.digests));
-        let response = global.client()?.delete_modules(&digests, 0, false).await?;
+        let (client, mut digests) = (global.client()?, BTreeSet::new());
+        for digest in &self.digests {
+            digests.insert(digest.complete(&client).await?);
+        }
+        let response = client.delete_modules(&Vec::from_iter(digests), 0, false).await?;
         let (deleted, kept) = split(&response);
         if global.json {
             output::json(&report_json(&response, false))?;

@@ -8,7 +8,7 @@
 //! - `compiler`: compiles for these commands, with the user's cache
 //! - `interface`: puts an interface into a component
 //! - `file`: reads and writes a module's file
-//! - `delete`: deletes modules that nothing needs
+//! - `delete`: deletes modules that nothing needs; `digest`: completes a shortened digest
 //! - here: uploads, lists and shows the modules of a cluster
 
 mod build;
@@ -16,6 +16,7 @@ mod check;
 mod compiler;
 mod delete;
 mod dev;
+mod digest;
 mod file;
 mod interface;
 mod new;
@@ -32,11 +33,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
 pub(super) use self::dev::LOG_FILTER as DEV_LOG_FILTER;
+pub(super) use self::digest::DigestPrefix;
 pub(super) use self::interface::read_interface;
 use super::progress::Progress;
 use super::{ExitCode, Global, output};
 use crate::client::Client;
-use crate::id::Digest;
 use crate::node::types::ModuleInfo;
 
 /// Create, build, test, upload, list and delete components
@@ -70,10 +71,10 @@ pub enum Module {
     List,
     /// Show one module
     #[command(after_help = "Examples:\n  \
-            statehouse module show 2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae")]
+            statehouse module show 2c26b46b68ff")]
     Show {
-        /// Its digest: 64 hexadecimal digits
-        digest: Digest,
+        /// Its digest, or at least the first 12 digits
+        digest: DigestPrefix,
     },
     Delete(delete::DeleteModules),
     Prune(delete::Prune),
@@ -95,7 +96,10 @@ impl Module {
                 }
             }
             Module::List => list(global, &global.client()?.modules().await?)?,
-            Module::Show { digest } => show(global, &global.client()?.module(digest).await?)?,
+            Module::Show { digest } => {
+                let client = global.client()?;
+                show(global, &client.module(digest.complete(&client).await?).await?)?;
+            }
             Module::Delete(command) => command.run(global).await?,
             Module::Prune(command) => command.run(global).await?,
             Module::Run(command) => command.run(global)?,

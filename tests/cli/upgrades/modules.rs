@@ -62,7 +62,7 @@ fn only_modules_that_nothing_needs_are_deleted_and_a_crash_afterwards_loses_noth
     assert_eq!((digests(&planned["deleted"]).len(), digests(&planned["kept"]).len()), (2, 6), "{planned}");
     assert_eq!(planned["freed_bytes"], bytes[0] + bytes[1]);
 
-    let deleted = node.run(["module", "delete", &notes[0], "--json"]).json();
+    let deleted = node.run(["module", "delete", &notes[0][..12], "--json"]).json();
     assert_eq!(deleted["deleted"], json!([{ "digest": notes[0], "freed_bytes": bytes[0] }]));
     let pruned = node.run(["module", "prune", "--yes", "--older-than", "0s", "--json"]).json();
     assert_eq!(pruned["deleted"], json!([{ "digest": counter[0], "freed_bytes": bytes[1] }]));
@@ -75,7 +75,11 @@ fn only_modules_that_nothing_needs_are_deleted_and_a_crash_afterwards_loses_noth
     assert_eq!(digests(&node.run(["module", "list", "--json"]).json()).len(), 6);
     node.run(["machine", "upgrade", "counter", "--module", &counter[0]]).failed(1, &["no module"]);
     assert_eq!(push(&node, root.path(), "counter", 0), counter[0]);
-    node.run(["machine", "upgrade", "counter", "--module", &counter[0]]).ok();
+    // Tables show only the first digits of a digest.
+    node.run(["machine", "upgrade", "counter", "--module", &counter[0][..12]]).ok();
+    assert_eq!(node.run(["machine", "show", "counter", "--json"]).json()["module"], counter[0]);
+    assert_eq!(node.run(["module", "show", &counter[0][..12], "--json"]).json()["digest"], counter[0]);
+    node.run(["module", "delete", &notes[0][..12]]).failed(1, &["no module's digest begins with"]);
     assert_eq!(node.run(["apply", "counter", "1"]).ok(), "5");
 }
 
