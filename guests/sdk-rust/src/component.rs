@@ -143,7 +143,7 @@ fn log_panics() {
 }
 
 /// The imports of both worlds.
-struct Imports;
+pub(crate) struct Imports;
 
 impl From<leases::Failure> for LeaseFailure {
     fn from(failure: leases::Failure) -> LeaseFailure {
@@ -195,7 +195,7 @@ impl Host for Imports {
 }
 
 /// The import that only stored components have.
-struct StoreImport;
+pub(crate) struct StoreImport;
 
 impl Map for StoreImport {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {

@@ -73,9 +73,16 @@ unsafe impl GlobalAlloc for Heap {
 
     // SAFETY: as for `dealloc`; the caller also passes a size that makes a valid layout.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if self.offset_of(block).is_none() {
+        let Some(offset) = self.offset_of(block) else {
             // SAFETY: a block outside the buffer came from the standard allocator.
             return unsafe { System.realloc(block, layout, size) };
+        };
+        // The bindings shrink every answer to its length.
+        if size <= layout.size() {
+            if offset + layout.size() == self.used_bytes.get() {
+                self.used_bytes.set(offset + size);
+            }
+            return block;
         }
         // SAFETY: both blocks are live during the copy, do not overlap, and have the copied bytes.
         unsafe {

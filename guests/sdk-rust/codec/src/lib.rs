@@ -51,7 +51,13 @@ fn to_json<T: Type>(value: &T) -> Vec<u8> {
 ///
 /// # Errors
 /// The first mistake, with its path, the expected type and the value that was found.
+#[inline]
 pub fn decode<T: Type>(json: &[u8], mode: Mode) -> Result<T, Error> {
+    T::decode_short(json).map_or_else(|| read_whole(json, mode), Ok)
+}
+
+#[inline(never)]
+fn read_whole<T: Type>(json: &[u8], mode: Mode) -> Result<T, Error> {
     let mut reader = Reader::new(json, mode)?;
     let value = T::read(&mut reader)?;
     reader.finish()?;

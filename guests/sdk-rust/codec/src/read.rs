@@ -117,6 +117,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the beginning of `{"NAME":{ARGUMENTS}}`, and returns the name.
+    #[inline]
     pub fn begin_call(&mut self) -> Result<Cow<'a, str>, Error> {
         if !self.take(b'{') || self.peek() != Some(b'"') {
             self.at = 0;
@@ -131,7 +132,6 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string.
-    #[inline(always)]
     pub fn text(&mut self) -> Result<Cow<'a, str>, Error> {
         self.string(&"string")
     }
@@ -143,6 +143,17 @@ impl<'a> Reader<'a> {
         fields: &[Member],
         read: ReadMember<'_, 'a>,
     ) -> Result<(), Error> {
+        self.inlined_record(expected, fields, read)
+    }
+
+    /// Like [`record`](Reader::record), but faster, at the price of more code for each use.
+    #[inline(always)]
+    pub fn inlined_record(
+        &mut self,
+        expected: &dyn fmt::Display,
+        fields: &[Member],
+        mut read: impl FnMut(&mut Reader<'a>, usize) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         // Fields usually come in declared order.
         let mut next = 0;
         let mut more = self.open(b'{', b'}', expected)?;
@@ -150,8 +161,7 @@ impl<'a> Reader<'a> {
             let index = if fields.get(next).is_some_and(|field| self.take_key(field.name)) {
                 Some(next)
             } else {
-                let name = self.key()?;
-                self.find("field", &name, fields)?
+                self.any_field(fields)?
             };
             match index {
                 Some(index) => {
@@ -166,7 +176,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the value of a field into a slot that must be empty.
-    #[inline]
+    #[inline(always)]
     pub fn field<T>(
         &mut self,
         slot: &mut Option<T>,
@@ -269,8 +279,17 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an integer: a number, or also a string if `is_wide`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn integer<T: TryFrom<i128>>(&mut self, shape: &Shape, is_wide: bool) -> Result<T, Error> {
+        if let Some((value, len)) = short_integer(&self.json.as_bytes()[self.at..], is_wide) {
+            self.at += len;
+            return Ok(value);
+        }
+        self.any_integer(shape, is_wide)
+    }
+
+    #[inline(never)]
+    fn any_integer<T: TryFrom<i128>>(&mut self, shape: &Shape, is_wide: bool) -> Result<T, Error> {
         let is_quoted = self.peek() == Some(b'"') && is_wide;
         let rest = &self.json.as_bytes()[self.at + usize::from(is_quoted)..];
         if let Some((value, len)) = parse_integer(rest)
@@ -332,6 +351,13 @@ impl<'a> Reader<'a> {
             return Err(Error::new(format!("expected one case of {shape}, found several")));
         }
         Ok(())
+    }
+
+    /// Reads the key of a field, and returns the field's index.
+    #[inline(never)]
+    fn any_field(&mut self, fields: &[Member]) -> Result<Option<usize>, Error> {
+        let name = self.key()?;
+        self.find("field", &name, fields)
     }
 
     /// The index of the member with a name; `None` if the name is unknown and the mode allows that.
@@ -410,6 +436,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    #[inline]
     fn key(&mut self) -> Result<Cow<'a, str>, Error> {
         let key = self.string(&"a name in quotes")?;
         if self.take(b':') { Ok(key) } else { Err(self.expected(&"`:`")) }
@@ -437,7 +464,28 @@ impl<'a> Reader<'a> {
         &rest[..len]
     }
 
+    #[inline(always)]
     fn string(&mut self, expected: &dyn fmt::Display) -> Result<Cow<'a, str>, Error> {
+        match self.short_string() {
+            Some(text) => Ok(Cow::Borrowed(text)),
+            None => self.any_string(expected),
+        }
+    }
+
+    /// Reads a string of less than 16 bytes without escapes, if one comes next and is not near the end.
+    #[inline(always)]
+    fn short_string(&mut self) -> Option<&'a str> {
+        let [b'"', window @ ..] = self.json.as_bytes().get(self.at..)?.first_chunk::<17>()? else {
+            return None;
+        };
+        let (start, len) = (self.at + 1, words::len_in_window(window, words::escapes));
+        let text = self.json.get(start..start + len).filter(|_| window.get(len) == Some(&b'"'))?;
+        self.at = start + len + 1;
+        Some(text)
+    }
+
+    #[inline(never)]
+    fn any_string(&mut self, expected: &dyn fmt::Display) -> Result<Cow<'a, str>, Error> {
         if !self.take(b'"') {
             return Err(self.expected(expected));
         }
@@ -472,7 +520,7 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     fn unescaped_run(&mut self) -> &'a str {
         let start = self.at;
-        self.at += words::unescaped_len(&self.json.as_bytes()[start..]);
+        self.at += words::len_before(&self.json.as_bytes()[start..], words::escapes);
         &self.json[start..self.at]
     }
 
@@ -564,6 +612,20 @@ pub(crate) fn parse_integer<T: TryFrom<i128>>(bytes: &[u8]) -> Option<(T, usize)
     }
     let value = if sign_len == 0 { i128::from(magnitude) } else { -i128::from(magnitude) };
     Some((T::try_from(value).ok()?, sign_len + len))
+}
+
+/// Parses the integer at the beginning of `json` if it is positive, has up to eight digits, and is in the
+/// form that the libraries write. Also returns its length.
+#[inline(always)]
+pub(crate) fn short_integer<T: TryFrom<i128>>(json: &[u8], is_wide: bool) -> Option<(T, usize)> {
+    let rest = if is_wide { json.strip_prefix(b"\"")? } else { json };
+    let (number, len) = words::short_decimal(rest);
+    let quotes = match rest.split_at(len) {
+        ([b'1'..=b'9', ..], [b'"', ..]) if is_wide => 2,
+        ([b'1'..=b'9', ..], [] | [b',' | b'}' | b']', ..]) if !is_wide => 0,
+        _ => return None,
+    };
+    Some((T::try_from(number.into()).ok()?, len + quotes))
 }
 
 /// Whether a byte can be part of a number, `true`, `false` or `null`.

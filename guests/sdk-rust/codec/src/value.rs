@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use crate::read::parse_integer;
+use crate::read::{parse_integer, short_integer};
 use crate::{Error, Object, Reader, Shape, base64, to_json, words, write};
 
 /// A type that can be an argument, an answer, an error, an event or a row. Use `#[derive(Type)]` for your own
@@ -24,6 +24,13 @@ pub trait Type: Sized + 'static {
 
     /// Reads a value.
     fn read(reader: &mut Reader) -> Result<Self, Error>;
+
+    /// A shortcut for a whole text, such as a row. `None` means that it needs a [`Reader`].
+    #[doc(hidden)]
+    #[inline]
+    fn decode_short(_json: &[u8]) -> Option<Self> {
+        None
+    }
 
     /// The value of a field that is left out, if it may be left out.
     #[doc(hidden)]
@@ -81,6 +88,7 @@ macro_rules! integer {
         impl Type for $integer {
             const SHAPE: Shape = Shape::Primitive($name);
 
+            #[inline(always)]
             fn write(&self, to: &mut Vec<u8>) {
                 let value = i128::from(*self);
                 let (quote, minus): (&[u8], &[u8]) = match Self::BITS {
@@ -89,12 +97,17 @@ macro_rules! integer {
                 };
                 match u64::try_from(value) {
                     Ok(value) => words::append_decimal(quote, value, quote, to),
-                    Err(_) => words::append_decimal(minus, value.unsigned_abs() as u64, quote, to),
+                    Err(_) => write::negative(minus, value.unsigned_abs() as u64, quote, to),
                 }
             }
 
             fn read(reader: &mut Reader) -> Result<Self, Error> {
                 reader.integer(&Self::SHAPE, Self::BITS == 64)
+            }
+
+            #[inline]
+            fn decode_short(json: &[u8]) -> Option<Self> {
+                short_integer(json, Self::BITS == 64).filter(|(_, len)| *len == json.len()).map(|(value, _)| value)
             }
 
             $($method)*

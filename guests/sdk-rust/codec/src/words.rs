@@ -35,7 +35,7 @@ fn below(word: u64, limit: u8) -> u64 {
 
 /// The number of bytes before the first that `marks` finds. It must find the zeros that pad the last word.
 #[inline(always)]
-fn len_before(bytes: &[u8], marks: impl Fn(u64) -> u64) -> usize {
+pub fn len_before(bytes: &[u8], marks: impl Fn(u64) -> u64) -> usize {
     let mut len = 0;
     loop {
         match marks(first_word(&bytes[len..])) {
@@ -45,30 +45,59 @@ fn len_before(bytes: &[u8], marks: impl Fn(u64) -> u64) -> usize {
     }
 }
 
-/// The number of bytes before the first zero.
+/// Like [`len_before`], without a loop. Returns 16 if `marks` finds no byte.
 #[inline(always)]
-pub fn nonzero_len(bytes: &[u8]) -> usize {
-    len_before(bytes, |word| below(word, 1))
+pub fn len_in_window(window: &[u8; 16], marks: impl Fn(u64) -> u64) -> usize {
+    let (first, second) = (marks(first_word(window)), marks(first_word(&window[8..])));
+    (u128::from(first) | u128::from(second) << 64).trailing_zeros() as usize / 8
 }
 
-/// The number of bytes before the first that JSON must escape in a string.
+/// Marks the first zero.
 #[inline(always)]
-pub fn unescaped_len(bytes: &[u8]) -> usize {
-    let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
-    len_before(bytes, |word| below(word, 0x20) | equal(word, b'"') | equal(word, b'\\'))
+pub fn zeros(word: u64) -> u64 {
+    below(word, 1)
+}
+
+/// Marks the first byte that JSON must escape in a string.
+#[inline(always)]
+pub fn escapes(word: u64) -> u64 {
+    let equal = |byte: u8| zeros(word ^ (ONES * u64::from(byte)));
+    below(word, 0x20) | equal(b'"') | equal(b'\\')
 }
 
 /// Whether two strings are equal.
 #[inline(always)]
 pub fn equal(a: &[u8], b: &[u8]) -> bool {
-    a.len() == b.len() && first_word(a) == first_word(b) && (a.len() <= 8 || a[8..] == b[8..])
+    /// Compares the first and the last `N` bytes.
+    #[inline(always)]
+    fn have_equal_ends<const N: usize>(a: &[u8], b: &[u8]) -> bool {
+        (a.first_chunk::<N>() == b.first_chunk()) & (a.last_chunk::<N>() == b.last_chunk())
+    }
+    match a.len() {
+        len if len != b.len() => false,
+        4..=8 => have_equal_ends::<4>(a, b),
+        9..=16 => have_equal_ends::<8>(a, b),
+        ..4 => first_word(a) == first_word(b),
+        _ => a == b,
+    }
+}
+
+/// The bits that any of four words has.
+#[inline(always)]
+fn union(block: &[u8; 32]) -> u64 {
+    first_word(block) | first_word(&block[8..]) | first_word(&block[16..]) | first_word(&block[24..])
 }
 
 /// Checks UTF-8, with a shortcut for ASCII.
 #[inline(always)]
 pub fn utf8(bytes: &[u8]) -> Result<&str, Utf8Error> {
-    let (words, rest) = bytes.as_chunks();
-    let all = words.iter().fold(first_word(rest), |all, word| all | u64::from_le_bytes(*word));
+    let all = match bytes.last_chunk() {
+        Some(last) => bytes.as_chunks().0.iter().fold(union(last), |all, block| all | union(block)),
+        None => {
+            let (words, rest) = bytes.as_chunks();
+            words.iter().fold(first_word(rest), |all, word| all | u64::from_le_bytes(*word))
+        }
+    };
     if all & (ONES << 7) != 0 {
         return str::from_utf8(bytes);
     }
@@ -89,11 +118,39 @@ pub fn append(before: &[u8], bytes: &[u8], after: &[u8], to: &mut Vec<u8>) {
     }
 }
 
-/// Appends the first `len` bytes of `words`. It writes more and then truncates, so that all copies have a
+/// Like [`append`], but only for up to 16 bytes, in which `marks` finds none. Returns whether it has
+/// appended.
+#[inline(always)]
+pub fn append_short(
+    before: &[u8],
+    bytes: &[u8],
+    after: &[u8],
+    marks: impl Fn(u64) -> u64,
+    to: &mut Vec<u8>,
+) -> bool {
+    let len = bytes.len();
+    let words = match (bytes.first_chunk(), bytes.last_chunk()) {
+        (Some(first), Some(last)) => {
+            let (first, last) = (u64::from_le_bytes(*first), u64::from_le_bytes(*last));
+            if len > 16 || marks(first) | marks(last) != 0 {
+                return false;
+            }
+            u128::from(first) | u128::from(last.wrapping_shr(8 * (16 - len as u32))) << 64
+        }
+        _ => match first_word(bytes) {
+            word if marks(word).trailing_zeros() as usize / 8 == len => u128::from(word),
+            _ => return false,
+        },
+    };
+    append_words(before, words, len, after, to);
+    true
+}
+
+/// Appends the first `len` bytes of `words`. It writes more than it keeps, so that all copies have a
 /// constant length, and the capacity is checked once.
 #[inline(always)]
 fn append_words(before: &[u8], words: u128, len: usize, after: &[u8], to: &mut Vec<u8>) {
-    let (start, end) = (to.len(), before.len() + len);
+    let (start, end) = (to.len(), before.len() + len.min(16));
     to.extend_from_slice(&[0; 32]);
     let window: &mut [u8; 32] = to.last_chunk_mut().expect("the window has been appended");
     window[..before.len()].copy_from_slice(before);
@@ -114,8 +171,8 @@ pub fn append_decimal(before: &[u8], number: u64, after: &[u8], to: &mut Vec<u8>
         return append_long_decimal(before, number, after, to);
     }
     let digits = eight_digits(number);
-    let zeros = (digits | 1 << 56).trailing_zeros() as usize / 8;
-    append_words(before, u128::from((digits | ZEROS) >> (8 * zeros)), 8 - zeros, after, to);
+    let leading = (digits | 1 << 56).trailing_zeros() as usize / 8;
+    append_words(before, u128::from((digits | ZEROS) >> (8 * leading)), 8 - leading, after, to);
 }
 
 #[inline(never)]
@@ -136,17 +193,23 @@ fn eight_digits(number: u64) -> u64 {
     tens | (quarters - tens * 10) << 8
 }
 
-/// Reads the digits at the beginning of `bytes`. Returns their value and number; `None` on overflow.
+/// Reads up to eight digits at the beginning of `bytes`. Returns their value and number.
 #[inline(always)]
-pub fn decimal(bytes: &[u8]) -> Option<(u64, usize)> {
+pub fn short_decimal(bytes: &[u8]) -> (u64, usize) {
     let digits = first_word(bytes) ^ ZEROS;
     let others = (digits.wrapping_add(ONES * (0x80 - 10)) | digits) & (ONES << 7);
-    let mut len = others.trailing_zeros() as usize / 8;
+    let len = others.trailing_zeros() as usize / 8;
     // Joins the digits into pairs, then fours, then one number.
     let digits = digits.checked_shl(8 * (8 - len as u32)).unwrap_or(0);
     let pairs = (digits * 10 + (digits >> 8)) & 0x00ff_00ff_00ff_00ff;
     let fours = (pairs * 100 + (pairs >> 16)) & 0x0000_ffff_0000_ffff;
-    let mut number = (fours & 0xffff) * 10_000 + (fours >> 32);
+    ((fours & 0xffff) * 10_000 + (fours >> 32), len)
+}
+
+/// Reads the digits at the beginning of `bytes`. Returns their value and number; `None` on overflow.
+#[inline(always)]
+pub fn decimal(bytes: &[u8]) -> Option<(u64, usize)> {
+    let (mut number, mut len) = short_decimal(bytes);
     while let Some(digit) = bytes.get(len).filter(|byte| byte.is_ascii_digit()) {
         // `checked_mul` would call a function for 128 bits in WebAssembly.
         number = (number <= u64::MAX / 10).then(|| number * 10)?.checked_add(u64::from(digit - b'0'))?;
@@ -177,17 +240,26 @@ mod tests {
 
     #[test]
     fn every_byte_is_handled_at_every_position() {
-        for (len, byte) in (1..20).flat_map(|len| (0..=u8::MAX).map(move |byte| (len, byte))) {
+        for (len, byte) in
+            (1..20).chain([31, 32, 33, 70]).flat_map(|len| (0..=u8::MAX).map(move |byte| (len, byte)))
+        {
             for at in 0..len {
                 let (plain, mut bytes, mut copy) = (vec![b'!'; len], vec![b'!'; len], vec![1]);
                 bytes[at] = byte;
                 let is_escaped = matches!(byte, ..0x20 | b'"' | b'\\');
-                assert_eq!(unescaped_len(&bytes), if is_escaped { at } else { len });
-                assert_eq!(nonzero_len(&bytes), if byte == 0 { at } else { len });
+                assert_eq!(len_before(&bytes, escapes), if is_escaped { at } else { len });
+                assert_eq!(len_before(&bytes, zeros), if byte == 0 { at } else { len });
                 assert_eq!(equal(&bytes, &plain), byte == b'!');
                 assert_eq!(utf8(&bytes).is_ok(), byte.is_ascii());
                 append(b"<", &bytes, b">", &mut copy);
                 assert_eq!(copy, [&b"\x01<"[..], &bytes, b">"].concat());
+                let mut short = vec![1];
+                let is_short = append_short(b"<", &bytes, b">", escapes, &mut short);
+                assert_eq!(is_short, len <= 16 && !is_escaped);
+                assert_eq!(short, if is_short { copy } else { vec![1] });
+                if let Some(window) = bytes.first_chunk() {
+                    assert_eq!(len_in_window(window, escapes), len_before(&bytes, escapes).min(16));
+                }
             }
         }
     }

@@ -40,7 +40,7 @@ impl Object<'_> {
     #[inline(always)]
     pub fn field<T: Type>(&mut self, name: &str, value: &T) {
         if !value.is_absent() {
-            value.write(self.key(name));
+            write_field(value, self.key(name));
         }
     }
 
@@ -63,6 +63,12 @@ impl Object<'_> {
     }
 }
 
+/// All fields of a type share this function, which keeps the code of large records small.
+#[inline(never)]
+fn write_field<T: Type>(value: &T, to: &mut Vec<u8>) {
+    value.write(to);
+}
+
 /// Appends the names of those flags of `shape` that are set.
 pub fn write_flags(shape: &Shape, flags: &[bool], to: &mut Vec<u8>) {
     let set = shape.members().iter().zip(flags).filter(|(_, is_set)| **is_set);
@@ -80,20 +86,18 @@ pub(crate) fn array<I: IntoIterator>(elements: I, to: &mut Vec<u8>, write: impl 
     to.push(b']');
 }
 
+#[inline(always)]
 pub(crate) fn string(text: &str, to: &mut Vec<u8>) {
-    let bytes = text.as_bytes();
-    if words::unescaped_len(bytes) == bytes.len() {
-        words::append(b"\"", bytes, b"\"", to);
-    } else {
-        escaped_string(bytes, to);
+    if !words::append_short(b"\"", text.as_bytes(), b"\"", words::escapes, to) {
+        any_string(text.as_bytes(), to);
     }
 }
 
 #[inline(never)]
-fn escaped_string(mut rest: &[u8], to: &mut Vec<u8>) {
+fn any_string(mut rest: &[u8], to: &mut Vec<u8>) {
     to.push(b'"');
     loop {
-        let (plain, after) = rest.split_at(words::unescaped_len(rest));
+        let (plain, after) = rest.split_at(words::len_before(rest, words::escapes));
         to.extend_from_slice(plain);
         let [byte, after @ ..] = after else { return to.push(b'"') };
         escape(*byte, to);
@@ -112,6 +116,12 @@ fn escape(byte: u8, to: &mut Vec<u8>) {
         _ => return to.extend(format!("\\u{byte:04x}").bytes()),
     };
     to.extend_from_slice(&[b'\\', letter]);
+}
+
+/// Appends a negative integer, whose sign is in `before`. Not inlined, because few integers are negative.
+#[inline(never)]
+pub(crate) fn negative(before: &[u8], magnitude: u64, after: &[u8], to: &mut Vec<u8>) {
+    words::append_decimal(before, magnitude, after, to);
 }
 
 /// Appends a float as ECMAScript's `Number::toString` does, except for negative zero.

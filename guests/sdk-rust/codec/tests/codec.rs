@@ -1,6 +1,7 @@
 //! Tests the behaviour that the shared examples in `tests/typed` do not cover.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 use statehouse_codec::{Mode, Type, UnknownCase, decode, encode};
 
@@ -90,5 +91,31 @@ fn numbers_and_base64_have_one_form() {
     }
     for json in [r#""AP9=""#, r#""A===""#, r#""====""#, r#""AA==AA==""#] {
         assert!(decode::<Vec<u8>>(json.as_bytes(), Mode::Strict).is_err(), "{json}");
+    }
+}
+
+/// White space before a value makes the reader leave out its shortcuts.
+fn assert_shortcut_agrees<T: Type + PartialEq + Debug>(json: &str) {
+    let [short, general] = [json, &format!(" {json}")].map(|json| decode::<T>(json.as_bytes(), Mode::Strict));
+    assert_eq!(short, general, "{json}");
+    let padding = " ".repeat(20);
+    let [short, general] = ["", " "].map(|space| format!("[{space}{json}]{padding}"));
+    assert_eq!(decode::<(T,)>(short.as_bytes(), Mode::Strict), decode(general.as_bytes(), Mode::Strict));
+}
+
+#[test]
+fn the_shortcuts_for_integers_and_strings_agree_with_the_general_reader() {
+    let ends = ["", "0", "9", ".0", "e1", "x", " ", ",", "\"", "\\n", "\\u0031", "\n", "é"];
+    for (len, end) in (0..20).flat_map(|len| ends.map(|end| (len, end))) {
+        for start in ["", "0", "-"] {
+            let text = format!("{start}{}{end}", &"2567890123456789012"[..len]);
+            for json in [format!("\"{text}\""), format!("\"{text}"), text] {
+                assert_shortcut_agrees::<u8>(&json);
+                assert_shortcut_agrees::<i32>(&json);
+                assert_shortcut_agrees::<i64>(&json);
+                assert_shortcut_agrees::<u64>(&json);
+                assert_shortcut_agrees::<String>(&json);
+            }
+        }
     }
 }

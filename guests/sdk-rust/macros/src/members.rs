@@ -130,6 +130,19 @@ impl Record {
     /// Statements that read the object from `reader` into the variables. `members` names the fields, and
     /// `expected` describes the object in errors.
     pub fn read(&self, expected: &TokenStream, members: &TokenStream) -> TokenStream {
+        self.read_with(members, |read| quote!(reader.record(#expected, members, &mut #read)))
+    }
+
+    /// Like [`read`](Record::read), for the arguments of a function, which every call reads.
+    pub fn read_arguments(&self, members: &TokenStream) -> TokenStream {
+        self.read_with(
+            members,
+            |read| quote!(reader.inlined_record(&"an object of arguments", members, #[inline(always)] #read)),
+        )
+    }
+
+    /// `call` passes the closure that reads one field to a method of the reader.
+    fn read_with(&self, members: &TokenStream, call: impl FnOnce(TokenStream) -> TokenStream) -> TokenStream {
         let (codec, variables) = (&self.codec, self.variables());
         let (mut arms, mut values) = (Vec::new(), Vec::new());
         for (index, (Field { ty, passing, .. }, variable)) in self.fields.iter().zip(&variables).enumerate() {
@@ -141,13 +154,14 @@ impl Record {
                 values.push(quote!(members[#index].required::<#ty>(#variable)?));
             }
         }
+        let call = call(quote!(|reader, index| match index {
+            #(#arms,)*
+            _ => ::core::unreachable!(),
+        }));
         quote! {
             let members = #members;
             #(let mut #variables = ::core::option::Option::None;)*
-            reader.record(#expected, members, &mut |reader, index| match index {
-                #(#arms,)*
-                _ => ::core::unreachable!(),
-            })?;
+            #call?;
             #(let #variables = #values;)*
         }
     }

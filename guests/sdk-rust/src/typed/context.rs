@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use statehouse_codec::{Error, Reader, Shape, Type, Variant};
 
-use crate::host::Map;
+use crate::host::{EventKind, Host, Map};
 use crate::{Change, LeaseEnd, LeaseFailure, LogLevel, Store};
 
 /// Enough for most keys and rows.
@@ -16,12 +16,13 @@ const BUFFER_BYTES: usize = 200;
 /// Read access to the machine. Queries receive it, and a [`Context`] dereferences to it.
 pub struct View<'a> {
     place: crate::View<'a>,
-    pub(super) map: &'a dyn Map,
+    map: &'a dyn Map,
     /// Holds keys and JSON on their way to the host, to save allocations.
     buffer: RefCell<Vec<u8>>,
 }
 
 impl<'a> View<'a> {
+    #[inline]
     pub(super) fn new(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
         let buffer = RefCell::new(Vec::with_capacity(BUFFER_BYTES));
         View { place: crate::View { ..*view }, map: store.map, buffer }
@@ -56,6 +57,24 @@ impl<'a> View<'a> {
     /// Writes a line to the node's log.
     pub fn log(&self, level: LogLevel, message: &str) {
         self.place.log(level, message);
+    }
+
+    /// The store. A component has only one, so its calls need no lookup in a table.
+    #[inline(always)]
+    pub(super) fn map(&self) -> &dyn Map {
+        #[cfg(target_family = "wasm")]
+        return &crate::component::StoreImport;
+        #[cfg(not(target_family = "wasm"))]
+        self.map
+    }
+
+    /// The host, of which a component also has only one.
+    #[inline(always)]
+    fn host(&self) -> &dyn Host {
+        #[cfg(target_family = "wasm")]
+        return &crate::component::Imports;
+        #[cfg(not(target_family = "wasm"))]
+        self.place.host
     }
 
     /// Lends an empty buffer.
@@ -143,7 +162,7 @@ impl<E: Variant> Context<'_, E> {
         let key = if key.is_empty() { event.case_name() } else { key };
         self.with_buffer(|json| {
             event.write(json);
-            self.change.put(key.as_bytes(), json);
+            self.host().emit(EventKind::Put, key.as_bytes(), json);
         });
     }
 }

@@ -32,6 +32,7 @@ pub trait Prefix<K, const N: usize> {
 }
 
 impl<K, T: AsKey<K> + ?Sized> AsKey<K> for &T {
+    #[inline(always)]
     fn write_key(&self, to: &mut Vec<u8>) {
         T::write_key(self, to);
     }
@@ -80,23 +81,23 @@ impl Key for bool {
 
 /// A zero is written as `00 ff`, and the end as `00 01`, so no key is a prefix of another.
 impl AsKey<Vec<u8>> for [u8] {
+    #[inline(always)]
     fn write_key(&self, to: &mut Vec<u8>) {
-        if words::nonzero_len(self) == self.len() {
-            return words::append(b"", self, &[0, 1], to);
+        if !words::append_short(b"", self, &[0, 1], words::zeros, to) {
+            write_any_bytes(self, to);
         }
-        write_with_zeros(self, to);
     }
 }
 
 #[inline(never)]
-fn write_with_zeros(bytes: &[u8], to: &mut Vec<u8>) {
-    for byte in bytes {
-        to.push(*byte);
-        if *byte == 0 {
-            to.push(0xff);
-        }
+fn write_any_bytes(mut rest: &[u8], to: &mut Vec<u8>) {
+    loop {
+        let (nonzero, after) = rest.split_at(words::len_before(rest, words::zeros));
+        to.extend_from_slice(nonzero);
+        let [_, after @ ..] = after else { return to.extend_from_slice(&[0, 1]) };
+        to.extend_from_slice(&[0, 0xff]);
+        rest = after;
     }
-    to.extend_from_slice(&[0, 1]);
 }
 
 impl<const N: usize> AsKey<Vec<u8>> for [u8; N] {
@@ -132,12 +133,14 @@ impl Key for Vec<u8> {
 }
 
 impl AsKey<String> for str {
+    #[inline(always)]
     fn write_key(&self, to: &mut Vec<u8>) {
         <[u8]>::write_key(self.as_bytes(), to);
     }
 }
 
 impl AsKey<String> for String {
+    #[inline(always)]
     fn write_key(&self, to: &mut Vec<u8>) {
         str::write_key(self, to);
     }

@@ -35,6 +35,7 @@ pub struct Call<'a> {
 
 impl Interface {
     /// Finds the function of a command, and returns its index.
+    #[inline(always)]
     pub fn command<'a>(&self, json: &'a [u8]) -> Result<(usize, Call<'a>), Refusal> {
         self.find(self.commands, "command", json)
     }
@@ -70,6 +71,7 @@ impl Interface {
         Ok(Call { name, parameters: parameters.unwrap_or_default(), reader, is_hook: true })
     }
 
+    #[inline(always)]
     fn find<'a>(&self, among: &[Function], kind: &str, json: &'a [u8]) -> Result<(usize, Call<'a>), Refusal> {
         let (name, reader) = begin_call(json)?;
         let index = among.iter().position(|function| function.is_called(&name));
@@ -106,7 +108,7 @@ fn begin_call(json: &[u8]) -> Result<(Cow<'_, str>, Reader<'_>), Refusal> {
 
 impl<'a> Call<'a> {
     /// Reads the arguments with `read`, and checks that nothing follows them.
-    #[inline]
+    #[inline(always)]
     pub fn arguments<T>(
         mut self,
         read: impl FnOnce(&mut Reader<'a>, &'static [Member]) -> Result<T, Error>,

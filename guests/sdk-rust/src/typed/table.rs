@@ -50,12 +50,12 @@ impl<K: Key, V: Type> Table<K, V> {
 
     /// The value of a row.
     pub fn get(&self, view: &View, key: impl AsKey<K>) -> Option<V> {
-        self.with_key(view, key, |key| view.map.get(key).map(|json| self.value(key, &json)))
+        self.with_key(view, key, |key| view.map().get(key).map(|json| self.value(key, &json)))
     }
 
     /// Whether a row exists.
     pub fn contains(&self, view: &View, key: impl AsKey<K>) -> bool {
-        self.with_key(view, key, |key| view.map.get(key).is_some())
+        self.with_key(view, key, |key| view.map().get(key).is_some())
     }
 
     /// Inserts or replaces a row.
@@ -64,13 +64,13 @@ impl<K: Key, V: Type> Table<K, V> {
             let key_len = buffer.len();
             write_row(self.version, value.borrow(), buffer);
             let (key, json) = buffer.split_at(key_len);
-            ctx.map.set(key, json);
+            ctx.map().set(key, json);
         });
     }
 
     /// Deletes a row, if it exists.
     pub fn delete<E>(&self, ctx: &Context<E>, key: impl AsKey<K>) {
-        self.with_key(ctx, key, |key| ctx.map.delete(key));
+        self.with_key(ctx, key, |key| ctx.map().delete(key));
     }
 
     /// Iterates over the rows in the order of their keys. Narrow the iterator with its methods, and reverse
@@ -96,7 +96,7 @@ impl<K: Key, V: Type> Table<K, V> {
     }
 
     /// Calls `then` with a buffer that holds a row's key in the store.
-    #[inline]
+    #[inline(always)]
     pub(super) fn with_key<T>(
         &self,
         view: &View,
@@ -115,7 +115,7 @@ impl<K: Key, V: Type> Table<K, V> {
             .unwrap_or_else(|reason| unreadable(self.name, &self.key_text(key), "value", &reason))
     }
 
-    #[inline]
+    #[inline(always)]
     fn read(&self, stored: &[u8]) -> Result<V, String> {
         match self.reader {
             Some(reader) => reader(StoredRow::parse(stored, self.version)?),
@@ -242,7 +242,7 @@ impl<K: Key, V: Type> Rows<'_, K, V> {
         if self.start >= self.end {
             return Vec::new();
         }
-        let page = self.view.map.scan(&self.start, Some(&self.end), self.page_rows, backward);
+        let page = self.view.map().scan(&self.start, Some(&self.end), self.page_rows, backward);
         self.page_rows = PAGE_ROWS_MAX.min(self.page_rows * 2);
         match page.last() {
             Some((key, _)) if backward => self.end.clone_from(key),
