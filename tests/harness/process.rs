@@ -232,7 +232,29 @@ pub struct Node {
     pub http_addresses: Vec<String>,
     /// The addresses of etcd's API, one for each node in the process.
     pub etcd: Vec<String>,
-    stderr: Option<thread::JoinHandle<Vec<u8>>>,
+    /// Dropped after the process, whose end completes it.
+    stderr: NodeLog,
+}
+
+/// Collects the standard error of a node, and prints its last lines if the test fails.
+struct NodeLog(Option<thread::JoinHandle<Vec<u8>>>);
+
+impl Drop for NodeLog {
+    fn drop(&mut self) {
+        let Some(reader) = self.0.take().filter(|_| thread::panicking()) else { return };
+        // A child of the node may keep the pipe open.
+        let deadline = Instant::now() + Duration::from_secs(2);
+        while !reader.is_finished() && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(10));
+        }
+        if reader.is_finished()
+            && let Ok(log) = reader.join()
+        {
+            let log = String::from_utf8_lossy(&log);
+            let lines: Vec<&str> = log.lines().collect();
+            eprintln!("the end of a node's log:\n{}", lines[lines.len().saturating_sub(20)..].join("\n"));
+        }
+    }
 }
 
 impl Node {
@@ -304,7 +326,14 @@ impl Node {
         let http_addresses =
             ready["ready"]["http_addresses"].as_array().into_iter().flatten().map(text).collect();
         let (client, http) = (address("client"), address("http"));
-        Ok(Node { client, http, http_addresses, etcd, process: Process(child), stderr: Some(stderr) })
+        Ok(Node {
+            client,
+            http,
+            http_addresses,
+            etcd,
+            process: Process(child),
+            stderr: NodeLog(Some(stderr)),
+        })
     }
 
     /// A command that runs the program, with this node as its endpoint.
@@ -332,7 +361,7 @@ impl Node {
     /// Waits for the process to end. Returns its exit code (`None` after a signal) and its standard error.
     pub fn end(mut self) -> (Option<i32>, String) {
         let status = wait(&mut self.process.0);
-        let stderr = self.stderr.take().expect("once").join().expect("readable");
+        let stderr = self.stderr.0.take().expect("once").join().expect("readable");
         (status.code(), String::from_utf8(stderr).expect("messages are text"))
     }
 
