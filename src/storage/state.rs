@@ -307,6 +307,11 @@ impl StateDb {
         tables.into_iter().try_for_each(|table| self.db.compact_deleted(family(table)))
     }
 
+    /// Makes writes wait for compactions sooner while the disk is short of space.
+    pub(crate) fn limit_backlog(&self, is_short: bool) -> Result<(), Fault> {
+        FAMILIES.into_iter().try_for_each(|family| self.db.limit_backlog(family, is_short))
+    }
+
     /// Ends running compactions, after the last write.
     pub(crate) fn end_compactions(&self) {
         // A failure has stopped the database, and the next start replays the log.

@@ -92,10 +92,16 @@ impl DiskMonitor {
 }
 
 /// Starts the thread that compacts the databases while the disk is full. RocksDB alone would wait for more
-/// writes.
+/// writes. The thread also keeps compactions small while space is short.
 pub fn start_reclaimer(context: Arc<NodeContext>) -> Result<PeriodicThread, Fault> {
-    let mut due_ms = 0;
+    let (mut due_ms, mut was_short) = (0, false);
     PeriodicThread::start("reclaim", context.clone(), move |stopping| {
+        let is_short = context.disks.own() >= DiskLevel::Low;
+        if std::mem::replace(&mut was_short, is_short) != is_short
+            && let Err(error) = context.state.limit_backlog(is_short)
+        {
+            tracing::warn!(%error, "cannot adapt compactions to the free space of the disk");
+        }
         let begun_ms = context.clock.now().monotonic_ms;
         if stopping || begun_ms < due_ms || context.disks.own() < DiskLevel::Full {
             return Ok(());

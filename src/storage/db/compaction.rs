@@ -11,6 +11,11 @@ use crate::storage::space::DiskSpace;
 /// RocksDB's own size of a file. Its first level holds four of them.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
+/// The numbers of files in the first level from which RocksDB delays writes, and stops them: its defaults.
+const BACKLOG_FILES: [&str; 2] = ["20", "36"];
+/// The same while the disk is short of space. A compaction of that level begins at four files.
+const SHORT_BACKLOG_FILES: [&str; 2] = ["5", "6"];
+
 /// Scales files and levels down on a disk of less than 16 GiB. A compaction needs free space for all that it
 /// rewrites.
 pub(super) fn fit_to_disk(options: &mut Options, path: &Path) {
@@ -22,6 +27,17 @@ pub(super) fn fit_to_disk(options: &mut Options, path: &Path) {
 }
 
 impl Db {
+    /// Makes writes wait for compactions sooner, or as usual again. One compaction rewrites the whole first
+    /// level, so a backlog from a busy computer could take the rest of the disk. An error does not stop the
+    /// database.
+    pub(in crate::storage) fn limit_backlog(&self, family: FamilyName, is_short: bool) -> Result<(), Fault> {
+        self.check()?;
+        let [delay, stop] = if is_short { SHORT_BACKLOG_FILES } else { BACKLOG_FILES };
+        let options = [("level0_slowdown_writes_trigger", delay), ("level0_stop_writes_trigger", stop)];
+        let changed = self.db.set_options_cf(self.family(family)?, &options);
+        changed.map_err(|e| Fault::new(format!("changing the options of {} failed: {e}", self.describe())))
+    }
+
     /// Compacts the keys of `family` for which files contain deletions. Blocks, for long on a large database.
     pub fn compact_deleted(&self, family: FamilyName) -> Result<(), Fault> {
         self.check()?;
@@ -47,5 +63,39 @@ impl Db {
     pub fn file_bytes(&self, family: FamilyName, start: &[u8], end: &[u8]) -> u64 {
         let sizes = |family| self.db.get_approximate_sizes_cf(family, &[Range::new(start, end)]);
         self.family(family).map_or(0, |family| sizes(family).iter().sum())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::storage::db::DbOptions;
+
+    /// The limits on the first level in the latest file of options that RocksDB has written.
+    fn limits(path: &Path) -> Vec<String> {
+        let files = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+        let latest = files.filter(|file| file.to_string_lossy().contains("/OPTIONS-")).max().unwrap();
+        let options = fs::read_to_string(latest).unwrap();
+        let lines = options.lines().filter(|line| line.contains("_writes_trigger="));
+        let mut limits: Vec<String> = lines.map(|line| line.trim().to_owned()).collect();
+        limits.sort();
+        limits
+    }
+
+    #[test]
+    fn the_backlog_is_limited_and_then_returns_to_the_default() {
+        let directory = tempfile::tempdir().unwrap();
+        let sizes = DbOptions { write_buffer_bytes: 1 << 20, block_cache_bytes: 1 << 20, open_files_max: 64 };
+        let db = Db::open_state(directory.path(), &[], sizes).unwrap();
+        let defaults = limits(directory.path());
+        db.limit_backlog(FamilyName::DEFAULT, true).unwrap();
+        assert_eq!(
+            limits(directory.path()),
+            ["level0_slowdown_writes_trigger=5", "level0_stop_writes_trigger=6"]
+        );
+        db.limit_backlog(FamilyName::DEFAULT, false).unwrap();
+        assert_eq!(limits(directory.path()), defaults);
     }
 }
