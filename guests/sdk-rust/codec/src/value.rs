@@ -107,7 +107,7 @@ macro_rules! integer {
 
             #[inline]
             fn decode_short(json: &[u8]) -> Option<Self> {
-                short_integer(json, Self::BITS == 64).filter(|(_, len)| *len == json.len()).map(|(value, _)| value)
+                short_integer(json, Self::BITS == 64).filter(|read| read.1 == json.len()).map(|read| read.0)
             }
 
             $($method)*
