@@ -102,6 +102,9 @@ const KEPT_BYTES_MAX: usize = 8 << 20;
 /// after every use, written or not.
 const KEPT_BYTES_MAX_WITHOUT_SCAN: usize = 512 << 10;
 
+/// The same for a table. That of a Python machine has 45 KiB.
+const KEPT_TABLE_BYTES_MAX: usize = 64 << 10;
+
 /// While this many slots that were used before are free, the pool takes no new one.
 const FREE_SLOTS_MAX: u32 = 32;
 
@@ -471,7 +474,7 @@ fn pool(settings: &EngineSettings, kept_bytes_max: usize) -> PoolingAllocationCo
     pool.max_memory_size(4 << 30).table_elements(limits::TABLE_ELEMENTS_MAX);
     pool.max_core_instance_size(limits::CORE_INSTANCE_BYTES_MAX);
     pool.max_component_instance_size(limits::COMPONENT_INSTANCE_BYTES_MAX);
-    pool.linear_memory_keep_resident(kept_bytes_max).table_keep_resident(16 << 10);
+    pool.linear_memory_keep_resident(kept_bytes_max).table_keep_resident(KEPT_TABLE_BYTES_MAX);
     pool.max_unused_warm_slots(FREE_SLOTS_MAX);
     // Resets only the pages that were written, if the kernel can list them (Linux from 6.7).
     pool.pagemap_scan(Enabled::Auto);

@@ -14,7 +14,7 @@
 //! - [`module`]: a loaded module, which is a compiled component; [`instance`]: one instance of it; [`query`]:
 //!   warm instances for queries
 //! - `shared`: compiles a component in parts, for development; `preinit`: runs a component's initialization
-//!   during a build; `binary`: the sections that both rewrite
+//!   during a build; `link`: links its shared libraries; `binary`: the sections that these rewrite
 //! - `epoch`: advances wasmtime's epochs, which enforce time limits
 //! - `bindings`: the types of the contract; `host`: its functions; `wasi`: the small deterministic part of
 //!   WASI; `store_data`: the data in an instance's wasmtime store
@@ -29,6 +29,7 @@ pub mod query;
 pub mod rules;
 pub mod validate;
 
+pub(crate) mod link;
 pub(crate) mod preinit;
 
 mod binary;

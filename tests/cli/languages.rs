@@ -117,6 +117,7 @@ fn build(project: &Path) -> String {
     let output = in_project(&mut command, project, path()).output().expect("the program starts");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "the build failed: {stderr}");
+    assert!(!stderr.contains("cannot be linked"), "{stderr}");
     let built: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON value");
     let component = project.join("tally.component.wasm");
     assert_eq!(built["bytes"], std::fs::metadata(&component).expect("a component").len());
@@ -175,6 +176,8 @@ fn the_counter_answers(language: &str) {
         let name = b"statehouse:machine/identity";
         let has_identity = bytes.windows(name.len()).any(|part| part == name);
         assert!(!has_identity, "clusters of earlier releases could not run it");
+        let libraries = bytes.windows(9).filter(|part| part == b"\x08dylink.0").count();
+        assert!(libraries <= 1, "{libraries} shared libraries are not linked into one module");
         run_tests(&directory.path().join("tally"));
         drop(target);
         let settings = write_slow_compile_settings(directory.path());

@@ -168,6 +168,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "wasm::Compiler",
             "wasm::OPTIONAL_IMPORTS",
             "wasm::describe",
+            "wasm::link",
             "wasm::preinit",
             "trial",
             "sdk",

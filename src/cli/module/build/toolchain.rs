@@ -17,8 +17,11 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, anyhow, bail};
 
 use super::Built;
+use crate::cli::module::file;
 use crate::cli::module::project::{Language, Project};
+use crate::cli::output;
 use crate::machine::guest::World;
+use crate::wasm::link;
 
 /// The folder for intermediate files.
 const SCRATCH: &str = "build";
@@ -29,9 +32,9 @@ pub fn run(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<B
     match project.language {
         Language::Rust => tools.rust(),
         Language::Go => tools.go(),
-        Language::Js => tools.javascript(),
-        Language::Ts => tools.typescript(),
-        Language::Python => tools.python(),
+        Language::Js => tools.link(tools.javascript()?),
+        Language::Ts => tools.link(tools.typescript()?),
+        Language::Python => tools.link(tools.python()?),
         Language::C => tools.c(),
         Language::Zig => tools.zig(),
         Language::Other => tools.other(),
@@ -60,6 +63,22 @@ impl Tools<'_> {
 
     fn finish(&self, command: &mut Command) -> anyhow::Result<()> {
         finish(command.current_dir(self.directory))
+    }
+
+    /// Links the shared libraries of an interpreter's component, which makes its instances cheaper.
+    fn link(&self, component: PathBuf) -> anyhow::Result<Built> {
+        if !self.quick {
+            let separate = super::read(&component)?;
+            match link::has_libraries(&separate).then(|| link::link(&separate)) {
+                None => {}
+                Some(Ok(linked)) => file::write(&component, &linked)?,
+                Some(Err(why)) => output::notice(format_args!(
+                    "warning: each batch may take a millisecond longer, because the component's libraries \
+                     cannot be linked into one module: {why:#}"
+                )),
+            }
+        }
+        Ok(Built::Component(component))
     }
 }
 

@@ -20,7 +20,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use self::environment::Environment;
-use super::{Built, Tools, missing};
+use super::{Tools, missing};
 use crate::cli::module::build::quick::QuickBuild;
 use crate::cli::output;
 
@@ -47,7 +47,7 @@ struct Report {
 }
 
 impl Tools<'_> {
-    pub(super) fn python(&self) -> anyhow::Result<Built> {
+    pub(super) fn python(&self) -> anyhow::Result<PathBuf> {
         let scratch = self.scratch("statehouse")?;
         let environment = Environment::prepare(self, &scratch)?;
         let tool = self.find("componentize-py").ok_or_else(|| {
@@ -93,7 +93,7 @@ impl Tools<'_> {
         if let Some(error) = report.error {
             bail!("{error}");
         }
-        built.map(|()| Built::Component(component))
+        built.map(|()| component)
     }
 
     /// Returns the folder of the contract and the name of the world, which has only those optional imports
