@@ -151,7 +151,7 @@ impl Recovery {
         let batch = Batch::of_commands(0, [Change::Recover(self.survivor.clone()).command()]);
         log.entries.push(Entry { index, term, kind: EntryKind::Batch, data: batch.encode_to_vec().into() });
         let (applied_state, rows) = replay(&applied_state, &*self.state.view(group), &log.entries)?;
-        if Catalog::load(&rows)?.nodes.len() != 1 {
+        if Catalog::load(&*rows)?.nodes.len() != 1 {
             return Err(Fault::new("the catalog is too large to be recovered: restore a backup").into());
         }
         let header = Header {

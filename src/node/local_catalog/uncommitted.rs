@@ -7,13 +7,12 @@
 //! Promises: the result is only used to look for other nodes, and by a recovery, which commits the whole log.
 //! At an address that is never committed, no node answers.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::catalog::{Catalog, CatalogGuest};
 use crate::error::Fault;
-use crate::id::GroupId;
+use crate::id::{GroupId, Index};
 use crate::machine::apply;
 use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::view::{Direction, MemoryView, Span, Table, View};
@@ -33,7 +32,10 @@ pub fn load_with_uncommitted(
     view: &dyn View,
     entries: &[Entry],
 ) -> Result<Catalog, Fault> {
-    Catalog::load(&replay(applied_state, view, entries)?.1)
+    match batches_after(applied_state.index, entries).next() {
+        Some(_) => Catalog::load(&*replay(applied_state, view, entries)?.1),
+        None => Catalog::load(view),
+    }
 }
 
 /// Computes the applied state and the rows of the catalog after `entries`.
@@ -41,38 +43,37 @@ pub fn replay(
     applied_state: &AppliedState,
     view: &dyn View,
     entries: &[Entry],
-) -> Result<(AppliedState, MemoryView), Fault> {
-    let (mut applied_state, mut rows) = (*applied_state, copy(view)?);
-    let known = applied_state.index;
-    for entry in entries.iter().filter(|entry| entry.index > known) {
-        if entry.kind == EntryKind::Batch && !entry.data.is_empty() {
-            let batch = Batch::read(entry.data.clone())?;
-            let view = Arc::new(rows.clone());
-            let applied = apply::stored(&applied_state, entry.index, &batch, view, &mut CatalogGuest)?;
-            for write in applied.writes {
-                rows.put(write.table, write.key, write.value);
-            }
-            applied_state = applied.head;
-        }
+) -> Result<(AppliedState, Arc<MemoryView>), Fault> {
+    let (mut applied_state, mut rows) = (*applied_state, Arc::new(copy(view)?));
+    for entry in batches_after(applied_state.index, entries) {
+        let batch = Batch::read(entry.data.clone())?;
+        let applied = apply::stored(&applied_state, entry.index, &batch, rows.clone(), &mut CatalogGuest)?;
+        // Never a copy: with many machines, one for each batch would delay a start by minutes.
+        let rows = Arc::get_mut(&mut rows);
+        let rows =
+            rows.ok_or_else(|| Fault::new("internal error: the catalog kept its view after a batch"))?;
+        applied.writes.into_iter().for_each(|write| rows.put(write.table, write.key, write.value));
+        applied_state = applied.head;
     }
     Ok((applied_state, rows))
 }
 
-/// Copies all rows of a catalog: its tables are small.
+fn batches_after(index: Index, entries: &[Entry]) -> impl Iterator<Item = &Entry> {
+    let batches = entries.iter().filter(|entry| entry.kind == EntryKind::Batch && !entry.data.is_empty());
+    batches.filter(move |entry| entry.index > index)
+}
+
+/// Copies all rows of a catalog.
 fn copy(view: &dyn View) -> Result<MemoryView, Fault> {
-    let mut rows: BTreeMap<(Table, Vec<u8>), Vec<u8>> = BTreeMap::new();
+    let mut rows = MemoryView::default();
     for table in Table::ALL {
         let all = Span { start: &[], end: None };
         view.scan(table, all, Direction::Forward, &mut |key, value| {
-            rows.insert((table, key.to_vec()), value.to_vec());
+            rows.put(table, key.to_vec(), Some(value.to_vec().into()));
             ControlFlow::Continue(())
         })?;
     }
-    let mut copy = MemoryView::default();
-    for ((table, key), value) in rows {
-        copy.put(table, key, Some(value.into()));
-    }
-    Ok(copy)
+    Ok(rows)
 }
 
 #[cfg(test)]
@@ -81,7 +82,7 @@ mod tests {
 
     use super::*;
     use crate::catalog::{CATALOG_MODULE, Change, NodeRecord};
-    use crate::id::{Index, NodeId, Term};
+    use crate::id::{NodeId, Term};
 
     fn entry(index: u64, node: u64) -> Entry {
         let (name, peer_address) = (format!("n{node}"), format!("host:{node}"));
@@ -109,5 +110,7 @@ mod tests {
         let entries = [entry(1, 7), entry(2, 8), entry(3, 9)];
         let catalog = load_with_uncommitted(&applied_at(2), &MemoryView::default(), &entries).unwrap();
         assert_eq!(catalog.nodes.len(), 1, "only the third is new: {catalog:?}");
+        let catalog = load_with_uncommitted(&applied_at(3), &MemoryView::default(), &entries).unwrap();
+        assert!(catalog.nodes.is_empty(), "{catalog:?}");
     }
 }
