@@ -99,20 +99,21 @@ impl ReplicationController {
     /// Takes the next step towards what the catalog wants. Returns true if there is none.
     async fn reconcile_group(&self, replica: &Replica) -> bool {
         let group = replica.group;
-        let Some(mut status) = self.router.group_status(group).await else { return false };
-        let catalog = self.catalog.load_full();
-        let Some(wanted) = wanted(&catalog, group) else { return true };
-        if let Some(record) = catalog.machine_of(group).filter(|record| !record.ready) {
+        let unready = self.catalog.load().machine_of(group).filter(|record| !record.ready).cloned();
+        if let Some(record) = unready {
             // The node that creates it is still doing so, unless it is gone.
             let now_ms = {
                 let catalog_lane = &self.catalog.replica;
                 catalog_lane.time_ms(&catalog_lane.read_state(), &self.context.clock)
             };
             if now_ms > record.created_ms + CREATION_TIMEOUT.as_millis() as u64 {
-                self.machines.end_creation(record.clone()).await;
+                self.machines.end_creation(record).await;
             }
             return false;
         }
+        let Some(mut status) = self.router.group_status(group).await else { return false };
+        let catalog = self.catalog.load_full();
+        let Some(wanted) = wanted(&catalog, group) else { return true };
         let read_state = replica.read_state();
         if let (Some(record), Some(module)) = (catalog.machine_of(group), read_state.applied.module)
             && record.module != module.0
