@@ -156,6 +156,8 @@ impl LogCache {
     pub(super) fn truncate(&mut self, to: Index) -> Term {
         let term = self.run_term(to.0);
         self.evict(to, 0);
+        // An idle group must not keep the capacity of its busiest time.
+        self.entries.shrink_to_fit();
         while self.runs.get(1).is_some_and(|next| next.0 <= to.0) {
             self.runs.pop_front();
         }

@@ -199,8 +199,8 @@ fn explain(replica: &Replica, why: &str, at: Index, leader: NodeId, compared: Co
 fn forgotten(subject: &str, differed: Option<Index>) -> String {
     match differed {
         Some(index) => format!(
-            "what {subject} did at index {index} is no longer known: its node was restarted since, or much \
-             was written"
+            "what {subject} did at index {index} is no longer known: its node was restarted since, much \
+             was written, or the machine was idle among thousands"
         ),
         None => {
             "none of the batches whose hashes both remember differs: they diverged before that, or one of \

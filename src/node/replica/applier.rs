@@ -321,6 +321,12 @@ impl Applier {
         &self.effect_history
     }
 
+    /// Frees the memory that only helps to explain a divergence.
+    pub fn shrink(&mut self) {
+        self.effect_history.shrink();
+        self.stalled.shrink_to_fit();
+    }
+
     /// Applies an entry, and returns its effects with the rows as they were written. Returns `None` if it
     /// carries no batch and only advances the index.
     fn apply(

@@ -7,8 +7,8 @@
 //!
 //! The effects of the latest batches are kept as well, so that diverged replicas can find their first
 //! difference. A leader proposes a hash check long before they are dropped. Both sides therefore still have
-//! the first difference when it is noticed, unless one of them was restarted in between or the other lags far
-//! behind. A halted replica keeps its history.
+//! the first difference when it is noticed, unless one of them was restarted in between, the other lags far
+//! behind, or the machine was idle among thousands. A halted replica keeps its history.
 //!
 //! Promises: a replica never applies entries past a hash check that it fails. A check of an index whose hash
 //! is not known here, because it is before a start or a snapshot, passes; the next check will find its hash.
@@ -188,6 +188,14 @@ impl EffectHistory {
         }
     }
 
+    /// Drops everything but the last hash, with which the next hash check can be compared.
+    pub fn shrink(&mut self) {
+        self.forget_effects_up_to(self.passed.len());
+        self.passed.drain(..self.passed.len().saturating_sub(1));
+        self.passed.shrink_to_fit();
+        self.first_kept = self.passed.len();
+    }
+
     /// Drops everything, because a snapshot has replaced the state.
     pub fn forget(&mut self) {
         self.forget_effects_up_to(self.passed.len());
@@ -350,6 +358,21 @@ mod tests {
         assert!(effect_history.check(&batch(&applied_at(2, 8))).is_err());
         effect_history.forget();
         assert_eq!(effect_history.check(&batch(&applied_at(2, 8))), Ok(()));
+    }
+
+    #[test]
+    fn a_shrunk_history_frees_its_memory_and_still_finds_a_mismatch() {
+        let memory = EffectBudget::default();
+        let mut effect_history = EffectHistory::at(&applied_at(1, 7), memory.clone());
+        (2..=100).for_each(|index| pass(&mut effect_history, index, 1_000, 1));
+        effect_history.shrink();
+        assert_eq!((memory.bytes.load(Ordering::Relaxed), effect_history.passed.capacity()), (0, 1));
+        assert!(effect_history.check(&batch(&applied_at(100, 8))).is_err());
+        pass(&mut effect_history, 101, 1_000, 1);
+        assert!(effect_history.did(Index(101)).is_some() && effect_history.did(Index(100)).is_none());
+        effect_history.forget();
+        effect_history.shrink();
+        assert_eq!(effect_history.passed().count(), 0);
     }
 
     #[test]

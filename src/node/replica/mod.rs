@@ -270,6 +270,16 @@ impl Replica {
         self.read_state.store(Arc::new(ReadState { view, ..*self.read_state() }));
     }
 
+    /// Frees memory of a replica that has applied nothing since `idle_since_ms`, unless it is halted.
+    pub(super) fn shrink_if_idle(&self, idle_since_ms: u64) {
+        if self.read_state.load().at_ms <= idle_since_ms
+            && let Some(mut applier) = self.try_applier()
+            && self.halt_end().is_none()
+        {
+            applier.shrink();
+        }
+    }
+
     /// The state that queries read.
     pub fn read_state(&self) -> Arc<ReadState> {
         self.read_state.load_full()

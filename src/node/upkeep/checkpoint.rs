@@ -18,7 +18,7 @@ use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, QueryExecutor};
 use crate::node::replica::recent::RecentUpkeep;
 use crate::node::replica::registry::Registry;
-use crate::node::replica::sweep::{Sweep, Sweeper};
+use crate::node::replica::sweep::{Sweep, Sweeper, Visit};
 
 /// The log's files are preallocated this long after the start, when the initial load is over.
 const LAY_OUT_AFTER_MS: u64 = 1_000;
@@ -28,6 +28,11 @@ const RETENTION_ROUNDS: u32 = 5;
 
 /// Time between two checkpoints while the disk is full.
 const FULL_INTERVAL_MS: u64 = 1_000;
+
+/// With more machines, those that are idle for [`IDLE_MS`] drop their histories of hashes and effects. Each
+/// may have over 100 KiB.
+const UNSHRUNK_MACHINES_MAX: usize = 1_000;
+const IDLE_MS: u64 = 30_000;
 
 /// When to make a checkpoint.
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +88,7 @@ impl Checkpointer {
             self.key_expiry.round(&visit, &self.context)?;
             self.version_steps.round(&visit, &self.context)?;
             self.recent.round(&visit, &self.context)?;
+            self.shrink_idle(&visit);
         }
         self.rounds = self.rounds.wrapping_add(1);
         self.context.state.drop_replaced()?;
@@ -102,6 +108,16 @@ impl Checkpointer {
             checkpoint(&self.context, &self.registry)?;
         }
         Ok(())
+    }
+
+    /// Among many machines, frees the memory that idle ones keep of their last batches.
+    fn shrink_idle(&self, visit: &Visit) {
+        let idle_since_ms = self.context.clock.now().monotonic_ms.checked_sub(IDLE_MS);
+        if let Some(idle_since_ms) = idle_since_ms.filter(|_| self.context.machines() > UNSHRUNK_MACHINES_MAX)
+        {
+            let replicas = visit.machines.iter().filter_map(|machine| machine.replica());
+            replicas.for_each(|replica| replica.shrink_if_idle(idle_since_ms));
+        }
     }
 }
 
