@@ -27,6 +27,11 @@ const WORDS = [
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+/**
+ * Older engines lack it.
+ * @type {((text: string) => Uint8Array) | undefined}
+ */
+const decodeBase64 = Reflect.get(Uint8Array, "fromBase64");
 
 /** A number, as it was written. */
 export class JsonNumber {
@@ -225,12 +230,13 @@ export function toBinary(bytes) {
  * @param {string} text
  */
 export function textToBinary(text) {
-  const bytes = encoder.encode(text);
-  return bytes.length === text.length ? text : toBinary(bytes);
+  return unescape(encodeURIComponent(/** @type {any} */ (text).toWellFormed()));
 }
 
 /** @param {string} binary */
 export function fromBinary(binary) {
+  // A component interprets JavaScript, so the loop would use much of an input's fuel.
+  if (decodeBase64) return decodeBase64(btoa(binary));
   const ascii = encoder.encode(binary);
   if (ascii.length === binary.length) return ascii;
   const bytes = new Uint8Array(binary.length);
@@ -247,8 +253,7 @@ export function fromBase64(text) {
   try {
     const binary = atob(text);
     if (btoa(binary) !== text) return undefined;
-    // A component interprets JavaScript, so the loop would use much of an input's fuel.
-    return Reflect.get(Uint8Array, "fromBase64")?.(text) ?? fromBinary(binary);
+    return decodeBase64?.(text) ?? fromBinary(binary);
   } catch {
     return undefined;
   }
