@@ -16,7 +16,7 @@ endif
 ifneq ($(and $(CROSS),$(filter-out build package,$(MAKECMDGOALS))),)
 $(error ARCH=$(ARCH) works only with `make build` and `make package`)
 endif
-BUILT := $(CARGO_TARGET_DIR)$(if $(CROSS),/aarch64-unknown-linux-gnu)/release/statehouse
+PACKAGED := $(CARGO_TARGET_DIR)/$(if $(CROSS),aarch64-unknown-linux-gnu/release,dist)/statehouse
 # The commits of the releases, each with a folder in tests/released.
 RELEASES := fc179f2 0bf8cdc
 
@@ -140,12 +140,16 @@ test-package: package ## install the packages in a fresh system, and run the cha
 
 .PHONY: package
 package: ## build a .deb, a .tar.gz and an OCI image in dist/ (ARCH=arm64 for Arm; BINARY=path skips the build)
-	$(if $(BINARY),,ROCKSDB_COMPILE=1 $(MAKE) build)
-	deploy/package "$(or $(BINARY),$(BUILT))" dist$(addprefix /,$(CROSS))
+	$(if $(BINARY),,ROCKSDB_COMPILE=1 $(MAKE) $(if $(CROSS),build,build-optimized))
+	deploy/package "$(or $(BINARY),$(PACKAGED))" dist$(addprefix /,$(CROSS))
 
 .PHONY: build
 build: prepare ## build the release binary
 	$(if $(CROSS),deploy/cross-build,cargo build --release --locked)
+
+.PHONY: build-optimized
+build-optimized: prepare ## build the binary for packages, with link-time and profile-guided optimization (over an hour)
+	deploy/optimized-build
 
 .PHONY: bench
 bench: prepare ## run the benchmarks (criterion's reports are in target/criterion)
