@@ -1,5 +1,6 @@
 // The library for clients, in Node and in browsers. `statehouse client generate` adds a machine's functions.
 
+import { Batches } from "./batch.js";
 import { Signature, t as types } from "./codec.js";
 import { Connection, Problem, checkMs, jsonOf } from "./connection.js";
 import { CodecError, Refusal, StatehouseError, TYPED_ERROR } from "./errors.js";
@@ -98,6 +99,7 @@ function typedError(error, type) {
  */
 export class Client {
   #connection;
+  #batches;
   #sessions;
   #path;
   #event;
@@ -119,6 +121,7 @@ export class Client {
     }
     this.#connection = new Connection(options);
     this.#path = `/v1/machines/${machine}`;
+    this.#batches = new Batches(this.#path);
     this.#sessions = new Sessions(this.#connection, this.#path, checkMs(sessionTtlMs, "sessionTtlMs"));
     this.#event = event;
   }
@@ -238,7 +241,7 @@ export class Client {
       throw new TypeError(`idempotencyKey: ${show(key)} is not 1 to 255 printable ASCII characters`);
     }
     /** @type {Request} */
-    const request = { method: "POST", path: `${this.#path}/${name}`, body };
+    const request = { method: "POST", path: `${this.#path}/${name}`, body, batches: this.#batches };
     return await this.#call(options, throws, (attempts) => {
       if (key === undefined) return this.#sessions.send(attempts, request);
       const keyed = { ...request, headers: { "Idempotency-Key": key } };
@@ -257,8 +260,9 @@ export class Client {
     const query = new URLSearchParams();
     if (options.consistency !== undefined) query.set("_consistency", options.consistency);
     if (options.minIndex !== undefined) query.set("_min_index", String(options.minIndex));
+    const path = `${this.#path}/${name}?${query}`.replace(/\?$/, "");
     /** @type {Request} */
-    const request = { method: "POST", path: `${this.#path}/${name}?${query}`.replace(/\?$/, ""), body };
+    const request = { method: "POST", path, body, batches: this.#batches };
     return this.#call(options, throws, (attempts) =>
       connection.retry(attempts, () => connection.send(attempts, request)),
     );
@@ -270,12 +274,12 @@ export class Client {
    * @param {(attempts: import("./connection.js").Attempts) => Promise<Answer>} send
    */
   async #call(options, throws, send) {
-    const { headers, bytes } = await this.#connection.call(options, (attempts) =>
+    const answer = await this.#connection.call(options, (attempts) =>
       send(attempts).catch((error) => Promise.reject(typedError(error, throws))),
     );
-    const index = BigInt(headers.get("Statehouse-Index") ?? 0);
+    const index = BigInt(answer.index ?? 0);
     if (index > this.#lastIndex) this.#lastIndex = index;
-    return bytes;
+    return answer.bytes;
   }
 }
 

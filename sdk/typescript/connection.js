@@ -27,9 +27,10 @@ import { show } from "./json.js";
  * @property {string | Uint8Array} [body] A string is JSON.
  * @property {Record<string, string>} [headers]
  * @property {number} [attemptTimeoutMs]
+ * @property {import("./batch.js").Batches} [batches] For a command or a query, which may travel in a batch.
  */
 
-/** @typedef {{headers: Headers, bytes: Uint8Array}} Answer */
+/** @typedef {{status: number, index?: string | null, bytes: Uint8Array}} Answer */
 
 const LOGIN = "/v1/login";
 const PAUSE_MS_MIN = 25;
@@ -241,8 +242,7 @@ export class Connection {
   async send(attempts, request, isCommand = false) {
     const exchange = await this.prepare(attempts, request);
     try {
-      const response = await exchange.open();
-      return { headers: response.headers, bytes: new Uint8Array(await response.arrayBuffer()) };
+      return await exchange.read();
     } catch (error) {
       const problem = exchange.failed(error);
       if (isCommand && problem.applied === "unknown") attempts.isInDoubt = true;
@@ -259,32 +259,33 @@ export class Connection {
    * @param {Attempts} attempts
    * @param {Request} request
    */
-  async prepare(attempts, { method, path, body, headers: own, attemptTimeoutMs = Infinity }) {
+  async prepare(attempts, request) {
+    const { path, batches, attemptTimeoutMs = Infinity } = request;
     if (path !== LOGIN) this.#token ??= this.#logIn();
     const login = path === LOGIN ? undefined : this.#token;
     const token = await until(Promise.resolve(login), attempts.signal);
-    const headers = new Headers(own);
-    if (token !== undefined) headers.set("Authorization", `Bearer ${token}`);
-    if (body !== undefined) {
-      headers.set("Content-Type", typeof body === "string" ? "application/json" : "application/octet-stream");
-    }
     const node = this.#current;
     const address = /** @type {string} */ (this.#addresses[node]);
     const scope = new Scope(attempts.signal).limit(Math.min(attemptTimeoutMs, this.attemptTimeoutMs));
-    /** @type {Fetch} */
-    const send = this.#fetch ?? fetch;
+    const open = async () => {
+      const response = await this.#transmit(address, token, request, scope.signal);
+      if (!response.ok) throw problemOf(await response.text(), response.status);
+      return response;
+    };
+    const sendAlone = async () => {
+      const response = await open();
+      const bytes = new Uint8Array(await response.arrayBuffer());
+      return { status: response.status, index: response.headers.get("Statehouse-Index"), bytes };
+    };
     return {
       scope,
-      open: async () => {
-        const response = await send(address + path, {
-          method,
-          headers,
-          body,
-          signal: scope.signal,
-          redirect: "manual",
-        });
-        if (!response.ok) throw problemOf(await response.text(), response.status);
-        return response;
+      open,
+      /** @returns {Promise<Answer>} */
+      read: async () => {
+        if (!batches) return await sendAlone();
+        const answer = await batches.send(this.#route(address, token), request, scope.signal, sendAlone);
+        if (answer.status !== 200) throw problemOf(new TextDecoder().decode(answer.bytes), answer.status);
+        return answer;
       },
       /** @param {unknown} error */
       failed: (error) => {
@@ -300,6 +301,45 @@ export class Connection {
           problem.mayRetry = attempts.logins++ < LOGINS_MAX;
         }
         return problem;
+      },
+    };
+  }
+
+  /**
+   * @param {string} address
+   * @param {string | undefined} token
+   * @param {Request} request
+   * @param {AbortSignal} signal
+   */
+  #transmit(address, token, { method, path, body, headers: own }, signal) {
+    const headers = new Headers(own);
+    if (token !== undefined) headers.set("Authorization", `Bearer ${token}`);
+    if (body !== undefined) {
+      headers.set("Content-Type", typeof body === "string" ? "application/json" : "application/octet-stream");
+    }
+    /** @type {Fetch} */
+    const send = this.#fetch ?? fetch;
+    return send(address + path, { method, headers, body, signal, redirect: "manual" });
+  }
+
+  /**
+   * @param {string} address
+   * @param {string | undefined} token
+   * @returns {import("./batch.js").Route}
+   */
+  #route(address, token) {
+    return {
+      key: `${address} ${token}`,
+      post: async (request, read) => {
+        // The attempts of a batch's calls began earlier, so they also end earlier.
+        const scope = new Scope(this.closed).limit(this.attemptTimeoutMs);
+        try {
+          await read(await this.#transmit(address, token, request, scope.signal));
+          scope.release();
+        } catch (error) {
+          scope.abort();
+          throw error;
+        }
       },
     };
   }

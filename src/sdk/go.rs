@@ -91,6 +91,7 @@ pub(super) const PROJECT: &[File] = files! {
 
 /// The client library, without the files that it shares with the project's copy of the module.
 const CLIENT: &[File] = files! {
+    "client/batch.go" <- "sdk-go/client/batch.go",
     "client/client.go" <- "sdk-go/client/client.go",
     "client/error.go" <- "sdk-go/client/error.go",
     "client/lease.go" <- "sdk-go/client/lease.go",

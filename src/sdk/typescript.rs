@@ -65,6 +65,7 @@ const CLIENT_LIBRARY: &[File] = &[
     library!("README.md"),
     library!("package.json"),
     library!("abort.js"),
+    library!("batch.js"),
     library!("client.js"),
     library!("codec.js"),
     library!("connection.js"),

@@ -1,6 +1,7 @@
 //! The HTTP API at one node: calls, errors, bytes, leases, sessions, events and limits.
 
 mod access;
+mod batch;
 mod cluster;
 mod wire;
 

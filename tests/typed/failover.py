@@ -1,4 +1,7 @@
-"""Sellers in all languages compete for the same seats, on three nodes whose leader is killed meanwhile."""
+"""Sellers in all languages compete for the same seats, on three nodes whose leader is killed meanwhile.
+
+The sellers that use HTTP make 16 calls at a time, which travel in batches.
+"""
 
 import contextlib
 import json
@@ -8,7 +11,7 @@ from pathlib import Path
 
 from cluster import TIMEOUT_S, Node, cluster, free_ports, wait_for
 
-SEATS = 600
+SEATS = 2400
 VOTERS = ["follower", "follower", "leader"]
 
 

@@ -62,6 +62,7 @@ type Client struct {
 
 	login   guarded[token]
 	session guarded[*session]
+	batches batches
 }
 
 // idleConnectionsMax is how many connections to a node stay open between calls.
@@ -92,6 +93,7 @@ func New(config Config) (*Client, error) {
 	config.SessionTTL = cmp.Or(config.SessionTTL, time.Minute)
 	config.WatchSilence = cmp.Or(config.WatchSilence, 15*time.Second)
 	c := &Client{config: config, login: newGuarded[token](), session: newGuarded[*session]()}
+	c.batches.gathering = map[route]*batch{}
 	c.http = &http.Client{
 		Transport: &http.Transport{
 			Proxy:               http.ProxyFromEnvironment,
@@ -283,7 +285,7 @@ func (c *Client) command(ctx context.Context, request request, with []CommandOpt
 	}
 	ctx, cancel := c.bounded(ctx)
 	defer cancel()
-	request.path, request.isCommand = c.path(request.path), true
+	request.path, request.isCall, request.isCommand = c.path(request.path), true, true
 	if o.key == nil {
 		return o.finish(c.sendNumbered(ctx, request))
 	}
@@ -314,7 +316,7 @@ func (c *Client) query(ctx context.Context, request request, with []QueryOption)
 	if o.minIndex > 0 {
 		parameters.Set("_min_index", strconv.FormatUint(o.minIndex, 10))
 	}
-	request.path = withParameters(c.path(request.path), parameters)
+	request.path, request.isCall = withParameters(c.path(request.path), parameters), true
 	return o.finish(c.send(ctx, request))
 }
 
@@ -331,8 +333,8 @@ func (o options) finish(answer response, failed *Error) ([]byte, error) {
 		return nil, failed
 	}
 	if o.position != nil {
-		o.position.Index, _ = strconv.ParseUint(answer.header.Get("Statehouse-Index"), 10, 64)
-		o.position.Revision, _ = strconv.ParseUint(answer.header.Get("Statehouse-Revision"), 10, 64)
+		o.position.Index, _ = strconv.ParseUint(answer.index, 10, 64)
+		o.position.Revision, _ = strconv.ParseUint(answer.revision, 10, 64)
 	}
 	return answer.body, nil
 }

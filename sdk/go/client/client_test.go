@@ -288,6 +288,9 @@ func TestConcurrentCommandsStayInTheWindowAndApplyOnce(t *testing.T) {
 			opened++
 			session(7)(w, r)
 			return
+		} else if strings.HasSuffix(r.URL.Path, "/batch") {
+			http.NotFound(w, r)
+			return
 		}
 		number, _ := strconv.Atoi(r.Header.Get("Statehouse-Number"))
 		acknowledged, _ := strconv.Atoi(r.Header.Get("Statehouse-Acknowledged"))

@@ -48,6 +48,8 @@ type Error struct {
 
 	// retry reports whether the same request may succeed later or at another node.
 	retry bool
+	// status is that of the response, or 0.
+	status int
 	// value is the JSON of a typed error.
 	value []byte
 	cause error

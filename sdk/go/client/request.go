@@ -30,6 +30,8 @@ type request struct {
 	header       http.Header
 	body         []byte
 	isBytes      bool
+	// isCall reports whether the request is a command or a query, which may travel in a batch.
+	isCall bool
 	// isCommand reports whether the caller needs to know if the request was carried out.
 	isCommand bool
 	// timeout shortens the timeout of an attempt, unless it is 0.
@@ -37,8 +39,9 @@ type request struct {
 }
 
 type response struct {
-	header http.Header
-	body   []byte
+	// index and revision are empty unless the request was a command or a query.
+	index, revision string
+	body            []byte
 }
 
 // retry makes attempts until one succeeds, one fails for good, or the context ends. It tells each attempt whether an
@@ -85,17 +88,26 @@ func (c *Client) attempt(ctx context.Context, request request) (answer response,
 	if request.timeout > 0 {
 		timeout = min(timeout, request.timeout)
 	}
-	failed = c.atNode(ctx, request, func(address, token string) *Error {
+	failed = c.atNode(ctx, request, func(address, token string) (failed *Error) {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		opened, failed := c.start(ctx, address, token, request)
-		if failed != nil {
-			return failed
+		if request.isCall {
+			answer, failed = c.sendCall(ctx, route{address, token}, request)
+		} else {
+			answer, failed = c.sendAlone(ctx, route{address, token}, request)
 		}
-		answer.header = opened.Header
-		answer.body, failed = readBody(address, opened)
 		return failed
 	})
+	return answer, failed
+}
+
+func (c *Client) sendAlone(ctx context.Context, to route, request request) (answer response, _ *Error) {
+	opened, failed := c.start(ctx, to.address, to.token, request)
+	if failed != nil {
+		return answer, failed
+	}
+	answer.index, answer.revision = opened.Header.Get("Statehouse-Index"), opened.Header.Get("Statehouse-Revision")
+	answer.body, failed = readBody(to.address, opened)
 	return answer, failed
 }
 
@@ -162,6 +174,7 @@ func (c *Client) start(ctx context.Context, address, token string, request reque
 		return nil, failed
 	}
 	failed = responseError(address, opened.StatusCode, body)
+	failed.status = opened.StatusCode
 	// When a connection breaks, net/http repeats a request that has an idempotency key.
 	failed.MayBeApplied = failed.MayBeApplied || connections.Load() > 1
 	return nil, failed

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::Request;
 use axum::response::Response;
@@ -87,7 +88,7 @@ impl Handler {
     async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
         self.connection.touch();
         if request.uri().path().starts_with(v1::PREFIX) {
-            return Ok(self.api.answer(&self.connection, request).await);
+            return Ok(self.api.answer(&self.connection, request.map(Body::new)).await);
         }
         request.extensions_mut().insert(ConnectInfo(self.connection.client.clone()));
         self.pages.clone().oneshot(request).await

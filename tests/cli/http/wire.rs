@@ -61,6 +61,15 @@ impl Connection {
         Reply { status, headers, body }
     }
 
+    /// Reads the next chunk of a stream. `None` at its end.
+    pub fn chunk(&mut self) -> Option<Vec<u8>> {
+        let length = usize::from_str_radix(&self.line(), 16).expect("a chunk");
+        let mut chunk = vec![0; length + 2];
+        self.0.read_exact(&mut chunk).unwrap();
+        chunk.truncate(length);
+        (length > 0).then_some(chunk)
+    }
+
     fn line(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).unwrap();
@@ -125,13 +134,7 @@ impl Events {
     /// The fields of the next block; a comment has the empty name. `None` at the end of the stream.
     pub fn block(&mut self) -> Option<HashMap<String, String>> {
         while !self.unread.contains("\n\n") {
-            let length = usize::from_str_radix(&self.connection.line(), 16).expect("a chunk");
-            let mut chunk = vec![0; length + 2];
-            self.connection.0.read_exact(&mut chunk).unwrap();
-            if length == 0 {
-                return None;
-            }
-            self.unread += str::from_utf8(&chunk[..length]).unwrap();
+            self.unread += str::from_utf8(&self.connection.chunk()?).unwrap();
         }
         let block: String = self.unread.drain(..self.unread.find("\n\n").unwrap() + 2).collect();
         let pairs = block.lines().filter_map(|line| line.split_once(':'));

@@ -18,6 +18,7 @@ from ..context import milliseconds
 from ..hints import case_of, codec_of, hints_of, member_name, optional_codec_of
 from ..syntax import DEPTH_MAX, parse
 from ..values import MismatchError, Refusal, Variant
+from .batch import Batches
 from .lease import Lease
 from .session import Commands
 from .transport import Call, CallError, Credentials, Request, Response, Transport, check_seconds
@@ -87,7 +88,8 @@ class _Process:
     def __init__(self, transport: Transport, path: str, session_ttl: float) -> None:
         self.id = os.getpid()
         self.transport = transport
-        self.commands = Commands(transport, path, session_ttl)
+        self.batches = Batches(transport, path)
+        self.commands = Commands(transport, self.batches, path, session_ttl)
         self.leases: WeakSet[Lease] = WeakSet()
         self.watches: WeakSet[Watch[Any]] = WeakSet()
         self.lock = threading.Lock()
@@ -258,8 +260,9 @@ class TypedClient(Generic[E]):
         return self._answer(self._process().commands.send(request, self._call(timeout)))
 
     def _send_query(self, request: Request, timeout: float | None) -> bytes:
+        process, call = self._process(), self._call(timeout)
         try:
-            return self._answer(self._process().transport.request(request, self._call(timeout)))
+            return self._answer(process.transport.retry(call, lambda: process.batches.attempt(request, call)))
         except CallError as error:
             error.may_have_applied = False
             raise

@@ -5,6 +5,7 @@ import dataclasses
 import threading
 import time
 
+from .batch import Batches
 from .transport import Call, CallError, Exchange, Request, Response, Transport
 
 RENEWALS = 3
@@ -49,8 +50,9 @@ class Session:
 class Commands:
     """Sends the commands of one client."""
 
-    def __init__(self, transport: Transport, path: str, ttl_seconds: float) -> None:
+    def __init__(self, transport: Transport, batches: Batches, path: str, ttl_seconds: float) -> None:
         self._transport = transport
+        self._batches = batches
         self._path = path
         self._ttl_seconds = ttl_seconds
         self._session: Session | None = None
@@ -76,7 +78,7 @@ class Commands:
 
     def _attempt(self, request: Request, call: Call) -> Response:
         try:
-            return self._transport.attempt(request, call, Exchange.read)
+            return self._batches.attempt(request, call)
         except CallError as error:
             call.in_doubt |= error.may_have_applied
             raise

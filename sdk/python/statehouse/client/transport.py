@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 from urllib.parse import urlsplit
 
 T = TypeVar("T")
@@ -88,7 +88,7 @@ class Request:
 
 @dataclass(frozen=True)
 class Response:
-    headers: http.client.HTTPMessage
+    headers: http.client.HTTPMessage | Mapping[str, Any]
     body: bytes
     sent_at: float
 
@@ -134,27 +134,39 @@ class Exchange:
     sent_at: float
     deadline: float
 
+    def checked(self) -> "Exchange":
+        """Raises the problem in the response, unless it is a success."""
+        if self.response.status not in (200, 204):
+            raise problem_of(self.read().body, self.response.status, self.node.url)
+        return self
+
     def read(self) -> Response:
-        """Reads the body, and keeps the connection for later requests."""
+        """Reads the whole body."""
         body = bytearray()
+        for chunk in self.chunks():
+            body += chunk
+            if len(body) > RESPONSE_BYTES_MAX:
+                self.close()
+                detail = f"{self.node.url} sent more than {RESPONSE_BYTES_MAX} bytes"
+                raise CallError("BAD_RESPONSE", detail, may_have_applied=True)
+        return Response(self.response.headers, bytes(body), self.sent_at)
+
+    def chunks(self) -> Iterator[bytes]:
+        """Yields the body as it arrives, then keeps the connection for later requests."""
         try:
             while not self.response.isclosed():
                 self.sock.settimeout(_until(self.deadline))
                 chunk = self.response.read1(1 << 16)
                 if not chunk:
                     break
-                body += chunk
-                if len(body) > RESPONSE_BYTES_MAX:
-                    detail = f"{self.node.url} sent more than {RESPONSE_BYTES_MAX} bytes"
-                    raise CallError("BAD_RESPONSE", detail, may_have_applied=True)
+                yield chunk
             if self.response.length:
-                raise http.client.IncompleteRead(bytes(body), self.response.length)
+                raise http.client.HTTPException(f"the response lacks its last {self.response.length} bytes")
         except BaseException:
             self.close()
             raise
         self.response.close()
         self.node.keep(self.connection)
-        return Response(self.response.headers, bytes(body), self.sent_at)
 
     def close(self) -> None:
         self.response.close()
@@ -253,6 +265,14 @@ class Node:
             connection.close()
 
 
+Send: TypeAlias = Callable[[Node, str | None, float], T]
+"""Makes one attempt at a node, with a token and a deadline."""
+
+
+def _alone(request: Request, finish: Callable[[Exchange], T]) -> Send[T]:
+    return lambda node, token, deadline: finish(node.send(request, token, deadline).checked())
+
+
 @dataclass(frozen=True)
 class Credentials:
     token: str | None = field(repr=False)
@@ -306,9 +326,13 @@ class Transport:
 
     def attempt(self, request: Request, call: Call, finish: Callable[[Exchange], T]) -> T:
         """Sends a request to one node, and passes a successful response to `finish`."""
+        return self.attempt_with(call, _alone(request, finish))
+
+    def attempt_with(self, call: Call, send: Send[T]) -> T:
+        """Logs in if necessary, and lets `send` make one attempt."""
         token = self._log_in(call)
         try:
-            return self._exchange(request, token, call, finish)
+            return self._exchange(token, call, send)
         except CallError as error:
             if error.reason == "UNAUTHENTICATED" and self._credentials.user is not None:
                 call.logins += 1
@@ -325,10 +349,8 @@ class Transport:
                 return token
             body = json.dumps({"user": self._credentials.user, "password": self._credentials.password})
             try:
-                response = self._exchange(
-                    Request("POST", "/v1/login", body.encode()), None, call, Exchange.read
-                )
-                token = response.member("token", str)
+                request = Request("POST", "/v1/login", body.encode())
+                token = self._exchange(None, call, _alone(request, Exchange.read)).member("token", str)
             except CallError as error:
                 error.may_have_applied = False
                 if error.reason != "FAILED_PRECONDITION":
@@ -337,18 +359,11 @@ class Transport:
             self._token = token
             return token
 
-    def _exchange(
-        self, request: Request, token: str | None, call: Call, finish: Callable[[Exchange], T]
-    ) -> T:
+    def _exchange(self, token: str | None, call: Call, send: Send[T]) -> T:
         node = self._current
         try:
             try:
-                exchange = node.send(
-                    request, token, min(call.deadline, time.monotonic() + call.attempt_seconds)
-                )
-                if exchange.response.status not in (200, 204):
-                    raise problem_of(exchange.read().body, exchange.response.status, node.url)
-                return finish(exchange)
+                return send(node, token, min(call.deadline, time.monotonic() + call.attempt_seconds))
             except TimeoutError as error:
                 raise CallError(
                     "DEADLINE_EXCEEDED", f"no answer from {node.url} in time", True, True

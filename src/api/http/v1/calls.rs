@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use axum::body::Bytes;
+use axum::body::{Body, Bytes};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, Method};
 use axum::response::Response;
-use hyper::body::Incoming;
 
 use super::input::{BodyLimit, QueryString, parse_number, shown, single_header};
 use super::problem::{self, Problem};
@@ -25,10 +24,10 @@ use crate::trace::{self, TraceContext};
 /// The header with the key that makes a command exactly-once.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// The headers with the fields of [`Numbered`].
-const SESSION_HEADERS: [&str; 3] = ["statehouse-session", "statehouse-number", "statehouse-acknowledged"];
+pub const SESSION_HEADERS: [&str; 3] = ["statehouse-session", "statehouse-number", "statehouse-acknowledged"];
 
-static INDEX: HeaderName = HeaderName::from_static("statehouse-index");
-static REVISION: HeaderName = HeaderName::from_static("statehouse-revision");
+pub static INDEX: HeaderName = HeaderName::from_static("statehouse-index");
+pub static REVISION: HeaderName = HeaderName::from_static("statehouse-revision");
 
 /// The remedy for arguments in the query string of a POST.
 const ARGUMENTS_IN_BODY: &str =
@@ -40,7 +39,7 @@ impl Admitted<'_> {
         &self,
         machine: &str,
         name: &str,
-        body: &mut Incoming,
+        body: &mut Body,
     ) -> Result<Response, Problem> {
         let interface = match self.api.context.node.interface(machine).await? {
             Some(interface) => interface,
@@ -62,7 +61,7 @@ impl Admitted<'_> {
         interface: &Interface,
         machine: &str,
         name: &str,
-        body: &mut Incoming,
+        body: &mut Body,
     ) -> Result<Response, Problem> {
         let (node, method) = (&self.api.context.node, &self.head.method);
         let (kind, function) = interface.function(name).map_err(Error::NotFound)?;
@@ -89,14 +88,14 @@ impl Admitted<'_> {
     }
 
     /// Sends the body as a command.
-    pub(super) async fn apply_bytes(&self, machine: &str, body: &mut Incoming) -> Result<Response, Problem> {
+    pub(super) async fn apply_bytes(&self, machine: &str, body: &mut Body) -> Result<Response, Problem> {
         QueryString::of(self.head)?.finish(ARGUMENTS_IN_BODY)?;
         let command = self.read_body(body, self.command_limit()).await?;
         self.apply(machine, command, None).await
     }
 
     /// Sends the body as a query.
-    pub(super) async fn query_bytes(&self, machine: &str, body: &mut Incoming) -> Result<Response, Problem> {
+    pub(super) async fn query_bytes(&self, machine: &str, body: &mut Body) -> Result<Response, Problem> {
         let mut parameters = QueryString::of(self.head)?;
         let consistency = take_consistency(&mut parameters)?;
         parameters.finish(ARGUMENTS_IN_BODY)?;

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::HeaderValue;
 use axum::http::request::Parts;
 use axum::response::Response;
 use base64::Engine;
@@ -22,7 +21,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 use super::input::{QueryString, shown, single_header};
 use super::problem::Problem;
-use super::{Admitted, HttpApi, explained, json_line, response};
+use super::{Admitted, HttpApi, explained, json_line, streamed};
 use crate::api::Stopping;
 use crate::api::auth::WatchRights;
 use crate::api::http::connections::{Busy, HttpConnection};
@@ -118,10 +117,7 @@ impl Admitted<'_> {
             })
         });
         let texts = stream::once(ready(format!("event: ready\nid: {next}\ndata: {{}}\n\n"))).chain(rest);
-        let mut response = response(EVENT_STREAM, Body::from_stream(texts.map(Ok::<_, Infallible>)));
-        // nginx would hold events back until its buffer is full.
-        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-        Ok(response)
+        Ok(streamed(EVENT_STREAM, Body::from_stream(texts.map(Ok::<_, Infallible>))))
     }
 }
 

@@ -7,10 +7,9 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::Duration;
 
-use axum::body::{Bytes, HttpBody};
+use axum::body::{Body, Bytes, HttpBody};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
-use hyper::body::Incoming;
 
 use super::problem::Problem;
 use crate::error::Error;
@@ -30,7 +29,7 @@ pub struct BodyLimit {
 }
 
 /// Reads a whole body.
-pub async fn read_body(head: &Parts, body: &mut Incoming, limit: BodyLimit) -> Result<Bytes, Problem> {
+pub async fn read_body(head: &Parts, body: &mut Body, limit: BodyLimit) -> Result<Bytes, Problem> {
     let BodyLimit { bytes_max, remedy } = limit;
     if let Some(coding) = head.headers.get(header::CONTENT_ENCODING).filter(|coding| *coding != "identity") {
         let coding = shown(&String::from_utf8_lossy(coding.as_bytes()));
@@ -64,7 +63,7 @@ pub async fn read_body(head: &Parts, body: &mut Incoming, limit: BodyLimit) -> R
     }
 }
 
-async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Error> {
+async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, Error> {
     if body.is_end_stream() {
         return Ok(None);
     }
@@ -75,7 +74,7 @@ async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Error> {
 
 /// Receives the rest of a refused request in the background. The system would otherwise reset the connection,
 /// and a client that is still sending would never read the response.
-pub fn discard(mut body: Incoming) {
+pub fn discard(mut body: Body) {
     if !body.is_end_stream() {
         let read = async move { while let Ok(Some(_)) = next_chunk(&mut body).await {} };
         tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, read));

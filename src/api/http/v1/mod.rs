@@ -9,9 +9,11 @@
 //! # Layout
 //! - `guard`: which clients and which pages are served; `route`: paths and methods
 //! - `input`: reads bodies, headers and query strings; `problem`: writes errors
-//! - `calls`: commands and queries; `resources`: logins, leases and sessions; `events`: event streams
+//! - `calls`: commands and queries; `batch`: many of them in one request
+//! - `resources`: logins, leases and sessions; `events`: event streams
 //! - `openapi`: describes a machine; `schema`: its types as JSON Schema
 
+mod batch;
 mod calls;
 mod events;
 mod guard;
@@ -28,7 +30,6 @@ use axum::body::{Body, Bytes};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, header};
 use axum::response::Response;
-use hyper::body::Incoming;
 use tonic::Code;
 
 pub use self::guard::ApiGuard;
@@ -68,7 +69,7 @@ impl HttpApi {
     pub async fn answer(
         self: &Arc<Self>,
         connection: &Arc<HttpConnection>,
-        request: Request<Incoming>,
+        request: Request<Body>,
     ) -> Response {
         let (head, mut body) = request.into_parts();
         let mut response = self.admit(connection, &head, &mut body).await.unwrap_or_else(|problem| {
@@ -90,7 +91,7 @@ impl HttpApi {
         self: &Arc<Self>,
         connection: &Arc<HttpConnection>,
         head: &Parts,
-        body: &mut Incoming,
+        body: &mut Body,
     ) -> Result<Response, Problem> {
         let (context, client) = (&self.context, &connection.client);
         let had_users = context.node.has_rules();
@@ -122,7 +123,7 @@ fn explained(refusal: Refusal) -> Error {
 }
 
 impl Admitted<'_> {
-    async fn answer(&self, route: Route<'_>, body: &mut Incoming) -> Result<Response, Problem> {
+    async fn answer(&self, route: Route<'_>, body: &mut Body) -> Result<Response, Problem> {
         // Rare requests are boxed, so that the futures of calls stay small.
         let Route::Machine(machine, action) = route else { return Box::pin(self.login(body)).await };
         let node = &self.api.context.node;
@@ -133,6 +134,7 @@ impl Admitted<'_> {
             }
             MachineAction::Apply => self.apply_bytes(machine, body).await,
             MachineAction::Query => self.query_bytes(machine, body).await,
+            MachineAction::Batch => Box::pin(self.batch(machine, body)).await,
             MachineAction::Events => Box::pin(self.events(machine)).await,
             MachineAction::Resource(resource) => Box::pin(self.resource(machine, resource, body)).await,
             MachineAction::Interface => {
@@ -155,7 +157,7 @@ impl Admitted<'_> {
         })
     }
 
-    async fn read_body(&self, body: &mut Incoming, limit: BodyLimit) -> Result<Bytes, Problem> {
+    async fn read_body(&self, body: &mut Body, limit: BodyLimit) -> Result<Bytes, Problem> {
         let bytes = input::read_body(self.head, body, limit).await?;
         // Users may have been disabled while the body arrived.
         if self.had_users && !self.api.context.node.has_rules() {
@@ -169,6 +171,14 @@ impl Admitted<'_> {
 fn response(content_type: &'static str, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// A response whose body is passed on piece by piece.
+fn streamed(content_type: &'static str, body: Body) -> Response {
+    let mut response = response(content_type, body);
+    // nginx would hold the pieces back until its buffer is full.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 

@@ -1,8 +1,8 @@
 //! Logins, leases and sessions. Each request is a call of its gRPC service, within this process.
 
+use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use hyper::body::Incoming;
 use serde_json::{Value, json};
 
 use super::calls::{IDEMPOTENCY_KEY, encode};
@@ -24,7 +24,7 @@ const LIMIT: BodyLimit = BodyLimit { bytes_max: 16 << 10, remedy: "send only the
 
 impl Admitted<'_> {
     /// Exchanges a password for a token.
-    pub(super) async fn login(&self, body: &mut Incoming) -> Result<Response, Problem> {
+    pub(super) async fn login(&self, body: &mut Body) -> Result<Response, Problem> {
         let fields = self.read_fields(body, &[("user", Type::String), ("password", Type::String)]).await?;
         let text = |name: &str| fields[name].as_str().unwrap_or_default().to_owned();
         let request =
@@ -38,7 +38,7 @@ impl Admitted<'_> {
         &self,
         machine: &str,
         action: ResourceAction,
-        body: &mut Incoming,
+        body: &mut Body,
     ) -> Result<Response, Problem> {
         let ttl_ms = match action {
             ResourceAction::Grant | ResourceAction::OpenSession => {
@@ -81,7 +81,7 @@ impl Admitted<'_> {
     }
 
     /// Reads a body with exactly these fields, by the rules and with the messages for arguments.
-    async fn read_fields(&self, body: &mut Incoming, fields: &[(&str, Type)]) -> Result<Value, Problem> {
+    async fn read_fields(&self, body: &mut Body, fields: &[(&str, Type)]) -> Result<Value, Problem> {
         QueryString::of(self.head)?.finish("this path takes none")?;
         if self.head.headers.contains_key(IDEMPOTENCY_KEY) {
             let why = "only commands take the header `Idempotency-Key`: leave it out";

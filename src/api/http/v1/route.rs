@@ -31,6 +31,7 @@ pub enum MachineAction<'a> {
     Get(&'a str),
     Apply,
     Query,
+    Batch,
     OpenApi,
     Interface,
     Events,
@@ -79,6 +80,7 @@ impl<'a> Route<'a> {
         match action {
             MachineAction::Post(_) | MachineAction::Apply => "/statehouse.v1.Commands/Apply",
             MachineAction::Get(_) | MachineAction::Query => QUERY,
+            MachineAction::Batch => "/statehouse.v1.Commands/ApplyStream",
             MachineAction::OpenApi | MachineAction::Interface => "/statehouse.v1.Machines/Describe",
             MachineAction::Events => "/statehouse.v1.Watches/Watch",
             MachineAction::Resource(ResourceAction::Grant) => "/statehouse.v1.Leases/Grant",
@@ -104,6 +106,7 @@ impl<'a> MachineAction<'a> {
             [Some("-"), Some(name), first, second, None] => match (name, first, second) {
                 ("apply", None, _) => ("POST", MachineAction::Apply),
                 ("query", None, _) => ("POST", MachineAction::Query),
+                ("batch", None, _) => ("POST", MachineAction::Batch),
                 ("interface", None, _) => ("GET", MachineAction::Interface),
                 ("events", None, _) => ("GET", MachineAction::Events),
                 ("leases", None, _) => ("POST", MachineAction::Resource(ResourceAction::Grant)),
@@ -143,7 +146,9 @@ mod tests {
 
     #[test]
     fn get_reaches_nothing_that_changes_a_machine() {
-        for rest in ["-/apply", "-/leases", "-/leases/7", "-/leases/7/renew", "-/sessions", "-/sessions/7"] {
+        for rest in
+            ["-/apply", "-/batch", "-/leases", "-/leases/7", "-/leases/7/renew", "-/sessions", "-/sessions/7"]
+        {
             for method in [Method::GET, Method::HEAD, Method::OPTIONS] {
                 assert_eq!(status(&method, &format!("/v1/machines/m/{rest}")), 405, "{method} {rest}");
             }

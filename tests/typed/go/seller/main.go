@@ -17,6 +17,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 
 	"statehouse.invalid/sdk/client"
 	"statehouse.invalid/sdk/machines/seats"
@@ -51,15 +52,23 @@ func main() {
 	fmt.Println("ready")
 	bufio.NewScanner(os.Stdin).Scan()
 
+	var calls sync.WaitGroup
+	inFlight := make(chan struct{}, 16)
 	for _, seat := range rand.New(rand.NewChaCha8(sha256.Sum256([]byte(customer)))).Perm(count) {
-		_, err := hall.Buy(ctx, uint32(seat+1), customer)
-		var refusal *client.Refusal[seats.Failure]
-		if err == nil {
-			fmt.Println("won", seat+1)
-		} else if !errors.As(err, &refusal) || refusal.Value.Taken == nil {
-			log.Fatal(err)
-		}
+		inFlight <- struct{}{}
+		calls.Add(1)
+		go func() {
+			defer func() { <-inFlight; calls.Done() }()
+			_, err := hall.Buy(ctx, uint32(seat+1), customer)
+			var refusal *client.Refusal[seats.Failure]
+			if err == nil {
+				fmt.Println("won", seat+1)
+			} else if !errors.As(err, &refusal) || refusal.Value.Taken == nil {
+				log.Fatal(err)
+			}
+		}()
 	}
+	calls.Wait()
 	fmt.Printf("events %s\n", must(json.Marshal(<-watched)))
 }
 

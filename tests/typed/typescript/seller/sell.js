@@ -16,7 +16,13 @@ export async function sell([addresses = "", machine, customer = "", count], io, 
   async function buyAll() {
     await print("ready");
     await readLine();
-    for (const seat of shuffled(seats, customer)) {
+    const untried = shuffled(seats, customer).values();
+    await Promise.all(Array.from({ length: 16 }, () => buyEach(untried)));
+  }
+
+  /** @param {Iterable<number>} untried */
+  async function buyEach(untried) {
+    for (const seat of untried) {
       try {
         await client.buy({ seat, customer });
         await print(`won ${seat}`);

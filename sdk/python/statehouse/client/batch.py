@@ -1,0 +1,158 @@
+"""Sends the concurrent calls of a busy client in one request.
+
+No call waits for another to end: a batch has the calls that arrive while its thread starts, and each answer
+is passed on as it arrives.
+"""
+
+import copy
+import http.client
+import json
+import queue
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from .transport import RESPONSE_BYTES_MAX, Call, Node, Request, Response, Transport, problem_of
+
+ALONE_MAX = 4
+"""This many concurrent calls are still sent alone."""
+CALLS_MAX = 256
+"""The nodes' limit."""
+BODY_BYTES_MAX = 8 << 10
+"""Larger calls are sent alone, so that a batch stays below the nodes' limit of 4 MiB."""
+
+_Route = tuple[Node, str | None]
+"""A node and a token."""
+
+
+@dataclass(eq=False)
+class _Member:
+    """A call in a batch."""
+
+    encoded: bytes
+    deadline: float
+    result: "queue.SimpleQueue[Response | Exception | None]" = field(default_factory=queue.SimpleQueue)
+    """`None` if the call was certainly not carried out."""
+
+
+class Batches:
+    """Sends the commands and queries of one machine."""
+
+    def __init__(self, transport: Transport, path: str) -> None:
+        self._transport = transport
+        self._path = path
+        self._lock = threading.Lock()
+        self._in_flight = 0
+        # Whether the last batch had several calls. Their callers tend to return together.
+        self._was_shared = False
+        self._gathering: dict[_Route, list[_Member]] = {}
+
+    def attempt(self, request: Request, call: Call) -> Response:
+        """Sends a call to one node, in a batch or alone."""
+
+        def send(node: Node, token: str | None, deadline: float) -> Response:
+            joins = is_busy and len(request.body or b"") <= BODY_BYTES_MAX
+            response = self._join((node, token), _Member(self._encode(request), deadline)) if joins else None
+            return response or node.send(request, token, deadline).checked().read()
+
+        with self._lock:
+            self._in_flight += 1
+            is_busy = self._in_flight > ALONE_MAX or self._was_shared
+        try:
+            return self._transport.attempt_with(call, send)
+        finally:
+            with self._lock:
+                self._in_flight -= 1
+
+    def _encode(self, request: Request) -> bytes:
+        body = request.body or b""
+        line: dict[str, object] = {"path": request.path[len(self._path) + 1 :], "length": len(body)}
+        for name, value in request.headers.items():
+            if name != "Content-Type":
+                line[name] = value.decode() if isinstance(value, bytes) else value
+        return b"%s\n%s" % (json.dumps(line).encode(), body)
+
+    def _join(self, route: _Route, member: _Member) -> Response | None:
+        with self._lock:
+            members = self._gathering.setdefault(route, [])
+            members.append(member)
+            is_first = len(members) == 1
+            if len(members) == CALLS_MAX:
+                del self._gathering[route]
+        try:
+            if is_first:
+                self._start(route, members)
+            result = member.result.get(timeout=max(0, member.deadline - time.monotonic()))
+        except BaseException as error:
+            with self._lock:
+                if member in members:
+                    members.remove(member)
+            raise TimeoutError("timed out") if isinstance(error, queue.Empty) else error from None
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    def _start(self, route: _Route, members: list[_Member]) -> None:
+        try:
+            threading.Thread(target=self._flush, args=(route, members), name="batch", daemon=True).start()
+        except RuntimeError:
+            # The process can start no more threads, or is exiting.
+            self._flush(route, members)
+
+    def _flush(self, route: _Route, gathered: list[_Member]) -> None:
+        # Lets the threads that are ready make their calls.
+        time.sleep(0)
+        with self._lock:
+            if self._gathering.get(route) is gathered:
+                del self._gathering[route]
+            unanswered = dict(enumerate(gathered))
+            gathered.clear()
+            self._was_shared = len(unanswered) > 1
+        failure = None
+        try:
+            if len(unanswered) > 1:
+                self._exchange(route, unanswered)
+        except Exception as error:
+            failure = error
+        for member in unanswered.values():
+            # Callers change their errors.
+            member.result.put(copy.copy(failure))
+
+    def _exchange(self, route: _Route, unanswered: dict[int, _Member]) -> None:
+        """Sends a batch, and removes each member that it has answered."""
+        (node, token), members = route, unanswered.values()
+        body = b"".join(member.encoded for member in members)
+        request = Request("POST", f"{self._path}/-/batch", body, {"Content-Type": "application/octet-stream"})
+        exchange = node.send(request, token, max(member.deadline for member in members))
+        if 300 <= exchange.response.status < 500:
+            # The batch was refused, perhaps by a proxy that does not know its path.
+            exchange.read()
+            return
+        try:
+            for line, answer in _answers(exchange.checked().chunks()):
+                status, response = line["status"], Response(line, answer, exchange.sent_at)
+                result = response if status == 200 else problem_of(answer, status, node.url)
+                unanswered.pop(line["call"]).result.put(result)
+        except (ValueError, KeyError, TypeError):
+            exchange.close()
+            raise http.client.HTTPException("the response to a batch is malformed") from None
+        if unanswered:
+            raise http.client.HTTPException("the response to a batch ended without an answer")
+
+
+def _answers(chunks: Iterable[bytes]) -> Iterator[tuple[dict[str, Any], bytes]]:
+    """Splits the response to a batch into the line and the body of each answer."""
+    unread = bytearray()
+    for chunk in chunks:
+        unread += chunk
+        while (end := unread.find(b"\n")) >= 0:
+            line = json.loads(unread[:end])
+            following = end + line["length"] + 2
+            if len(unread) < following:
+                break
+            yield line, bytes(unread[end + 1 : following - 1])
+            del unread[:following]
+        if len(unread) > RESPONSE_BYTES_MAX:
+            raise ValueError("too long")
