@@ -5,6 +5,8 @@
 //!
 //! Both are measured in turn, for two seconds unless told otherwise, seven times for each row. The servers
 //! share the processors with the load generator, so the ratios mean more than the figures.
+//!
+//! With `STATEHOUSE_BASELINE=PROGRAM`, another build of Statehouse takes the place of etcd.
 
 #[path = "versus_etcd/disturbance.rs"]
 mod disturbance;
@@ -37,13 +39,19 @@ async fn main() {
     let words = arguments.into_iter().find(|argument| argument.parse::<u64>().is_err()).unwrap_or_default();
     let time = Duration::from_secs(seconds);
     let mut disturbance = Disturbance::default();
+    let baseline = std::env::var("STATEHOUSE_BASELINE").ok();
+    let peer = baseline.as_deref().unwrap_or("etcd");
     for nodes in SIZES {
-        let (etcd, ours) = (Servers::etcd(nodes).await, Servers::statehouse(nodes).await);
+        let etcd = match &baseline {
+            Some(program) => Servers::statehouse(program, nodes).await,
+            None => Servers::etcd(nodes).await,
+        };
+        let ours = Servers::statehouse(env!("CARGO_BIN_EXE_statehouse"), nodes).await;
         for servers in [&etcd, &ours] {
             rows::requests(servers, Kind::Put, (1, 10), WARM_UP);
         }
         println!(
-            "\n{nodes} node(s): etcd, Statehouse: a second; p50/p99 ms; servers' CPU us each; ratios (range)"
+            "\n{nodes} node(s): {peer}, Statehouse: a second; p50/p99 ms; servers' CPU us each; ratios (range)"
         );
         for (name, row) in ROWS.into_iter().filter(|(name, _)| name.contains(&words)) {
             let mut rounds = Vec::new();

@@ -46,12 +46,12 @@ impl Servers {
         Servers { leader: leader(&addresses).await, nodes }
     }
 
-    /// Starts this build of Statehouse.
-    pub async fn statehouse(count: usize) -> Servers {
+    /// Starts a build of Statehouse.
+    pub async fn statehouse(program: &str, count: usize) -> Servers {
         let (mut nodes, mut ready) = (Vec::new(), Vec::<Value>::new());
         for number in 0..count {
             let directory = directory();
-            let mut command = Command::new(env!("CARGO_BIN_EXE_statehouse"));
+            let mut command = Command::new(program);
             command.args(["serve", "--json", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
             command.args(["--etcd", "127.0.0.1:0", "--name", &format!("n{number}")]);
             match ready.first() {
