@@ -1,16 +1,27 @@
 // Deadlines and cancellation.
 
+/** @typedef {AbortSignal | Scope} Signal */
+
 /** @type {WeakMap<AbortSignal, Set<() => void>>} */
 const listeners = new WeakMap();
 
 /**
- * Calls a function when a signal aborts, and returns a function that cancels this. Many calls may share a
- * signal, and Node warns of more than ten listeners, so all use one.
- * @param {AbortSignal} signal
+ * Calls a function when a signal aborts, and returns a function that cancels this.
+ * @param {Signal} signal
  * @param {() => void} listener
  */
 function onAbort(signal, listener) {
   if (signal.aborted) listener();
+  const all = signal instanceof Scope ? signal.listeners : listenersOf(signal);
+  all.add(listener);
+  return () => void all.delete(listener);
+}
+
+/**
+ * Many calls may share a signal, and Node warns of more than ten listeners, so all use one.
+ * @param {AbortSignal} signal
+ */
+function listenersOf(signal) {
   const all = listeners.get(signal) ?? new Set();
   if (!listeners.has(signal)) {
     listeners.set(signal, all);
@@ -18,8 +29,7 @@ function onAbort(signal, listener) {
       for (const each of all) each();
     });
   }
-  all.add(listener);
-  return () => void all.delete(listener);
+  return all;
 }
 
 /** The reason of a signal whose time is over. */
@@ -27,17 +37,41 @@ export class Timeout extends Error {}
 
 /** A signal that aborts with its parents, or when its time is over. */
 export class Scope {
-  #controller = new AbortController();
+  aborted = false;
+  /** @type {any} */
+  reason;
+  /** @type {Set<() => void>} */
+  listeners = new Set();
+  /** @type {AbortController | undefined} */
+  #controller;
   #detach;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
 
-  /** @param {(AbortSignal | undefined)[]} parents */
+  /** @param {(Signal | undefined)[]} parents */
   constructor(...parents) {
-    this.signal = this.#controller.signal;
-    this.#detach = parents.map(
-      (parent) => parent && onAbort(parent, () => this.#controller.abort(parent.reason)),
-    );
+    this.#detach = parents.map((parent) => parent && onAbort(parent, () => this.#end(parent.reason)));
+  }
+
+  /** The same as an `AbortSignal`. It is created only when needed, because that is slow in Node. */
+  get signal() {
+    this.#controller ??= new AbortController();
+    if (this.aborted) this.#controller.abort(this.reason);
+    return this.#controller.signal;
+  }
+
+  throwIfAborted() {
+    if (this.aborted) throw this.reason;
+  }
+
+  /** @param {unknown} reason */
+  #end(reason) {
+    if (this.aborted) return;
+    clearTimeout(this.#timer);
+    this.aborted = true;
+    this.reason = reason;
+    this.#controller?.abort(reason);
+    for (const listener of this.listeners) listener();
   }
 
   /**
@@ -48,10 +82,7 @@ export class Scope {
     clearTimeout(this.#timer);
     // A longer delay would fire at once.
     if (ms >= 2 ** 31) return this;
-    this.#timer = setTimeout(
-      () => this.#controller.abort(new Timeout(`no answer within ${Math.round(ms)} ms`)),
-      ms,
-    );
+    this.#timer = setTimeout(() => this.#end(new Timeout(`no answer within ${Math.round(ms)} ms`)), ms);
     return this;
   }
 
@@ -62,9 +93,9 @@ export class Scope {
   }
 
   /** @param {unknown} [reason] */
-  abort(reason) {
+  abort(reason = new DOMException("This operation was aborted", "AbortError")) {
     this.release();
-    this.#controller.abort(reason);
+    this.#end(reason);
   }
 }
 
@@ -72,7 +103,7 @@ export class Scope {
  * Waits for a promise, but rejects when the signal aborts.
  * @template T
  * @param {Promise<T>} promise
- * @param {AbortSignal} signal
+ * @param {Signal} signal
  * @returns {Promise<T>}
  */
 export function until(promise, signal) {
@@ -85,10 +116,10 @@ export function until(promise, signal) {
 /**
  * Waits for this time, or until the signal aborts.
  * @param {number} ms
- * @param {AbortSignal} signal
+ * @param {Signal} signal
  */
 export async function sleep(ms, signal) {
   const scope = new Scope(signal).limit(ms);
-  await new Promise((resolve) => onAbort(scope.signal, () => resolve(undefined)));
+  await new Promise((resolve) => onAbort(scope, () => resolve(undefined)));
   scope.release();
 }

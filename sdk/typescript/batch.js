@@ -3,6 +3,7 @@
 
 import { until } from "./abort.js";
 
+/** @import { Signal } from "./abort.js" */
 /** @import { Answer, Request } from "./connection.js" */
 
 /** This many concurrent calls are still sent alone. */
@@ -27,7 +28,7 @@ const decoder = new TextDecoder();
  * A call in a batch. It is resolved without an answer if it was certainly not carried out.
  * @typedef {object} Member
  * @property {Request} request
- * @property {AbortSignal} signal
+ * @property {Signal} signal
  * @property {(answer?: Answer) => void} resolve
  * @property {(error: unknown) => void} reject
  */
@@ -50,7 +51,7 @@ export class Batches {
    * Makes one attempt at a call, in a batch or with `sendAlone`.
    * @param {Route} route
    * @param {Request} request
-   * @param {AbortSignal} signal
+   * @param {Signal} signal
    * @param {() => Promise<Answer>} sendAlone
    */
   async send(route, request, signal, sendAlone) {
@@ -66,7 +67,7 @@ export class Batches {
   /**
    * @param {Route} route
    * @param {Request} request
-   * @param {AbortSignal} signal
+   * @param {Signal} signal
    * @returns {Promise<Answer | undefined>}
    */
   #join(route, request, signal) {

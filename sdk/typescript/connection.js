@@ -130,7 +130,7 @@ export class Attempts {
   /** @type {Problem | undefined} */
   last;
 
-  /** @param {AbortSignal} signal */
+  /** @param {import("./abort.js").Signal} signal */
   constructor(signal) {
     this.signal = signal;
   }
@@ -178,9 +178,9 @@ export class Connection {
   async call({ signal, timeoutMs = this.timeoutMs }, run, outlivesClose = false) {
     checkMs(timeoutMs, "timeoutMs");
     const scope = new Scope(signal, outlivesClose ? undefined : this.closed).limit(timeoutMs);
-    const attempts = new Attempts(scope.signal);
+    const attempts = new Attempts(scope);
     try {
-      scope.signal.throwIfAborted();
+      scope.throwIfAborted();
       return await run(attempts);
     } catch (error) {
       throw finalError(error, attempts);
@@ -283,15 +283,15 @@ export class Connection {
       /** @returns {Promise<Answer>} */
       read: async () => {
         if (!batches) return await sendAlone();
-        const answer = await batches.send(this.#route(address, token), request, scope.signal, sendAlone);
+        const answer = await batches.send(this.#route(address, token), request, scope, sendAlone);
         if (answer.status !== 200) throw problemOf(new TextDecoder().decode(answer.bytes), answer.status);
         return answer;
       },
       /** @param {unknown} error */
       failed: (error) => {
-        const cause = scope.signal.aborted ? scope.signal.reason : error;
+        const cause = scope.aborted ? scope.reason : error;
         const problem = error instanceof Problem ? error : networkProblem(cause, address);
-        const isCancelled = scope.signal.aborted && !(cause instanceof Timeout);
+        const isCancelled = scope.aborted && !(cause instanceof Timeout);
         // Concurrent calls that fail at one node must not skip the next.
         if (problem.mayRetry && !isCancelled && this.#current === node) {
           this.#current = (node + 1) % this.#addresses.length;

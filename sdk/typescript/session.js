@@ -3,6 +3,7 @@
 import { until } from "./abort.js";
 import { Problem } from "./connection.js";
 
+/** @import { Signal } from "./abort.js" */
 /** @import { Attempts, Connection, Request } from "./connection.js" */
 
 /** A session is renewed when it is used after this part of its time to live. */
@@ -44,7 +45,7 @@ class Session {
 
   /**
    * Waits for the next number that the window allows.
-   * @param {AbortSignal} signal
+   * @param {Signal} signal
    */
   async acquire(signal) {
     /** @type {(number: number) => void} */

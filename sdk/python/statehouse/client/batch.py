@@ -1,7 +1,7 @@
 """Sends the concurrent calls of a busy client in one request.
 
-No call waits for another to end: a batch has the calls that arrive while its thread starts, and each answer
-is passed on as it arrives.
+No call waits for another to end: a batch has the calls that follow each other closely, and each answer is
+passed on as it arrives.
 """
 
 import copy
@@ -22,6 +22,9 @@ CALLS_MAX = 256
 """The nodes' limit."""
 BODY_BYTES_MAX = 8 << 10
 """Larger calls are sent alone, so that a batch stays below the nodes' limit of 4 MiB."""
+PAUSE_SECONDS = 0.0002
+PAUSES_MAX = 20
+"""A batch leaves after the first pause in which it has not grown, or after this many."""
 
 _Route = tuple[Node, str | None]
 """A node and a token."""
@@ -102,8 +105,12 @@ class Batches:
             self._flush(route, members)
 
     def _flush(self, route: _Route, gathered: list[_Member]) -> None:
-        # Lets the threads that are ready make their calls.
-        time.sleep(0)
+        # Only one thread runs at a time, so those that are ready need a while to make their calls.
+        for _ in range(PAUSES_MAX):
+            count = len(gathered)
+            time.sleep(PAUSE_SECONDS)
+            if len(gathered) == count:
+                break
         with self._lock:
             if self._gathering.get(route) is gathered:
                 del self._gathering[route]
