@@ -108,12 +108,14 @@ async fn many(directory: &Path, count: usize) {
     println!("answer through it, ms: {:.0?} (median, p99)", percentiles(answers));
 }
 
-/// The quiet machine's median and 99th percentile, while each neighbour has `clients` that send `command`.
-async fn quiet_ms(node: &Node, (clients, command): (usize, &str), time: Duration) -> [f64; 2] {
-    let (quiet, noisy, is_over) = (node.client(), node.client(), Cell::new(false));
+/// The quiet machine's median and 99th percentile in milliseconds, while each neighbour has `clients` that
+/// send `command`. The third figure is the neighbours' commands a second.
+async fn measure_quiet(node: &Node, (clients, command): (usize, &str), time: Duration) -> [f64; 3] {
+    let (quiet, noisy, is_over, count) = (node.client(), node.client(), Cell::new(false), Cell::new(0.0));
     let neighbour = async |number: usize| {
         while !is_over.get() {
             apply(&noisy, &format!("n{}", number % NEIGHBOURS), command).await;
+            count.set(count.get() + 1.0);
         }
     };
     let measure = tokio::spawn(async move {
@@ -126,7 +128,8 @@ async fn quiet_ms(node: &Node, (clients, command): (usize, &str), time: Duration
         percentiles(latencies.split_off(latencies.len() / 5))
     });
     let measured = async { (measure.await.expect("no panic"), is_over.set(true)).0 };
-    tokio::join!(measured, join_all((0..clients * NEIGHBOURS).map(neighbour))).0
+    let ([median, p99], _) = tokio::join!(measured, join_all((0..clients * NEIGHBOURS).map(neighbour)));
+    [median, p99, count.get() / time.as_secs_f64()]
 }
 
 async fn neighbours(directory: &Path, time: Duration, rounds: usize) {
@@ -145,12 +148,13 @@ async fn neighbours(directory: &Path, time: Duration, rounds: usize) {
     let mut results = loads.map(|_| Vec::new());
     for _ in 0..rounds {
         for ((_, load), results) in loads.iter().zip(&mut results) {
-            results.push(quiet_ms(&node, *load, time).await);
+            results.push(measure_quiet(&node, *load, time).await);
         }
     }
     for ((name, _), results) in loads.iter().zip(results) {
-        report(&format!("{name}: median, ms"), results.iter().map(|result| result[0]).collect());
-        report(&format!("{name}: p99, ms"), results.iter().map(|result| result[1]).collect());
+        for (at, figure) in ["median, ms", "p99, ms", "their commands a second"].iter().enumerate() {
+            report(&format!("{name}: {figure}"), results.iter().map(|result| result[at]).collect());
+        }
     }
 }
 

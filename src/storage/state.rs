@@ -201,7 +201,7 @@ impl StateDb {
         rows: Arc<PackedRows>,
         applied_state: &AppliedState,
     ) -> Result<(), Fault> {
-        self.buffers.make_room()?;
+        self.buffers.make_room(rows.size_bytes())?;
         let encoded = applied_state.encode();
         let head_row = PackedRows::new(std::iter::once((Table::Head, AppliedState::KEY, Some(&*encoded))));
         let place = self.place(group);

@@ -1,11 +1,12 @@
 //! Keeps heavy machines from delaying light ones.
 //!
-//! A replica is *heavy* for a while after it has used much fuel in one pass of a worker. As long as a light
-//! machine is active too, heavy replicas are applied by workers of low priority, which the system interrupts
-//! for the light one. A machine that is alone keeps the normal priority.
+//! A replica is *heavy* for a while after it has used much fuel in one pass of a worker, or applied many
+//! bytes for some time. As long as a light machine is active too, heavy replicas are applied by workers of
+//! low priority, which the system interrupts for the light one. A machine that is alone keeps the normal
+//! priority.
 //!
-//! Fuel decides, because on a busy computer a light pass can take long too. Only the thread and the time of a
-//! batch depend on this, never its result.
+//! Fuel and bytes decide, because on a busy computer a light pass can take long too. Only the thread and the
+//! time of a batch depend on this, never its result.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,6 +18,9 @@ use crate::time::Clock;
 
 /// A pass with this much fuel, a few milliseconds of work, makes its replica heavy.
 const HEAVY_FUEL_MIN: u64 = 3_000_000;
+
+/// So do entries at more than this rate, once they are [`MEMORY_MS`] ahead of it: bytes cost little fuel.
+const LIGHT_BYTES_A_MS: usize = 2 << 10;
 
 /// How long a replica stays heavy, and how long a light one counts as active.
 const MEMORY_MS: u64 = 2_000;
@@ -37,9 +41,11 @@ impl Fairness {
         Fairness { heavy, light_group, light_until_ms, has_ended }
     }
 
-    /// Records the fuel that a worker's pass over a replica has taken.
-    pub(super) fn note_pass(&self, replica: &Replica, fuel: u64, now_ms: u64) {
-        match fuel >= HEAVY_FUEL_MIN {
+    /// Records the fuel of a worker's pass over a replica, and the size of its entries.
+    pub(super) fn note_pass(&self, replica: &Replica, fuel: u64, bytes: usize, now_ms: u64) {
+        let bytes_until_ms = charge(replica.bytes_until_ms.load(Ordering::Relaxed), bytes, now_ms);
+        replica.bytes_until_ms.store(bytes_until_ms, Ordering::Relaxed);
+        match fuel >= HEAVY_FUEL_MIN || bytes_until_ms > now_ms + MEMORY_MS {
             true => replica.heavy_until_ms.store(now_ms + MEMORY_MS, Ordering::Relaxed),
             false => self.note_light(replica, now_ms),
         }
@@ -80,5 +86,27 @@ impl Fairness {
     /// Diverts no more replicas, so that the workers of low priority can stop first.
     pub fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
+    }
+}
+
+/// Adds bytes to those that the light rate allows until `until_ms`, and returns the new time.
+fn charge(until_ms: u64, bytes: usize, now_ms: u64) -> u64 {
+    (until_ms.max(now_ms) + (bytes / LIGHT_BYTES_A_MS) as u64).min(now_ms + 2 * MEMORY_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lasting_large_writes_are_heavy_and_they_are_soon_forgotten() {
+        let ahead_ms = |bytes, pause_ms: u64, passes: u64| {
+            (1..=passes).fold(0, |until_ms, pass| charge(until_ms, bytes, pass * pause_ms))
+                - passes * pause_ms
+        };
+        assert!(ahead_ms(2 << 20, 1, 1) < MEMORY_MS);
+        assert!(ahead_ms(100_000, 100, 1_000) < MEMORY_MS);
+        assert!(ahead_ms(100_000, 10, 100) > MEMORY_MS);
+        assert_eq!(ahead_ms(100_000, 10, 100_000), 2 * MEMORY_MS);
     }
 }

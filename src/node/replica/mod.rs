@@ -122,6 +122,8 @@ pub struct Replica {
     sweeps: AtomicU8,
     /// Until this time, on the node's monotonic clock, it counts as heavy: see `fairness`.
     heavy_until_ms: AtomicU64,
+    /// When a light replica would have applied as many bytes as this one.
+    bytes_until_ms: AtomicU64,
     applier: Mutex<Applier>,
     read_state: ArcSwap<ReadState>,
     applied: watch::Sender<Index>,
@@ -148,8 +150,9 @@ pub struct Replica {
     pub(in crate::node) outbox: OutboxSignal,
 }
 
-thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, applier, read_state, applied, role, time,
-    applied_term, halted, left_leadership_ms, missing_module, installs, forks, recent, hub, usage, outbox);
+thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_ms, applier, read_state,
+    applied, role, time, applied_term, halted, left_leadership_ms, missing_module, installs, forks, recent,
+    hub, usage, outbox);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -179,6 +182,7 @@ impl Replica {
             taken: AtomicBool::new(false),
             sweeps: AtomicU8::new(0),
             heavy_until_ms: AtomicU64::new(0),
+            bytes_until_ms: AtomicU64::new(0),
             applier: Mutex::new(applier),
             read_state: ArcSwap::from_pointee(read_state),
             applied,
@@ -211,6 +215,8 @@ impl Replica {
         let has_clients =
             jobs.iter().flat_map(|job| &job.entries).any(|committed| !committed.waiters.is_empty());
         let has_clients = has_clients || self.hub.present() > 0 || self.applied.receiver_count() > 0;
+        let bytes =
+            jobs.iter().flat_map(|job| &job.entries).map(|committed| committed.entry.data.len()).sum();
         let fuel_before = self.usage.lock().fuel;
         for job in jobs {
             let waited_ns = context.clock.elapsed_ns() - job.since_ns;
@@ -225,7 +231,7 @@ impl Replica {
             job.entries.into_iter().for_each(|committed| applier.apply_next(self, committed, context));
         }
         let fuel = self.usage.lock().fuel - fuel_before;
-        context.fairness.note_pass(self, fuel, context.clock.elapsed_ns() / 1_000_000);
+        context.fairness.note_pass(self, fuel, bytes, context.clock.elapsed_ns() / 1_000_000);
         context.activity.note(self);
         let is_time = !others_wait();
         if has_clients && is_time {

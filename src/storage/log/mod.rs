@@ -8,8 +8,9 @@
 //! # Layout
 //! - `row`: keys, and values with checksums
 //! - `watermark`: the watermark, which records how far the log was acknowledged
-//! - `thread`: the single writer
+//! - `thread`: the single writer; `backlog`: which of its queued writes go into the next sync
 
+mod backlog;
 mod row;
 #[doc(hidden)]
 #[deprecated(note = "renamed to `LogDbOptions`")]

@@ -1,5 +1,5 @@
 //! The single writer of the log: everything queued since the last sync becomes one synced write (group
-//! commit).
+//! commit), except for large writes that `backlog` holds back.
 //!
 //! Promises: writes of a group are applied in the order in which they were queued; a number is reported only
 //! when its write is as durable as Raft needs; after a failure nothing more is reported, the node is notified
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use super::backlog::Backlog;
 use super::row::{self, Own};
 use super::watermark::Watermark;
 use super::{GroupLogIndex, LogDb, Observer, SyncedWrite};
@@ -21,10 +22,6 @@ use crate::id::{GroupId, Index, Term};
 use crate::storage::db::{Changes, Db, Durability, FamilyName};
 use crate::storage::entry::LogWrite;
 use crate::time::Clock;
-
-/// A write of this size is not extended, though more is queued. Limits memory, and how long the first request
-/// waits.
-const WRITE_BYTES_MAX: usize = 16 << 20;
 
 /// Syncs after which the watermark is raised at the latest.
 const UNMARKED_MAX: u32 = 16;
@@ -77,6 +74,7 @@ impl LogThread {
             db,
             mark,
             tails,
+            backlog: Backlog::default(),
             value: Vec::new(),
             file_portions,
             portions_left: 0,
@@ -166,6 +164,7 @@ struct LogWriter {
     db: Arc<Db>,
     mark: Watermark,
     tails: HashMap<GroupId, GroupLogIndex>,
+    backlog: Backlog,
     /// Buffer for encoding the values of rows.
     value: Vec<u8>,
     /// Portions in one file of the write-ahead log.
@@ -197,30 +196,32 @@ impl LogWriter {
         let db = self.db.clone();
         let mut open = true;
         let mut requests = Vec::new();
-        while open {
-            let timeout = if self.portions_left > 0 { Duration::ZERO } else { LONG };
-            queue.take(&mut requests, usize::MAX, timeout);
-            if requests.is_empty() && self.portions_left > 0 {
-                self.lay_out_portion()?;
+        while open || !self.backlog.is_empty() {
+            let has_work = self.portions_left > 0 || !self.backlog.is_empty();
+            queue.take(&mut requests, usize::MAX, if has_work { Duration::ZERO } else { LONG });
+            let now_ns = self.clock.elapsed_ns();
+            for request in requests.drain(..) {
+                match request {
+                    _ if !open => {}
+                    LogCommand::Write(writes) => {
+                        writes.into_iter().for_each(|write| self.backlog.push(write, now_ns));
+                    }
+                    LogCommand::LayOut => self.begin_laying_out(),
+                    LogCommand::Stop => open = false,
+                }
             }
-            let mut rest = requests.drain(..).peekable();
-            while open && rest.peek().is_some() {
+            if !self.backlog.is_empty() {
                 let changes = db.changes(&[FamilyName::DEFAULT])?;
                 let mut gathered = Gathered { changes, durability: Durability::Buffered, done: Vec::new() };
-                while open
-                    && gathered.changes.size_bytes() < WRITE_BYTES_MAX
-                    && let Some(order) = rest.next()
-                {
-                    match order {
-                        LogCommand::Write(writes) => self.gather(writes, &mut gathered)?,
-                        LogCommand::LayOut => self.begin_laying_out(),
-                        LogCommand::Stop => open = false,
-                    }
-                }
+                let writes = self.backlog.take(now_ns);
+                self.gather(writes, &mut gathered)?;
                 self.write(gathered, &mut on_done)?;
+            } else if open && self.portions_left > 0 {
+                self.lay_out_portion()?;
             }
             // After `on_done`, and not between syncs in quick succession, which it would delay.
-            if self.unmarked >= UNMARKED_MAX || (self.unmarked > 0 && queue.is_empty()) {
+            let is_idle = || self.backlog.is_empty() && queue.is_empty();
+            if self.unmarked >= UNMARKED_MAX || (self.unmarked > 0 && is_idle()) {
                 self.raise_mark()?;
             }
         }
@@ -272,6 +273,7 @@ impl LogWriter {
             self.db.write(gathered.changes, gathered.durability)?;
             if synced {
                 let took_ns = self.clock.elapsed_ns() - begun_ns;
+                self.backlog.synced(took_ns);
                 (self.observer)(SyncedWrite { bytes, took_ns });
             }
         }

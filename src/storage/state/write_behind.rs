@@ -26,6 +26,9 @@ use crate::storage::db::{Db, DbSnapshot, Durability};
 
 /// A writer waits once the buffers have this many times the size at which they are drained.
 const STALL_FACTOR: usize = 2;
+/// Smaller writes wait only at a factor that is one higher, so that large writes of other machines do not
+/// stall them.
+const LARGE_WRITE_BYTES: usize = 16 << 10;
 
 /// The write buffers of all machines.
 pub struct WriteBehind {
@@ -109,9 +112,9 @@ impl WriteBehind {
         &self.db
     }
 
-    /// Waits until the buffers have room for another write.
-    pub fn make_room(&self) -> Result<(), Fault> {
-        let bytes_max = STALL_FACTOR * self.drain_bytes;
+    /// Waits until the buffers have room for a write of this size.
+    pub fn make_room(&self, bytes: usize) -> Result<(), Fault> {
+        let bytes_max = (STALL_FACTOR + usize::from(bytes < LARGE_WRITE_BYTES)) * self.drain_bytes;
         if self.buffers.lock().bytes > bytes_max {
             self.drain_above(bytes_max)?;
         }
