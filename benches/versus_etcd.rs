@@ -51,7 +51,8 @@ async fn main() {
             rows::requests(servers, Kind::Put, (1, 10), WARM_UP);
         }
         println!(
-            "\n{nodes} node(s): {peer}, Statehouse: a second; p50/p99 ms; servers' CPU us each; ratios (range)"
+            "\n{nodes} node(s): {peer}, Statehouse: a second; p50/p99 ms; servers' CPU us each; ratios \
+             (range)"
         );
         for (name, row) in ROWS.into_iter().filter(|(name, _)| name.contains(&words)) {
             let mut rounds = Vec::new();

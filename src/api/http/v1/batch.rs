@@ -69,6 +69,10 @@ impl Admitted<'_> {
 
 /// Converts the body of a batch to the requests that it stands for.
 fn parse(head: &Parts, machine: &str, mut body: Bytes) -> Result<Vec<Request<Body>>, Error> {
+    if body.starts_with(b"\xff\xfe") || body.starts_with(b"\xfe\xff") {
+        return Err(Error::Invalid("the batch is in UTF-16: send it in UTF-8".into()));
+    }
+    body = body.slice_ref(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body));
     let mut calls = Vec::new();
     loop {
         body = body.slice_ref(body.trim_ascii_start());
@@ -177,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_call_has_its_own_path_and_headers_besides_those_of_the_batch() {
-        let batch = "{\"path\":\"f?_consistency=lease\",\"length\":2}\r\n{}\r\n\r\n\
+        let batch = "\u{feff}{\"path\":\"f?_consistency=lease\",\"length\":2}\r\n{}\r\n\r\n\
             {\"length\":0,\"path\":\"-/apply\",\"Idempotency-Key\":\" ä 1 \"}\n";
         let [first, second] = parsed(batch).unwrap().try_into().unwrap();
         assert_eq!(first.uri(), "http://node/v1/machines/m/f?_consistency=lease");
@@ -204,6 +208,7 @@ mod tests {
             let message = parsed(format!("{good}{bad}\n\n")).unwrap_err().to_string();
             assert!(message.contains("call 1 of the batch") && message.contains(part), "{message}");
         }
+        assert!(parsed(&b"\xff\xfe{\0"[..]).unwrap_err().to_string().contains("UTF-16"));
         assert_eq!(parsed(good.repeat(CALLS_MAX)).unwrap().len(), CALLS_MAX);
         assert!(matches!(parsed(good.repeat(CALLS_MAX + 1)), Err(Error::TooLarge(_))));
     }
