@@ -18,7 +18,8 @@ macro_rules! with_library {
             "README.md", "py.typed", "__init__.py", "calls.py", "codec.py", "component.py", "context.py",
             "describe.py", "hints.py", "machine.py", "migration.py", "outbox.py", "replay.py", "syntax.py",
             "table.py", "testing.py", "values.py", "client/__init__.py", "client/batch.py",
-            "client/calls.py", "client/lease.py", "client/session.py", "client/transport.py", "client/watch.py")
+            "client/calls.py", "client/lease.py", "client/session.py", "client/transport.py",
+            "client/watch.py")
     };
     (@ $($own:expr),*; $readme:literal, $($file:literal),*) => {
         &[

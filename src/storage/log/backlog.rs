@@ -118,6 +118,7 @@ mod tests {
     use crate::storage::entry::{Entry, EntryKind};
 
     static ZEROS: [u8; 6 << 20] = [0; 6 << 20];
+    static SIZES: [usize; 7] = [0, 1, 1, 1, LARGE_BYTES, LARGE_BYTES, ZEROS.len()];
 
     /// A write with this size. Without bytes, it deletes the log.
     fn write(group: u64, number: u64, bytes: usize) -> LogWrite {
@@ -165,7 +166,7 @@ mod tests {
     proptest! {
         #[test]
         fn every_write_is_taken_once_and_in_the_promised_order(
-            steps in vec((0..4_u64, select(vec![0, 1, 1, 1, LARGE_BYTES, LARGE_BYTES, ZEROS.len()]), 0..4), 0..60),
+            steps in vec((0..4_u64, select(&SIZES[..]), 0..4), 0..60),
         ) {
             let (mut backlog, mut order) = (Backlog::default(), Vec::new());
             for (number, (group, bytes, chance)) in (0..).zip(&steps) {
@@ -178,7 +179,8 @@ mod tests {
             prop_assert_eq!(order.len(), steps.len());
             for (at, first) in order.iter().enumerate() {
                 for overtaken in order[at..].iter().filter(|later| later.number < first.number) {
-                    prop_assert!(!first.forget && ![first.group, GroupId::CATALOG].contains(&overtaken.group));
+                    prop_assert!(!first.forget);
+                    prop_assert!(![first.group, GroupId::CATALOG].contains(&overtaken.group));
                 }
             }
         }

@@ -219,7 +219,8 @@ mod tests {
             bodies in vec(vec(select(b"\n\r {\xff".to_vec()), 0..6), 0..4),
         ) {
             let line = |body: &[u8]| format!("{{\"path\":\"-/apply\",\"length\":{}}}\n", body.len());
-            let batch: Vec<u8> = bodies.iter().flat_map(|body| [line(body).as_bytes(), body].concat()).collect();
+            let calls = bodies.iter().flat_map(|body| [line(body).as_bytes(), body].concat());
+            let batch = Vec::from_iter(calls);
             for length in 0..=batch.len() {
                 let Ok(calls) = parsed(batch[..length].to_vec()) else { continue };
                 let received: Vec<Bytes> = calls.into_iter().map(body_of).collect();
