@@ -69,7 +69,11 @@ async fn come_back_to_another_module(guest: fn(char) -> Vec<u8>) {
     cluster.stop(2).await;
     let second = push(cluster.node(0), guest('B')).await;
     cluster.node(1).upgrade_machine("m", second, Bytes::new()).await.unwrap();
-    cut_logs(&cluster, left_at).await;
+    // The leader may still have up to 64 appends queued for the node, and deliver them when it returns.
+    for _ in 0..100 {
+        cluster.node(0).apply("m", "k".into()).await.unwrap();
+    }
+    cut_logs(&cluster, applied(cluster.node(0))).await;
     assert!(module_file(&cluster, 2, first).exists() && !module_file(&cluster, 2, second).exists());
 
     cluster.start(2).await;
