@@ -19,7 +19,7 @@ const (
 	aloneMax = 4
 	// batchCallsMax is the nodes' limit.
 	batchCallsMax = 256
-	// batchedBytesMax limits the body of a call in a batch, which so stays below the nodes' limit of 4 MiB.
+	// batchedBytesMax limits the body of a call, so that a batch stays below the nodes' limit of 4 MiB.
 	batchedBytesMax = 8 << 10
 )
 
@@ -48,8 +48,8 @@ type member struct {
 	failed *Error
 }
 
-// callLine is the line in front of the body of a call, or of its answer.
-type callLine struct {
+// batchLine is the line in front of the body of a call, or of its answer.
+type batchLine struct {
 	Path         string `json:"path"`
 	Length       int    `json:"length"`
 	Key          string `json:"Idempotency-Key,omitempty"`
@@ -138,11 +138,12 @@ func (c *Client) flush(to route, gathered *batch) {
 // others, which is nil if they must be sent alone.
 func (c *Client) exchangeBatch(to route, members []*member) *Error {
 	var body []byte
+	machinePath := c.path("")
 	for _, m := range members {
 		header := m.request.header
 		// Strings and numbers always have an encoding.
-		line, _ := json.Marshal(callLine{
-			Path: strings.TrimPrefix(m.request.path, c.path("")), Length: len(m.request.body),
+		line, _ := json.Marshal(batchLine{
+			Path: strings.TrimPrefix(m.request.path, machinePath), Length: len(m.request.body),
 			Key: header.Get("Idempotency-Key"), Session: header.Get("Statehouse-Session"),
 			Number: header.Get("Statehouse-Number"), Acknowledged: header.Get("Statehouse-Acknowledged"),
 		})
@@ -177,7 +178,7 @@ func passAnswer(address string, reader *bufio.Reader, members []*member) error {
 	if err != nil {
 		return err
 	}
-	var line callLine
+	var line batchLine
 	if json.Unmarshal(text, &line) != nil || line.Status == 0 || line.Length < 0 || line.Length > responseBytesMax ||
 		line.Call < 0 || line.Call >= len(members) || members[line.Call] == nil {
 		return errors.New("the response to a batch is malformed")
