@@ -21,7 +21,8 @@ pub(super) fn unexpected_response(subject: impl std::fmt::Display) -> Error {
     Error::Invalid(format!("unexpected message: {subject}; client and node may be of different versions"))
 }
 
-fn digest(text: &str) -> Result<Digest, Error> {
+/// Parses the digest of a module.
+pub(crate) fn parse_digest(text: &str) -> Result<Digest, Error> {
     text.parse().map_err(|e: crate::id::NotADigest| Error::Invalid(e.to_string()))
 }
 
@@ -51,27 +52,8 @@ impl From<HostCode> for v1::HostCode {
 }
 
 fn host_code(code: i32) -> Result<HostCode, Error> {
-    match v1::HostCode::try_from(code) {
-        Ok(v1::HostCode::Trapped) => Ok(HostCode::Trapped),
-        Ok(v1::HostCode::Exhausted) => Ok(HostCode::Exhausted),
-        Ok(v1::HostCode::NotCreated) => Ok(HostCode::NotCreated),
-        Ok(v1::HostCode::UnknownLease) => Ok(HostCode::UnknownLease),
-        Ok(v1::HostCode::Invalid) => Ok(HostCode::Invalid),
-        Ok(v1::HostCode::LeaseInUse) => Ok(HostCode::LeaseInUse),
-        Ok(v1::HostCode::TooManyLeases) => Ok(HostCode::TooManyLeases),
-        Ok(v1::HostCode::UnknownSession) => Ok(HostCode::UnknownSession),
-        Ok(v1::HostCode::TooManySessions) => Ok(HostCode::TooManySessions),
-        Ok(v1::HostCode::NumberPassed) => Ok(HostCode::NumberPassed),
-        Ok(v1::HostCode::NumberAhead) => Ok(HostCode::NumberAhead),
-        Ok(v1::HostCode::StateFull) => Ok(HostCode::StateFull),
-        Ok(v1::HostCode::TooManyUserLeases) => Ok(HostCode::TooManyUserLeases),
-        Ok(v1::HostCode::UserStateFull) => Ok(HostCode::UserStateFull),
-        Ok(v1::HostCode::ForeignSession) => Ok(HostCode::ForeignSession),
-        Ok(v1::HostCode::KeyReused) => Ok(HostCode::KeyReused),
-        Ok(v1::HostCode::TooManyKeys) => Ok(HostCode::TooManyKeys),
-        Ok(v1::HostCode::RollingBack) => Ok(HostCode::RollingBack),
-        Ok(v1::HostCode::Unspecified) | Err(_) => Err(unexpected_response(format_args!("host code {code}"))),
-    }
+    let found = (1..).map_while(HostCode::read).find(|known| v1::HostCode::from(*known) as i32 == code);
+    found.ok_or_else(|| unexpected_response(format_args!("host code {code}")))
 }
 
 impl From<Refusal> for v1::Refusal {
@@ -233,7 +215,7 @@ impl TryFrom<v1::Module> for ModuleInfo {
 
     fn try_from(message: v1::Module) -> Result<ModuleInfo, Error> {
         Ok(ModuleInfo {
-            digest: digest(&message.digest)?,
+            digest: parse_digest(&message.digest)?,
             bytes: message.total_bytes,
             world: world(message.world)?,
             label: message.label,
@@ -357,7 +339,7 @@ impl TryFrom<v1::Machine> for MachineInfo {
         Ok(MachineInfo {
             name: message.name,
             group: GroupId(message.group),
-            module: digest(&message.module)?,
+            module: parse_digest(&message.module)?,
             world: world(message.world)?,
             created: LogTime(message.created_at_ms),
             input_fuel: message.input_fuel,

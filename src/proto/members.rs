@@ -70,39 +70,28 @@ impl From<v1::JoinResponse> for JoinResponse {
 
 impl From<JoinRequest> for v1::JoinRequest {
     fn from(introduction: JoinRequest) -> v1::JoinRequest {
-        let JoinRequest { node, name, peer_address, client_address, etcd_address, version, newest_version } =
-            introduction;
         v1::JoinRequest {
-            node: node.0,
-            name,
-            peer_address,
-            client_address,
-            etcd_address,
-            version,
-            newest_version,
+            node: introduction.node.0,
+            name: introduction.name,
+            peer_address: introduction.peer_address,
+            client_address: introduction.client_address,
+            etcd_address: introduction.etcd_address,
+            version: introduction.version,
+            newest_version: introduction.newest_version,
         }
     }
 }
 
 impl From<v1::JoinRequest> for JoinRequest {
     fn from(message: v1::JoinRequest) -> JoinRequest {
-        let v1::JoinRequest {
-            node,
-            name,
-            peer_address,
-            client_address,
-            etcd_address,
-            version,
-            newest_version,
-        } = message;
         JoinRequest {
-            node: NodeId(node),
-            name,
-            peer_address,
-            client_address,
-            etcd_address,
-            version,
-            newest_version,
+            node: NodeId(message.node),
+            name: message.name,
+            peer_address: message.peer_address,
+            client_address: message.client_address,
+            etcd_address: message.etcd_address,
+            version: message.version,
+            newest_version: message.newest_version,
         }
     }
 }

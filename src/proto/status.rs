@@ -209,11 +209,15 @@ pub fn no_connection(status: &Status) -> Option<String> {
     tls_error(status).or_else(|| connect_error(status))
 }
 
+/// The errors that caused a status, from the outermost to the innermost.
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(status), |&error| error.source())
+}
+
 /// Returns why the two ends do not agree on TLS, if that is the cause of the status. Nothing was processed
 /// then.
 fn tls_error(status: &Status) -> Option<String> {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
+    for error in causes(status) {
         if let Some(why) = error.downcast_ref::<TlsError>() {
             return Some(why.to_string());
         }
@@ -222,31 +226,19 @@ fn tls_error(status: &Status) -> Option<String> {
         {
             return Some("it needs TLS: write `https://` before its address".into());
         }
-        cause = error.source();
     }
     None
 }
 
 /// Returns why no connection was established, if that is the cause of the status. Nothing was sent then.
 fn connect_error(status: &Status) -> Option<String> {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if let Some(connect) = error.downcast_ref::<tonic::ConnectError>() {
-            let mut root: &dyn std::error::Error = connect;
-            while let Some(next) = root.source() {
-                root = next;
-            }
-            return Some(root.to_string());
-        }
-        cause = error.source();
-    }
-    None
+    let is_cause = causes(status).any(|error| error.is::<tonic::ConnectError>());
+    causes(status).last().filter(|_| is_cause).map(ToString::to_string)
 }
 
 /// Returns why the node certainly did not process the request, if that is the cause of the status.
 fn not_taken_up(status: &Status) -> Option<String> {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
+    for error in causes(status) {
         if let Some(http) = error.downcast_ref::<hyper::Error>()
             && http.is_canceled()
         {
@@ -258,7 +250,6 @@ fn not_taken_up(status: &Status) -> Option<String> {
         {
             return Some(stream.to_string());
         }
-        cause = error.source();
     }
     None
 }
@@ -274,11 +265,7 @@ fn is_refusal(error: &h2::Error) -> bool {
 
 /// The status's message and the innermost cause, which is usually the most informative one.
 pub(crate) fn chain(status: &Status) -> String {
-    let mut root: Option<&dyn std::error::Error> = std::error::Error::source(status);
-    while let Some(next) = root.and_then(std::error::Error::source) {
-        root = Some(next);
-    }
-    match root.map(ToString::to_string) {
+    match causes(status).last().map(ToString::to_string) {
         Some(root) if root != status.message() => format!("{}: {root}", status.message()),
         _ => status.message().to_string(),
     }

@@ -27,6 +27,11 @@ fn server(files: TlsFiles) -> TlsServer {
     TlsServer::new(files, HTTP, ClientCertificate::Required).unwrap()
 }
 
+/// A client without a certificate, which trusts one authority.
+fn trusts(authority: &Authority) -> TlsClient {
+    TlsClient::new(TlsFiles { authorities: of(&[authority]), ..TlsFiles::default() }, HTTP).unwrap()
+}
+
 /// Connects to `host`. The server greets, and the client reads the greeting.
 async fn greet(client: &TlsClient, host: &str, server: &TlsServer) -> Result<String, String> {
     greet_again(client, host, server).await.map(|(greeting, _)| greeting)
@@ -65,7 +70,7 @@ async fn both_ends_check_each_other_and_name_the_problem() {
     let open = server(files(nodes.issue("node", &["a.example.com", "127.0.0.1", "::1"]), &[]));
     let closed = server(files(nodes.issue("closed", &["localhost"]), &[&users]));
     let client = |files| TlsClient::new(files, HTTP).unwrap();
-    let trusting = client(TlsFiles { authorities: of(&[&nodes]), ..TlsFiles::default() });
+    let trusting = trusts(&nodes);
     for host in ["a.example.com", "127.0.0.1", "[::1]", "[::1%2]"] {
         assert_eq!(greet(&trusting, host, &open).await.as_deref(), Ok("hello"), "{host}");
     }
@@ -74,8 +79,8 @@ async fn both_ends_check_each_other_and_name_the_problem() {
 
     let elsewhere = tempfile::tempdir().unwrap();
     let namesake = Authority::new(elsewhere.path(), "nodes");
-    let misled = client(TlsFiles { authorities: of(&[&namesake]), ..TlsFiles::default() });
-    let stranger = client(TlsFiles { authorities: of(&[&users]), ..TlsFiles::default() });
+    let misled = trusts(&namesake);
+    let stranger = trusts(&users);
     let foreign = client(files(nodes.issue("other", &["other"]), &[&nodes]));
     let soon = Duration::from_millis(Clock::start().now().wall_ms + 1_500);
     let short = nodes
@@ -99,15 +104,9 @@ async fn both_ends_check_each_other_and_name_the_problem() {
 async fn a_server_without_tls_is_named_as_such() {
     let directory = tempfile::tempdir().unwrap();
     let nodes = Authority::new(directory.path(), "nodes");
-    let files = TlsFiles { authorities: of(&[&nodes]), ..TlsFiles::default() };
     let (near, mut far) = duplex(1 << 16);
     far.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
-    let why = TlsClient::new(files, HTTP)
-        .unwrap()
-        .connect("localhost", near, Rejection::default())
-        .await
-        .err()
-        .unwrap();
+    let why = trusts(&nodes).connect("localhost", near, Rejection::default()).await.err().unwrap();
     assert!(why.to_string().contains("does not speak TLS: leave `https://` out"), "{why}");
 }
 
@@ -125,8 +124,7 @@ async fn the_certificate_of_a_client_is_checked_for_each_connection() {
 }
 
 fn refused(certificate: &Path, key: &Path, words: &[&str]) {
-    let files =
-        TlsFiles { certificate: Some(certificate.into()), key: Some(key.into()), ..TlsFiles::default() };
+    let files = files((certificate.into(), key.into()), &[]);
     let why = TlsServer::new(files, HTTP, ClientCertificate::Required).err().expect("a bad file");
     assert!(matches!(why, Error::Invalid(_)));
     let why = why.to_string();
@@ -171,8 +169,7 @@ fn files_that_cannot_be_used_are_named_with_the_reason() {
     // As editors on Windows save it.
     let saved = String::from_utf8(pem).unwrap().replace('\n', "\r\n");
     let saved = write("saved.pem", format!("\u{feff}{saved}").as_bytes());
-    let files = TlsFiles { certificate: Some(saved), key: Some(key), ..TlsFiles::default() };
-    TlsServer::new(files, HTTP, ClientCertificate::Required).unwrap();
+    server(files((saved, key), &[]));
 }
 
 #[tokio::test]
@@ -181,9 +178,6 @@ async fn changed_files_count_from_the_next_connection_on_and_unfit_ones_do_not()
     let [first, second] = ["first", "second"].map(|name| Authority::new(directory.path(), name));
     let (certificate, key) = first.issue("node", &["localhost"]);
     let server = server(files((certificate.clone(), key.clone()), &[]));
-    let trusts = |authority| {
-        TlsClient::new(TlsFiles { authorities: of(&[authority]), ..TlsFiles::default() }, HTTP).unwrap()
-    };
     let [of_first, of_second] = [&first, &second].map(trusts);
     let wait = || tokio::time::sleep(Duration::from_millis(600));
     assert!(greet(&of_first, "localhost", &server).await.is_ok());
