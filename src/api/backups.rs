@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::{ServiceContext, audit, refused};
+use super::{GrpcResult, ServiceContext, audit, refused};
 use crate::backup::messages::{ExportRequest, ImportRequest, RestoreMachine, StepResponse};
 use crate::backup::{self, BackupEndpoint, ImportStep};
 use crate::proto::v1::backups_server::Backups;
@@ -14,12 +14,12 @@ pub struct BackupsService(pub Arc<ServiceContext>);
 
 #[tonic::async_trait]
 impl Backups for BackupsService {
-    async fn export(&self, request: Request<ExportRequest>) -> Result<Response<StepResponse>, Status> {
+    async fn export(&self, request: Request<ExportRequest>) -> GrpcResult<StepResponse> {
         let step = backup::step(request.into_inner().step).map_err(refused)?;
         self.0.node.export(step).await.map(Response::new).map_err(refused)
     }
 
-    async fn import(&self, request: Request<ImportRequest>) -> Result<Response<StepResponse>, Status> {
+    async fn import(&self, request: Request<ImportRequest>) -> GrpcResult<StepResponse> {
         let step = backup::step(request.into_inner().step).map_err(refused)?;
         match &step {
             ImportStep::Machine(RestoreMachine { machine: Some(machine), .. }) => {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::auth::Caller;
-use super::{ServiceContext, audit, refused};
+use super::{GrpcResult, ServiceContext, audit, refused};
 use crate::access::Right;
 use crate::catalog::BalanceSettings;
 use crate::node::BalanceReport;
@@ -17,11 +17,11 @@ pub struct BalancingService(pub Arc<ServiceContext>);
 
 #[tonic::async_trait]
 impl Balancing for BalancingService {
-    async fn get(&self, _request: Request<v1::GetBalanceRequest>) -> Result<Response<BalanceStatus>, Status> {
+    async fn get(&self, _request: Request<v1::GetBalanceRequest>) -> GrpcResult<BalanceStatus> {
         Ok(Response::new(status(self.0.node.balance())))
     }
 
-    async fn configure(&self, request: Request<BalanceOptions>) -> Result<Response<BalanceStatus>, Status> {
+    async fn configure(&self, request: Request<BalanceOptions>) -> GrpcResult<BalanceStatus> {
         let BalanceOptions { paused, moves_max, bytes_per_second, repair_after_ms, settle_ms } =
             request.into_inner();
         let numbers = [
@@ -39,10 +39,7 @@ impl Balancing for BalancingService {
         Ok(Response::new(status(self.0.node.balance())))
     }
 
-    async fn unpin(
-        &self,
-        request: Request<v1::UnpinLeaderRequest>,
-    ) -> Result<Response<v1::UnpinLeaderResponse>, Status> {
+    async fn unpin(&self, request: Request<v1::UnpinLeaderRequest>) -> GrpcResult<v1::UnpinLeaderResponse> {
         let machine = request.into_inner().machine;
         audit::note_machine(&machine);
         self.0.node.unpin_leader(&machine).await.map_err(refused)?;
@@ -52,7 +49,7 @@ impl Balancing for BalancingService {
     async fn set_replicas(
         &self,
         request: Request<v1::SetReplicasRequest>,
-    ) -> Result<Response<v1::SetReplicasResponse>, Status> {
+    ) -> GrpcResult<v1::SetReplicasResponse> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::SetReplicasRequest { machine, replicas } = request.into_inner();
         caller.check(node, Right::Manage, &machine)?;

@@ -1,19 +1,17 @@
 //! The gRPC service `Commands`: apply and query, one at a time or many on a stream.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::stream::{Stream, TryStreamExt};
-use tonic::codegen::http;
-use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Response, Status, Streaming};
+use futures_util::stream::TryStreamExt;
+use tonic::codegen::{BoxStream, http};
+use tonic::{Code, Request, Response, Streaming};
 
 use super::audit::{self, StreamEntries, code_of_result};
 use super::auth::Caller;
 use super::in_flight::{InFlight, StreamLimits};
-use super::{ServiceContext, refused};
+use super::{GrpcResult, ServiceContext, refused};
 use crate::error::Error;
 use crate::node::Node;
 use crate::node::types::{Applied, Consistency, QueryResponse};
@@ -26,20 +24,13 @@ use crate::trace::{self, TraceContext};
 const REQUEST_BYTES: usize = 64;
 
 /// Implements the gRPC service `Commands`.
-pub struct CommandsService {
-    context: Arc<ServiceContext>,
-}
+pub struct CommandsService(pub Arc<ServiceContext>);
 
 impl CommandsService {
-    /// Creates the service of a node.
-    pub fn new(context: Arc<ServiceContext>) -> CommandsService {
-        CommandsService { context }
-    }
-
     /// The client of a request, and the node as its requests reach it.
     fn client(&self, extensions: &http::Extensions) -> (Node, Caller) {
         let caller = Caller::of(extensions);
-        (caller.through(&self.context.node), caller)
+        (caller.through(&self.0.node), caller)
     }
 }
 
@@ -54,15 +45,12 @@ pub(super) fn bounds(context: &ServiceContext) -> StreamLimits {
 
 /// The machine that the messages of a stream are for. A message without a machine's name is for the machine
 /// of the message before.
+#[derive(Default)]
 pub(super) struct StreamMachine {
     name: Arc<str>,
 }
 
 impl StreamMachine {
-    pub(super) fn unknown() -> StreamMachine {
-        StreamMachine { name: "".into() }
-    }
-
     /// Returns the machine for a message that names `name`, which may be empty.
     pub(super) fn follow(&mut self, name: &str) -> Result<Arc<str>, Error> {
         if !name.is_empty() && *name != *self.name {
@@ -109,8 +97,8 @@ pub(super) async fn apply(
 }
 
 /// The trace that a request belongs to. An invalid one is ignored, as W3C Trace Context demands.
-fn trace_of(metadata: &MetadataMap) -> Option<TraceContext> {
-    metadata.get(trace::HEADER)?.to_str().ok()?.parse().ok()
+pub(super) fn trace_of(headers: &http::HeaderMap) -> Option<TraceContext> {
+    headers.get(trace::HEADER)?.to_str().ok()?.parse().ok()
 }
 
 pub(super) async fn query(
@@ -142,21 +130,19 @@ fn check_query(request: &[u8], bytes_max: u64) -> Result<(), Error> {
     )))
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Commands for CommandsService {
-    type ApplyStreamStream = Answers<v1::ApplyStreamResponse>;
-    type QueryStreamStream = Answers<v1::QueryStreamResponse>;
+    type ApplyStreamStream = BoxStream<v1::ApplyStreamResponse>;
+    type QueryStreamStream = BoxStream<v1::QueryStreamResponse>;
 
-    async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
-        let trace = trace_of(request.metadata());
+    async fn apply(&self, request: Request<v1::ApplyRequest>) -> GrpcResult<v1::ApplyResponse> {
+        let trace = trace_of(request.metadata().as_ref());
         let client = self.client(request.extensions());
         let v1::ApplyRequest { machine, command, numbered, idempotency_key } = request.into_inner();
         let machine: Arc<str> = machine.into();
         let applied = apply(client, Ok(machine.clone()), command, numbered, idempotency_key, trace).await;
         let mut answer = Response::new(applied.map_err(refused)?.into());
-        let leader = self.context.node.leader_elsewhere(&machine);
+        let leader = self.0.node.leader_elsewhere(&machine);
         // Skip an address that is no valid header value.
         if let Some(leader) = leader.and_then(|address| address.parse().ok()) {
             answer.metadata_mut().insert(LEADER, leader);
@@ -167,10 +153,10 @@ impl Commands for CommandsService {
     async fn apply_stream(
         &self,
         requests: Request<Streaming<v1::ApplyStreamRequest>>,
-    ) -> Result<Response<Self::ApplyStreamStream>, Status> {
+    ) -> GrpcResult<Self::ApplyStreamStream> {
         let client = self.client(requests.extensions());
         let entries = StreamEntries::of_call();
-        let mut addressee = StreamMachine::unknown();
+        let mut addressee = StreamMachine::default();
         let begin = move |request: v1::ApplyStreamRequest| {
             let v1::ApplyStreamRequest { id, command, numbered, idempotency_key, name_leader, .. } = request;
             let bytes = command.len() + idempotency_key.as_ref().map_or(0, String::len) + REQUEST_BYTES;
@@ -180,19 +166,19 @@ impl Commands for CommandsService {
             let applying = apply(client.clone(), machine, command, numbered, idempotency_key, trace);
             (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied, leader_of)))
         };
-        let stopping = self.context.stopping();
-        let answers = InFlight::new(requests.into_inner(), bounds(&self.context), stopping, begin);
-        let node = self.context.node.clone();
+        let stopping = self.0.stopping();
+        let answers = InFlight::new(requests.into_inner(), bounds(&self.0), stopping, begin);
+        let node = self.0.node.clone();
         let answer = move |(id, applied, leader_of)| apply_answer(&node, id, applied, leader_of);
         Ok(Response::new(Box::pin(answers.map_ok(answer))))
     }
 
-    async fn query(&self, request: Request<v1::QueryRequest>) -> Result<Response<v1::QueryResponse>, Status> {
-        let trace = trace_of(request.metadata());
+    async fn query(&self, request: Request<v1::QueryRequest>) -> GrpcResult<v1::QueryResponse> {
+        let trace = trace_of(request.metadata().as_ref());
         let client = self.client(request.extensions());
         let asked = request.into_inner();
         let consistency = convert::consistency(&asked);
-        let bytes_max = self.context.limits.query_bytes_max;
+        let bytes_max = self.0.limits.query_bytes_max;
         let answered =
             query(client, Ok(asked.machine.into()), asked.request, consistency, bytes_max, trace).await;
         Ok(Response::new(answered.map_err(refused)?.into()))
@@ -201,11 +187,11 @@ impl Commands for CommandsService {
     async fn query_stream(
         &self,
         requests: Request<Streaming<v1::QueryStreamRequest>>,
-    ) -> Result<Response<Self::QueryStreamStream>, Status> {
+    ) -> GrpcResult<Self::QueryStreamStream> {
         let client = self.client(requests.extensions());
         let entries = StreamEntries::of_call();
-        let mut addressee = StreamMachine::unknown();
-        let request_bytes_max = self.context.limits.query_bytes_max;
+        let mut addressee = StreamMachine::default();
+        let request_bytes_max = self.0.limits.query_bytes_max;
         let begin = move |request: v1::QueryStreamRequest| {
             let asked = request.query.unwrap_or_default();
             let consistency = convert::consistency(&asked);
@@ -214,9 +200,9 @@ impl Commands for CommandsService {
             let asking = query(client.clone(), machine, asked.request, consistency, request_bytes_max, None);
             (bytes, entries.follow(asking, code_of_result).map(move |answer| (request.id, answer)))
         };
-        let stopping = self.context.stopping();
-        let answers = InFlight::new(requests.into_inner(), bounds(&self.context), stopping, begin);
-        let node = self.context.node.clone();
+        let stopping = self.0.stopping();
+        let answers = InFlight::new(requests.into_inner(), bounds(&self.0), stopping, begin);
+        let node = self.0.node.clone();
         Ok(Response::new(Box::pin(answers.map_ok(move |(id, answer)| query_answer(&node, id, answer)))))
     }
 }
@@ -257,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_message_without_a_machine_is_for_that_of_the_message_before() {
-        let mut addressee = StreamMachine::unknown();
+        let mut addressee = StreamMachine::default();
         assert!(matches!(addressee.follow(""), Err(Error::Invalid(_))));
         let said = [("a", "a"), ("", "a"), ("b", "b"), ("", "b"), ("", "b"), ("a", "a")];
         for (name, meant) in said {

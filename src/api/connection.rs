@@ -73,9 +73,6 @@ pub async fn serve<S>(
     let mut stopping = context.stopping();
     let start = move |stream: TcpStream| {
         let Some(permit) = limit.take() else { return };
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "cannot set TCP_NODELAY");
-        }
         let stream = CoalescingStream::new(ClientSocket::new(stream, tls.as_ref())).in_place(permit);
         let port_closed = announcer.subscribe();
         tokio::spawn(serve_connection(stream, protocols, service.clone(), context.clone(), port_closed));

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::{ServiceContext, audit, page, refused};
+use super::{GrpcResult, ServiceContext, audit, page, refused};
 use crate::catalog::{self, Destination, Header};
 use crate::error::Error;
 use crate::node::origin;
@@ -18,7 +18,7 @@ const TIMEOUT_MS: u64 = 30_000;
 /// The most destinations in one response. Their patterns and headers can be large.
 const PAGE_MAX: usize = 100;
 
-type Changed = Result<Response<v1::ChangeDestinationResponse>, Status>;
+type Changed = GrpcResult<v1::ChangeDestinationResponse>;
 
 /// Implements the gRPC service `Destinations`.
 pub struct DestinationsService(pub Arc<ServiceContext>);
@@ -66,7 +66,7 @@ impl Destinations for DestinationsService {
     async fn list(
         &self,
         request: Request<v1::ListDestinationsRequest>,
-    ) -> Result<Response<v1::ListDestinationsResponse>, Status> {
+    ) -> GrpcResult<v1::ListDestinationsResponse> {
         let v1::ListDestinationsRequest { limit, after } = request.into_inner();
         let all = self.0.node.destinations().await.map_err(refused)?;
         let (listed, more) = page(all, Some(&after), limit, PAGE_MAX, |destination| &destination.name);

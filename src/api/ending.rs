@@ -5,7 +5,6 @@
 //! error after which clients retry: `UNAVAILABLE` when the node stops.
 
 use std::convert::Infallible;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};

@@ -4,19 +4,19 @@
 //! `Check` reads the node's state when it is called. `Watch` reports each change, and ends with an error when
 //! the node stops, so that clients connect to another one.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, Stream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use super::ServiceContext;
+use super::{GrpcResult, ServiceContext};
 
 /// How often the node's state is read for `Watch` streams.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,16 +72,11 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-type Statuses = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Health for NodeHealth {
-    type WatchStream = Statuses;
+    type WatchStream = BoxStream<HealthCheckResponse>;
 
-    async fn check(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<HealthCheckResponse>, Status> {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> GrpcResult<HealthCheckResponse> {
         match self.knows(&request) {
             true => Ok(Response::new(response(status(&self.context)))),
             false => Err(Status::not_found("unknown service")),
@@ -90,8 +85,8 @@ impl Health for NodeHealth {
 
     /// A service that is unknown may appear later: gRPC demands that the stream reports `SERVICE_UNKNOWN` and
     /// stays open.
-    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Statuses>, Status> {
-        let statuses: Statuses = match self.knows(&request) {
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> GrpcResult<Self::WatchStream> {
+        let statuses: BoxStream<HealthCheckResponse> = match self.knows(&request) {
             true => Box::pin(WatchStream::new(self.status.clone()).map(|status| Ok(response(status)))),
             false => Box::pin(stream::iter([Ok(response(ServingStatus::ServiceUnknown))])),
         };

@@ -4,7 +4,6 @@
 //! Requests begin in the order of their arrival. Their number and total size are bounded; at a bound the
 //! stream stops reading, and HTTP/2 flow control holds the client back.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -52,11 +51,11 @@ pub struct InFlight<S, B, F> {
     last: Option<Status>,
 }
 
-impl<S, B, F, Q, A> InFlight<S, B, F>
+impl<S, B, F, Q> InFlight<S, B, F>
 where
     S: Stream<Item = Result<Q, Status>> + Unpin,
     B: FnMut(Q) -> (usize, F),
-    F: Future<Output = A>,
+    F: Future,
 {
     /// Answers `requests` until they end or the server stops.
     pub fn new(requests: S, bounds: StreamLimits, stopping: Stopping, begin: B) -> InFlight<S, B, F> {
@@ -102,17 +101,6 @@ where
         self.requests = None;
         self.last = last;
     }
-
-    /// The next answer that is ready.
-    fn answer(&mut self, context: &mut Context<'_>) -> Poll<Option<A>> {
-        let next = Pin::new(&mut self.running).poll_next(context);
-        next.map(|next| {
-            next.map(|(bytes, answer)| {
-                self.bytes -= bytes;
-                answer
-            })
-        })
-    }
 }
 
 impl<S, B, F, Q, A> Stream for InFlight<S, B, F>
@@ -127,7 +115,8 @@ where
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let stream = self.get_mut();
         loop {
-            if let Poll::Ready(Some(answer)) = stream.answer(context) {
+            if let Poll::Ready(Some((bytes, answer))) = Pin::new(&mut stream.running).poll_next(context) {
+                stream.bytes -= bytes;
                 return Poll::Ready(Some(Ok(answer)));
             }
             if stream.read(context) {
@@ -143,10 +132,9 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
     use std::sync::Arc;
 
-    use futures_util::StreamExt;
+    use futures_util::{FutureExt, StreamExt};
     use parking_lot::Mutex;
     use tokio::sync::{mpsc, oneshot};
     use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -204,13 +192,10 @@ mod tests {
             self.begun.lock().iter().map(|(id, _)| *id).collect()
         }
 
-        /// Polls the stream once; `None` if it is pending.
-        async fn look(&mut self) -> Option<Option<Result<u64, Status>>> {
-            poll_fn(|context| match self.answers.as_mut().poll_next(context) {
-                Poll::Ready(item) => Poll::Ready(Some(item)),
-                Poll::Pending => Poll::Ready(None),
-            })
-            .await
+        /// Polls the stream once, and checks that it is pending.
+        #[track_caller]
+        fn assert_waits(&mut self) {
+            assert!(self.answers.next().now_or_never().is_none());
         }
     }
 
@@ -218,7 +203,7 @@ mod tests {
     async fn requests_begin_in_order_and_answers_come_in_any() {
         let mut rig = rig(1_000, 1 << 20);
         rig.send(0..100);
-        assert!(rig.look().await.is_none());
+        rig.assert_waits();
         assert_eq!(rig.begun(), (0..100).collect::<Vec<_>>());
         for id in [99, 3, 50] {
             rig.finish(id);
@@ -227,27 +212,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_more_are_begun_than_the_bound_on_requests() {
-        let mut rig = rig(3, 1 << 20);
-        rig.send(0..10);
-        assert!(rig.look().await.is_none());
-        assert_eq!(rig.begun(), [0, 1, 2]);
-        rig.finish(1);
-        assert_eq!(rig.answers.next().await.unwrap().unwrap(), 1);
-        assert!(rig.look().await.is_none());
-        assert_eq!(rig.begun(), [0, 1, 2, 3]);
-    }
-
-    #[tokio::test]
-    async fn no_more_are_begun_than_the_bound_on_bytes() {
-        let mut rig = rig(100, 25);
-        rig.send(0..10);
-        assert!(rig.look().await.is_none());
-        assert_eq!(rig.begun(), [0, 1, 2]);
-        rig.finish(0);
-        assert_eq!(rig.answers.next().await.unwrap().unwrap(), 0);
-        assert!(rig.look().await.is_none());
-        assert_eq!(rig.begun(), [0, 1, 2, 3]);
+    async fn no_more_are_begun_than_the_bounds_on_requests_and_bytes() {
+        for (mut rig, finished) in [(rig(3, 1 << 20), 1), (rig(100, 25), 0)] {
+            rig.send(0..10);
+            rig.assert_waits();
+            assert_eq!(rig.begun(), [0, 1, 2]);
+            rig.finish(finished);
+            assert_eq!(rig.answers.next().await.unwrap().unwrap(), finished);
+            rig.assert_waits();
+            assert_eq!(rig.begun(), [0, 1, 2, 3]);
+        }
     }
 
     #[tokio::test]
@@ -255,7 +229,7 @@ mod tests {
         let mut rig = rig(10, 1 << 20);
         rig.send(0..2);
         rig.send = None;
-        assert!(rig.look().await.is_none());
+        rig.assert_waits();
         rig.finish(1);
         rig.finish(0);
         assert!(matches!(rig.answers.next().await, Some(Ok(_))));
@@ -269,7 +243,7 @@ mod tests {
         rig.send([0]);
         let broken = Err(Status::invalid_argument("no message"));
         rig.send.as_ref().unwrap().send(broken).unwrap();
-        assert!(rig.look().await.is_none());
+        rig.assert_waits();
         rig.finish(0);
         assert_eq!(rig.answers.next().await.unwrap().unwrap(), 0);
         let status = rig.answers.next().await.unwrap().unwrap_err();
@@ -281,7 +255,7 @@ mod tests {
     async fn a_stopping_server_finishes_started_requests_and_refuses_the_rest_as_not_done() {
         let mut rig = rig(2, 1 << 20);
         rig.send(0..5);
-        assert!(rig.look().await.is_none());
+        rig.assert_waits();
         rig.stop.take().unwrap().send(()).unwrap();
         rig.finish(0);
         rig.finish(1);

@@ -1,17 +1,17 @@
 //! The gRPC service `Leases`: grants, renews, revokes and lists leases.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::stream::{Stream, TryStreamExt};
-use tonic::{Request, Response, Status, Streaming};
+use futures_util::stream::TryStreamExt;
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response, Streaming};
 
 use super::audit::{StreamEntries, code_of_result};
 use super::auth::Caller;
 use super::commands::{StreamMachine, bounds, failure};
 use super::in_flight::InFlight;
-use super::{ServiceContext, refused};
+use super::{GrpcResult, ServiceContext, refused};
 use crate::access::Right;
 use crate::error::Error;
 use crate::node::Node;
@@ -25,38 +25,23 @@ const LEASE_BYTES: usize = 8;
 const REQUEST_BYTES: usize = 64;
 
 /// Implements the gRPC service `Leases`.
-pub struct LeasesService {
-    context: Arc<ServiceContext>,
-}
-
-impl LeasesService {
-    /// Creates the service of a node.
-    pub fn new(context: Arc<ServiceContext>) -> LeasesService {
-        LeasesService { context }
-    }
-}
+pub struct LeasesService(pub Arc<ServiceContext>);
 
 #[tonic::async_trait]
 impl Leases for LeasesService {
-    type KeepAliveStream = Pin<Box<dyn Stream<Item = Result<v1::KeepAliveResponse, Status>> + Send>>;
+    type KeepAliveStream = BoxStream<v1::KeepAliveResponse>;
 
-    async fn grant(
-        &self,
-        request: Request<v1::GrantLeaseRequest>,
-    ) -> Result<Response<v1::GrantLeaseResponse>, Status> {
+    async fn grant(&self, request: Request<v1::GrantLeaseRequest>) -> GrpcResult<v1::GrantLeaseResponse> {
         let caller = Caller::of(request.extensions());
         let v1::GrantLeaseRequest { machine, ttl_ms, id } = request.into_inner();
-        caller.check_grant(&self.context.node, &machine)?;
-        let node = caller.through(&self.context.node);
+        caller.check_grant(&self.0.node, &machine)?;
+        let node = caller.through(&self.0.node);
         let id = node.grant_lease(&machine, ttl_ms, id).await.map_err(refused)?;
         Ok(Response::new(v1::GrantLeaseResponse { id }))
     }
 
-    async fn renew(
-        &self,
-        request: Request<v1::RenewLeasesRequest>,
-    ) -> Result<Response<v1::RenewLeasesResponse>, Status> {
-        let client = (self.context.node.clone(), Caller::of(request.extensions()));
+    async fn renew(&self, request: Request<v1::RenewLeasesRequest>) -> GrpcResult<v1::RenewLeasesResponse> {
+        let client = (self.0.node.clone(), Caller::of(request.extensions()));
         let v1::RenewLeasesRequest { machine, leases } = request.into_inner();
         let ttls_ms = renew(client, Ok(machine.into()), leases).await.map_err(refused)?;
         Ok(Response::new(v1::RenewLeasesResponse { ttls_ms }))
@@ -65,42 +50,39 @@ impl Leases for LeasesService {
     async fn keep_alive(
         &self,
         requests: Request<Streaming<v1::KeepAliveRequest>>,
-    ) -> Result<Response<Self::KeepAliveStream>, Status> {
-        let client = (self.context.node.clone(), Caller::of(requests.extensions()));
+    ) -> GrpcResult<Self::KeepAliveStream> {
+        let client = (self.0.node.clone(), Caller::of(requests.extensions()));
         let entries = StreamEntries::of_call();
-        let mut addressee = StreamMachine::unknown();
+        let mut addressee = StreamMachine::default();
         let begin = move |request: v1::KeepAliveRequest| {
             let v1::RenewLeasesRequest { machine, leases } = request.renew.unwrap_or_default();
             let bytes = REQUEST_BYTES + leases.len() * LEASE_BYTES;
             let renewing = renew(client.clone(), addressee.follow(&machine), leases);
             (bytes, entries.follow(renewing, code_of_result).map(move |renewed| (request.id, renewed)))
         };
-        let stopping = self.context.stopping();
-        let answers = InFlight::new(requests.into_inner(), bounds(&self.context), stopping, begin);
-        let node = self.context.node.clone();
+        let stopping = self.0.stopping();
+        let answers = InFlight::new(requests.into_inner(), bounds(&self.0), stopping, begin);
+        let node = self.0.node.clone();
         Ok(Response::new(Box::pin(answers.map_ok(move |(id, renewed)| answer(&node, id, renewed)))))
     }
 
-    async fn revoke(
-        &self,
-        request: Request<v1::RevokeLeaseRequest>,
-    ) -> Result<Response<v1::RevokeLeaseResponse>, Status> {
-        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+    async fn revoke(&self, request: Request<v1::RevokeLeaseRequest>) -> GrpcResult<v1::RevokeLeaseResponse> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::RevokeLeaseRequest { machine, id } = request.into_inner();
         caller.check_revoke(node, &machine, id).await.map_err(refused)?;
         node.revoke_lease(&machine, id).await.map_err(refused)?;
         Ok(Response::new(v1::RevokeLeaseResponse {}))
     }
 
-    async fn get(&self, request: Request<v1::GetLeaseRequest>) -> Result<Response<LeaseInfo>, Status> {
-        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+    async fn get(&self, request: Request<v1::GetLeaseRequest>) -> GrpcResult<LeaseInfo> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::GetLeaseRequest { machine, id } = request.into_inner();
         caller.check_lease(node, Right::Read, &machine, id).await.map_err(refused)?;
         Ok(Response::new(node.lease(&machine, id).await.map_err(refused)?))
     }
 
-    async fn list(&self, request: Request<v1::ListLeasesRequest>) -> Result<Response<LeasePage>, Status> {
-        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+    async fn list(&self, request: Request<v1::ListLeasesRequest>) -> GrpcResult<LeasePage> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::ListLeasesRequest { machine, after, limit } = request.into_inner();
         caller.check_all_leases(node, &machine)?;
         Ok(Response::new(node.leases(&machine, after, limit).await.map_err(refused)?))

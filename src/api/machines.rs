@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::auth::Caller;
-use super::{PAGE_MAX, ServiceContext, audit, page, refused};
+use super::{GrpcResult, PAGE_MAX, ServiceContext, audit, page, refused};
 use crate::access::Right;
 use crate::catalog::REPLICAS_DEFAULT;
 use crate::error::Error;
@@ -17,19 +17,12 @@ use crate::proto::v1;
 use crate::proto::v1::machines_server::Machines;
 
 /// Implements the gRPC service `Machines`.
-pub struct MachinesService {
-    context: Arc<ServiceContext>,
-}
+pub struct MachinesService(pub Arc<ServiceContext>);
 
 impl MachinesService {
-    /// Creates the service of a node.
-    pub fn new(context: Arc<ServiceContext>) -> MachinesService {
-        MachinesService { context }
-    }
-
     /// Rejects a configuration or an upgrade's argument that is larger than a command may be.
     fn check_size(&self, subject: &str, bytes: usize) -> Result<(), Error> {
-        let bytes_max = self.context.limits.command_bytes_max;
+        let bytes_max = self.0.limits.command_bytes_max;
         if bytes as u64 <= bytes_max {
             return Ok(());
         }
@@ -42,29 +35,23 @@ impl MachinesService {
 
 #[tonic::async_trait]
 impl Machines for MachinesService {
-    async fn create(
-        &self,
-        request: Request<v1::CreateMachineRequest>,
-    ) -> Result<Response<v1::Machine>, Status> {
+    async fn create(&self, request: Request<v1::CreateMachineRequest>) -> GrpcResult<v1::Machine> {
         let caller = Caller::of(request.extensions());
         let v1::CreateMachineRequest { name, module, configuration, replicas, settings } =
             request.into_inner();
-        caller.check(&self.context.node, Right::Manage, &name)?;
+        caller.check(&self.0.node, Right::Manage, &name)?;
         let replicas = if replicas == 0 { REPLICAS_DEFAULT } else { replicas };
         self.check_size("configuration", configuration.len()).map_err(refused)?;
-        let module = self.context.module_digest(&module).await.map_err(refused)?;
+        let module = self.0.module_digest(&module).await.map_err(refused)?;
         audit::note_details(format_args!("the module {module}"));
         let settings = settings.map(Into::into);
-        let node = caller.through(&self.context.node);
+        let node = caller.through(&self.0.node);
         let machine = node.create_settled(&name, module, configuration, replicas, settings).await;
         Ok(Response::new(machine.map_err(refused)?.into()))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListMachinesRequest>,
-    ) -> Result<Response<v1::ListMachinesResponse>, Status> {
-        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+    async fn list(&self, request: Request<v1::ListMachinesRequest>) -> GrpcResult<v1::ListMachinesResponse> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::ListMachinesRequest { limit, after } = request.into_inner();
         node.check_started().map_err(refused)?;
         let machines = node.machine_page(&after, PAGE_MAX + 1, |name| caller.sees(node, name));
@@ -73,12 +60,12 @@ impl Machines for MachinesService {
         Ok(Response::new(v1::ListMachinesResponse { machines, more }))
     }
 
-    async fn get(&self, request: Request<v1::GetMachineRequest>) -> Result<Response<v1::Machine>, Status> {
+    async fn get(&self, request: Request<v1::GetMachineRequest>) -> GrpcResult<v1::Machine> {
         let caller = Caller::of(request.extensions());
         let v1::GetMachineRequest { name } = request.into_inner();
-        caller.check_seen(&self.context.node, &name)?;
-        let machine = self.context.node.find_machine(&name).await.map_err(refused)?;
-        let node = &self.context.node;
+        caller.check_seen(&self.0.node, &name)?;
+        let machine = self.0.node.find_machine(&name).await.map_err(refused)?;
+        let node = &self.0.node;
         let ((outbox, crashes), versions) =
             tokio::join!(node.describe_outbox(&name), node.describe_versions(&name, Index(0)));
         Ok(Response::new(v1::Machine { outbox, crashes, versions, ..machine.into() }))
@@ -87,8 +74,8 @@ impl Machines for MachinesService {
     async fn describe(
         &self,
         request: Request<v1::DescribeMachineRequest>,
-    ) -> Result<Response<v1::DescribeMachineResponse>, Status> {
-        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+    ) -> GrpcResult<v1::DescribeMachineResponse> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::DescribeMachineRequest { name, local, module } = request.into_inner();
         let interface = if module.is_empty() {
             caller.check_seen(node, &name)?;
@@ -104,22 +91,19 @@ impl Machines for MachinesService {
     async fn verify(
         &self,
         request: Request<v1::VerifyMachineRequest>,
-    ) -> Result<Response<v1::VerifyMachineResponse>, Status> {
+    ) -> GrpcResult<v1::VerifyMachineResponse> {
         let caller = Caller::of(request.extensions());
         let v1::VerifyMachineRequest { name } = request.into_inner();
-        caller.check_upkeep(&self.context.node, &name)?;
-        let verified = self.context.node.verify_machine(&name).await;
+        caller.check_upkeep(&self.0.node, &name)?;
+        let verified = self.0.node.verify_machine(&name).await;
         Ok(Response::new(verified.map_err(refused)?.into()))
     }
 
-    async fn replicas(
-        &self,
-        request: Request<v1::ReplicasRequest>,
-    ) -> Result<Response<v1::ReplicasResponse>, Status> {
+    async fn replicas(&self, request: Request<v1::ReplicasRequest>) -> GrpcResult<v1::ReplicasResponse> {
         let caller = Caller::of(request.extensions());
         let v1::ReplicasRequest { name } = request.into_inner();
-        caller.check_upkeep(&self.context.node, &name)?;
-        let replicas = self.context.node.replicas(&name).await.map_err(refused)?;
+        caller.check_upkeep(&self.0.node, &name)?;
+        let replicas = self.0.node.replicas(&name).await.map_err(refused)?;
         let replicas = replicas.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::ReplicasResponse { replicas }))
     }
@@ -127,51 +111,48 @@ impl Machines for MachinesService {
     async fn reseed(
         &self,
         request: Request<v1::ReseedMachineRequest>,
-    ) -> Result<Response<v1::ReseedMachineResponse>, Status> {
+    ) -> GrpcResult<v1::ReseedMachineResponse> {
         let v1::ReseedMachineRequest { name, node } = request.into_inner();
         audit::note_machine(&name);
         audit::note_details(format_args!("on the node {node:?}"));
-        let index = self.context.node.reseed_machine(&name, &node).await.map_err(refused)?;
+        let index = self.0.node.reseed_machine(&name, &node).await.map_err(refused)?;
         Ok(Response::new(v1::ReseedMachineResponse { applied_index: index.0 }))
     }
 
     async fn explain(
         &self,
         request: Request<v1::ExplainMachineRequest>,
-    ) -> Result<Response<v1::ExplainMachineResponse>, Status> {
+    ) -> GrpcResult<v1::ExplainMachineResponse> {
         let v1::ExplainMachineRequest { name, node } = request.into_inner();
-        let explanation = self.context.node.explain_machine(&name, &node).await.map_err(refused)?;
+        let explanation = self.0.node.explain_machine(&name, &node).await.map_err(refused)?;
         Ok(Response::new(explanation.into()))
     }
 
-    async fn configure(
-        &self,
-        request: Request<v1::ConfigureMachineRequest>,
-    ) -> Result<Response<v1::Machine>, Status> {
+    async fn configure(&self, request: Request<v1::ConfigureMachineRequest>) -> GrpcResult<v1::Machine> {
         let caller = Caller::of(request.extensions());
         let v1::ConfigureMachineRequest { name, settings } = request.into_inner();
-        caller.check(&self.context.node, Right::Manage, &name)?;
+        caller.check(&self.0.node, Right::Manage, &name)?;
         let change: Settings = settings.unwrap_or_default().into();
         audit::note_details(format_args!("{change}"));
-        let machine = self.context.node.configure_machine(&name, change).await.map_err(refused)?;
+        let machine = self.0.node.configure_machine(&name, change).await.map_err(refused)?;
         Ok(Response::new(machine.into()))
     }
 
     async fn upgrade(
         &self,
         request: Request<v1::UpgradeMachineRequest>,
-    ) -> Result<Response<v1::UpgradeMachineResponse>, Status> {
+    ) -> GrpcResult<v1::UpgradeMachineResponse> {
         let caller = Caller::of(request.extensions());
         let v1::UpgradeMachineRequest { name, module, argument, force, keep_ms, guard_ms, guard_crashes } =
             request.into_inner();
-        caller.check(&self.context.node, Right::Manage, &name)?;
+        caller.check(&self.0.node, Right::Manage, &name)?;
         self.check_size("argument", argument.len()).map_err(refused)?;
-        let module = self.context.module_digest(&module).await.map_err(refused)?;
+        let module = self.0.module_digest(&module).await.map_err(refused)?;
         let forced = if force { ", forced" } else { "" };
         let kept = keep_ms.map(|keep_ms| format!(", state kept for {keep_ms} ms")).unwrap_or_default();
         let guarded = if guard_ms > 0 { format!(", guarded for {guard_ms} ms") } else { String::new() };
         audit::note_details(format_args!("the module {module}{forced}{kept}{guarded}"));
-        let node = caller.through(&self.context.node);
+        let node = caller.through(&self.0.node);
         if !force {
             node.check_compatible(&name, module).await.map_err(refused)?;
         }
@@ -185,8 +166,8 @@ impl Machines for MachinesService {
     async fn history(
         &self,
         request: Request<v1::MachineHistoryRequest>,
-    ) -> Result<Response<v1::MachineHistoryResponse>, Status> {
-        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+    ) -> GrpcResult<v1::MachineHistoryResponse> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::MachineHistoryRequest { name } = request.into_inner();
         caller.check_seen(node, &name)?;
         let (versions, entries) = node.machine_history(&name).await.map_err(refused)?;
@@ -196,8 +177,8 @@ impl Machines for MachinesService {
     async fn preview_rollback(
         &self,
         request: Request<v1::PreviewRollbackRequest>,
-    ) -> Result<Response<RollbackPreview>, Status> {
-        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
+    ) -> GrpcResult<RollbackPreview> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::PreviewRollbackRequest { name, with_state, limit } = request.into_inner();
         caller.check(node, Right::Manage, &name)?;
         let keys_withheld = with_state && caller.check(node, Right::Query, &name).is_err();
@@ -212,13 +193,13 @@ impl Machines for MachinesService {
     async fn rollback(
         &self,
         request: Request<v1::RollbackMachineRequest>,
-    ) -> Result<Response<v1::RollbackMachineResponse>, Status> {
+    ) -> GrpcResult<v1::RollbackMachineResponse> {
         let caller = Caller::of(request.extensions());
         let v1::RollbackMachineRequest { name, with_state, last_index } = request.into_inner();
         let scope = if with_state { "the code and the state" } else { "the code" };
         audit::note_details(scope);
-        caller.check(&self.context.node, Right::Manage, &name)?;
-        let node = caller.through(&self.context.node);
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        let node = caller.through(&self.0.node);
         let done = node.roll_back_machine(&name, with_state, last_index).await.map_err(refused)?;
         let (module, index, lost_commands) = (done.module.to_string(), done.index.0, done.lost_commands);
         let lost = lost_commands.map(|count| format!(", commands lost: {count}")).unwrap_or_default();
@@ -229,22 +210,22 @@ impl Machines for MachinesService {
     async fn confirm(
         &self,
         request: Request<v1::ConfirmUpgradeRequest>,
-    ) -> Result<Response<v1::ConfirmUpgradeResponse>, Status> {
+    ) -> GrpcResult<v1::ConfirmUpgradeResponse> {
         let caller = Caller::of(request.extensions());
         let v1::ConfirmUpgradeRequest { name } = request.into_inner();
-        caller.check(&self.context.node, Right::Manage, &name)?;
-        caller.through(&self.context.node).confirm_upgrade(&name).await.map_err(refused)?;
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        caller.through(&self.0.node).confirm_upgrade(&name).await.map_err(refused)?;
         Ok(Response::new(v1::ConfirmUpgradeResponse {}))
     }
 
     async fn delete(
         &self,
         request: Request<v1::DeleteMachineRequest>,
-    ) -> Result<Response<v1::DeleteMachineResponse>, Status> {
+    ) -> GrpcResult<v1::DeleteMachineResponse> {
         let caller = Caller::of(request.extensions());
         let v1::DeleteMachineRequest { name } = request.into_inner();
-        caller.check(&self.context.node, Right::Manage, &name)?;
-        self.context.node.delete_machine(&name).await.map_err(refused)?;
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        self.0.node.delete_machine(&name).await.map_err(refused)?;
         Ok(Response::new(v1::DeleteMachineResponse {}))
     }
 }

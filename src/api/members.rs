@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::{ServiceContext, audit, refused};
+use super::{GrpcResult, ServiceContext, audit, refused};
 use crate::address;
 use crate::config::{check_address, check_node_name};
 use crate::error::Error;
@@ -13,16 +13,7 @@ use crate::proto::v1;
 use crate::proto::v1::members_server::Members;
 
 /// Implements the gRPC service `Members`.
-pub struct MembersService {
-    context: Arc<ServiceContext>,
-}
-
-impl MembersService {
-    /// Creates the service of a node.
-    pub fn new(context: Arc<ServiceContext>) -> MembersService {
-        MembersService { context }
-    }
-}
+pub struct MembersService(pub Arc<ServiceContext>);
 
 fn introduction(request: v1::JoinRequest) -> Result<JoinRequest, Error> {
     check_node_name(&request.name).map_err(Error::Invalid)?;
@@ -36,63 +27,60 @@ fn introduction(request: v1::JoinRequest) -> Result<JoinRequest, Error> {
 #[deny(clippy::missing_trait_methods, reason = "the defaults only refuse")]
 #[tonic::async_trait]
 impl Members for MembersService {
-    async fn list(
-        &self,
-        _request: Request<v1::ListMembersRequest>,
-    ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        let node = &self.context.node;
+    async fn list(&self, _request: Request<v1::ListMembersRequest>) -> GrpcResult<v1::ListMembersResponse> {
+        let node = &self.0.node;
         let members = node.members().into_iter().map(Into::into).collect();
         Ok(Response::new(v1::ListMembersResponse { cluster: node.cluster(), members }))
     }
 
-    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> GrpcResult<v1::JoinResponse> {
         let node = introduction(request.into_inner()).map_err(refused)?;
         audit::note_details(format_args!("the node {:?}", node.name));
-        let invitation = self.context.node.introduce(node).await.map_err(refused)?;
+        let invitation = self.0.node.introduce(node).await.map_err(refused)?;
         Ok(Response::new(invitation.into()))
     }
 
     async fn remove(
         &self,
         request: Request<v1::RemoveMemberRequest>,
-    ) -> Result<Response<v1::RemoveMemberResponse>, Status> {
+    ) -> GrpcResult<v1::RemoveMemberResponse> {
         let name = request.into_inner().name;
         audit::note_details(format_args!("the node {name:?}"));
-        self.context.node.remove_member(&name).await.map_err(refused)?;
+        self.0.node.remove_member(&name).await.map_err(refused)?;
         Ok(Response::new(v1::RemoveMemberResponse {}))
     }
 
     async fn update(
         &self,
         request: Request<v1::UpdateMemberRequest>,
-    ) -> Result<Response<v1::UpdateMemberResponse>, Status> {
+    ) -> GrpcResult<v1::UpdateMemberResponse> {
         let v1::UpdateMemberRequest { name, peer_address } = request.into_inner();
         audit::note_details(format_args!("the node {name:?} at {peer_address:?}"));
         let address = address::host_and_port(&peer_address).and_then(|address| address::advertised(&address));
         let address = address.map_err(|why| refused(Error::Invalid(why)))?;
-        self.context.node.update_member(&name, address).await.map_err(refused)?;
+        self.0.node.update_member(&name, address).await.map_err(refused)?;
         Ok(Response::new(v1::UpdateMemberResponse {}))
     }
 
     async fn promote(
         &self,
         request: Request<v1::PromoteMemberRequest>,
-    ) -> Result<Response<v1::PromoteMemberResponse>, Status> {
+    ) -> GrpcResult<v1::PromoteMemberResponse> {
         let name = request.into_inner().name;
         audit::note_details(format_args!("the node {name:?}"));
-        self.context.node.promote_member(&name).await.map_err(refused)?;
+        self.0.node.promote_member(&name).await.map_err(refused)?;
         Ok(Response::new(v1::PromoteMemberResponse {}))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferLeaderRequest>,
-    ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
+    ) -> GrpcResult<v1::TransferLeaderResponse> {
         let v1::TransferLeaderRequest { machine, to } = request.into_inner();
         audit::note_machine(&machine);
         audit::note_details(format_args!("to the node {to:?}"));
         let machine = Some(machine.as_str()).filter(|machine| !machine.is_empty());
-        self.context.node.transfer_leader(machine, &to).await.map_err(refused)?;
+        self.0.node.transfer_leader(machine, &to).await.map_err(refused)?;
         Ok(Response::new(v1::TransferLeaderResponse {}))
     }
 }

@@ -49,7 +49,6 @@ mod transport;
 mod watch_set;
 mod watches;
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -58,14 +57,13 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
-use tonic::Status;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
+use tonic::{Response, Status};
 use tonic_reflection::server::{v1, v1alpha};
-use tower::Layer;
 
 use self::audit::AuditLog;
-use self::auth::AuthLayer;
+use self::auth::Admitting;
 use self::auth::passwords::Passwords;
 use self::auth::users::UsersService;
 use self::connection::Protocols;
@@ -77,8 +75,9 @@ use crate::backup::STEP_BYTES_MAX;
 use crate::config::{Audit, Limits, Listen};
 use crate::error::Error;
 use crate::fd_limit::ConnectionLimit;
-use crate::id::{Digest, NotADigest};
+use crate::id::Digest;
 use crate::node::Node;
+use crate::proto::convert::parse_digest;
 use crate::proto::v1::backups_server::BackupsServer;
 use crate::proto::v1::balancing_server::BalancingServer;
 use crate::proto::v1::commands_server::CommandsServer;
@@ -113,6 +112,9 @@ const HEALTH_SERVICES: [&str; 5] = [
     "statehouse.v1.Modules",
     "statehouse.v1.Watches",
 ];
+
+/// The result of a gRPC method that answers with `T`.
+type GrpcResult<T> = Result<Response<T>, Status>;
 
 /// Completes when the server stops.
 type Stopping = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -165,10 +167,6 @@ impl ServiceContext {
             None => parse_digest(name),
         }
     }
-}
-
-fn parse_digest(text: &str) -> Result<Digest, Error> {
-    text.parse().map_err(|e: NotADigest| Error::Invalid(e.to_string()))
 }
 
 /// Converts an error to the status of the failed call.
@@ -382,13 +380,11 @@ impl Server {
         let (stop, stopping) = watch::channel(false);
         let (answers, machines_answer) = watch::channel(false);
         let ready = machines_answer.clone();
-        let uploads = Semaphore::new(UPLOADS_MAX);
-        let passwords = Passwords::new();
         let context = Arc::new(ServiceContext {
             node,
             limits,
-            uploads,
-            passwords,
+            uploads: Semaphore::new(UPLOADS_MAX),
+            passwords: Passwords::new(),
             has_tls: self.client.tls.is_some(),
             requires_certificates: self.client.tls.as_ref().is_some_and(|tls| tls.has_authorities()),
             audit: self.audit,
@@ -396,14 +392,14 @@ impl Server {
             machines_answer,
         });
         let services = services(&context)?;
-        let admitting = AuthLayer(context.clone()).layer(services.clone());
+        let admitting = Admitting { service: services.clone(), context: context.clone() };
         let admitting = SiteGuard { service: admitting, sites: Arc::default(), context: context.clone() };
         let limit = ConnectionLimit::of_clients();
         let served =
             connection::serve(self.client, Protocols::Http2, limit.clone(), admitting, context.clone());
         let mut tasks = vec![tokio::spawn(context.node.supervised(served))];
         if let Some(port) = self.http {
-            let console = console::routes(context.clone(), services, context.requires_certificates);
+            let console = console::routes(context.clone(), services);
             let pages = http::routes(context.clone()).merge(console);
             let served = http::serve(port, pages, self.http_guard, context.clone());
             tasks.push(tokio::spawn(context.node.supervised(served)));
@@ -466,26 +462,26 @@ impl Running {
     }
 }
 
-/// Registers all services, with the limits on their messages. Serve them only behind [`AuthLayer`].
+/// Registers all services, with the limits on their messages. Serve them only behind [`Admitting`].
 fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
     let Limits { command_bytes_max, query_bytes_max, .. } = context.limits;
     let message_bytes_max = usize::try_from(command_bytes_max.max(query_bytes_max) + OVERHEAD_BYTES)
         .map_err(|_| Error::Invalid("limits.command_bytes_max is over this computer's memory".into()))?;
     let backups = BackupsServer::new(backups::BackupsService(context.clone()));
     let balancing = BalancingServer::new(balancing::BalancingService(context.clone()));
-    let commands = CommandsServer::new(commands::CommandsService::new(context.clone()));
+    let commands = CommandsServer::new(commands::CommandsService(context.clone()));
     let destinations = DestinationsServer::new(destinations::DestinationsService(context.clone()));
-    let leases = LeasesServer::new(leases::LeasesService::new(context.clone()));
-    let machines = MachinesServer::new(machines::MachinesService::new(context.clone()));
-    let members = MembersServer::new(members::MembersService::new(context.clone()));
-    let modules = ModulesServer::new(modules::ModulesService::new(context.clone()));
-    let nodes = NodesServer::new(nodes::NodesService::new(context.clone()));
+    let leases = LeasesServer::new(leases::LeasesService(context.clone()));
+    let machines = MachinesServer::new(machines::MachinesService(context.clone()));
+    let members = MembersServer::new(members::MembersService(context.clone()));
+    let modules = ModulesServer::new(modules::ModulesService(context.clone()));
+    let nodes = NodesServer::new(nodes::NodesService(context.clone()));
     let outboxes = OutboxesServer::new(outboxes::OutboxesService(context.clone()));
     let replays = ReplaysServer::new(replays::ReplaysService(context.clone()));
     let rehearsals = RehearsalsServer::new(rehearsals::RehearsalsService(context.clone()));
-    let sessions = SessionsServer::new(sessions::SessionsService::new(context.clone()));
-    let users = UsersServer::new(UsersService::new(context.clone()));
-    let watches = WatchesServer::new(watches::WatchesService::new(context.clone()));
+    let sessions = SessionsServer::new(sessions::SessionsService(context.clone()));
+    let users = UsersServer::new(UsersService(context.clone()));
+    let watches = WatchesServer::new(watches::WatchesService(context.clone()));
     let (reflection, old_reflection) = reflection().map_err(|e| {
         Error::FailedPrecondition(format!("cannot decode the descriptors of the services: {e}"))
     })?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{PAGE_MAX, ServiceContext, audit, page, parse_digest, refused};
+use super::{GrpcResult, PAGE_MAX, ServiceContext, audit, page, parse_digest, refused};
 use crate::error::Error;
 use crate::id::Digest;
 use crate::node::Deletion;
@@ -20,16 +20,7 @@ const LABEL_BYTES_MAX: usize = 255;
 const DELETIONS_MAX: usize = 1_000;
 
 /// Implements the gRPC service `Modules`.
-pub struct ModulesService {
-    context: Arc<ServiceContext>,
-}
-
-impl ModulesService {
-    /// Creates the service of a node.
-    pub fn new(context: Arc<ServiceContext>) -> ModulesService {
-        ModulesService { context }
-    }
-}
+pub struct ModulesService(pub Arc<ServiceContext>);
 
 /// An upload in progress.
 #[derive(Debug)]
@@ -104,43 +95,36 @@ async fn receive(parts: &mut Streaming<v1::PushModuleRequest>, bytes_max: u64) -
 
 #[tonic::async_trait]
 impl Modules for ModulesService {
-    async fn push(
-        &self,
-        request: Request<Streaming<v1::PushModuleRequest>>,
-    ) -> Result<Response<v1::Module>, Status> {
+    async fn push(&self, request: Request<Streaming<v1::PushModuleRequest>>) -> GrpcResult<v1::Module> {
         // Further uploads wait here, so that at most `UPLOADS_MAX` modules are held in memory.
-        let _turn = self.context.uploads.acquire().await;
-        let push = receive(&mut request.into_inner(), self.context.limits.module_bytes_max).await?;
+        let _turn = self.0.uploads.acquire().await;
+        let push = receive(&mut request.into_inner(), self.0.limits.module_bytes_max).await?;
         audit::note_details(format_args!("the module {}", push.digest));
-        let module = self.context.node.push_module(push).await.map_err(refused)?;
+        let module = self.0.node.push_module(push).await.map_err(refused)?;
         Ok(Response::new(module.into()))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListModulesRequest>,
-    ) -> Result<Response<v1::ListModulesResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListModulesRequest>) -> GrpcResult<v1::ListModulesResponse> {
         let v1::ListModulesRequest { limit, after } = request.into_inner();
         let after = match after.as_str() {
             "" => None,
             digest => Some(parse_digest(digest).map_err(refused)?),
         };
-        let (modules, more) =
-            page(self.context.node.modules(), after.as_ref(), limit, PAGE_MAX, |m| &m.digest);
+        let (modules, more) = page(self.0.node.modules(), after.as_ref(), limit, PAGE_MAX, |m| &m.digest);
         let modules = modules.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::ListModulesResponse { modules, more }))
     }
 
-    async fn get(&self, request: Request<v1::GetModuleRequest>) -> Result<Response<v1::Module>, Status> {
-        let digest = self.context.module_digest(&request.into_inner().digest).await.map_err(refused)?;
-        let module = self.context.node.find_module(digest).await.map_err(refused)?;
+    async fn get(&self, request: Request<v1::GetModuleRequest>) -> GrpcResult<v1::Module> {
+        let digest = self.0.module_digest(&request.into_inner().digest).await.map_err(refused)?;
+        let module = self.0.node.find_module(digest).await.map_err(refused)?;
         Ok(Response::new(module.into()))
     }
 
     async fn delete(
         &self,
         request: Request<v1::DeleteModulesRequest>,
-    ) -> Result<Response<v1::DeleteModulesResponse>, Status> {
+    ) -> GrpcResult<v1::DeleteModulesResponse> {
         let v1::DeleteModulesRequest { digests, age_min_ms, dry_run } = request.into_inner();
         if digests.len() > DELETIONS_MAX {
             return Err(refused(Error::TooLarge(format!(
@@ -150,7 +134,7 @@ impl Modules for ModulesService {
         }
         let modules = digests.iter().map(|digest| parse_digest(digest)).collect::<Result<_, _>>();
         let deletion = Deletion { modules: modules.map_err(refused)?, age_min_ms, is_dry_run: dry_run };
-        let report = self.context.node.delete_modules(deletion).await.map_err(refused)?;
+        let report = self.0.node.delete_modules(deletion).await.map_err(refused)?;
         let deleted = Vec::from_iter(report.deleted.keys().map(Digest::to_string));
         match (dry_run, deleted.is_empty()) {
             (true, _) => audit::note_details(format_args!("a dry run")),

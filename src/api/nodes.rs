@@ -2,34 +2,22 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::ServiceContext;
 use super::auth::Caller;
+use super::{GrpcResult, ServiceContext};
 use crate::proto::convert;
 use crate::proto::v1;
 use crate::proto::v1::nodes_server::Nodes;
 
 /// Implements the gRPC service `Nodes`.
-pub struct NodesService {
-    context: Arc<ServiceContext>,
-}
-
-impl NodesService {
-    /// Creates the service of a node.
-    pub fn new(context: Arc<ServiceContext>) -> NodesService {
-        NodesService { context }
-    }
-}
+pub struct NodesService(pub Arc<ServiceContext>);
 
 #[tonic::async_trait]
 impl Nodes for NodesService {
-    async fn status(
-        &self,
-        request: Request<v1::StatusRequest>,
-    ) -> Result<Response<v1::StatusResponse>, Status> {
-        let (node, caller) = (&self.context.node, Caller::of(request.extensions()));
-        let not_ready = self.context.check_ready().err().map(|error| error.to_string());
+    async fn status(&self, request: Request<v1::StatusRequest>) -> GrpcResult<v1::StatusResponse> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
+        let not_ready = self.0.check_ready().err().map(|error| error.to_string());
         let mut status = node.status();
         // The names of machines are only for those that may use them.
         status.machines.retain(|machine| caller.sees(node, &machine.name));
@@ -37,11 +25,8 @@ impl Nodes for NodesService {
         Ok(Response::new(convert::status(status, not_ready)))
     }
 
-    async fn survey(
-        &self,
-        _request: Request<v1::SurveyRequest>,
-    ) -> Result<Response<v1::SurveyResponse>, Status> {
-        let nodes = self.context.node.survey().await.into_iter().map(Into::into).collect();
+    async fn survey(&self, _request: Request<v1::SurveyRequest>) -> GrpcResult<v1::SurveyResponse> {
+        let nodes = self.0.node.survey().await.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::SurveyResponse { nodes }))
     }
 }

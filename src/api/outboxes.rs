@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use super::auth::Caller;
-use super::{ServiceContext, audit, refused};
+use super::{GrpcResult, ServiceContext, audit, refused};
 use crate::access::Right;
 use crate::error::Error;
 use crate::node::Repair;
@@ -21,7 +21,7 @@ impl OutboxesService {
         &self,
         request: Request<v1::ChangeOutboxRequest>,
         repair: Repair,
-    ) -> Result<Response<OutboxChange>, Status> {
+    ) -> GrpcResult<OutboxChange> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::ChangeOutboxRequest { machine, ids, sweep } = request.into_inner();
         caller.check(node, Right::Manage, &machine)?;
@@ -49,7 +49,7 @@ impl OutboxesService {
 
 #[tonic::async_trait]
 impl Outboxes for OutboxesService {
-    async fn list(&self, request: Request<v1::ListOutboxRequest>) -> Result<Response<OutboxPage>, Status> {
+    async fn list(&self, request: Request<v1::ListOutboxRequest>) -> GrpcResult<OutboxPage> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::ListOutboxRequest { machine, failed, after, limit } = request.into_inner();
         caller.check(node, Right::Manage, &machine)?;
@@ -57,24 +57,15 @@ impl Outboxes for OutboxesService {
         node.outbox_page(&machine, failed, after, limit).await.map(Response::new).map_err(refused)
     }
 
-    async fn retry(
-        &self,
-        request: Request<v1::ChangeOutboxRequest>,
-    ) -> Result<Response<OutboxChange>, Status> {
+    async fn retry(&self, request: Request<v1::ChangeOutboxRequest>) -> GrpcResult<OutboxChange> {
         self.repair(request, Repair::Retry).await
     }
 
-    async fn drop(
-        &self,
-        request: Request<v1::ChangeOutboxRequest>,
-    ) -> Result<Response<OutboxChange>, Status> {
+    async fn drop(&self, request: Request<v1::ChangeOutboxRequest>) -> GrpcResult<OutboxChange> {
         self.repair(request, Repair::Drop).await
     }
 
-    async fn pause(
-        &self,
-        request: Request<v1::PauseOutboxRequest>,
-    ) -> Result<Response<v1::PauseOutboxResponse>, Status> {
+    async fn pause(&self, request: Request<v1::PauseOutboxRequest>) -> GrpcResult<v1::PauseOutboxResponse> {
         self.set_paused(Caller::of(request.extensions()), &request.get_ref().machine, true).await?;
         Ok(Response::new(v1::PauseOutboxResponse {}))
     }
@@ -82,7 +73,7 @@ impl Outboxes for OutboxesService {
     async fn resume(
         &self,
         request: Request<v1::ResumeOutboxRequest>,
-    ) -> Result<Response<v1::ResumeOutboxResponse>, Status> {
+    ) -> GrpcResult<v1::ResumeOutboxResponse> {
         self.set_paused(Caller::of(request.extensions()), &request.get_ref().machine, false).await?;
         Ok(Response::new(v1::ResumeOutboxResponse {}))
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use super::auth::Caller;
-use super::{ServiceContext, audit, refused};
+use super::{GrpcResult, ServiceContext, audit, refused};
 use crate::access::Right;
 use crate::error::Error;
 use crate::id::NodeId;
@@ -35,7 +35,7 @@ impl Rehearsals for RehearsalsService {
     async fn start(
         &self,
         request: Request<v1::StartRehearsalRequest>,
-    ) -> Result<Response<v1::StartRehearsalResponse>, Status> {
+    ) -> GrpcResult<v1::StartRehearsalResponse> {
         let caller = Caller::of(request.extensions());
         let v1::StartRehearsalRequest { machine, module, argument, follow } = request.into_inner();
         self.check(&caller, &machine)?;
@@ -53,10 +53,7 @@ impl Rehearsals for RehearsalsService {
         Ok(Response::new(v1::StartRehearsalResponse { id }))
     }
 
-    async fn poll(
-        &self,
-        request: Request<v1::PollRehearsalRequest>,
-    ) -> Result<Response<RehearsalProgress>, Status> {
+    async fn poll(&self, request: Request<v1::PollRehearsalRequest>) -> GrpcResult<RehearsalProgress> {
         let caller = Caller::of(request.extensions());
         let v1::PollRehearsalRequest { id, seen } = request.into_inner();
         let (machine, place) = self.checked(&caller, id)?;
@@ -64,10 +61,7 @@ impl Rehearsals for RehearsalsService {
         Ok(Response::new(RehearsalProgress { sequence, report }))
     }
 
-    async fn stop(
-        &self,
-        request: Request<v1::StopRehearsalRequest>,
-    ) -> Result<Response<RehearsalProgress>, Status> {
+    async fn stop(&self, request: Request<v1::StopRehearsalRequest>) -> GrpcResult<RehearsalProgress> {
         let (machine, place) = self.checked(&Caller::of(request.extensions()), request.into_inner().id)?;
         let (sequence, report) = self.0.node.stop_rehearsal(&machine, place).await.map_err(refused)?;
         Ok(Response::new(RehearsalProgress { sequence, report }))

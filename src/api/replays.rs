@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::auth::Caller;
-use super::{ServiceContext, audit, refused};
+use super::{GrpcResult, ServiceContext, audit, refused};
 use crate::access::Right;
 use crate::node::{ReplayAnswer, ReplayQuery};
 use crate::proto::v1::replays_server::Replays;
@@ -16,10 +16,7 @@ pub struct ReplaysService(pub Arc<ServiceContext>);
 
 #[tonic::async_trait]
 impl Replays for ReplaysService {
-    async fn record(
-        &self,
-        request: Request<RecordReplayRequest>,
-    ) -> Result<Response<RecordReplayResponse>, Status> {
+    async fn record(&self, request: Request<RecordReplayRequest>) -> GrpcResult<RecordReplayResponse> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let RecordReplayRequest { machine, from, to, crash, module, all_rows } = request.into_inner();
         caller.check(node, Right::Manage, &machine)?;

@@ -6,7 +6,6 @@
 //! Promises: on a port with TLS nothing is processed that came without it; a client that tries gets an answer
 //! that says so, in its own protocol.
 
-use std::future::Future;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -78,8 +77,11 @@ enum Phase {
 }
 
 impl ClientSocket {
-    /// Wraps a connection from which nothing was read yet.
+    /// Wraps a connection from which nothing was read yet, and turns Nagle's algorithm off.
     pub fn new(stream: TcpStream, tls: Option<&Arc<TlsServer>>) -> ClientSocket {
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "cannot set TCP_NODELAY");
+        }
         let Some(server) = tls else { return ClientSocket::Plain(stream) };
         ClientSocket::Secure(Box::new(SecureSocket {
             client: stream.peer_addr().ok(),

@@ -8,7 +8,6 @@
 //! that was ended gives no more updates.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::future::Future;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

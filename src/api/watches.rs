@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::stream::Stream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::auth::{Caller, WatchRights};
 use super::watch_set::{WatchSet, WatchUpdate};
-use super::{ServiceContext, Stopping};
+use super::{GrpcResult, ServiceContext, Stopping};
 use crate::error::Error;
 use crate::node::Node;
 use crate::node::types::{WatchSpec, Watched};
@@ -27,32 +28,20 @@ use crate::proto::{status, watches};
 const CHOSEN_IDS: u64 = 1 << 63;
 
 /// Implements the gRPC service `Watches`.
-pub struct WatchesService {
-    context: Arc<ServiceContext>,
-}
-
-impl WatchesService {
-    /// Creates the service of a node.
-    pub fn new(context: Arc<ServiceContext>) -> WatchesService {
-        WatchesService { context }
-    }
-}
+pub struct WatchesService(pub Arc<ServiceContext>);
 
 #[tonic::async_trait]
 impl Watches for WatchesService {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+    type WatchStream = BoxStream<WatchResponse>;
 
-    async fn watch(
-        &self,
-        requests: Request<Streaming<v1::WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let watches_max = self.context.limits.stream_watches_max as usize;
+    async fn watch(&self, requests: Request<Streaming<v1::WatchRequest>>) -> GrpcResult<Self::WatchStream> {
+        let watches_max = self.0.limits.stream_watches_max as usize;
         let caller = Caller::of(requests.extensions());
         let stream = WatchStream {
-            rights: WatchRights::new(self.context.node.clone(), caller),
-            node: self.context.node.clone(),
+            rights: WatchRights::new(self.0.node.clone(), caller),
+            node: self.0.node.clone(),
             requests: Some(requests.into_inner()),
-            stopping: self.context.stopping(),
+            stopping: self.0.stopping(),
             watches_max,
             watches: WatchSet::new(),
             responses: VecDeque::new(),
@@ -65,11 +54,11 @@ impl Watches for WatchesService {
 }
 
 /// All watches of a stream.
-struct WatchStream<R> {
+struct WatchStream {
     node: Node,
     rights: WatchRights<u64>,
     /// None when no more requests will come.
-    requests: Option<R>,
+    requests: Option<Streaming<v1::WatchRequest>>,
     stopping: Stopping,
     watches_max: usize,
     watches: WatchSet<u64>,
@@ -82,10 +71,7 @@ struct WatchStream<R> {
     last: Option<Status>,
 }
 
-impl<R> WatchStream<R>
-where
-    R: Stream<Item = Result<v1::WatchRequest, Status>> + Unpin,
-{
+impl WatchStream {
     fn respond(&mut self, id: u64, response: WatchReply) {
         self.responses.push_back(WatchResponse { id, response: Some(response) });
     }
@@ -111,7 +97,7 @@ where
             None => {
                 let text = "a watch request that is none of create, cancel and progress: the client \
                             may be newer than the node";
-                self.end(Some(status::to_status(&Error::Invalid(text.into()))));
+                self.end(status::to_status(&Error::Invalid(text.into())));
             }
         }
     }
@@ -196,7 +182,7 @@ where
         while let Some(requests) = &mut self.requests {
             match Pin::new(requests).poll_next(context) {
                 Poll::Ready(Some(Ok(request))) => self.take(request),
-                Poll::Ready(Some(Err(status))) => self.end(Some(status)),
+                Poll::Ready(Some(Err(status))) => self.end(status),
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => return,
             }
@@ -204,10 +190,10 @@ where
     }
 
     /// Stops reading requests, and ends all watches.
-    fn end(&mut self, last: Option<Status>) {
+    fn end(&mut self, last: Status) {
         self.requests = None;
         self.watches.end_all();
-        self.last = last;
+        self.last = Some(last);
     }
 }
 
@@ -215,10 +201,7 @@ fn unknown(id: u64) -> Error {
     Error::NotFound(format!("the stream has no watch {id}: it has ended, or was never created"))
 }
 
-impl<R> Stream for WatchStream<R>
-where
-    R: Stream<Item = Result<v1::WatchRequest, Status>> + Unpin,
-{
+impl Stream for WatchStream {
     type Item = Result<WatchResponse, Status>;
 
     /// Sends queued responses first; polls the watches only when there are none.
@@ -230,7 +213,7 @@ where
             let goes_on = stream.requests.is_some() || !stream.watches.is_empty();
             if goes_on && stream.stopping.as_mut().poll(context).is_ready() {
                 let text = "the node is stopping: continue from the next revision at another node";
-                stream.end(Some(status::to_status(&Error::Unavailable(text.into()))));
+                stream.end(status::to_status(&Error::Unavailable(text.into())));
             }
             if let Some(response) = stream.responses.pop_front() {
                 return Poll::Ready(Some(Ok(response)));

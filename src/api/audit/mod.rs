@@ -398,9 +398,11 @@ mod tests {
     use super::*;
     use crate::config::AuditFiles;
 
-    fn log(directory: &tempfile::TempDir, reads: bool, keys: bool) -> Arc<AuditLog> {
-        let file = directory.path().join("audit.log");
-        Arc::new(AuditLog::open(&Audit { file, reads, keys, files: AuditFiles::default() }).unwrap())
+    fn log(reads: bool, keys: bool) -> (tempfile::TempDir, Arc<AuditLog>) {
+        let directory = tempfile::tempdir().unwrap();
+        let audit =
+            Audit { file: directory.path().join("audit.log"), reads, keys, files: AuditFiles::default() };
+        (directory, Arc::new(AuditLog::open(&audit).unwrap()))
     }
 
     fn lines(directory: &tempfile::TempDir) -> Vec<Value> {
@@ -410,8 +412,7 @@ mod tests {
 
     #[tokio::test]
     async fn reads_are_left_out_unless_they_are_denied() {
-        let directory = tempfile::tempdir().unwrap();
-        let log = log(&directory, false, false);
+        let (directory, log) = log(false, false);
         for (path, reads, code) in [
             ("/s/Change", false, Code::Ok),
             ("/s/Read", true, Code::Ok),
@@ -427,8 +428,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_line_has_the_noted_fields_and_a_canceled_request_has_one_too() {
-        let directory = tempfile::tempdir().unwrap();
-        let log = log(&directory, false, true);
+        let (directory, log) = log(false, true);
         let answer = async {
             note_machine("m");
             note_machine("other");
@@ -460,8 +460,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_request_of_a_stream_has_a_line() {
-        let directory = tempfile::tempdir().unwrap();
-        let log = log(&directory, false, false);
+        let (directory, log) = log(false, false);
         let opened = async { StreamEntries::of_call() };
         let stream = follow(log.entry("/s/Stream", false, None), opened, |_| Code::Ok).await;
         stream.follow(async { note_machine("a") }, |()| Code::Ok).await;
@@ -475,8 +474,7 @@ mod tests {
 
     #[test]
     fn refused_requests_without_a_user_cannot_fill_the_log() {
-        let directory = tempfile::tempdir().unwrap();
-        let log = log(&directory, false, false);
+        let (directory, log) = log(false, false);
         let entry = |user: Option<&str>| log.entry("/s/M", false, None).of_user(user);
         for _ in 0..250 {
             entry(None).finish(Code::Unauthenticated);
@@ -493,8 +491,7 @@ mod tests {
 
     #[test]
     fn a_day_of_failed_requests_writes_a_thousand_lines_an_hour() {
-        let directory = tempfile::tempdir().unwrap();
-        let log = log(&directory, false, false);
+        let (_directory, log) = log(false, false);
         let seconds = 0..24 * 3_600_u64;
         let written = seconds.filter(|second| log.has_room_for_stranger(second * 1_000_000_000)).count();
         assert!((24_000..=25_000).contains(&written), "{written} lines");

@@ -166,6 +166,12 @@ impl Caller {
         Err(Refusal::Denied(format!("the user {user:?} has no role that grants this: {action}")))
     }
 
+    /// Checks for any of `rights` on a machine. A refusal names the machine after `action`.
+    fn demand_any(&self, node: &Node, machine: &str, rights: &[Right], action: &str) -> Result<(), Refusal> {
+        let is_allowed = |user: User<'_>| rights.iter().any(|right| user.has(*right, machine));
+        self.demand(node, machine, is_allowed, format_args!("{action} the machine {machine:?}"))
+    }
+
     /// Checks that the client is a user.
     pub fn check_user(&self, node: &Node) -> Result<(), Refusal> {
         self.decide(node, |_| true).map(drop)
@@ -178,10 +184,7 @@ impl Caller {
             Right::Administer => self.demand(node, "", is_allowed, format_args!("administer the cluster")),
             Right::Monitor => self.demand(node, "", is_allowed, format_args!("monitor the cluster")),
             Right::Upload => self.demand(node, "", is_allowed, format_args!("upload modules")),
-            _ => {
-                let action = format_args!("{} the machine {machine:?}", right.name());
-                self.demand(node, machine, is_allowed, action)
-            }
+            _ => self.demand_any(node, machine, &[right], right.name()),
         }
     }
 
@@ -234,36 +237,22 @@ impl Caller {
 
     /// Checks that the user may grant leases. Keys can be attached to them, so writing one is enough.
     pub fn check_grant(&self, node: &Node, machine: &str) -> Result<(), Refusal> {
-        let is_allowed = |user: User<'_>| {
-            [Right::Lease, Right::Command, Right::Write].iter().any(|right| user.has(*right, machine))
-        };
-        self.demand(node, machine, is_allowed, format_args!("grant leases of the machine {machine:?}"))
+        self.demand_any(node, machine, &[Right::Lease, Right::Command, Right::Write], "grant leases of")
     }
 
     /// Checks that the user may list all leases of a machine.
     pub fn check_all_leases(&self, node: &Node, machine: &str) -> Result<(), Refusal> {
-        let is_allowed = |user: User<'_>| {
-            [Right::Lease, Right::Command, Right::Query].iter().any(|right| user.has(*right, machine))
-        };
-        self.demand(node, machine, is_allowed, format_args!("list the leases of the machine {machine:?}"))
+        self.demand_any(node, machine, &[Right::Lease, Right::Command, Right::Query], "list the leases of")
     }
 
     /// Checks that the user may send commands, for a session.
     pub fn check_session(&self, node: &Node, machine: &str) -> Result<(), Refusal> {
-        let is_allowed =
-            |user: User<'_>| user.has(Right::Command, machine) || user.has(Right::Write, machine);
-        self.demand(node, machine, is_allowed, format_args!("open sessions of the machine {machine:?}"))
+        self.demand_any(node, machine, &[Right::Command, Right::Write], "open sessions of")
     }
 
     /// Checks that the user may compare the replicas of a machine.
     pub fn check_upkeep(&self, node: &Node, machine: &str) -> Result<(), Refusal> {
-        let is_allowed = |user: User<'_>| user.has(Right::Monitor, "") || user.has(Right::Manage, machine);
-        self.demand(
-            node,
-            machine,
-            is_allowed,
-            format_args!("look at the replicas of the machine {machine:?}"),
-        )
+        self.demand_any(node, machine, &[Right::Monitor, Right::Manage], "look at the replicas of")
     }
 
     /// Checks several leases like [`check_lease`](Caller::check_lease).
@@ -298,10 +287,7 @@ impl Caller {
             Right::Read => &[Right::Lease, Right::Command, Right::Query],
             _ => &[Right::Lease, Right::Command],
         };
-        let is_allowed = |user: User<'_>| on_all.iter().any(|right| user.has(*right, machine));
-        let decided =
-            self.demand(node, machine, is_allowed, format_args!("use all leases of the machine {machine:?}"));
-        match decided {
+        match self.demand_any(node, machine, on_all, "use all leases of") {
             Err(Refusal::Denied(_)) => {}
             Ok(()) if right != Right::Read && !self.has(node, Right::Lease, machine) => {
                 return self.check_owner(machine, lease, &node.session_owner(machine, lease).await?);

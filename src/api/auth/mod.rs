@@ -28,7 +28,6 @@ use futures_util::future::{BoxFuture, Either, ready};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
-use tower::Layer;
 
 pub use self::caller::{Caller, Refusal};
 use self::rights::Need;
@@ -125,23 +124,11 @@ fn token(headers: &http::HeaderMap) -> Option<&str> {
     Some(scheme.map_or(text, |_| text[7..].trim_start()))
 }
 
-/// Adds [`admit`] to the services of a server.
-#[derive(Clone)]
-pub struct AuthLayer(pub Arc<ServiceContext>);
-
 /// Services behind [`admit`].
 #[derive(Clone)]
 pub struct Admitting<S> {
-    service: S,
-    context: Arc<ServiceContext>,
-}
-
-impl<S> Layer<S> for AuthLayer {
-    type Service = Admitting<S>;
-
-    fn layer(&self, service: S) -> Admitting<S> {
-        Admitting { service, context: self.0.clone() }
-    }
+    pub service: S,
+    pub context: Arc<ServiceContext>,
 }
 
 impl<S> Service<http::Request<Body>> for Admitting<S>

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::{Caller, identify};
 use crate::access::{
     self, Enable, GrantChange, Membership, ROOT, Rules, RulesChange, SECRET_BYTES, UserRecord,
 };
 use crate::api::socket::ClientInfo;
-use crate::api::{PAGE_MAX, ServiceContext, audit, page, refused};
+use crate::api::{GrpcResult, PAGE_MAX, ServiceContext, audit, page, refused};
 use crate::error::{Error, Fault};
 use crate::node::Node;
 use crate::proto::v1::change_users_request::Change;
@@ -26,16 +26,7 @@ const TOKEN_TTL_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 const ROLES_PAGE_MAX: usize = 100;
 
 /// Implements the gRPC service `Users`.
-pub struct UsersService {
-    context: Arc<ServiceContext>,
-}
-
-impl UsersService {
-    /// Creates the service of a node.
-    pub fn new(context: Arc<ServiceContext>) -> UsersService {
-        UsersService { context }
-    }
-}
+pub struct UsersService(pub Arc<ServiceContext>);
 
 /// Issues a token for `user` under `rules` that is valid for `ttl`.
 ///
@@ -146,7 +137,7 @@ impl UsersService {
 
     /// Checks that the first administrator can prove to be that user.
     fn check_way_in(&self, user: &str, password: &str, caller: &Caller) -> Result<(), Error> {
-        let rules = self.context.node.rules();
+        let rules = self.0.node.rules();
         let has_password = rules.users.get(user).is_some_and(|user| !user.password.is_empty());
         if !password.is_empty() || has_password || caller.name() == Some(user) {
             return Ok(());
@@ -159,33 +150,27 @@ impl UsersService {
 
 #[tonic::async_trait]
 impl Users for UsersService {
-    async fn login(&self, request: Request<v1::LoginRequest>) -> Result<Response<v1::Token>, Status> {
+    async fn login(&self, request: Request<v1::LoginRequest>) -> GrpcResult<v1::Token> {
         let address = request.extensions().get::<ClientInfo>().and_then(|client| client.address);
         let v1::LoginRequest { user, password, ttl_ms } = request.into_inner();
-        let node = &self.context.node;
+        let node = &self.0.node;
         audit::note_user(&user);
         // Without a confirmation, this node decides by the rules that it has, as for other requests.
         node.confirm_rules().await;
         check_enabled(&node.rules()).map_err(refused)?;
-        let rules = self.context.passwords.check(node, &user, &password, address).await.map_err(refused)?;
+        let rules = self.0.passwords.check(node, &user, &password, address).await.map_err(refused)?;
         Ok(Response::new(issue_token(node, &rules, &user, ttl(ttl_ms)).map_err(refused)?))
     }
 
-    async fn issue_token(
-        &self,
-        request: Request<v1::IssueTokenRequest>,
-    ) -> Result<Response<v1::Token>, Status> {
+    async fn issue_token(&self, request: Request<v1::IssueTokenRequest>) -> GrpcResult<v1::Token> {
         let v1::IssueTokenRequest { user, ttl_ms } = request.into_inner();
         audit::note_details(format_args!("a token for the user {user:?}"));
-        let node = &self.context.node;
+        let node = &self.0.node;
         Ok(Response::new(issue_token(node, &node.rules(), &user, ttl(ttl_ms)).map_err(refused)?))
     }
 
-    async fn who_am_i(
-        &self,
-        request: Request<v1::WhoAmIRequest>,
-    ) -> Result<Response<v1::WhoAmIResponse>, Status> {
-        let node = &self.context.node;
+    async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> GrpcResult<v1::WhoAmIResponse> {
+        let node = &self.0.node;
         let enabled = node.has_rules();
         let (metadata, extensions, _) = request.into_parts();
         let caller = match enabled {
@@ -199,12 +184,9 @@ impl Users for UsersService {
         Ok(Response::new(v1::WhoAmIResponse { enabled, user }))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListUsersRequest>,
-    ) -> Result<Response<v1::ListUsersResponse>, Status> {
+    async fn list(&self, request: Request<v1::ListUsersRequest>) -> GrpcResult<v1::ListUsersResponse> {
         let v1::ListUsersRequest { limit, after } = request.into_inner();
-        let rules = self.context.node.rules();
+        let rules = self.0.node.rules();
         let all: Vec<&UserRecord> = rules.users.values().map(AsRef::as_ref).collect();
         let (users, more) = page(all, Some(&after), limit, PAGE_MAX, |user| &user.name);
         let users = users.into_iter().map(|user| v1::User {
@@ -220,12 +202,9 @@ impl Users for UsersService {
         Ok(Response::new(v1::ListUsersResponse { users: users.collect(), more }))
     }
 
-    async fn list_roles(
-        &self,
-        request: Request<v1::ListRolesRequest>,
-    ) -> Result<Response<v1::ListRolesResponse>, Status> {
+    async fn list_roles(&self, request: Request<v1::ListRolesRequest>) -> GrpcResult<v1::ListRolesResponse> {
         let v1::ListRolesRequest { limit, after } = request.into_inner();
-        let rules = self.context.node.rules();
+        let rules = self.0.node.rules();
         let all: Vec<_> = rules.roles.values().filter(|role| role.name != ROOT).collect();
         let (roles, more) = page(all, Some(&after), limit, ROLES_PAGE_MAX, |role| &role.name);
         let roles =
@@ -233,10 +212,7 @@ impl Users for UsersService {
         Ok(Response::new(v1::ListRolesResponse { roles: roles.collect(), more }))
     }
 
-    async fn change(
-        &self,
-        request: Request<v1::ChangeUsersRequest>,
-    ) -> Result<Response<v1::ChangeUsersResponse>, Status> {
+    async fn change(&self, request: Request<v1::ChangeUsersRequest>) -> GrpcResult<v1::ChangeUsersResponse> {
         // Before users are enabled, a certificate shows whether its user could log in afterwards.
         let certificate = request.extensions().get::<ClientInfo>().and_then(ClientInfo::user);
         let caller = certificate.map_or(Caller::Anonymous, Caller::with_certificate);
@@ -245,7 +221,7 @@ impl Users for UsersService {
             refused(Error::Invalid(text.into()))
         })?;
         let action = self.action(change, &caller).await.map_err(refused)?;
-        let late_nodes = self::change(&self.context, action).await.map_err(refused)?;
+        let late_nodes = self::change(&self.0, action).await.map_err(refused)?;
         Ok(Response::new(v1::ChangeUsersResponse { late_nodes }))
     }
 }

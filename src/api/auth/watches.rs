@@ -91,12 +91,8 @@ impl<Id: Copy + Eq + Hash> WatchRights<Id> {
                 }
             }
         }
-        match self.lost.pop_front() {
-            Some((id, refusal)) => {
-                self.watched.remove(&id);
-                Poll::Ready((id, refusal))
-            }
-            None => Poll::Pending,
-        }
+        let Some((id, refusal)) = self.lost.pop_front() else { return Poll::Pending };
+        self.watched.remove(&id);
+        Poll::Ready((id, refusal))
     }
 }

@@ -7,6 +7,7 @@
 
 use std::convert::Infallible;
 use std::future::ready;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
@@ -23,12 +24,11 @@ use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
-use super::guard::ConsoleGuard;
+use super::guard;
 use super::transcode::{DynamicCodec, http_status};
 use crate::api::auth::Admitting;
 use crate::api::socket::ClientInfo;
-use crate::api::{CHUNK_BYTES_MAX, OVERHEAD_BYTES};
-use crate::config::Limits;
+use crate::api::{CHUNK_BYTES_MAX, OVERHEAD_BYTES, ServiceContext};
 use crate::id::Digest;
 use crate::json::Document;
 use crate::proto::v1::modules_client::ModulesClient;
@@ -44,9 +44,8 @@ const LABEL_HEADER: &str = "statehouse-label";
 
 /// One method of the console's API.
 pub struct Endpoint {
-    pub guard: ConsoleGuard,
+    pub context: Arc<ServiceContext>,
     pub services: Admitting<Routes>,
-    pub limits: Limits,
     pub method: MethodDescriptor,
     /// The gRPC path of the method.
     pub path: PathAndQuery,
@@ -66,15 +65,15 @@ impl Endpoint {
 
     async fn call(&self, client: ClientInfo, request: Request) -> Result<Body, Status> {
         let (head, body) = request.into_parts();
-        self.guard.check(self.path.path(), &head, &client)?;
+        guard::check(&self.context, self.path.path(), &head, &client)?;
         if self.method.name() == "Push" {
             return self.upload(&head, client, body).await;
         }
         let message = self.read_message(body).await?;
         // Users may have been disabled while the body arrived.
-        self.guard.check(self.path.path(), &head, &client)?;
+        guard::check(&self.context, self.path.path(), &head, &client)?;
         let request = grpc_request(&head, client, message);
-        let (path, codec) = (self.path.clone(), DynamicCodec::new(self.method.output()));
+        let (path, codec) = (self.path.clone(), DynamicCodec(self.method.output()));
         // The services bound the size of their answers.
         let mut grpc = Grpc::new(self.services.clone()).max_decoding_message_size(usize::MAX);
         if !self.method.is_server_streaming() {
@@ -89,9 +88,9 @@ impl Endpoint {
     }
 
     async fn read_message(&self, body: Body) -> Result<DynamicMessage, Status> {
+        let limits = &self.context.limits;
         // Base64 takes four bytes for three.
-        let bytes_max =
-            self.limits.command_bytes_max.max(self.limits.query_bytes_max) / 3 * 4 + OVERHEAD_BYTES;
+        let bytes_max = limits.command_bytes_max.max(limits.query_bytes_max) / 3 * 4 + OVERHEAD_BYTES;
         let length = content_length(&body)?;
         if length > bytes_max {
             return Err(Status::invalid_argument(format!(
@@ -118,7 +117,7 @@ impl Endpoint {
         let label = head.headers.get(LABEL_HEADER).map(|label| String::from_utf8_lossy(label.as_bytes()));
         let label = label.unwrap_or_default().into_owned();
         let total_bytes = content_length(&body)?;
-        let fits = total_bytes <= self.limits.module_bytes_max;
+        let fits = total_bytes <= self.context.limits.module_bytes_max;
         // Runs when the service asks for the first message: after it has checked the user and waited its
         // turn.
         let parts = stream::once(async move {

@@ -4,8 +4,6 @@
 //! certificates only the node's own computer is served, because the port may have been opened for metrics
 //! alone.
 
-use std::sync::Arc;
-
 use axum::http::request::Parts;
 use tonic::{Code, Status};
 
@@ -17,46 +15,39 @@ use crate::api::socket::ClientInfo;
 /// which is never given.
 const CONSOLE_HEADER: &str = "statehouse-console";
 
-/// Checks requests before they reach the services.
-#[derive(Clone)]
-pub struct ConsoleGuard {
-    pub context: Arc<ServiceContext>,
-    /// Whether the node accepts only clients with a certificate.
-    pub requires_certificates: bool,
+/// Checks a request for the gRPC method at `path`. A refusal is written to the audit log.
+pub fn check(
+    context: &ServiceContext,
+    path: &str,
+    request: &Parts,
+    client: &ClientInfo,
+) -> Result<(), Status> {
+    check_site(request).and_then(|()| check_client(context, request, client)).map_err(|why| {
+        if let Some(log) = &context.audit {
+            // Lines with this code are rate-limited, so strangers cannot fill the log.
+            log.entry(path, true, Some(client)).finish(Code::Unauthenticated);
+        }
+        Status::permission_denied(why)
+    })
 }
 
-impl ConsoleGuard {
-    /// Checks a request for the gRPC method at `path`. A refusal is written to the audit log.
-    pub fn check(&self, path: &str, request: &Parts, client: &ClientInfo) -> Result<(), Status> {
-        check_site(request).and_then(|()| self.check_client(request, client)).map_err(|why| {
-            if let Some(log) = &self.context.audit {
-                // Lines with this code are rate-limited, so strangers cannot fill the log.
-                log.entry(path, true, Some(client)).finish(Code::Unauthenticated);
-            }
-            Status::permission_denied(why)
-        })
+fn check_client(context: &ServiceContext, request: &Parts, client: &ClientInfo) -> Result<(), String> {
+    if client.lacks_certificate() {
+        return Err("this node serves only clients with a certificate: import one from the authority of \
+            `--client-ca` into the browser"
+            .into());
     }
-
-    fn check_client(&self, request: &Parts, client: &ClientInfo) -> Result<(), String> {
-        if client.lacks_certificate() {
-            return Err(
-                "this node serves only clients with a certificate: import one from the authority of \
-                `--client-ca` into the browser"
-                    .into(),
-            );
-        }
-        // A site that rebinds its name to this node has no token, and fails the TLS handshake.
-        if self.requires_certificates || self.context.node.has_rules() {
-            return Ok(());
-        }
-        check_local(request, client.address).map_err(|how| {
-            format!(
-                "without users or client certificates the console works only on the node's own computer, \
-                 and this request {how}: open it at localhost, if necessary through `ssh -L`, or add users \
-                 with `statehouse auth enable`"
-            )
-        })
+    // A site that rebinds its name to this node has no token, and fails the TLS handshake.
+    if context.requires_certificates || context.node.has_rules() {
+        return Ok(());
     }
+    check_local(request, client.address).map_err(|how| {
+        format!(
+            "without users or client certificates the console works only on the node's own computer, \
+             and this request {how}: open it at localhost, if necessary through `ssh -L`, or add users \
+             with `statehouse auth enable`"
+        )
+    })
 }
 
 /// Refuses requests that pages of other sites send.

@@ -1,6 +1,6 @@
 //! The console: a page for browsers on the HTTP port, and the API that it calls.
 //!
-//! The API hands each request to the gRPC services within this process, behind [`AuthLayer`], so users,
+//! The API hands each request to the gRPC services within this process, behind [`Admitting`], so users,
 //! limits and the audit log apply as they do on the client port. It must never ask the node for data itself.
 //! The page calls the functions of typed machines through the public HTTP API.
 //!
@@ -23,12 +23,10 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use prost_reflect::DescriptorPool;
 use tonic::service::Routes;
-use tower::Layer;
 
 use self::calls::Endpoint;
-use self::guard::ConsoleGuard;
 use super::ServiceContext;
-use super::auth::AuthLayer;
+use super::auth::Admitting;
 use super::socket::ClientInfo;
 use crate::proto::DESCRIPTORS;
 
@@ -81,14 +79,13 @@ const HEADERS: [(&str, &str); 6] = [
 
 /// The routes of the page and its API. The files contain no data, so every client may load them: the page
 /// then shows why the API refuses it.
-pub fn routes(context: Arc<ServiceContext>, services: Routes, requires_certificates: bool) -> Router {
+pub fn routes(context: Arc<ServiceContext>, services: Routes) -> Router {
     let mut router = Router::new();
     for (path, kind, content) in FILES {
         router = router.route(path, get(move || async move { ([(header::CONTENT_TYPE, kind)], content) }));
     }
     let descriptors = DescriptorPool::decode(DESCRIPTORS).expect("the build wrote the descriptors");
-    let (limits, services) = (context.limits, AuthLayer(context.clone()).layer(services));
-    let guard = ConsoleGuard { context, requires_certificates };
+    let services = Admitting { service: services, context: context.clone() };
     for method in descriptors.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let (service, name) = (method.parent_service().name(), method.name());
         if !METHODS.iter().any(|(listed, methods)| *listed == service && methods.contains(&name)) {
@@ -97,7 +94,7 @@ pub fn routes(context: Arc<ServiceContext>, services: Routes, requires_certifica
         let route = format!("/console/api/{service}/{name}");
         let path = format!("/statehouse.v1.{service}/{name}").parse().expect("names are valid in a path");
         let endpoint =
-            Arc::new(Endpoint { guard: guard.clone(), services: services.clone(), limits, method, path });
+            Arc::new(Endpoint { context: context.clone(), services: services.clone(), method, path });
         let serve = move |ConnectInfo(client): ConnectInfo<ClientInfo>, request| async move {
             endpoint.serve(client, request).await
         };

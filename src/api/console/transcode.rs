@@ -26,37 +26,26 @@ pub fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// Codec for messages whose types are known by their descriptors.
-pub struct DynamicCodec {
-    answers: MessageDescriptor,
-}
-
-impl DynamicCodec {
-    /// Creates the codec for a method with answers of this type.
-    pub fn new(answers: MessageDescriptor) -> DynamicCodec {
-        DynamicCodec { answers }
-    }
-}
+/// Codec for messages whose types are known by their descriptors. It has that of the answers.
+#[derive(Clone)]
+pub struct DynamicCodec(pub MessageDescriptor);
 
 impl Codec for DynamicCodec {
     type Encode = DynamicMessage;
     type Decode = DynamicMessage;
-    type Encoder = DynamicEncoder;
-    type Decoder = DynamicDecoder;
+    type Encoder = DynamicCodec;
+    type Decoder = DynamicCodec;
 
-    fn encoder(&mut self) -> DynamicEncoder {
-        DynamicEncoder
+    fn encoder(&mut self) -> DynamicCodec {
+        self.clone()
     }
 
-    fn decoder(&mut self) -> DynamicDecoder {
-        DynamicDecoder { answers: self.answers.clone() }
+    fn decoder(&mut self) -> DynamicCodec {
+        self.clone()
     }
 }
 
-/// Encodes requests.
-pub struct DynamicEncoder;
-
-impl Encoder for DynamicEncoder {
+impl Encoder for DynamicCodec {
     type Item = DynamicMessage;
     type Error = Status;
 
@@ -65,17 +54,12 @@ impl Encoder for DynamicEncoder {
     }
 }
 
-/// Decodes answers.
-pub struct DynamicDecoder {
-    answers: MessageDescriptor,
-}
-
-impl Decoder for DynamicDecoder {
+impl Decoder for DynamicCodec {
     type Item = DynamicMessage;
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
-        let message = DynamicMessage::decode(self.answers.clone(), bytes);
+        let message = DynamicMessage::decode(self.0.clone(), bytes);
         message.map(Some).map_err(|why| Status::internal(format!("statehouse: an odd answer: {why}")))
     }
 }

@@ -9,9 +9,9 @@ use tonic::{Request, Response, Status};
 use super::context::EtcdContext;
 use super::status::{self, EtcdError};
 use crate::access::{GrantChange, Membership, ROOT, Right, RoleGrant, RoleRecord, RulesChange, UserRecord};
-use crate::api::audit;
 use crate::api::auth::{Caller, users};
 use crate::api::socket::ClientInfo;
+use crate::api::{GrpcResult, audit};
 use crate::error::Error;
 use crate::kv::messages::ResponseHeader;
 use crate::proto::etcd::authpb::Permission;
@@ -126,10 +126,7 @@ fn is_range(permission: &Permission) -> bool {
 
 #[tonic::async_trait]
 impl Auth for AuthService {
-    async fn auth_enable(
-        &self,
-        _: Request<pb::AuthEnableRequest>,
-    ) -> Result<Response<pb::AuthEnableResponse>, Status> {
+    async fn auth_enable(&self, _: Request<pb::AuthEnableRequest>) -> GrpcResult<pb::AuthEnableResponse> {
         let rules = self.0.node().rules();
         let Some(root) = rules.users.get(ROOT) else { return Err(status::ROOT_USER_NOT_THERE.into()) };
         if !root.roles.iter().any(|role| role == ROOT) {
@@ -139,10 +136,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
-    async fn auth_disable(
-        &self,
-        _: Request<pb::AuthDisableRequest>,
-    ) -> Result<Response<pb::AuthDisableResponse>, Status> {
+    async fn auth_disable(&self, _: Request<pb::AuthDisableRequest>) -> GrpcResult<pb::AuthDisableResponse> {
         let header = match self.0.node().has_rules() {
             true => self.change(RulesChange::Disable(()), &OF_USERS).await?,
             false => self.0.header().await?,
@@ -150,10 +144,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
-    async fn auth_status(
-        &self,
-        _: Request<pb::AuthStatusRequest>,
-    ) -> Result<Response<pb::AuthStatusResponse>, Status> {
+    async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> GrpcResult<pb::AuthStatusResponse> {
         let (header, rules) = (self.0.header().await?, self.0.node().rules());
         let auth_revision = FIRST_REVISION + rules.settings.revision;
         Ok(Response::new(pb::AuthStatusResponse { header, enabled: rules.settings.enabled, auth_revision }))
@@ -162,7 +153,7 @@ impl Auth for AuthService {
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
-    ) -> Result<Response<pb::AuthenticateResponse>, Status> {
+    ) -> GrpcResult<pb::AuthenticateResponse> {
         let node = self.0.node();
         let address = request.extensions().get::<ClientInfo>().and_then(|client| client.address);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
@@ -191,7 +182,7 @@ impl Auth for AuthService {
     async fn user_add(
         &self,
         request: Request<pb::AuthUserAddRequest>,
-    ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
+    ) -> GrpcResult<pb::AuthUserAddResponse> {
         let pb::AuthUserAddRequest { name, password, options, .. } = request.into_inner();
         if name.is_empty() {
             return Err(status::USER_EMPTY.into());
@@ -208,7 +199,7 @@ impl Auth for AuthService {
     async fn user_get(
         &self,
         request: Request<pb::AuthUserGetRequest>,
-    ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
+    ) -> GrpcResult<pb::AuthUserGetResponse> {
         let caller = Caller::of(request.extensions());
         let pb::AuthUserGetRequest { name } = request.into_inner();
         self.check_own(&caller, caller.name() == Some(&name))?;
@@ -216,10 +207,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthUserGetResponse { header: self.0.header().await?, roles }))
     }
 
-    async fn user_list(
-        &self,
-        _: Request<pb::AuthUserListRequest>,
-    ) -> Result<Response<pb::AuthUserListResponse>, Status> {
+    async fn user_list(&self, _: Request<pb::AuthUserListRequest>) -> GrpcResult<pb::AuthUserListResponse> {
         let users = self.0.node().rules().users.keys().cloned().collect();
         Ok(Response::new(pb::AuthUserListResponse { header: self.0.header().await?, users }))
     }
@@ -227,7 +215,7 @@ impl Auth for AuthService {
     async fn user_delete(
         &self,
         request: Request<pb::AuthUserDeleteRequest>,
-    ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
+    ) -> GrpcResult<pb::AuthUserDeleteResponse> {
         let header = self.change(RulesChange::RemoveUser(request.into_inner().name), &OF_USERS).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
@@ -235,7 +223,7 @@ impl Auth for AuthService {
     async fn user_change_password(
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
+    ) -> GrpcResult<pb::AuthUserChangePasswordResponse> {
         let pb::AuthUserChangePasswordRequest { name, password, .. } = request.into_inner();
         self.user(&name)?;
         let user = UserRecord { name, password: hash(password).await?, ..UserRecord::default() };
@@ -246,7 +234,7 @@ impl Auth for AuthService {
     async fn user_grant_role(
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
+    ) -> GrpcResult<pb::AuthUserGrantRoleResponse> {
         let pb::AuthUserGrantRoleRequest { user, role } = request.into_inner();
         self.user(&user)?;
         let header = self.change(RulesChange::GrantRole(Membership { user, role }), &OF_ROLES).await?;
@@ -256,7 +244,7 @@ impl Auth for AuthService {
     async fn user_revoke_role(
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
+    ) -> GrpcResult<pb::AuthUserRevokeRoleResponse> {
         let pb::AuthUserRevokeRoleRequest { name, role } = request.into_inner();
         self.user(&name)?;
         let errors = Errors { missing: status::ROLE_NOT_GRANTED, ..OF_ROLES };
@@ -267,7 +255,7 @@ impl Auth for AuthService {
     async fn role_add(
         &self,
         request: Request<pb::AuthRoleAddRequest>,
-    ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
+    ) -> GrpcResult<pb::AuthRoleAddResponse> {
         let pb::AuthRoleAddRequest { name } = request.into_inner();
         if name.is_empty() {
             return Err(status::ROLE_EMPTY.into());
@@ -279,7 +267,7 @@ impl Auth for AuthService {
     async fn role_get(
         &self,
         request: Request<pb::AuthRoleGetRequest>,
-    ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
+    ) -> GrpcResult<pb::AuthRoleGetResponse> {
         let caller = Caller::of(request.extensions());
         let pb::AuthRoleGetRequest { role } = request.into_inner();
         let own = caller.name().and_then(|name| self.user(name).ok());
@@ -299,10 +287,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthRoleGetResponse { header: self.0.header().await?, perm }))
     }
 
-    async fn role_list(
-        &self,
-        _: Request<pb::AuthRoleListRequest>,
-    ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
+    async fn role_list(&self, _: Request<pb::AuthRoleListRequest>) -> GrpcResult<pb::AuthRoleListResponse> {
         let roles = self.0.node().rules().roles.keys().cloned().collect();
         Ok(Response::new(pb::AuthRoleListResponse { header: self.0.header().await?, roles }))
     }
@@ -310,7 +295,7 @@ impl Auth for AuthService {
     async fn role_delete(
         &self,
         request: Request<pb::AuthRoleDeleteRequest>,
-    ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
+    ) -> GrpcResult<pb::AuthRoleDeleteResponse> {
         let header = self.change(RulesChange::RemoveRole(request.into_inner().role), &OF_ROLES).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
@@ -318,7 +303,7 @@ impl Auth for AuthService {
     async fn role_grant_permission(
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
+    ) -> GrpcResult<pb::AuthRoleGrantPermissionResponse> {
         let pb::AuthRoleGrantPermissionRequest { name, perm } = request.into_inner();
         let permission = perm.ok_or(status::PERMISSION_NOT_GIVEN)?;
         if !is_range(&permission) {
@@ -343,7 +328,7 @@ impl Auth for AuthService {
     async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
+    ) -> GrpcResult<pb::AuthRoleRevokePermissionResponse> {
         let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = request.into_inner();
         let known = self.role(&role)?;
         let remove = self.grants(&key, &range_end, &[Right::Read, Right::Write]);

@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::context::EtcdContext;
 use super::status;
-use crate::api::audit;
+use crate::api::{GrpcResult, audit};
 use crate::config::is_unspecified;
 use crate::id::NodeId;
 use crate::node::types::MemberInfo;
@@ -19,10 +19,7 @@ pub struct ClusterService(pub(super) Arc<EtcdContext>);
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    async fn member_add(
-        &self,
-        request: Request<pb::MemberAddRequest>,
-    ) -> Result<Response<pb::MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> GrpcResult<pb::MemberAddResponse> {
         let urls = &request.get_ref().peer_ur_ls;
         if urls.is_empty() || !urls.iter().all(|url| is_peer_url(url)) {
             return Err(status::MEMBER_BAD_URLS.into());
@@ -35,7 +32,7 @@ impl Cluster for ClusterService {
     async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
-    ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+    ) -> GrpcResult<pb::MemberRemoveResponse> {
         let member = self.0.member(request.get_ref().id)?;
         let removed = self.0.node().remove_member(&member.node.to_string()).await;
         removed.map_err(|why| self.0.unchanged(&why))?;
@@ -48,7 +45,7 @@ impl Cluster for ClusterService {
     async fn member_update(
         &self,
         request: Request<pb::MemberUpdateRequest>,
-    ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+    ) -> GrpcResult<pb::MemberUpdateResponse> {
         self.0.member(request.get_ref().id)?;
         Err(Status::unimplemented(status::ours(
             "a node says itself where it is: start it again with its new address",
@@ -58,7 +55,7 @@ impl Cluster for ClusterService {
     async fn member_list(
         &self,
         request: Request<pb::MemberListRequest>,
-    ) -> Result<Response<pb::MemberListResponse>, Status> {
+    ) -> GrpcResult<pb::MemberListResponse> {
         let members = match request.get_ref().linearizable {
             true => self.0.node().members_confirmed().await.map_err(|why| self.0.read_error(&why))?,
             false => self.0.node().members(),
@@ -70,7 +67,7 @@ impl Cluster for ClusterService {
     async fn member_promote(
         &self,
         request: Request<pb::MemberPromoteRequest>,
-    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+    ) -> GrpcResult<pb::MemberPromoteResponse> {
         let member = self.0.member(request.get_ref().id)?;
         if member.voter {
             return Err(status::MEMBER_NOT_LEARNER.into());

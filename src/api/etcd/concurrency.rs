@@ -27,8 +27,8 @@ use crate::node::types::{KeySpan, Selection, WatchSpec, Watched};
 const SESSION_S: u64 = 60;
 
 /// Converts an error for these services.
-pub fn to_status(why: &Error) -> Status {
-    status::of_client_inside(status::of(why))
+pub fn to_status(why: Error) -> Status {
+    status::of_client_inside(status::of(&why))
 }
 
 /// An entry in the queue for a name.
@@ -84,7 +84,7 @@ impl LockQueue {
         let EtcdContext { caller, machine, .. } = &*self.0;
         caller.check_grant(self.0.node(), machine).map_err(|refusal| status::of_refusal(&refusal))?;
         let granted = caller.through(self.0.node()).grant_lease(machine, lifetime_ms(SESSION_S), 0).await;
-        granted.map(|id| id as i64).map_err(|why| to_status(&why))
+        granted.map(|id| id as i64).map_err(to_status)
     }
 
     async fn answer(&self, kind: Kind, request: &[u8]) -> Result<Answer, Status> {
@@ -94,13 +94,13 @@ impl LockQueue {
     /// Applies a transaction. Its answer has a complete header.
     pub async fn txn(&self, txn: &TxnRequest) -> Result<TxnResponse, Status> {
         let answer = self.answer(Kind::Txn, &txn.encode_to_vec()).await?;
-        TxnResponse::decode(&*answer.into_bytes()).map_err(|why| unexpected_response(&why))
+        TxnResponse::decode(&*answer.into_bytes()).map_err(unexpected_response)
     }
 
     /// Reads keys, linearizably.
     pub async fn range(&self, range: &RangeRequest) -> Result<RangeResponse, Status> {
         let answer = self.answer(Kind::Range, &range.encode_to_vec()).await?;
-        RangeResponse::decode(&*answer.into_bytes()).map_err(|why| unexpected_response(&why))
+        RangeResponse::decode(&*answer.into_bytes()).map_err(unexpected_response)
     }
 
     /// Deletes a key, and returns the header of the answer.
@@ -108,7 +108,7 @@ impl LockQueue {
         let request = DeleteRangeRequest { key: key.to_vec(), ..DeleteRangeRequest::default() };
         let answer = self.0.apply(Kind::DeleteRange, &request.encode_to_vec()).await;
         let answer = answer.map_err(status::of_client_inside)?;
-        let deleted = DeleteRangeRequest::answer(&answer).map_err(|why| unexpected_response(&why))?;
+        let deleted = DeleteRangeRequest::answer(&answer).map_err(unexpected_response)?;
         Ok(deleted.header.map(|header| self.0.header_at(header.revision)))
     }
 
@@ -135,7 +135,7 @@ impl LockQueue {
         if done.succeeded {
             return Ok(QueueEntry { key, revision, value: value.to_vec() });
         }
-        let found = found(&done).ok_or_else(|| unexpected_response(&"a transaction without its answer"))?;
+        let found = found(&done).ok_or_else(|| unexpected_response("a transaction without its answer"))?;
         Ok(QueueEntry { key, revision: found.create_revision, value: found.value })
     }
 
@@ -166,13 +166,13 @@ impl LockQueue {
 
     /// Waits until a key that existed at a revision is deleted.
     async fn wait_deleted(&self, key: Vec<u8>, revision: i64) -> Result<(), Status> {
-        let span = KeySpan::key(key).map_err(|why| to_status(&why))?;
-        let selection = Selection::new(span, false, true).map_err(|why| to_status(&why))?;
+        let span = KeySpan::key(key).map_err(to_status)?;
+        let selection = Selection::new(span, false, true).map_err(to_status)?;
         let from = Some(Revision(revision.unsigned_abs() + 1));
         let spec = WatchSpec { selection, from, progress: false, previous: false };
-        let mut watch = self.0.node().watch(&self.0.machine, spec).await.map_err(|why| to_status(&why))?;
+        let mut watch = self.0.node().watch(&self.0.machine, spec).await.map_err(to_status)?;
         loop {
-            if let Watched::Events(_) = watch.next().await.map_err(|why| to_status(&why))? {
+            if let Watched::Events(_) = watch.next().await.map_err(to_status)? {
                 return Ok(());
             }
         }

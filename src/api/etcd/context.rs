@@ -84,7 +84,7 @@ impl EtcdContext {
     /// The status of the machine, as far as this node knows.
     pub(super) async fn state(&self) -> Result<messages::StatusResponse, Status> {
         let answer = self.query(Kind::Status, &[], STALE).await?;
-        messages::StatusRequest::answer(&answer).map_err(|why| unexpected_response(&why))
+        messages::StatusRequest::answer(&answer).map_err(unexpected_response)
     }
 
     /// Waits for `answer`, but no longer than until the server stops.
@@ -157,6 +157,6 @@ pub(super) fn revision_of(revision: Revision) -> i64 {
 }
 
 /// The error for an answer of the machine that cannot be decoded.
-pub(super) fn unexpected_response(why: &dyn std::fmt::Display) -> Status {
+pub(super) fn unexpected_response(why: impl std::fmt::Display) -> Status {
     Status::internal(status::ours(format_args!("the machine's answer does not read: {why}")))
 }

@@ -1,17 +1,18 @@
 //! etcd's service `Election`: the candidate that is first in the queue for a name leads. The value of its key
 //! is what it proclaims.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use crate::kv::messages::{
     DeleteRangeRequest, KeyValue, PutRequest, Request as Step, ResponseHeader, TxnRequest,
 };
-use futures_util::stream::{self, Stream};
+use futures_util::stream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::concurrency::{LockQueue, QueueEntry, created_at, prefix, step, to_status};
 use super::context::EtcdContext;
+use crate::api::GrpcResult;
 use crate::id::Revision;
 use crate::node::types::{KeySpan, WatchSpec, Watched};
 use crate::node::watches::Watch;
@@ -21,16 +22,11 @@ use crate::proto::etcd::v3electionpb::election_server::Election;
 /// Implements etcd's service `Election`.
 pub struct ElectionService(pub(super) Arc<EtcdContext>);
 
-type Observed = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Election for ElectionService {
-    type ObserveStream = Observed;
+    type ObserveStream = BoxStream<pb::LeaderResponse>;
 
-    async fn campaign(
-        &self,
-        request: Request<pb::CampaignRequest>,
-    ) -> Result<Response<pb::CampaignResponse>, Status> {
+    async fn campaign(&self, request: Request<pb::CampaignRequest>) -> GrpcResult<pb::CampaignResponse> {
         let store = LockQueue(self.0.called_by(request.extensions()));
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
         let lease = store.lease(lease).await?;
@@ -44,10 +40,7 @@ impl Election for ElectionService {
         Ok(Response::new(pb::CampaignResponse { header, leader: Some(leader) }))
     }
 
-    async fn proclaim(
-        &self,
-        request: Request<pb::ProclaimRequest>,
-    ) -> Result<Response<pb::ProclaimResponse>, Status> {
+    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> GrpcResult<pb::ProclaimResponse> {
         let store = LockQueue(self.0.called_by(request.extensions()));
         let pb::ProclaimRequest { leader, value } = request.into_inner();
         let leader = named(leader)?;
@@ -55,10 +48,7 @@ impl Election for ElectionService {
         Ok(Response::new(pb::ProclaimResponse { header }))
     }
 
-    async fn leader(
-        &self,
-        request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<pb::LeaderResponse>, Status> {
+    async fn leader(&self, request: Request<pb::LeaderRequest>) -> GrpcResult<pb::LeaderResponse> {
         let store = LockQueue(self.0.called_by(request.extensions()));
         let found = store.first(&prefix(&request.get_ref().name)).await?;
         match found.kvs.into_iter().next() {
@@ -67,7 +57,7 @@ impl Election for ElectionService {
         }
     }
 
-    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Observed>, Status> {
+    async fn observe(&self, request: Request<pb::LeaderRequest>) -> GrpcResult<Self::ObserveStream> {
         let observer = Observer {
             store: LockQueue(self.0.called_by(request.extensions())),
             prefix: prefix(&request.get_ref().name),
@@ -81,10 +71,7 @@ impl Election for ElectionService {
         Ok(Response::new(Box::pin(leaders)))
     }
 
-    async fn resign(
-        &self,
-        request: Request<pb::ResignRequest>,
-    ) -> Result<Response<pb::ResignResponse>, Status> {
+    async fn resign(&self, request: Request<pb::ResignRequest>) -> GrpcResult<pb::ResignResponse> {
         let store = LockQueue(self.0.called_by(request.extensions()));
         let leader = named(request.into_inner().leader)?;
         let delete = DeleteRangeRequest { key: leader.key.to_vec(), ..DeleteRangeRequest::default() };
@@ -160,15 +147,14 @@ impl Observer {
         let mut watch = match self.watch.take() {
             Some(watch) => watch,
             None => {
-                let spec =
-                    WatchSpec::of(KeySpan::prefix(self.prefix.clone()).map_err(|why| to_status(&why))?);
+                let spec = WatchSpec::of(KeySpan::prefix(self.prefix.clone()).map_err(to_status)?);
                 let spec = WatchSpec { from: Some(seen.next()), ..spec };
                 let etcd = &self.store.0;
-                etcd.node().watch(&etcd.machine, spec).await.map_err(|why| to_status(&why))?
+                etcd.node().watch(&etcd.machine, spec).await.map_err(to_status)?
             }
         };
         loop {
-            match watch.next().await.map_err(|why| to_status(&why))? {
+            match watch.next().await.map_err(to_status)? {
                 Watched::Events(events) if events.revision > seen => break,
                 Watched::Events(_) | Watched::Progress(_) => {}
             }

@@ -43,6 +43,7 @@ use tonic::{Status, Streaming};
 use self::convert::{Messages, to_json};
 use self::health::Check;
 use crate::api::console::transcode::{DynamicCodec, http_status};
+use crate::api::sites::is_grpc;
 use crate::api::socket::ClientInfo;
 
 /// Maximum size of a request's JSON: etcd's limit of 2 MiB in base64, and as much again.
@@ -106,41 +107,29 @@ impl Gateway {
         let Some(call) = call.filter(|_| request.method() == Method::POST) else {
             return refusal(&Status::unimplemented("Method Not Allowed"), false);
         };
-        let answer = match (call.method.is_client_streaming(), call.method.is_server_streaming()) {
-            (false, false) => self.unary(call, request).await,
-            (false, true) => self.stream_of_one(call, request).await,
-            (true, _) => self.stream_of_many(call, request).await,
-        };
-        answer.unwrap_or_else(|status| refusal(&status, false))
+        self.forward(call, request).await.unwrap_or_else(|status| refusal(&status, false))
     }
 
-    /// A client of the services for one call. Answers may have any size: the services bound them.
-    fn client(&self) -> Grpc<Router> {
-        Grpc::new(self.grpc.clone()).max_decoding_message_size(usize::MAX)
-    }
-
-    async fn unary(&self, call: &Call, request: Request) -> Result<Response, Status> {
+    /// Passes a request to its service, and converts the answers.
+    async fn forward(&self, call: &Call, request: Request) -> Result<Response, Status> {
+        let (path, codec) = (call.path.clone(), DynamicCodec(call.method.output()));
+        // Answers may have any size: the services bound them.
+        let mut client = Grpc::new(self.grpc.clone()).max_decoding_message_size(usize::MAX);
+        if call.method.is_client_streaming() {
+            let (parts, body) = request.into_parts();
+            let (complaint, complained) = oneshot::channel();
+            let messages = Messages::new(call.method.input(), body, complaint).into_stream();
+            let request = passed_on(&parts, messages)?;
+            let answers = client.streaming(request, path, codec).await;
+            return Ok(lines(answers, Some(complained)).await);
+        }
         let request = one_message(call, request).await?;
-        let codec = DynamicCodec::new(call.method.output());
-        let answer = self.client().unary(request, call.path.clone(), codec).await?;
+        if call.method.is_server_streaming() {
+            let answers = client.server_streaming(request, path, codec).await;
+            return Ok(lines(answers, None).await);
+        }
+        let answer = client.unary(request, path, codec).await?;
         Ok(answered(to_json(answer.get_ref())?.into()))
-    }
-
-    async fn stream_of_one(&self, call: &Call, request: Request) -> Result<Response, Status> {
-        let request = one_message(call, request).await?;
-        let codec = DynamicCodec::new(call.method.output());
-        let answers = self.client().server_streaming(request, call.path.clone(), codec).await;
-        Ok(lines(answers, None).await)
-    }
-
-    async fn stream_of_many(&self, call: &Call, request: Request) -> Result<Response, Status> {
-        let (parts, body) = request.into_parts();
-        let (complaint, complained) = oneshot::channel();
-        let messages = Messages::new(call.method.input(), body, complaint).into_stream();
-        let request = passed_on(&parts, messages)?;
-        let codec = DynamicCodec::new(call.method.output());
-        let answers = self.client().streaming(request, call.path.clone(), codec).await;
-        Ok(lines(answers, Some(complained)).await)
     }
 }
 
@@ -286,8 +275,7 @@ async fn not_allowed() -> Response {
 
 /// Refuses an unknown path, in the form that the client expects.
 async fn unknown(request: Request) -> Response {
-    let content = request.headers().get(header::CONTENT_TYPE);
-    if content.is_some_and(|content| content.as_bytes().starts_with(b"application/grpc")) {
+    if is_grpc(&request) {
         let path = request.uri().path().trim_start_matches('/');
         let service = path.rsplit_once('/').map_or(path, |(service, _)| service);
         return Status::unimplemented(format!("unknown service {service}")).into_http();

@@ -1,25 +1,23 @@
 //! etcd's service `KV`: passes requests to the machine unchanged, and completes the header of its answers.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use crate::kv::Kind;
 use crate::kv::messages::{RangeRequest, SortOrder, SortTarget};
 use bytes::{BufMut, Bytes};
-use futures_util::future::BoxFuture;
 use futures_util::stream;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::body::Body;
-use tonic::codegen::{Body as HttpBody, StdError, http};
-use tonic::server::{ServerStreamingService, UnaryService};
+use tonic::codegen::{Body as HttpBody, BoxStream, StdError, http};
 use tonic::{Request, Response, Status};
+use tower::service_fn;
 
 use super::context::{EtcdContext, consistency};
 use super::methods::{Form, unknown_method};
 use super::pages::is_too_large;
 use super::raw::{self, Answer, Encode, RawService};
+use crate::api::GrpcResult;
 use crate::api::transport::unary;
 
 /// Implements etcd's service `KV`.
@@ -51,7 +49,10 @@ impl RawService for KvService {
         async move {
             match kind {
                 Ok(_) if streams => {
-                    Box::pin(raw::grpc::<Part>().server_streaming(RangeStream(etcd), request)).await
+                    let service = service_fn(move |request: Request<Bytes>| {
+                        range_stream(etcd.called_by(request.extensions()), request.into_inner())
+                    });
+                    Box::pin(raw::grpc::<Part>().server_streaming(service, request)).await
                 }
                 Ok(kind) => {
                     let (head, body) = request.into_parts();
@@ -68,7 +69,10 @@ impl RawService for KvService {
                         }
                         Err(body) => {
                             let request = http::Request::from_parts(head, body);
-                            Box::pin(raw::grpc::<Answer>().unary(Unary { etcd, kind }, request)).await
+                            let service = service_fn(move |request: Request<Bytes>| {
+                                single(etcd.called_by(request.extensions()), kind, request.into_inner())
+                            });
+                            Box::pin(raw::grpc::<Answer>().unary(service, request)).await
                         }
                     }
                 }
@@ -78,22 +82,9 @@ impl RawService for KvService {
     }
 }
 
-struct Unary {
-    etcd: Arc<EtcdContext>,
-    kind: Kind,
-}
-
-impl UnaryService<Bytes> for Unary {
-    type Response = Answer;
-    type Future = BoxFuture<'static, Result<Response<Answer>, Status>>;
-
-    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let (etcd, kind) = (self.etcd.called_by(request.extensions()), self.kind);
-        Box::pin(async move {
-            let request = request.into_inner();
-            etcd.answer(kind, &request).await.map(Response::new)
-        })
-    }
+/// Answers a single request that the gRPC library has read.
+async fn single(etcd: Arc<EtcdContext>, kind: Kind, request: Bytes) -> GrpcResult<Answer> {
+    etcd.answer(kind, &request).await.map(Response::new)
 }
 
 /// The field of a `RangeRequest` that says how fresh its answer must be.
@@ -184,7 +175,12 @@ const PART_BYTES: usize = 1_536 << 10;
 const RANGE_KVS: u32 = 2;
 
 /// Answers a range as a stream: the keys in parts, and the header, the count and `more` with the last.
-struct RangeStream(Arc<EtcdContext>);
+async fn range_stream(etcd: Arc<EtcdContext>, request: Bytes) -> GrpcResult<BoxStream<Part>> {
+    check_streamed(&shape(Form::Stream, &request)?)?;
+    let parts = etcd.answer(Kind::Range, &request).await?.into_parts(RANGE_KVS, PART_BYTES);
+    let parts: BoxStream<Part> = Box::pin(stream::iter(parts.into_iter().map(|part| Ok(Part(part)))));
+    Ok(Response::new(parts))
+}
 
 /// Refuses a range that etcd does not stream, unless the machine will refuse it for another reason.
 fn check_streamed(request: &RangeRequest) -> Result<(), Status> {
@@ -220,24 +216,6 @@ impl Encode for Part {
         encode_key(1, WireType::LengthDelimited, out);
         encode_varint(answer.len() as u64, out);
         out.put_slice(&answer);
-    }
-}
-
-type Parts = Pin<Box<dyn stream::Stream<Item = Result<Part, Status>> + Send>>;
-
-impl ServerStreamingService<Bytes> for RangeStream {
-    type Response = Part;
-    type ResponseStream = Parts;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Parts>, Status>> + Send>>;
-
-    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let etcd = self.0.called_by(request.extensions());
-        Box::pin(async move {
-            let request = request.into_inner();
-            check_streamed(&shape(Form::Stream, &request)?)?;
-            let parts = etcd.answer(Kind::Range, &request).await?.into_parts(RANGE_KVS, PART_BYTES);
-            Ok(Response::new(Box::pin(stream::iter(parts.into_iter().map(|part| Ok(Part(part))))) as Parts))
-        })
     }
 }
 

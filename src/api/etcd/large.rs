@@ -37,7 +37,7 @@ const KEY_OVERHEAD_BYTES: usize = 100;
 impl EtcdContext {
     /// Answers a range that is too large for one answer of the machine.
     pub(super) async fn large_range(&self, request: &[u8]) -> Result<Bytes, Status> {
-        let request = RangeRequest::decode(request).map_err(|why| unexpected_response(&why))?;
+        let request = RangeRequest::decode(request).map_err(unexpected_response)?;
         for _ in 1..RANGE_ATTEMPTS {
             match self.range_in_pages(request.clone()).await {
                 Err(why) if request.revision <= 0 && status::COMPACTED.is(&why) => {}
@@ -50,7 +50,7 @@ impl EtcdContext {
     async fn range_in_pages(&self, mut request: RangeRequest) -> Result<Bytes, Status> {
         let count = RangeRequest { count_only: true, ..request.clone() }.encode_to_vec();
         let answer = self.query(Kind::Range, &count, consistency(request.serializable)).await?;
-        let counted = RangeRequest::answer(&answer).map_err(|why| unexpected_response(&why))?;
+        let counted = RangeRequest::answer(&answer).map_err(unexpected_response)?;
         if request.revision <= 0 {
             // Clients watch from the header's revision on, so all pages are of that one.
             request.revision = counted.header.unwrap_or_default().revision;
@@ -72,7 +72,7 @@ impl EtcdContext {
     /// `why`, with which the machine refused the whole deletion, if that is of a single key; otherwise those
     /// of any change. Keys that were deleted before an error stay deleted.
     pub(super) async fn large_delete(&self, request: &[u8], why: Status) -> Result<Bytes, Status> {
-        let mut rest = DeleteRangeRequest::decode(request).map_err(|why| unexpected_response(&why))?;
+        let mut rest = DeleteRangeRequest::decode(request).map_err(unexpected_response)?;
         if rest.range_end.is_empty() {
             return Err(why);
         }
@@ -89,9 +89,7 @@ impl EtcdContext {
                     part_keys = keys / 2;
                     continue;
                 }
-                answered => {
-                    DeleteRangeRequest::answer(&answered?).map_err(|why| unexpected_response(&why))?
-                }
+                answered => DeleteRangeRequest::answer(&answered?).map_err(unexpected_response)?,
             };
             part_keys = PART_KEYS.min(keys + keys / 4 + 1);
             bytes += done.prev_kvs.iter().map(size).sum::<usize>();

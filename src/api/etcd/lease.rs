@@ -1,16 +1,17 @@
 //! etcd's service `Lease`, in seconds where the machine counts milliseconds. Deadlines are in the log's time.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::stream::{self, Stream, StreamExt};
+use futures_util::stream::{self, StreamExt};
+use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::context::{EtcdContext, revision_of};
 use super::methods::Form;
 use super::status;
 use crate::access::Right;
+use crate::api::GrpcResult;
 use crate::api::audit::StreamEntries;
 use crate::api::auth::Caller;
 use crate::error::Error;
@@ -44,16 +45,11 @@ pub fn lifetime_ms(seconds: u64) -> u64 {
 /// Implements etcd's service `Lease`.
 pub struct LeaseService(pub(super) Arc<EtcdContext>);
 
-type KeepAlives = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Lease for LeaseService {
-    type LeaseKeepAliveStream = KeepAlives;
+    type LeaseKeepAliveStream = BoxStream<LeaseKeepAliveResponse>;
 
-    async fn lease_grant(
-        &self,
-        request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> GrpcResult<LeaseGrantResponse> {
         let caller = Caller::of(request.extensions());
         let LeaseGrantRequest { ttl, id } = request.into_inner();
         caller.check_grant(self.0.node(), &self.0.machine).map_err(|refusal| status::of_refusal(&refusal))?;
@@ -72,10 +68,7 @@ impl Lease for LeaseService {
         Ok(Response::new(LeaseGrantResponse { header, id: id as i64, ttl, error: String::new() }))
     }
 
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+    async fn lease_revoke(&self, request: Request<LeaseRevokeRequest>) -> GrpcResult<LeaseRevokeResponse> {
         let caller = Caller::of(request.extensions());
         let id = request.into_inner().id as u64;
         caller.check_revoke(self.0.node(), &self.0.machine, id).await.map_err(|why| match why {
@@ -93,7 +86,7 @@ impl Lease for LeaseService {
     async fn lease_keep_alive(
         &self,
         requests: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<KeepAlives>, Status> {
+    ) -> GrpcResult<Self::LeaseKeepAliveStream> {
         let etcd = self.0.called_by(requests.extensions());
         // Renewals that arrived while others were in flight are sent together.
         let arrived = requests.into_inner().ready_chunks(RENEWALS_MAX);
@@ -109,7 +102,7 @@ impl Lease for LeaseService {
     async fn lease_time_to_live(
         &self,
         request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+    ) -> GrpcResult<LeaseTimeToLiveResponse> {
         let caller = Caller::of(request.extensions());
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let (node, machine) = (self.0.node(), &self.0.machine);
@@ -139,10 +132,7 @@ impl Lease for LeaseService {
         Ok(Response::new(answer))
     }
 
-    async fn lease_leases(
-        &self,
-        request: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
+    async fn lease_leases(&self, request: Request<LeaseLeasesRequest>) -> GrpcResult<LeaseLeasesResponse> {
         Caller::of(request.extensions())
             .check_all_leases(self.0.node(), &self.0.machine)
             .map_err(|refusal| status::of_refusal(&refusal))?;
@@ -191,12 +181,11 @@ impl EtcdContext {
             Ok(lives) => lives.into_iter(),
             Err(why) => return vec![Err(self.leader_error(&why))],
         };
-        let answer = |request: LeaseKeepAliveRequest| LeaseKeepAliveResponse {
+        let mut answer = |request: LeaseKeepAliveRequest| LeaseKeepAliveResponse {
             header,
             id: request.id,
             ttl: (lives.next().unwrap_or_default() / 1_000) as i64,
         };
-        let mut answer = answer;
         let unread = |why| Form::Stream.to_etcd_status(why);
         requests.into_iter().map(|request| request.map(&mut answer).map_err(unread)).collect()
     }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::concurrency::LockQueue;
 use super::context::EtcdContext;
+use crate::api::GrpcResult;
 use crate::proto::etcd::v3lockpb as pb;
 use crate::proto::etcd::v3lockpb::lock_server::Lock;
 
@@ -14,7 +15,7 @@ pub struct LockService(pub(super) Arc<EtcdContext>);
 
 #[tonic::async_trait]
 impl Lock for LockService {
-    async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
+    async fn lock(&self, request: Request<pb::LockRequest>) -> GrpcResult<pb::LockResponse> {
         let store = LockQueue(self.0.called_by(request.extensions()));
         let pb::LockRequest { name, lease } = request.into_inner();
         let lease = store.lease(lease).await?;
@@ -23,10 +24,7 @@ impl Lock for LockService {
         Ok(Response::new(pb::LockResponse { header, key: entry.key.into() }))
     }
 
-    async fn unlock(
-        &self,
-        request: Request<pb::UnlockRequest>,
-    ) -> Result<Response<pb::UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<pb::UnlockRequest>) -> GrpcResult<pb::UnlockResponse> {
         let store = LockQueue(self.0.called_by(request.extensions()));
         let header = store.delete(&request.get_ref().key).await?;
         Ok(Response::new(pb::UnlockResponse { header }))

@@ -1,16 +1,16 @@
 //! etcd's service `Maintenance`: status, hashes and snapshots. The node maintains its storage itself, so
 //! there is nothing to defragment, and no quota that could raise an alarm.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::stream::Stream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::context::EtcdContext;
 use super::pages::Pages;
-use super::{VERSION, snapshot, status};
+use super::{CLUSTER_VERSION, VERSION, snapshot, status};
 use crate::access::{Keys, Right};
+use crate::api::GrpcResult;
 use crate::error::Error;
 use crate::id::NodeId;
 use crate::node::types::ReplicaLog;
@@ -27,13 +27,11 @@ const NEVER_COMPACTED: i64 = -1;
 /// Implements etcd's service `Maintenance`.
 pub struct MaintenanceService(pub(super) Arc<EtcdContext>);
 
-type Snapshot = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
-    type SnapshotStream = Snapshot;
+    type SnapshotStream = BoxStream<pb::SnapshotResponse>;
 
-    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
+    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> GrpcResult<pb::AlarmResponse> {
         if request.get_ref().action() == AlarmAction::Activate {
             return Err(Status::unimplemented(status::ours("there are no alarms that a client could raise")));
         }
@@ -46,7 +44,7 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::AlarmResponse { header: self.0.header().await?, alarms }))
     }
 
-    async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
+    async fn status(&self, _: Request<pb::StatusRequest>) -> GrpcResult<pb::StatusResponse> {
         let etcd = &self.0;
         let (log, leader) = etcd.standing().await.map_err(|why| status::of(&why))?;
         let disk = etcd.node().report().await.disk.unwrap_or_default();
@@ -65,30 +63,24 @@ impl Maintenance for MaintenanceService {
             errors,
             db_size_in_use: disk.state_bytes as i64,
             is_learner: log.role == "learner",
-            storage_version: storage_version(),
+            storage_version: CLUSTER_VERSION.to_owned(),
             db_size_quota: 0,
             downgrade_info: Some(pb::DowngradeInfo::default()),
         }))
     }
 
-    async fn defragment(
-        &self,
-        _: Request<pb::DefragmentRequest>,
-    ) -> Result<Response<pb::DefragmentResponse>, Status> {
+    async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> GrpcResult<pb::DefragmentResponse> {
         Ok(Response::new(pb::DefragmentResponse::default()))
     }
 
-    async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
+    async fn hash(&self, _: Request<pb::HashRequest>) -> GrpcResult<pb::HashResponse> {
         let (revision, hash) = self.0.as_node().hash_at(0).await?;
         let header = Some(self.0.header_at(revision));
         Ok(Response::new(pb::HashResponse { header, hash }))
     }
 
     /// As in etcd, a negative revision gives the hash of an empty store.
-    async fn hash_kv(
-        &self,
-        request: Request<pb::HashKvRequest>,
-    ) -> Result<Response<pb::HashKvResponse>, Status> {
+    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> GrpcResult<pb::HashKvResponse> {
         let (hash_revision, hash) = match request.get_ref().revision {
             before_all if before_all < 0 => (before_all, crc32fast::hash(HASHED_FIRST)),
             asked => self.0.as_node().hash_at(asked).await?,
@@ -104,7 +96,7 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Snapshot>, Status> {
+    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> GrpcResult<Self::SnapshotStream> {
         let etcd = self.0.called_by(request.extensions());
         etcd.caller
             .check_keys(etcd.node(), Right::Read, &etcd.machine, [Keys::ALL])
@@ -115,7 +107,7 @@ impl Maintenance for MaintenanceService {
     async fn move_leader(
         &self,
         request: Request<pb::MoveLeaderRequest>,
-    ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
+    ) -> GrpcResult<pb::MoveLeaderResponse> {
         let (etcd, node) = (&self.0, self.0.node());
         if etcd.replica().and_then(|replica| replica.leader) != Some(node.id()) {
             return Err(status::NOT_LEADER.into());
@@ -133,10 +125,7 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::MoveLeaderResponse::default()))
     }
 
-    async fn downgrade(
-        &self,
-        request: Request<pb::DowngradeRequest>,
-    ) -> Result<Response<pb::DowngradeResponse>, Status> {
+    async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> GrpcResult<pb::DowngradeResponse> {
         match request.get_ref().action() {
             DowngradeAction::Cancel => Err(status::NO_DOWNGRADE.into()),
             DowngradeAction::Validate | DowngradeAction::Enable => Err(Status::unimplemented(status::ours(
@@ -144,12 +133,6 @@ impl Maintenance for MaintenanceService {
             ))),
         }
     }
-}
-
-/// etcd's name for the version of its files: the first two numbers of [`VERSION`], and a 0.
-pub(super) fn storage_version() -> String {
-    let minor = VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor);
-    format!("{minor}.0")
 }
 
 impl EtcdContext {

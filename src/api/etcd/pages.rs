@@ -60,9 +60,7 @@ impl<'f> Pages<'f> {
                 _ => Consistency::Linearizable,
             };
             match self.etcd.query(Kind::Range, &request.encode_to_vec(), consistency).await {
-                Ok(answer) => {
-                    break RangeRequest::answer(&answer).map_err(|why| unexpected_response(&why))?;
-                }
+                Ok(answer) => break RangeRequest::answer(&answer).map_err(unexpected_response)?,
                 Err(why) if is_too_large(&why) && request.limit > 1 => self.page_keys = request.limit / 2,
                 Err(why) => return Err(why),
             }

@@ -1,7 +1,6 @@
 //! gRPC services that pass messages on as bytes, instead of decoding them.
 
 use std::convert::Infallible;
-use std::future::Future;
 use std::marker::PhantomData;
 use std::task::{Context, Poll};
 
@@ -68,7 +67,7 @@ where
 /// Reads the messages of a call from the connection, and writes the answers.
 pub fn grpc<T: Encode>() -> Grpc<RawCodec<T>> {
     // The limit counts twice: for a message as it arrives, and after decompression.
-    Grpc::new(RawCodec::default()).accept_compressed(Gzip).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    Grpc::new(RawCodec(PhantomData)).accept_compressed(Gzip).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// An answer of the machine, with its header completed.
@@ -165,24 +164,18 @@ fn small_buffers() -> BufferSettings {
 /// Codec for requests as bytes, and answers that encode themselves.
 pub struct RawCodec<T>(PhantomData<T>);
 
-impl<T> Default for RawCodec<T> {
-    fn default() -> RawCodec<T> {
-        RawCodec(PhantomData)
-    }
-}
-
 impl<T: Encode> Codec for RawCodec<T> {
     type Encode = T;
     type Decode = Bytes;
     type Encoder = RawCodec<T>;
-    type Decoder = RawDecoder;
+    type Decoder = RawCodec<T>;
 
     fn encoder(&mut self) -> RawCodec<T> {
-        RawCodec::default()
+        RawCodec(PhantomData)
     }
 
-    fn decoder(&mut self) -> RawDecoder {
-        RawDecoder
+    fn decoder(&mut self) -> RawCodec<T> {
+        RawCodec(PhantomData)
     }
 }
 
@@ -200,10 +193,7 @@ impl<T: Encode> Encoder for RawCodec<T> {
     }
 }
 
-/// Returns each message as its bytes.
-pub struct RawDecoder;
-
-impl Decoder for RawDecoder {
+impl<T> Decoder for RawCodec<T> {
     type Item = Bytes;
     type Error = Status;
 

@@ -5,7 +5,6 @@
 //! A call that begins without a leader is refused. A stream ends only after some time without a leader,
 //! because restarting it costs more than waiting for an election.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

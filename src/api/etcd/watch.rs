@@ -6,7 +6,6 @@
 //! another node. The end of the client's token ends the stream in the same way, so that it logs in again.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -137,11 +136,11 @@ struct ProgressRequest {
 }
 
 /// All watches of a stream.
-pub struct WatchStream<R> {
+pub struct WatchStream {
     etcd: Arc<EtcdContext>,
     rights: WatchRights<i64>,
     /// None when no more requests will come.
-    requests: Option<R>,
+    requests: Option<Streaming<Bytes>>,
     stopping: Stopping,
     /// Woken by `rights`, `requests` and `stopping`, which are rare beside events.
     control: Wakeup,
@@ -160,11 +159,8 @@ pub struct WatchStream<R> {
     last: Option<Status>,
 }
 
-impl<R> WatchStream<R>
-where
-    R: Stream<Item = Result<Bytes, Status>> + Unpin,
-{
-    fn new(etcd: Arc<EtcdContext>, requests: R) -> WatchStream<R> {
+impl WatchStream {
+    fn new(etcd: Arc<EtcdContext>, requests: Streaming<Bytes>) -> WatchStream {
         WatchStream {
             stopping: etcd.context.stopping(),
             rights: WatchRights::new(etcd.node().clone(), etcd.caller.clone()),
@@ -201,7 +197,7 @@ where
     fn take(&mut self, request: &[u8]) {
         let request = match pb::WatchRequest::decode(request) {
             Ok(request) => request,
-            Err(why) => return self.end(Some(Form::Stream.unreadable(why))),
+            Err(why) => return self.end(Form::Stream.unreadable(why)),
         };
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
@@ -336,7 +332,7 @@ where
             _ => "authentication was enabled: log in",
         };
         self.answers.clear();
-        self.end(Some(status::retry_login(why)));
+        self.end(status::retry_login(why));
     }
 
     /// Handles an update while no answers are queued. Returns the answer that is next, unless it is queued.
@@ -398,7 +394,7 @@ where
             Error::Invalid(_) | Error::TooLarge(_) | Error::Overloaded(_) if !began => {
                 self.refuse(status::ours(why));
             }
-            passing => self.end(Some(status::of(passing))),
+            passing => self.end(status::of(passing)),
         }
     }
 
@@ -411,7 +407,7 @@ where
         self.end_lost(context);
         let goes_on = self.requests.is_some() || !self.watches.is_empty();
         if goes_on && self.stopping.as_mut().poll(context).is_ready() {
-            self.end(Some(status::STOPPED.into()));
+            self.end(status::STOPPED.into());
         }
     }
 
@@ -422,7 +418,7 @@ where
         {
             match Pin::new(requests).poll_next(context) {
                 Poll::Ready(Some(Ok(request))) => self.take(&request),
-                Poll::Ready(Some(Err(status))) => self.end(Some(status)),
+                Poll::Ready(Some(Err(status))) => self.end(status),
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => return,
             }
@@ -430,18 +426,15 @@ where
     }
 
     /// Stops reading requests, and ends all watches.
-    fn end(&mut self, last: Option<Status>) {
+    fn end(&mut self, last: Status) {
         self.requests = None;
         self.watches.end_all();
         self.beginning = None;
-        self.last = last;
+        self.last = Some(last);
     }
 }
 
-impl<R> Stream for WatchStream<R>
-where
-    R: Stream<Item = Result<Bytes, Status>> + Unpin,
-{
+impl Stream for WatchStream {
     type Item = Result<WatchAnswer, Status>;
 
     /// Sends queued answers first; polls the watches only when there are none.

@@ -45,9 +45,6 @@ pub async fn serve(mut port: Port, pages: Router, guard: ApiGuard, context: Arc<
     let mut connections = Connections::new(fd_limit::for_http(context.limits.http_connections_max));
     let api = Arc::new(HttpApi { context, guard });
     let start = |connections: &mut Connections, stream: TcpStream| {
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "cannot set TCP_NODELAY");
-        }
         let socket = ClientSocket::new(stream, port.tls.as_ref());
         connections.add(socket.client(), |connection| {
             serve_connection(socket, Arc::new(Handler { api: api.clone(), pages: pages.clone(), connection }))

@@ -332,6 +332,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;
+    use crate::api::transport::write_coalescing::CoalescingStream;
 
     const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
@@ -371,21 +372,8 @@ mod tests {
     /// Sends `connection`, which has `count` requests, to an h2 server in pieces. Returns the authority and
     /// the header `x` of each request.
     async fn served(connection: Vec<u8>, piece: usize, count: usize) -> Vec<(String, Option<String>)> {
-        struct Corrected(tokio::io::DuplexStream, Requests);
-
-        impl AsyncRead for Corrected {
-            fn poll_read(
-                mut self: Pin<&mut Self>,
-                context: &mut Context<'_>,
-                into: &mut ReadBuf<'_>,
-            ) -> Poll<io::Result<()>> {
-                let Corrected(stream, requests) = &mut *self;
-                requests.poll_read(Pin::new(stream), context, into)
-            }
-        }
-
         let (mut client, server) = duplex(1 << 20);
-        let mut corrected = Corrected(server, Requests::default());
+        let mut corrected = CoalescingStream::new(server);
         let (mut near, far) = duplex(1 << 20);
         tokio::spawn(async move {
             for piece in connection.chunks(piece) {

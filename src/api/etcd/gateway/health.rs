@@ -38,11 +38,6 @@ impl Check {
             Check::LinearizableRead => "linearizable_read",
         }
     }
-
-    /// Runs the check. An error says why it failed.
-    async fn run(self, grpc: &Router) -> Result<(), Status> {
-        read(grpc, self == Check::SerializableRead).await
-    }
 }
 
 /// The versions that clients adapt to.
@@ -84,7 +79,7 @@ pub async fn checks(grpc: &Router, checks: &[Check], uri: Uri) -> Response {
     for check in checks.iter().filter(|check| !is_excluded(check)) {
         let name = check.name();
         // Writing to a string cannot fail.
-        let _ = match check.run(grpc).await {
+        let _ = match send(grpc, read_request(*check == Check::SerializableRead)).await {
             Ok(()) => writeln!(report, "[+]{name} ok"),
             Err(why) => {
                 failed = true;
@@ -105,10 +100,6 @@ pub async fn checks(grpc: &Router, checks: &[Check], uri: Uri) -> Response {
 fn parameters(uri: &Uri) -> impl Iterator<Item = (&str, &str)> {
     let parts = uri.query().unwrap_or_default().split('&');
     parts.map(|part| part.split_once('=').unwrap_or((part, "")))
-}
-
-async fn read(grpc: &Router, serializable: bool) -> Result<(), Status> {
-    send(grpc, read_request(serializable)).await
 }
 
 fn read_request(serializable: bool) -> Request<RangeRequest> {

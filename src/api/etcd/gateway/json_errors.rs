@@ -58,8 +58,8 @@ impl<'t> Scan<'t> {
         let start = self.at;
         match first {
             _ if depth > DEPTH_MAX => return Err("exceeded max depth".to_owned()),
-            b'{' => self.object(depth)?,
-            b'[' => self.array(depth)?,
+            b'{' => self.elements(b'}', depth)?,
+            b'[' => self.elements(b']', depth)?,
             b'"' => self.string()?,
             b'-' | b'0'..=b'9' => self.number()?,
             b't' => self.literal("true")?,
@@ -72,17 +72,22 @@ impl<'t> Scan<'t> {
         Ok(&self.text[start..self.at])
     }
 
-    fn object(&mut self, depth: usize) -> Result<(), String> {
+    /// Consumes an object or an array, up to its closing bracket `end`.
+    fn elements(&mut self, end: u8, depth: usize) -> Result<(), String> {
+        let is_object = end == b'}';
+        let context = if is_object { "after object key:value pair" } else { "after array element" };
         self.at += 1;
-        if self.peek()? == b'}' {
+        if self.peek()? == end {
             self.at += 1;
             return Ok(());
         }
         loop {
-            self.name()?;
+            if is_object {
+                self.name()?;
+            }
             self.value(depth + 1)?;
             self.peek()?;
-            if self.take(|byte| b",}".contains(&byte), "after object key:value pair")? == b'}' {
+            if self.take(|byte| byte == b',' || byte == end, context)? == end {
                 return Ok(());
             }
         }
@@ -99,21 +104,6 @@ impl<'t> Scan<'t> {
         self.peek()?;
         self.take(|byte| byte == b':', "after object key")?;
         Ok(name)
-    }
-
-    fn array(&mut self, depth: usize) -> Result<(), String> {
-        self.at += 1;
-        if self.peek()? == b']' {
-            self.at += 1;
-            return Ok(());
-        }
-        loop {
-            self.value(depth + 1)?;
-            self.peek()?;
-            if self.take(|byte| b",]".contains(&byte), "after array element")? == b']' {
-                return Ok(());
-            }
-        }
     }
 
     fn string(&mut self) -> Result<(), String> {

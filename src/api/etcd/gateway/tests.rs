@@ -1,16 +1,14 @@
 //! Tests of the gateway in front of fake gRPC services.
 
-use std::pin::Pin;
-
 use crate::kv::messages::{
     Compare, CompareResult, CompareTarget, KeyValue, PutRequest, RangeRequest, RangeResponse,
     Request as Operation, RequestOp, ResponseHeader, SortTarget, TargetUnion, TxnRequest,
 };
 use axum::http::Request as HttpRequest;
-use futures_util::Stream;
 use prost::Message;
 use prost_reflect::DescriptorPool;
 use tonic::Code;
+use tonic::codegen::BoxStream;
 use tonic::service::Routes;
 use tower::Service;
 
@@ -31,14 +29,13 @@ use crate::proto::etcd::v3electionpb::{
 };
 
 type Answer<T> = Result<tonic::Response<T>, Status>;
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Fake services for leases and elections, which answer with what they were asked.
 struct Echo;
 
 #[tonic::async_trait]
 impl Lease for Echo {
-    type LeaseKeepAliveStream = Answers<LeaseKeepAliveResponse>;
+    type LeaseKeepAliveStream = BoxStream<LeaseKeepAliveResponse>;
 
     async fn lease_grant(&self, request: tonic::Request<LeaseGrantRequest>) -> Answer<LeaseGrantResponse> {
         let error = request.metadata().get("authorization").map(|token| token.to_str().unwrap().to_owned());
@@ -76,7 +73,7 @@ impl Lease for Echo {
 
 #[tonic::async_trait]
 impl Election for Echo {
-    type ObserveStream = Answers<LeaderResponse>;
+    type ObserveStream = BoxStream<LeaderResponse>;
 
     async fn observe(&self, request: tonic::Request<LeaderRequest>) -> Answer<Self::ObserveStream> {
         let name = request.into_inner().name;
@@ -258,7 +255,7 @@ async fn metadata_preflights_probes_and_grpc_are_each_handled() {
         .unary(
             tonic::Request::new(DynamicMessage::new(descriptor("etcdserverpb.LeaseGrantRequest"))),
             PathAndQuery::from_static("/etcdserverpb.Nobody/Call"),
-            DynamicCodec::new(descriptor("etcdserverpb.LeaseGrantResponse")),
+            DynamicCodec(descriptor("etcdserverpb.LeaseGrantResponse")),
         )
         .await
         .unwrap_err();

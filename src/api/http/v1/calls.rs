@@ -12,14 +12,14 @@ use super::problem::{self, Problem};
 use super::route::{QUERY, check_method};
 use super::{Admitted, BYTES, JSON, response};
 use crate::access::Right;
-use crate::api::{audit, commands};
+use crate::api::audit;
+use crate::api::commands::{self, trace_of};
 use crate::error::Error;
 use crate::id::{Index, Revision};
 use crate::interface::{Function, FunctionKind, Interface};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::node::types::Consistency;
 use crate::proto::v1::Numbered;
-use crate::trace::{self, TraceContext};
 
 /// The header with the key that makes a command exactly-once.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -123,8 +123,9 @@ impl Admitted<'_> {
         let key = single_header(self.head, IDEMPOTENCY_KEY)?.map(str::to_owned);
         let _busy = self.connection.begin_call()?;
         let client = (self.caller.through(&self.api.context.node), self.caller.clone());
+        let trace = trace_of(&self.head.headers);
         let (applied, reason) =
-            commands::apply(client, Ok(machine.into()), command, numbered, key, trace_of(self.head)).await?;
+            commands::apply(client, Ok(machine.into()), command, numbered, key, trace).await?;
         Ok(at(applied.index, applied.revision, answer(applied.outcome, reason, function)))
     }
 
@@ -137,7 +138,7 @@ impl Admitted<'_> {
     ) -> Result<Response, Problem> {
         let _busy = self.connection.begin_call()?;
         let client = (self.caller.through(&self.api.context.node), self.caller.clone());
-        let (bytes_max, trace) = (self.api.context.limits.query_bytes_max, trace_of(self.head));
+        let (bytes_max, trace) = (self.api.context.limits.query_bytes_max, trace_of(&self.head.headers));
         let read =
             commands::query(client, Ok(machine.into()), request, Ok(consistency), bytes_max, trace).await?;
         Ok(at(read.index, read.revision, answer(read.outcome.into(), None, function)))
@@ -177,11 +178,6 @@ fn numbered(head: &Parts) -> Result<Option<Numbered>, Error> {
             "a command in a session needs both headers, `Statehouse-Session` and `Statehouse-Number`".into(),
         )),
     }
-}
-
-/// The trace that a request belongs to. An invalid one is ignored, as W3C Trace Context demands.
-fn trace_of(head: &Parts) -> Option<TraceContext> {
-    head.headers.get(trace::HEADER)?.to_str().ok()?.parse().ok()
 }
 
 /// The response for an outcome. `reason` says why the host ended a command, if that is known.

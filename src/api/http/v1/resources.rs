@@ -29,7 +29,7 @@ impl Admitted<'_> {
         let text = |name: &str| fields[name].as_str().unwrap_or_default().to_owned();
         let request =
             self.grpc(v1::LoginRequest { user: text("user"), password: text("password"), ttl_ms: 0 });
-        let token = UsersService::new(self.api.context.clone()).login(request).await?.into_inner();
+        let token = UsersService(self.api.context.clone()).login(request).await?.into_inner();
         Ok(json_response(&json!({ "token": token.token, "expires-ms": token.expires_at_ms.to_string() })))
     }
 
@@ -49,7 +49,7 @@ impl Admitted<'_> {
         };
         let _busy = self.connection.begin_call()?;
         let (context, machine) = (&self.api.context, machine.to_owned());
-        let (leases, sessions) = (LeasesService::new(context.clone()), SessionsService::new(context.clone()));
+        let (leases, sessions) = (LeasesService(context.clone()), SessionsService(context.clone()));
         match action {
             ResourceAction::Grant => {
                 let granted =
