@@ -33,11 +33,7 @@ pub mod resident {
 #[derive(ComponentType, Lower)]
 #[component(record)]
 pub struct Pair {
-    /// Its key.
-    #[component(name = "key")]
     pub key: Vec<u8>,
-    /// Its value.
-    #[component(name = "value")]
     pub value: Vec<u8>,
 }
 

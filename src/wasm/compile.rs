@@ -137,46 +137,35 @@ impl Compiler {
 
     /// Like [`compile`](Compiler::compile), with an urgency.
     pub(crate) fn compile_with(&self, component: &[u8], urgency: Urgency) -> Result<Vec<u8>, CompileError> {
-        match self {
-            Compiler::InProcess => self.compile(component),
-            Compiler::Process { program, limits } => {
-                Parent { program, limits: *limits, task: COMPILE }.run_with(component, urgency)
-            }
-        }
+        self.run(COMPILE, component, urgency)
     }
 
     /// Like [`compile`](Compiler::compile), for either kind of code.
     pub fn compile_as(&self, component: &[u8], codegen: Codegen) -> Result<Vec<u8>, CompileError> {
-        match self {
-            Compiler::InProcess => precompile(component, codegen),
-            Compiler::Process { program, limits } => {
-                let task = match codegen {
-                    Codegen::Optimised => COMPILE,
-                    Codegen::Plain => COMPILE_PLAIN,
-                    #[cfg(feature = "pulley")]
-                    Codegen::Interpreted => COMPILE_INTERPRETED,
-                };
-                Parent { program, limits: *limits, task }.run(component)
-            }
-        }
+        let task = match codegen {
+            Codegen::Optimised => COMPILE,
+            Codegen::Plain => COMPILE_PLAIN,
+            #[cfg(feature = "pulley")]
+            Codegen::Interpreted => COMPILE_INTERPRETED,
+        };
+        self.run(task, component, Urgency::Normal)
     }
 
     /// Compiles a validated component to [draft code](engine::draft_compiler). Blocks.
     fn compile_draft(&self, component: &[u8]) -> Result<Vec<u8>, CompileError> {
-        match self {
-            Compiler::InProcess => precompile_draft(component),
-            Compiler::Process { program, limits } => {
-                Parent { program, limits: *limits, task: COMPILE_DRAFT }.run(component)
-            }
-        }
+        self.run(COMPILE_DRAFT, component, Urgency::Normal)
     }
 
     /// Converts a validated core module with component metadata into a component. Blocks.
     pub fn componentize(&self, module: &[u8]) -> Result<Vec<u8>, CompileError> {
+        self.run(COMPONENTIZE, module, Urgency::Normal)
+    }
+
+    fn run(&self, task: &'static str, input: &[u8], urgency: Urgency) -> Result<Vec<u8>, CompileError> {
         match self {
-            Compiler::InProcess => encode(module),
+            Compiler::InProcess => task_named(task).expect("every constant names a task")(input),
             Compiler::Process { program, limits } => {
-                Parent { program, limits: *limits, task: COMPONENTIZE }.run(module)
+                Parent { program, limits: *limits, task }.run(input, urgency)
             }
         }
     }
@@ -212,12 +201,8 @@ struct Parent<'a> {
 }
 
 impl Parent<'_> {
-    fn run(&self, component: &[u8]) -> Result<Vec<u8>, CompileError> {
-        self.run_with(component, Urgency::Normal)
-    }
-
-    fn run_with(&self, component: &[u8], urgency: Urgency) -> Result<Vec<u8>, CompileError> {
-        self.attempt(component, urgency)?.map_or_else(|| self.run(component), Ok)
+    fn run(&self, component: &[u8], urgency: Urgency) -> Result<Vec<u8>, CompileError> {
+        self.attempt(component, urgency)?.map_or_else(|| self.run(component, Urgency::Normal), Ok)
     }
 
     /// Runs the child. Returns `None` if it gave way and starved.
@@ -334,9 +319,8 @@ pub fn child(arguments: &[String]) -> u8 {
 
 type Task = fn(&[u8]) -> Result<Vec<u8>, CompileError>;
 
-fn understand(arguments: &[String]) -> Option<(Task, CompileLimits)> {
-    let [task, memory, seconds] = arguments else { return None };
-    let task: Task = match task.as_str() {
+fn task_named(name: &str) -> Option<Task> {
+    let task: Task = match name {
         COMPILE => |component| precompile(component, Codegen::Optimised),
         COMPILE_PLAIN => |component| precompile(component, Codegen::Plain),
         #[cfg(feature = "pulley")]
@@ -345,8 +329,13 @@ fn understand(arguments: &[String]) -> Option<(Task, CompileLimits)> {
         COMPONENTIZE => encode,
         _ => return None,
     };
+    Some(task)
+}
+
+fn understand(arguments: &[String]) -> Option<(Task, CompileLimits)> {
+    let [task, memory, seconds] = arguments else { return None };
     let limits = CompileLimits { memory_bytes_max: memory.parse().ok()?, seconds_max: seconds.parse().ok()? };
-    Some((task, limits))
+    Some((task_named(task)?, limits))
 }
 
 fn limit_self(limits: CompileLimits) -> Result<(), String> {

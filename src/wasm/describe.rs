@@ -10,7 +10,7 @@ use wasmparser::{Parser, Payload, Validator};
 
 use crate::error::Fault;
 use crate::wasm::engine;
-use crate::wasm::validate::{STACK_BYTES, shown, without};
+use crate::wasm::validate::{STACK_BYTES, shown};
 
 /// Maximum number of words. A script runtime has hundreds of thousands.
 const WORDS_MAX: usize = 4_000;
@@ -39,7 +39,7 @@ fn features_here(component: &[u8]) -> Vec<String> {
     let Some(base) = [engine::features(), every].into_iter().find(|base| valid_with(*base)) else {
         return Vec::new();
     };
-    let needed = base.iter_names().filter(|(_, feature)| !valid_with(without(base, *feature)));
+    let needed = base.iter_names().filter(|(_, feature)| !valid_with(base.difference(*feature)));
     needed.map(|(name, _)| shown(name)).collect()
 }
 

@@ -11,7 +11,7 @@ use super::bindings::{Level, Pair, WitEventKind, WitLeaseFailure, WitOutcome, Wi
 use super::limits::{BYTE_FUEL, ITEM_FUEL};
 use super::store_data::{Caller, Data, charge, charge_call};
 use crate::id::ClusterVersion;
-use crate::machine::call::{LeaseFailure, LogLevel};
+use crate::machine::call::{CallError, CallState, LeaseFailure, LogLevel};
 use crate::machine::event::EventKind;
 use crate::machine::outbox::{Kind, Origin, Receipt, SendFailure, Status};
 use crate::machine::view::Direction;
@@ -59,16 +59,10 @@ pub fn link_store(linker: &mut Linker<Data>) -> Result<()> {
     store.func_wrap("get", |caller: Caller, (key,): (WasmList<u8>,)| get(caller, &key))?;
     store.func_wrap("get-many", |caller: Caller, (keys,): (Vec<Vec<u8>>,)| get_many(caller, &keys))?;
     store.func_wrap("set", |mut caller: Caller, (key, value): (Vec<u8>, Vec<u8>)| {
-        charge_call(&mut caller, key.len() + value.len())?;
-        let data = caller.data_mut();
-        let done = data.call_state()?.set(key, value);
-        data.trap(done)
+        call(&mut caller, key.len() + value.len(), |state| state.set(key, value))
     })?;
     store.func_wrap("delete", |mut caller: Caller, (key,): (Vec<u8>,)| {
-        charge_call(&mut caller, key.len())?;
-        let data = caller.data_mut();
-        let done = data.call_state()?.delete(key);
-        data.trap(done)
+        call(&mut caller, key.len(), |state| state.delete(key))
     })?;
     store.func_wrap("delete-span", |caller: Caller, (start, end): (Vec<u8>, Option<Vec<u8>>)| {
         delete_span(caller, &start, end.as_deref())
@@ -84,19 +78,25 @@ pub fn link_store(linker: &mut Linker<Data>) -> Result<()> {
 pub fn link_snapshot_stream(linker: &mut Linker<Data>) -> Result<()> {
     let mut stream = linker.instance("statehouse:machine/snapshot-stream@0.1.0")?;
     stream.func_wrap("write", |mut caller: Caller, (chunk,): (Vec<u8>,)| {
-        charge_call(&mut caller, chunk.len())?;
-        let data = caller.data_mut();
-        let done = data.call_state()?.write_chunk(&chunk);
-        data.trap(done)
+        call(&mut caller, chunk.len(), |state| state.write_chunk(&chunk))
     })?;
     stream.func_wrap("read", |mut caller: Caller, (limit,): (u32,)| {
-        charge_call(&mut caller, 0)?;
-        let data = caller.data_mut();
-        let chunk = data.call_state()?.read_chunk(limit);
-        let chunk = data.trap(chunk)?;
+        let chunk = call(&mut caller, 0, |state| state.read_chunk(limit))?;
         charge(&mut caller, chunk.len() as u64 * BYTE_FUEL)?;
         Ok((chunk,))
     })
+}
+
+/// Charges fuel for a call with `bytes` of arguments, then makes it. An error of the call state is a trap.
+fn call<R>(
+    caller: &mut Caller,
+    bytes: usize,
+    function: impl FnOnce(&mut CallState) -> Result<R, CallError>,
+) -> Result<R> {
+    charge_call(caller, bytes)?;
+    let data = caller.data_mut();
+    let result = function(data.call_state()?);
+    data.trap(result)
 }
 
 fn get(mut caller: Caller, key: &WasmList<u8>) -> Result<(Option<Vec<u8>>,)> {
@@ -124,10 +124,8 @@ fn get_many(mut caller: Caller, keys: &[Vec<u8>]) -> Result<(Vec<Option<Vec<u8>>
 }
 
 fn delete_span(mut caller: Caller, start: &[u8], end: Option<&[u8]>) -> Result<()> {
-    charge_call(&mut caller, start.len() + end.map_or(0, <[u8]>::len))?;
-    let data = caller.data_mut();
-    let deleted = data.call_state()?.delete_span(start, end);
-    let deleted = data.trap(deleted)?;
+    let bounds = start.len() + end.map_or(0, <[u8]>::len);
+    let deleted = call(&mut caller, bounds, |state| state.delete_span(start, end))?;
     charge(&mut caller, deleted * ITEM_FUEL)
 }
 
@@ -138,10 +136,8 @@ fn scan(
     limit: u32,
     direction: Direction,
 ) -> Result<(Vec<Pair>,)> {
-    charge_call(&mut caller, start.len() + end.map_or(0, <[u8]>::len))?;
-    let data = caller.data_mut();
-    let found = data.call_state()?.scan(start, end, limit, direction);
-    let found = data.trap(found)?;
+    let bounds = start.len() + end.map_or(0, <[u8]>::len);
+    let found = call(&mut caller, bounds, |state| state.scan(start, end, limit, direction))?;
     let bytes: usize = found.iter().map(|(key, value)| key.len() + value.len()).sum();
     charge(&mut caller, found.len() as u64 * ITEM_FUEL + bytes as u64 * BYTE_FUEL)?;
     Ok((found.into_iter().map(|(key, value)| Pair { key, value }).collect(),))
@@ -150,14 +146,11 @@ fn scan(
 fn link_events(linker: &mut Linker<Data>) -> Result<()> {
     let mut events = linker.instance("statehouse:machine/events@0.1.0")?;
     events.func_wrap("emit", |mut caller: Caller, (kind, key, value): (WitEventKind, Vec<u8>, Vec<u8>)| {
-        charge_call(&mut caller, key.len() + value.len())?;
         let kind = match kind {
             WitEventKind::Put => EventKind::Put,
             WitEventKind::Delete => EventKind::Delete,
         };
-        let data = caller.data_mut();
-        let done = data.call_state()?.emit(kind, key, value);
-        data.trap(done)
+        call(&mut caller, key.len() + value.len(), |state| state.emit(kind, key, value))
     })
 }
 
@@ -173,61 +166,45 @@ fn link_identity(linker: &mut Linker<Data>) -> Result<()> {
 fn link_leases(linker: &mut Linker<Data>) -> Result<()> {
     let mut leases = linker.instance("statehouse:machine/leases@0.1.0")?;
     leases.func_wrap("grant", |mut caller: Caller, (ttl_ms,): (u64,)| {
-        charge_call(&mut caller, 0)?;
-        let data = caller.data_mut();
-        let granted = data.call_state()?.grant(ttl_ms);
-        Ok((data.trap(granted)?.map_err(WitLeaseFailure::from),))
+        let granted = call(&mut caller, 0, |state| state.grant(ttl_ms))?;
+        Ok((granted.map_err(WitLeaseFailure::from),))
     })?;
     leases.func_wrap("revoke", |mut caller: Caller, (lease,): (u64,)| {
-        charge_call(&mut caller, 0)?;
-        let data = caller.data_mut();
-        let revoked = data.call_state()?.revoke(lease);
-        Ok((data.trap(revoked)?.map_err(WitLeaseFailure::from),))
+        let revoked = call(&mut caller, 0, |state| state.revoke(lease))?;
+        Ok((revoked.map_err(WitLeaseFailure::from),))
     })?;
     leases.func_wrap("attach", |mut caller: Caller, (lease, key): (u64, Vec<u8>)| {
-        charge_call(&mut caller, key.len())?;
-        let data = caller.data_mut();
-        let attached = data.call_state()?.attach(lease, &key);
-        Ok((data.trap(attached)?.map_err(WitLeaseFailure::from),))
+        let attached = call(&mut caller, key.len(), |state| state.attach(lease, &key))?;
+        Ok((attached.map_err(WitLeaseFailure::from),))
     })?;
     leases.func_wrap("detach", |mut caller: Caller, (key,): (Vec<u8>,)| {
-        charge_call(&mut caller, key.len())?;
-        let data = caller.data_mut();
-        let done = data.call_state()?.detach(&key);
-        data.trap(done)
+        call(&mut caller, key.len(), |state| state.detach(&key))
     })?;
     leases.func_wrap("remaining", |mut caller: Caller, (lease,): (u64,)| {
-        charge_call(&mut caller, 0)?;
-        let data = caller.data_mut();
-        let remaining = data.call_state()?.remaining(lease);
-        Ok((data.trap(remaining)?.map_err(WitLeaseFailure::from),))
+        let remaining = call(&mut caller, 0, |state| state.remaining(lease))?;
+        Ok((remaining.map_err(WitLeaseFailure::from),))
     })
 }
 
 fn link_messages(linker: &mut Linker<Data>) -> Result<()> {
     let mut messages = linker.instance("statehouse:machine/messages@0.1.0")?;
-    messages.func_wrap(
-        "schedule",
-        |mut caller: Caller, (command, at_ms, interval_ms): (Vec<u8>, u64, u64)| {
-            charge_call(&mut caller, command.len())?;
-            let data = caller.data_mut();
-            let scheduled = data.call_state()?.schedule(command.into(), at_ms, interval_ms);
-            Ok((data.trap(scheduled)?.map_err(WitSendFailure::from),))
-        },
-    )?;
+    type Schedule = (Vec<u8>, u64, u64);
+    messages.func_wrap("schedule", |mut caller: Caller, (command, at_ms, interval_ms): Schedule| {
+        let scheduled =
+            call(&mut caller, command.len(), |state| state.schedule(command.into(), at_ms, interval_ms))?;
+        Ok((scheduled.map_err(WitSendFailure::from),))
+    })?;
     messages.func_wrap("cancel", |mut caller: Caller, (timer,): (u64,)| {
-        charge_call(&mut caller, 0)?;
-        let data = caller.data_mut();
-        let cancelled = data.call_state()?.cancel(timer);
-        Ok((data.trap(cancelled)?,))
+        Ok((call(&mut caller, 0, |state| state.cancel(timer))?,))
     })?;
     for (name, kind) in [("send", Kind::Message), ("post", Kind::Webhook)] {
         type Send = (String, Vec<u8>, Option<Vec<u8>>);
         messages.func_wrap(name, move |mut caller: Caller, (target, payload, reply): Send| {
-            charge_call(&mut caller, target.len() + payload.len() + reply.as_ref().map_or(0, Vec::len))?;
-            let data = caller.data_mut();
-            let sent = data.call_state()?.send(kind, target, payload.into(), reply.map(Into::into));
-            Ok((data.trap(sent)?.map_err(WitSendFailure::from),))
+            let bytes = target.len() + payload.len() + reply.as_ref().map_or(0, Vec::len);
+            let sent = call(&mut caller, bytes, |state| {
+                state.send(kind, target, payload.into(), reply.map(Into::into))
+            })?;
+            Ok((sent.map_err(WitSendFailure::from),))
         })?;
     }
     messages.func_wrap("current-timer", |mut caller: Caller, ()| {

@@ -189,9 +189,7 @@ impl WasmInstance {
     pub fn set_input_fuel(&mut self, fuel: u64) {
         self.fuel_override = Some(fuel);
     }
-}
 
-impl WasmInstance {
     /// Calls `save` or `restore`, within its time limit.
     fn snapshot(
         &mut self,
@@ -200,7 +198,15 @@ impl WasmInstance {
         call: impl FnOnce(&resident::Resident, &mut Store<Data>) -> SnapshotResult + Send,
     ) -> (CallState, Ending) {
         let limit = self.settings.snapshot.saturating_mul(self.factor);
-        let (call_state, ending) = self.live.snapshot(call_state, Budget::of_time(limit), call);
+        let budget = Budget::of_time(limit);
+        let (call_state, ending) =
+            self.live.call(call_state, budget, 0, RandomScope::Snapshot, |exports, store| match exports {
+                Exported::Resident(exports) => Ok(match call(exports, store)? {
+                    Ok(()) => Ending::Answer(Bytes::new()),
+                    Err(message) => Ending::Refused(Refusal { code: 0, message: shortened(message) }),
+                }),
+                _ => Err(wasmtime::format_err!("a machine of the world stored has no snapshot of its own")),
+            });
         let ending = match ending {
             Ending::Exhausted(_) => {
                 Ending::Exhausted(format!("`{name}` exceeded its time limit of {} s", limit.as_secs_f32()))
@@ -391,22 +397,6 @@ impl Live {
         })
     }
 
-    /// Calls `save` or `restore`.
-    fn snapshot(
-        &mut self,
-        call_state: CallState,
-        budget: Budget,
-        call: impl FnOnce(&resident::Resident, &mut Store<Data>) -> SnapshotResult + Send,
-    ) -> (CallState, Ending) {
-        self.call(call_state, budget, 0, RandomScope::Snapshot, |exports, store| match exports {
-            Exported::Resident(exports) => Ok(match call(exports, store)? {
-                Ok(()) => Ending::Answer(Bytes::new()),
-                Err(message) => Ending::Refused(Refusal { code: 0, message: shortened(message) }),
-            }),
-            _ => Err(wasmtime::format_err!("a machine of the world stored has no snapshot of its own")),
-        })
-    }
-
     /// Makes any call: moves the call state into the store, sets the budget, and takes the call state out
     /// again.
     fn call(
@@ -547,10 +537,7 @@ fn fault_of(error: &wasmtime::Error) -> Option<String> {
 
 /// Truncates a guest's text to the maximum length of a log line.
 fn shortened(mut text: String) -> String {
-    if text.len() > REFUSAL_BYTES_MAX {
-        let end = (0..=REFUSAL_BYTES_MAX).rev().find(|&at| text.is_char_boundary(at)).unwrap_or(0);
-        text.truncate(end);
-    }
+    text.truncate(text.floor_char_boundary(REFUSAL_BYTES_MAX));
     text
 }
 

@@ -7,7 +7,7 @@
 //! The first release recorded a fingerprint of its engine instead, which also depends on its version of
 //! wasmtime and on the processor. Since it is a hash, its memory limit is found by trying all possible ones.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
@@ -36,9 +36,8 @@ pub fn name(memory_bytes_max: usize) -> String {
 
 /// The memory limit in the rules with this name. `None` if no release that this one can follow wrote it.
 pub fn memory_bytes_max(name: &str) -> Option<usize> {
-    static KNOWN: Mutex<Option<HashMap<String, Option<usize>>>> = Mutex::new(None);
+    static KNOWN: Mutex<BTreeMap<String, Option<usize>>> = Mutex::new(BTreeMap::new());
     let mut known = KNOWN.lock();
-    let known = known.get_or_insert_default();
     if let Some(found) = known.get(name) {
         return *found;
     }

@@ -12,7 +12,7 @@ use super::module::{LoadError, LoadedComponent};
 use super::validate::{Limits, inspect};
 use crate::machine::batch::AppliedState;
 use crate::machine::call::CallState;
-use crate::machine::guest::{Ending, Input, Instance, QueryView};
+use crate::machine::guest::{Ending, Input, Instance, QueryView, World};
 use crate::machine::outcome::Context;
 use crate::machine::view::MemoryView;
 
@@ -31,16 +31,15 @@ pub fn engine() -> &'static Engine {
 }
 
 /// Inspects, compiles in process and loads.
-pub fn try_load(bytes: &[u8]) -> Result<LoadedComponent, LoadError> {
-    let inspected = inspect(bytes, &Limits::default(), &Compiler::InProcess)
-        .map_err(|e| LoadError::Rejected(e.to_string()))?;
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), Compiler::InProcess.compile(&inspected.component).unwrap()).unwrap();
-    LoadedComponent::load(engine(), file.path(), inspected.world)
+pub fn load(bytes: &[u8]) -> LoadedComponent {
+    let inspected = inspect(bytes, &Limits::default(), &Compiler::InProcess).unwrap();
+    load_compiled(&Compiler::InProcess.compile(&inspected.component).unwrap(), inspected.world).unwrap()
 }
 
-pub fn load(bytes: &[u8]) -> LoadedComponent {
-    try_load(bytes).unwrap()
+pub fn load_compiled(compiled: &[u8], world: World) -> Result<LoadedComponent, LoadError> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), compiled).unwrap();
+    LoadedComponent::load(engine(), file.path(), world)
 }
 
 pub fn guest(bytes: &[u8]) -> WasmGuest {

@@ -226,9 +226,7 @@ pub enum StreamError {
 #[derive(ComponentType, Lower)]
 #[component(record)]
 struct Datetime {
-    #[component(name = "seconds")]
     seconds: u64,
-    #[component(name = "nanoseconds")]
     nanoseconds: u32,
 }
 
@@ -381,12 +379,7 @@ fn link_streams(instance: &mut LinkerInstance<Data>) -> Result<()> {
     resource::<InputStream>(instance, "input-stream")?;
     resource::<OutputStream>(instance, "output-stream")?;
     for name in ["[method]output-stream.write", "[method]output-stream.blocking-write-and-flush"] {
-        instance.func_wrap(
-            name,
-            |caller: Caller, (to, content): (Resource<OutputStream>, WasmList<u8>)| {
-                write(caller, &to, &content)
-            },
-        )?;
+        instance.func_wrap(name, write)?;
     }
     for name in ["[method]output-stream.flush", "[method]output-stream.blocking-flush"] {
         instance.func_wrap(name, |mut caller: Caller, (_,): (Resource<OutputStream>,)| {
@@ -401,29 +394,22 @@ fn link_streams(instance: &mut LinkerInstance<Data>) -> Result<()> {
             Ok((Ok::<u64, StreamError>(STREAM_BYTES_MAX),))
         },
     )?;
-    instance.func_wrap(
-        "[method]output-stream.subscribe",
-        |mut caller: Caller, (_,): (Resource<OutputStream>,)| {
-            charge_call(&mut caller, 0)?;
-            Ok((Resource::<Pollable>::new_own(0),))
-        },
-    )?;
+    instance.func_wrap("[method]output-stream.subscribe", subscribe::<OutputStream>)?;
     for name in ["[method]input-stream.read", "[method]input-stream.blocking-read"] {
         instance.func_wrap(name, |mut caller: Caller, (_, _): (Resource<InputStream>, u64)| {
             charge_call(&mut caller, 0)?;
             Ok((Err::<Vec<u8>, _>(StreamError::Closed),))
         })?;
     }
-    instance.func_wrap(
-        "[method]input-stream.subscribe",
-        |mut caller: Caller, (_,): (Resource<InputStream>,)| {
-            charge_call(&mut caller, 0)?;
-            Ok((Resource::<Pollable>::new_own(0),))
-        },
-    )
+    instance.func_wrap("[method]input-stream.subscribe", subscribe::<InputStream>)
 }
 
-fn write(mut caller: Caller, to: &Resource<OutputStream>, content: &WasmList<u8>) -> Result<Written> {
+fn subscribe<T: 'static>(mut caller: Caller, _: (Resource<T>,)) -> Result<(Resource<Pollable>,)> {
+    charge_call(&mut caller, 0)?;
+    Ok((Resource::new_own(0),))
+}
+
+fn write(mut caller: Caller, (to, content): (Resource<OutputStream>, WasmList<u8>)) -> Result<Written> {
     charge_call(&mut caller, content.len())?;
     let bytes = content.as_le_slice(&caller).to_vec();
     let stream = if to.rep() == Stream::Stderr as u32 { Stream::Stderr } else { Stream::Stdout };

@@ -8,7 +8,7 @@ use std::path::Path;
 use super::*;
 use crate::machine::guest::World;
 use crate::wasm::testing::*;
-use crate::wasm::{LoadedComponent, validate};
+use crate::wasm::validate;
 
 /// The entry point of the compiler process. Does nothing unless the script started it.
 #[test]
@@ -38,18 +38,26 @@ fn program(directory: &Path, first: &str) -> PathBuf {
     path
 }
 
-fn compile(component: &[u8], limits: CompileLimits) -> Result<Vec<u8>, CompileError> {
+/// Calls `work` with a compiler whose process runs `first`, and then its task.
+fn with_compiler<T>(first: &str, limits: CompileLimits, work: impl FnOnce(&Compiler) -> T) -> T {
     let directory = tempfile::tempdir().unwrap();
-    let program = program(directory.path(), "");
-    Compiler::Process { program, limits }.compile(component)
+    work(&Compiler::Process { program: program(directory.path(), first), limits })
+}
+
+fn compile(component: &[u8], limits: CompileLimits) -> Result<Vec<u8>, CompileError> {
+    with_compiler("", limits, |compiler| compiler.compile(component))
+}
+
+fn world_of(module: &[u8]) -> Result<World, validate::Rejected> {
+    with_compiler("", CompileLimits::default(), |compiler| {
+        validate::inspect(module, &validate::Limits::default(), compiler).map(|inspected| inspected.world)
+    })
 }
 
 #[test]
 fn code_from_the_compiler_process_can_be_loaded() {
     let compiled = compile(NOTES, CompileLimits::default()).unwrap();
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(file.path(), &compiled).unwrap();
-    LoadedComponent::load(engine(), file.path(), World::Stored).unwrap().try_instance().unwrap();
+    load_compiled(&compiled, World::Stored).unwrap().try_instance().unwrap();
     assert!(compiled == Compiler::InProcess.compile(NOTES).unwrap(), "the code depends on the process");
 }
 
@@ -87,20 +95,14 @@ fn a_process_that_gives_way_and_starves_starts_again_at_normal_priority() {
 
 #[test]
 fn a_process_that_hangs_is_killed() {
-    let directory = tempfile::tempdir().unwrap();
-    let program = program(directory.path(), "exec sleep 1000");
     let limits = CompileLimits { seconds_max: 1, ..Default::default() };
-    let error = Compiler::Process { program, limits }.compile(NOTES).err().unwrap();
+    let error = with_compiler("exec sleep 1000", limits, |compiler| compiler.compile(NOTES)).err().unwrap();
     assert!(matches!(error, CompileError::TooLong { .. }), "{error}");
 }
 
 #[test]
 fn a_process_that_says_nothing_or_crashes_is_reported() {
-    let error = |first| {
-        let directory = tempfile::tempdir().unwrap();
-        let program = program(directory.path(), first);
-        Compiler::Process { program, limits: CompileLimits::default() }.compile(NOTES).err().unwrap()
-    };
+    let error = |first| with_compiler(first, CompileLimits::default(), |it| it.compile(NOTES)).err().unwrap();
     assert!(matches!(error("exit 7"), CompileError::Process { .. }));
     let crashed = error("kill -SEGV $$");
     assert!(matches!(&crashed, CompileError::Refused(why) if why.contains("signal")), "{crashed}");
@@ -122,20 +124,14 @@ fn a_module_that_does_not_compile_is_refused_with_a_reason() {
 #[test]
 fn a_damaged_artefact_is_stale_and_not_loaded() {
     let compiled = Compiler::InProcess.compile(NOTES).unwrap();
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(file.path(), &compiled[..compiled.len() / 2]).unwrap();
-    let error = LoadedComponent::load(engine(), file.path(), World::Stored).err().unwrap();
+    let error = load_compiled(&compiled[..compiled.len() / 2], World::Stored).err().unwrap();
     assert!(matches!(error, crate::wasm::LoadError::Stale(_)), "{error}");
 }
 
 #[test]
 fn a_core_module_becomes_a_component_in_the_process() {
     let module = core_module(&guest_text("", "(call $ok)", "(call $ok)"), "stored");
-    let directory = tempfile::tempdir().unwrap();
-    let compiler =
-        Compiler::Process { program: program(directory.path(), ""), limits: CompileLimits::default() };
-    let inspected = validate::inspect(&module, &validate::Limits::default(), &compiler).unwrap();
-    assert_eq!(inspected.world, World::Stored);
+    assert_eq!(world_of(&module).unwrap(), World::Stored);
 }
 
 /// Metadata whose packages depend on each other makes the converter recurse until its stack overflows.
@@ -150,9 +146,6 @@ fn a_core_module_that_crashes_the_converter_is_refused() {
             module[at] = b'z';
         }
     }
-    let directory = tempfile::tempdir().unwrap();
-    let compiler =
-        Compiler::Process { program: program(directory.path(), ""), limits: CompileLimits::default() };
-    let rejected = validate::inspect(&module, &validate::Limits::default(), &compiler).err().unwrap();
+    let rejected = world_of(&module).unwrap_err();
     assert!(rejected.to_string().contains("overflowed its stack"), "{rejected}");
 }

@@ -80,8 +80,6 @@ fn a_restore_that_the_guest_refuses_is_reported() {
     assert!(refusal.message.contains("3 bytes"), "{}", refusal.message);
 }
 
-const UNREACHABLE: &str = "unreachable";
-
 /// Runs a guest with this body of `apply`. Returns the call state, the ending and the fuel that was used.
 fn ending_with(items: &str, apply: &str) -> (CallState, Ending, u64) {
     let mut guest = guest(&stored(&guest_text(items, apply, "(call $ok)")));
@@ -110,7 +108,7 @@ fn the_text_guest_answers() {
 
 #[test]
 fn a_guest_that_traps_is_trapped() {
-    assert_traps("", UNREACHABLE, "unreachable");
+    assert_traps("", "unreachable", "unreachable");
 }
 
 #[test]
@@ -177,21 +175,18 @@ fn lists_whose_lengths_lie_trap() {
     assert_traps("", "(call $answer (i32.const -1) (i32.const 2))", "out of bounds");
     assert_traps("", "(i32.const -4)", "out of bounds");
     assert_traps("", "(i32.const 65)", "align");
-    let set = "(import \"statehouse:machine/store@0.1.0\" \"set\" (func $set (param i32 i32 i32 i32)))";
     let call = "(call $set (i32.const 0) (i32.const 1) (i32.const 0) (i32.const 0x7fffffff)) (call $ok)";
-    assert_traps(set, call, "out of bounds");
-    let get_many = "(import \"statehouse:machine/store@0.1.0\" \"get-many\" (func $get (param i32 i32 i32)))";
+    assert_traps(SET, call, "out of bounds");
     let call = "(call $get (i32.const 0) (i32.const 0x1fffffff) (i32.const 0)) (call $ok)";
-    assert_traps(get_many, call, "out of bounds");
+    assert_traps(GET_MANY, call, "out of bounds");
 }
 
 #[test]
 fn arguments_are_copied_only_up_to_a_limit() {
-    let get_many = "(import \"statehouse:machine/store@0.1.0\" \"get-many\" (func $get (param i32 i32 i32)))";
     // A million empty keys: eight bytes each in the guest, 24 in the host.
     let call = "(drop (memory.grow (i32.const 200)))
         (call $get (i32.const 0) (i32.const 1000000) (i32.const 0)) (call $ok)";
-    assert_traps(get_many, call, "hostcalls");
+    assert_traps(GET_MANY, call, "hostcalls");
 }
 
 #[test]
@@ -202,6 +197,8 @@ fn a_message_that_is_no_text_traps() {
 }
 
 const SET: &str = "(import \"statehouse:machine/store@0.1.0\" \"set\" (func $set (param i32 i32 i32 i32)))";
+const GET_MANY: &str =
+    "(import \"statehouse:machine/store@0.1.0\" \"get-many\" (func $get (param i32 i32 i32)))";
 const EMIT: &str =
     "(import \"statehouse:machine/events@0.1.0\" \"emit\" (func $emit (param i32 i32 i32 i32 i32)))";
 const LOG: &str = "(import \"statehouse:machine/log@0.1.0\" \"write\" (func $log (param i32 i32 i32)))";

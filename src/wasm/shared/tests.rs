@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::*;
 use crate::machine::guest::{Guest, World};
-use crate::wasm::testing::{NOTES, answer, apply_once, engine, linked, load};
+use crate::wasm::testing::{NOTES, answer, apply_once, linked, load, load_compiled};
 use crate::wasm::{Compiler, GuestSettings, LoadedComponent};
 
 /// A cache that counts the parts that it compiles.
@@ -17,9 +17,7 @@ impl Cache {
             let compile = || Compiler::InProcess.compile(part).unwrap();
             Ok(self.0.entry(part.to_vec()).or_insert_with(compile).clone())
         });
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), artefact.unwrap()).unwrap();
-        LoadedComponent::load(engine(), file.path(), World::Stored).unwrap()
+        load_compiled(&artefact.unwrap(), World::Stored).unwrap()
     }
 }
 

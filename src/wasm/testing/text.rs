@@ -5,34 +5,27 @@
 /// of the contract that it needs under their canonical names (those of `wit-component`), and exports a
 /// memory, `cabi_realloc` and the two functions of `behavior`.
 pub fn stored(core: &str) -> Vec<u8> {
-    component(core, "stored")
+    component_of(core, &[], "stored")
 }
 
 /// The same for the world `resident`.
 pub fn resident(core: &str) -> Vec<u8> {
-    component(core, "resident")
-}
-
-fn component(core: &str, world: &str) -> Vec<u8> {
-    let module = core_module(core, world);
-    wit_component::ComponentEncoder::default().module(&module).unwrap().encode().unwrap()
+    component_of(core, &[], "resident")
 }
 
 /// Creates a component of `world` in the last package of `sources`, which may refer to the contract.
 pub fn component_of(core: &str, sources: &[&str], world: &str) -> Vec<u8> {
-    let mut module = wat::parse_str(core).unwrap();
-    embed(&mut module, sources, world);
+    let module = with_metadata(core, sources, world);
     wit_component::ComponentEncoder::default().module(&module).unwrap().encode().unwrap()
 }
 
 /// Creates a core module with the metadata of one of the contract's worlds.
 pub fn core_module(core: &str, world: &str) -> Vec<u8> {
-    let mut module = wat::parse_str(core).unwrap();
-    embed(&mut module, &[], world);
-    module
+    with_metadata(core, &[], world)
 }
 
-fn embed(module: &mut Vec<u8>, sources: &[&str], world: &str) {
+fn with_metadata(core: &str, sources: &[&str], world: &str) -> Vec<u8> {
+    let mut module = wat::parse_str(core).unwrap();
     let mut resolve = wit_parser::Resolve::default();
     let mut package = resolve.push_source("machine.wit", include_str!("../../../wit/machine.wit")).unwrap();
     for source in sources {
@@ -40,7 +33,8 @@ fn embed(module: &mut Vec<u8>, sources: &[&str], world: &str) {
     }
     let world = resolve.select_world(&[package], Some(world)).unwrap();
     let encoding = wit_component::StringEncoding::UTF8;
-    wit_component::embed_component_metadata(module, &resolve, world, encoding).unwrap();
+    wit_component::embed_component_metadata(&mut module, &resolve, world, encoding).unwrap();
+    module
 }
 
 /// Returns the text of a core module with these bodies of `apply` and `query`, and with `items`.
@@ -121,16 +115,7 @@ pub fn wrapped(module: &[u8]) -> Vec<u8> {
 /// Adds a section to a component.
 pub fn section(component: &mut Vec<u8>, id: u8, content: &[u8]) {
     component.push(id);
-    let mut length = content.len();
-    loop {
-        let more = length > 0x7f;
-        component.push((length & 0x7f) as u8 | if more { 0x80 } else { 0 });
-        length >>= 7;
-        if !more {
-            break;
-        }
-    }
-    component.extend_from_slice(content);
+    wasm_encoder::Encode::encode(content, component);
 }
 
 /// Creates a guest that attacks the host. The first letter of a command or query selects the attack: loop,

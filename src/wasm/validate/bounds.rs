@@ -4,6 +4,7 @@
 //! Every limit leaves room for the largest known guests (a JavaScript engine, Python with its libraries).
 //! Compilation has limits on time and memory besides.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use wasmparser::{BinaryReaderError, Parser, Payload, TypeRef};
@@ -111,19 +112,16 @@ const TYPE_NESTING: Counted =
 #[derive(Default)]
 struct Counts {
     nesting: u64,
-    components: u64,
-    modules: u64,
-    functions: u64,
-    types: u64,
-    imports: u64,
-    exports: u64,
-    globals: u64,
-    elements: u64,
-    data: u64,
-    tables: u64,
-    memories: u64,
-    core_instances: u64,
-    component_items: u64,
+    /// By their unit.
+    totals: BTreeMap<&'static str, u64>,
+}
+
+impl Counts {
+    fn add(&mut self, counted: Counted, more: u32, max: u64) -> Result<(), Rejected> {
+        let total = self.totals.entry(counted.unit).or_default();
+        *total += u64::from(more);
+        bound(counted, *total, max)
+    }
 }
 
 /// Checks all sections, without parsing the bodies of functions.
@@ -143,16 +141,17 @@ fn check_payload(
     limits: &Limits,
 ) -> Result<(), Rejected> {
     let bounds = &limits.bounds;
+    let parts_max = bounds.component_items_max;
     match payload {
         Payload::ComponentSection { .. } => {
             counts.nesting += 1;
             bound(NESTED, counts.nesting, bounds.nesting_max)?;
-            add(COMPONENTS, &mut counts.components, 1, bounds.components_max)
+            counts.add(COMPONENTS, 1, bounds.components_max)
         }
         Payload::ModuleSection { .. } => {
             // `Payload::End` lowers the nesting again, as it does for a component.
             counts.nesting += 1;
-            add(MODULES, &mut counts.modules, 1, bounds.modules_max)
+            counts.add(MODULES, 1, bounds.modules_max)
         }
         Payload::End(_) => {
             counts.nesting = counts.nesting.saturating_sub(1);
@@ -165,11 +164,11 @@ fn check_payload(
         }
         Payload::CoreTypeSection(section) => {
             check_type_nesting(slice(bytes, section.range()), bounds)?;
-            add(TYPES, &mut counts.types, section.count(), bounds.items_max)
+            counts.add(TYPES, section.count(), bounds.items_max)
         }
         Payload::ComponentTypeSection(section) => {
             check_type_nesting(slice(bytes, section.range()), bounds)?;
-            add(ITEMS, &mut counts.component_items, section.count(), bounds.component_items_max)
+            counts.add(ITEMS, section.count(), parts_max)
         }
         Payload::InstanceSection(section) => {
             // Bundles of exports are instances, too, but cost nothing. Real ones are counted separately.
@@ -179,38 +178,25 @@ fn check_payload(
                     real += 1;
                 }
             }
-            add(ITEMS, &mut counts.component_items, section.count(), bounds.component_items_max)?;
-            add(CORE_INSTANCES, &mut counts.core_instances, real, bounds.core_instances_max)
+            counts.add(ITEMS, section.count(), parts_max)?;
+            counts.add(CORE_INSTANCES, real, bounds.core_instances_max)
         }
-        _ => check_component_items(payload, counts, bounds)
-            .unwrap_or_else(|| check_core(payload, counts, limits)),
+        Payload::ComponentInstanceSection(section) => counts.add(ITEMS, section.count(), parts_max),
+        Payload::ComponentAliasSection(section) => counts.add(ITEMS, section.count(), parts_max),
+        Payload::ComponentCanonicalSection(section) => counts.add(ITEMS, section.count(), parts_max),
+        Payload::ComponentImportSection(section) => counts.add(ITEMS, section.count(), parts_max),
+        Payload::ComponentExportSection(section) => counts.add(ITEMS, section.count(), parts_max),
+        _ => check_core(payload, counts, limits),
     }
-}
-
-/// Checks a section of a component. `None` if `payload` is not one.
-fn check_component_items(
-    payload: &Payload,
-    counts: &mut Counts,
-    bounds: &Bounds,
-) -> Option<Result<(), Rejected>> {
-    let count = match payload {
-        Payload::ComponentInstanceSection(section) => section.count(),
-        Payload::ComponentAliasSection(section) => section.count(),
-        Payload::ComponentCanonicalSection(section) => section.count(),
-        Payload::ComponentImportSection(section) => section.count(),
-        Payload::ComponentExportSection(section) => section.count(),
-        _ => return None,
-    };
-    Some(add(ITEMS, &mut counts.component_items, count, bounds.component_items_max))
 }
 
 /// Checks a section of a core module.
 fn check_core(payload: &Payload, counts: &mut Counts, limits: &Limits) -> Result<(), Rejected> {
     let bounds = &limits.bounds;
     match payload {
-        Payload::TypeSection(section) => add(TYPES, &mut counts.types, section.count(), bounds.items_max),
+        Payload::TypeSection(section) => counts.add(TYPES, section.count(), bounds.items_max),
         Payload::ImportSection(section) => {
-            add(IMPORTS, &mut counts.imports, section.count(), bounds.items_max)?;
+            counts.add(IMPORTS, section.count(), bounds.items_max)?;
             for import in section.clone().into_imports() {
                 match import.map_err(unreadable)?.ty {
                     TypeRef::Memory(memory) => check_memory(&memory, limits)?,
@@ -220,32 +206,22 @@ fn check_core(payload: &Payload, counts: &mut Counts, limits: &Limits) -> Result
             }
             Ok(())
         }
-        Payload::ExportSection(section) => {
-            add(EXPORTS, &mut counts.exports, section.count(), bounds.items_max)
-        }
-        Payload::GlobalSection(section) => {
-            add(GLOBALS, &mut counts.globals, section.count(), bounds.items_max)
-        }
-        Payload::ElementSection(section) => {
-            add(ELEMENTS, &mut counts.elements, section.count(), bounds.segments_max)
-        }
-        Payload::DataSection(section) => {
-            add(SEGMENTS, &mut counts.data, section.count(), bounds.segments_max)
-        }
+        Payload::ExportSection(section) => counts.add(EXPORTS, section.count(), bounds.items_max),
+        Payload::GlobalSection(section) => counts.add(GLOBALS, section.count(), bounds.items_max),
+        Payload::ElementSection(section) => counts.add(ELEMENTS, section.count(), bounds.segments_max),
+        Payload::DataSection(section) => counts.add(SEGMENTS, section.count(), bounds.segments_max),
         Payload::TableSection(section) => {
-            add(TABLES, &mut counts.tables, section.count(), u64::from(TABLES_MAX))?;
+            counts.add(TABLES, section.count(), u64::from(TABLES_MAX))?;
             section.clone().into_iter().try_for_each(|table| check_table(&table.map_err(unreadable)?.ty))
         }
         Payload::MemorySection(section) => {
-            add(MEMORIES, &mut counts.memories, section.count(), u64::from(MEMORIES_MAX))?;
+            counts.add(MEMORIES, section.count(), u64::from(MEMORIES_MAX))?;
             section
                 .clone()
                 .into_iter()
                 .try_for_each(|memory| check_memory(&memory.map_err(unreadable)?, limits))
         }
-        Payload::FunctionSection(section) => {
-            add(FUNCTIONS, &mut counts.functions, section.count(), bounds.functions_max)
-        }
+        Payload::FunctionSection(section) => counts.add(FUNCTIONS, section.count(), bounds.functions_max),
         Payload::CodeSectionEntry(body) => {
             let length = body.range().len() as u64;
             bound(FUNCTION_BYTES, length, bounds.function_bytes_max)
@@ -296,11 +272,6 @@ fn unreadable(error: BinaryReaderError) -> Rejected {
 
 fn slice(bytes: &[u8], range: Range<usize>) -> &[u8] {
     bytes.get(range).unwrap_or_default()
-}
-
-fn add(counted: Counted, count: &mut u64, more: u32, max: u64) -> Result<(), Rejected> {
-    *count += u64::from(more);
-    bound(counted, *count, max)
 }
 
 fn bound(counted: Counted, value: u64, max: u64) -> Result<(), Rejected> {

@@ -2,7 +2,7 @@
 //!
 //! Promises: takes time linear in the size, for each of some thirty features.
 
-use wasmparser::{Validator, WasmFeatures};
+use wasmparser::Validator;
 
 use super::Rejected;
 use crate::wasm::engine;
@@ -17,7 +17,7 @@ pub fn refused(module: &[u8]) -> Vec<Rejected> {
     }
     let off = engine::features_off();
     let needed = off.iter_names().filter_map(|(name, feature)| {
-        let why = valid_with(without(all, feature)).err()?;
+        let why = valid_with(all.difference(feature)).err()?;
         Some(refusal(&shown(name), why.to_string()))
     });
     needed.collect()
@@ -26,12 +26,6 @@ pub fn refused(module: &[u8]) -> Vec<Rejected> {
 /// Creates the refusal of a feature. `found` describes its use in the module.
 pub fn refusal(name: &str, found: String) -> Rejected {
     Rejected::Feature { name: name.to_owned(), found, advice: advice(name) }
-}
-
-/// Returns all `features` but `one`.
-pub fn without(mut features: WasmFeatures, one: WasmFeatures) -> WasmFeatures {
-    features.remove(one);
-    features
 }
 
 /// Formats a feature's name as proposals and compilers write it.

@@ -15,7 +15,7 @@ mod rejected;
 mod world;
 
 pub use bounds::Bounds;
-pub(super) use features::{shown, without};
+pub(super) use features::shown;
 pub use rejected::Rejected;
 
 use std::borrow::Cow;
@@ -87,10 +87,7 @@ pub struct Look<'a> {
 /// Inspects uploaded bytes. Does not compile them: `compiler` only converts core modules into components.
 pub fn inspect<'a>(bytes: &'a [u8], limits: &Limits, compiler: &Compiler) -> Result<Inspected<'a>, Rejected> {
     let Look { inspected, rejected } = look(bytes, limits, compiler)?;
-    match Rejected::all(rejected) {
-        None => Ok(inspected),
-        Some(rejected) => Err(rejected),
-    }
+    Rejected::all(rejected).map_or(Ok(inspected), Err)
 }
 
 /// Like [`inspect`], but also describes a component that is refused.
@@ -117,7 +114,7 @@ pub(crate) fn interface(module: &[u8]) -> Result<Option<Interface>, Rejected> {
 
 /// Whether an accepted component imports the contract's interface with this name.
 pub(crate) fn imports(component: &[u8], interface: &str) -> bool {
-    world::by_names(component).is_ok_and(|(named, _)| has_import(&named.imports, interface))
+    world::by_names(component).is_ok_and(|named| has_import(&named.imports, interface))
 }
 
 fn has_import(imports: &[String], interface: &str) -> bool {
@@ -127,16 +124,24 @@ fn has_import(imports: &[String], interface: &str) -> bool {
 
 fn look_here<'a>(bytes: &'a [u8], limits: &Limits, compiler: &Compiler) -> Result<Look<'a>, Rejected> {
     check_size(bytes, limits)?;
-    let component = match kind_of(bytes)? {
-        Format::Component => Cow::Borrowed(bytes),
-        Format::CoreModule => Cow::Owned(convert(bytes, limits, compiler)?),
+    // The first eight bytes are the magic, a version and a layer.
+    let component = match bytes.get(..8) {
+        Some(b"\0asm\x0d\0\x01\0") => Cow::Borrowed(bytes),
+        Some(b"\0asm\x01\0\0\0") => Cow::Owned(convert(bytes, limits, compiler)?),
+        _ if looks_like_text(bytes) => return Err(Rejected::Text),
+        _ if bytes.is_empty() => return Err(Rejected::NotWasm("it is empty".into())),
+        start => {
+            let start = hex::encode(start.unwrap_or(bytes));
+            return Err(Rejected::NotWasm(format!("it begins with the bytes {start}")));
+        }
     };
     check_size(&component, limits)?;
-    let world::Comparison { world, imports, exports, rejected } = match bounds::check(&component, limits) {
+    let world::Comparison { world, imports, exports, rejected, .. } = match bounds::check(&component, limits)
+    {
         Ok(()) => world::compare(&component)?,
         // Validation could take minutes or overflow the stack, so only the names are read.
         Err(over @ Rejected::OverBound { .. }) => {
-            world::Comparison { rejected: vec![over], ..world::by_names(&component)?.0 }
+            world::Comparison { rejected: vec![over], ..world::by_names(&component)? }
         }
         Err(why) => return Err(why),
     };
@@ -147,25 +152,6 @@ fn look_here<'a>(bytes: &'a [u8], limits: &Limits, compiler: &Compiler) -> Resul
 fn check_size(bytes: &[u8], limits: &Limits) -> Result<(), Rejected> {
     let (bytes, max) = (bytes.len() as u64, limits.bytes_max);
     if bytes <= max { Ok(()) } else { Err(Rejected::TooLarge { bytes, max }) }
-}
-
-enum Format {
-    Component,
-    CoreModule,
-}
-
-/// Detects the format from the first eight bytes: the magic, a version and a layer.
-fn kind_of(bytes: &[u8]) -> Result<Format, Rejected> {
-    match bytes.get(..8) {
-        Some(b"\0asm\x0d\0\x01\0") => Ok(Format::Component),
-        Some(b"\0asm\x01\0\0\0") => Ok(Format::CoreModule),
-        _ if looks_like_text(bytes) => Err(Rejected::Text),
-        _ if bytes.is_empty() => Err(Rejected::NotWasm("it is empty".into())),
-        _ => Err(Rejected::NotWasm(format!(
-            "it begins with the bytes {}",
-            hex::encode(&bytes[..bytes.len().min(8)])
-        ))),
-    }
 }
 
 fn looks_like_text(bytes: &[u8]) -> bool {

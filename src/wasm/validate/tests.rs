@@ -19,11 +19,6 @@ fn first_refused(text: &str) -> Rejected {
     refused_text(text).each()[0].clone()
 }
 
-/// Creates a valid guest with `items` added.
-fn with_items(items: &str) -> Vec<u8> {
-    stored(&guest_text(items, "(call $ok)", "(call $ok)"))
-}
-
 #[test]
 fn the_gallery_is_taken() {
     for (bytes, world) in [(KV, World::Stored), (NOTES, World::Stored), (COUNTER, World::Resident)] {
@@ -355,6 +350,7 @@ fn a_sound_guest_with_anything_allowed_is_taken() {
     let simd = "(func (result i32) (i32x4.extract_lane 0 (v128.const i32x4 1 2 3 4)))";
     let tail = "(func $f (result i32) (return_call $ok))";
     for items in [simd, tail, "(table 20000 funcref)", "(global (mut i64) (i64.const 5))"] {
-        inspect(&with_items(items), &Limits::default(), &Compiler::InProcess).unwrap();
+        let component = stored(&guest_text(items, "(call $ok)", "(call $ok)"));
+        inspect(&component, &Limits::default(), &Compiler::InProcess).unwrap();
     }
 }

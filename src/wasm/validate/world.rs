@@ -18,16 +18,18 @@ const PACKAGE: &str = "statehouse:machine/";
 /// The result of comparing a component with the contract.
 pub struct Comparison {
     pub world: World,
+    /// Its own imports and exports, without those of nested components.
     pub imports: Vec<String>,
     pub exports: Vec<String>,
+    /// Whether core modules in it are shared libraries, linked with each other when it is instantiated.
+    pub shared_libraries: bool,
     /// All reasons for refusing it.
     pub rejected: Vec<Rejected>,
 }
 
 /// Validates a component and compares it with the world that its names suggest.
 pub fn compare(component: &[u8]) -> Result<Comparison, Rejected> {
-    let (named, shared_libraries) = by_names(component)?;
-    let Comparison { world, imports, exports, .. } = named;
+    let Comparison { world, imports, exports, shared_libraries, .. } = by_names(component)?;
 
     // One validator for both, because it can compare only types that it has validated itself.
     let mut validator = Validator::new_with_features(engine::features());
@@ -36,11 +38,8 @@ pub fn compare(component: &[u8]) -> Result<Comparison, Rejected> {
     let rejected = match validator.validate_all(component) {
         Ok(types) => {
             let ty = world_type(&contract, world)?;
-            Expected { world, types: contract.as_ref(), ty, shared_libraries }.all(
-                &imports,
-                &exports,
-                types.as_ref(),
-            )
+            let expected = Expected { world, types: contract.as_ref(), ty, shared_libraries };
+            expected.all(&imports, &exports, types.as_ref())
         }
         // An invalid component has no types to compare.
         Err(why) => match features::refused(component) {
@@ -48,16 +47,36 @@ pub fn compare(component: &[u8]) -> Result<Comparison, Rejected> {
             refused => refused,
         },
     };
-    Ok(Comparison { world, imports, exports, rejected })
+    Ok(Comparison { world, imports, exports, shared_libraries, rejected })
 }
 
-/// Describes a component by the names of its imports and exports, without comparing anything. Also returns
-/// whether it is made of shared libraries.
-pub fn by_names(component: &[u8]) -> Result<(Comparison, bool), Rejected> {
-    let Names { imports, exports, shared_libraries } = names_of(component)?;
+/// Describes a component by the names of its imports and exports, without comparing anything.
+pub fn by_names(component: &[u8]) -> Result<Comparison, Rejected> {
+    let invalid = |e: wasmparser::BinaryReaderError| super::invalid(&e);
+    let (mut imports, mut exports) = (Vec::new(), Vec::new());
+    let (mut shared_libraries, mut depth) = (false, 0u32);
+    for payload in Parser::new(0).parse_all(component) {
+        match payload.map_err(invalid)? {
+            Payload::ComponentSection { .. } | Payload::ModuleSection { .. } => depth += 1,
+            Payload::End(_) => depth = depth.saturating_sub(1),
+            Payload::ComponentImportSection(section) if depth == 0 => {
+                for import in section {
+                    imports.push(import.map_err(invalid)?.name.name.to_owned());
+                }
+            }
+            Payload::ComponentExportSection(section) if depth == 0 => {
+                for export in section {
+                    exports.push(export.map_err(invalid)?.name.name.to_owned());
+                }
+            }
+            // The convention of LLVM's linker: DynamicLinking.md of github.com/WebAssembly/tool-conventions.
+            Payload::CustomSection(section) if section.name() == "dylink.0" => shared_libraries = true,
+            _ => {}
+        }
+    }
     let resident = |name: &String| name.starts_with("statehouse:machine/snapshot");
     let world = if imports.iter().chain(&exports).any(resident) { World::Resident } else { World::Stored };
-    Ok((Comparison { world, imports, exports, rejected: Vec::new() }, shared_libraries))
+    Ok(Comparison { world, imports, exports, shared_libraries, rejected: Vec::new() })
 }
 
 /// Encodes the contract as a component whose exports are its worlds.
@@ -86,42 +105,6 @@ fn world_type(contract: &Types, world: World) -> Result<&ComponentType, Rejected
     let outer = types.component_item_for_export(name).and_then(component).ok_or_else(missing)?;
     let inner = contract[outer].exports.values().find_map(component).ok_or_else(missing)?;
     Ok(&contract[inner])
-}
-
-/// The names of a component's imports and exports.
-#[derive(Default)]
-struct Names {
-    /// Its own imports, without those of nested components.
-    imports: Vec<String>,
-    /// Its own exports.
-    exports: Vec<String>,
-    /// Whether core modules in it are shared libraries, linked with each other when it is instantiated.
-    shared_libraries: bool,
-}
-
-fn names_of(component: &[u8]) -> Result<Names, Rejected> {
-    let invalid = |e: wasmparser::BinaryReaderError| Rejected::Invalid(e.to_string());
-    let (mut names, mut depth) = (Names::default(), 0u32);
-    for payload in Parser::new(0).parse_all(component) {
-        match payload.map_err(invalid)? {
-            Payload::ComponentSection { .. } | Payload::ModuleSection { .. } => depth += 1,
-            Payload::End(_) => depth = depth.saturating_sub(1),
-            Payload::ComponentImportSection(section) if depth == 0 => {
-                for import in section {
-                    names.imports.push(import.map_err(invalid)?.name.name.to_owned());
-                }
-            }
-            Payload::ComponentExportSection(section) if depth == 0 => {
-                for export in section {
-                    names.exports.push(export.map_err(invalid)?.name.name.to_owned());
-                }
-            }
-            // The convention of LLVM's linker: DynamicLinking.md of github.com/WebAssembly/tool-conventions.
-            Payload::CustomSection(section) if section.name() == "dylink.0" => names.shared_libraries = true,
-            _ => {}
-        }
-    }
-    Ok(names)
 }
 
 /// The world that a component is compared with.
@@ -221,13 +204,9 @@ fn difference(
     };
     let (wanted, given) = (&wanted_in[wanted], &given_in[given]);
     for (name, item) in &wanted.exports {
-        match given.exports.get(name) {
-            None => return format!("{name} is missing"),
-            Some(other) => {
-                if !ComponentEntityType::is_subtype_of(&other.ty, given_in, &item.ty, wanted_in) {
-                    return format!("{name} differs");
-                }
-            }
+        let Some(other) = given.exports.get(name) else { return format!("{name} is missing") };
+        if !ComponentEntityType::is_subtype_of(&other.ty, given_in, &item.ty, wanted_in) {
+            return format!("{name} differs");
         }
     }
     "their types differ".into()
