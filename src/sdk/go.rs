@@ -5,27 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::File;
+use super::{File, Identifiers, embedded, files};
 use crate::interface::{Case, Definition, DefinitionKind, Function, Interface, Type};
-
-/// A list of files: `path in the output <- path in embedded`.
-macro_rules! files {
-    ($($path:literal <- $from:literal),* $(,)?) => {
-        &[$(($path, include_str!(concat!("../../embedded/", $from)))),*]
-    };
-}
 
 /// A file of the generated bindings of an interface, with its name in a project and in the templates.
 macro_rules! binding {
     ($interface:literal, $name:literal <- $from:literal) => {
         (
             concat!("gen/statehouse_machine_", $interface, "/", $name),
-            include_str!(concat!(
-                "../../embedded/templates/go/gen/statehouse_machine_",
-                $interface,
-                "/",
-                $from
-            )),
+            embedded!("templates/go/gen/statehouse_machine_", $interface, "/", $from),
         )
     };
 }
@@ -138,10 +126,10 @@ fn source(interface: &Interface, machine: &str, package: &str) -> String {
     for definition in &interface.types {
         body += &writer.definition(definition);
     }
-    let mut methods = GoScope::without(METHODS);
+    let mut methods = Identifiers::without(METHODS);
     for (kind, functions) in [("Command", &interface.commands), ("Query", &interface.queries)] {
         for function in functions {
-            body += &writer.method(kind, &methods.claim(exported(&function.name)), function);
+            body += &writer.method(kind, &methods.take(exported(&function.name)), function);
         }
     }
     let event = interface.event.as_ref().map_or("wit.None", |event| &writer.types[event.name.as_str()]);
@@ -185,27 +173,9 @@ func New(config client.Config) (*Client, error) {{
     )
 }
 
-/// The identifiers of one scope.
-struct GoScope(BTreeSet<String>);
-
-impl GoScope {
-    /// A scope in which these words are taken.
-    fn without(words: &str) -> GoScope {
-        GoScope(words.split(' ').map(str::to_owned).collect())
-    }
-
-    /// Takes a name, with underscores after it if it is already taken.
-    fn claim(&mut self, mut name: String) -> String {
-        while !self.0.insert(name.clone()) {
-            name.push('_');
-        }
-        name
-    }
-}
-
 /// Writes the declarations of one package.
 struct GoWriter<'a> {
-    scope: GoScope,
+    scope: Identifiers,
     /// The identifier of each named type.
     types: BTreeMap<&'a str, String>,
     /// The identifier of the tuple of each length that is in use.
@@ -216,9 +186,9 @@ struct GoWriter<'a> {
 
 impl<'a> GoWriter<'a> {
     fn new(interface: &'a Interface) -> GoWriter<'a> {
-        let mut scope = GoScope::without("Client New");
+        let mut scope = Identifiers::without("Client New");
         let names = interface.types.iter().map(|definition| definition.name.as_str());
-        let types = names.map(|name| (name, scope.claim(exported(name)))).collect();
+        let types = names.map(|name| (name, scope.take(exported(name)))).collect();
         let functions = interface.commands.iter().chain(&interface.queries);
         let errors = functions.filter_map(|function| match &function.error {
             Some(Type::Named(definition)) => Some(definition.name.as_str()),
@@ -252,7 +222,7 @@ impl<'a> GoWriter<'a> {
             Type::Tuple(items) => {
                 let items: Vec<String> = items.iter().map(|item| self.ty(item)).collect();
                 let tuple = self.tuples.entry(items.len());
-                let name = tuple.or_insert_with(|| self.scope.claim(format!("Tuple{}", items.len())));
+                let name = tuple.or_insert_with(|| self.scope.take(format!("Tuple{}", items.len())));
                 format!("{name}[{}]", items.join(", "))
             }
             Type::Named(definition) => self.types[definition.name.as_str()].clone(),
@@ -289,7 +259,7 @@ impl<'a> GoWriter<'a> {
     fn enumeration(&mut self, name: &str, cases: &[Case]) -> String {
         let constant = |case: &Case| GoLine {
             docs: case.docs.clone(),
-            name: self.scope.claim(format!("{}{}", name.trim_end_matches('_'), exported(&case.name))),
+            name: self.scope.take(format!("{}{}", name.trim_end_matches('_'), exported(&case.name))),
             ty: name.to_owned(),
             rest: format!("= {:?}", case.name),
         };
@@ -320,10 +290,10 @@ impl<'a> GoWriter<'a> {
 
     /// Writes a method of the client. `kind` is `Command` or `Query`.
     fn method(&mut self, kind: &str, name: &str, function: &Function) -> String {
-        let mut locals = GoScope::without(&format!("{KEYWORDS} {LOCALS}"));
+        let mut locals = Identifiers::without(&format!("{KEYWORDS} {LOCALS}"));
         let (mut parameters, mut arguments) = (String::new(), Vec::new());
         for parameter in &function.parameters {
-            let local = locals.claim(unexported(&parameter.name));
+            let local = locals.take(unexported(&parameter.name));
             parameters += &format!("{local} {}, ", self.ty(&parameter.ty));
             arguments.push(format!("{{Name: {:?}, Value: {local}}}", parameter.name));
         }
@@ -355,10 +325,10 @@ fn structure(name: &str, marker: &str, fields: Vec<(&str, &str, String)>) -> Str
     if fields.is_empty() {
         return format!("type {name} struct{{}}\n");
     }
-    let mut scope = GoScope::without(marker);
+    let mut scope = Identifiers::without(marker);
     let line = |(name, docs, ty): (&str, &str, String)| GoLine {
         docs: docs.to_owned(),
-        name: scope.claim(exported(name)),
+        name: scope.take(exported(name)),
         ty,
         rest: format!("`wit:{name:?}`"),
     };

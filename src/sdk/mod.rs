@@ -8,6 +8,8 @@ mod python;
 mod rust;
 mod typescript;
 
+use std::collections::HashSet;
+
 use clap::ValueEnum;
 
 pub(crate) use self::go::BINDINGS as GO_BINDINGS;
@@ -15,6 +17,22 @@ use crate::interface::Interface;
 
 /// The path of a file in its project, and its text.
 pub(crate) type File = (&'static str, &'static str);
+
+/// Includes the text of a file in `embedded`. The arguments are the parts of its path.
+macro_rules! embedded {
+    ($($part:literal),*) => {
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/embedded/", $($part),*))
+    };
+}
+pub(crate) use embedded;
+
+/// A list of files: `path in the output <- path in embedded`.
+macro_rules! files {
+    ($($path:literal <- $from:literal),* $(,)?) => {
+        &[$(($path, $crate::sdk::embedded!($from))),*]
+    };
+}
+pub(crate) use files;
 
 /// A language with libraries for typed machines and their clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -38,7 +56,7 @@ impl Sdk {
             Sdk::Ts => typescript::TS_PROJECT,
             Sdk::Python => python::PROJECT,
         };
-        let scenario = ("scenario.txt", include_str!("../../embedded/templates/typed/scenario.txt"));
+        let scenario = ("scenario.txt", embedded!("templates/typed/scenario.txt"));
         [files, &[scenario]].concat()
     }
 
@@ -50,5 +68,22 @@ impl Sdk {
             Sdk::Js | Sdk::Ts => typescript::client(interface, name),
             Sdk::Python => python::client(interface, name),
         }
+    }
+}
+
+/// The identifiers of one scope.
+struct Identifiers(HashSet<String>);
+
+impl Identifiers {
+    fn without(reserved: &str) -> Identifiers {
+        Identifiers(reserved.split_whitespace().map(str::to_owned).collect())
+    }
+
+    /// Takes an identifier, with underscores appended until it is free.
+    fn take(&mut self, mut identifier: String) -> String {
+        while !self.0.insert(identifier.clone()) {
+            identifier.push('_');
+        }
+        identifier
     }
 }

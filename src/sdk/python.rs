@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use heck::ToUpperCamelCase;
 
-use super::File;
+use super::{File, embedded};
 use crate::interface::{Case, Definition, DefinitionKind, Field, Function, Interface, Type};
 
 /// Lists a project's own files, then those of the library.
@@ -24,21 +24,18 @@ macro_rules! with_library {
     (@ $($own:expr),*; $readme:literal, $($file:literal),*) => {
         &[
             $($own,)*
-            (concat!("statehouse/", $readme), include_str!(concat!("../../embedded/sdk-python/", $readme))),
-            $((
-                concat!("statehouse/", $file),
-                include_str!(concat!("../../embedded/sdk-python/statehouse/", $file)),
-            ),)*
+            (concat!("statehouse/", $readme), embedded!("sdk-python/", $readme)),
+            $((concat!("statehouse/", $file), embedded!("sdk-python/statehouse/", $file)),)*
         ]
     };
 }
 
 /// The bank, with a copy of the library, which is not published yet.
 pub(super) const PROJECT: &[File] = with_library!(
-    ("machine.py", include_str!("../../embedded/templates/typed/python/machine.py")),
-    ("test_machine.py", include_str!("../../embedded/templates/typed/python/test_machine.py")),
-    ("README.md", include_str!("../../embedded/templates/typed/python/README.md")),
-    (".gitignore", include_str!("../../embedded/templates/gitignore")),
+    ("machine.py", embedded!("templates/typed/python/machine.py")),
+    ("test_machine.py", embedded!("templates/typed/python/test_machine.py")),
+    ("README.md", embedded!("templates/typed/python/README.md")),
+    (".gitignore", embedded!("templates/gitignore")),
     ("wit/machine.wit", include_str!("../../wit/machine.wit"))
 );
 

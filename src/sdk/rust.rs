@@ -7,15 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use heck::{ToKebabCase, ToSnakeCase, ToUpperCamelCase};
 
-use super::File;
+use super::{File, embedded};
 use crate::interface::{Case, Definition, DefinitionKind, Field, Function, Interface, Type};
-
-/// Includes the text of a file in `embedded`.
-macro_rules! embedded {
-    ($($part:literal),*) => {
-        include_str!(concat!("../../embedded/", $($part),*))
-    };
-}
 
 /// Lists a project's own files, and the source files of the library.
 macro_rules! project {

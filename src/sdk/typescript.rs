@@ -2,17 +2,17 @@
 //!
 //! Both languages get the same client: JavaScript with its types in JSDoc, which runs without a compiler.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use heck::{ToLowerCamelCase, ToUpperCamelCase};
 
-use super::File;
+use super::{File, Identifiers, embedded};
 use crate::interface::{Case, Definition, DefinitionKind, Field, Function, Interface, Type};
 
 /// A file of the library, in the folder `statehouse`.
 macro_rules! library {
     ($name:literal) => {
-        (concat!("statehouse/", $name), include_str!(concat!("../../embedded/sdk-typescript/", $name)))
+        (concat!("statehouse/", $name), embedded!("sdk-typescript/", $name))
     };
 }
 
@@ -35,9 +35,9 @@ macro_rules! project {
             library!("table.js"),
             library!("testing.js"),
             library!("wit.js"),
-            (".gitignore", include_str!("../../embedded/templates/gitignore")),
+            (".gitignore", embedded!("templates/gitignore")),
             ("wit/machine.wit", include_str!("../../wit/machine.wit")),
-            $(($path, include_str!(concat!("../../embedded/templates/", $from)))),*
+            $(($path, embedded!("templates/", $from))),*
         ]
     };
 }
@@ -91,23 +91,6 @@ const RESERVED_TYPES: &str = "CodecError Refusal StatehouseError AggregateError 
 pub(super) fn client(interface: &Interface, name: &str) -> Vec<(String, String)> {
     let library = CLIENT_LIBRARY.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned()));
     library.chain([(format!("{name}.mjs"), Generator::new(interface, name).module())]).collect()
-}
-
-/// The identifiers of one scope.
-struct Identifiers(HashSet<String>);
-
-impl Identifiers {
-    fn without(reserved: &str) -> Identifiers {
-        Identifiers(reserved.split_whitespace().map(str::to_owned).collect())
-    }
-
-    /// Takes an identifier, with underscores appended until it is free.
-    fn take(&mut self, mut identifier: String) -> String {
-        while !self.0.insert(identifier.clone()) {
-            identifier.push('_');
-        }
-        identifier
-    }
 }
 
 /// Writes the module of one machine.

@@ -46,10 +46,7 @@ impl Inspected {
     /// `Invalid`, with every reason for a rejection and its remedy; `Fault` if the inspection failed.
     pub fn of(bytes: &[u8], compiler: &Compiler) -> Result<Inspected, Error> {
         let (inspected, rejected) = Inspected::look(bytes, compiler)?;
-        match Rejected::all(rejected) {
-            None => Ok(inspected),
-            Some(why) => Err(Error::Invalid(why.to_string())),
-        }
+        Rejected::all(rejected).map_or(Ok(inspected), |why| Err(Error::Invalid(why.to_string())))
     }
 
     /// Inspects a file's bytes and lists every reason for which a node would reject them. A rejected
@@ -62,11 +59,15 @@ impl Inspected {
             Rejected::NotInspected(_) => Error::Fault(Fault::new(why.to_string())),
             why => Error::Invalid(why.to_string()),
         })?;
-        let Look { inspected: wasm::Inspected { component, world, imports, exports, .. }, mut rejected } =
-            look;
+        let Look { inspected, mut rejected } = look;
         rejected.extend(wasm::validate::interface(bytes).err());
+        Ok((Inspected::new(inspected), rejected))
+    }
+
+    pub(crate) fn new(inspected: wasm::Inspected) -> Inspected {
+        let wasm::Inspected { component, world, imports, exports, .. } = inspected;
         let component = component.into_owned();
-        Ok((Inspected { digest: Digest::of(&component), component, world, imports, exports }, rejected))
+        Inspected { digest: Digest::of(&component), component, world, imports, exports }
     }
 
     /// Returns the component's interface, if it has one.

@@ -288,7 +288,7 @@ impl Host {
     /// Runs a query, without moving the clock.
     pub fn query(&mut self, request: &[u8]) -> Result<Answered, Error> {
         let AppliedState { index, revision, .. } = self.applied_state;
-        let outcome = match self.ask(index.0, request)? {
+        let outcome = match self.ask(index.0, request)?.0 {
             Ending::Answer(answer) => Ok(answer),
             Ending::Refused(refusal) => Err(refusal),
             Ending::Trapped(why) => return Err(Error::Guest(format!("the query trapped: {why}"))),
@@ -300,17 +300,9 @@ impl Host {
         Ok(Answered { index, revision, outcome })
     }
 
-    /// Runs a query and returns how the call ended. A stored machine sees `index` as the applied index.
-    pub(super) fn ask(&mut self, index: u64, request: &[u8]) -> Result<Ending, Error> {
-        Ok(self.ask_with_log(index, request)?.0)
-    }
-
-    /// Like [`ask`](Host::ask), with the lines that a stored machine logged.
-    pub(crate) fn ask_with_log(
-        &mut self,
-        index: u64,
-        request: &[u8],
-    ) -> Result<(Ending, Vec<LogLine>), Error> {
+    /// Runs a query, and returns how the call ended and the lines that it logged. A stored machine sees
+    /// `index` as the applied index.
+    pub(crate) fn ask(&mut self, index: u64, request: &[u8]) -> Result<(Ending, Vec<LogLine>), Error> {
         let view = self.view();
         Ok(match &mut self.behavior {
             Behavior::Stored(_) => {

@@ -89,7 +89,7 @@ pub fn ask(inspected: &Inspected, compiler: &LocalCompiler) -> anyhow::Result<In
     if inspected.world == World::Resident {
         output::answer(&host.create("".into())?.last().outcome).context("the machine was not created")?;
     }
-    let (ending, log) = host.ask_with_log(host.head().index.0, DESCRIBE_QUERY)?;
+    let (ending, log) = host.ask(host.head().index.0, DESCRIBE_QUERY)?;
     let failure = match ending {
         Ending::Answer(wit) => return parse_answer(&wit),
         Ending::Refused(refusal) => format!("it refused with code {}: {}", refusal.code, refusal.message),

@@ -113,8 +113,9 @@ impl Module {
 pub async fn push(client: &Client, file: &Path) -> anyhow::Result<ModuleInfo> {
     let bytes = Bytes::from(file::read_for_upload(client, file).await?);
     let label = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let style = ProgressStyle::with_template("{bar:30} {bytes}/{total_bytes} {bytes_per_sec} {wide_msg}")?;
     // Hidden if standard error is not a terminal.
-    let bar = ProgressBar::new(bytes.len() as u64).with_style(style()?).with_message(label.clone());
+    let bar = ProgressBar::new(bytes.len() as u64).with_style(style).with_message(label.clone());
     let compiling = Arc::new(OnceLock::new());
     let progress = {
         let (bar, compiling) = (bar.clone(), compiling.clone());
@@ -132,10 +133,6 @@ pub async fn push(client: &Client, file: &Path) -> anyhow::Result<ModuleInfo> {
     Ok(pushed?)
 }
 
-fn style() -> anyhow::Result<ProgressStyle> {
-    Ok(ProgressStyle::with_template("{bar:30} {bytes}/{total_bytes} {bytes_per_sec} {wide_msg}")?)
-}
-
 fn module_json(module: &ModuleInfo) -> Value {
     json!({
         "digest": module.digest.to_string(),
@@ -149,8 +146,7 @@ fn module_json(module: &ModuleInfo) -> Value {
 
 fn list(global: &Global, modules: &[ModuleInfo]) -> anyhow::Result<()> {
     if global.json {
-        output::json(&modules.iter().map(module_json).collect())?;
-        return Ok(());
+        return Ok(output::json(&modules.iter().map(module_json).collect())?);
     }
     let row = |module: &ModuleInfo| {
         vec![
@@ -168,8 +164,7 @@ fn list(global: &Global, modules: &[ModuleInfo]) -> anyhow::Result<()> {
 
 fn show(global: &Global, module: &ModuleInfo) -> anyhow::Result<()> {
     if global.json {
-        output::json(&module_json(module))?;
-        return Ok(());
+        return Ok(output::json(&module_json(module))?);
     }
     output::line(format_args!("digest    {}", module.digest))?;
     output::line(format_args!("label     {}", output::printable(module.label.as_bytes())))?;

@@ -215,18 +215,14 @@ mod tests {
         assert_eq!((project.language, project.world), (Language::C, ProjectWorld::Resident));
         std::fs::write(directory.path().join("machine.py"), "").unwrap();
         assert!(error_of().contains("Python or in C"), "{}", error_of());
-        std::fs::write(
-            directory.path().join(FILE),
-            "name = \"x\"\nlanguage = \"python\"\nworld = \"stored\"\n",
-        )
-        .unwrap();
+        let declare = |language: &str| {
+            let settings = format!("name = \"x\"\nlanguage = \"{language}\"\nworld = \"stored\"\n");
+            std::fs::write(directory.path().join(FILE), settings).unwrap();
+        };
+        declare("python");
         let project = Project::of(directory.path()).unwrap();
         assert_eq!((project.name.as_str(), project.language), ("x", Language::Python));
-        std::fs::write(
-            directory.path().join(FILE),
-            "name = \"x\"\nlanguage = \"cobol\"\nworld = \"stored\"\n",
-        )
-        .unwrap();
+        declare("cobol");
         let message = format!("{:#}", Project::of(directory.path()).unwrap_err());
         assert!(message.contains("statehouse.toml") && message.contains("cobol"), "{message}");
     }

@@ -1,23 +1,7 @@
 //! The files of new projects: those of `guests/templates` and `guests/sdk-rust`, which `embedded` links to.
 
 use super::project::{Language, ProjectWorld};
-use crate::sdk::{GO_BINDINGS, Sdk};
-
-type File = (&'static str, &'static str);
-
-/// Includes the text of a file of `guests`.
-macro_rules! guests {
-    ($path:literal) => {
-        include_str!(concat!("../../../embedded/", $path))
-    };
-}
-
-/// A list of files: `path in the project <- path in guests`.
-macro_rules! files {
-    ($($path:literal <- $from:literal),* $(,)?) => {
-        &[$(($path, guests!($from))),*]
-    };
-}
+use crate::sdk::{File, GO_BINDINGS, Sdk, embedded, files};
 
 /// The contract, for readers and for the tools of the languages.
 const CONTRACT: File = ("wit/machine.wit", include_str!("../../../wit/machine.wit"));
@@ -48,24 +32,24 @@ pub fn of(language: Language, world: ProjectWorld) -> Vec<File> {
         Language::Go => [GO_BINDINGS, &[CONTRACT]].concat(),
         _ => vec![CONTRACT],
     };
-    let ignore = (".gitignore", guests!("templates/gitignore"));
-    let scenario = ("scenario.txt", guests!("templates/scenario.txt"));
+    let ignore = (".gitignore", embedded!("templates/gitignore"));
+    let scenario = ("scenario.txt", embedded!("templates/scenario.txt"));
     [both, of_world, &library, &[ignore, scenario]].concat()
 }
 
 /// The README: the part of the language, then the common part.
 pub fn readme(language: Language) -> String {
     let of_language = match language {
-        Language::Rust => guests!("templates/rust/README.md"),
-        Language::Go => guests!("templates/go/README.md"),
-        Language::Js => guests!("templates/js/README.md"),
-        Language::Ts => guests!("templates/ts/README.md"),
-        Language::Python => guests!("templates/python/README.md"),
-        Language::C => guests!("templates/c/README.md"),
-        Language::Zig => guests!("templates/zig/README.md"),
+        Language::Rust => embedded!("templates/rust/README.md"),
+        Language::Go => embedded!("templates/go/README.md"),
+        Language::Js => embedded!("templates/js/README.md"),
+        Language::Ts => embedded!("templates/ts/README.md"),
+        Language::Python => embedded!("templates/python/README.md"),
+        Language::C => embedded!("templates/c/README.md"),
+        Language::Zig => embedded!("templates/zig/README.md"),
         Language::Other => "",
     };
-    format!("{of_language}\n{}", guests!("templates/README.md"))
+    format!("{of_language}\n{}", embedded!("templates/README.md"))
 }
 
 const RUST: &[File] = files! {

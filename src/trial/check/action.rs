@@ -33,59 +33,31 @@ pub enum TestAction {
 
 /// The objects that are actions. Any other object is a command that happens to be JSON.
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, deny_unknown_fields)]
 enum Line {
-    Text(TextInput),
-    Hex(Hex),
-    Advance(Advance),
-    Grant(Grant),
-    Revoke(Revoke),
-    Query(QueryInput),
-    QueryHex(QueryHex),
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct QueryInput {
-    query: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct QueryHex {
-    query_hex: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TextInput {
-    text: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Hex {
-    hex: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Advance {
-    advance_ms: u64,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Grant {
-    grant_ms: u64,
-    #[serde(default)]
-    id: u64,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Revoke {
-    revoke: u64,
+    Text {
+        text: String,
+    },
+    Hex {
+        hex: String,
+    },
+    Advance {
+        advance_ms: u64,
+    },
+    Grant {
+        grant_ms: u64,
+        #[serde(default)]
+        id: u64,
+    },
+    Revoke {
+        revoke: u64,
+    },
+    Query {
+        query: String,
+    },
+    QueryHex {
+        query_hex: String,
+    },
 }
 
 impl TestAction {
@@ -117,13 +89,13 @@ impl TestAction {
         }
         Ok(match object.map(|(object, _)| object) {
             None => TestAction::Command(Bytes::copy_from_slice(line)),
-            Some(Line::Text(TextInput { text })) => TestAction::Command(text.into()),
-            Some(Line::Hex(Hex { hex })) => TestAction::Command(digits(&hex)?),
-            Some(Line::Query(QueryInput { query })) => TestAction::Query(query.into()),
-            Some(Line::QueryHex(QueryHex { query_hex })) => TestAction::Query(digits(&query_hex)?),
-            Some(Line::Advance(Advance { advance_ms })) => TestAction::Advance(advance_ms),
-            Some(Line::Grant(Grant { grant_ms, id })) => TestAction::Grant { ttl_ms: grant_ms, id },
-            Some(Line::Revoke(Revoke { revoke })) => TestAction::Revoke(revoke),
+            Some(Line::Text { text }) => TestAction::Command(text.into()),
+            Some(Line::Hex { hex }) => TestAction::Command(digits(&hex)?),
+            Some(Line::Query { query }) => TestAction::Query(query.into()),
+            Some(Line::QueryHex { query_hex }) => TestAction::Query(digits(&query_hex)?),
+            Some(Line::Advance { advance_ms }) => TestAction::Advance(advance_ms),
+            Some(Line::Grant { grant_ms, id }) => TestAction::Grant { ttl_ms: grant_ms, id },
+            Some(Line::Revoke { revoke }) => TestAction::Revoke(revoke),
         })
     }
 }

@@ -188,12 +188,12 @@ impl Maker<'_> {
     fn change(&self, command: &mut Vec<u8>, chance: &mut Rng) {
         match chance.below(8) {
             0..=2 => {
-                if let Some(span) = span_of_word(command, chance) {
+                if let Some(span) = span_of(command, chance, u8::is_ascii_alphanumeric) {
                     command.splice(span, self.word(chance));
                 }
             }
             3 => {
-                let number = span_of_number(command, chance);
+                let number = span_of(command, chance, u8::is_ascii_digit);
                 let other = NUMBERS[chance.below(NUMBERS.len())].bytes();
                 let span = number.unwrap_or(command.len()..command.len());
                 command.splice(span, other);
@@ -226,14 +226,6 @@ impl Maker<'_> {
 fn some_span(command: &[u8], chance: &mut Rng) -> Range<usize> {
     let start = chance.below(command.len() + 1);
     start..start + chance.below(command.len() - start + 1)
-}
-
-fn span_of_word(command: &[u8], chance: &mut Rng) -> Option<Range<usize>> {
-    span_of(command, chance, u8::is_ascii_alphanumeric)
-}
-
-fn span_of_number(command: &[u8], chance: &mut Rng) -> Option<Range<usize>> {
-    span_of(command, chance, u8::is_ascii_digit)
 }
 
 /// Chooses a maximal run of bytes for which `of` is true.
@@ -301,11 +293,11 @@ mod tests {
     #[test]
     fn runs_are_found() {
         let mut chance = Rng::of(1);
-        let mut found: Vec<_> =
-            (0..50).filter_map(|_| span_of_number(b"a12b3", &mut chance)).map(|s| (s.start, s.end)).collect();
+        let mut number = |command: &[u8]| span_of(command, &mut chance, u8::is_ascii_digit);
+        let mut found: Vec<_> = (0..50).filter_map(|_| number(b"a12b3")).map(|s| (s.start, s.end)).collect();
         found.sort_unstable();
         found.dedup();
         assert_eq!(found, [(1, 3), (4, 5)]);
-        assert_eq!(span_of_number(b"ab", &mut chance), None);
+        assert_eq!(number(b"ab"), None);
     }
 }

@@ -42,9 +42,7 @@ pub enum InjectedFailure {
 pub struct InputRecord {
     /// The input's number, from 1. An input that is to fail has the number of the next one.
     pub number: u64,
-    /// The input.
     pub input: Input,
-    /// Its outcome.
     pub outcome: Outcome,
     /// Why the host ended it. Never compared.
     pub why: Option<String>,
@@ -87,9 +85,7 @@ pub struct Recording {
 pub struct Asked {
     /// The number of the last input before it.
     pub after: u64,
-    /// The query.
     pub request: Bytes,
-    /// Its outcome.
     pub outcome: Outcome,
     /// Why the host ended it. Never compared.
     pub why: Option<String>,
@@ -106,7 +102,6 @@ struct InputContext {
 }
 
 impl Recording {
-    /// Creates an empty recording.
     pub fn new(places: PositionMode) -> Recording {
         Recording {
             places,
@@ -128,7 +123,6 @@ impl Recording {
         self.done = index;
     }
 
-    /// Returns the number of the next input.
     pub fn next_number(&self) -> u64 {
         let Some((&index, &first)) = self.firsts.last_key_value() else { return 1 };
         let ran = self.steps.range((index, 0)..=(index, u32::MAX));
@@ -242,7 +236,6 @@ impl InstanceSource for WasmGuest {
 
 /// A component whose instances are recorded.
 pub struct RecordedGuest {
-    /// The component.
     pub inner: Box<dyn InstanceSource>,
     /// The run's records.
     pub ledger: SharedRecording,
@@ -267,19 +260,6 @@ struct Recorded {
     clock: Clock,
 }
 
-impl Recorded {
-    /// Replaces a success by a trap, so that an input which is to fail always fails. An input that failed by
-    /// itself keeps its ending.
-    fn failed(ending: Ending) -> Ending {
-        match ending {
-            Ending::Answer(_) | Ending::Refused(_) => {
-                Ending::Trapped("it was made to trap at its end".into())
-            }
-            ended => ended,
-        }
-    }
-}
-
 impl Instance for Recorded {
     fn apply(&mut self, call_state: CallState, own: Context, input: &Input) -> (CallState, Ending) {
         let InputContext { number, context, cut } = self.ledger.lock().next_input(own);
@@ -290,7 +270,10 @@ impl Instance for Recorded {
         let begun_ns = self.clock.elapsed_ns();
         let (call_state, ending) = self.inner.apply(call_state, context, input);
         let took_ns = self.clock.elapsed_ns() - begun_ns;
-        let ending = if cut.is_some() { Recorded::failed(ending) } else { ending };
+        // An input that is to fail always fails. One that failed by itself keeps its ending.
+        let must_trap = cut.is_some() && matches!(ending, Ending::Answer(_) | Ending::Refused(_));
+        let ending =
+            if must_trap { Ending::Trapped("it was made to trap at its end".into()) } else { ending };
         let Ok((outcome, why)) = outcome_of(&ending) else { return (call_state, ending) };
         let writes = if matches!(outcome, Outcome::Ok(_)) { call_state.written() } else { Vec::new() };
         let step = InputRecord {

@@ -84,9 +84,7 @@ pub struct RunConfig {
     pub name: &'static str,
     /// Which position in the log inputs see.
     pub places: PositionMode,
-    /// How inputs are grouped into batches.
     pub batching: Batching,
-    /// Whether snapshots are taken and restored.
     pub snapshots: Snapshots,
     /// Whether inputs are made to fail.
     pub failures: bool,
@@ -94,11 +92,9 @@ pub struct RunConfig {
 
 /// The input of all runs.
 pub struct Plan<'a> {
-    /// The component's digest.
     pub digest: Digest,
     /// The operation that creates the machine.
     pub creation: Operation,
-    /// The actions.
     pub actions: &'a [TestAction],
     /// The positions of the actions after which snapshots are taken.
     pub snapshots_after: BTreeSet<usize>,
@@ -113,8 +109,8 @@ pub struct Plan<'a> {
 }
 
 /// The record of a run.
+#[derive(Default)]
 pub struct RunRecord {
-    /// The run's name.
     pub name: &'static str,
     /// The record of each input, except those that were made to fail.
     pub steps: Vec<InputRecord>,
@@ -132,7 +128,6 @@ pub struct RunRecord {
     pub rows: BTreeMap<(Table, Vec<u8>), Bytes>,
     /// Inputs that were made to fail.
     pub failures: usize,
-    /// The number of batches.
     pub batches: usize,
     /// Why the machine halted, and the number of the input that would have been next.
     pub halted: Option<(u64, String)>,
@@ -143,7 +138,6 @@ pub struct RunRecord {
 /// The component, loaded into an engine.
 #[derive(Clone)]
 pub struct Subject {
-    /// The component.
     pub module: LoadedComponent,
     /// Creates its source of instances.
     pub make: MakeSource,
@@ -183,11 +177,7 @@ pub fn run(course: &RunConfig, plan: &Plan, subject: &Subject) -> Result<RunReco
         cuts: BTreeMap::new(),
         size_max: 1,
         queries: Vec::new(),
-        asked: Vec::new(),
-        wavered: None,
-        events: BTreeMap::new(),
-        hashes: Vec::new(),
-        saved: BTreeMap::new(),
+        record: RunRecord { name: course.name, ..RunRecord::default() },
         failures: 0,
     };
     let halted = match runner.all() {
@@ -214,11 +204,8 @@ struct Runner<'a> {
     size_max: usize,
     /// Queries to run at the next point where all runs have the same state.
     queries: Vec<Bytes>,
-    asked: Vec<Asked>,
-    wavered: Option<(Asked, Asked)>,
-    events: BTreeMap<u64, Vec<Event>>,
-    hashes: Vec<(Index, StateHash)>,
-    saved: BTreeMap<usize, Bytes>,
+    /// The record so far. [`finish`](Runner::finish) adds the inputs and the rows.
+    record: RunRecord,
     failures: usize,
 }
 
@@ -265,11 +252,11 @@ impl Runner<'_> {
         let first = queries.iter().map(|request| self.ask_one(request)).collect::<Result<Vec<_>, _>>()?;
         for before in first.iter().rev() {
             let again = self.ask_one(&before.request)?;
-            if again.outcome != before.outcome && self.wavered.is_none() {
-                self.wavered = Some((before.clone(), again));
+            if again.outcome != before.outcome && self.record.wavered.is_none() {
+                self.record.wavered = Some((before.clone(), again));
             }
         }
-        self.asked.extend(first);
+        self.record.asked.extend(first);
         Ok(())
     }
 
@@ -278,7 +265,7 @@ impl Runner<'_> {
             let ledger = self.ledger.lock();
             (ledger.next_number() - 1, ledger.visible_index(self.host.head().index.0))
         };
-        let (outcome, why) = outcome_of(&self.host.ask(index, request)?)?;
+        let (outcome, why) = outcome_of(&self.host.ask(index, request)?.0)?;
         Ok(Asked { after, request: request.clone(), outcome, why })
     }
 
@@ -375,9 +362,9 @@ impl Runner<'_> {
 
     fn take_in(&mut self, done: &Done) {
         self.ledger.lock().done(done.head.index.0);
-        self.hashes.push((done.head.index, done.head.hash));
+        self.record.hashes.push((done.head.index, done.head.hash));
         for event in &done.events {
-            self.events.entry(event.revision.0).or_default().push(event.clone());
+            self.record.events.entry(event.revision.0).or_default().push(event.clone());
         }
     }
 
@@ -395,7 +382,7 @@ impl Runner<'_> {
         if self.course.snapshots == Snapshots::Restored {
             self.host.restore(&snapshot)?;
         }
-        self.saved.insert(at, snapshot.state);
+        self.record.saved.insert(at, snapshot.state);
         Ok(())
     }
 
@@ -409,20 +396,8 @@ impl Runner<'_> {
         }
         let mut ledger = self.ledger.lock();
         let (steps, failures) = ledger.take_steps();
-        RunRecord {
-            name: self.course.name,
-            steps,
-            asked: self.asked,
-            wavered: self.wavered,
-            events: self.events,
-            batches: self.hashes.len(),
-            hashes: self.hashes,
-            saved: self.saved,
-            rows,
-            failures,
-            halted,
-            contradiction: ledger.take_contradiction(),
-        }
+        let (batches, contradiction) = (self.record.hashes.len(), ledger.take_contradiction());
+        RunRecord { steps, rows, failures, batches, halted, contradiction, ..self.record }
     }
 }
 

@@ -34,18 +34,29 @@ fn holds(certificate: &Certificate) {
     }
 }
 
+fn comparison<'c>(certificate: &'c Certificate, run: &str) -> &'c Comparison {
+    certificate.comparisons.iter().find(|comparison| comparison.run == run).unwrap()
+}
+
 /// Returns the difference of one run.
 #[track_caller]
 fn difference<'c>(certificate: &'c Certificate, run: &str) -> &'c Difference {
     assert!(!certificate.holds());
-    let comparison = certificate.comparisons.iter().find(|comparison| comparison.run == run).unwrap();
-    comparison.difference.as_ref().unwrap_or_else(|| panic!("{run} agrees: {certificate:?}"))
+    let found = comparison(certificate, run).difference.as_ref();
+    found.unwrap_or_else(|| panic!("{run} agrees: {certificate:?}"))
+}
+
+/// Returns the difference of one run, and asserts that the six others have none.
+#[track_caller]
+fn only_difference<'c>(certificate: &'c Certificate, run: &str) -> &'c Difference {
+    let agreeing = certificate.comparisons.iter().filter(|comparison| comparison.difference.is_none());
+    assert_eq!((agreeing.count(), certificate.comparisons.len()), (6, 7), "{certificate:?}");
+    difference(certificate, run)
 }
 
 #[track_caller]
 fn agrees(certificate: &Certificate, run: &str) {
-    let comparison = certificate.comparisons.iter().find(|comparison| comparison.run == run).unwrap();
-    assert_eq!(comparison.difference, None, "{run}");
+    assert_eq!(comparison(certificate, run).difference, None, "{run}");
 }
 
 #[test]
@@ -59,7 +70,7 @@ fn the_guests_of_the_gallery_are_deterministic() {
     let counter = check(COUNTER, &generate(&commands(&["5", "-7"]), &[], 2, 200));
     holds(&counter);
     assert!(counter.tally.commands_accepted > 20, "{:?}", counter.tally);
-    let about = |run: &str| counter.comparisons.iter().find(|c| c.run == run).unwrap().about.clone();
+    let about = |run: &str| comparison(&counter, run).about.clone();
     assert!(!about("failures").starts_with("0 ") && !about("snapshots").starts_with("0 "));
     let kv = check(KV, &generate(&[], &describe::words(KV), 3, 100));
     holds(&kv);
@@ -320,10 +331,7 @@ fn a_guest_that_goes_to_the_end_of_its_stack_is_caught_by_plain_code_alone() {
     let actions: Vec<TestAction> =
         lengths.iter().map(|length| TestAction::Command(vec![b'x'; *length].into())).collect();
     let certificate = check(&stored(&guest_text(items, apply, "(call $ok)")), &actions);
-    let found = difference(&certificate, "plain code");
-    for run in ["one batch each", "long batches", "snapshots", "failures", "a replica", "another replica"] {
-        agrees(&certificate, run);
-    }
+    let found = only_difference(&certificate, "plain code");
     // The first command is number 2, after the creation. The shortest commands overflow neither stack.
     let at = found.number as usize - 2;
     assert!(at > 0 && found.input.contains(&"x".repeat(50)), "{found:?}");
@@ -337,7 +345,7 @@ fn a_guest_that_goes_to_the_end_of_its_stack_is_caught_by_plain_code_alone() {
             || (expected == answered && overflowed(found_there)),
         "{found:?}"
     );
-    let plain = certificate.comparisons.iter().find(|comparison| comparison.run == "plain code").unwrap();
+    let plain = comparison(&certificate, "plain code");
     assert!(plain.hint.contains("end of its stack"), "{plain:?}");
 }
 
@@ -511,12 +519,7 @@ fn state_that_outlives_a_failed_instance_is_caught_by_failures_alone() {
         (&*plain, "the answer, from byte 0 on"),
     ] {
         let certificate = certify_keeping(component, &actions, false);
-        for run in
-            ["one batch each", "long batches", "snapshots", "a replica", "another replica", "plain code"]
-        {
-            agrees(&certificate, run);
-        }
-        let found = difference(&certificate, "failures");
+        let found = only_difference(&certificate, "failures");
         assert_eq!((found.what.as_str(), found.number == 1), (expected, component == COUNTER), "{found:?}");
         assert_eq!(found.expected, "answered \"0 cut off\"");
         let more = found.found.strip_prefix("answered \"").and_then(|rest| rest.strip_suffix(" cut off\""));
@@ -528,10 +531,7 @@ fn state_that_outlives_a_failed_instance_is_caught_by_failures_alone() {
 fn code_that_comes_to_something_else_is_caught_by_plain_code_alone() {
     let actions = commands(&["1", "2"]);
     let certificate = certify_keeping(COUNTER, &actions, true);
-    let found = difference(&certificate, "plain code");
-    for run in ["one batch each", "long batches", "snapshots", "failures", "a replica", "another replica"] {
-        agrees(&certificate, run);
-    }
+    let found = only_difference(&certificate, "plain code");
     assert_eq!((found.number, found.what.as_str()), (1, "the answer, from byte 1 on"));
     let sides = ("answered \"0\"", "answered \"0 cut off\"");
     assert_eq!((found.expected.as_str(), found.found.as_str()), sides);

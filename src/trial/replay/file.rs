@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use heck::ToKebabCase;
 use prost::Message;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -357,14 +358,7 @@ impl InputLine {
 
 /// The name of a variant as the contract spells it: `unknown-receiver`.
 fn case_name(variant: impl std::fmt::Debug) -> String {
-    let mut name = String::new();
-    for letter in format!("{variant:?}").chars() {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
-            name.push('-');
-        }
-        name.push(letter.to_ascii_lowercase());
-    }
-    name
+    format!("{variant:?}").to_kebab_case()
 }
 
 fn blobs(keys: &[Vec<u8>]) -> Vec<Blob> {

@@ -118,13 +118,12 @@ fn build(
     let directory =
         directory.canonicalize().with_context(|| format!("cannot enter {}", directory.display()))?;
     let supplied = super::interface::supplied(&directory, project)?;
+    let origin = |import: Import| origin::describe(import, &directory, project.language);
     let bytes = match toolchain::run(&directory, project, quick)? {
         Built::Component(file) => read(&file)?,
-        Built::Core(file) => {
-            component::of(&read(&file)?, project, |import| origin::describe(import, &directory, project))?
-        }
+        Built::Core(file) => component::of(&read(&file)?, project, origin)?,
     };
-    let inspected = check(&bytes, project, |import| origin::describe(import, &directory, project))?;
+    let inspected = check(&bytes, project, origin)?;
     let interface = if project.typed {
         Some(super::interface::ask(&inspected, &compiler::cached()?.with_draft(draft))?)
     } else {
@@ -165,14 +164,7 @@ fn check(bytes: &[u8], project: &Project, origin: impl Fn(Import) -> String) -> 
             super::project::FILE
         );
     }
-    let validate::Inspected { component, world, imports, exports, .. } = inspected;
-    Ok(Inspected {
-        digest: Digest::of(&component),
-        component: component.into_owned(),
-        world,
-        imports,
-        exports,
-    })
+    Ok(Inspected::new(inspected))
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {

@@ -11,7 +11,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::rust::Toolchain;
-use crate::cli::module::project::{Language, Project};
+use crate::cli::module::project::Language;
 
 /// Maximum number of files to search, and maximum size of each.
 const FILES_MAX: usize = 20_000;
@@ -39,45 +39,22 @@ impl Import<'_> {
 }
 
 /// Describes where the project uses an import, as the continuation of a message. Empty if no place is found.
-pub fn describe(import: Import, directory: &Path, project: &Project) -> String {
-    let place = match project.language {
+pub fn describe(import: Import, directory: &Path, language: Language) -> String {
+    let place = match language {
         Language::Rust => in_crates(import, directory),
         Language::Go => in_packages(import, directory),
-        _ => find(import, directory).map(|place| place.shown(directory)),
+        _ => line_with(directory, &import.traces(), directory),
     };
     place.map(|place| format!("; it is used in {place}")).unwrap_or_default()
 }
 
-/// A line of a file.
-struct SourceLine {
-    file: PathBuf,
-    line: usize,
-}
-
-impl SourceLine {
-    /// The path and the line. The path is relative to the project if the file is inside it.
-    fn shown(&self, directory: &Path) -> String {
-        format!("{}:{}", self.file.strip_prefix(directory).unwrap_or(&self.file).display(), self.line)
-    }
-}
-
-/// Names the first line in `folder` with one of these texts, relative to the project's `directory`.
-pub fn line_with(folder: &Path, texts: &[&str], directory: &Path) -> Option<String> {
-    let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
-    Some(find_text(&texts, folder)?.shown(directory))
-}
-
-/// Finds the first use in a folder, in the order of paths.
-fn find(import: Import, folder: &Path) -> Option<SourceLine> {
-    find_text(&import.traces(), folder)
-}
-
-/// Finds the first line with one of these texts.
-fn find_text(traces: &[String], folder: &Path) -> Option<SourceLine> {
+/// Names the first line in `folder` with one of these texts, in the order of paths. The path is relative to
+/// the project's `directory` if the file is inside it.
+pub fn line_with(folder: &Path, texts: &[impl AsRef<str>], directory: &Path) -> Option<String> {
     sources(folder).into_iter().find_map(|file| {
-        let text = std::fs::read_to_string(&file).ok()?;
-        let at = text.lines().position(|line| traces.iter().any(|trace| line.contains(trace)))?;
-        Some(SourceLine { file, line: at + 1 })
+        let source = std::fs::read_to_string(&file).ok()?;
+        let at = source.lines().position(|line| texts.iter().any(|text| line.contains(text.as_ref())))?;
+        Some(format!("{}:{}", file.strip_prefix(directory).unwrap_or(&file).display(), at + 1))
     })
 }
 
@@ -139,7 +116,7 @@ fn in_crates(import: Import, directory: &Path) -> Option<String> {
     reached.into_iter().find_map(|way| {
         let package = packages.iter().find(|package| package["id"].as_str() == way.last().copied())?;
         let folder = Path::new(package["manifest_path"].as_str()?).parent()?;
-        let place = find(import, &folder.join("src"))?.shown(directory);
+        let place = line_with(&folder.join("src"), &import.traces(), directory)?;
         if way.len() == 1 {
             return Some(place);
         }
@@ -176,16 +153,16 @@ fn ways<'a>(graph: &'a Value, manifest: &Path) -> Option<HashMap<&'a str, Vec<&'
 
 /// Searches the packages that Go compiles, the project's own first.
 fn in_packages(import: Import, directory: &Path) -> Option<String> {
-    if let Some(place) = find(import, directory) {
-        return Some(place.shown(directory));
+    if let Some(place) = line_with(directory, &import.traces(), directory) {
+        return Some(place);
     }
     let mut command = Command::new(super::toolchain::find("go", [])?);
     command.args(["list", "-deps", "-f", "{{if not .Standard}}{{.Dir}} {{.ImportPath}}{{end}}", "."]);
     let output = command.env("GOOS", "wasip1").env("GOARCH", "wasm").current_dir(directory).output().ok()?;
     String::from_utf8_lossy(&output.stdout).lines().find_map(|line| {
         let (folder, package) = line.rsplit_once(' ')?;
-        let place = find(import, Path::new(folder))?;
-        Some(format!("{}, of the package {package}", place.shown(directory)))
+        let place = line_with(Path::new(folder), &import.traces(), directory)?;
+        Some(format!("{place}, of the package {package}"))
     })
 }
 
@@ -204,15 +181,8 @@ mod tests {
         write("machine.c", "int f;\n\n__attribute__((import_module(\"other:thing/api\")))\nvoid g(void);\n");
         write("build/copy.c", "\"elsewhere\"\n");
         write("net/dial.zig", "extern fn dial(i32) i32;\n");
-        let origin = |module, function, language| {
-            let project = Project {
-                name: "x".into(),
-                language,
-                world: crate::cli::module::project::ProjectWorld::Stored,
-                typed: false,
-            };
-            describe(Import { module, function }, directory.path(), &project)
-        };
+        let origin =
+            |module, function, language| describe(Import { module, function }, directory.path(), language);
         assert_eq!(origin("other:thing/api", "g", Language::C), "; it is used in machine.c:3");
         assert_eq!(origin("env", "dial", Language::Zig), "; it is used in net/dial.zig:1");
         assert_eq!(origin("elsewhere", "", Language::C), "", "generated files are not searched");

@@ -49,22 +49,16 @@ impl Toolchain {
 
     /// Creates a `cargo` command for the target. The caller adds the arguments.
     pub fn cargo(&self) -> Command {
-        match self {
-            Toolchain::Installed(cargo) => {
-                let mut command = Command::new(cargo);
-                command.env("CARGO_BUILD_TARGET", TARGET);
-                command
-            }
-            Toolchain::Debian { linker } => {
-                let mut command = Command::new("/usr/bin/cargo");
-                command
-                    .env("CARGO_BUILD_TARGET", TARGET)
-                    .env("RUSTC", "/usr/bin/rustc")
-                    .env("RUSTC_BOOTSTRAP", "1");
-                command.env("CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER", linker).arg(BUILD_STD);
-                command
-            }
+        let mut command = Command::new(match self {
+            Toolchain::Installed(cargo) => cargo.as_path(),
+            Toolchain::Debian { .. } => Path::new("/usr/bin/cargo"),
+        });
+        command.env("CARGO_BUILD_TARGET", TARGET);
+        if let Toolchain::Debian { linker } = self {
+            command.env("RUSTC", "/usr/bin/rustc").env("RUSTC_BOOTSTRAP", "1");
+            command.env("CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER", linker).arg(BUILD_STD);
         }
+        command
     }
 }
 

@@ -32,8 +32,7 @@ pub fn run(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<B
     match project.language {
         Language::Rust => tools.rust(),
         Language::Go => tools.go(),
-        Language::Js => tools.link(tools.javascript()?),
-        Language::Ts => tools.link(tools.typescript()?),
+        Language::Js | Language::Ts => tools.link(tools.javascript(project.language.name())?),
         Language::Python => tools.link(tools.python()?),
         Language::C => tools.c(),
         Language::Zig => tools.zig(),
@@ -61,8 +60,16 @@ impl Tools<'_> {
         find(tool, of_project)
     }
 
+    /// Runs a tool in the project's folder, and fails if it does.
     fn finish(&self, command: &mut Command) -> anyhow::Result<()> {
-        finish(command.current_dir(self.directory))
+        let program = PathBuf::from(command.get_program());
+        let name = program.file_name().unwrap_or(program.as_os_str()).to_string_lossy();
+        command.current_dir(self.directory).stdin(Stdio::null()).stdout(std::io::stderr());
+        let status = command.status().with_context(|| format!("cannot run {}", program.display()))?;
+        if !status.success() {
+            bail!("`{name}` failed ({status}); its output is above");
+        }
+        Ok(())
     }
 
     /// Links the shared libraries of an interpreter's component, which makes its instances cheaper.
@@ -108,21 +115,6 @@ fn version(text: &str) -> Option<(u32, u32)> {
 /// The error for a missing tool, with the ways to install it.
 pub fn missing(subject: &str, ways: &[&str]) -> anyhow::Error {
     anyhow!("{subject} is missing; install it in one of these ways:\n  {}", ways.join("\n  "))
-}
-
-/// Runs a tool and fails if it does.
-fn finish(command: &mut Command) -> anyhow::Result<()> {
-    let program = PathBuf::from(command.get_program());
-    let name = program.file_name().unwrap_or(program.as_os_str()).to_string_lossy();
-    let errors = std::io::stderr();
-    let stderr =
-        std::os::fd::AsFd::as_fd(&errors).try_clone_to_owned().context("standard error is closed")?;
-    let status = command.stdin(Stdio::null()).stdout(stderr).status();
-    let status = status.with_context(|| format!("cannot run {}", program.display()))?;
-    if !status.success() {
-        bail!("`{name}` failed ({status}); its output is above");
-    }
-    Ok(())
 }
 
 #[cfg(test)]

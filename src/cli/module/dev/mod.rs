@@ -164,15 +164,8 @@ impl Develop {
     }
 
     async fn start_node(&self, workspace: &Workspace) -> anyhow::Result<Daemon> {
-        let listen = Listen {
-            client: self.client.clone(),
-            peer: None,
-            http: Some(self.http.clone()),
-            advertise: None,
-            etcd: None,
-            etcd_advertise: Vec::new(),
-            tls: None,
-        };
+        let (client, http) = (self.client.clone(), Some(self.http.clone()));
+        let listen = Listen { client, peer: None, http, ..Listen::default() };
         let server = Server::bind(&listen).await.map_err(|why| {
             anyhow::anyhow!(
                 "{why} with --client or --http (port 0 picks a free one), or stop the other program"

@@ -114,8 +114,21 @@ impl Run {
         let component = inspected.load_compiled(&engine(Codegen::Optimised)?, &code)?;
         drop(code);
         let module = TrialModule { digest: inspected.digest, component };
-        let mut session = Prompt::begin(module, compiler, settings::settings(&self.set), global.json);
-        session.interface = interface.map(Rc::new);
+        let mut session = Prompt {
+            host: Host::of_module(&module.component, module.digest, START_MS),
+            module,
+            interface: interface.map(Rc::new),
+            compiler,
+            limits: settings::settings(&self.set),
+            folder: versions::script_folder(),
+            json: global.json,
+            sender: None,
+            watched: None,
+            snapshots: BTreeMap::new(),
+            said: Said::default(),
+            failure: None,
+            refused: None,
+        };
         match &self.replay {
             Some(path) => session.play(path, self.no_compare)?,
             None => session.create(configuration)?,
@@ -175,24 +188,6 @@ enum Next {
 }
 
 impl Prompt {
-    fn begin(module: TrialModule, compiler: LocalCompiler, limits: Settings, json: bool) -> Prompt {
-        Prompt {
-            host: Host::of_module(&module.component, module.digest, START_MS),
-            module,
-            interface: None,
-            compiler,
-            limits,
-            folder: versions::script_folder(),
-            json,
-            sender: None,
-            watched: None,
-            snapshots: BTreeMap::new(),
-            said: Said::default(),
-            failure: None,
-            refused: None,
-        }
-    }
-
     fn create(&mut self, configuration: Bytes) -> anyhow::Result<()> {
         let creation = Operation::create_settled(self.module.digest, configuration, Some(self.limits));
         let done = self.host.submit(vec![creation])?;

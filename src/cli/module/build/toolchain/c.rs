@@ -10,6 +10,9 @@ use clap::ValueEnum;
 use super::{Built, Tools, is_at_least, missing};
 use crate::cli::module::project::{FILE, ProjectWorld};
 
+/// The ways to install Zig, which also compiles C.
+const ZIG_WAYS: &[&str] = &["pip install ziglang==0.17.0", "https://ziglang.org/download"];
+
 impl Tools<'_> {
     /// Checks that the bindings for C were generated for the project's world.
     fn check_bindings(&self) -> anyhow::Result<()> {
@@ -43,14 +46,8 @@ impl Tools<'_> {
                 command
             }
             (None, None) => {
-                return Err(missing(
-                    "a C compiler for WebAssembly",
-                    &[
-                        "pip install ziglang==0.17.0",
-                        "https://ziglang.org/download",
-                        "apt-get install clang lld wasi-libc libclang-rt-dev-wasm32",
-                    ],
-                ));
+                let debian = "apt-get install clang lld wasi-libc libclang-rt-dev-wasm32";
+                return Err(missing("a C compiler for WebAssembly", &[ZIG_WAYS, &[debian]].concat()));
             }
         };
         // Debug information includes the names of functions. The rest of it is removed later.
@@ -82,11 +79,10 @@ impl Tools<'_> {
     pub(super) fn zig(&self) -> anyhow::Result<Built> {
         self.check_bindings()?;
         let zig = || {
-            let ways = ["pip install ziglang==0.17.0", "https://ziglang.org/download"];
             let zig = self
                 .zig_command()
                 .filter(|zig| is_at_least((0, 17), Path::new(zig.get_program()), &["version"]));
-            zig.ok_or_else(|| missing("Zig 0.17 or newer", &ways))
+            zig.ok_or_else(|| missing("Zig 0.17 or newer", ZIG_WAYS))
         };
         let bindings = self.scratch("c.zig")?;
         let (header, source) = ["h", "c"].map(|end| format!("gen/{}.{end}", self.world.name())).into();
