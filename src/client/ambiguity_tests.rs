@@ -34,6 +34,8 @@ enum Way {
     Close,
     /// Does not answer.
     Nothing,
+    /// Ends each connection at once, and processes nothing on it.
+    Drain,
 }
 
 /// A node that fails every request in one way, and counts them.
@@ -67,6 +69,12 @@ async fn serve(mut stream: TcpStream, way: Way, requests: Arc<AtomicUsize>) -> s
     stream.read_exact(&mut preface).await?;
     assert_eq!(preface, PREFACE);
     send(&mut stream, SETTINGS, 0, &[]).await?;
+    if way == Way::Drain {
+        // As nodes do: announces the end, then that no stream was processed, and reads until the client
+        // closes.
+        go_away(&mut stream, ALL_STREAMS, NO_ERROR).await?;
+        go_away(&mut stream, 0, NO_ERROR).await?;
+    }
     loop {
         let (kind, id) = receive(&mut stream).await?;
         if kind != HEADERS {
@@ -83,7 +91,7 @@ async fn serve(mut stream: TcpStream, way: Way, requests: Arc<AtomicUsize>) -> s
                 return Ok(());
             }
             Way::Close => return Ok(()),
-            Way::Nothing => {}
+            Way::Nothing | Way::Drain => {}
         }
     }
 }
@@ -144,29 +152,12 @@ async fn a_request_that_a_node_may_have_applied_is_never_sent_again() {
     }
 }
 
-/// Uses a node that closes each connection at once, and processes nothing on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_that_ends_before_the_request_was_sent_leaves_nothing_in_doubt() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                let mut preface = [0; PREFACE.len()];
-                stream.read_exact(&mut preface).await?;
-                send(&mut stream, SETTINGS, 0, &[]).await?;
-                // As nodes do: announces the end, then that no stream was processed, and reads until the
-                // client closes.
-                go_away(&mut stream, ALL_STREAMS, NO_ERROR).await?;
-                go_away(&mut stream, 0, NO_ERROR).await?;
-                while receive(&mut stream).await.is_ok() {}
-                Ok::<(), std::io::Error>(())
-            });
-        }
-    });
+    let first = FailingNode::start(Way::Drain).await;
     let second = FailingNode::start(Way::Reset(REFUSED_STREAM)).await;
     for round in 1..=200 {
-        let client = Client::new([&address, &second.address]).unwrap();
+        let client = Client::new([&first.address, &second.address]).unwrap();
         let error = client.apply("kv", "x").await.unwrap_err();
         assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
         assert_eq!(second.requests(), round, "{error:?}");

@@ -21,7 +21,6 @@ const LEFT_ALONE_MS: u64 = 10_000;
 /// Maximum number of machines in the cache. One more clears it: losing a hint costs little.
 const MACHINES_MAX: usize = 10_000;
 
-/// Cache of the leaders of machines.
 pub struct Leaders {
     /// For connections to leaders, as for those to other nodes.
     tls: Option<Arc<TlsClient>>,

@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Streaming};
+use tonic::Streaming;
 
 use super::stream::check_end;
-use super::{ANSWER_BYTES_MAX, Client, RetryPolicy};
+use super::{ANSWER_BYTES_MAX, Client, RetryPolicy, all_pages};
 use crate::error::Error;
 use crate::node::types::LeaseInfo;
 use crate::proto::status;
@@ -52,7 +52,7 @@ impl Client {
     /// `NotFound` (the machine), `TooLarge` for more than 100,000 leases; network errors.
     pub async fn renew_leases(&self, machine: &str, leases: &[u64]) -> Result<Vec<Option<Duration>>, Error> {
         let message = v1::RenewLeasesRequest { machine: machine.into(), leases: leases.to_vec() };
-        let call = |channel, message: Request<v1::RenewLeasesRequest>| async move {
+        let call = |channel, message| async move {
             LeasesClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX).renew(message).await
         };
         renewed(self.call(RetryPolicy::Always, message, call).await?, leases.len())
@@ -102,18 +102,13 @@ impl Client {
     /// # Errors
     /// `NotFound` (the machine); network errors.
     pub async fn leases(&self, machine: &str) -> Result<Vec<LeaseInfo>, Error> {
-        let mut leases: Vec<LeaseInfo> = Vec::new();
-        loop {
-            let after = leases.last().map_or(0, |lease| lease.id);
-            let message = v1::ListLeasesRequest { machine: machine.into(), after, limit: 0 };
+        let read_page = |after| async move {
             let call = |channel, message| async move { LeasesClient::new(channel).list(message).await };
+            let message = v1::ListLeasesRequest { machine: machine.into(), after, limit: 0 };
             let page = self.call(RetryPolicy::Always, message, call).await?;
-            let more = page.more && !page.leases.is_empty();
-            leases.extend(page.leases);
-            if !more {
-                return Ok(leases);
-            }
-        }
+            Ok((page.leases, page.more))
+        };
+        all_pages(read_page, |lease: &LeaseInfo| lease.id).await
     }
 }
 

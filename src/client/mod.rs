@@ -28,7 +28,6 @@ mod watch;
 #[cfg(test)]
 mod ambiguity_tests;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -143,6 +142,7 @@ pub struct Client {
 thread_safe!(Client: nodes, credentials, timeout, trace, leaders);
 
 /// The nodes that a client knows.
+#[derive(Default)]
 struct Nodes {
     nodes: Vec<Peer>,
     /// Position of the node that answered last.
@@ -216,11 +216,7 @@ impl Client {
             return Err(Error::Invalid("no address of a node was given".into()));
         }
         Ok(Client {
-            nodes: Arc::new(Nodes {
-                nodes,
-                current: AtomicUsize::new(0),
-                supports_keys: AtomicBool::new(false),
-            }),
+            nodes: Arc::new(Nodes { nodes, ..Nodes::default() }),
             credentials: Credentials::default(),
             timeout: TIMEOUT,
             trace: None,
@@ -234,9 +230,8 @@ impl Client {
     }
 
     /// Changes the time limit of each request (30 seconds by default; uploads and reseedings have their own).
-    pub fn with_timeout(mut self, timeout: Duration) -> Client {
-        self.timeout = timeout;
-        self
+    pub fn with_timeout(self, timeout: Duration) -> Client {
+        Client { timeout, ..self }
     }
 
     /// Makes the client send commands directly to the leader of their machine, once an answer has named it,
@@ -477,22 +472,17 @@ impl Client {
     /// # Errors
     /// Network errors.
     pub async fn machines(&self) -> Result<Vec<MachineInfo>, Error> {
-        let mut machines: Vec<MachineInfo> = Vec::new();
-        loop {
-            let after = machines.last().map(|machine| machine.name.clone()).unwrap_or_default();
+        let read_page = |after| async move {
             let call = |channel, message| async move {
                 MachinesClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX).list(message).await
             };
-            let message = v1::ListMachinesRequest { limit: 0, after };
-            let page = self.call(RetryPolicy::Always, message, call).await?;
-            let more = page.more && !page.machines.is_empty();
-            for machine in page.machines {
-                machines.push(machine.try_into()?);
-            }
-            if !more {
-                return Ok(machines);
-            }
-        }
+            let page =
+                self.call(RetryPolicy::Always, v1::ListMachinesRequest { limit: 0, after }, call).await?;
+            let machines: Result<Vec<_>, Error> =
+                page.machines.into_iter().map(MachineInfo::try_from).collect();
+            Ok((machines?, page.more))
+        };
+        all_pages(read_page, |machine: &MachineInfo| machine.name.clone()).await
     }
 
     /// One machine.
@@ -545,8 +535,7 @@ impl Client {
     pub async fn delete_machine(&self, name: &str) -> Result<(), Error> {
         let message = v1::DeleteMachineRequest { name: name.into() };
         let call = |channel, message| async move { MachinesClient::new(channel).delete(message).await };
-        self.call(RetryPolicy::IfNotDone, message, call).await?;
-        Ok(())
+        self.call(RetryPolicy::IfNotDone, message, call).await.map(drop)
     }
 
     /// All modules, by digest.
@@ -554,22 +543,16 @@ impl Client {
     /// # Errors
     /// Network errors.
     pub async fn modules(&self) -> Result<Vec<ModuleInfo>, Error> {
-        let mut modules: Vec<ModuleInfo> = Vec::new();
-        loop {
-            let after = modules.last().map(|module| module.digest.to_string()).unwrap_or_default();
+        let read_page = |after| async move {
             let call = |channel, message| async move {
                 ModulesClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX).list(message).await
             };
-            let message = v1::ListModulesRequest { limit: 0, after };
-            let page = self.call(RetryPolicy::Always, message, call).await?;
-            let more = page.more && !page.modules.is_empty();
-            for module in page.modules {
-                modules.push(module.try_into()?);
-            }
-            if !more {
-                return Ok(modules);
-            }
-        }
+            let page =
+                self.call(RetryPolicy::Always, v1::ListModulesRequest { limit: 0, after }, call).await?;
+            let modules: Result<Vec<_>, Error> = page.modules.into_iter().map(ModuleInfo::try_from).collect();
+            Ok((modules?, page.more))
+        };
+        all_pages(read_page, |module: &ModuleInfo| module.digest.to_string()).await
     }
 
     /// One module.
@@ -703,6 +686,11 @@ fn gives_no_answer(error: &Error) -> bool {
     )
 }
 
+/// Whether a request that is safe to repeat may succeed later.
+pub(crate) fn is_temporary(error: &Error) -> bool {
+    gives_no_answer(error) || matches!(error, Error::Overloaded(_))
+}
+
 /// The errors of the nodes that were tried so far.
 #[derive(Default)]
 struct Failures {
@@ -735,6 +723,26 @@ impl Failures {
                 let all: Vec<String> = self.errors.iter().chain(&last).map(ToString::to_string).collect();
                 Error::Unavailable(format!("no node carried out the request: {}", all.join("; ")))
             }
+        }
+    }
+}
+
+/// Reads a whole list. `read_page` returns the items after a `key`, and whether more follow.
+async fn all_pages<T, K: Default, F>(
+    read_page: impl Fn(K) -> F,
+    key: impl Fn(&T) -> K,
+) -> Result<Vec<T>, Error>
+where
+    F: Future<Output = Result<(Vec<T>, bool), Error>>,
+{
+    let mut items: Vec<T> = Vec::new();
+    loop {
+        let after = items.last().map(&key).unwrap_or_default();
+        let (page, more) = read_page(after).await?;
+        let is_last = !more || page.is_empty();
+        items.extend(page);
+        if is_last {
+            return Ok(items);
         }
     }
 }

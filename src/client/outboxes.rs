@@ -1,6 +1,6 @@
 //! Calls about outboxes, and about the destinations of webhooks.
 
-use super::{ANSWER_BYTES_MAX, Client, RetryPolicy};
+use super::{ANSWER_BYTES_MAX, Client, RetryPolicy, all_pages};
 use crate::error::Error;
 use crate::node::types::{OutboxChange, OutboxPage};
 use crate::proto::v1::destinations_client::DestinationsClient;
@@ -75,17 +75,12 @@ impl Client {
 
     /// All destinations, by name.
     pub(crate) async fn destinations(&self) -> Result<Vec<v1::Destination>, Error> {
-        let mut destinations: Vec<v1::Destination> = Vec::new();
-        loop {
-            let after = destinations.last().map(|destination| destination.name.clone()).unwrap_or_default();
+        let read_page = |after| async move {
             let call = |channel, message| async move { DestinationsClient::new(channel).list(message).await };
             let message = v1::ListDestinationsRequest { limit: 0, after };
             let page = self.call(RetryPolicy::Always, message, call).await?;
-            let more = page.more && !page.destinations.is_empty();
-            destinations.extend(page.destinations);
-            if !more {
-                return Ok(destinations);
-            }
-        }
+            Ok((page.destinations, page.more))
+        };
+        all_pages(read_page, |destination: &v1::Destination| destination.name.clone()).await
     }
 }

@@ -237,7 +237,7 @@ impl Session {
     async fn apply_retrying(&self, command: Bytes, tries: &mut Retry) -> Result<Explained, Error> {
         let (inner, timeout) = (&self.inner, tries.timeout());
         let number = tokio::time::timeout(tries.left(), inner.numbers.next()).await;
-        let number = number.map_err(|_| inner.no_room(timeout))?.map_err(|_| inner.ended())?;
+        let number = number.map_err(|_| inner.no_room(timeout))?.ok_or_else(|| inner.ended())?;
         let request = format!("command {} of session {}", number.number, inner.id);
         loop {
             let sending = inner.send(number.number, command.clone(), tries.next());

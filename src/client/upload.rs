@@ -117,9 +117,8 @@ fn parts<R: FnMut(u64) + Send + 'static>(
     label: &str,
     digest: Digest,
     bytes: Bytes,
-    report: R,
+    mut report: R,
 ) -> impl Iterator<Item = v1::PushModuleRequest> + Send + use<R> {
-    let mut report = report;
     let header = header(label, digest, bytes.len() as u64);
     let chunks = (0..bytes.len()).step_by(CHUNK_BYTES).map(move |from| {
         let to = bytes.len().min(from + CHUNK_BYTES);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Client, RetryPolicy};
+use super::{ANSWER_BYTES_MAX, Client, RetryPolicy, all_pages};
 use crate::access::RoleGrant;
 use crate::error::Error;
 use crate::proto::v1::change_users_request::Change;
@@ -46,18 +46,12 @@ impl Client {
     /// # Errors
     /// `Denied` for others than administrators.
     pub async fn users(&self) -> Result<Vec<User>, Error> {
-        let mut users: Vec<User> = Vec::new();
-        loop {
-            let after = users.last().map(|user| user.name.clone()).unwrap_or_default();
+        let read_page = |after| async move {
             let call = |channel, message| async move { UsersClient::new(channel).list(message).await };
-            let message = v1::ListUsersRequest { limit: 0, after };
-            let page = self.call(RetryPolicy::Always, message, call).await?;
-            let more = page.more && !page.users.is_empty();
-            users.extend(page.users);
-            if !more {
-                return Ok(users);
-            }
-        }
+            let page = self.call(RetryPolicy::Always, v1::ListUsersRequest { limit: 0, after }, call).await?;
+            Ok((page.users, page.more))
+        };
+        all_pages(read_page, |user: &User| user.name.clone()).await
     }
 
     /// All roles, by name, without `root`.
@@ -65,23 +59,17 @@ impl Client {
     /// # Errors
     /// `Denied` for others than administrators.
     pub async fn roles(&self) -> Result<Vec<Role>, Error> {
-        let mut roles: Vec<Role> = Vec::new();
-        loop {
-            let after = roles.last().map(|role| role.name.clone()).unwrap_or_default();
+        let read_page = |after| async move {
             let call = |channel, message| async move {
                 UsersClient::new(channel)
-                    .max_decoding_message_size(super::ANSWER_BYTES_MAX)
+                    .max_decoding_message_size(ANSWER_BYTES_MAX)
                     .list_roles(message)
                     .await
             };
-            let message = v1::ListRolesRequest { limit: 0, after };
-            let page = self.call(RetryPolicy::Always, message, call).await?;
-            let more = page.more && !page.roles.is_empty();
-            roles.extend(page.roles);
-            if !more {
-                return Ok(roles);
-            }
-        }
+            let page = self.call(RetryPolicy::Always, v1::ListRolesRequest { limit: 0, after }, call).await?;
+            Ok((page.roles, page.more))
+        };
+        all_pages(read_page, |role: &Role| role.name.clone()).await
     }
 
     /// Changes users or roles. Returns the names of nodes that cannot be reached: they decide by the former

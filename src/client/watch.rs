@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{ANSWER_BYTES_MAX, Client, gives_no_answer};
+use super::{ANSWER_BYTES_MAX, Client, gives_no_answer, is_temporary};
 use crate::error::Error;
 use crate::id::Revision;
 use crate::node::types::{WatchSpec, Watched};
@@ -186,15 +186,7 @@ impl ClientWatch {
 
 /// Whether the watch may resume at another node, or at the same one later.
 fn passes(why: &Error) -> bool {
-    matches!(
-        why,
-        Error::Unavailable(_)
-            | Error::NotLeader { .. }
-            | Error::Unknown(_)
-            | Error::DeadlineExceeded(_)
-            | Error::Overloaded(_)
-            | Error::Fault(_)
-    )
+    is_temporary(why) || matches!(why, Error::Fault(_))
 }
 
 impl OpenWatch {
@@ -215,15 +207,9 @@ impl OpenWatch {
             WatchesClient::new(client.connection(peer)).max_decoding_message_size(ANSWER_BYTES_MAX);
         let opened = tokio::time::timeout(client.timeout, watches.watch(ReceiverStream::new(queue)));
         let late = || Error::DeadlineExceeded(format!("{address} did not begin to watch in time"));
-        let responses = opened.await.map_err(|_| late())?.map_err(|e| peer.error(&e))?;
+        let responses = opened.await.map_err(|_| late())?.map_err(|e| peer.error(&e))?.into_inner();
         let fragments = Fragments::default();
-        let mut open = OpenWatch {
-            requests,
-            responses: responses.into_inner(),
-            number,
-            address: address.clone(),
-            fragments,
-        };
+        let mut open = OpenWatch { requests, responses, number, address: address.clone(), fragments };
         let began = tokio::time::timeout(client.timeout, open.began()).await;
         Ok((open, began.map_err(|_| late())??))
     }

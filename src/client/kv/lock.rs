@@ -16,7 +16,7 @@ use futures_util::future::{BoxFuture, Shared};
 use tokio::runtime::Handle;
 
 use super::{Kv, KvError, span};
-use crate::client::{Client, KeptLease};
+use crate::client::{Client, KeptLease, is_temporary};
 use crate::error::Error;
 use crate::id::Revision;
 use crate::kv::messages::{
@@ -316,17 +316,12 @@ async fn revoke(kv: &Kv, lease: u64) -> Result<(), Error> {
 /// Waits before a temporary error is retried, and returns any other error. There is no limit on retries: they
 /// end with the lease.
 async fn pause_if_temporary(why: KvError) -> Result<(), KvError> {
-    let KvError::Failed(
-        temporary @ (Error::Unavailable(_)
-        | Error::NotLeader { .. }
-        | Error::Overloaded(_)
-        | Error::Unknown(_)
-        | Error::DeadlineExceeded(_)),
-    ) = &why
-    else {
-        return Err(why);
-    };
-    tracing::warn!(why = %temporary, "cannot request the lock; retrying");
+    match why {
+        KvError::Failed(why) if is_temporary(&why) => {
+            tracing::warn!(%why, "cannot request the lock; retrying")
+        }
+        why => return Err(why),
+    }
     tokio::time::sleep(LOOK_INTERVAL).await;
     Ok(())
 }

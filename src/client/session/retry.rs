@@ -75,7 +75,6 @@ impl Retry {
         doubled(FIRST_TRY, self.failed, TRY_MAX).min(self.left())
     }
 
-    /// The number of failed attempts.
     pub fn failed(&self) -> u32 {
         self.failed
     }

@@ -30,13 +30,8 @@ struct State {
 /// A number in flight, which is settled when it is dropped.
 pub struct Number<'n> {
     numbers: &'n Numbers,
-    /// The number itself.
     pub number: u64,
 }
-
-/// The session has ended: it assigns no more numbers.
-#[derive(Debug)]
-pub struct Ended;
 
 impl Numbers {
     /// Assigns numbers that are at most `window` ahead of the acknowledged one.
@@ -46,12 +41,12 @@ impl Numbers {
     }
 
     /// Returns the next number, once there is room in the window. Callers are served in order.
-    pub async fn next(&self) -> Result<Number<'_>, Ended> {
+    pub async fn next(&self) -> Option<Number<'_>> {
         // The permit is returned when numbers are acknowledged.
-        self.room.acquire().await.map_err(|_| Ended)?.forget();
+        self.room.acquire().await.ok()?.forget();
         let mut state = self.state.lock();
         state.last += 1;
-        Ok(Number { numbers: self, number: state.last })
+        Some(Number { numbers: self, number: state.last })
     }
 
     /// All numbers up to this one are settled.
@@ -59,7 +54,7 @@ impl Numbers {
         self.state.lock().acknowledged
     }
 
-    /// Stops assigning numbers. Callers that wait for one receive [`Ended`].
+    /// Stops assigning numbers. Callers that wait for one receive `None`.
     pub fn end(&self) {
         self.room.close();
     }
@@ -132,8 +127,8 @@ mod tests {
         let mut waiting = Box::pin(numbers.next());
         assert!((&mut waiting).now_or_never().is_none());
         numbers.end();
-        assert!(waiting.now_or_never().expect("it is told").is_err());
+        assert!(waiting.now_or_never().expect("it is told").is_none());
         drop(first);
-        assert!(numbers.next().await.is_err() && numbers.has_ended());
+        assert!(numbers.next().await.is_none() && numbers.has_ended());
     }
 }
