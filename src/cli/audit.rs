@@ -9,16 +9,17 @@ use crate::config::{Audit, AuditSettings};
 
 /// Options of `serve` for the audit log of a node.
 #[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Audit log options")]
 pub struct NodeAudit {
     /// Write one line (JSON) for each request to this file: its user, method, machine and outcome; requests
     /// that change nothing are left out unless they are denied
-    #[arg(long, value_name = "FILE", help_heading = "Audit log options")]
+    #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
     /// Also write requests that change nothing
-    #[arg(long, help_heading = "Audit log options")]
+    #[arg(long)]
     audit_reads: bool,
     /// Also write the keys in requests; values are never written
-    #[arg(long, help_heading = "Audit log options")]
+    #[arg(long)]
     audit_keys: bool,
 }
 

@@ -69,16 +69,13 @@ impl Auth {
             Auth::Disable => changed(global, &client.change_users(Change::Disable(DisableUsers {})).await?),
             Auth::Status => {
                 let (enabled, user) = client.who_am_i().await?;
-                if global.json {
-                    output::json(&json!({ "enabled": enabled, "user": user }))?;
-                } else {
-                    let identity = user.map_or_else(|| "no user".into(), |user| format!("the user {user}"));
-                    output::line(match enabled {
-                        true => format!("requests are checked; this client is {identity}"),
-                        false => "requests are not checked: every client may do everything".into(),
-                    })?;
-                }
-                Ok(())
+                let identity =
+                    user.as_ref().map_or_else(|| "no user".into(), |user| format!("the user {user}"));
+                let text = match enabled {
+                    true => format!("requests are checked; this client is {identity}"),
+                    false => "requests are not checked: every client may do everything".into(),
+                };
+                global.print(json!({ "enabled": enabled, "user": user }), text)
             }
         }
     }
@@ -194,11 +191,6 @@ impl TokenCommand {
 }
 
 fn print(global: &Global, token: &Token) -> anyhow::Result<()> {
-    if global.json {
-        let expires = output::time(LogTime(token.expires_at_ms));
-        output::json(&json!({ "token": token.token, "expires_at": expires }))?;
-    } else {
-        output::line(&token.token)?;
-    }
-    Ok(())
+    let expires = output::time(LogTime(token.expires_at_ms));
+    global.print(json!({ "token": token.token, "expires_at": expires }), &token.token)
 }

@@ -62,7 +62,6 @@ pub struct Backup {
     yes: bool,
 }
 
-/// Reads the id of a cluster.
 pub fn cluster_id(text: &str) -> Result<u64, String> {
     let id = u64::from_str_radix(text.trim(), 16);
     id.map_err(|_| "16 hexadecimal digits are expected, as `statehouse backup --list` shows them".into())
@@ -220,8 +219,7 @@ async fn list(global: &Global, repository: &Repository) -> anyhow::Result<()> {
         let (time, size) = (backup::timestamp(backup.moment_ms()), HumanBytes(backup.bytes()).to_string());
         vec![backup.id(), time, scope(backup), size, format!("{:016x}", backup.cluster)]
     };
-    let rows: Vec<_> = inventory.backups.iter().map(row).collect();
-    output::table(&["ID", "TIME", "CONTENTS", "SIZE", "CLUSTER"], &rows)?;
+    output::table_of(&["ID", "TIME", "CONTENTS", "SIZE", "CLUSTER"], &inventory.backups, row)?;
     // The table above has the single moments.
     periods.retain(|period| period.from_ms < period.until_ms);
     if periods.is_empty() {
@@ -234,10 +232,7 @@ async fn list(global: &Global, repository: &Repository) -> anyhow::Result<()> {
         vec![from, until, contents, format!("{:016x}", period.cluster)]
     };
     output::line("\nAny moment in these periods can be restored:")?;
-    Ok(output::table(
-        &["FROM", "UNTIL", "CONTENTS", "CLUSTER"],
-        &periods.iter().map(row).collect::<Vec<_>>(),
-    )?)
+    output::table_of(&["FROM", "UNTIL", "CONTENTS", "CLUSTER"], &periods, row)
 }
 
 fn period_json(period: &Period) -> Value {
@@ -256,27 +251,24 @@ async fn verify(global: &Global, repository: &Repository) -> anyhow::Result<()> 
     let errors: Vec<String> =
         repository.verify(&progress(global)).await?.iter().map(ToString::to_string).collect();
     anyhow::ensure!(errors.is_empty(), errors.join("\n"));
-    match global.json {
-        true => Ok(output::json(&json!({ "intact": true }))?),
-        false => Ok(output::line(format_args!("all backups are intact in {location}"))?),
-    }
+    global.print(json!({ "intact": true }), format_args!("all backups are intact in {location}"))
 }
 
 /// Options of `serve` for scheduled backups.
 #[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Backup options")]
 pub struct NodeBackups {
     /// Take backups of the cluster; of the nodes that share a location, one does so at a time
-    #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX", help_heading = "Backup options")]
+    #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
     backup: Option<String>,
     /// Time between two backups [default: 1h]
-    #[arg(long, value_name = "TIME", value_parser = interval_ms, help_heading = "Backup options")]
+    #[arg(long, value_name = "TIME", value_parser = interval_ms)]
     backup_every: Option<u64>,
     /// Number of backups that are kept [default: 48]
-    #[arg(long, value_name = "N", help_heading = "Backup options")]
-    #[arg(value_parser = value_parser!(u32).range(1..=10_000))]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=10_000))]
     backup_keep: Option<u32>,
     /// Also archive the log, so that any moment can be restored
-    #[arg(long, help_heading = "Backup options")]
+    #[arg(long)]
     archive_log: bool,
 }
 
@@ -290,9 +282,7 @@ impl NodeBackups {
                 || self.backup_keep.is_some()
                 || file.times != Default::default()
             {
-                return Err(
-                    Usage("backups need a location: give --backup, or `to` in [backup]".into()).into()
-                );
+                anyhow::bail!(Usage("backups need a location: give --backup, or `to` in [backup]".into()));
             }
             return Ok(None);
         };

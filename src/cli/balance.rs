@@ -113,10 +113,9 @@ pub fn print_activity(status: &BalanceStatus) -> io::Result<()> {
             "lost      {node}: its replicas are rebuilt, as far as other nodes can take them"
         ))?;
     }
-    status
-        .moves
-        .iter()
-        .try_for_each(|moving| output::line(format_args!("moving    {}", describe(moving))))?;
+    for moving in &status.moves {
+        output::line(format_args!("moving    {}", describe(moving)))?;
+    }
     print_rest("moving", status.moving, status.moves.len())
 }
 

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use anyhow::bail;
 use clap::Args;
 
 use super::query::Freshness;
@@ -59,15 +60,11 @@ impl CallCommand {
         let request = request.map_err(|why| Usage(typed::with_signature(&why, function)))?;
         let (applied, reason) = match kind {
             FunctionKind::Command if consistency != Consistency::Linearizable => {
-                return Err(
-                    Usage(format!("`{}` is a command: leave out --consistency", function.name)).into()
-                );
+                bail!(Usage(format!("`{}` is a command: leave out --consistency", function.name)));
             }
             FunctionKind::Command => self.apply(global, &client, request).await?,
             FunctionKind::Query if self.idempotency_key.is_some() => {
-                return Err(
-                    Usage(format!("`{}` is a query: leave out --idempotency-key", function.name)).into()
-                );
+                bail!(Usage(format!("`{}` is a query: leave out --idempotency-key", function.name)));
             }
             FunctionKind::Query => {
                 let answered = client.query_with_retries(&self.machine, request, consistency).await?;

@@ -224,6 +224,5 @@ fn list(global: &Global, destinations: &[v1::Destination]) -> anyhow::Result<()>
             destination.header_names.join(","),
         ]
     };
-    let rows: Vec<_> = destinations.iter().map(row).collect();
-    Ok(output::table(&["NAME", "ORIGIN", "MACHINES", "TIMEOUT", "SECRETS", "HEADERS"], &rows)?)
+    output::table_of(&["NAME", "ORIGIN", "MACHINES", "TIMEOUT", "SECRETS", "HEADERS"], destinations, row)
 }

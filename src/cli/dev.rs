@@ -7,10 +7,9 @@ use futures_util::future;
 
 use super::lifecycle::{self, Daemon};
 use super::serve::HttpAccess;
-use super::{Global, Usage, output};
+use super::{ExitCode, Global, Usage, output};
 use crate::address::host_and_port;
 use crate::api::Server;
-use crate::cli::ExitCode;
 use crate::client::Client;
 use crate::config::{CLIENT_ADDRESS, ConfigFile, ETCD_MACHINE, EtcdListen, Listen};
 use crate::service;
@@ -68,22 +67,15 @@ impl Dev {
         Ok(ended.into_iter().next().unwrap_or(ExitCode::SUCCESS))
     }
 
-    fn etcd_listen(&self, number: u16) -> Result<Option<EtcdListen>, Usage> {
-        let Some(address) = &self.etcd else { return Ok(None) };
-        let address = moved("--etcd", address, number * PORTS_APART)?;
-        Ok(Some(EtcdListen { address, machine: MACHINE.to_owned() }))
-    }
-
     fn listen(&self, number: u16) -> Result<Listen, Usage> {
         let at = |offset: u16| moved("--client", &self.client, number * PORTS_APART + offset);
+        let etcd = self.etcd.as_ref().map(|address| moved("--etcd", address, number * PORTS_APART));
         Ok(Listen {
             client: at(0)?,
             peer: if self.nodes == 1 { None } else { Some(at(1)?) },
             http: Some(moved("--http", &self.http, number * PORTS_APART)?),
-            advertise: None,
-            etcd: self.etcd_listen(number)?,
-            etcd_advertise: Vec::new(),
-            tls: None,
+            etcd: etcd.transpose()?.map(|address| EtcdListen { address, machine: MACHINE.to_owned() }),
+            ..Listen::default()
         })
     }
 
@@ -111,14 +103,10 @@ fn moved(flag: &str, address: &str, by: u16) -> Result<String, Usage> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     let (host, port) =
         parts.ok_or_else(|| Usage(format!("{flag} {address:?} is not an address: HOST:PORT is expected")))?;
-    let port = match port {
-        0 => 0,
-        port => port.checked_add(by).ok_or_else(|| {
-            Usage(format!(
-                "{flag} {address}: several nodes would need ports above 65535; choose a lower port"
-            ))
-        })?,
+    let too_high = || {
+        Usage(format!("{flag} {address}: several nodes would need ports above 65535; choose a lower port"))
     };
+    let port = if port == 0 { 0 } else { port.checked_add(by).ok_or_else(too_high)? };
     Ok(format!("{host}:{port}"))
 }
 

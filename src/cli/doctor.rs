@@ -34,16 +34,13 @@ impl Doctor {
 
 /// Prints one line for each problem.
 pub fn print(findings: &[Finding]) -> std::io::Result<()> {
-    findings.iter().try_for_each(|Finding { node, check }| {
-        output::line(format_args!(
-            "{:9} {node}: {}",
-            check.verdict(),
-            output::printable_lines(&check.problem)
-        ))
-    })
+    for Finding { node, check } in findings {
+        let problem = output::printable_lines(&check.problem);
+        output::line(format_args!("{:9} {node}: {problem}", check.verdict()))?;
+    }
+    Ok(())
 }
 
-/// Converts problems to JSON.
 pub fn problems_json(findings: &[Finding]) -> Value {
     let problem = |Finding { node, check }: &Finding| {
         let verdict = check.verdict();

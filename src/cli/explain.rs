@@ -6,11 +6,9 @@ use super::machine::Names;
 use super::{Global, output};
 use crate::node::types::{Difference, Explanation, OperationInfo, Side};
 
-/// Prints an explanation.
 pub fn show(global: &Global, explanation: &Explanation, names: &Names) -> anyhow::Result<()> {
     if global.json {
-        output::json(&explanation_json(explanation, names))?;
-        return Ok(());
+        return Ok(output::json(&explanation_json(explanation, names))?);
     }
     output::line(format_args!("halted    {}", output::printable(explanation.why.as_bytes())))?;
     if let Some(node) = explanation.with() {
@@ -32,8 +30,7 @@ pub fn show(global: &Global, explanation: &Explanation, names: &Names) -> anyhow
             let (here, leader) = (side(&difference.here), side(&difference.leader));
             vec![difference.what.clone(), place(difference, &explanation.operations), here, leader]
         };
-        let rows: Vec<Vec<String>> = explanation.differences.iter().map(row).collect();
-        output::table(&["WHAT DIFFERS", "WHERE", "HERE", "LEADER"], &rows)?;
+        output::table_of(&["WHAT DIFFERS", "WHERE", "HERE", "LEADER"], &explanation.differences, row)?;
     }
     if explanation.more > 0 {
         output::line(format_args!("and {} more", explanation.more))?;

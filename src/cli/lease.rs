@@ -84,9 +84,7 @@ impl LeaseCommand {
         match self.action {
             Action::Grant { ttl, id } => {
                 let id = client.grant_lease(machine, Duration::from_millis(ttl), id).await?;
-                show_or(global, json!({ "id": id as i64, "ttl_ms": ttl }), || {
-                    Ok(output::line(lease_id::shown(id))?)
-                })
+                global.print(json!({ "id": id as i64, "ttl_ms": ttl }), lease_id::shown(id))
             }
             Action::Renew(Leases { ids }) => {
                 let lives = client.renew_leases(machine, &ids).await?;
@@ -95,39 +93,27 @@ impl LeaseCommand {
             Action::KeepAlive(Leases { ids }) => keep_alive(&client, machine, &ids).await,
             Action::Revoke { id } => {
                 client.revoke_lease(machine, id).await?;
-                show_or(global, json!({ "revoked": id as i64 }), || Ok(()))
+                global.print_if_json(json!({ "revoked": id as i64 }))
             }
-            Action::Show { id } => {
-                let lease = client.lease(machine, id).await?;
-                show_or(global, lease_json(&lease, true), || show(&lease))
-            }
-            Action::List => {
-                let leases = client.leases(machine).await?;
-                let all = leases.iter().map(|lease| lease_json(lease, false)).collect();
-                show_or(global, Value::Array(all), || show_all(&leases))
-            }
+            Action::Show { id } => show(global, &client.lease(machine, id).await?),
+            Action::List => list(global, &client.leases(machine).await?),
         }
     }
 }
 
-fn show_or(global: &Global, value: Value, text: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
-    if global.json { Ok(output::json(&value)?) } else { text() }
-}
-
 fn show_renewed(global: &Global, ids: &[u64], lives: &[Option<Duration>]) -> anyhow::Result<()> {
-    let ended: Vec<u64> = ids.iter().zip(lives).filter(|(_, ttl)| ttl.is_none()).map(|(&id, _)| id).collect();
     if global.json {
         let ttls_ms = lives.iter().map(|ttl| ttl.map(|ttl| ttl.as_millis() as u64));
         let rows = ids.iter().zip(ttls_ms).map(|(id, ttl_ms)| json!({ "id": *id as i64, "ttl_ms": ttl_ms }));
         output::json(&Value::Array(rows.collect()))?;
-        return if ended.is_empty() { Ok(()) } else { Err(AlreadyPrinted.into()) };
+        return if lives.contains(&None) { Err(AlreadyPrinted.into()) } else { Ok(()) };
     }
     for (id, ttl) in ids.iter().zip(lives) {
         if let Some(ttl) = ttl {
             output::line(format_args!("{}\t{ttl:?}", lease_id::shown(*id)))?;
         }
     }
-    if ended.is_empty() { Ok(()) } else { Err(have_ended(&ended)) }
+    check_alive(ids, lives)
 }
 
 /// Renews leases at a third of their shortest time to live, until one of them has ended. Retries after
@@ -136,11 +122,7 @@ async fn keep_alive(client: &Client, machine: &str, ids: &[u64]) -> anyhow::Resu
     loop {
         let pause = match client.renew_leases(machine, ids).await {
             Ok(lives) => {
-                let ended = ids.iter().zip(&lives).filter(|(_, ttl)| ttl.is_none());
-                let ended: Vec<u64> = ended.map(|(&id, _)| id).collect();
-                if !ended.is_empty() {
-                    return Err(have_ended(&ended));
-                }
+                check_alive(ids, &lives)?;
                 lives.into_iter().flatten().min().unwrap_or_default() / RENEWALS
             }
             Err(why @ (Error::NotFound(_) | Error::Invalid(_) | Error::TooLarge(_))) => {
@@ -161,15 +143,22 @@ const RENEWALS: u32 = 3;
 /// Pause before a retry.
 const PAUSE: Duration = Duration::from_millis(200);
 
-fn have_ended(ids: &[u64]) -> anyhow::Error {
-    let list: Vec<String> = ids.iter().map(|&id| lease_id::shown(id)).collect();
-    anyhow::anyhow!(
+/// Fails if a renewal found that some of the leases have ended.
+fn check_alive(ids: &[u64], lives: &[Option<Duration>]) -> anyhow::Result<()> {
+    let ended = ids.iter().zip(lives).filter(|(_, ttl)| ttl.is_none());
+    let ended: Vec<String> = ended.map(|(&id, _)| lease_id::shown(id)).collect();
+    anyhow::ensure!(
+        ended.is_empty(),
         "cannot renew leases that have ended, never existed, or belong to the machine: {}",
-        list.join(", ")
-    )
+        ended.join(", ")
+    );
+    Ok(())
 }
 
-fn show(lease: &LeaseInfo) -> anyhow::Result<()> {
+fn show(global: &Global, lease: &LeaseInfo) -> anyhow::Result<()> {
+    if global.json {
+        return Ok(output::json(&lease_json(lease, true))?);
+    }
     output::line(format_args!("id         {}", lease_id::shown(lease.id)))?;
     output::line(format_args!("ttl        {}", seconds(lease.ttl_ms)))?;
     output::line(format_args!("remaining  {}", seconds(lease.remaining_ms)))?;
@@ -186,14 +175,15 @@ fn show(lease: &LeaseInfo) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn show_all(leases: &[LeaseInfo]) -> anyhow::Result<()> {
+fn list(global: &Global, leases: &[LeaseInfo]) -> anyhow::Result<()> {
+    if global.json {
+        return Ok(output::json(&leases.iter().map(|lease| lease_json(lease, false)).collect())?);
+    }
     let row = |lease: &LeaseInfo| {
         let (ttl, left) = (seconds(lease.ttl_ms), seconds(lease.remaining_ms));
         vec![lease_id::shown(lease.id), ttl, left, kind(lease).to_owned()]
     };
-    let rows: Vec<Vec<String>> = leases.iter().map(row).collect();
-    output::table(&["ID", "TTL", "REMAINING", "KIND"], &rows)?;
-    Ok(())
+    output::table_of(&["ID", "TTL", "REMAINING", "KIND"], leases, row)
 }
 
 fn kind(lease: &LeaseInfo) -> &'static str {

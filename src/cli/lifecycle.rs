@@ -10,10 +10,9 @@ use rustix::fs::Mode;
 use sd_notify::NotifyState;
 
 use super::signals::{self, Signals};
-use super::{Usage, client_urls, output};
+use super::{ExitCode, Usage, client_urls, output};
 use crate::address;
 use crate::api::{Addresses, Server};
-use crate::cli::ExitCode;
 use crate::client::Client;
 use crate::config::{ConfigFile, Listen};
 use crate::error::{Error, Fault};

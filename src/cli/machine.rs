@@ -6,8 +6,7 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use bytes::Bytes;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -47,28 +46,7 @@ pub enum Machine {
             @notes.conf\n  statehouse machine create kv --module builtin:kv --set leases_max=5000 --set \
             history_age=1h\n  statehouse machine create orders \\\n    --module \
             2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae", payload::HELP))]
-    Create {
-        /// Name of the machine
-        name: String,
-        /// The module to run: its digest, a file to push first, or `builtin:kv`
-        #[arg(long, value_name = "DIGEST|FILE|builtin:kv")]
-        module: String,
-        /// The configuration that the guest receives at its creation; for a typed machine, the arguments of
-        /// `init` as a JSON object or as NAME=VALUE words
-        #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
-        init: Option<OsString>,
-        /// Number of replicas; reached once the cluster has as many nodes
-        #[arg(
-            long,
-            value_name = "N",
-            default_value_t = REPLICAS_DEFAULT,
-            value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICAS_MAX))
-        )]
-        replicas: u32,
-        /// Set a limit instead of using its default; may be given several times
-        #[arg(long, value_name = "NAME=VALUE", value_parser = settings::assignment)]
-        set: Vec<Assignment>,
-    },
+    Create(CreateCommand),
     /// Change settings of a machine: its limits, how much history is kept
     #[command(after_help = "leases_max, sessions_max: the most that may exist at the same time\n\
             session_window: commands of a session that may be unacknowledged\n\
@@ -191,14 +169,8 @@ impl Machine {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let client = global.client()?;
         match self {
-            Machine::Create { name, module, init, replicas, set } => {
-                let configuration = payload::read(init.as_deref().unwrap_or_default(), false)?;
-                let module = resolve(&client, &module).await?;
-                let init =
-                    typed::module_interface(&client, &name, &module).await?.and_then(|found| found.init);
-                let configuration = typed::hook_input(init.as_ref(), "--init", configuration)?;
-                let wanted = Wanted { name, module, configuration, replicas, set };
-                show(global, &wanted.create(&client).await?, &Names::of(&client).await?)
+            Machine::Create(command) => {
+                show(global, &command.run(&client).await?, &Names::of(&client).await?)
             }
             Machine::Set { name, set } => {
                 let change = settings::settings(&set);
@@ -221,18 +193,13 @@ impl Machine {
             Machine::Verify { name } => verify(global, &client, &name).await,
             Machine::Reseed { name, node } => {
                 let index = client.reseed_machine(&name, &node).await?;
-                if global.json {
-                    output::json(&json!({ "reseeded": name, "node": node, "applied_index": index.0 }))?;
-                } else {
-                    output::line(format_args!("the replica on {node} serves again, from index {index} on"))?;
-                }
-                Ok(())
+                let text = format!("the replica on {node} serves again, from index {index} on");
+                global.print(json!({ "reseeded": name, "node": node, "applied_index": index.0 }), text)
             }
-            Machine::Explain { name, node } => explain::show(
-                global,
-                &client.explain_machine(&name, &node).await?,
-                &Names::of(&client).await?,
-            ),
+            Machine::Explain { name, node } => {
+                let explanation = client.explain_machine(&name, &node).await?;
+                explain::show(global, &explanation, &Names::of(&client).await?)
+            }
             Machine::Export { name, no_trailer } => machine_rows::export(&client, &name, !no_trailer).await,
             Machine::Import { name, file } => {
                 machine_rows::import(&client, &name, &file, global.json).await?;
@@ -246,36 +213,55 @@ impl Machine {
                     anyhow::ensure!(confirm(&question)?, "the machine {name:?} was not deleted");
                 }
                 client.delete_machine(&name).await?;
-                if global.json {
-                    output::json(&json!({ "deleted": name }))?;
-                }
-                Ok(())
+                global.print_if_json(json!({ "deleted": name }))
             }
         }
     }
 }
 
-/// The arguments of `machine create`.
-struct Wanted {
+#[derive(Debug, Args)]
+pub struct CreateCommand {
+    /// Name of the machine
     name: String,
+    /// The module to run: its digest, a file to push first, or `builtin:kv`
+    #[arg(long, value_name = "DIGEST|FILE|builtin:kv")]
     module: String,
-    configuration: Bytes,
+    /// The configuration that the guest receives at its creation; for a typed machine, the arguments of
+    /// `init` as a JSON object or as NAME=VALUE words
+    #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
+    init: Option<OsString>,
+    /// Number of replicas; reached once the cluster has as many nodes
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = REPLICAS_DEFAULT,
+        value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICAS_MAX))
+    )]
     replicas: u32,
+    /// Set a limit instead of using its default; may be given several times
+    #[arg(long, value_name = "NAME=VALUE", value_parser = settings::assignment)]
     set: Vec<Assignment>,
 }
 
-impl Wanted {
-    async fn create(self, client: &Client) -> anyhow::Result<MachineInfo> {
+impl CreateCommand {
+    async fn run(self, client: &Client) -> anyhow::Result<MachineInfo> {
+        let name = &self.name;
+        let configuration = payload::read(self.init.as_deref().unwrap_or_default(), false)?;
+        let module = resolve(client, &self.module).await?;
+        let init = typed::module_interface(client, name, &module).await?.and_then(|found| found.init);
+        let configuration = typed::hook_input(init.as_ref(), "--init", configuration)?;
+        let is_like_first = name == ETCD_MACHINE && module == BUILTIN_KV && configuration.is_empty();
         let settings = (!self.set.is_empty()).then(|| settings::settings(&self.set));
-        let Wanted { name, module, configuration, replicas, .. } = &self;
         let progress = Progress::start("creating the machine, once its replicas have compiled the module");
-        let created = client.create_settled(name, module, configuration.clone(), *replicas, settings).await;
+        let created = client.create_settled(name, &module, configuration, self.replicas, settings).await;
         drop(progress);
         match created {
-            Err(Error::AlreadyExists(_)) if self.is_first_machine(client).await? => match settings {
-                Some(settings) => Ok(client.configure_machine(name, settings).await?),
-                None => Ok(client.machine(name).await?),
-            },
+            Err(Error::AlreadyExists(_)) if is_like_first && self.is_first_machine(client).await? => {
+                match settings {
+                    Some(settings) => Ok(client.configure_machine(name, settings).await?),
+                    None => Ok(client.machine(name).await?),
+                }
+            }
             created => {
                 let (created, wanted) = (created?, settings.unwrap_or_default());
                 // A node of an earlier release describes a new machine without its settings if its replica
@@ -289,14 +275,9 @@ impl Wanted {
         }
     }
 
-    /// Whether this is the machine of a new cluster and still empty. Older scripts create it themselves,
-    /// because clusters used to begin without one.
+    /// Whether the existing machine is that of a new cluster and still empty. Older scripts create it
+    /// themselves, because clusters used to begin without one.
     async fn is_first_machine(&self, client: &Client) -> Result<bool, Error> {
-        if (self.name.as_str(), self.module.as_str()) != (ETCD_MACHINE, BUILTIN_KV)
-            || !self.configuration.is_empty()
-        {
-            return Ok(false);
-        }
         let found = client.machine(&self.name).await?;
         if found.replicas_wanted != self.replicas || client.module(found.module).await?.label != BUILTIN_KV {
             return Ok(false);
@@ -309,12 +290,9 @@ impl Wanted {
 
 async fn describe(global: &Global, client: &Client, name: &str) -> anyhow::Result<()> {
     let interface = typed::interface(client, name, false).await?;
-    if !global.json {
-        return Ok(output::line(interface.to_wit().trim_end())?);
-    }
-    let mut described = interface.to_json();
-    described["wit"] = json!(interface.to_wit());
-    Ok(output::json(&described)?)
+    let (mut described, wit) = (interface.to_json(), interface.to_wit());
+    described["wit"] = json!(wit);
+    global.print(described, wit.trim_end())
 }
 
 async fn verify(global: &Global, client: &Client, name: &str) -> anyhow::Result<()> {
@@ -346,8 +324,7 @@ async fn verify(global: &Global, client: &Client, name: &str) -> anyhow::Result<
                 vec![names.name(replica.node), why, String::new(), String::new()]
             }
         };
-        let rows: Vec<Vec<String>> = verified.replicas.iter().map(row).collect();
-        output::table(&["NODE", "STATE", "INDEX", "HASH"], &rows)?;
+        output::table_of(&["NODE", "STATE", "INDEX", "HASH"], &verified.replicas, row)?;
     }
     let all = verified.replicas.iter().all(|replica| replica.standing.is_ok());
     if all { Ok(()) } else { Err(AlreadyPrinted.into()) }
@@ -357,8 +334,12 @@ async fn verify(global: &Global, client: &Client, name: &str) -> anyhow::Result<
 pub struct Names(BTreeMap<NodeId, MemberInfo>);
 
 impl Names {
+    pub fn new(members: impl IntoIterator<Item = MemberInfo>) -> Names {
+        Names(members.into_iter().map(|member| (member.node, member)).collect())
+    }
+
     pub async fn of(client: &Client) -> Result<Names, Error> {
-        Ok(Names::from(&client.members().await?.1))
+        Ok(Names::new(client.members().await?.1))
     }
 
     /// Returns a node's name, or its id if it was removed.
@@ -369,12 +350,6 @@ impl Names {
     /// Whether the answering node can reach this one.
     fn is_reachable(&self, node: &NodeId) -> bool {
         self.0.get(node).is_some_and(|member| member.reachable)
-    }
-}
-
-impl From<&Vec<MemberInfo>> for Names {
-    fn from(members: &Vec<MemberInfo>) -> Names {
-        Names(members.iter().map(|member| (member.node, member.clone())).collect())
     }
 }
 
@@ -441,8 +416,7 @@ pub fn machine_json(machine: &MachineInfo) -> Value {
 
 fn list(global: &Global, machines: &[MachineInfo], names: &Names) -> anyhow::Result<()> {
     if global.json {
-        output::json(&machines.iter().map(machine_json).collect())?;
-        return Ok(());
+        return Ok(output::json(&machines.iter().map(machine_json).collect())?);
     }
     table(machines, names)
 }
@@ -461,9 +435,7 @@ pub fn table(machines: &[MachineInfo], names: &Names) -> anyhow::Result<()> {
             state(machine, names),
         ]
     };
-    let rows: Vec<_> = machines.iter().map(row).collect();
-    output::table(&["NAME", "WORLD", "MODULE", "LEADER", "INDEX", "REVISION", "STATE"], &rows)?;
-    Ok(())
+    output::table_of(&["NAME", "WORLD", "MODULE", "LEADER", "INDEX", "REVISION", "STATE"], machines, row)
 }
 
 /// Prints a machine with its outbox, its crashes, and the log positions of its replicas.
@@ -488,8 +460,7 @@ fn show_whole(
             whole["versions"] = rollback::status_json(versions);
         }
         whole["replica_logs"] = replicas.iter().map(|replica| replica_json(replica, names)).collect();
-        output::json(&whole)?;
-        return Ok(());
+        return Ok(output::json(&whole)?);
     }
     show(global, machine, names)?;
     let mut lines = rollback::show_lines(versions.as_ref());
@@ -518,9 +489,7 @@ fn show_whole(
             }
         }
     };
-    let rows: Vec<Vec<String>> = replicas.iter().map(row).collect();
-    output::table(&["NODE", "ROLE", "INDEX", "LAG", "LOG", "STATE"], &rows)?;
-    Ok(())
+    output::table_of(&["NODE", "ROLE", "INDEX", "LAG", "LOG", "STATE"], replicas, row)
 }
 
 fn replica_json(replica: &ReplicaReport, names: &Names) -> Value {
@@ -544,8 +513,7 @@ fn replica_json(replica: &ReplicaReport, names: &Names) -> Value {
 
 fn show(global: &Global, machine: &MachineInfo, names: &Names) -> anyhow::Result<()> {
     if global.json {
-        output::json(&machine_json(machine))?;
-        return Ok(());
+        return Ok(output::json(&machine_json(machine))?);
     }
     output::line(format_args!("name      {}", machine.name))?;
     output::line(format_args!("module    {}", machine.module))?;

@@ -82,45 +82,32 @@ impl Member {
                 client.transfer_leader(machine.as_deref(), &to).await?;
             }
         }
-        if global.json {
-            output::json(&json!({ "done": true }))?;
-        }
-        Ok(())
+        global.print_if_json(json!({ "done": true }))
     }
 }
 
 fn list(global: &Global, cluster: u64, members: &[MemberInfo]) -> anyhow::Result<()> {
     if global.json {
         let members: Vec<_> = members.iter().map(member_json).collect();
-        output::json(&json!({ "cluster": format!("{cluster:016x}"), "members": members }))?;
-        return Ok(());
+        return Ok(output::json(&json!({ "cluster": format!("{cluster:016x}"), "members": members }))?);
     }
-    table(members)
-}
-
-/// Prints the nodes as a table.
-fn table(members: &[MemberInfo]) -> anyhow::Result<()> {
     let has_zones = members.iter().any(|member| !member.zone.is_empty());
-    let rows: Vec<Vec<String>> = members
-        .iter()
-        .map(|member| {
-            let mut row = vec![
-                member.name.clone(),
-                role(member).into(),
-                if member.reachable { "yes" } else { "no" }.into(),
-                member.client_address.clone(),
-                member.peer_address.clone(),
-                member.version.clone(),
-                member.node.to_string(),
-            ];
-            row.extend(has_zones.then(|| member.zone.clone()));
-            row
-        })
-        .collect();
+    let row = |member: &MemberInfo| {
+        let mut row = vec![
+            member.name.clone(),
+            role(member).into(),
+            if member.reachable { "yes" } else { "no" }.into(),
+            member.client_address.clone(),
+            member.peer_address.clone(),
+            member.version.clone(),
+            member.node.to_string(),
+        ];
+        row.extend(has_zones.then(|| member.zone.clone()));
+        row
+    };
     let mut heading = vec!["NAME", "ROLE", "REACHED", "CLIENTS", "PEERS", "VERSION", "ID"];
     heading.extend(has_zones.then_some("ZONE"));
-    output::table(&heading, &rows)?;
-    Ok(())
+    output::table_of(&heading, members, row)
 }
 
 /// Returns the role of a node in the catalog's group.
@@ -133,7 +120,6 @@ pub fn role(member: &MemberInfo) -> &'static str {
     }
 }
 
-/// Converts a node to JSON.
 pub fn member_json(member: &MemberInfo) -> serde_json::Value {
     json!({
         "node": member.node.to_string(),
@@ -164,12 +150,6 @@ fn explain_how_to_add(global: &Global, name: &str, members: &[MemberInfo]) -> an
     let command = format!(
         "statehouse serve --data-dir DIR --name {name} --client HOST:PORT --peer HOST:PORT --join {join}"
     );
-    if global.json {
-        output::json(&json!({ "run": command }))?;
-    } else {
-        output::line(format_args!(
-            "Start it on its computer, with addresses that the others reach:\n  {command}"
-        ))?;
-    }
-    Ok(())
+    let text = format!("Start it on its computer, with addresses that the others reach:\n  {command}");
+    global.print(json!({ "run": command }), text)
 }

@@ -80,6 +80,7 @@ use std::time::Duration;
 
 use clap::builder::Resettable;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use serde_json::{Value, json};
 
 pub use self::exit::ExitCode;
 use self::input::{duration, password, payload};
@@ -112,6 +113,7 @@ struct Cli {
 
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Global options")]
 struct Global {
     /// Addresses of nodes, separated by commas; the first that answers is used
     #[arg(
@@ -121,86 +123,47 @@ struct Global {
         value_name = "HOST:PORT",
         value_delimiter = ',',
         default_value = CLIENT_ADDRESS,
-        value_parser = address::server,
-        help_heading = "Global options"
+        value_parser = address::server
     )]
     endpoints: Vec<String>,
 
     /// Connect with TLS, to nodes whose certificate comes from this authority (PEM)
-    #[arg(long, global = true, env = "STATEHOUSE_CA", value_name = "FILE", help_heading = "Global options")]
+    #[arg(long, global = true, env = "STATEHOUSE_CA", value_name = "FILE")]
     ca: Option<PathBuf>,
 
     /// Certificate with which to connect to nodes that ask for one (PEM)
-    #[arg(
-        long,
-        global = true,
-        env = "STATEHOUSE_CLIENT_CERT",
-        value_name = "FILE",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "STATEHOUSE_CLIENT_CERT", value_name = "FILE")]
     client_cert: Option<PathBuf>,
 
     /// Private key of --client-cert
-    #[arg(
-        long,
-        global = true,
-        env = "STATEHOUSE_CLIENT_KEY",
-        value_name = "FILE",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "STATEHOUSE_CLIENT_KEY", value_name = "FILE")]
     client_key: Option<PathBuf>,
 
     /// Log in as this user, instead of with a token; the password is read from STATEHOUSE_PASSWORD or the
     /// terminal
-    #[arg(
-        long,
-        global = true,
-        env = "STATEHOUSE_USER",
-        value_name = "NAME",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "STATEHOUSE_USER", value_name = "NAME")]
     user: Option<String>,
 
     /// Token of a user, as `statehouse login` prints it. Other users of this computer can see arguments, but
     /// not variables
-    #[arg(
-        long,
-        global = true,
-        env = "STATEHOUSE_TOKEN",
-        hide_env_values = true,
-        value_name = "TOKEN",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "STATEHOUSE_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
 
     /// Print data and errors as JSON
-    #[arg(long, global = true, help_heading = "Global options")]
+    #[arg(long, global = true)]
     json: bool,
 
     /// Timeout of a request: 500ms, 30s, 1m30s; a number alone is in seconds
-    #[arg(
-        long,
-        global = true,
-        value_name = "TIME",
-        default_value = "30s",
-        value_parser = duration::timeout,
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, value_name = "TIME", default_value = "30s", value_parser = duration::timeout)]
     timeout: Duration,
 
     /// Level of the log on standard error: error, warn, info, debug, trace, or a filter such as
     /// `statehouse::raft=debug,info` [default: info for a node, warn for other commands]
-    #[arg(
-        long,
-        global = true,
-        env = "STATEHOUSE_LOG",
-        value_name = "FILTER",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "STATEHOUSE_LOG", value_name = "FILTER")]
     log: Option<String>,
 
     /// Trace the requests through the nodes, and print the trace id on standard error
-    #[arg(long, global = true, help_heading = "Global options")]
+    #[arg(long, global = true)]
     trace: bool,
 }
 
@@ -255,44 +218,26 @@ enum Command {
 }
 
 /// An argument that can be parsed but is wrong. The command exits with 2.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct Usage(String);
 
-impl fmt::Display for Usage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Usage {}
-
 /// A failure that was already printed as data. The command exits with 1.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("refused")]
 struct AlreadyPrinted;
-
-impl fmt::Display for AlreadyPrinted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("refused")
-    }
-}
-
-impl std::error::Error for AlreadyPrinted {}
 
 /// Runs a command line and returns the exit code.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let cli = match Cli::of(&arguments) {
+    let Cli { global, command } = match Cli::of(&arguments) {
         Ok(cli) => cli,
         Err(error) => return refuse_arguments(&error, &arguments),
     };
-    let Cli { global, command } = cli;
     if global.json {
         progress::disable_lines();
     }
-    match command.run(&global) {
-        Ok(code) => code,
-        Err(error) => fail(&global, &error),
-    }
+    command.run(&global).unwrap_or_else(|error| fail(&global, &error))
 }
 
 /// Prints an error in the arguments, or the help that they ask for. Returns the exit code.
@@ -458,6 +403,16 @@ impl Global {
         output::notice(format_args!("trace {}", trace.trace_id()));
         Ok(client.with_trace(trace))
     }
+
+    /// Prints a result: `value` with `--json`, else the line `text`.
+    fn print(&self, value: Value, text: impl fmt::Display) -> anyhow::Result<()> {
+        Ok(if self.json { output::json(&value) } else { output::line(text) }?)
+    }
+
+    /// Prints the result of a command that is silent without `--json`.
+    fn print_if_json(&self, value: Value) -> anyhow::Result<()> {
+        if self.json { Ok(output::json(&value)?) } else { Ok(()) }
+    }
 }
 
 /// Prints an error to standard error and returns its exit code.
@@ -486,7 +441,7 @@ fn fail(global: &Global, error: &anyhow::Error) -> ExitCode {
 }
 
 fn print_json_error(reason: &str, message: &str) {
-    output::notice(serde_json::json!({ "error": { "reason": reason, "message": message } }));
+    output::notice(json!({ "error": { "reason": reason, "message": message } }));
 }
 
 /// Returns the whole command line, for completions and tests.

@@ -124,21 +124,14 @@ impl OutboxCommand {
             }
             OutboxCommand::Pause { machine } => {
                 client.pause_outbox(&machine).await?;
-                print_paused(global, true)
+                global.print_if_json(json!({ "paused": true }))
             }
             OutboxCommand::Resume { machine } => {
                 client.resume_outbox(&machine).await?;
-                print_paused(global, false)
+                global.print_if_json(json!({ "paused": false }))
             }
         }
     }
-}
-
-fn print_paused(global: &Global, is_paused: bool) -> anyhow::Result<()> {
-    if global.json {
-        output::json(&json!({ "paused": is_paused }))?;
-    }
-    Ok(())
 }
 
 async fn confirm_drop(client: &Client, machine: &str) -> anyhow::Result<()> {
@@ -196,7 +189,7 @@ impl Listing {
             return Ok(());
         }
         let heading = ["ID", "KIND", "TARGET", "STATE", "TIME", "INTERVAL", "ATTEMPTS", "REASON", "PAYLOAD"];
-        output::table(&heading, &self.entries.iter().map(row).collect::<Vec<_>>())?;
+        output::table_of(&heading, &self.entries, row)?;
         if self.more {
             output::notice(format_args!("there are more than these {}: raise --limit", self.entries.len()));
         }
@@ -357,9 +350,6 @@ impl Repairer<'_> {
 
     fn print(&self, count: usize) -> anyhow::Result<()> {
         let done = if self.repair == Repair::Retry { "retried" } else { "dropped" };
-        match self.global.json {
-            true => Ok(output::json(&json!({ done: count }))?),
-            false => Ok(output::line(format_args!("{done} {count}"))?),
-        }
+        self.global.print(json!({ done: count }), format_args!("{done} {count}"))
     }
 }

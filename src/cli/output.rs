@@ -43,6 +43,11 @@ pub fn table(heading: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     out.write_all(columns(heading, rows).as_bytes()).map_err(unwritten)
 }
 
+/// Writes a table with one row for each item.
+pub fn table_of<T>(heading: &[&str], items: &[T], row: impl Fn(&T) -> Vec<String>) -> anyhow::Result<()> {
+    Ok(table(heading, &items.iter().map(row).collect::<Vec<_>>())?)
+}
+
 fn columns(heading: &[&str], rows: &[Vec<String>]) -> String {
     let heading: Vec<String> = heading.iter().map(ToString::to_string).collect();
     let lines = || std::iter::once(&heading).chain(rows);
@@ -122,12 +127,7 @@ pub fn explained_outcome(
         }
         _ => answer(outcome)?,
     };
-    if as_hex {
-        line(hex::encode(answer))?
-    } else {
-        raw(answer)?
-    }
-    Ok(())
+    if as_hex { Ok(line(hex::encode(answer))?) } else { Ok(raw(answer)?) }
 }
 
 /// Escapes text but keeps its lines.

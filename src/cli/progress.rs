@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use super::output;
 
@@ -29,7 +29,8 @@ pub fn disable_lines() {
 /// Shows the progress of one step until it is dropped.
 #[must_use]
 pub struct Progress {
-    spinner: Option<ProgressBar>,
+    /// Dropping it clears its line.
+    _spinner: Option<ProgressBar>,
     /// Dropping it ends the thread that prints lines.
     _running: Option<Sender<()>>,
 }
@@ -41,9 +42,9 @@ impl Progress {
         if std::io::stderr().is_terminal() {
             let style = ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}");
             let spinner = ProgressBar::new_spinner().with_style(style.expect("the template is valid"));
-            spinner.set_message(step);
+            let spinner = spinner.with_message(step).with_finish(ProgressFinish::AndClear);
             spinner.enable_steady_tick(TICK_INTERVAL);
-            return Progress { spinner: Some(spinner), _running: None };
+            return Progress { _spinner: Some(spinner), _running: None };
         }
         let running = LINES_ENABLED.load(Ordering::Relaxed).then(|| {
             let (running, ended) = mpsc::channel();
@@ -53,15 +54,7 @@ impl Progress {
             );
             running
         });
-        Progress { spinner: None, _running: running }
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if let Some(spinner) = &self.spinner {
-            spinner.finish_and_clear();
-        }
+        Progress { _spinner: None, _running: running }
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use super::progress::Progress;
-use super::{Global, Usage, machine, output};
+use super::{Global, Usage, machine};
 use crate::client::Client;
 use crate::proto::v1::{RecordReplayRequest, RecordReplayResponse};
 
@@ -99,19 +99,13 @@ fn finish_file(mut file: NamedTempFile, bytes: &[u8], path: &Path) -> std::io::R
 fn report(global: &Global, path: &Path, replay: &RecordReplayResponse) -> anyhow::Result<()> {
     let RecordReplayResponse { file, from, to, inputs, crashes, rows } = replay;
     let path = path.display().to_string();
-    if global.json {
-        return Ok(output::json(&json!({
-            "file": path, "bytes": file.len(), "from": from, "to": to,
-            "inputs": inputs, "crashes": crashes, "rows": rows,
-        }))?);
-    }
-    Ok(output::line(format_args!(
-        "wrote {path}: {}, {} ({crashes} crashed), {}, {}",
-        range_text(*from, *to),
-        counted(*inputs, "input"),
-        counted(*rows, "row"),
-        HumanBytes(file.len() as u64)
-    ))?)
+    let result = json!({
+        "file": path, "bytes": file.len(), "from": from, "to": to,
+        "inputs": inputs, "crashes": crashes, "rows": rows,
+    });
+    let (range, size) = (range_text(*from, *to), HumanBytes(file.len() as u64));
+    let (inputs, rows) = (counted(*inputs, "input"), counted(*rows, "row"));
+    global.print(result, format_args!("wrote {path}: {range}, {inputs} ({crashes} crashed), {rows}, {size}"))
 }
 
 pub(super) fn range_text(from: u64, to: u64) -> String {

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::auth::changed;
 use super::{Global, Usage, output};
 use crate::access::{Right, RoleGrant};
+use crate::client::span;
 use crate::json::bytes_json;
 use crate::proto::v1::Role;
 use crate::proto::v1::change_users_request::Change;
@@ -64,7 +65,7 @@ pub enum RoleCommand {
     Revoke(Rights),
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct Rights {
     /// Name of the role
     name: String,
@@ -109,11 +110,7 @@ impl Rights {
         const ALL: &[u8] = &[0];
         let (key, range_end) = match (key, prefix, from) {
             (Some(key), ..) => (bytes(key), Vec::new()),
-            (_, Some(prefix), _) if !prefix.is_empty() => {
-                let prefix = bytes(prefix);
-                let end = end_of_prefix(&prefix).unwrap_or(ALL.to_vec());
-                (prefix, end)
-            }
+            (_, Some(prefix), _) => span(bytes(prefix), true),
             (_, _, Some(from)) => (bytes(from), to.as_ref().map_or(ALL.to_vec(), bytes)),
             _ => (ALL.to_vec(), ALL.to_vec()),
         };
@@ -125,14 +122,6 @@ impl Rights {
         };
         Ok(rights.iter().map(grant).collect())
     }
-}
-
-/// The first key after those that begin with a prefix. `None` if there is no such key.
-fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    Some(end)
 }
 
 impl RoleCommand {
@@ -177,8 +166,8 @@ fn described(grant: &RoleGrant) -> [String; 3] {
         ([], []) => String::new(),
         ([0], [0]) => "all keys".into(),
         (key, []) => printable(key),
-        (key, end) if end_of_prefix(key).as_deref() == Some(end) => format!("{}*", printable(key)),
         (key, [0]) => format!("from {}", printable(key)),
+        (key, end) if span(key, true).1 == end => format!("{}*", printable(key)),
         (key, end) => format!("from {} to {}", printable(key), printable(end)),
     };
     [name, printable(grant.machine.as_bytes()), keys]
@@ -202,8 +191,7 @@ fn list(global: &Global, roles: &[Role]) -> anyhow::Result<()> {
             let grants: Vec<Value> = role.grants.iter().map(grant).collect();
             json!({ "name": role.name, "grants": grants })
         };
-        output::json(&roles.iter().map(role).collect::<Vec<Value>>().into())?;
-        return Ok(());
+        return Ok(output::json(&roles.iter().map(role).collect())?);
     }
     let mut rows = Vec::new();
     for role in roles {
@@ -213,49 +201,37 @@ fn list(global: &Global, roles: &[Role]) -> anyhow::Result<()> {
         }
         rows.extend(role.grants.iter().map(|grant| [vec![name.clone()], described(grant).to_vec()].concat()));
     }
-    output::table(&["ROLE", "RIGHT", "MACHINE", "KEYS"], &rows)?;
-    Ok(())
+    Ok(output::table(&["ROLE", "RIGHT", "MACHINE", "KEYS"], &rows)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn rights(
-        names: &[Right],
-        key: Option<&str>,
-        prefix: Option<&str>,
-        from_to: Option<(&str, &str)>,
-    ) -> Rights {
-        Rights {
-            name: "r".into(),
-            rights: names.to_vec(),
-            machine: "kv".into(),
-            key: key.map(Into::into),
-            prefix: prefix.map(Into::into),
-            from: from_to.map(|(from, _)| from.into()),
-            to: from_to.map(|(_, to)| to.into()),
-        }
+    fn all_keys(rights: &[Right]) -> Rights {
+        Rights { rights: rights.to_vec(), machine: "kv".into(), ..Rights::default() }
     }
 
     #[test]
     fn keys_are_described_as_they_were_given() {
-        let shown = |rights: &Rights| {
+        let read = || all_keys(&[Right::Read]);
+        for (rights, shown) in [
+            (Rights { key: Some("a".into()), ..read() }, "read kv a"),
+            (Rights { prefix: Some("/a/".into()), ..all_keys(&[Right::Write]) }, "write kv /a/*"),
+            (Rights { from: Some("a".into()), to: Some("c".into()), ..read() }, "read kv from a to c"),
+            (read(), "read kv all keys"),
+            (Rights { prefix: Some("".into()), ..read() }, "read kv all keys"),
+            (all_keys(&[Right::Monitor]), "monitor  "),
+        ] {
             let grants = rights.grants().unwrap();
             grants.iter().for_each(|grant| grant.check().unwrap());
-            described(&grants[0]).join(" ")
-        };
-        assert_eq!(shown(&rights(&[Right::Read], Some("a"), None, None)), "read kv a");
-        assert_eq!(shown(&rights(&[Right::Write], None, Some("/a/"), None)), "write kv /a/*");
-        assert_eq!(shown(&rights(&[Right::Read], None, None, Some(("a", "c")))), "read kv from a to c");
-        assert_eq!(shown(&rights(&[Right::Read], None, None, None)), "read kv all keys");
-        assert_eq!(shown(&rights(&[Right::Read], None, Some(""), None)), "read kv all keys");
-        assert_eq!(shown(&rights(&[Right::Monitor], None, None, None)), "monitor  ");
+            assert_eq!(described(&grants[0]).join(" "), shown);
+        }
     }
 
     #[test]
     fn rights_on_machines_have_no_keys() {
-        let wrong = rights(&[Right::Read, Right::Query], Some("a"), None, None);
+        let wrong = Rights { key: Some("a".into()), ..all_keys(&[Right::Read, Right::Query]) };
         assert!(wrong.grants().unwrap_err().0.contains("`query`"));
     }
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::input::confirmation::confirm;
 use super::progress::Progress;
+use super::replay::counted;
 use super::{Global, output};
 use crate::client::Client;
 use crate::id::LogTime;
@@ -81,11 +82,8 @@ impl VersionCommand {
             VersionCommand::Rollback(options) => options.run(global, client).await,
             VersionCommand::Confirm { name } => {
                 client.confirm_upgrade(&name).await?;
-                match global.json {
-                    true => output::json(&json!({ "confirmed": name }))?,
-                    false => output::line(format_args!("{name} has no guard, alarm or kept state any more"))?,
-                }
-                Ok(())
+                let text = format!("{name} has no guard, alarm or kept state any more");
+                global.print(json!({ "confirmed": name }), text)
             }
         }
     }
@@ -113,8 +111,7 @@ fn history(global: &Global, response: v1::MachineHistoryResponse) -> anyhow::Res
             [&entry.cause, &entry.user, &entry.label].map(|text| output::printable(text.as_bytes()));
         vec![index, time(entry.time_ms), cause, user, short(&entry.module).into(), label]
     };
-    let rows: Vec<Vec<String>> = response.entries.iter().map(row).collect();
-    output::table(&["INDEX", "TIME", "CAUSE", "USER", "MODULE", "LABEL"], &rows)?;
+    output::table_of(&["INDEX", "TIME", "CAUSE", "USER", "MODULE", "LABEL"], &response.entries, row)?;
     let lines = show_lines(Some(&status));
     if !lines.is_empty() {
         output::line(format_args!("\n{}", lines.join("\n")))?;
@@ -134,10 +131,8 @@ impl RollbackOptions {
         let request = v1::PreviewRollbackRequest { name: name.clone(), with_state, limit: self.limit };
         let preview = client.preview_rollback(&request).await?;
         if self.dry_run {
-            return Ok(match global.json {
-                true => output::json(&json!({ "preview": preview_json(&preview, with_state) })),
-                false => output::line(preview_lines(name, &preview, with_state).join("\n")),
-            }?);
+            let text = preview_lines(name, &preview, with_state).join("\n");
+            return global.print(json!({ "preview": preview_json(&preview, with_state) }), text);
         }
         let asks = with_state && !self.yes;
         let is_terminal = io::stdin().is_terminal();
@@ -366,10 +361,6 @@ pub fn short(digest: &str) -> &str {
 
 pub fn crashes(count: u32) -> String {
     format!("{count} {}", if count == 1 { "crash" } else { "crashes" })
-}
-
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn time(time_ms: u64) -> String {

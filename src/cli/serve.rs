@@ -11,16 +11,15 @@ use super::input::text;
 use super::lifecycle::{self, Daemon, StoppedEarly};
 use super::telemetry::Collector;
 use super::tls::{self, NodeTls};
-use super::{Global, Usage, client_urls, output, signals, telemetry};
+use super::{ExitCode, Global, Usage, client_urls, output, signals, telemetry};
 use crate::address::{self, host_and_port};
 use crate::api::{self, Server};
-use crate::cli::ExitCode;
 use crate::client::Client;
 use crate::config::{self, ConfigFile, EtcdListen, Listen};
 use crate::node::config::NodeConfig;
 
 /// Run a node
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(
     after_help = "When the node is ready, it prints its addresses on one line to standard error, and with \
         --json also as one object to standard output. With port 0 the system chooses a port.\nSIGTERM and \
@@ -101,7 +100,8 @@ pub struct Serve {
     #[command(flatten)]
     backups: NodeBackups,
     /// Print a configuration file with every setting, its default and range, and exit
-    #[arg(long)]
+    // It would otherwise stand under the heading of the options before it.
+    #[arg(long, help_heading = None)]
     print_config: bool,
 }
 
@@ -276,34 +276,6 @@ fn announce(daemon: &Daemon, as_json: bool) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    fn serve() -> Serve {
-        Serve {
-            data_dir: None,
-            name: None,
-            zone: None,
-            client: None,
-            peer: None,
-            http: None,
-            http_access: HttpAccess::default(),
-            etcd: None,
-            machine: None,
-            etcd_advertise: Vec::new(),
-            etcd_origins: Vec::new(),
-            etcd_hosts: Vec::new(),
-            no_machine: false,
-            otlp: None,
-            advertise: None,
-            bootstrap: false,
-            join: Vec::new(),
-            rescue_token: None,
-            config: None,
-            tls: NodeTls::default(),
-            audit: NodeAudit::default(),
-            backups: NodeBackups::default(),
-            print_config: false,
-        }
-    }
-
     #[test]
     fn flags_go_before_the_file() {
         let directory = tempfile::tempdir().unwrap();
@@ -311,8 +283,12 @@ mod tests {
         let text =
             "data_dir = 'f'\nname = 'file'\nbootstrap = true\n[listen]\nclient = 'f:1'\nhttp = 'f:2'\n";
         std::fs::write(&path, text).unwrap();
-        let flags =
-            Serve { config: Some(path), name: Some("flag".into()), http: Some("g:3".into()), ..serve() };
+        let flags = Serve {
+            config: Some(path),
+            name: Some("flag".into()),
+            http: Some("g:3".into()),
+            ..Serve::default()
+        };
         let merged = flags.merged().unwrap();
         assert_eq!(merged.data_dir, Some("f".into()));
         assert_eq!(merged.name.as_deref(), Some("flag"));
@@ -327,7 +303,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("s.toml");
         std::fs::write(&path, "nam = 'x'\n[limits]\ncommand_bytes_max = 0\n").unwrap();
-        let error = Serve { config: Some(path), ..serve() }.merged().unwrap_err();
+        let error = Serve { config: Some(path), ..Serve::default() }.merged().unwrap_err();
         let text = error.downcast_ref::<Usage>().expect("a usage error").to_string();
         assert!(text.contains("line 1: ") && text.contains("line 3: "), "{text}");
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::json;
 
-use super::{Global, duration, output};
+use super::{Global, duration};
 
 /// Open and close sessions, whose commands are applied exactly once
 #[derive(Debug, Subcommand)]
@@ -47,22 +47,13 @@ impl SessionCommand {
             SessionCommand::Open { ttl, machine } => {
                 let opened = client.open_session(&machine, Duration::from_millis(ttl)).await?;
                 let ttl_ms = opened.ttl.as_millis() as u64;
-                match global.json {
-                    true => output::json(&json!({
-                        "session": opened.session,
-                        "ttl_ms": ttl_ms,
-                        "window": opened.window,
-                    }))?,
-                    false => output::line(opened.session)?,
-                }
+                let result = json!({ "session": opened.session, "ttl_ms": ttl_ms, "window": opened.window });
+                global.print(result, opened.session)
             }
             SessionCommand::Close { session, machine } => {
                 client.close_session(&machine, session).await?;
-                if global.json {
-                    output::json(&json!({ "closed": session }))?;
-                }
+                global.print_if_json(json!({ "closed": session }))
             }
         }
-        Ok(())
     }
 }

@@ -11,13 +11,11 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Starts to catch the signals.
     pub fn catch() -> anyhow::Result<Signals> {
         let catch = |kind| signal(kind).context("cannot catch signals");
         Ok(Signals { terminate: catch(SignalKind::terminate())?, interrupt: catch(SignalKind::interrupt())? })
     }
 
-    /// Waits for the next signal.
     pub async fn next(&mut self) -> Signal {
         tokio::select! {
             _ = self.terminate.recv() => Signal::TERM,

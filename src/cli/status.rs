@@ -9,7 +9,7 @@ use super::{Global, balance, doctor, machine, member, output};
 use crate::client::RemoteStatus;
 use crate::diagnosis::{self, lag, upgrade_advice};
 use crate::id::ClusterVersion;
-use crate::node::types::{DiskUse, MachineInfo, MemberInfo, NodeOverview, NodeReport};
+use crate::node::types::{DiskUse, MachineInfo, NodeOverview, NodeReport};
 use crate::proto::v1::BalanceStatus;
 
 /// The text lists the machines up to this number. The problems name those that need attention.
@@ -119,8 +119,7 @@ fn text(
     table(nodes)?;
     if !machines.is_empty() {
         output::line("")?;
-        let members: Vec<MemberInfo> = nodes.iter().map(|node| node.member.clone()).collect();
-        machine::table(machines, &Names::from(&members))?;
+        machine::table(machines, &Names::new(nodes.iter().map(|node| node.member.clone())))?;
     }
     Ok(())
 }
@@ -179,13 +178,11 @@ fn table(nodes: &[NodeOverview]) -> anyhow::Result<()> {
         row.extend([member.client_address.clone(), member.version.clone(), member.node.to_string()]);
         row
     };
-    let rows: Vec<_> = nodes.iter().map(row).collect();
     let heading = [
         "NAME", "ROLE", "STATE", "GROUPS", "LEADS", "ASLEEP", "HALTED", "DISK", "LAG", "CLIENTS", "VERSION",
         "ID",
     ];
-    output::table(&heading, &rows)?;
-    Ok(())
+    output::table_of(&heading, nodes, row)
 }
 
 /// Formats seconds in the two largest units.

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::bail;
 use clap::Args;
 
 use super::lifecycle::NODE_NAME;
@@ -13,42 +14,33 @@ use crate::tls::{AutoTls, TlsFiles};
 
 /// Options of `serve` for the certificates of a node.
 #[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "TLS options")]
 pub struct NodeTls {
     /// Make the certificates of the cluster, and use TLS for clients and between nodes; the other nodes need
     /// tls/ca.pem and tls/ca-key.pem from the data directory of the first one
-    #[arg(
-        long,
-        conflicts_with_all = ["cert", "key", "peer_ca", "peer_cert", "peer_key"],
-        help_heading = "TLS options"
-    )]
+    #[arg(long, conflicts_with_all = ["cert", "key", "peer_ca", "peer_cert", "peer_key"])]
     auto_tls: bool,
     /// Certificate of the node (PEM, with its chain): clients then connect with TLS
-    #[arg(long, value_name = "FILE", help_heading = "TLS options")]
+    #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Private key of --cert
-    #[arg(long, value_name = "FILE", help_heading = "TLS options")]
+    #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
     /// Accept only clients with a certificate from this authority; the file may have revocation lists
-    #[arg(long, value_name = "FILE", help_heading = "TLS options")]
+    #[arg(long, value_name = "FILE")]
     client_ca: Option<PathBuf>,
     /// Encrypt traffic between nodes, and accept only nodes with a certificate from this authority
-    #[arg(long, value_name = "FILE", help_heading = "TLS options")]
+    #[arg(long, value_name = "FILE")]
     peer_ca: Option<PathBuf>,
     /// Accept only nodes whose certificate has one of these names, separated by commas; `*.example.com`
     /// stands for all hosts of a domain [default: any name]
-    #[arg(
-        long,
-        value_name = "NAME",
-        value_delimiter = ',',
-        value_parser = config::peer_name,
-        help_heading = "TLS options"
-    )]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = config::peer_name)]
     peer_names: Vec<String>,
     /// Certificate of the node for other nodes [default: that of --cert]
-    #[arg(long, value_name = "FILE", help_heading = "TLS options")]
+    #[arg(long, value_name = "FILE")]
     peer_cert: Option<PathBuf>,
     /// Private key of --peer-cert
-    #[arg(long, value_name = "FILE", help_heading = "TLS options")]
+    #[arg(long, value_name = "FILE")]
     peer_key: Option<PathBuf>,
 }
 
@@ -80,9 +72,7 @@ pub fn with_made(file: ConfigFile, data_dir: &Path, listen: &Listen) -> anyhow::
     }
     let TlsSettings { cert, key, peer_ca, peer_cert, peer_key, .. } = &file.tls;
     if [cert, key, peer_ca, peer_cert, peer_key].iter().any(|path| path.is_some()) {
-        return Err(
-            Usage("with --auto-tls the node makes its certificates: leave the others out".into()).into()
-        );
+        bail!(Usage("with --auto-tls the node makes its certificates: leave the others out".into()));
     }
     let directory = data_dir.join("tls");
     let node = file.name.as_deref().unwrap_or(NODE_NAME);
@@ -147,17 +137,15 @@ pub fn for_clients(settings: &TlsSettings) -> Result<Option<TlsFiles>, Usage> {
 /// If a setting lacks another one that it needs.
 pub fn for_peers(settings: &TlsSettings) -> Result<Option<TlsFiles>, Usage> {
     let TlsSettings { cert, key, peer_cert, peer_key, peer_ca, .. } = settings.clone();
-    let (certificate, key) = match (&peer_cert, &peer_key) {
-        (None, None) => (cert, key),
-        _ => (peer_cert.clone(), peer_key.clone()),
-    };
+    let has_own = peer_cert.is_some() || peer_key.is_some();
+    let (certificate, key) = if has_own { (peer_cert, peer_key) } else { (cert, key) };
     match peer_ca {
         Some(_) if certificate.is_none() && key.is_none() => Err(Usage(
             "--peer-ca needs the node's own certificate: add --cert and --key, or --peer-cert and --peer-key"
                 .into(),
         )),
         Some(authority) => Ok(Some(TlsFiles { certificate, key, authorities: vec![authority] })),
-        None if peer_cert.is_some() || peer_key.is_some() => Err(Usage(
+        None if has_own => Err(Usage(
             "--peer-cert needs the authority of the other nodes: add --peer-ca, or anybody could be a node"
                 .into(),
         )),

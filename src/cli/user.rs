@@ -1,7 +1,7 @@
 //! `statehouse user`: lists and changes users.
 
 use clap::{ArgGroup, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::auth::changed;
 use super::input::password;
@@ -135,28 +135,17 @@ fn size(text: &str) -> Result<u64, String> {
 fn list(global: &Global, users: &[User]) -> anyhow::Result<()> {
     if global.json {
         let json = |user: &User| {
-            let User {
-                name,
-                roles,
-                has_password,
-                command_rate,
-                watches_max,
-                leases_max,
-                state_bytes_max,
-                ..
-            } = user;
             json!({
-                "name": name,
-                "roles": roles,
-                "password": has_password,
-                "command_rate": command_rate,
-                "watches_max": watches_max,
-                "leases_max": leases_max,
-                "state_bytes_max": state_bytes_max,
+                "name": user.name,
+                "roles": user.roles,
+                "password": user.has_password,
+                "command_rate": user.command_rate,
+                "watches_max": user.watches_max,
+                "leases_max": user.leases_max,
+                "state_bytes_max": user.state_bytes_max,
             })
         };
-        output::json(&users.iter().map(json).collect::<Vec<Value>>().into())?;
-        return Ok(());
+        return Ok(output::json(&users.iter().map(json).collect())?);
     }
     let row = |user: &User| {
         vec![
@@ -169,9 +158,6 @@ fn list(global: &Global, users: &[User]) -> anyhow::Result<()> {
             user.state_bytes_max.map_or(String::new(), |bytes| bytes.to_string()),
         ]
     };
-    output::table(
-        &["NAME", "ROLES", "PASSWORD", "COMMANDS/S", "WATCHES", "LEASES", "STATE BYTES"],
-        &users.iter().map(row).collect::<Vec<_>>(),
-    )?;
-    Ok(())
+    let heading = ["NAME", "ROLES", "PASSWORD", "COMMANDS/S", "WATCHES", "LEASES", "STATE BYTES"];
+    output::table_of(&heading, users, row)
 }

@@ -72,7 +72,9 @@ impl Watch {
         while left > 0 {
             match watch.next().await? {
                 Watched::Events(batch) => left -= shown_as.show(&batch, left)?,
-                Watched::Progress(revision) => shown_as.show_progress(revision)?,
+                Watched::Progress(revision) => {
+                    global.print(json!({ "progress": revision.0 }), format_args!("{revision}\tprogress"))?;
+                }
             }
         }
         Ok(())
@@ -121,14 +123,6 @@ impl Shape {
             shown += 1;
         }
         Ok(shown)
-    }
-
-    fn show_progress(&self, revision: Revision) -> anyhow::Result<()> {
-        match self.json {
-            true => output::json(&json!({ "progress": revision.0 }))?,
-            false => output::line(format_args!("{revision}\tprogress"))?,
-        }
-        Ok(())
     }
 
     fn event_line(&self, revision: Revision, event: &WatchEvent) -> anyhow::Result<String> {
@@ -224,11 +218,7 @@ mod tests {
         let shown = shape.event_json(&batch, &batch.events[0]).unwrap();
         assert_eq!((&shown["value"], &shown["version"]), (&json!("new"), &json!(2)));
         assert_eq!((&shown["previous"]["value"], &shown["previous"]["version"]), (&json!("old"), &json!(1)));
-        assert!(shape.event_line(batch.revision, &garbage_event()).is_err());
-    }
-
-    fn garbage_event() -> WatchEvent {
-        let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"\xff"));
-        WatchEvent { kind: EventKind::Put, key, value, previous: None }
+        let garbage = watch_events(EventKind::Put, b"\xff", None);
+        assert!(shape.event_line(garbage.revision, &garbage.events[0]).is_err());
     }
 }

@@ -16,8 +16,8 @@ use prost::Message;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use super::bar;
 use super::source::{ImportData, Key, granted};
+use super::{all_keys, bar};
 use crate::client::Peer;
 use crate::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
@@ -74,11 +74,10 @@ async fn read_keys(channel: Channel, timeout: Duration) -> anyhow::Result<(i64, 
     // The limit of each request bounds its page. etcd itself has no limit on the size of an answer.
     let mut client = KvClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut spool = Spool::new()?;
-    let mut request =
-        RangeRequest { key: vec![0], range_end: vec![0], limit: PAGE_KEYS_FIRST, ..RangeRequest::default() };
+    let mut request = RangeRequest { limit: PAGE_KEYS_FIRST, ..all_keys() };
     let mut page = client.range(within(timeout, request.clone())).await?.into_inner();
     // All other pages are read at the same revision.
-    request.revision = page.header.map(|header| header.revision).unwrap_or_default();
+    request.revision = page.revision();
     let progress = bar(usize::try_from(page.count).unwrap_or_default(), "keys", "reading etcd")?;
     while let Some(last) = spool.take(&page, &progress)?.filter(|_| page.more) {
         request.key = [last, &[0]].concat();

@@ -15,16 +15,18 @@ mod verify;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use self::source::ImportData;
 use self::target::Target;
+use self::verify::Compared;
 use super::{Global, Usage, output};
 use crate::address;
 use crate::client::Dialer;
+use crate::kv::messages::RangeRequest;
 use crate::tls::TlsFiles;
 
 /// Import the keys and leases of an etcd into a kv machine
@@ -83,43 +85,31 @@ impl ImportEtcd {
     }
 
     async fn read(&self, global: &Global) -> anyhow::Result<ImportData> {
-        let address = address::server(&self.source);
-        if ["http://", "https://"].iter().any(|scheme| self.source.starts_with(scheme)) {
-            return self.read_server(global, &address.map_err(Usage)?).await;
-        }
+        let is_url = ["http://", "https://"].iter().any(|scheme| self.source.starts_with(scheme));
         let path = Path::new(&self.source);
-        if path.exists() {
+        if !is_url && path.exists() {
             return ImportData::of_file(path).with_context(|| format!("cannot import {}", path.display()));
         }
-        match address {
-            Ok(address) => self.read_server(global, &address).await,
+        let address = match address::server(&self.source) {
+            Ok(address) => address,
+            Err(why) if is_url => bail!(Usage(why)),
             Err(_) => {
                 let source = output::printable(self.source.as_bytes());
-                let text =
-                    format!("there is no file {source}, and it is not the HOST:PORT of an etcd either");
-                Err(anyhow::anyhow!(text))
+                bail!("there is no file {source}, and it is not the HOST:PORT of an etcd either");
             }
-        }
-    }
-
-    async fn read_server(&self, global: &Global, address: &str) -> anyhow::Result<ImportData> {
+        };
         let tls = TlsFiles {
             certificate: self.etcd_cert.clone(),
             key: self.etcd_key.clone(),
             authorities: self.etcd_ca.iter().cloned().collect(),
         };
-        endpoint::read(Dialer::new(tls).peer(address)?, global.timeout).await
+        endpoint::read(Dialer::new(tls).peer(&address)?, global.timeout).await
     }
 
-    fn report(
-        &self,
-        global: &Global,
-        source: &ImportData,
-        compared: &verify::Compared,
-    ) -> anyhow::Result<()> {
+    fn report(&self, global: &Global, source: &ImportData, compared: &Compared) -> anyhow::Result<()> {
         let (keys, leases, hash) = (source.keys.len(), source.leases.len(), compared.hash.to_hex());
         if global.json {
-            output::json(&json!({
+            return Ok(output::json(&json!({
                 "machine": self.machine,
                 "keys": keys,
                 "leases": leases,
@@ -129,8 +119,7 @@ impl ImportEtcd {
                 "keys_of_ended_leases": source.ended,
                 "keys_without_their_lease": source.unleased,
                 "other_keys_of_machine": compared.others,
-            }))?;
-            return Ok(());
+            }))?);
         }
         output::line(format_args!(
             "{keys} keys and {leases} leases of revision {} are in machine {:?}, and the same on both sides:",
@@ -147,6 +136,10 @@ impl ImportEtcd {
         }
         Ok(())
     }
+}
+
+fn all_keys() -> RangeRequest {
+    RangeRequest { key: vec![0], range_end: vec![0], ..RangeRequest::default() }
 }
 
 /// Creates a progress bar, which is visible only on a terminal.

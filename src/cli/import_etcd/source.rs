@@ -16,7 +16,6 @@ use super::bar;
 use crate::bbolt::Source as _;
 use crate::bbolt::etcd::{Checksum, EtcdFile, Revision, Versions, checksum};
 
-/// The data to import.
 pub struct ImportData {
     /// The revision of etcd at which the data was read.
     pub revision: i64,
@@ -34,7 +33,6 @@ pub struct ImportData {
 /// A key, and the position of its value.
 #[derive(Debug)]
 pub struct Key {
-    /// Its name.
     pub key: Vec<u8>,
     /// The revision that created it.
     pub created: i64,
@@ -124,7 +122,6 @@ impl ImportData {
         order
     }
 
-    /// Creates a reader of values.
     pub fn reader(&self) -> ValueReader<'_> {
         match &self.values {
             Values::File(file) => ValueReader::Versions(file.versions()),
@@ -143,14 +140,11 @@ pub fn granted(id: i64, seconds: i64) -> anyhow::Result<Duration> {
 
 /// Reads values of keys. Ascending revisions are fast.
 pub enum ValueReader<'s> {
-    /// Reads a file of etcd.
     Versions(Versions<'s, File>),
-    /// Reads a spool.
     Spool(&'s File),
 }
 
 impl ValueReader<'_> {
-    /// Returns the value of a key.
     pub fn value(&mut self, key: &Key) -> anyhow::Result<Vec<u8>> {
         let pair = match (self, key.place) {
             (ValueReader::Versions(versions), ValueLocation::Version(revision)) => versions.read(revision)?,

@@ -14,10 +14,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
 use tokio::sync::Semaphore;
 
-use super::bar;
-use super::source::{ImportData, Key, ValueReader};
+use super::source::{ImportData, Key};
+use super::{all_keys, bar};
 use crate::cli::output;
-use crate::client::{ApplyAnswers, ApplySender, Client};
+use crate::client::{ApplyAnswers, ApplySender, Client, is_temporary};
 use crate::error::Error;
 use crate::machine::lease::TTL_MS_MAX;
 use crate::node::types::Consistency;
@@ -58,7 +58,7 @@ impl Target {
     /// The machine does not exist, runs another module, or has keys or leases while `merge` is false.
     pub async fn open(client: Client, machine: &str, merge: bool) -> anyhow::Result<Target> {
         let target = Target { client, machine: machine.to_owned(), merge };
-        let everything = RangeRequest { count_only: true, ..target.all_keys() };
+        let everything = RangeRequest { count_only: true, ..all_keys() };
         let keys = target.range(&everything).await?.count;
         let leases = target.client.leases(machine).await?.len();
         if !merge && (keys > 0 || leases > 0) {
@@ -93,11 +93,6 @@ impl Target {
             first.key.len(),
             first.bytes,
         )
-    }
-
-    /// A request for all keys.
-    pub fn all_keys(&self) -> RangeRequest {
-        RangeRequest { key: vec![0], range_end: vec![0], ..RangeRequest::default() }
     }
 
     /// Reads keys, linearizably.
@@ -177,7 +172,7 @@ impl Target {
             progress.set_position(done as u64);
             let Err(why) = ended else { continue };
             attempts = if acknowledged > 0 { 1 } else { attempts + 1 };
-            if attempts > ATTEMPTS || !passes(&why) {
+            if attempts > ATTEMPTS || !why.downcast_ref::<Error>().is_some_and(is_temporary) {
                 return Err(why.context(format!("{done} of {} keys are written", order.len())));
             }
             tracing::warn!(why = format!("{why:#}"), done, "the stream of keys broke; retrying");
@@ -186,20 +181,6 @@ impl Target {
         progress.finish_and_clear();
         Ok(())
     }
-}
-
-/// Whether an error may be temporary.
-fn passes(why: &anyhow::Error) -> bool {
-    matches!(
-        why.downcast_ref::<Error>(),
-        Some(
-            Error::Unavailable(_)
-                | Error::NotLeader { .. }
-                | Error::Unknown(_)
-                | Error::DeadlineExceeded(_)
-                | Error::Overloaded(_)
-        )
-    )
 }
 
 /// The puts of one stream.
@@ -256,7 +237,8 @@ impl<'s> PutStream<'s> {
         let mut reader = self.source.reader();
         for (id, &place) in self.order.iter().enumerate() {
             let key = &self.source.keys[place];
-            let put = put(key, &mut reader)?;
+            let put =
+                PutRequest::new(key.key.clone(), reader.value(key)?).with_lease(key.lease).to_envelope();
             self.room.acquire_many(weight(key)).await?.forget();
             self.under_way.borrow_mut().answered.push_back(false);
             sender.send(id as u64, machine, put).await?;
@@ -291,13 +273,6 @@ impl UnderWay {
             self.first += 1;
         }
     }
-}
-
-fn put(key: &Key, reader: &mut ValueReader<'_>) -> anyhow::Result<Vec<u8>> {
-    let value = reader.value(key)?;
-    // An id is the same 64 bits on both sides.
-    let put = PutRequest { key: key.key.clone(), value, lease: key.lease as i64, ..PutRequest::default() };
-    Ok(put.to_envelope())
 }
 
 /// The space that a put takes of [`UNDER_WAY_BYTES_MAX`].

@@ -5,18 +5,17 @@
 //! the value, and the lease. Numbers have 8 bytes in little-endian order. The hash of each side is computed
 //! only from the data of that side.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::kv::messages::{KeyValue, RangeRequest, RangeResponse};
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use blake3::{Hash, Hasher};
 use indicatif::ProgressBar;
 
-use super::bar;
 use super::source::{ImportData, Key};
 use super::target::Target;
+use super::{all_keys, bar};
 use crate::cli::output;
 
 /// Number of keys on the first page, and maximum for all pages.
@@ -32,7 +31,6 @@ const ADVICE: &str = "another client may have written to the machine meanwhile: 
 pub struct Compared {
     /// The hash, which is the same on both sides.
     pub hash: Hash,
-    /// The machine's revision.
     pub revision: i64,
     /// Number of keys in the machine that were not imported.
     pub others: usize,
@@ -46,11 +44,11 @@ pub async fn compare(target: &Target, source: &ImportData, order: &[usize]) -> a
     compare_leases(&target.leases().await?, &source.leases, target.merge)?;
     let progress = bar(source.keys.len(), "keys", "comparing")?;
     let mut sides = Sides::new(source, &progress);
-    let mut request = RangeRequest { limit: PAGE_KEYS_FIRST, ..target.all_keys() };
+    let mut request = RangeRequest { limit: PAGE_KEYS_FIRST, ..all_keys() };
     loop {
         let page = page(target, &mut request).await?;
         if request.revision == 0 {
-            request.revision = page.header.map(|header| header.revision).unwrap_or_default();
+            request.revision = page.revision();
         }
         page.kvs.iter().try_for_each(|there| sides.meet(there, target.merge))?;
         match page.kvs.last().filter(|_| page.more) {
@@ -147,30 +145,25 @@ impl<'s> Sides<'s> {
     /// Compares the next key of the machine.
     fn meet(&mut self, there: &KeyValue, merge: bool) -> anyhow::Result<()> {
         let name = || output::printable(&there.key);
-        let key = self.keys.get(self.met);
-        match key.map_or(Ordering::Greater, |key| key.key.cmp(&there.key)) {
-            Ordering::Less => {}
-            Ordering::Greater if merge => {
-                self.others += 1;
-                return Ok(());
-            }
-            Ordering::Greater => bail!("the machine has the key \"{}\", and etcd has not: {ADVICE}", name()),
-            Ordering::Equal => {
-                let value = self.reader.value(&self.keys[self.met])?;
-                let lease = self.keys[self.met].lease;
-                if value != there.value || lease != there.lease as u64 {
-                    bail!("the key \"{}\" has another value or lease in the machine: {ADVICE}", name());
-                }
-                add(&mut self.of_etcd, &self.keys[self.met].key, &value, lease);
-                // An id is the same 64 bits on both sides.
-                add(&mut self.of_machine, &there.key, &there.value, there.lease as u64);
-                self.created.push(there.create_revision);
-                self.met += 1;
-                self.progress.inc(1);
-                return Ok(());
-            }
+        let Some(key) = self.keys.get(self.met).filter(|key| key.key <= there.key) else {
+            ensure!(merge, "the machine has the key \"{}\", and etcd has not: {ADVICE}", name());
+            self.others += 1;
+            return Ok(());
+        };
+        if key.key < there.key {
+            return Err(self.missing());
         }
-        Err(self.missing())
+        let value = self.reader.value(key)?;
+        if value != there.value || key.lease != there.lease as u64 {
+            bail!("the key \"{}\" has another value or lease in the machine: {ADVICE}", name());
+        }
+        add(&mut self.of_etcd, &key.key, &value, key.lease);
+        // An id is the same 64 bits on both sides.
+        add(&mut self.of_machine, &there.key, &there.value, there.lease as u64);
+        self.created.push(there.create_revision);
+        self.met += 1;
+        self.progress.inc(1);
+        Ok(())
     }
 
     fn missing(&self) -> anyhow::Error {

@@ -35,8 +35,7 @@ pub fn lock_ttl_ms(text: &str) -> Result<u64, String> {
 
 /// Parses the timeout of a request, from 1 ms to one day. A number without a unit is in seconds.
 pub fn timeout(text: &str) -> Result<Duration, String> {
-    let seconds = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    match milliseconds(&if seconds { format!("{text}s") } else { text.to_owned() })? {
+    match milliseconds(&if is_number(text) { format!("{text}s") } else { text.to_owned() })? {
         ms if (1..=TIMEOUT_MS_MAX).contains(&ms) => Ok(Duration::from_millis(ms)),
         _ => Err(format!("a timeout of {text}: it may be 1ms to 1d")),
     }
@@ -52,16 +51,11 @@ fn within(text: &str, ms_max: u64, max: &str) -> Result<u64, String> {
 /// Parses a time and returns milliseconds: one or more numbers, each with a smaller unit than the one before.
 /// A time that is too long for a `u64` becomes [`u64::MAX`].
 pub fn milliseconds(text: &str) -> Result<u64, String> {
-    let refused = || {
-        let number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        match number {
-            true => {
-                format!(
-                    "{text:?} has no unit: write {text}s for seconds; other times are 500ms, 10s, 1m30s or 2h"
-                )
-            }
-            false => format!("{text:?} is not a time: write it as 500ms, 10s, 1m30s, 2h or 30d"),
-        }
+    let refused = || match is_number(text) {
+        true => format!(
+            "{text:?} has no unit: write {text}s for seconds; other times are 500ms, 10s, 1m30s or 2h"
+        ),
+        false => format!("{text:?} is not a time: write it as 500ms, 10s, 1m30s, 2h or 30d"),
     };
     let (mut rest, mut total_ms, mut last_ms) = (text, 0u64, u64::MAX);
     while !rest.is_empty() || last_ms == u64::MAX {
@@ -73,6 +67,10 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
         (rest, last_ms) = (behind, *unit_ms);
     }
     Ok(total_ms)
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Splits off the leading characters for which `fits` is true.

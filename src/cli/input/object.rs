@@ -36,7 +36,6 @@ pub fn parse(text: &str) -> Result<Value, Usage> {
 }
 
 impl<'v> Found<'v> {
-    /// Returns the document itself.
     pub fn document(value: &'v Value) -> Found<'v> {
         Found { value, place: String::new() }
     }
@@ -86,7 +85,6 @@ impl<'v> Found<'v> {
         self.value.get(key).map(|value| Found { value, place: below(&self.place, key) })
     }
 
-    /// Whether the value is `null`.
     pub fn is_null(&self) -> bool {
         self.value.is_null()
     }
@@ -99,30 +97,26 @@ impl<'v> Found<'v> {
         Ok(elements.iter().enumerate().map(found))
     }
 
-    /// Returns text.
     pub fn text(&self) -> Result<&'v str, Usage> {
         self.value.as_str().map_or_else(|| self.expected("text"), Ok)
     }
 
     /// Returns the bytes of text, or of `{"hex": "00ff"}` for bytes that are not text.
     pub fn bytes(&self) -> Result<Vec<u8>, Usage> {
-        const EXPECTED: &str = "text, or {\"hex\": \"00ff\"} for other bytes";
         match self.value {
             Value::String(text) => Ok(text.clone().into_bytes()),
             Value::Object(_) => {
                 let digits = self.object(&["hex"])?.need("hex")?;
                 hex::decode(digits.text()?).or_else(|_| digits.expected("pairs of hexadecimal digits"))
             }
-            _ => self.expected(EXPECTED),
+            _ => self.expected("text, or {\"hex\": \"00ff\"} for other bytes"),
         }
     }
 
-    /// Returns a whole number.
     pub fn integer(&self) -> Result<i64, Usage> {
         self.value.as_i64().map_or_else(|| self.expected("a whole number"), Ok)
     }
 
-    /// Returns a boolean.
     pub fn truth(&self) -> Result<bool, Usage> {
         self.value.as_bool().map_or_else(|| self.expected("true or false"), Ok)
     }

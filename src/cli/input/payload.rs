@@ -38,10 +38,7 @@ impl PayloadSource<'_> {
     fn of(argument: &OsStr) -> Result<PayloadSource<'_>, Usage> {
         match argument.as_bytes() {
             b"-" | b"@-" => Ok(PayloadSource::Stdin),
-            b"@" => {
-                let text = "@ needs the name of a file: write @FILE, or @@ for the text @";
-                Err(Usage(text.into()))
-            }
+            b"@" => Err(Usage("@ needs the name of a file: write @FILE, or @@ for the text @".into())),
             [b'@', text @ ..] if text.starts_with(b"@") => Ok(PayloadSource::Typed(text)),
             [b'@', path @ ..] => Ok(PayloadSource::File(Path::new(OsStr::from_bytes(path)))),
             text => Ok(PayloadSource::Typed(text)),

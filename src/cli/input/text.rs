@@ -17,14 +17,12 @@ const BYTES_MAX: u64 = 64 << 20;
 /// The byte-order mark of UTF-8.
 pub const MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Reads all bytes of a file.
 pub fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     let name = path.display();
     let file = std::fs::File::open(path).with_context(|| format!("cannot read {name}"))?;
     read_all(file, &name.to_string())
 }
 
-/// Reads all bytes of standard input.
 pub fn read_stdin() -> anyhow::Result<Vec<u8>> {
     read_all(std::io::stdin().lock(), "standard input")
 }

@@ -19,7 +19,7 @@ use crate::cli::input::object::Found;
 use crate::cli::{Global, Usage, output};
 use crate::client::Client;
 use crate::error::Error;
-use crate::kv::messages::{PutRequest, Request, RequestOp, TxnRequest};
+use crate::kv::messages::{PutRequest, RequestOp, TxnRequest};
 use crate::kv::{Call, OPERATIONS_MAX};
 use crate::machine::outcome::Outcome;
 use crate::time::Clock;
@@ -130,13 +130,8 @@ impl ImportRow {
     }
 
     fn put(&self, now_ms: u64) -> RequestOp {
-        let put = PutRequest {
-            key: self.key.clone(),
-            value: self.value.clone(),
-            ttl_ms: self.expires_at_ms.map(|end| end.saturating_sub(now_ms).max(1)),
-            ..PutRequest::default()
-        };
-        RequestOp { request: Some(Request::RequestPut(put)) }
+        let ttl_ms = self.expires_at_ms.map(|end| end.saturating_sub(now_ms).max(1));
+        PutRequest { ttl_ms, ..PutRequest::new(self.key.clone(), self.value.clone()) }.into()
     }
 }
 
@@ -216,8 +211,7 @@ impl Importer<'_> {
         let mut waited = Duration::ZERO;
         loop {
             let now_ms = Clock::start().now().wall_ms;
-            let success = rows.iter().map(|row| row.put(now_ms)).collect();
-            let txn = TxnRequest { success, ..TxnRequest::default() };
+            let txn = TxnRequest::default().then(rows.iter().map(|row| row.put(now_ms)));
             match self.client.apply(self.machine, txn.to_envelope()).await {
                 Err(Error::LimitReached(_) | Error::Overloaded(_)) if waited < self.timeout => {
                     tokio::time::sleep(RETRY_DELAY).await;

@@ -17,8 +17,7 @@ use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 
 use super::describe;
-use crate::cli::ExitCode;
-use crate::cli::{Global, duration, output};
+use crate::cli::{ExitCode, Global, duration, output};
 use crate::client::{Kv, KvError, LockTicket};
 use crate::error::Error;
 
@@ -67,16 +66,13 @@ impl Lock {
         let mut signals = Signals::catch()?;
         let timeout = self.wait.map(Duration::from_millis);
         let token = tokio::select! {
-            token = ticket.acquire() => Some(token.map_err(not_acquired)?),
-            () = no_longer_than(timeout) => None,
-            signal = signals.next() => return Ok(ExitCode::from(128 + signal.as_raw() as u8)),
-        };
-        let Some(token) = token else {
-            let name = output::printable(self.name.as_bytes());
-            anyhow::bail!(
-                "the lock \"{name}\" was not free within {} ms: try again, or use a longer --wait",
+            token = ticket.acquire() => token.map_err(not_acquired)?,
+            () = no_longer_than(timeout) => anyhow::bail!(
+                "the lock \"{}\" was not free within {} ms: try again, or use a longer --wait",
+                output::printable(self.name.as_bytes()),
                 self.wait.unwrap_or_default()
-            );
+            ),
+            signal = signals.next() => return Ok(ExitCode::from(128 + signal.as_raw() as u8)),
         };
         let child = self.start(ticket, token)?;
         watch_over(child, ticket, &mut signals).await
@@ -136,7 +132,6 @@ async fn watch_over(
     Err(anyhow::anyhow!("the lock was lost while the command ran: {lost}"))
 }
 
-/// Sends the command a signal.
 fn send_signal(child: &Child, signal: Signal) {
     let Some(id) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
     // The command was not waited for yet, so no other process can have its id.

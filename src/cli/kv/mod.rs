@@ -20,8 +20,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
 use super::query::Freshness;
-use super::{AlreadyPrinted, Global, duration, lease_id, output, payload};
-use crate::cli::ExitCode;
+use super::{AlreadyPrinted, ExitCode, Global, duration, lease_id, output, payload};
 use crate::client::{self, KvError, revision_of, span};
 
 /// Use a machine of the module `builtin:kv`: a key-value store with revisions, like etcd
@@ -142,10 +141,21 @@ struct Get {
 impl Kv {
     pub async fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
         let store = Store { global, machine: self.machine };
-        if let Action::Lock(lock) = self.action {
-            return lock.run(global, &store.machine).await;
+        match self.action {
+            Action::Put(put) => store.put(put).await?,
+            Action::Get(get) => store.get(get).await?,
+            Action::Del { key, prefix } => store.delete(key.into_vec(), prefix).await?,
+            Action::Export(export) => export.run(global, &store.machine).await?,
+            Action::Import(import) => import.run(global, &store.machine).await?,
+            Action::Lock(lock) => return lock.run(global, &store.machine).await,
+            Action::Txn(txn) => output::json(&txn::answer_json(&store.apply(&txn.request()?).await?))?,
+            Action::Compact { revision } => {
+                let answer = store.apply(&CompactionRequest { revision, physical: false }).await?;
+                let now = revision_of(answer.header.as_ref());
+                global.print_if_json(json!({ "revision": now, "compacted": revision }))?;
+            }
         }
-        store.act(self.action).await.map(|()| ExitCode::SUCCESS)
+        Ok(ExitCode::SUCCESS)
     }
 }
 
@@ -156,30 +166,6 @@ struct Store<'g> {
 }
 
 impl Store<'_> {
-    async fn act(&self, action: Action) -> anyhow::Result<()> {
-        match action {
-            Action::Put(put) => self.put(put).await,
-            Action::Get(get) => self.get(get).await,
-            Action::Del { key, prefix } => self.delete(key.into_vec(), prefix).await,
-            Action::Export(export) => export.run(self.global, &self.machine).await,
-            Action::Import(import) => import.run(self.global, &self.machine).await,
-            Action::Lock(_) => unreachable!("`run` handles this command"),
-            Action::Txn(txn) => {
-                let answer = self.apply(&txn.request()?).await?;
-                output::json(&txn::answer_json(&answer))?;
-                Ok(())
-            }
-            Action::Compact { revision } => {
-                let answer = self.apply(&CompactionRequest { revision, physical: false }).await?;
-                let now = revision_of(answer.header.as_ref());
-                if self.global.json {
-                    output::json(&json!({ "revision": now, "compacted": revision }))?;
-                }
-                Ok(())
-            }
-        }
-    }
-
     fn kv(&self) -> anyhow::Result<client::Kv> {
         Ok(client::Kv::without_retries(&self.global.client()?, &self.machine))
     }
@@ -198,22 +184,10 @@ impl Store<'_> {
     }
 
     async fn put(&self, put: Put) -> anyhow::Result<()> {
-        let request = PutRequest {
-            key: put.key.into_vec(),
-            value: payload::value(&put.value)?.into(),
-            // The same 64 bits, as etcd has them.
-            lease: put.lease.unwrap_or_default() as i64,
-            ttl_ms: put.ttl,
-            ..PutRequest::default()
-        };
-        let answer = self.apply(&request).await?;
-        let revision = revision_of(answer.header.as_ref());
-        if self.global.json {
-            output::json(&json!({ "revision": revision }))?;
-        } else {
-            output::line(revision)?;
-        }
-        Ok(())
+        let request = PutRequest::new(put.key.into_vec(), payload::value(&put.value)?);
+        let request = PutRequest { ttl_ms: put.ttl, ..request.with_lease(put.lease.unwrap_or_default()) };
+        let revision = revision_of(self.apply(&request).await?.header.as_ref());
+        self.global.print(json!({ "revision": revision }), revision)
     }
 
     async fn delete(&self, key: Vec<u8>, prefix: bool) -> anyhow::Result<()> {
@@ -225,16 +199,11 @@ impl Store<'_> {
             answer => (self.checked(answer)?, 1),
         };
         let revision = revision_of(answer.header.as_ref());
-        if self.global.json {
-            let mut result = json!({ "revision": revision, "deleted": answer.deleted });
-            if parts > 1 {
-                result["parts"] = json!(parts);
-            }
-            output::json(&result)?;
-        } else {
-            output::line(answer.deleted)?;
+        let mut result = json!({ "revision": revision, "deleted": answer.deleted });
+        if parts > 1 {
+            result["parts"] = json!(parts);
         }
-        Ok(())
+        self.global.print(result, answer.deleted)
     }
 
     /// Deletes a range with several commands, and shows the progress. Also returns the number of parts.
@@ -278,11 +247,8 @@ impl Store<'_> {
             answer => self.checked(answer)?.0,
         };
         if get.count {
-            let (revision, count) = (revision_of(found.header.as_ref()), found.count);
-            return match self.global.json {
-                true => Ok(output::json(&json!({ "revision": revision, "count": count }))?),
-                false => Ok(output::line(count)?),
-            };
+            let result = json!({ "revision": found.revision(), "count": found.count });
+            return self.global.print(result, found.count);
         }
         if self.global.json {
             output::json(&range_json(&found, get.keys_only))?;
@@ -354,7 +320,7 @@ fn range_json(found: &RangeResponse, keys_only: bool) -> Value {
         shown
     };
     json!({
-        "revision": revision_of(found.header.as_ref()),
+        "revision": found.revision(),
         "count": found.count,
         "more": found.more,
         "kvs": found.kvs.iter().map(pair).collect::<Vec<_>>(),

@@ -5,13 +5,13 @@ use std::ffi::OsString;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{pair_json, range_json, revision_of, span};
+use super::{pair_json, range_json, span};
 use crate::cli::Usage;
 use crate::cli::input::object::{self, Found, Object};
 use crate::cli::input::{duration, payload};
 use crate::kv::messages::{
-    Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp,
-    Response, ResponseOp, TargetUnion, TxnRequest, TxnResponse,
+    Compare, CompareResult, DeleteRangeRequest, PutRequest, RangeRequest, Request, RequestOp, Response,
+    ResponseOp, TargetUnion, TxnRequest, TxnResponse,
 };
 
 pub const HELP: &str = "\
@@ -66,12 +66,12 @@ fn condition(found: &Found) -> Result<Compare, Usage> {
     let (key, range_end) = keys(&fields)?;
     let target = fields.need("target")?;
     let value = fields.need("value")?;
-    let (target, operand) = match target.text()? {
-        "value" => (CompareTarget::Value, TargetUnion::Value(value.bytes()?)),
-        "version" => (CompareTarget::Version, TargetUnion::Version(value.integer()?)),
-        "create_revision" => (CompareTarget::Create, TargetUnion::CreateRevision(value.integer()?)),
-        "mod_revision" => (CompareTarget::Mod, TargetUnion::ModRevision(value.integer()?)),
-        "lease" => (CompareTarget::Lease, TargetUnion::Lease(value.integer()?)),
+    let operand = match target.text()? {
+        "value" => TargetUnion::Value(value.bytes()?),
+        "version" => TargetUnion::Version(value.integer()?),
+        "create_revision" => TargetUnion::CreateRevision(value.integer()?),
+        "mod_revision" => TargetUnion::ModRevision(value.integer()?),
+        "lease" => TargetUnion::Lease(value.integer()?),
         _ => return target.expected("value, version, create_revision, mod_revision or lease"),
     };
     let relation = fields.need("is")?;
@@ -82,8 +82,7 @@ fn condition(found: &Found) -> Result<Compare, Usage> {
         ">" => CompareResult::Greater,
         _ => return relation.expected("one of = != < >"),
     };
-    let (result, target) = (result.into(), target.into());
-    Ok(Compare { result, target, key, target_union: Some(operand), range_end })
+    Ok(Compare { range_end, ..Compare::new(key, result, operand) })
 }
 
 fn step(found: &Found) -> Result<RequestOp, Usage> {
@@ -125,10 +124,9 @@ fn keys(fields: &Object) -> Result<(Vec<u8>, Vec<u8>), Usage> {
     Ok(span(fields.need("key")?.bytes()?, prefix))
 }
 
-/// Formats the results of a transaction.
 pub fn answer_json(answer: &TxnResponse) -> Value {
     json!({
-        "revision": revision_of(answer.header.as_ref()),
+        "revision": answer.revision(),
         "succeeded": answer.succeeded,
         "responses": answer.responses.iter().map(step_json).collect::<Vec<_>>(),
     })

@@ -18,7 +18,6 @@ use crate::node::config::{CompileIn, Join, NodeConfig, PeerConfig};
 use crate::node::types::{Consistency, ReplicaLog};
 use crate::time::Clock;
 
-/// The name of the machine.
 pub const MACHINE: &str = "soak";
 
 /// Timeout of each wait. The soak fails when it is over.
@@ -30,7 +29,6 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which nodes truncate the log, if possible.
 const CUT_INTERVAL_MS: u64 = 200;
 
-/// The nodes of a soak.
 pub struct Cluster {
     members: Vec<Member>,
     keep_entries: u64,
@@ -94,7 +92,6 @@ impl Cluster {
         .await
     }
 
-    /// Stops all nodes.
     pub async fn stop(self) {
         for node in self.running() {
             node.shutdown().await;
@@ -188,10 +185,10 @@ impl Cluster {
             Err(Error::Unavailable(_)) => return Ok(()),
             Err(why) => return Err(why).context("cannot transfer the leadership"),
         }
-        let (place, value, command) = writers.single();
+        let (place, value, command) = writers.next(0);
         match deposed.apply_as_leader(MACHINE, command).await {
             Err(Error::NotLeader { .. }) => report.stale_refusals += 1,
-            result => writers.note_single(place, value, result.map(|applied| applied.outcome))?,
+            result => writers.note(0, place, value, result.map(|applied| applied.outcome))?,
         }
         Ok(())
     }
@@ -229,23 +226,21 @@ impl Cluster {
     }
 
     async fn leader_log(&self) -> anyhow::Result<ReplicaLog> {
-        let leader = self.leader().await?.status().node;
-        let number = self
-            .members
-            .iter()
-            .position(|member| member.node.as_ref().is_some_and(|node| node.status().node == leader));
-        self.log_of(number.context("the leader is not running")?).await
+        replica_log(self.leader().await?).await
     }
 
-    /// The log position of a node's replica.
     async fn log_of(&self, number: usize) -> anyhow::Result<ReplicaLog> {
-        let node = self.members[number].node.as_ref().context("the node is stopped")?;
-        let own = node.status().node;
-        let replicas = node.replicas(MACHINE).await?;
-        let found = replicas.into_iter().find(|replica| replica.node == own);
-        let log = found.context("the node has no replica")?.log;
-        log.map_err(|why| anyhow::anyhow!("cannot read the log position of a replica: {why}"))
+        replica_log(self.members[number].node.as_ref().context("the node is stopped")?).await
     }
+}
+
+/// The log position of a node's replica.
+async fn replica_log(node: &Node) -> anyhow::Result<ReplicaLog> {
+    let own = node.status().node;
+    let replicas = node.replicas(MACHINE).await?;
+    let found = replicas.into_iter().find(|replica| replica.node == own);
+    let log = found.context("the node has no replica")?.log;
+    log.map_err(|why| anyhow::anyhow!("cannot read the log position of a replica: {why}"))
 }
 
 fn check_empty(directory: &Path) -> anyhow::Result<()> {

@@ -21,8 +21,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use self::cluster::Cluster;
 use self::report::Report;
 use self::writers::Writers;
-use super::{Global, Usage, output};
-use crate::cli::ExitCode;
+use super::{ExitCode, Global, Usage, output};
 use crate::time::Clock;
 
 /// Run a cluster in this process under load and churn, and check that no write is lost and no replica
@@ -86,10 +85,7 @@ impl Soak {
         // The nodes must stop before their temporary directory is removed.
         cluster.stop().await;
         let report = Report { elapsed: Duration::from_nanos(clock.elapsed_ns()), ..soaked? };
-        match global.json {
-            true => output::json(&report.json())?,
-            false => output::line(report.line())?,
-        }
+        global.print(report.json(), report.line())?;
         Ok(if report.is_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
@@ -153,10 +149,9 @@ impl Soak {
     ) -> anyhow::Result<()> {
         let falls_behind = self.snapshot_every > 0 && cycle % self.snapshot_every == self.snapshot_every - 1;
         let first = cycle as usize % usize::from(self.replicas);
-        let victims: Vec<usize> =
-            (0..usize::from(down)).map(|place| (first + place) % usize::from(self.replicas)).collect();
         let mut left = Vec::new();
-        for &victim in &victims {
+        for place in 0..usize::from(down) {
+            let victim = (first + place) % usize::from(self.replicas);
             left.push((victim, cluster.take_down(victim).await?));
         }
         // The leadership moves between portions of the writes.
@@ -168,7 +163,7 @@ impl Soak {
             let share = self.writes * (portion + 1) / portions - self.writes * portion / portions;
             writers.write(cluster, share, bar).await?;
         }
-        if falls_behind && !victims.is_empty() {
+        if falls_behind && !left.is_empty() {
             cluster.cut_log().await?;
         }
         for (victim, applied) in left {

@@ -36,7 +36,6 @@ impl Report {
         self.divergences == 0 && self.missing == 0 && self.reseeds_started == self.reseeds_finished
     }
 
-    /// Formats the report as one line of text.
     pub fn line(&self) -> String {
         format!(
             "{}: {} cycles, {} writes ({} of unknown fate), {} leader changes, {} stale-leader refusals, {} \
@@ -57,7 +56,6 @@ impl Report {
         )
     }
 
-    /// Formats the report as JSON.
     pub fn json(&self) -> Value {
         json!({
             "well": self.is_well(),

@@ -16,16 +16,14 @@ use crate::error::Error;
 use crate::machine::outcome::Outcome;
 use crate::node::types::Consistency;
 
-/// The clients of a soak.
+#[derive(Default)]
 pub struct Writers {
     writers: Vec<Mutex<SoakClient>>,
     acknowledged: AtomicU64,
     unknown: AtomicU64,
 }
 
-/// A client.
 struct SoakClient {
-    number: u64,
     /// The last value that it wrote, acknowledged or not.
     last: u64,
     /// The last acknowledged value of each key; 0 if there is none.
@@ -35,15 +33,10 @@ struct SoakClient {
 impl Writers {
     /// Creates the writers, with `keys` keys each.
     pub fn new(writers: u64, keys: u64) -> Writers {
-        let writer = |number| SoakClient { number, last: 0, acknowledged: vec![0; keys as usize] };
-        Writers {
-            writers: (0..writers).map(|number| Mutex::new(writer(number))).collect(),
-            acknowledged: AtomicU64::new(0),
-            unknown: AtomicU64::new(0),
-        }
+        let writer = |_| Mutex::new(SoakClient { last: 0, acknowledged: vec![0; keys as usize] });
+        Writers { writers: (0..writers).map(writer).collect(), ..Writers::default() }
     }
 
-    /// The number of acknowledged writes.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
     }
@@ -73,31 +66,17 @@ impl Writers {
         future::try_join_all(writing).await.map(drop)
     }
 
-    /// Returns the first writer's next write, for a caller that sends it itself.
-    pub fn single(&self) -> (usize, u64, Bytes) {
-        self.next(0)
-    }
-
-    /// Records the result of the write that [`single`](Writers::single) returned.
-    pub fn note_single(
-        &self,
-        place: usize,
-        value: u64,
-        result: Result<Outcome, Error>,
-    ) -> anyhow::Result<()> {
-        self.note(0, place, value, result)
-    }
-
     /// Returns a writer's next write: the number of its key, the value, and the command.
-    fn next(&self, number: usize) -> (usize, u64, Bytes) {
+    pub fn next(&self, number: usize) -> (usize, u64, Bytes) {
         let mut writer = self.writers[number].lock();
         writer.last += 1;
         let (value, place) = (writer.last, writer.last as usize % writer.acknowledged.len());
-        let put = PutRequest { key: key(writer.number, place), value: text(value), ..PutRequest::default() };
+        let put = PutRequest::new(key(number, place), value.to_string());
         (place, value, put.to_envelope().into())
     }
 
-    fn note(
+    /// Records the result of a write that [`next`](Writers::next) returned.
+    pub fn note(
         &self,
         number: usize,
         place: usize,
@@ -126,14 +105,11 @@ impl Writers {
     /// Counts the keys that lack an acknowledged write. A later value is correct as well.
     pub async fn missing(&self, cluster: &Cluster) -> anyhow::Result<u64> {
         let mut missing = 0;
-        for writer in &self.writers {
-            let (number, known) = {
-                let writer = writer.lock();
-                (writer.number, writer.acknowledged.clone())
-            };
+        for (number, writer) in self.writers.iter().enumerate() {
+            let known = writer.lock().acknowledged.clone();
             for (place, value) in known.into_iter().enumerate() {
                 let request = RangeRequest { key: key(number, place), ..RangeRequest::default() };
-                let node = cluster.any(number + place as u64);
+                let node = cluster.any((number + place) as u64);
                 let answered =
                     node.query(MACHINE, request.to_envelope().into(), Consistency::Linearizable).await?;
                 let answer = answered
@@ -148,10 +124,6 @@ impl Writers {
     }
 }
 
-fn key(writer: u64, place: usize) -> Vec<u8> {
+fn key(writer: usize, place: usize) -> Vec<u8> {
     format!("{writer:04}/{place:06}").into_bytes()
-}
-
-fn text(value: u64) -> Vec<u8> {
-    value.to_string().into_bytes()
 }
