@@ -133,20 +133,18 @@ fn run_stored(
     plan: &BatchPlan,
 ) -> Result<Applied, BatchError> {
     let terms = Terms { failed: &plan.failed, budget_factor: plan.budget_factor, agreed };
-    // With the same failures, every replica must run the inputs in the same instances.
-    let runner = match plan.one_by_one || !plan.failed.is_empty() {
-        true => Runner::OneByOne(guest),
-        false => Runner::Together { guest, instance: None, calls: 0 },
+    let mut run = |one_by_one| {
+        let runner = Runner::Stored { guest: &mut *guest, instance: None, calls: 0, one_by_one };
+        BatchRun::new(applied_state, index, batch, view.clone(), runner, terms).all(batch)
     };
-    let ended = match BatchRun::new(applied_state, index, batch, view.clone(), runner, terms).all(batch) {
-        Err(Abort::Again(guest)) => {
-            BatchRun::new(applied_state, index, batch, view, Runner::OneByOne(guest), terms).all(batch)
-        }
+    // With the same failures, every replica must run the inputs in the same instances.
+    let ended = match run(plan.one_by_one || !plan.failed.is_empty()) {
+        Err(Abort::Again) => run(true),
         ended => ended,
     };
     ended.map_err(|abort| match abort {
         Abort::Stop(stop) => stop,
-        Abort::Again(_) => unreachable!("inputs that run one by one do not poison each other"),
+        Abort::Again => unreachable!("inputs that run one by one do not poison each other"),
     })
 }
 
@@ -164,7 +162,7 @@ pub fn resident(
     let runner = Runner::Resident { instance };
     BatchRun::new(applied_state, index, batch, view, runner, terms).all(batch).map_err(|abort| match abort {
         Abort::Stop(stop) => stop,
-        Abort::Again(_) => unreachable!("a resident instance is never run one by one"),
+        Abort::Again => unreachable!("a resident instance is never run one by one"),
     })
 }
 
@@ -181,25 +179,22 @@ struct Terms<'a> {
 }
 
 /// The instances in which the inputs of a batch run.
-pub(super) enum Runner<'a> {
-    /// A stored machine: all inputs of the batch in one fresh instance, until the host undoes one.
-    Together { guest: &'a mut dyn Guest, instance: Option<Box<dyn Instance>>, calls: u32 },
-    /// A stored machine, after a trap: a fresh instance for each input.
-    OneByOne(&'a mut dyn Guest),
+enum Runner<'a> {
+    /// A stored machine: all inputs of the batch in one fresh `instance`, until the host undoes one. After a
+    /// trap they run `one_by_one`, each in a fresh instance, and `calls` does not count them.
+    Stored { guest: &'a mut dyn Guest, instance: Option<Box<dyn Instance>>, calls: u32, one_by_one: bool },
     /// A resident machine: its one instance.
     Resident { instance: &'a mut dyn Instance },
-    /// Placeholder while the guest moves to another variant.
-    Moving,
 }
 
 /// Why a run ended early.
-pub(super) enum Abort<'a> {
+pub(super) enum Abort {
     /// Run the batch again, one by one.
-    Again(&'a mut dyn Guest),
+    Again,
     Stop(BatchError),
 }
 
-impl From<Fault> for Abort<'_> {
+impl From<Fault> for Abort {
     fn from(fault: Fault) -> Self {
         Abort::Stop(BatchError::Fault(fault))
     }
@@ -270,7 +265,7 @@ impl<'a> BatchRun<'a> {
         }
     }
 
-    fn all(mut self, batch: &Batch) -> Result<Applied, Abort<'a>> {
+    fn all(mut self, batch: &Batch) -> Result<Applied, Abort> {
         let mut outcomes = Vec::with_capacity(batch.operations.len());
         self.read_size()?;
         self.safeguards = Safeguards::of_batch(self.host_rows().0)?;
@@ -318,8 +313,8 @@ impl<'a> BatchRun<'a> {
             is_rolling_back: self.safeguards.is_rolling_back(),
         };
         applied_state.hash = chain::next(&applied_state, &outcomes, &writes);
-        let one_by_one = matches!(self.runner, Runner::OneByOne(_));
-        if let Runner::Together { guest, instance: Some(instance), .. } = self.runner {
+        let one_by_one = matches!(self.runner, Runner::Stored { one_by_one: true, .. });
+        if let Runner::Stored { guest, instance: Some(instance), .. } = self.runner {
             guest.retire(instance);
         }
         Ok(Applied { outcomes, writes, head: applied_state, notes: self.notes, one_by_one })
@@ -327,7 +322,9 @@ impl<'a> BatchRun<'a> {
 
     /// Prefetches the rows that commands will read, so that their cache misses overlap.
     fn prefetch(&mut self, operations: &[Operation]) {
-        let (Runner::Together { guest, .. }, [_, _, ..]) = (&self.runner, operations) else { return };
+        let (Runner::Stored { guest, one_by_one: false, .. }, [_, _, ..]) = (&self.runner, operations) else {
+            return;
+        };
         let keys = Vec::from_iter(operations.iter().filter_map(|operation| match &operation.act {
             Some(Act::Command(command)) => guest.key_read_by(command),
             _ => None,
@@ -349,7 +346,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Applies a command of a session once, however often it is sent.
-    fn numbered(&mut self, operation: &Operation, numbered: &SequenceInfo) -> Result<OutcomeAt, Abort<'a>> {
+    fn numbered(&mut self, operation: &Operation, numbered: &SequenceInfo) -> Result<OutcomeAt, Abort> {
         if !self.lives(numbered.session)? {
             return Ok(self.here(Outcome::Host(HostCode::UnknownSession)));
         }
@@ -373,7 +370,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Applies an operation, without regard to its sequence number or idempotency key.
-    pub(super) fn operation(&mut self, operation: &Operation) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn operation(&mut self, operation: &Operation) -> Result<Outcome, Abort> {
         match &operation.act {
             Some(Act::Create(create)) => self.create(create),
             // Nothing is left to do: a blocked replica has followed the decision already, and hashes are
@@ -388,7 +385,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Applies an operation to a machine that runs `module`.
-    fn act(&mut self, module: Digest, act: &Act) -> Result<Outcome, Abort<'a>> {
+    fn act(&mut self, module: Digest, act: &Act) -> Result<Outcome, Abort> {
         match act {
             Act::Command(payload) => self.input(Input::Command(payload.clone())),
             Act::Expire(expire) => self.expire(expire),
@@ -412,7 +409,7 @@ impl<'a> BatchRun<'a> {
         }
     }
 
-    fn create(&mut self, create: &Create) -> Result<Outcome, Abort<'a>> {
+    fn create(&mut self, create: &Create) -> Result<Outcome, Abort> {
         if self.module.is_some() {
             return Ok(done());
         }
@@ -430,7 +427,7 @@ impl<'a> BatchRun<'a> {
 
     /// Sends the upgrade to the new component, as its first input. The caller has already put that component
     /// in place of the present one. The machine keeps it if the answer is a success.
-    fn upgrade(&mut self, previous: Digest, upgrade: &Upgrade) -> Result<Outcome, Abort<'a>> {
+    fn upgrade(&mut self, previous: Digest, upgrade: &Upgrade) -> Result<Outcome, Abort> {
         let Some(module) = upgrade.module().filter(|_| self.is_alone) else {
             return Ok(Outcome::Host(HostCode::Invalid));
         };
@@ -510,7 +507,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Runs one input with a savepoint.
-    pub(super) fn input(&mut self, input: Input) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn input(&mut self, input: Input) -> Result<Outcome, Abort> {
         let outcome = match self.skip_failed_input() {
             Some(code) => Outcome::Host(code),
             None => self.run_input(self.offset - 1, &input)?,
@@ -535,7 +532,7 @@ impl<'a> BatchRun<'a> {
         Some(code)
     }
 
-    fn run_input(&mut self, offset: u32, input: &Input) -> Result<Outcome, Abort<'a>> {
+    fn run_input(&mut self, offset: u32, input: &Input) -> Result<Outcome, Abort> {
         let context =
             Context { index: self.index.0, offset, time: self.time_ms, revision: self.revision.next().0 };
         let (ending, overflowed) = self.call(context, input)?;
@@ -549,8 +546,7 @@ impl<'a> BatchRun<'a> {
                 if !self.fits(input)? {
                     return Ok(self.undo(HostCode::StateFull));
                 }
-                let call_state = self.call_state.as_mut().expect("the call state is back after every call");
-                if call_state.events() > 0 {
+                if self.call_state().events() > 0 {
                     self.revision = self.revision.next();
                 }
                 Ok(Outcome::Ok(answer))
@@ -583,25 +579,24 @@ impl<'a> BatchRun<'a> {
 
     /// Calls the guest in the instance that the runner has for this input. Also returns whether the call
     /// overflowed its stack.
-    fn call(&mut self, context: Context, input: &Input) -> Result<(Ending, bool), Abort<'a>> {
+    fn call(&mut self, context: Context, input: &Input) -> Result<(Ending, bool), Abort> {
         let mut call_state = self.call_state.take().expect("the call state is here between calls");
         call_state.begin(context);
         let budget_factor = self.terms.budget_factor;
         let mut own;
         let instance: &mut dyn Instance = match &mut self.runner {
-            Runner::Together { guest, instance, calls } => {
+            Runner::Stored { guest, instance, calls, one_by_one: false } => {
                 *calls += 1;
                 match instance {
                     Some(instance) => instance.as_mut(),
                     None => instance.insert(guest.instance_with(budget_factor)?).as_mut(),
                 }
             }
-            Runner::OneByOne(guest) => {
+            Runner::Stored { guest, one_by_one: true, .. } => {
                 own = guest.instance_with(budget_factor)?;
                 own.as_mut()
             }
             Runner::Resident { instance, .. } => *instance,
-            Runner::Moving => unreachable!("a runner moves only between two inputs"),
         };
         let (call_state, ending) = instance.apply(call_state, context, input);
         let overflowed = instance.overflowed();
@@ -616,7 +611,7 @@ impl<'a> BatchRun<'a> {
         // `calls` keeps counting: after a later trap, all inputs must run again one by one, as they do on a
         // replica that learns from the log to run them so.
         if self.version >= ClusterVersion::FRESH_AFTER_UNDO
-            && let Runner::Together { instance, .. } = &mut self.runner
+            && let Runner::Stored { instance, .. } = &mut self.runner
         {
             *instance = None;
         }
@@ -641,26 +636,22 @@ impl<'a> BatchRun<'a> {
 
     /// Ends the run at an input that ran out of fuel or stack. With a larger budget, a stored machine first
     /// checks that the input also does so in an instance of its own.
-    fn overran(&mut self, offset: u32, overrun: Overrun) -> Result<Outcome, Abort<'a>> {
-        if self.terms.budget_factor > 1
-            && let Runner::Together { calls: 2.., .. } = self.runner
-            && let Runner::Together { guest, .. } = std::mem::replace(&mut self.runner, Runner::Moving)
-        {
-            return Err(Abort::Again(guest));
+    fn overran(&self, offset: u32, overrun: Overrun) -> Result<Outcome, Abort> {
+        if self.terms.budget_factor > 1 && matches!(self.runner, Runner::Stored { calls: 2.., .. }) {
+            return Err(Abort::Again);
         }
         Err(Abort::Stop(BatchError::Overran { offset, overrun }))
     }
 
     /// Rolls back an input that the host ended. The instance is dead.
-    fn ended(&mut self, offset: u32, code: HostCode, why: String) -> Result<Outcome, Abort<'a>> {
-        self.call_state.as_mut().expect("the call state is back after every call").rollback();
-        match std::mem::replace(&mut self.runner, Runner::Moving) {
-            Runner::Together { guest, calls, .. } if calls > 1 => return Err(Abort::Again(guest)),
+    fn ended(&mut self, offset: u32, code: HostCode, why: String) -> Result<Outcome, Abort> {
+        self.call_state().rollback();
+        match &mut self.runner {
+            Runner::Stored { calls: 2.., .. } => return Err(Abort::Again),
             // The first input ran alone in a fresh instance, so it is the faulty one. The others run as they
             // would in a second run.
-            Runner::Together { guest, .. } | Runner::OneByOne(guest) => self.runner = Runner::OneByOne(guest),
+            Runner::Stored { instance, one_by_one, .. } => (*instance, *one_by_one) = (None, true),
             Runner::Resident { .. } => return Err(Abort::Stop(BatchError::Died { offset, code, why })),
-            Runner::Moving => unreachable!("a runner moves only between two inputs"),
         }
         self.notes.push(Note::Ended(offset, why));
         Ok(Outcome::Host(code))

@@ -14,18 +14,10 @@ pub fn next(applied_state: &AppliedState, outcomes: &[OutcomeAt], writes: &[Writ
     let size: usize = writes.iter().map(|w| 16 + w.key.len() + w.value.as_ref().map_or(0, |v| v.len())).sum();
     let mut text = Text(Vec::with_capacity(128 + size + 32 * outcomes.len()));
     text.0.extend_from_slice(&applied_state.hash.0);
-    text.number(applied_state.index.0);
-    text.number(applied_state.time.0);
-    text.number(applied_state.revision.0);
+    let AppliedState { index, time, revision, term_began, history_first, event_bytes, .. } = *applied_state;
     let LeaseCounts { last, live, sessions } = applied_state.leases;
-    let numbers = [
-        last,
-        live,
-        sessions,
-        applied_state.term_began.0,
-        applied_state.history_first.0,
-        applied_state.event_bytes,
-    ];
+    let numbers =
+        [index.0, time.0, revision.0, last, live, sessions, term_began.0, history_first.0, event_bytes];
     numbers.into_iter().for_each(|number| text.number(number));
     text.bytes(&applied_state.settings.encode_to_vec());
     text.bytes(applied_state.module.as_ref().map_or(&[], |digest| digest.0.as_slice()));

@@ -65,9 +65,9 @@ impl Crashes {
     }
 }
 
-impl<'a> BatchRun<'a> {
+impl BatchRun<'_> {
     /// Runs an input that no client sent, and records it if it crashes.
-    pub(super) fn unattended_input(&mut self, source: Source, input: Input) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn unattended_input(&mut self, source: Source, input: Input) -> Result<Outcome, Abort> {
         let outcome = self.input(input)?;
         let Outcome::Host(code @ (HostCode::Trapped | HostCode::Exhausted)) = outcome else {
             return Ok(outcome);

@@ -275,20 +275,10 @@ pub fn visit_from(
     from: Revision,
     visit: &mut dyn FnMut(Event) -> ControlFlow<()>,
 ) -> Result<(), Fault> {
-    let start = match row_of(view, from)? {
-        Some(key) => key,
-        None => row_key(from).to_vec(),
-    };
-    let mut damage = None;
-    let rest = Span { start: &start, end: None };
-    view.scan(Table::Events, rest, Direction::Forward, &mut |key, row| match read_row(key, row) {
-        Ok(events) => events.into_iter().filter(|event| event.revision >= from).try_for_each(&mut *visit),
-        Err(fault) => {
-            damage = Some(fault);
-            ControlFlow::Break(())
-        }
-    })?;
-    damage.map_or(Ok(()), Err)
+    let start = row_of(view, from)?.unwrap_or_else(|| row_key(from).to_vec());
+    view.try_scan(Table::Events, Span { start: &start, end: None }, |key, row| {
+        Ok(read_row(key, row)?.into_iter().filter(|event| event.revision >= from).try_for_each(&mut *visit))
+    })
 }
 
 /// The fields of a row that precede its events.

@@ -30,22 +30,14 @@ pub fn row(index: Index, offset: u32, code: HostCode) -> (Vec<u8>, Bytes) {
 /// Reads the failed inputs of all batches after `after`.
 pub fn read(view: &dyn View, after: Index) -> Result<BTreeMap<Index, FailedInputs>, Fault> {
     let mut settled: BTreeMap<Index, FailedInputs> = BTreeMap::new();
-    let mut broken = false;
+    let damaged = || Fault::new(format!("a row of failed inputs is damaged. {REPAIR}"));
     let start = [PREFIX, &after.0.saturating_add(1).to_be_bytes()].concat();
     let span = Span { start: &start, end: Some(b"settled0") };
-    view.scan(Table::Head, span, Direction::Forward, &mut |key, value| match parse(key, value) {
-        Some((index, offset, code)) => {
-            settled.entry(index).or_default().insert(offset, code);
-            ControlFlow::Continue(())
-        }
-        None => {
-            broken = true;
-            ControlFlow::Break(())
-        }
+    view.try_scan(Table::Head, span, |key, value| {
+        let (index, offset, code) = parse(key, value).ok_or_else(damaged)?;
+        settled.entry(index).or_default().insert(offset, code);
+        Ok(ControlFlow::Continue(()))
     })?;
-    if broken {
-        return Err(Fault::new(format!("a row of failed inputs is damaged. {REPAIR}")));
-    }
     Ok(settled)
 }
 

@@ -20,9 +20,9 @@ const LEASE_IDS_PER_MS: u64 = 10;
 /// A fork skips at least this many revisions and lease ids if the clock is behind.
 const GAP_MIN: u64 = 1_000_000_000;
 
-impl<'a> BatchRun<'a> {
+impl BatchRun<'_> {
     /// Applies [`Act::Fork`](super::batch::Act::Fork).
-    pub(super) fn fork(&mut self) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn fork(&mut self) -> Result<Outcome, Abort> {
         self.end_sessions()?;
         self.fork_outbox()?;
         if self.version < ClusterVersion::OWNERS {
@@ -52,7 +52,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Applies [`Act::Compact`](super::batch::Act::Compact) to a machine that runs `module`.
-    pub(super) fn compact(&mut self, module: Digest, modules: &KvModules) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn compact(&mut self, module: Digest, modules: &KvModules) -> Result<Outcome, Abort> {
         if !modules.digests.iter().any(|digest| *digest == module.0) {
             return Ok(done());
         }
@@ -60,7 +60,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Compacts a machine of `builtin:kv` at its present revision.
-    pub(super) fn compact_kv(&mut self) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn compact_kv(&mut self) -> Result<Outcome, Abort> {
         let revision = i64::try_from(self.revision.0).unwrap_or(i64::MAX);
         self.input(Input::Command(CompactionRequest { revision, physical: false }.to_envelope().into()))
     }

@@ -95,13 +95,9 @@ pub(crate) fn bytes_max(settings: &InForce, quota: Option<&Quota>) -> u64 {
     settings.idempotency_bytes.min(quota.and_then(|quota| quota.state_bytes_max).unwrap_or(u64::MAX))
 }
 
-impl<'a> BatchRun<'a> {
+impl BatchRun<'_> {
     /// Applies a command with an idempotency key once, however often it is sent.
-    pub(super) fn idempotent(
-        &mut self,
-        operation: &Operation,
-        command: &[u8],
-    ) -> Result<OutcomeAt, Abort<'a>> {
+    pub(super) fn idempotent(&mut self, operation: &Operation, command: &[u8]) -> Result<OutcomeAt, Abort> {
         let Operation { user, idempotency_key, quota, .. } = operation;
         let (id, command_hash) = (id_of(user, idempotency_key), blake3::hash(command));
         self.keys().expire(COMMAND_STEP_ENTRIES)?;
@@ -123,7 +119,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Applies [`Act::ExpireKeys`](super::batch::Act::ExpireKeys).
-    pub(super) fn expire_keys(&mut self) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn expire_keys(&mut self) -> Result<Outcome, Abort> {
         self.keys().expire(EXPIRY_STEP_ENTRIES)?;
         Ok(done())
     }

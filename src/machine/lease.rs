@@ -187,7 +187,9 @@ pub fn remove(
     id: u64,
     lease: &Lease,
 ) -> Result<Vec<Vec<u8>>, Fault> {
-    let keys = attached(overlay, id)?;
+    let (start, end) = attachments(id);
+    let span = Span { start: &start, end: Some(&end) };
+    let keys = overlay.map_keys(Table::Leases, span, |key| key[start.len()..].to_vec())?;
     overlay.put(Table::Leases, lease_key(id), None);
     overlay.put(Table::Leases, due_key(lease.due_ms, id), None);
     for key in &keys {
@@ -243,15 +245,12 @@ pub fn ids_after(view: &dyn View, after: u64, limit: usize) -> Result<Vec<u64>, 
 /// The ids at the offset `at` of the keys in a span.
 fn ids_at(view: &dyn View, span: Span, at: usize, limit: usize) -> Result<Vec<u64>, Fault> {
     let mut ids = Vec::new();
-    let mut broken = false;
-    view.scan(Table::Leases, span, Direction::Forward, &mut |key, _| {
-        match key.get(at..at + 8).and_then(|id| id.try_into().ok()) {
-            Some(id) => ids.push(u64::from_be_bytes(id)),
-            None => broken = true,
-        }
-        if broken || ids.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    view.try_scan(Table::Leases, span, |key, _| {
+        let id = key.get(at..at + 8).and_then(|id| id.try_into().ok()).ok_or_else(damaged)?;
+        ids.push(u64::from_be_bytes(id));
+        Ok(if ids.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
-    if broken { Err(damaged()) } else { Ok(ids) }
+    Ok(ids)
 }
 
 /// The keys attached to the lease `id` in a view, in key order, at most `limit`; only those behind `after`,
@@ -268,18 +267,6 @@ pub fn attached_in(
     view.scan(Table::Leases, Span { start: &start, end: Some(&end) }, Direction::Forward, &mut |key, _| {
         keys.push(key[first.len()..].to_vec());
         if keys.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    Ok(keys)
-}
-
-/// The keys attached to the lease `id`, in key order.
-fn attached(overlay: &Overlay, id: u64) -> Result<Vec<Vec<u8>>, Fault> {
-    let mut keys = Vec::new();
-    let (start, end) = attachments(id);
-    let span = Span { start: &start, end: Some(&end) };
-    overlay.scan(Table::Leases, span, Direction::Forward, &mut |key, _| {
-        keys.push(key[start.len()..].to_vec());
-        ControlFlow::Continue(())
     })?;
     Ok(keys)
 }
@@ -335,9 +322,7 @@ mod tests {
 
     fn view_of(overlay: Overlay) -> MemoryView {
         let mut view = MemoryView::default();
-        for write in overlay.into_writes() {
-            view.put(write.table, write.key, write.value);
-        }
+        view.absorb(&overlay.into_writes());
         view
     }
 
@@ -389,28 +374,5 @@ mod tests {
         assert_eq!(keys, [b"a".to_vec(), b"b".to_vec()]);
         assert_eq!(tally, LeaseCounts::default());
         assert_eq!(view_of(overlay).rows().count(), 0);
-    }
-
-    #[test]
-    fn ids_pass_over_those_that_clients_chose() {
-        let (mut overlay, mut tally) = empty();
-        insert_as(&mut overlay, &mut tally, 1, Lease::granted(0, 5));
-        insert_as(&mut overlay, &mut tally, 2, Lease::granted(0, 5));
-        assert_eq!(insert(&mut overlay, &mut tally, Lease::granted(0, 5)).unwrap(), 3);
-        assert_eq!(tally, LeaseCounts { last: 3, live: 3, sessions: 0 });
-    }
-
-    #[test]
-    fn attaching_moves_a_key() {
-        let (mut overlay, mut tally) = empty();
-        let lease = Lease::granted(0, 5);
-        let (one, two) = (
-            insert(&mut overlay, &mut tally, lease).unwrap(),
-            insert(&mut overlay, &mut tally, lease).unwrap(),
-        );
-        attach(&mut overlay, one, b"k").unwrap();
-        attach(&mut overlay, two, b"k").unwrap();
-        assert_eq!(remove(&mut overlay, &mut tally, one, &lease).unwrap(), [] as [Vec<u8>; 0]);
-        assert_eq!(remove(&mut overlay, &mut tally, two, &lease).unwrap(), [b"k".to_vec()]);
     }
 }

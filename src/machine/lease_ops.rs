@@ -13,10 +13,10 @@ use super::session;
 use crate::error::Fault;
 use crate::id::ClusterVersion;
 
-impl<'a> BatchRun<'a> {
+impl BatchRun<'_> {
     /// Grants a lease or a session to a client. For an id of 0 the host assigns one that it never assigned
     /// before.
-    pub(super) fn grant(&mut self, grant: &Grant, is_session: bool) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn grant(&mut self, grant: &Grant, is_session: bool) -> Result<Outcome, Abort> {
         if grant.id > lease::CHOSEN_ID_MAX {
             return Ok(Outcome::Host(HostCode::Invalid));
         }
@@ -50,7 +50,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Grants a lease under the requested id, if no lease has it.
-    pub(super) fn grant_as(&mut self, grant: &Grant) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn grant_as(&mut self, grant: &Grant) -> Result<Outcome, Abort> {
         if grant.id == 0 {
             return Ok(Outcome::Host(HostCode::Invalid));
         }
@@ -94,7 +94,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Renews each of the leases that is live and belongs to a client.
-    pub(super) fn renew(&mut self, renew: &Renew) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn renew(&mut self, renew: &Renew) -> Result<Outcome, Abort> {
         let now_ms = self.time_ms;
         let mut ttls_ms = Vec::with_capacity(renew.leases.len());
         for &id in &renew.leases {
@@ -109,7 +109,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Ends a client's lease, even if the guest then refuses the input or traps.
-    pub(super) fn revoke(&mut self, id: u64) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn revoke(&mut self, id: u64) -> Result<Outcome, Abort> {
         let Some(lease) = self.clients(id)? else { return Ok(Outcome::Host(HostCode::UnknownLease)) };
         self.end(id, &lease)?;
         Ok(done())
@@ -117,7 +117,7 @@ impl<'a> BatchRun<'a> {
 
     /// Ends the listed leases that have expired by the batch's timestamp, each as a separate input. For the
     /// others, reschedules the check for expiry.
-    pub(super) fn expire(&mut self, expire: &Expire) -> Result<Outcome, Abort<'a>> {
+    pub(super) fn expire(&mut self, expire: &Expire) -> Result<Outcome, Abort> {
         let (now_ms, term_began_ms) = (self.time_ms, self.term_began_ms);
         let extensions = self.extensions();
         let mut ended = Vec::new();
@@ -144,7 +144,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Ends all sessions, each as a separate input.
-    pub(super) fn end_sessions(&mut self) -> Result<(), Abort<'a>> {
+    pub(super) fn end_sessions(&mut self) -> Result<(), Abort> {
         for id in session::ids(self.host_rows().0)? {
             if let Some(lease) = lease::find(self.host_rows().0, id)? {
                 self.end(id, &lease)?;
@@ -167,7 +167,7 @@ impl<'a> BatchRun<'a> {
         Ok(found.filter(|lease| !lease.of_machine && lease.lives(now_ms, term_began_ms)))
     }
 
-    fn end(&mut self, id: u64, lease: &Lease) -> Result<(), Abort<'a>> {
+    fn end(&mut self, id: u64, lease: &Lease) -> Result<(), Abort> {
         let keys = self.call_state().remove_lease(id, lease)?;
         self.unattended_input(Source::LeaseEnd, Input::LeaseEnded { lease: id, keys })?;
         Ok(())

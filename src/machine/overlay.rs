@@ -1,7 +1,7 @@
 //! The writes of a batch so far, layered over the view that it started from, with a savepoint for each input.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -164,6 +164,21 @@ impl Overlay {
         }
     }
 
+    /// Converts each key of `span`, in key order.
+    pub(super) fn map_keys<T>(
+        &self,
+        table: Table,
+        span: Span,
+        convert: impl Fn(&[u8]) -> T,
+    ) -> Result<Vec<T>, Fault> {
+        let mut keys = Vec::new();
+        self.scan(table, span, Direction::Forward, &mut |key, _| {
+            keys.push(convert(key));
+            ControlFlow::Continue(())
+        })?;
+        Ok(keys)
+    }
+
     /// All writes, by table and key.
     pub fn into_writes(self) -> Vec<Write> {
         let tables = Table::ALL.into_iter().zip(self.rows);
@@ -175,8 +190,6 @@ impl Overlay {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::ControlFlow;
-
     use super::*;
     use crate::machine::view::MemoryView;
     use proptest::prelude::*;

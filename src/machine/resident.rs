@@ -315,21 +315,22 @@ impl Resident {
         up_to: Index,
         stack: u32,
     ) -> Result<(Rebuilt, u32), Halt> {
-        match self.rebuild_in(history, up_to, stack) {
-            Err(RebuildError::OverranStack) if stack < REPLAY_BUDGET_FACTOR => {
-                let rebuilt = self.rebuild_in(history, up_to, REPLAY_BUDGET_FACTOR);
-                Ok((rebuilt.map_err(Halt::from)?, REPLAY_BUDGET_FACTOR))
-            }
-            rebuilt => Ok((rebuilt.map_err(Halt::from)?, stack)),
+        match self.rebuild_in(history, up_to, stack)? {
+            Some(rebuilt) => Ok((rebuilt, stack)),
+            None if stack < REPLAY_BUDGET_FACTOR => self.rebuild_with(history, up_to, REPLAY_BUDGET_FACTOR),
+            None => Err(Halt::CannotRestore(
+                "an input of its log overflows even the largest stack on this node".into(),
+            )),
         }
     }
 
+    /// Returns `None` if an input that once completed, or whose outcome is known, needs a larger stack.
     fn rebuild_in(
         &mut self,
         history: &dyn History,
         up_to: Index,
         stack: u32,
-    ) -> Result<Rebuilt, RebuildError> {
+    ) -> Result<Option<Rebuilt>, Halt> {
         let budget = BudgetFactors { fuel: REPLAY_BUDGET_FACTOR, stack };
         let (mut instance, mut applied_state, mut rows) = self.restore(history, budget)?;
         for (index, batch, settled) in replay(history, applied_state.index, up_to)? {
@@ -340,9 +341,9 @@ impl Resident {
                     instance = next;
                     applied
                 }
-                Err(BatchFailure::Halt(halt)) => return Err(halt.into()),
+                Err(BatchFailure::Halt(halt)) => return Err(halt),
                 Err(BatchFailure::Overran { overrun: Overrun { code: HostCode::Trapped, .. }, .. }) => {
-                    return Err(RebuildError::OverranStack);
+                    return Ok(None);
                 }
                 Err(
                     BatchFailure::Died { offset, why, .. }
@@ -350,7 +351,7 @@ impl Resident {
                 ) => {
                     let problem = "which succeeded when it was first applied, failed in a replay";
                     let why = format!("input {offset} of batch {index}, {problem}: {why}");
-                    return Err(Halt::CannotRestore(why).into());
+                    return Err(Halt::CannotRestore(why));
                 }
             };
             rows = alone(view)?;
@@ -358,7 +359,7 @@ impl Resident {
             keep_host_rows(&mut rows, applied);
         }
         instance.scale_budget(1);
-        Ok((instance, applied_state, rows))
+        Ok(Some((instance, applied_state, rows)))
     }
 
     /// Restores the last snapshot in an instance with this budget. A slower node must be able to restore what
@@ -374,42 +375,18 @@ impl Resident {
         let view = Arc::new(rows);
         let (call_state, ending) = instance.restore(CallState::for_restore(view.clone(), state));
         drop(call_state);
-        match ending {
-            Ending::Answer(_) => Ok((instance, applied_state, alone(view)?)),
-            Ending::Fault(fault) => Err(Halt::Fault(fault)),
-            Ending::Refused(refusal) => Err(Halt::CannotRestore(refusal.message)),
-            Ending::Trapped(why) | Ending::Exhausted(why) => Err(Halt::CannotRestore(why)),
-        }
+        check_transfer(ending, Halt::CannotRestore)?;
+        Ok((instance, applied_state, alone(view)?))
     }
 }
 
-/// Why an instance was not rebuilt.
-enum RebuildError {
-    /// An input that once completed, or whose outcome is known, needs a larger stack.
-    OverranStack,
-    Halt(Halt),
-}
-
-impl From<Halt> for RebuildError {
-    fn from(halt: Halt) -> RebuildError {
-        RebuildError::Halt(halt)
-    }
-}
-
-impl From<Fault> for RebuildError {
-    fn from(fault: Fault) -> RebuildError {
-        RebuildError::Halt(fault.into())
-    }
-}
-
-impl From<RebuildError> for Halt {
-    fn from(error: RebuildError) -> Halt {
-        match error {
-            RebuildError::Halt(halt) => halt,
-            RebuildError::OverranStack => Halt::CannotRestore(
-                "an input of its log overflows even the largest stack on this node".into(),
-            ),
-        }
+/// Checks how a save or a restore ended. `failure` makes the error for a failure of the guest.
+fn check_transfer(ending: Ending, failure: fn(String) -> Halt) -> Result<(), Halt> {
+    match ending {
+        Ending::Answer(_) => Ok(()),
+        Ending::Fault(fault) => Err(Halt::Fault(fault)),
+        Ending::Refused(refusal) => Err(failure(refusal.message)),
+        Ending::Trapped(why) | Ending::Exhausted(why) => Err(failure(why)),
     }
 }
 
@@ -488,12 +465,11 @@ impl Reader {
     ) -> Result<(AppliedState, Ending), Halt> {
         let at = self.catch_up(history, up_to)?;
         let was_touched = at.touched;
-        let (applied_state, ending, was_full) = self.query_in(at, time_ms, request);
+        let (mut applied_state, mut ending, was_full) = self.query_in(at, time_ms, request);
         if was_touched && (was_full || matches!(ending, Ending::Trapped(_))) {
             self.at = None;
             let fresh = self.catch_up(history, up_to)?;
-            let (applied_state, ending, _) = self.query_in(fresh, time_ms, request);
-            return Ok((applied_state, ending));
+            (applied_state, ending, _) = self.query_in(fresh, time_ms, request);
         }
         Ok((applied_state, ending))
     }
@@ -542,12 +518,7 @@ impl Reader {
         call_state.finish_save()?;
         drop(call_state);
         let applied_state = at.applied_state;
-        match ending {
-            Ending::Answer(_) => {}
-            Ending::Fault(fault) => return Err(Halt::Fault(fault)),
-            Ending::Refused(refusal) => return Err(Halt::CannotSave(refusal.message)),
-            Ending::Trapped(why) | Ending::Exhausted(why) => return Err(Halt::CannotSave(why)),
-        }
+        check_transfer(ending, Halt::CannotSave)?;
         if let Some(rows) = Arc::into_inner(view) {
             self.at = Some(ReaderAt { rows, touched: true, ..at });
         }

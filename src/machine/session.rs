@@ -18,15 +18,13 @@
 //! The method is that of RIFL (Lee, Park, Kejriwal, Matsushita, Ousterhout: Implementing Linearizability at
 //! Large Scale and Low Latency, SOSP 2015), with the records in the replicated state.
 
-use std::ops::ControlFlow;
-
 use prost::Message;
 
 use super::batch::SequenceInfo;
 use super::outcome::{HostCode, OutcomeAt, OutcomeRow};
 use super::overlay::Overlay;
 use super::settings::{SESSION_WINDOW_MAX, Settings};
-use super::view::{Direction, Span, Table, View};
+use super::view::{Span, Table, View};
 use crate::error::{Fault, REPAIR};
 
 /// The stored form of a session.
@@ -125,17 +123,8 @@ pub fn keep(overlay: &mut Overlay, numbered: &SequenceInfo, first: &OutcomeAt) {
 
 /// The ids of all sessions, in ascending order.
 pub fn ids(overlay: &Overlay) -> Result<Vec<u64>, Fault> {
-    let mut ids = Vec::new();
-    overlay.scan(
-        Table::Leases,
-        Span { start: b"s", end: Some(b"t") },
-        Direction::Forward,
-        &mut |key, _| {
-            ids.push(key[1..].try_into().map(u64::from_be_bytes).map_err(|_| damaged()));
-            ControlFlow::Continue(())
-        },
-    )?;
-    ids.into_iter().collect()
+    let id_of = |key: &[u8]| key[1..].try_into().map(u64::from_be_bytes).map_err(|_| damaged());
+    overlay.map_keys(Table::Leases, Span { start: b"s", end: Some(b"t") }, id_of)?.into_iter().collect()
 }
 
 /// Deletes a session with its outcomes.
@@ -143,13 +132,7 @@ pub fn remove(overlay: &mut Overlay, id: u64) -> Result<(), Fault> {
     overlay.put(Table::Leases, session_key(id), None);
     let (start, mut end) = (outcome_key(id, 0), outcome_key(id, u64::MAX));
     end.push(0);
-    let mut keys = Vec::new();
-    let span = Span { start: &start, end: Some(&end) };
-    overlay.scan(Table::Leases, span, Direction::Forward, &mut |key, _| {
-        keys.push(key.to_vec());
-        ControlFlow::Continue(())
-    })?;
-    for key in keys {
+    for key in overlay.map_keys(Table::Leases, Span { start: &start, end: Some(&end) }, <[u8]>::to_vec)? {
         overlay.put(Table::Leases, key, None);
     }
     Ok(())

@@ -213,8 +213,10 @@ mod tests {
         verdicts
     }
 
-    fn batch(act: Act) -> Batch {
-        Batch { operations: vec![Operation::from(act)], ..Batch::default() }
+    /// Has a replica read an entry of term 3 with this operation.
+    fn read(replica: &mut Verdicts, act: Act) {
+        let batch = Batch { operations: vec![Operation::from(act)], ..Batch::default() };
+        replica.read(Term(3), Some(&batch), &mut Plans::default());
     }
 
     fn retry(budget_factor: u32) -> Next {
@@ -229,13 +231,9 @@ mod tests {
         assert_eq!(leader.next(Some(Term(3))), Next::Propose(FAILS));
         assert_eq!((leader.next(Some(Term(3))), follower.next(None)), (Next::Wait, Next::Wait));
         for replica in [&mut leader, &mut follower] {
-            replica.read(
-                Term(3),
-                Some(&batch(Act::Verdict(ExhaustionDecision { offset: 0, ..FAILS }))),
-                &mut Plans::default(),
-            );
+            read(replica, Act::Verdict(ExhaustionDecision { offset: 0, ..FAILS }));
             assert_eq!(replica.next(None), Next::Wait, "that decision is on another input");
-            replica.read(Term(3), Some(&batch(Act::Verdict(FAILS))), &mut Plans::default());
+            read(replica, Act::Verdict(FAILS));
             let code = HostCode::Trapped;
             assert_eq!(replica.next(None), Next::PassOver { index: INDEX, offset: 1, code });
             assert_eq!(replica.permit(INDEX, None, true), Permission::Granted);
@@ -250,7 +248,7 @@ mod tests {
         assert_eq!(leader.permit(INDEX, Some(Term(3)), false), Permission::Wait);
         assert_eq!(leader.next(Some(Term(3))), Next::Wait);
         for replica in [&mut leader, &mut follower] {
-            replica.read(Term(3), Some(&batch(Act::Verdict(COMPLETES))), &mut Plans::default());
+            read(replica, Act::Verdict(COMPLETES));
             assert_eq!(replica.next(None), retry(REPLAY_BUDGET_FACTOR));
             assert_eq!(replica.permit(INDEX, None, false), Permission::Granted);
         }
@@ -273,10 +271,10 @@ mod tests {
     #[test]
     fn a_follower_goes_on_where_its_leader_did() {
         let mut replica = stopped();
-        let beacon = |index| batch(Act::Beacon(HashCheck { index, hash: vec![0; 32] }));
-        replica.read(Term(3), Some(&beacon(6)), &mut Plans::default());
+        let beacon = |index| Act::Beacon(HashCheck { index, hash: vec![0; 32] });
+        read(&mut replica, beacon(6));
         assert_eq!(replica.next(None), Next::Wait);
-        replica.read(Term(3), Some(&beacon(7)), &mut Plans::default());
+        read(&mut replica, beacon(7));
         assert_eq!(replica.next(None), retry(REPLAY_BUDGET_FACTOR));
         replica.ran_out((INDEX, Term(3)), 1, HostCode::Trapped, REPLAY_BUDGET_FACTOR);
         assert_eq!(replica.next(None), Next::GiveUp);

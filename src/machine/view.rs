@@ -60,6 +60,25 @@ pub trait View: Send + Sync {
     fn prefetch(&self, _table: Table, _keys: &[Vec<u8>]) {}
 }
 
+impl dyn View + '_ {
+    /// Visits the pairs of `span` in key order, until the visitor breaks or fails.
+    pub(crate) fn try_scan(
+        &self,
+        table: Table,
+        span: Span,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fault>,
+    ) -> Result<(), Fault> {
+        let mut result = Ok(());
+        self.scan(table, span, Direction::Forward, &mut |key, value| {
+            visit(key, value).unwrap_or_else(|fault| {
+                result = Err(fault);
+                ControlFlow::Break(())
+            })
+        })?;
+        result
+    }
+}
+
 /// Visits the rows of a layer and those `below` it, in `direction`, until the visitor breaks. A row of the
 /// layer hides the one with its key below; without a value, it is a deletion.
 pub(crate) fn scan_over<K: AsRef<[u8]>, V: AsRef<[u8]>>(
@@ -112,6 +131,12 @@ impl MemoryView {
             Some(value) => self.rows.insert((table, key), value),
             None => self.rows.remove(&(table, key)),
         };
+    }
+
+    /// Applies the writes of a batch.
+    #[cfg(test)]
+    pub(crate) fn absorb(&mut self, writes: &[super::overlay::Write]) {
+        writes.iter().for_each(|write| self.put(write.table, write.key.clone(), write.value.clone()));
     }
 
     /// All rows, by table and key.

@@ -7,8 +7,6 @@
 //! Each sender has one row in `Table::Leases`: `Oi`, its name, a zero, and the time of its outbox's first
 //! use. A machine that is deleted and created again is thus a new sender.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use prost::Message;
 
@@ -77,24 +75,14 @@ impl Delivery {
             // A message that has ended may have left its reply under the same id.
             let is_message = |entry: &Entry| entry.kind() == Kind::Message;
             let Some(entry) = rows::find(view, due.id)?.filter(is_message) else { break };
-            if delivery.push(entry, &mut bytes).is_break() {
+            bytes += entry.payload.len();
+            if bytes > PAYLOAD_BYTES_MAX {
                 break;
             }
+            let wants_answer = entry.reply.is_some();
+            delivery.messages.push(Envelope { id: entry.id, command: entry.payload, wants_answer });
         }
         Ok(delivery)
-    }
-
-    fn push(&mut self, entry: Entry, bytes: &mut usize) -> ControlFlow<()> {
-        *bytes += entry.payload.len();
-        if *bytes > PAYLOAD_BYTES_MAX {
-            return ControlFlow::Break(());
-        }
-        self.messages.push(Envelope {
-            id: entry.id,
-            command: entry.payload,
-            wants_answer: entry.reply.is_some(),
-        });
-        ControlFlow::Continue(())
     }
 
     /// Marks the delivery as denied, and removes its commands.
@@ -114,9 +102,9 @@ impl Delivery {
     }
 }
 
-impl<'a> BatchRun<'a> {
+impl BatchRun<'_> {
     /// Applies [`Act::Deliver`](crate::machine::batch::Act::Deliver).
-    pub(in crate::machine) fn deliver(&mut self, delivery: &Delivery) -> Result<Outcome, Abort<'a>> {
+    pub(in crate::machine) fn deliver(&mut self, delivery: &Delivery) -> Result<Outcome, Abort> {
         let key = [b"Oi", delivery.sender.as_bytes(), &[0], &delivery.since_ms.to_be_bytes()].concat();
         let mut inbox: Inbox =
             rows::decode(self.host_rows().0.get(Table::Leases, &key)?.unwrap_or_default())?;
@@ -145,7 +133,7 @@ impl<'a> BatchRun<'a> {
         Ok(Outcome::Ok(Receipts::from(receipts).encode_to_vec().into()))
     }
 
-    fn receive(&mut self, delivery: &Delivery, message: &Envelope) -> Result<Receipt, Abort<'a>> {
+    fn receive(&mut self, delivery: &Delivery, message: &Envelope) -> Result<Receipt, Abort> {
         if delivery.is_denied {
             return Ok(delivery.denial(message.id));
         }

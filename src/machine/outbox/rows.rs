@@ -149,14 +149,8 @@ pub(crate) fn list(
     mut visit: impl FnMut(Entry) -> ControlFlow<()>,
 ) -> Result<(), Fault> {
     let (start, end) = (entry_key(is_failed, after.saturating_add(1)), entry_key(is_failed, u64::MAX));
-    let (span, mut result) = (Span { start: &start, end: Some(&end) }, Ok(()));
-    view.scan(Table::Leases, span, Direction::Forward, &mut |_, row| {
-        decode(Bytes::copy_from_slice(row)).map(&mut visit).unwrap_or_else(|fault| {
-            result = Err(fault);
-            ControlFlow::Break(())
-        })
-    })?;
-    result
+    let span = Span { start: &start, end: Some(&end) };
+    view.try_scan(Table::Leases, span, |_, row| decode(Bytes::copy_from_slice(row)).map(&mut visit))
 }
 
 /// The place of an entry in its lane.
@@ -176,11 +170,11 @@ pub(crate) fn due(
     let start = place_key(lane, Due { due_ms: from_ms, id: 0 });
     let end = place_key(lane, Due { due_ms: until_ms, id: u64::MAX });
     let mut found = Vec::new();
-    view.scan(Table::Leases, Span { start: &start, end: Some(&end) }, Direction::Forward, &mut |key, _| {
-        found.push(split_place(key).map(|(_, due)| due));
-        if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    view.try_scan(Table::Leases, Span { start: &start, end: Some(&end) }, |key, _| {
+        found.push(split_place(key).ok_or_else(damaged)?.1);
+        Ok(if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
-    found.into_iter().collect::<Option<_>>().ok_or_else(damaged)
+    Ok(found)
 }
 
 /// All lanes that have entries, each with the due time of its first.

@@ -84,9 +84,9 @@ pub(crate) struct Postponement {
     pub retry_after_ms: u64,
 }
 
-impl<'a> BatchRun<'a> {
+impl BatchRun<'_> {
     /// Applies [`Act::Outbox`].
-    pub(in crate::machine) fn outbox_step(&mut self, step: &OutboxStep) -> Result<Outcome, Abort<'a>> {
+    pub(in crate::machine) fn outbox_step(&mut self, step: &OutboxStep) -> Result<Outcome, Abort> {
         match &step.step {
             Some(Step::Fire(due)) => due.ids.iter().try_for_each(|id| self.fire(*id))?,
             Some(Step::Settle(ended)) => {
@@ -119,7 +119,7 @@ impl<'a> BatchRun<'a> {
         Ok(self.outbox().summary()?.is_some_and(|summary| summary.is_paused))
     }
 
-    fn fire(&mut self, id: u64) -> Result<(), Abort<'a>> {
+    fn fire(&mut self, id: u64) -> Result<(), Abort> {
         let Some(entry) = self.outbox().find(id)? else { return Ok(()) };
         let is_command = matches!(entry.kind(), Kind::Timer | Kind::Reply);
         if !is_command || entry.is_failed || entry.due_ms > self.time_ms || self.is_paused()? {
@@ -134,7 +134,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Applies a timer or reply that is not stored, and stores it unless it succeeds.
-    fn run_once(&mut self, entry: Entry) -> Result<(), Abort<'a>> {
+    fn run_once(&mut self, entry: Entry) -> Result<(), Abort> {
         let receipt = self.run_command(&entry)?;
         let entry = match receipt.status() {
             Status::Answered => return Ok(()),
@@ -146,7 +146,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Applies a repeating timer. It stays stored meanwhile, so that its command can cancel it.
-    fn tick(&mut self, timer: Entry) -> Result<(), Abort<'a>> {
+    fn tick(&mut self, timer: Entry) -> Result<(), Abort> {
         let receipt = self.run_command(&timer)?;
         if self.outbox().find(timer.id)?.is_none() {
             return Ok(());
@@ -163,7 +163,7 @@ impl<'a> BatchRun<'a> {
         Ok(())
     }
 
-    fn run_command(&mut self, entry: &Entry) -> Result<Receipt, Abort<'a>> {
+    fn run_command(&mut self, entry: &Entry) -> Result<Receipt, Abort> {
         let (source, origin) = match &entry.receipt {
             Some(receipt) => (Source::Reply, Origin::Reply(receipt.clone())),
             None => (Source::Timer, Origin::Timer(entry.id)),
@@ -178,7 +178,7 @@ impl<'a> BatchRun<'a> {
         origin: Origin,
         id: u64,
         command: Bytes,
-    ) -> Result<Receipt, Abort<'a>> {
+    ) -> Result<Receipt, Abort> {
         self.call_state().set_origin(origin);
         let outcome = self.unattended_input(source, Input::Command(command))?;
         self.call_state().set_origin(Origin::Other);
@@ -201,7 +201,7 @@ impl<'a> BatchRun<'a> {
         Entry { attempts, reason, due_ms: self.time_ms + pause_ms, ..entry }
     }
 
-    fn settle(&mut self, receipt: &Receipt) -> Result<(), Abort<'a>> {
+    fn settle(&mut self, receipt: &Receipt) -> Result<(), Abort> {
         let is_sent =
             |entry: &Entry| matches!(entry.kind(), Kind::Message | Kind::Webhook) && !entry.is_failed;
         let Some(entry) = self.outbox().find(receipt.id)?.filter(is_sent) else { return Ok(()) };

@@ -57,19 +57,13 @@ pub const ABSENT: Digest = Digest([0xab; 32]);
 impl Guest for ScriptedGuest {
     fn instance(&mut self) -> Result<Box<dyn Instance>, Fault> {
         self.instances.fetch_add(1, Ordering::Relaxed);
-        let instance = ScriptedInstance {
-            shown: self.memory.clone(),
-            memory: Memory::new(),
-            calls: 0,
-            factor: 1,
-            restored: false,
-            dead: false,
-        };
+        let instance = ScriptedInstance { shown: self.memory.clone(), factor: 1, ..Default::default() };
         instance.show();
         Ok(Box::new(instance))
     }
 }
 
+#[derive(Default)]
 struct ScriptedInstance {
     shown: Arc<Mutex<Memory>>,
     memory: Memory,
@@ -79,19 +73,11 @@ struct ScriptedInstance {
     dead: bool,
 }
 
-/// Why a call ends before its last action.
-enum Early {
-    Refused(Refusal),
-    Trapped(String),
-    Exhausted,
-    Fault(Fault),
-}
-
-impl From<CallError> for Early {
-    fn from(error: CallError) -> Early {
+impl From<CallError> for Ending {
+    fn from(error: CallError) -> Ending {
         match error {
-            CallError::Limit(message) => Early::Trapped(message),
-            CallError::Fault(fault) => Early::Fault(fault),
+            CallError::Limit(message) => Ending::Trapped(message),
+            CallError::Fault(fault) => Ending::Fault(fault),
         }
     }
 }
@@ -128,15 +114,12 @@ impl Instance for ScriptedInstance {
     }
 
     fn save(&mut self, mut call_state: CallState) -> (CallState, Ending) {
-        let actions = self.memory.get("on-save").map_or(String::new(), |actions| unpack(actions));
+        let actions = self.actions(&call_state, "on-save").unwrap_or_default();
         let mut ending = self.run(&mut call_state, Context::default(), &actions);
         if let Ending::Answer(_) = ending {
-            for chunk in self.text().as_bytes().chunks(10) {
-                if let Err(error) = call_state.write_chunk(chunk) {
-                    ending = self.end(Err(error.into()), Vec::new());
-                    break;
-                }
-            }
+            let written =
+                self.text().as_bytes().chunks(10).try_for_each(|chunk| call_state.write_chunk(chunk));
+            ending = written.map_or_else(|error| self.end(error.into()), |()| ending);
         }
         (call_state, ending)
     }
@@ -147,7 +130,7 @@ impl Instance for ScriptedInstance {
             match call_state.read_chunk(7) {
                 Ok(chunk) if chunk.is_empty() => break,
                 Ok(chunk) => text.extend(chunk),
-                Err(error) => return (call_state, self.end(Err(error.into()), Vec::new())),
+                Err(error) => return (call_state, self.end(error.into())),
             }
         }
         self.restored = true;
@@ -156,7 +139,7 @@ impl Instance for ScriptedInstance {
             self.memory.insert(key.to_owned(), value.to_owned());
         }
         self.show();
-        let actions = self.memory.get("on-restore").map_or(String::new(), |actions| unpack(actions));
+        let actions = self.actions(&call_state, "on-restore").unwrap_or_default();
         let ending = self.run(&mut call_state, Context::default(), &actions);
         (call_state, ending)
     }
@@ -172,12 +155,16 @@ impl ScriptedInstance {
         *self.shown.lock().expect("no test thread panics while it holds the memory") = self.memory.clone();
     }
 
+    /// The actions under a key of the store, or else of the memory.
+    fn actions(&self, call_state: &CallState, key: &str) -> Option<String> {
+        let stored = call_state.get(key.as_bytes()).ok().flatten().map(|text| text_of(&text));
+        stored.as_ref().or_else(|| self.memory.get(key)).map(|actions| unpack(actions))
+    }
+
     fn on_end(&self, call_state: &CallState, lease: u64, keys: &[Vec<u8>]) -> String {
         let keys: Vec<String> = keys.iter().map(|key| text_of(key)).collect();
-        let kept = call_state.get(b"on-end").ok().flatten().map(|text| text_of(&text));
-        let kept = kept.or_else(|| self.memory.get("on-end").cloned());
-        match kept {
-            Some(actions) => unpack(&actions)
+        match self.actions(call_state, "on-end") {
+            Some(actions) => actions
                 .replace("$lease", &lease.to_string())
                 .replace("$keys", &format!("[{}]", keys.join(","))),
             None => keys.iter().map(|key| format!("emit-delete {key};")).collect(),
@@ -189,31 +176,21 @@ impl ScriptedInstance {
         self.calls += 1;
         let budget = call_state.input_fuel().unwrap_or(BUDGET) * u64::from(self.factor);
         let mut call = Call { instance: self, call_state, context, budget, answer: Vec::new() };
-        let mut result = Ok(());
-        for action in actions.split(';').map(str::trim).filter(|action| !action.is_empty()) {
-            result = call.action(action);
-            if result.is_err() {
-                break;
-            }
-        }
+        let mut actions = actions.split(';').map(str::trim).filter(|action| !action.is_empty());
+        let early = actions.try_for_each(|action| call.action(action)).err();
         let answer = call.answer;
-        self.end(result, answer)
+        self.end(early.unwrap_or_else(|| Ending::Answer(answer.join(" ").into())))
     }
 
-    fn end(&mut self, result: Result<(), Early>, answer: Vec<String>) -> Ending {
-        self.dead = !matches!(result, Ok(()) | Err(Early::Refused(_)));
-        match result {
-            Ok(()) => Ending::Answer(Bytes::from(answer.join(" "))),
-            Err(Early::Refused(refusal)) => Ending::Refused(refusal),
-            Err(Early::Trapped(message)) => Ending::Trapped(message),
-            Err(Early::Exhausted) => Ending::Exhausted("out of budget".to_owned()),
-            Err(Early::Fault(fault)) => Ending::Fault(fault),
-        }
+    fn end(&mut self, ending: Ending) -> Ending {
+        self.dead = !matches!(ending, Ending::Answer(_) | Ending::Refused(_));
+        ending
     }
 }
 
+/// An action that returns an error ends the call with it.
 impl Call<'_> {
-    fn action(&mut self, action: &str) -> Result<(), Early> {
+    fn action(&mut self, action: &str) -> Result<(), Ending> {
         let words: Vec<String> = action.split_whitespace().map(expand).collect();
         let (name, arguments) = words.split_first().expect("an action has at least its name");
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -231,17 +208,16 @@ impl Call<'_> {
         }
         self.charge(1)?;
         let known = self.own(name, &arguments)?
-            || self.store(name, &arguments)?
+            || self.store_and_snapshot(name, &arguments)?
             || self.events_and_leases(name, &arguments)?
-            || self.messages(name, &arguments)?
-            || self.snapshot(name, &arguments)?;
+            || self.messages(name, &arguments)?;
         assert!(known, "the scripted guest does not know {action:?}");
         Ok(())
     }
 
-    fn charge(&mut self, cost: u64) -> Result<(), Early> {
+    fn charge(&mut self, cost: u64) -> Result<(), Ending> {
         let cost = if self.instance.restored { 2 * cost } else { cost };
-        self.budget = self.budget.checked_sub(cost).ok_or(Early::Exhausted)?;
+        self.budget = self.budget.checked_sub(cost).ok_or_else(exhausted)?;
         Ok(())
     }
 
@@ -250,16 +226,16 @@ impl Call<'_> {
     }
 
     /// Actions that do not use the host's state.
-    fn own(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
+    fn own(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Ending> {
         match (name, arguments) {
             ("answer", words) => self.say(words.join(" ")),
             ("refuse", [code, message]) => {
                 let refusal = Refusal { code: number(code) as u32, message: (*message).to_owned() };
-                return Err(Early::Refused(refusal));
+                return Err(Ending::Refused(refusal));
             }
-            ("trap", []) => return Err(Early::Trapped("as the script says".to_owned())),
-            ("loop", []) => return Err(Early::Exhausted),
-            ("fault", []) => return Err(Early::Fault(Fault::new("as the script says"))),
+            ("trap", []) => return Err(Ending::Trapped("as the script says".to_owned())),
+            ("loop", []) => return Err(exhausted()),
+            ("fault", []) => return Err(Ending::Fault(Fault::new("as the script says"))),
             ("burn", [cost]) => self.charge(number(cost))?,
             ("user", []) => {
                 let user = self.call_state.user().unwrap_or("nobody").to_owned();
@@ -291,7 +267,7 @@ impl Call<'_> {
         Ok(true)
     }
 
-    fn store(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
+    fn store_and_snapshot(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Ending> {
         match (name, arguments) {
             ("set", [key, value]) => self.call_state.set((*key).into(), (*value).into())?,
             ("delete", [key]) => self.call_state.delete((*key).into())?,
@@ -316,12 +292,17 @@ impl Call<'_> {
                 let pairs: Vec<_> = pairs.iter().map(|(k, v)| format!("{}={}", text(k), text(v))).collect();
                 self.say(format!("[{}]", pairs.join(" ")));
             }
+            ("write-chunk", [bytes]) => self.call_state.write_chunk(bytes.as_bytes())?,
+            ("read-chunk", [limit]) => {
+                let chunk = self.call_state.read_chunk(number(limit) as u32)?;
+                self.say(chunk.len());
+            }
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    fn events_and_leases(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
+    fn events_and_leases(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Ending> {
         match (name, arguments) {
             ("emit", [key, value]) => self.call_state.emit(EventKind::Put, (*key).into(), (*value).into())?,
             ("emit-delete", [key]) => self.call_state.emit(EventKind::Delete, (*key).into(), Vec::new())?,
@@ -356,7 +337,7 @@ impl Call<'_> {
         Ok(true)
     }
 
-    fn messages(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
+    fn messages(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Ending> {
         let command = |word: &&str| Bytes::from(unpack(word));
         let sent = match (name, arguments) {
             ("schedule", [at, interval, actions]) => {
@@ -373,7 +354,7 @@ impl Call<'_> {
     }
 
     /// Actions that cancel timers, or serve as the commands of timers, messages and replies.
-    fn around_messages(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
+    fn around_messages(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Ending> {
         match (name, arguments) {
             ("cancel", [id]) => {
                 let was_there = self.call_state.cancel(number(id))?;
@@ -391,22 +372,9 @@ impl Call<'_> {
                 self.call_state.emit(EventKind::Put, "origin".into(), (source + &user).into())?;
             }
             ("run", [key]) => {
-                let stored = self.call_state.get(key.as_bytes()).ok().flatten().map(|text| text_of(&text));
-                let actions = stored.or_else(|| self.instance.memory.get(*key).cloned());
-                let actions = unpack(&actions.expect("`run` is given a key with actions"));
+                let actions =
+                    self.instance.actions(self.call_state, key).expect("`run` is given a key with actions");
                 actions.split(';').try_for_each(|action| self.action(action))?;
-            }
-            _ => return Ok(false),
-        }
-        Ok(true)
-    }
-
-    fn snapshot(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Early> {
-        match (name, arguments) {
-            ("write-chunk", [bytes]) => self.call_state.write_chunk(bytes.as_bytes())?,
-            ("read-chunk", [limit]) => {
-                let chunk = self.call_state.read_chunk(number(limit) as u32)?;
-                self.say(chunk.len());
             }
             _ => return Ok(false),
         }
@@ -420,6 +388,10 @@ impl Call<'_> {
             Err(failure) => self.say(format!("{failure:?}")),
         }
     }
+}
+
+fn exhausted() -> Ending {
+    Ending::Exhausted("out of budget".to_owned())
 }
 
 /// Decodes actions that were the argument of another action, with `+` for `;` and `_` for spaces.
@@ -439,8 +411,8 @@ fn bound(word: &str) -> Option<&[u8]> {
     (word != "-").then_some(word.as_bytes())
 }
 
-fn number(word: &str) -> u64 {
-    word.parse().unwrap_or_else(|_| panic!("{word:?} is not the number that the action needs"))
+pub(super) fn number(word: &str) -> u64 {
+    word.parse().unwrap_or_else(|_| panic!("{word:?} is not a number"))
 }
 
 /// Converts the bytes of a script to text.

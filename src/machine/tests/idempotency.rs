@@ -54,10 +54,6 @@ impl Stored {
         let rows = self.view.rows().filter(move |(table, key, _)| *table == Table::Leases && key[0] == kind);
         rows.map(|(_, key, value)| (&key[1..], value))
     }
-
-    fn has_host_rows(&self) -> bool {
-        self.view.rows().any(|(table, ..)| table == Table::Leases)
-    }
 }
 
 proptest! {
@@ -125,5 +121,5 @@ fn many_expired_keys_are_deleted_in_bounded_steps() {
         Some(machine.applied_state.time.0)
     );
     machine.apply_after(0, vec![Act::ExpireKeys(()).into()]);
-    assert!(!machine.has_host_rows());
+    assert!(machine.view.rows().all(|(table, ..)| table != Table::Leases));
 }

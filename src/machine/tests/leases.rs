@@ -2,20 +2,17 @@
 //! order, and the state is saved and restored in between.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::guest::ScriptedGuest;
-use crate::id::Digest;
-use crate::machine::apply::{self, Applied};
+use super::properties::{Stored, command};
+use crate::machine::apply::Applied;
 use crate::machine::batch::{Act, AppliedState, Batch, Expire, Grant, Operation, Renew, RenewOutcome};
 use crate::machine::event;
 use crate::machine::lease;
 use crate::machine::outcome::Outcome;
-use crate::machine::view::{Direction, MemoryView, Span, Table, View};
+use crate::machine::view::{MemoryView, Table};
 
 /// An action on leases.
 #[derive(Clone, Debug)]
@@ -99,40 +96,27 @@ impl Model {
 }
 
 struct Machine {
-    applied_state: AppliedState,
-    rows: MemoryView,
+    stored: Stored,
     model: Model,
     now_ms: u64,
 }
 
 impl Machine {
     fn new() -> Machine {
-        let applied_state = AppliedState { module: Some(Digest([7; 32])), ..AppliedState::default() };
-        let mut machine =
-            Machine { applied_state, rows: MemoryView::default(), model: Model::default(), now_ms: 1_000 };
+        let mut machine = Machine { stored: Stored::created(), model: Model::default(), now_ms: 1_000 };
         // The events show in which order leases end.
         machine.apply(false, vec![command("set on-end emit_ended_$lease")]);
         machine
     }
 
     fn apply(&mut self, begins_term: bool, operations: Vec<Operation>) -> Applied {
-        let batch = Batch { time_ms: self.now_ms, operations, begins_term, ..Batch::default() };
-        let view = Arc::new(std::mem::take(&mut self.rows));
-        let (index, mut guest) = (self.applied_state.index.next(), ScriptedGuest::default());
-        let applied = apply::stored(&self.applied_state, index, &batch, view.clone(), &mut guest);
-        let applied = applied.expect("the scripted guest has no faults");
-        self.rows = Arc::into_inner(view).expect("no guest keeps its view");
-        for write in &applied.writes {
-            self.rows.put(write.table, write.key.clone(), write.value.clone());
-        }
-        self.applied_state = applied.head;
-        applied
+        self.stored.apply(&Batch { time_ms: self.now_ms, operations, begins_term, ..Batch::default() })
     }
 
     /// The id of a lease, the last one assigned, or the next.
     fn id(&self, place: usize) -> u64 {
         let ids: Vec<u64> = self.model.leases.keys().copied().collect();
-        ids.get(place).copied().unwrap_or(self.applied_state.leases.last + place as u64 % 2)
+        ids.get(place).copied().unwrap_or(self.stored.applied_state.leases.last + place as u64 % 2)
     }
 
     fn operation(&self, step: &Step) -> Operation {
@@ -150,7 +134,7 @@ impl Machine {
             Step::Attach(place, key) => command(&format!("attach {} {}", self.id(*place), name(*key))),
             Step::Detach(key) => command(&format!("detach {}", name(*key))),
             Step::Expire(limit) => {
-                let leases = lease::due(&self.rows, self.now_ms, *limit).expect("memory has no faults");
+                let leases = lease::due(&self.stored.view, self.now_ms, *limit).unwrap();
                 Act::Expire(Expire { leases }).into()
             }
             Step::ExpireAnything(places) => Act::Expire(Expire { leases: ids(places) }).into(),
@@ -237,40 +221,31 @@ impl Machine {
 
     /// Checks that the rows match the model, and that none is left of a lease that has ended.
     fn check_rows(&self) {
-        let ids = lease::ids_after(&self.rows, 0, usize::MAX).unwrap();
+        let ids = lease::ids_after(&self.stored.view, 0, usize::MAX).unwrap();
         assert_eq!(ids, self.model.leases.keys().copied().collect::<Vec<_>>());
-        assert_eq!(self.applied_state.leases.live, ids.len() as u64);
+        assert_eq!(self.stored.applied_state.leases.live, ids.len() as u64);
         let mut attached = BTreeMap::new();
         for id in &ids {
-            for key in lease::attached_in(&self.rows, *id, None, usize::MAX).unwrap() {
+            for key in lease::attached_in(&self.stored.view, *id, None, usize::MAX).unwrap() {
                 assert!(attached.insert(key[0] - b'a', *id).is_none(), "a key is attached twice");
             }
-            let due = lease::due(&self.rows, self.model.end_ms(*id).unwrap(), usize::MAX).unwrap();
+            let due = lease::due(&self.stored.view, self.model.end_ms(*id).unwrap(), usize::MAX).unwrap();
             assert!(due.contains(id), "lease {id} would never be checked");
         }
         assert_eq!(attached, self.model.keys);
-        let (mut rows, whole) = (0, Span { start: b"", end: None });
-        let count = &mut |_: &[u8], _: &[u8]| {
-            rows += 1;
-            ControlFlow::Continue(())
-        };
-        self.rows.scan(Table::Leases, whole, Direction::Forward, count).unwrap();
+        let rows = self.stored.view.rows().filter(|(table, ..)| *table == Table::Leases).count();
         assert_eq!(rows, 2 * ids.len() + 2 * attached.len(), "a row of an ended lease is left");
     }
 
     /// Encodes and decodes the state.
     fn restore(&mut self) {
-        self.applied_state = AppliedState::decode(&self.applied_state.encode()).unwrap();
+        self.stored.applied_state = AppliedState::decode(&self.stored.applied_state.encode()).unwrap();
         let mut copy = MemoryView::default();
-        for (table, key, value) in self.rows.rows() {
+        for (table, key, value) in self.stored.view.rows() {
             copy.put(table, key.to_vec(), Some(Bytes::copy_from_slice(value)));
         }
-        self.rows = copy;
+        self.stored.view = copy;
     }
-}
-
-fn command(text: &str) -> Operation {
-    Operation::command(Bytes::from(text.to_owned()))
 }
 
 fn name(key: u8) -> char {

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 
-use super::guest::{short, text_of};
+use super::guest::{number, short, text_of};
 use crate::machine::batch::{Act, Operation};
 use crate::machine::crashes::Crashes;
 use crate::machine::outbox::{
@@ -58,10 +58,6 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
         _ => return None,
     };
     Some(step.into())
-}
-
-fn number(word: &str) -> u64 {
-    word.parse().unwrap_or_else(|_| panic!("{word:?} is not a number"))
 }
 
 /// The first words of a text, and its rest. Missing ones are empty.

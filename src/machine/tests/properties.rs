@@ -8,17 +8,14 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::guest::ScriptedGuest;
-use super::script::sent_by;
-use crate::error::Fault;
-use crate::id::{Digest, Index};
+use super::script::{World, sent_by};
+use crate::id::Digest;
 use crate::machine::apply::{self, Applied};
 use crate::machine::batch::{Act, AppliedState, Batch, Expire, Grant, Operation};
 use crate::machine::call::{CallState, LeaseFailure};
-use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::lease::LeaseCounts;
 use crate::machine::outcome::{Context, HostCode, Outcome};
 use crate::machine::quota::Owned;
-use crate::machine::resident::{Halt, History, Resident, Saved};
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
 use crate::machine::view::{MemoryView, Table, View};
@@ -62,12 +59,12 @@ fn batches() -> impl Strategy<Value = Vec<(u64, Vec<(String, bool)>)>> {
     proptest::collection::vec((0..200u64, inputs()), 1..6)
 }
 
-fn command(text: &str) -> Operation {
+pub(super) fn command(text: &str) -> Operation {
     Operation::command(Bytes::from(text.to_owned()))
 }
 
 /// A stored machine in memory.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Stored {
     pub(super) applied_state: AppliedState,
     pub(super) view: MemoryView,
@@ -93,9 +90,7 @@ impl Stored {
         let applied =
             apply::stored(&self.applied_state, self.applied_state.index.next(), batch, view, &mut guest);
         let applied = applied.expect("the scripted guest has no faults");
-        for write in &applied.writes {
-            self.view.put(write.table, write.key.clone(), write.value.clone());
-        }
+        self.view.absorb(&applied.writes);
         self.applied_state = applied.head;
         applied
     }
@@ -194,12 +189,12 @@ proptest! {
         inputs in proptest::collection::vec(resident_input(), 1..12),
         rebuilt_at in proptest::collection::vec(any::<bool>(), 12),
     ) {
-        let (mut live, mut rebuilt) = (LiveMachine::created(), LiveMachine::created());
+        let (mut live, mut rebuilt) = (resident_machine(), resident_machine());
         for (input, rebuild) in inputs.iter().zip(&rebuilt_at) {
             if *rebuild {
-                rebuilt.resident = Resident::new(Box::new(rebuilt.guest.clone()));
+                rebuilt.restart();
             }
-            let (a, b) = (live.apply(input), rebuilt.apply(input));
+            let (a, b) = (live.operate(command(input)), rebuilt.operate(command(input)));
             prop_assert_eq!(a.head, b.head);
             prop_assert_eq!((a.outcomes, a.writes), (b.outcomes, b.writes));
             prop_assert_eq!(live.memory(), rebuilt.memory());
@@ -294,70 +289,10 @@ fn resident_input() -> impl Strategy<Value = String> {
     proptest::collection::vec(step, 1..5).prop_map(|steps| steps.join("; "))
 }
 
-/// A resident machine in memory, without snapshots.
-struct LiveMachine {
-    guest: ScriptedGuest,
-    resident: Resident,
-    applied_state: AppliedState,
-    view: MemoryView,
-    log: Vec<(Index, Batch)>,
-}
-
-/// A history without snapshots: the whole log, in memory.
-struct WholeLog<'a>(&'a [(Index, Batch)], &'a MemoryView);
-
-impl History for WholeLog<'_> {
-    fn saved(&self) -> Result<Option<Saved>, Fault> {
-        Ok(None)
-    }
-
-    fn batches(&self, after: Index, up_to: Index) -> Result<Vec<(Index, Batch)>, Fault> {
-        let within = |(index, _): &&(Index, Batch)| (after.next()..=up_to).contains(index);
-        Ok(self.0.iter().filter(within).cloned().collect())
-    }
-
-    fn settled(&self, after: Index) -> Result<BTreeMap<Index, FailedInputs>, Fault> {
-        failed_inputs::read(self.1, after)
-    }
-}
-
-impl LiveMachine {
-    fn created() -> LiveMachine {
-        let guest = ScriptedGuest::default();
-        let mut machine = LiveMachine {
-            resident: Resident::new(Box::new(guest.clone())),
-            guest,
-            applied_state: AppliedState::default(),
-            view: MemoryView::default(),
-            log: Vec::new(),
-        };
-        machine.operate(Operation::create(Digest([7; 32]), Bytes::new()));
-        machine
-    }
-
-    fn apply(&mut self, input: &str) -> Applied {
-        self.operate(command(input))
-    }
-
-    fn operate(&mut self, operation: Operation) -> Applied {
-        let index = self.applied_state.index.next();
-        let batch = Batch { time_ms: 1_000 + 10 * index.0, operations: vec![operation], ..Batch::default() };
-        self.log.push((index, batch.clone()));
-        let view = Arc::new(self.view.clone());
-        let history = WholeLog(&self.log, &self.view);
-        let applied: Result<Applied, Halt> =
-            self.resident.apply(&self.applied_state, index, &batch, view, &history);
-        let applied = applied.expect("no input of this test runs out of budget or fails in a replay");
-        for write in &applied.writes {
-            self.view.put(write.table, write.key.clone(), write.value.clone());
-        }
-        self.applied_state = applied.head;
-        applied
-    }
-
-    fn memory(&self) -> BTreeMap<String, String> {
-        self.guest.memory.lock().expect("no test thread panics while it holds the memory").clone()
-    }
+fn resident_machine() -> World {
+    let mut machine = World::new("resident");
+    machine.operate(Operation::create(Digest([7; 32]), Bytes::new()));
+    machine
 }
 
 #[test]

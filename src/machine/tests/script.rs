@@ -162,7 +162,7 @@ impl History for Log {
 }
 
 /// One machine with its log and its instances.
-struct World {
+pub(super) struct World {
     guest: ScriptedGuest,
     stored: Stored,
     applied_state: AppliedState,
@@ -177,7 +177,7 @@ struct World {
 }
 
 impl World {
-    fn new(kind: &str) -> World {
+    pub(super) fn new(kind: &str) -> World {
         let guest = ScriptedGuest::default();
         World {
             resident: kind.starts_with("resident").then(|| live(&guest)),
@@ -207,7 +207,7 @@ impl World {
                 Ok(applied) => {
                     let made = self.guest.instances.load(Ordering::Relaxed) - made;
                     print_applied(&mut out, &batch, &applied, made);
-                    self.keep(applied);
+                    self.keep(&applied);
                 }
                 Err(Halt::NeedsVerdict { offset }) => {
                     line(&mut out, format!("batch {index} waits for a verdict on its input {offset}"));
@@ -221,6 +221,16 @@ impl World {
             }
         }
         out
+    }
+
+    /// Applies an operation in a batch of its own, which must not wait for a decision.
+    pub(super) fn operate(&mut self, operation: Operation) -> Applied {
+        let index = self.applied_state.index.next();
+        let batch = Batch { time_ms: 1_000 + 10 * index.0, operations: vec![operation], ..Batch::default() };
+        self.log.batches.push((index, batch.clone()));
+        let applied = self.apply(index, &batch).expect("no input runs out of budget or fails in a replay");
+        self.keep(&applied);
+        applied
     }
 
     /// Follows the decisions in a new entry before the waiting batches are retried.
@@ -249,10 +259,8 @@ impl World {
         resident.apply(&self.applied_state, index, batch, view, &self.log)
     }
 
-    fn keep(&mut self, applied: Applied) {
-        for write in applied.writes {
-            self.view.put(write.table, write.key, write.value);
-        }
+    fn keep(&mut self, applied: &Applied) {
+        self.view.absorb(&applied.writes);
         self.applied_state = applied.head;
         self.log.settled = failed_inputs::read(&self.view, Index(0)).expect("memory has no faults");
         if self.resident.is_some() && !self.is_whimsical {
@@ -261,7 +269,7 @@ impl World {
         }
     }
 
-    fn memory(&self) -> Memory {
+    pub(super) fn memory(&self) -> Memory {
         self.guest.memory.lock().expect("no test thread panics while it holds the memory").clone()
     }
 
@@ -292,17 +300,14 @@ impl World {
                 instance.query(call_state, seen, request.as_bytes()).1
             }
         };
-        let mut out = String::new();
-        match ending {
-            Ending::Answer(answer) => line(&mut out, format!("ok {}", text_of(&answer))),
-            Ending::Refused(refusal) => {
-                line(&mut out, format!("refused {} {}", refusal.code, refusal.message))
-            }
-            Ending::Trapped(why) => line(&mut out, format!("trapped: {why}")),
-            Ending::Exhausted(why) => line(&mut out, format!("exhausted: {why}")),
+        let text = match ending {
+            Ending::Answer(answer) => format!("ok {}", text_of(&answer)),
+            Ending::Refused(refusal) => format!("refused {} {}", refusal.code, refusal.message),
+            Ending::Trapped(why) => format!("trapped: {why}"),
+            Ending::Exhausted(why) => format!("exhausted: {why}"),
             Ending::Fault(fault) => panic!("a query met a fault: {fault}"),
-        }
-        out
+        };
+        format!("{}\n", text.trim_end())
     }
 
     fn state(&self) -> String {
@@ -339,7 +344,7 @@ impl World {
         out
     }
 
-    fn restart(&mut self) -> String {
+    pub(super) fn restart(&mut self) -> String {
         self.resident = Some(live(&self.guest));
         let waits = |(index, _): &&(Index, Batch)| *index > self.applied_state.index;
         self.stalled = self.log.batches.iter().filter(waits).cloned().collect();
@@ -496,6 +501,11 @@ fn print_applied(out: &mut String, batch: &Batch, applied: &Applied, instances: 
     );
 }
 
+#[track_caller]
+fn decode<M: prost::Message + Default>(bytes: &[u8]) -> M {
+    M::decode(bytes).expect("the host writes valid messages")
+}
+
 fn note_text(note: &Note) -> String {
     match note {
         Note::Line(offset, logged) => {
@@ -513,9 +523,7 @@ fn outcome_text(outcome: &Outcome) -> String {
             format!("granted {}", Operation::granted(answer).unwrap_or_default())
         }
         Outcome::Ok(answer) if answer[0] == 0x0a => {
-            let renewed: RenewOutcome =
-                prost::Message::decode(answer.clone()).expect("the answer to a renewal");
-            format!("renewed {:?}", renewed.ttls_ms)
+            format!("renewed {:?}", decode::<RenewOutcome>(answer).ttls_ms)
         }
         Outcome::Ok(answer) => format!("ok {}", short(&text_of(answer))),
         Outcome::Refused(refusal) => format!("refused {} {}", refusal.code, short(&refusal.message)),
@@ -548,7 +556,7 @@ fn row_text(table: Table, key: &[u8], value: Option<&[u8]>) -> String {
         Table::Leases => lease_text(key, value),
         Table::Head if key == b"size" => match value {
             Some(row) => {
-                let size: StateSize = prost::Message::decode(row).expect("a size");
+                let size: StateSize = decode(row);
                 format!("size {}{}", size.bytes, if size.next.is_some() { " so far" } else { "" })
             }
             None => "size gone".to_owned(),
@@ -573,7 +581,7 @@ fn idempotency_text(key: &[u8], value: Option<&[u8]>) -> String {
     let (row, id) = (value.unwrap_or_default(), |id: &[u8]| hex::encode(&id[..2]));
     let (name, content) = match key[0] {
         b'i' => {
-            let KeyRecord { used_ms, outcome, .. } = prost::Message::decode(row).expect("a key's record");
+            let KeyRecord { used_ms, outcome, .. } = decode(row);
             let OutcomeAt { index, outcome, .. } = outcome.outcome().expect("an outcome");
             (
                 format!("key {}", id(&key[1..])),
@@ -582,17 +590,14 @@ fn idempotency_text(key: &[u8], value: Option<&[u8]>) -> String {
         }
         b'q' => {
             let position = u64::from_be_bytes(key[1..].try_into().expect("8 bytes"));
-            let entry: QueueEntry = prost::Message::decode(row).expect("an entry of the queue");
+            let entry: QueueEntry = decode(row);
             (format!("queued {position}"), value.map(|_| id(&entry.id)).unwrap_or_default())
         }
         b'c' => {
-            let KeyQueue { front, end, oldest_ms } = prost::Message::decode(row).expect("the queue");
+            let KeyQueue { front, end, oldest_ms } = decode(row);
             ("queue".to_owned(), format!("{front}..{end} since {oldest_ms}"))
         }
-        _ => {
-            let bytes: u64 = prost::Message::decode(row).expect("a number of bytes");
-            (format!("key bytes of {:?}", text_of(&key[1..])), bytes.to_string())
-        }
+        _ => (format!("key bytes of {:?}", text_of(&key[1..])), decode::<u64>(row).to_string()),
     };
     if value.is_some() { format!("{name}: {content}") } else { format!("{name} gone") }
 }
@@ -603,7 +608,7 @@ fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
     let owner = || value.map_or(gone.to_owned(), |name| format!(": {}", text_of(name)));
     match (key[0], value) {
         (b'l', Some(value)) => {
-            let lease: Lease = prost::Message::decode(value).expect("a lease's row");
+            let lease: Lease = decode(value);
             let Lease { ttl_ms, deadline_ms, .. } = lease;
             let kind = if lease.of_machine { "timer" } else { "lease" };
             let left =
@@ -612,8 +617,7 @@ fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
         }
         (b'l', None) => format!("lease {} gone", number(1)),
         (b's', Some(value)) => {
-            let SessionState { acknowledged, owner } =
-                prost::Message::decode(value).expect("a session's row");
+            let SessionState { acknowledged, owner } = decode(value);
             let owner = if owner.is_empty() { owner } else { format!(" of {owner}") };
             format!("session {}{owner} acknowledged {acknowledged}", number(1))
         }
@@ -633,8 +637,7 @@ fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
         (b'g', _) => format!("owner of lease {}{}", number(1), owner()),
         (b'r', _) => format!("owner of row {}{}", text_of(&key[1..]), owner()),
         (b't' | b'u', _) => {
-            let Owned { leases, bytes } =
-                prost::Message::decode(value.unwrap_or_default()).expect("counters");
+            let Owned { leases, bytes } = decode(value.unwrap_or_default());
             let user = if key == b"t" { "all users".to_owned() } else { text_of(&key[1..]) };
             format!("owned by {user}: leases {leases} bytes {bytes}{gone}")
         }

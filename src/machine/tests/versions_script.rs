@@ -12,7 +12,7 @@ use super::guest::{short, text_of};
 use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::Outcome;
 use crate::machine::versions::{History, KeptState, Rollback, Safeguards, VersionAct};
-use crate::machine::view::{MemoryView, Table};
+use crate::machine::view::Table;
 
 pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
     let (numbers, actions) = rest.split_once(": ").unwrap_or((rest, ""));
@@ -59,7 +59,7 @@ pub(super) fn row_text(key: &[u8], value: Option<&[u8]>) -> String {
             let modules = (last.previous[0], last.module[0]);
             format!("history: {cause} {modules:?} by {:?}, previous {previous:?}", last.user)
         }
-        (b's', Some(row)) => safeguards_text(key, row),
+        (b's', Some(row)) => safeguards_text(row),
         (b's', None) => "safeguards gone".to_owned(),
         (b'm', _) => {
             format!("kept memory {}", value.map_or("gone".into(), |row| format!("{:?}", text_of(row))))
@@ -80,10 +80,8 @@ pub(super) fn row_text(key: &[u8], value: Option<&[u8]>) -> String {
     }
 }
 
-fn safeguards_text(key: &[u8], row: &[u8]) -> String {
-    let mut view = MemoryView::default();
-    view.put(Table::Leases, key.to_vec(), Some(row.to_vec().into()));
-    let safeguards = Safeguards::read(&view).expect("safeguards");
+fn safeguards_text(row: &[u8]) -> String {
+    let safeguards = Safeguards::decode(row).expect("safeguards");
     let guard = safeguards.guard_at(0);
     let parts = [
         safeguards.kept_at(0).map(kept_text),

@@ -88,7 +88,7 @@ pub(in crate::machine) struct Tally {
     pub crashes: u32,
 }
 
-impl<'a> BatchRun<'a> {
+impl BatchRun<'_> {
     /// Records an upgrade that has succeeded, and replaces the safeguards of the one before.
     pub(in crate::machine) fn safeguard(&mut self, upgrade: &Upgrade, previous: Digest) -> Result<(), Fault> {
         self.record_change(Cause::Upgrade, &upgrade.module, previous)?;
@@ -133,7 +133,7 @@ impl<'a> BatchRun<'a> {
         &mut self,
         module: Digest,
         step: &VersionStep,
-    ) -> Result<Outcome, Abort<'a>> {
+    ) -> Result<Outcome, Abort> {
         match &step.step {
             Some(VersionAct::Rollback(rollback)) if self.is_alone => {
                 return Ok(self.roll_back(module, rollback)?);
@@ -183,7 +183,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Restores the next rows. After the last, the machine forks as after the restore of a backup.
-    fn restore_rows(&mut self, restoration: Restoration) -> Result<(), Abort<'a>> {
+    fn restore_rows(&mut self, restoration: Restoration) -> Result<(), Abort> {
         let (overlay, leases) = self.host_rows();
         if let Some(next) = undo::restore(overlay, restoration.kept.generation, &restoration.next)? {
             self.safeguards.restoration = Some(Restoration { next, ..restoration });
