@@ -1,6 +1,5 @@
 //! Changes to users and roles. While requests are checked, one user always keeps the role `root`.
 
-use bytes::Bytes;
 use prost::Message;
 
 use super::keys;
@@ -12,7 +11,7 @@ use crate::access::{
 };
 use crate::machine::outcome::Context;
 
-pub(super) fn change(store: &mut Store, context: Context, change: Change) -> Result<Bytes, ChangeError> {
+pub(super) fn change(store: &mut Store, context: Context, change: Change) -> Result<(), ChangeError> {
     let settings: Settings = store.record(keys::ACCESS)?.unwrap_or_default();
     let mut rules = Rules { store, settings, time_ms: context.time };
     rules.settings.revision += 1;
@@ -36,9 +35,7 @@ pub(super) fn change(store: &mut Store, context: Context, change: Change) -> Res
         Some(RulesChange::LimitUser(limits)) => rules.limit_user(&limits)?,
         None => return refuse(RefusalCode::Malformed, "not a change of users and roles"),
     }
-    let Rules { store, settings, .. } = rules;
-    store.call_state.set(keys::ACCESS.to_vec(), settings.encode_to_vec())?;
-    Ok(Bytes::new())
+    Ok(rules.store.call_state.set(keys::ACCESS.to_vec(), rules.settings.encode_to_vec())?)
 }
 
 /// The rules during a change. The settings are written at its end.

@@ -10,11 +10,11 @@ use super::balance::{BalanceSettings, MachinePlacement, NodePlacement};
 use super::destinations::Destination;
 use super::keys;
 use super::record::{MachineRecord, ModuleRecord, NodeRecord, ReplicaRecord, digest_of};
-use crate::access::{RoleRecord, Rules, Settings, UserRecord};
+use crate::access::{Rules, Settings};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, GroupId, NodeId};
 use crate::machine::overlay::Write;
-use crate::machine::view::{Direction, Span, Table, View};
+use crate::machine::view::{Span, Table, View};
 
 /// The in-memory copy of the catalog, as of an applied batch. Each batch makes a new copy, so machine
 /// records, of which there are many, are shared.
@@ -48,13 +48,11 @@ impl Catalog {
     /// Reads the whole catalog.
     pub fn load(view: &dyn View) -> Result<Catalog, Fault> {
         let mut catalog = Catalog::default();
-        let mut result = Ok(());
         let span = Span { start: &[], end: None };
-        view.scan(Table::Store, span, Direction::Forward, &mut |key, value| {
-            result = catalog.row(key, Some(value));
-            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        view.try_scan(Table::Store, span, |key, value| {
+            catalog.row(key, Some(value)).map(ControlFlow::Continue)
         })?;
-        result.map(|()| catalog)
+        Ok(catalog)
     }
 
     /// Applies the writes of a batch.
@@ -64,10 +62,10 @@ impl Catalog {
     }
 
     fn row(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Fault> {
-        let damaged = || Fault::new(format!("the catalog row {} is damaged", hex::encode(key)));
-        let node_of =
-            |name: &[u8]| name.try_into().map(|id| NodeId(u64::from_be_bytes(id))).map_err(|_| damaged());
+        let damaged = || damaged(key);
         let Some((prefix, name)) = key.split_first() else { return Err(damaged()) };
+        let id = || name.try_into().map(u64::from_be_bytes).map_err(|_| damaged());
+        let text = || std::str::from_utf8(name).map(str::to_owned).map_err(|_| damaged());
         match (*prefix, value) {
             (keys::MODULES, Some(value)) => {
                 let record = ModuleRecord::decode(value).map_err(|_| damaged())?;
@@ -80,29 +78,26 @@ impl Catalog {
                 self.insert_machine(MachineRecord::decode(value).map_err(|_| damaged())?);
             }
             (keys::MACHINES, None) => {
-                let name = std::str::from_utf8(name).map_err(|_| damaged())?;
-                if let Some(record) = self.machines.remove(name) {
+                if let Some(record) = self.machines.remove(text()?.as_str()) {
                     self.groups.remove(&record.group());
                 }
             }
-            (keys::NODES, Some(value)) => {
-                let record = NodeRecord::decode(value).map_err(|_| damaged())?;
-                self.nodes.insert(node_of(name)?, record);
+            (keys::NODES, _) => set(&mut self.nodes, NodeId(id()?), decode(key, value)?),
+            (keys::USERS, _) => {
+                set(&mut Arc::make_mut(&mut self.rules).users, text()?, decode(key, value)?.map(Arc::new))
             }
-            (keys::NODES, None) => drop(self.nodes.remove(&node_of(name)?)),
-            (keys::USERS | keys::ROLES, _) => self.access_row(*prefix, name, value).ok_or_else(damaged)?,
+            (keys::ROLES, _) => {
+                set(&mut Arc::make_mut(&mut self.rules).roles, text()?, decode(key, value)?.map(Arc::new))
+            }
             (keys::DESTINATIONS, Some(value)) => {
                 let destination = Destination::decode(value).map_err(|_| damaged())?;
                 self.destinations.insert(destination.name.as_str().into(), Arc::new(destination));
             }
             (keys::DESTINATIONS, None) => drop(self.destinations.remove(&*String::from_utf8_lossy(name))),
-            (keys::REMOVED_NODES, Some(_)) => drop(self.removed.insert(node_of(name)?)),
-            (keys::NODE_PLACEMENTS | keys::MACHINE_PLACEMENTS, _) => {
-                self.placement_row(*prefix, name, value).ok_or_else(damaged)?;
-            }
-            _ if key == keys::BALANCE => {
-                self.balance = BalanceSettings::decode(value.unwrap_or_default()).map_err(|_| damaged())?;
-            }
+            (keys::REMOVED_NODES, Some(_)) => drop(self.removed.insert(NodeId(id()?))),
+            (keys::NODE_PLACEMENTS, _) => set(&mut self.node_placements, NodeId(id()?), decode(key, value)?),
+            (keys::MACHINE_PLACEMENTS, _) => set(&mut self.placements, GroupId(id()?), decode(key, value)?),
+            _ if key == keys::BALANCE => self.balance = decode(key, value)?.unwrap_or_default(),
             _ if key == keys::ACCESS => {
                 let settings = value.and_then(|value| Settings::decode(value).ok()).ok_or_else(damaged)?;
                 Arc::make_mut(&mut self.rules).settings = settings;
@@ -114,38 +109,6 @@ impl Catalog {
             _ => {}
         }
         Ok(())
-    }
-
-    /// Applies the row of a user or a role. `None`: it is damaged.
-    fn access_row(&mut self, prefix: u8, name: &[u8], value: Option<&[u8]>) -> Option<()> {
-        let (rules, name) = (Arc::make_mut(&mut self.rules), std::str::from_utf8(name).ok()?);
-        match (prefix, value) {
-            (keys::USERS, Some(value)) => {
-                rules.users.insert(name.to_owned(), Arc::new(UserRecord::decode(value).ok()?));
-            }
-            (keys::USERS, None) => drop(rules.users.remove(name)),
-            (_, Some(value)) => {
-                rules.roles.insert(name.to_owned(), Arc::new(RoleRecord::decode(value).ok()?));
-            }
-            (_, None) => drop(rules.roles.remove(name)),
-        }
-        Some(())
-    }
-
-    /// Applies the row of a node's or a machine's placement. `None`: it is damaged.
-    fn placement_row(&mut self, prefix: u8, name: &[u8], value: Option<&[u8]>) -> Option<()> {
-        let id = u64::from_be_bytes(name.try_into().ok()?);
-        match (prefix, value) {
-            (keys::NODE_PLACEMENTS, Some(value)) => {
-                self.node_placements.insert(NodeId(id), NodePlacement::decode(value).ok()?);
-            }
-            (keys::NODE_PLACEMENTS, None) => drop(self.node_placements.remove(&NodeId(id))),
-            (_, Some(value)) => {
-                drop(self.placements.insert(GroupId(id), MachinePlacement::decode(value).ok()?))
-            }
-            (_, None) => drop(self.placements.remove(&GroupId(id))),
-        }
-        Some(())
     }
 
     /// The groups whose machines or placements the writes concern, as far as this copy knows them.
@@ -236,4 +199,20 @@ impl Catalog {
     pub fn node_named(&self, name: &str) -> Option<&NodeRecord> {
         self.nodes.values().find(|record| record.name == name)
     }
+}
+
+/// Sets or removes an entry.
+fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+}
+
+fn decode<R: Message + Default>(key: &[u8], value: Option<&[u8]>) -> Result<Option<R>, Fault> {
+    value.map(R::decode).transpose().map_err(|_| damaged(key))
+}
+
+fn damaged(key: &[u8]) -> Fault {
+    Fault::new(format!("the catalog row {} is damaged", hex::encode(key)))
 }

@@ -68,27 +68,25 @@ fn change(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Result
     let store = &mut Store { call_state };
     store.migrate_index()?;
     match command {
-        Some(Change::RegisterModule(record)) => register_module(store, context, record),
-        Some(Change::CreateMachine(record)) => machines::create(store, context, record),
-        Some(Change::MachineReady(group)) => machines::ready(store, group),
-        Some(Change::MachineUpgraded(upgraded)) => machines::upgraded(store, &upgraded),
-        Some(Change::RemoveMachine(group)) => machines::remove(store, group),
-        Some(Change::AddNode(record)) => nodes::add(store, context, record),
-        Some(Change::MoveNode(moved)) => nodes::set_address(store, moved),
-        Some(Change::Recover(survivor)) => nodes::recover(store, &survivor),
-        Some(Change::RemoveNode(node)) => nodes::remove(store, node),
-        Some(Change::PromoteNode(node)) => nodes::promote(store, node),
+        Some(Change::RegisterModule(record)) => register_module(store, context, record)?,
+        Some(Change::CreateMachine(record)) => return machines::create(store, context, record),
+        Some(Change::MachineReady(group)) => machines::ready(store, group)?,
+        Some(Change::MachineUpgraded(upgraded)) => machines::upgraded(store, &upgraded)?,
+        Some(Change::RemoveMachine(group)) => machines::remove(store, group)?,
+        Some(Change::AddNode(record)) => return nodes::add(store, context, record),
+        Some(Change::MoveNode(moved)) => nodes::set_address(store, moved)?,
+        Some(Change::Recover(survivor)) => nodes::recover(store, &survivor)?,
+        Some(Change::RemoveNode(node)) => nodes::remove(store, node)?,
+        Some(Change::PromoteNode(node)) => nodes::promote(store, node)?,
         Some(Change::ReplicaGone(gone)) if gone.group == GroupId::CATALOG.0 => {
-            nodes::replica_gone(store, gone.replica)
+            nodes::replica_gone(store, gone.replica)?
         }
-        Some(Change::ReplicaGone(gone)) => machines::replica_gone(store, gone.group, gone.replica),
-        Some(Change::RaiseVersion(version)) => {
-            store.raise_version(ClusterVersion(version))?;
-            Ok(Bytes::new())
-        }
-        Some(Change::Access(change)) => access::change(store, context, change),
-        None => later_change(store, context, bytes),
+        Some(Change::ReplicaGone(gone)) => machines::replica_gone(store, gone.group, gone.replica)?,
+        Some(Change::RaiseVersion(version)) => store.raise_version(ClusterVersion(version))?,
+        Some(Change::Access(change)) => access::change(store, context, change)?,
+        None => return later_change(store, context, bytes),
     }
+    Ok(Bytes::new())
 }
 
 /// Executes a command that is no [`Change`].
@@ -104,11 +102,7 @@ fn later_change(store: &mut Store, context: Context, bytes: &[u8]) -> Result<Byt
     }
 }
 
-fn register_module(
-    store: &mut Store,
-    context: Context,
-    mut record: ModuleRecord,
-) -> Result<Bytes, ChangeError> {
+fn register_module(store: &mut Store, context: Context, mut record: ModuleRecord) -> Result<(), ChangeError> {
     if record.digest.len() != 32 {
         let message = format!("a digest of {} bytes; 32 are needed", record.digest.len());
         return refuse(RefusalCode::Malformed, message);
@@ -118,5 +112,5 @@ fn register_module(
         record.pushed_ms = context.time;
         store.call_state.set(keys::key(keys::MODULES, &record.digest), record.encode_to_vec())?;
     }
-    Ok(Bytes::new())
+    Ok(())
 }

@@ -95,7 +95,7 @@ pub(super) fn follow_nodes(store: &mut Store) -> Result<(), ChangeError> {
     Ok(())
 }
 
-pub(super) fn ready(store: &mut Store, group: u64) -> Result<Bytes, ChangeError> {
+pub(super) fn ready(store: &mut Store, group: u64) -> Result<(), ChangeError> {
     if let Some(mut record) = store.machine_of(group)? {
         record.ready = true;
         (record.configuration, record.settings) = (Bytes::new(), None);
@@ -106,34 +106,34 @@ pub(super) fn ready(store: &mut Store, group: u64) -> Result<Bytes, ChangeError>
         }
         store.put_machine(&record)?;
     }
-    Ok(Bytes::new())
+    Ok(())
 }
 
 /// Records the module that a machine was upgraded to.
-pub(super) fn upgraded(store: &mut Store, upgraded: &MachineUpgraded) -> Result<Bytes, ChangeError> {
+pub(super) fn upgraded(store: &mut Store, upgraded: &MachineUpgraded) -> Result<(), ChangeError> {
     // A report that comes so late is not of the machine's last change.
     if store.version()? >= RemoveModule::VERSION && !store.has_module(&upgraded.module)? {
-        return Ok(Bytes::new());
+        return Ok(());
     }
     if let Some(mut record) = store.machine_of(upgraded.group)? {
         record.module.clone_from(&upgraded.module);
         store.put_machine(&record)?;
     }
-    Ok(Bytes::new())
+    Ok(())
 }
 
-pub(super) fn remove(store: &mut Store, group: u64) -> Result<Bytes, ChangeError> {
+pub(super) fn remove(store: &mut Store, group: u64) -> Result<(), ChangeError> {
     if let Some(record) = store.machine_of(group)? {
         store.delete_machine(&record)?;
     }
-    Ok(Bytes::new())
+    Ok(())
 }
 
 /// Deletes a leaving replica from the record, after the group has removed it.
-pub(super) fn replica_gone(store: &mut Store, group: u64, replica: u64) -> Result<Bytes, ChangeError> {
-    let Some(mut record) = store.machine_of(group)? else { return Ok(Bytes::new()) };
+pub(super) fn replica_gone(store: &mut Store, group: u64, replica: u64) -> Result<(), ChangeError> {
+    let Some(mut record) = store.machine_of(group)? else { return Ok(()) };
     let Some(at) = record.replicas.iter().position(|known| known.leaving && known.replica == replica) else {
-        return Ok(Bytes::new());
+        return Ok(());
     };
     let (gone, mut load) = (record.replicas.remove(at), Load::of(store)?);
     store.change_placement(group, |placement| {
@@ -143,6 +143,5 @@ pub(super) fn replica_gone(store: &mut Store, group: u64, replica: u64) -> Resul
         }
     })?;
     fill(store, &mut load, &mut record)?;
-    store.put_machine(&record)?;
-    Ok(Bytes::new())
+    store.put_machine(&record)
 }

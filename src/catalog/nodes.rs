@@ -53,12 +53,11 @@ pub(super) fn add(store: &mut Store, context: Context, asked: NodeRecord) -> Res
 }
 
 /// Sets the peer address of a node.
-pub(super) fn set_address(store: &mut Store, moved: NodeRecord) -> Result<Bytes, ChangeError> {
+pub(super) fn set_address(store: &mut Store, moved: NodeRecord) -> Result<(), ChangeError> {
     let Some(record) = store.node(moved.node)? else {
         return refuse(RefusalCode::UnknownNode, format!("no node has the id {}", moved.node));
     };
-    store.put_node(&NodeRecord { peer_address: moved.peer_address, ..record })?;
-    Ok(Bytes::new())
+    store.put_node(&NodeRecord { peer_address: moved.peer_address, ..record })
 }
 
 /// The message with which a removed node is refused, and with which it stops.
@@ -100,10 +99,10 @@ fn voters(nodes: &[NodeRecord]) -> usize {
 }
 
 /// Starts the removal of a node. Its replicas are replaced as far as there are other nodes.
-pub(super) fn remove(store: &mut Store, node: u64) -> Result<Bytes, ChangeError> {
+pub(super) fn remove(store: &mut Store, node: u64) -> Result<(), ChangeError> {
     let Some(mut record) = store.node(node)? else {
         if store.is_buried(NodeId(node))? {
-            return Ok(Bytes::new());
+            return Ok(());
         }
         return refuse(RefusalCode::UnknownNode, format!("no node has the id {node}"));
     };
@@ -119,17 +118,16 @@ pub(super) fn remove(store: &mut Store, node: u64) -> Result<Bytes, ChangeError>
     store.put_node(&record)?;
     machines::follow_nodes(store)?;
     promote_learners(store)?;
-    spread_voters(store)?;
-    Ok(Bytes::new())
+    spread_voters(store)
 }
 
 /// Makes a node a voter of the catalog's group.
-pub(super) fn promote(store: &mut Store, node: u64) -> Result<Bytes, ChangeError> {
+pub(super) fn promote(store: &mut Store, node: u64) -> Result<(), ChangeError> {
     let Some(mut record) = store.node(node)? else {
         return refuse(RefusalCode::UnknownNode, format!("no node has the id {node}"));
     };
     if record.voter {
-        return Ok(Bytes::new());
+        return Ok(());
     }
     if record.leaving {
         return refuse(RefusalCode::NodeRemoved, format!("the node {:?} is leaving", record.name));
@@ -140,22 +138,21 @@ pub(super) fn promote(store: &mut Store, node: u64) -> Result<Bytes, ChangeError
         return refuse(RefusalCode::VotersFull, message);
     }
     record.voter = true;
-    store.put_node(&record)?;
-    Ok(Bytes::new())
+    store.put_node(&record)
 }
 
 /// Completes the removal of a node, after the catalog's group has removed its replica.
-pub(super) fn replica_gone(store: &mut Store, replica: u64) -> Result<Bytes, ChangeError> {
+pub(super) fn replica_gone(store: &mut Store, replica: u64) -> Result<(), ChangeError> {
     let leaving = store.nodes()?.into_iter().find(|node| node.leaving && node.replica == replica);
     if let Some(record) = leaving {
         store.tombstone_node(&record)?;
     }
-    Ok(Bytes::new())
+    Ok(())
 }
 
 /// Removes all nodes but one, and the machines and modules that it does not have. Its replicas become the
 /// founders of their groups.
-pub(super) fn recover(store: &mut Store, survivor: &Survivor) -> Result<Bytes, ChangeError> {
+pub(super) fn recover(store: &mut Store, survivor: &Survivor) -> Result<(), ChangeError> {
     for node in store.nodes()? {
         match node.node == survivor.node {
             true => store.put_node(&NodeRecord {
@@ -180,8 +177,7 @@ pub(super) fn recover(store: &mut Store, survivor: &Survivor) -> Result<Bytes, C
     for digest in &survivor.lost_modules {
         store.call_state.delete(keys::key(keys::MODULES, digest))?;
     }
-    store.raise_version(ClusterVersion::OWNERS)?;
-    Ok(Bytes::new())
+    store.raise_version(ClusterVersion::OWNERS)
 }
 
 /// Promotes learners while there is room for voters, in the order in which they joined.

@@ -41,7 +41,7 @@ impl Store<'_> {
     }
 
     pub(super) fn machine(&self, name: &str) -> Result<Option<MachineRecord>, ChangeError> {
-        read(self.call_state.get(&keys::key(keys::MACHINES, name.as_bytes()))?)
+        self.record(&keys::key(keys::MACHINES, name.as_bytes()))
     }
 
     pub(super) fn put_machine(&mut self, record: &MachineRecord) -> Result<(), ChangeError> {
@@ -70,7 +70,7 @@ impl Store<'_> {
         let Some(name) = self.call_state.get(&keys::key(keys::NAMES, &group.to_be_bytes()))? else {
             return Ok(None);
         };
-        read(self.call_state.get(&keys::key(keys::MACHINES, &name))?)
+        self.record(&keys::key(keys::MACHINES, &name))
     }
 
     /// Number of replicas on a node that are not being removed.
@@ -120,7 +120,7 @@ impl Store<'_> {
     }
 
     pub(super) fn node(&self, node: u64) -> Result<Option<NodeRecord>, ChangeError> {
-        read(self.call_state.get(&keys::key(keys::NODES, &node.to_be_bytes()))?)
+        self.record(&keys::key(keys::NODES, &node.to_be_bytes()))
     }
 
     pub(super) fn put_node(&mut self, record: &NodeRecord) -> Result<(), ChangeError> {
@@ -184,7 +184,6 @@ impl Store<'_> {
         Ok(self.call_state.get(&keys::key(keys::REMOVED_NODES, &node.0.to_be_bytes()))?.is_some())
     }
 
-    /// The cluster's version.
     pub(super) fn version(&self) -> Result<ClusterVersion, ChangeError> {
         let Some(row) = self.call_state.get(keys::VERSION)? else { return Ok(ClusterVersion::FIRST) };
         Ok(ClusterVersion(u64::from_be_bytes(row[..].try_into().map_err(|_| damaged())?)))
@@ -206,9 +205,8 @@ impl Store<'_> {
         Ok(next)
     }
 
-    /// The record at a key.
     pub(super) fn record<R: Message + Default>(&self, key: &[u8]) -> Result<Option<R>, ChangeError> {
-        read(self.call_state.get(key)?)
+        self.call_state.get(key)?.map(decode).transpose()
     }
 
     /// All records of a kind.
@@ -219,15 +217,14 @@ impl Store<'_> {
             let Some((last, _)) = pairs.last() else { return Ok(records) };
             start = [last.as_slice(), &[0]].concat();
             for (_, bytes) in pairs {
-                records.extend(read(Some(bytes))?);
+                records.push(decode(bytes.into())?);
             }
         }
     }
 }
 
-fn read<R: Message + Default>(bytes: Option<impl Into<Bytes>>) -> Result<Option<R>, ChangeError> {
-    let record = bytes.map(|bytes| R::decode(bytes.into())).transpose();
-    record.map_err(|_| damaged().into())
+fn decode<R: Message + Default>(row: Bytes) -> Result<R, ChangeError> {
+    R::decode(row).map_err(|_| damaged().into())
 }
 
 fn damaged() -> CallError {

@@ -17,12 +17,13 @@ use crate::access::{
 };
 use crate::error::Fault;
 use crate::id::{GroupId, Index, NodeId};
-use crate::machine::apply;
+use crate::machine::apply::{self, Applied};
 use crate::machine::batch::{AppliedState, Batch, Operation};
 use crate::machine::outcome::Outcome;
 use crate::machine::view::{Direction, MemoryView, Span, Table, View, Visitor};
 
 /// The catalog's state machine on an in-memory view, with the node's copy of the catalog.
+#[derive(Default)]
 struct Bench {
     applied_state: AppliedState,
     rows: MemoryView,
@@ -35,14 +36,7 @@ struct Bench {
 
 impl Bench {
     fn new() -> Bench {
-        let mut bench = Bench {
-            applied_state: AppliedState::default(),
-            rows: MemoryView::default(),
-            copy: Catalog::default(),
-            shared: Arc::default(),
-            spares: SpareCopies::default(),
-            held: Arc::default(),
-        };
+        let mut bench = Bench::default();
         bench.operation(Operation::create(CATALOG_MODULE, Bytes::new()));
         bench
     }
@@ -56,21 +50,23 @@ impl Bench {
         bench
     }
 
-    fn operation(&mut self, operation: Operation) -> Outcome {
-        let batch = Batch { time_ms: 5, operations: vec![operation], ..Batch::default() };
-        let view = Arc::new(self.rows.clone());
+    /// The effects of the next batch on `view`.
+    fn apply(&self, operations: Vec<Operation>, view: Arc<dyn View>) -> Applied {
+        let batch = Batch { time_ms: 5, operations, ..Batch::default() };
         let index = self.applied_state.index.next();
-        let applied = apply::stored(&self.applied_state, index, &batch, view, &mut CatalogGuest).unwrap();
+        apply::stored(&self.applied_state, index, &batch, view, &mut CatalogGuest).unwrap()
+    }
+
+    fn operation(&mut self, operation: Operation) -> Outcome {
+        let applied = self.apply(vec![operation], Arc::new(self.rows.clone()));
         self.applied_state = applied.head;
         self.copy.absorb(&applied.writes).unwrap();
         self.shared = Arc::new(self.spares.next(self.shared.clone(), &applied.writes).unwrap().0);
         assert_eq!(*self.shared, self.copy);
-        if index.0.is_multiple_of(3) {
+        if applied.head.index.0.is_multiple_of(3) {
             self.held = self.shared.clone();
         }
-        for write in applied.writes {
-            self.rows.put(write.table, write.key, write.value);
-        }
+        self.rows.absorb(&applied.writes);
         assert_eq!(Catalog::load(&self.rows).unwrap(), self.copy);
         self.assert_indexed();
         applied.outcomes[0].outcome.clone()
@@ -98,14 +94,7 @@ impl Bench {
     }
 
     fn create(&mut self, name: &str, replicas_wanted: u32) -> Outcome {
-        let module = Digest::of(b"m").0.to_vec();
-        let name = name.to_owned();
-        self.change(Change::CreateMachine(MachineRecord {
-            name,
-            module,
-            replicas_wanted,
-            ..Default::default()
-        }))
+        self.change(creation(name, replicas_wanted))
     }
 
     fn add_node(&mut self, node: u64) -> Outcome {
@@ -137,24 +126,15 @@ impl Bench {
     }
 }
 
-fn refusal(outcome: Outcome) -> RefusalCode {
-    let Outcome::Refused(refusal) = outcome else { panic!("a refusal was expected, not {outcome:?}") };
-    let all = [
-        RefusalCode::Malformed,
-        RefusalCode::BadName,
-        RefusalCode::NameTaken,
-        RefusalCode::UnknownModule,
-        RefusalCode::UnknownNode,
-        RefusalCode::NodeRemoved,
-        RefusalCode::AddressTaken,
-        RefusalCode::LastNode,
-        RefusalCode::VotersFull,
-        RefusalCode::UnknownUser,
-        RefusalCode::UnknownRole,
-        RefusalCode::LastAdministrator,
-        RefusalCode::TooMany,
-    ];
-    all.into_iter().find(|&code| code as u32 == refusal.code).expect("a known code")
+fn creation(name: &str, replicas_wanted: u32) -> Change {
+    let (name, module) = (name.to_owned(), Digest::of(b"m").0.to_vec());
+    Change::CreateMachine(MachineRecord { name, module, replicas_wanted, ..Default::default() })
+}
+
+#[track_caller]
+fn assert_refused(outcome: Outcome, code: RefusalCode) {
+    let is_refused = matches!(&outcome, Outcome::Refused(refusal) if refusal.code == code as u32);
+    assert!(is_refused, "{code:?} was expected, not {outcome:?}");
 }
 
 #[test]
@@ -207,25 +187,16 @@ impl View for Counting {
 fn one_more_machine_costs_the_same_however_many_there_are() {
     let mut bench = Bench::of_nodes(3);
     let seen = |bench: &Bench| {
-        let module = Digest::of(b"m").0.to_vec();
-        let record = MachineRecord { name: "new".into(), module, replicas_wanted: 3, ..Default::default() };
         let changes = [
-            Change::CreateMachine(record),
+            creation("new", 3),
             Change::MachineReady(1),
             Change::ReplicaGone(ReplicaGone { group: 1, replica: 99 }),
             Change::RemoveMachine(1),
         ];
         let operations = changes.map(|change| Operation::command(change.command())).into();
         let view = Arc::new(Counting { rows: bench.rows.clone(), seen: AtomicUsize::new(0) });
-        let batch = Batch { time_ms: 5, operations, ..Batch::default() };
-        let applied = apply::stored(
-            &bench.applied_state,
-            bench.applied_state.index.next(),
-            &batch,
-            view.clone(),
-            &mut CatalogGuest,
-        );
-        assert!(applied.unwrap().outcomes.iter().all(|first| matches!(first.outcome, Outcome::Ok(_))));
+        let applied = bench.apply(operations, view.clone());
+        assert!(applied.outcomes.iter().all(|first| matches!(first.outcome, Outcome::Ok(_))));
         view.seen.load(Ordering::Relaxed)
     };
     bench.create("m0", 3);
@@ -246,16 +217,16 @@ fn a_machine_becomes_ready() {
 #[test]
 fn names_modules_and_numbers_of_replicas_are_checked() {
     let mut bench = Bench::new();
-    assert_eq!(refusal(bench.create("a", 1)), RefusalCode::UnknownModule);
+    assert_refused(bench.create("a", 1), RefusalCode::UnknownModule);
     let mut bench = Bench::of_nodes(1);
-    assert_eq!(refusal(bench.create("Bad name", 1)), RefusalCode::BadName);
-    assert_eq!(refusal(bench.create(&"x".repeat(64), 1)), RefusalCode::BadName);
-    assert_eq!(refusal(bench.create("a", 0)), RefusalCode::Malformed);
-    assert_eq!(refusal(bench.create("a", REPLICAS_MAX + 1)), RefusalCode::Malformed);
+    assert_refused(bench.create("Bad name", 1), RefusalCode::BadName);
+    assert_refused(bench.create(&"x".repeat(64), 1), RefusalCode::BadName);
+    assert_refused(bench.create("a", 0), RefusalCode::Malformed);
+    assert_refused(bench.create("a", REPLICAS_MAX + 1), RefusalCode::Malformed);
     bench.create("a", 1);
-    assert_eq!(refusal(bench.create("a", 1)), RefusalCode::NameTaken);
+    assert_refused(bench.create("a", 1), RefusalCode::NameTaken);
     let garbage = bench.operation(Operation::command(Bytes::from_static(b"\xff")));
-    assert_eq!(refusal(garbage), RefusalCode::Malformed);
+    assert_refused(garbage, RefusalCode::Malformed);
 }
 
 #[test]
@@ -313,8 +284,8 @@ fn names_and_addresses_of_nodes_are_distinct() {
         let (name, peer_address) = (name.into(), peer_address.into());
         Change::AddNode(NodeRecord { node: 9, name, peer_address, ..Default::default() })
     };
-    assert_eq!(refusal(bench.change(node("n1", "x:1"))), RefusalCode::NameTaken);
-    assert_eq!(refusal(bench.change(node("n9", "host-1:7071"))), RefusalCode::AddressTaken);
+    assert_refused(bench.change(node("n1", "x:1")), RefusalCode::NameTaken);
+    assert_refused(bench.change(node("n9", "host-1:7071")), RefusalCode::AddressTaken);
     assert!(matches!(bench.change(node("n9", "x:1")), Outcome::Ok(_)));
 }
 
@@ -330,7 +301,7 @@ fn a_node_leaves_when_all_its_replicas_are_gone_and_never_comes_back() {
     assert_eq!(bench.places("a"), [(2, false), (3, false), (4, false)]);
     bench.gone(0, FOUNDER.0);
     assert!(!bench.copy.nodes.contains_key(&NodeId(1)) && bench.copy.removed.contains(&NodeId(1)));
-    assert_eq!(refusal(bench.add_node(1)), RefusalCode::NodeRemoved);
+    assert_refused(bench.add_node(1), RefusalCode::NodeRemoved);
     // Repeated commands do nothing.
     assert_eq!(bench.change(Change::RemoveNode(1)), Outcome::Ok(Bytes::new()));
     bench.gone(1, left);
@@ -364,9 +335,9 @@ fn a_replica_that_left_a_node_makes_room_for_a_new_one_under_a_new_id() {
 #[test]
 fn the_last_node_cannot_go_and_unknown_ones_are_named() {
     let mut bench = Bench::of_nodes(2);
-    assert_eq!(refusal(bench.change(Change::RemoveNode(7))), RefusalCode::UnknownNode);
+    assert_refused(bench.change(Change::RemoveNode(7)), RefusalCode::UnknownNode);
     bench.change(Change::RemoveNode(1));
-    assert_eq!(refusal(bench.change(Change::RemoveNode(2))), RefusalCode::LastNode);
+    assert_refused(bench.change(Change::RemoveNode(2)), RefusalCode::LastNode);
 }
 
 #[test]
@@ -376,11 +347,11 @@ fn seven_nodes_vote_and_a_free_vote_goes_to_the_oldest_learner() {
         bench.copy.nodes.values().filter(|node| node.voter && !node.leaving).map(|node| node.node).collect()
     };
     assert_eq!(voters(&bench), [1, 2, 3, 4, 5, 6, 7]);
-    assert_eq!(refusal(bench.change(Change::PromoteNode(9))), RefusalCode::VotersFull);
+    assert_refused(bench.change(Change::PromoteNode(9)), RefusalCode::VotersFull);
     bench.change(Change::RemoveNode(3));
     assert_eq!(voters(&bench), [1, 2, 4, 5, 6, 7, 8]);
     assert_eq!(bench.change(Change::PromoteNode(8)), Outcome::Ok(Bytes::new()));
-    assert_eq!(refusal(bench.change(Change::PromoteNode(33))), RefusalCode::UnknownNode);
+    assert_refused(bench.change(Change::PromoteNode(33)), RefusalCode::UnknownNode);
 }
 
 #[test]
@@ -405,20 +376,20 @@ fn somebody_can_always_change_the_rules_while_they_are_enabled() {
         let first = first.map(|name| UserRecord { name: name.into(), ..Default::default() });
         RulesChange::Enable(Enable { secret: vec![1; SECRET_BYTES], first })
     };
-    assert_eq!(refusal(bench.access(enable(None))), RefusalCode::LastAdministrator);
+    assert_refused(bench.access(enable(None)), RefusalCode::LastAdministrator);
     assert!(!bench.copy.rules.settings.enabled);
     assert_eq!(bench.access(enable(Some("ann"))), Outcome::Ok(Bytes::new()));
     assert!(bench.copy.rules.settings.enabled);
     assert_eq!(bench.copy.rules.users["ann"].roles, [ROOT]);
 
     let last = RefusalCode::LastAdministrator;
-    assert_eq!(refusal(bench.access(RulesChange::RemoveUser("ann".into()))), last);
-    assert_eq!(refusal(bench.access(RulesChange::RevokeRole(membership("ann", ROOT)))), last);
-    assert_eq!(refusal(bench.access(RulesChange::RemoveRole(ROOT.into()))), last);
+    assert_refused(bench.access(RulesChange::RemoveUser("ann".into())), last);
+    assert_refused(bench.access(RulesChange::RevokeRole(membership("ann", ROOT))), last);
+    assert_refused(bench.access(RulesChange::RemoveRole(ROOT.into())), last);
     bench.add_user("bob", &[]);
     bench.access(RulesChange::GrantRole(membership("bob", ROOT)));
     assert_eq!(bench.access(RulesChange::RemoveUser("ann".into())), Outcome::Ok(Bytes::new()));
-    assert_eq!(refusal(bench.access(RulesChange::RemoveUser("bob".into()))), last);
+    assert_refused(bench.access(RulesChange::RemoveUser("bob".into())), last);
     bench.access(RulesChange::Disable(()));
     assert_eq!(bench.access(RulesChange::RemoveUser("bob".into())), Outcome::Ok(Bytes::new()));
     assert_eq!(bench.copy.rules.settings.users, 0);
@@ -435,7 +406,7 @@ fn a_limit_stays_until_another_one_or_zero_is_given() {
             ..Default::default()
         })
     };
-    assert_eq!(refusal(bench.access(limits("ann", Some(1), None))), RefusalCode::UnknownUser);
+    assert_refused(bench.access(limits("ann", Some(1), None)), RefusalCode::UnknownUser);
     bench.add_user("ann", &[]);
     for (rate, watches, present) in [
         (Some(5), None, (Some(5), None)),
@@ -451,24 +422,18 @@ fn a_limit_stays_until_another_one_or_zero_is_given() {
 #[test]
 fn users_have_only_roles_that_exist() {
     let mut bench = Bench::new();
-    assert_eq!(refusal(bench.add_user("ann", &["team"])), RefusalCode::UnknownRole);
+    assert_refused(bench.add_user("ann", &["team"]), RefusalCode::UnknownRole);
     bench.access(RulesChange::AddRole("team".into()));
     bench.add_user("ann", &["team", "team"]);
     assert_eq!(bench.copy.rules.users["ann"].roles, ["team"]);
-    assert_eq!(refusal(bench.add_user("ann", &[])), RefusalCode::NameTaken);
-    assert_eq!(refusal(bench.access(RulesChange::AddRole("team".into()))), RefusalCode::NameTaken);
-    assert_eq!(refusal(bench.add_user("", &[])), RefusalCode::BadName);
-    assert_eq!(
-        refusal(bench.access(RulesChange::GrantRole(membership("bob", "team")))),
-        RefusalCode::UnknownUser
-    );
-    assert_eq!(
-        refusal(bench.access(RulesChange::RevokeRole(membership("ann", "x")))),
-        RefusalCode::UnknownRole
-    );
+    assert_refused(bench.add_user("ann", &[]), RefusalCode::NameTaken);
+    assert_refused(bench.access(RulesChange::AddRole("team".into())), RefusalCode::NameTaken);
+    assert_refused(bench.add_user("", &[]), RefusalCode::BadName);
+    assert_refused(bench.access(RulesChange::GrantRole(membership("bob", "team"))), RefusalCode::UnknownUser);
+    assert_refused(bench.access(RulesChange::RevokeRole(membership("ann", "x"))), RefusalCode::UnknownRole);
     bench.access(RulesChange::RemoveRole("team".into()));
     assert!(bench.copy.rules.users["ann"].roles.is_empty() && bench.copy.rules.roles.is_empty());
-    assert_eq!(refusal(bench.access(RulesChange::RemoveRole("team".into()))), RefusalCode::UnknownRole);
+    assert_refused(bench.access(RulesChange::RemoveRole("team".into())), RefusalCode::UnknownRole);
 }
 
 #[test]
@@ -498,16 +463,16 @@ fn grants_are_added_once_and_checked() {
     assert_eq!(bench.copy.rules.roles["team"].grants, [grant(Right::Query), grant(Right::Watch)]);
     bench.access(change(vec![grant(Right::Query)], vec![grant(Right::Lease)]));
     assert_eq!(bench.copy.rules.roles["team"].grants, [grant(Right::Watch), grant(Right::Lease)]);
-    assert_eq!(refusal(bench.access(change(vec![], vec![grant(Right::Upload)]))), RefusalCode::Malformed);
+    assert_refused(bench.access(change(vec![], vec![grant(Right::Upload)])), RefusalCode::Malformed);
     let many = (0..=access::GRANTS_MAX).map(|n| RoleGrant { machine: n.to_string(), ..grant(Right::Query) });
-    assert_eq!(refusal(bench.access(change(vec![], many.collect()))), RefusalCode::TooMany);
+    assert_refused(bench.access(change(vec![], many.collect())), RefusalCode::TooMany);
 }
 
 #[test]
 fn only_an_unused_module_is_removed_and_only_from_version_8_on() {
     let (mut bench, module) = (Bench::of_nodes(1), Digest::of(b"m"));
     let remove = || Operation::command(RemoveModule::command(module));
-    assert_eq!(refusal(bench.operation(remove())), RefusalCode::Malformed);
+    assert_refused(bench.operation(remove()), RefusalCode::Malformed);
     bench.change(Change::RaiseVersion(RemoveModule::VERSION.0));
     bench.create("a", 1);
     bench.operation(remove());

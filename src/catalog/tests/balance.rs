@@ -38,7 +38,7 @@ impl Bench {
 #[test]
 fn balancing_needs_its_version() {
     let command = Operation::command(BalanceChange::Continue(()).command());
-    assert_eq!(refusal(Bench::of_nodes(1).operation(command)), RefusalCode::Malformed);
+    assert_refused(Bench::of_nodes(1).operation(command), RefusalCode::Malformed);
 }
 
 #[test]
