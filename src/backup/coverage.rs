@@ -44,7 +44,6 @@ impl SegmentIndex {
         self.0.get(&(cluster, group)).map_or(&[], Vec::as_slice)
     }
 
-    /// All segments.
     pub fn all(&self) -> impl Iterator<Item = SegmentName> {
         self.0.values().flatten().copied()
     }

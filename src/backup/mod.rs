@@ -82,14 +82,8 @@ async fn describe(cluster: &impl BackupEndpoint) -> Result<Manifest, Error> {
 pub fn timestamp(time_ms: u64) -> String {
     let at = ::time::OffsetDateTime::from_unix_timestamp((time_ms / 1_000) as i64);
     at.map_or(time_ms.to_string(), |at| {
-        format!(
-            "{}T{:02}:{:02}:{:02}.{:03}Z",
-            at.date(),
-            at.hour(),
-            at.minute(),
-            at.second(),
-            time_ms % 1_000
-        )
+        let (hour, minute, second) = at.to_hms();
+        format!("{}T{hour:02}:{minute:02}:{second:02}.{:03}Z", at.date(), time_ms % 1_000)
     })
 }
 

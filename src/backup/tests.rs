@@ -69,9 +69,8 @@ async fn without_coverage_a_hole_in_the_log_is_damage_unless_a_backup_ends_it() 
 async fn pruning_keeps_other_clusters_and_the_log_after_the_oldest_backup() {
     let (_directory, repository) = repository();
     let interim = |time_ms| Manifest { interim: true, ..backup(1, time_ms) };
-    for backup in [backup(2, 5), backup(1, 10), interim(15), backup(1, 20), interim(25), backup(1, 30)] {
-        repository.objects.put(&manifest_object(&backup.id()), backup.encode_to_vec().into()).await.unwrap();
-    }
+    let backups = [backup(2, 5), backup(1, 10), interim(15), backup(1, 20), interim(25), backup(1, 30)];
+    fill(&repository, &backups, &[]).await;
     let segments = [(1, 11, 20), (1, 19, 21), (2, 6, 7)].map(|(cluster, first, last)| SegmentName {
         cluster,
         group: 1,

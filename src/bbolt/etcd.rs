@@ -53,14 +53,8 @@ impl Revision {
     /// Encodes the revision as a key of the bucket [`KEYS`]. These keys sort as revisions do. `ends` marks a
     /// version that deletes its key.
     pub fn spelled(self, ends: bool) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(18);
-        bytes.extend_from_slice(&self.main.to_be_bytes());
-        bytes.push(b'_');
-        bytes.extend_from_slice(&self.sub.to_be_bytes());
-        if ends {
-            bytes.push(b't');
-        }
-        bytes
+        let mark: &[u8] = if ends { b"t" } else { b"" };
+        [&self.main.to_be_bytes()[..], b"_", &self.sub.to_be_bytes(), mark].concat()
     }
 
     /// Decodes a key of the bucket [`KEYS`]. Also returns whether the version deletes its key.

@@ -52,11 +52,8 @@ impl Meta {
         page
     }
 
-    /// Decodes the content of a meta page.
+    /// Decodes the content of a meta page, which has [`META_BYTES`].
     fn decode(content: &[u8]) -> Result<Meta, &'static str> {
-        if content.len() < META_BYTES {
-            return Err("is cut off");
-        }
         if u32_at(content, 0) != MAGIC {
             return Err("does not begin like one of a database");
         }
@@ -82,8 +79,7 @@ impl Meta {
         let sizes = (PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2()).map(|bits| 1 << bits);
         let second = sizes
             .filter(|bytes| size.is_none_or(|size| size == *bytes))
-            .map(|bytes| Meta::read(source, bytes).ok().filter(|meta| meta.page_bytes == bytes))
-            .find_map(|meta| meta);
+            .find_map(|bytes| Meta::read(source, bytes).ok().filter(|meta| meta.page_bytes == bytes));
         match (first, second) {
             (Ok(first), Some(second)) if second.transaction > first.transaction => Ok(second),
             (Ok(first), _) => Ok(first),

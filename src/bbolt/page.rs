@@ -14,35 +14,25 @@ pub const ELEMENT_BYTES: usize = 16;
 /// The flag of an element whose value is a bucket.
 pub const BUCKET: u32 = 1;
 
-/// The kind of a page.
+/// The kind of a page, with its number in the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u16)]
 pub enum PageKind {
     /// Keys and child pages.
-    Branch,
+    Branch = 1,
     /// Keys and values.
-    Leaf,
+    Leaf = 2,
     /// One of the two meta pages.
-    Meta,
+    Meta = 4,
     /// The numbers of free pages.
-    Freelist,
-}
-
-impl PageKind {
-    fn flag(self) -> u16 {
-        match self {
-            PageKind::Branch => 1,
-            PageKind::Leaf => 2,
-            PageKind::Meta => 4,
-            PageKind::Freelist => 16,
-        }
-    }
+    Freelist = 16,
 }
 
 /// Encodes the header of a page.
 pub fn header(number: u64, kind: PageKind, count: u16, overflow: u32) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
     bytes[..8].copy_from_slice(&number.to_le_bytes());
-    bytes[8..10].copy_from_slice(&kind.flag().to_le_bytes());
+    bytes[8..10].copy_from_slice(&(kind as u16).to_le_bytes());
     bytes[10..12].copy_from_slice(&count.to_le_bytes());
     bytes[12..].copy_from_slice(&overflow.to_le_bytes());
     bytes
@@ -99,8 +89,8 @@ impl Page {
         }
         let flags = u32_at(&bytes, 8) as u16;
         let leaf = match flags {
-            flags if flags == PageKind::Leaf.flag() => true,
-            flags if flags == PageKind::Branch.flag() && !inline => false,
+            flags if flags == PageKind::Leaf as u16 => true,
+            flags if flags == PageKind::Branch as u16 && !inline => false,
             flags => return Err(damaged(format!("its kind is {flags:#x}, neither a branch nor a leaf"))),
         };
         let count = (u32_at(&bytes, 8) >> 16) as usize;
@@ -110,18 +100,10 @@ impl Page {
         let elements: Result<Vec<Element>, String> =
             (0..count).map(|index| Element::parse(&bytes, index, count, leaf)).collect();
         let page = Page { number, elements: elements.map_err(damaged)?, bytes, leaf };
-        page.check_order()?;
-        Ok(page)
-    }
-
-    fn check_order(&self) -> Result<(), Error> {
-        match (1..self.elements.len()).find(|index| self.key(index - 1) >= self.key(*index)) {
-            None => Ok(()),
-            Some(index) => {
-                let problem = format!("the key of element {index} is not greater than the one before it");
-                Err(Error::damaged(self.number, problem))
-            }
+        if let Some(index) = (1..count).find(|index| page.key(index - 1) >= page.key(*index)) {
+            return Err(damaged(format!("the key of element {index} is not greater than the one before it")));
         }
+        Ok(page)
     }
 
     /// The position of the page in the file.

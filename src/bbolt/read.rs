@@ -238,15 +238,11 @@ impl<S: Source> Cursor<'_, S> {
 
     fn check_behind(&self, left: &Page) -> Result<(), Error> {
         let Some(leaf) = self.frames.last() else { return Ok(()) };
-        let first_and_last = (leaf.page.count() > 0 && left.count() > 0)
-            .then(|| (leaf.page.key(0), left.key(left.count() - 1)));
-        match first_and_last {
-            Some((first, last)) if first <= last => {
-                let problem = format!("its keys are not greater than those of page {}", left.number());
-                Err(Error::damaged(leaf.page.number(), problem))
-            }
-            _ => Ok(()),
+        if leaf.page.count() > 0 && left.count() > 0 && leaf.page.key(0) <= left.key(left.count() - 1) {
+            let problem = format!("its keys are not greater than those of page {}", left.number());
+            return Err(Error::damaged(leaf.page.number(), problem));
         }
+        Ok(())
     }
 
     /// Fills the frames from `level` down to a leaf, beginning with the page `child` (`None`: the root).

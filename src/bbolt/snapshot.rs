@@ -71,18 +71,14 @@ impl Snapshot {
     /// # Errors
     /// `Io` if either file fails; `Unfit` if leases are not in the order of their ids.
     pub fn write<W: Write + Seek>(self, out: W, about: &About<'_>) -> Result<W, Error> {
-        let spooled = |source: io::Error| Error::Content(format!("the spool file failed: {source}"));
-        let spool = self.spool.into_inner().map_err(|e| spooled(e.into_error()))?;
+        let spool = self.spool.into_inner().map_err(|e| spool_failed(e.into_error()))?;
         let mut places = self.places;
         places.sort_by_key(|place| place.revision);
         let mut writer = Writer::new(out)?;
         for name in BUCKETS {
             writer.bucket(name)?;
             match name {
-                KEYS => write_versions(&mut writer, &spool, &places).map_err(|why| match why {
-                    Failed::Spool(source) => spooled(source),
-                    Failed::Out(why) => why,
-                })?,
+                KEYS => write_versions(&mut writer, &spool, &places)?,
                 LEASES => write_leases(&mut writer, about.leases)?,
                 META => write_meta(&mut writer, about)?,
                 _ => {}
@@ -92,25 +88,23 @@ impl Snapshot {
     }
 }
 
-/// Whether the spool file or the output failed.
-enum Failed {
-    Spool(io::Error),
-    Out(Error),
+fn spool_failed(source: io::Error) -> Error {
+    Error::Content(format!("the spool file failed: {source}"))
 }
 
 fn write_versions<W: Write + Seek>(
     writer: &mut Writer<W>,
     spool: &File,
     places: &[SpoolPosition],
-) -> Result<(), Failed> {
+) -> Result<(), Error> {
     let mut at = Revision { main: -1, sub: 0 };
     let mut version = Vec::new();
     for place in places {
         let sub = if place.revision == at.main { at.sub + 1 } else { 0 };
         at = Revision { main: place.revision, sub };
         version.resize(place.length, 0);
-        spool.read_exact_at(&mut version, place.offset).map_err(Failed::Spool)?;
-        writer.put(&at.spelled(false), &version).map_err(Failed::Out)?;
+        spool.read_exact_at(&mut version, place.offset).map_err(spool_failed)?;
+        writer.put(&at.spelled(false), &version)?;
     }
     Ok(())
 }

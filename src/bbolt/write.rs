@@ -144,13 +144,7 @@ impl<W: Write> PageWriter<W> {
         let io = |source| Error::Io { page: number, source };
         let count = bytes.div_ceil(PAGE_BYTES);
         self.out.write_all(content).map_err(io)?;
-        let mut rest = count * PAGE_BYTES - content.len();
-        while rest > 0 {
-            let zeros = [0; PAGE_BYTES];
-            let step = rest.min(PAGE_BYTES);
-            self.out.write_all(&zeros[..step]).map_err(io)?;
-            rest -= step;
-        }
+        self.out.write_all(&vec![0; count * PAGE_BYTES - content.len()]).map_err(io)?;
         self.next += count as u64;
         Ok(number)
     }
@@ -181,7 +175,7 @@ impl Item {
     }
 
     /// Encodes the element. `before` is the offset of its key, from the start of the element.
-    fn element(&self, before: usize) -> [u8; ELEMENT_BYTES] {
+    fn element(&self, before: usize) -> [[u8; 4]; 4] {
         // These fit into 32 bits: keys and values have less than 4 GiB, and only a few other entries lie
         // between an element and its key.
         let (before, key, value) = (before as u32, self.key.len() as u32, self.value().len() as u32);
@@ -190,11 +184,7 @@ impl Item {
             Content::Value(_) => [0, before, key, value],
             Content::Bucket(_) => [BUCKET, before, key, value],
         };
-        let mut bytes = [0; ELEMENT_BYTES];
-        for (place, field) in bytes.chunks_exact_mut(4).zip(fields) {
-            place.copy_from_slice(&field.to_le_bytes());
-        }
-        bytes
+        fields.map(u32::to_le_bytes)
     }
 }
 
@@ -302,7 +292,7 @@ impl Level {
         page.extend_from_slice(&header(pages.next, kind, count as u16, overflow as u32));
         let mut behind = HEADER_BYTES + count * ELEMENT_BYTES;
         for item in &items {
-            page.extend_from_slice(&item.element(behind - page.len()));
+            page.extend_from_slice(item.element(behind - page.len()).as_flattened());
             behind += item.bytes() - ELEMENT_BYTES;
         }
         for item in &items {

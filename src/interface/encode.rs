@@ -126,12 +126,7 @@ fn word_as_json<'a>(ty: &Type, word: &'a str) -> Cow<'a, str> {
         }
         _ => false,
     };
-    if !is_bare {
-        return Cow::Borrowed(word);
-    }
-    let mut json = String::new();
-    write_string(&mut json, word);
-    Cow::Owned(json)
+    if is_bare { Cow::Owned(json_string(word)) } else { Cow::Borrowed(word) }
 }
 
 /// Runs `read`, which must consume all of `text`, and returns what it wrote.
@@ -495,8 +490,14 @@ fn canonical_float(ty: &Type, word: &str) -> Option<String> {
     })
 }
 
+pub(super) fn json_string(text: &str) -> String {
+    let mut json = String::new();
+    write_string(&mut json, text);
+    json
+}
+
 /// Appends a string with the fewest escapes.
-pub(super) fn write_string(output: &mut String, text: &str) {
+fn write_string(output: &mut String, text: &str) {
     if text.bytes().any(|byte| matches!(byte, b'"' | b'\\' | ..b' ')) {
         output.push_str(&serde_json::to_string(text).expect("every string has a JSON form"));
     } else {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{list, quote};
 
 /// The interface of a typed machine. All names are as in WIT, without `%`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Interface {
     /// Such as `example:bank`.
     pub package: String,
@@ -153,13 +153,6 @@ impl Definition {
             DefinitionKind::Variant(cases) => cases.iter().filter_map(|case| case.ty.as_ref()).collect(),
             DefinitionKind::Enum(_) | DefinitionKind::Flags(_) => Vec::new(),
         }
-    }
-
-    /// Whether a field or case refers to the named type `name`.
-    pub(super) fn refers_to(&self, name: &str) -> bool {
-        let mut names = Vec::new();
-        self.types().into_iter().for_each(|ty| ty.collect_names(&mut names));
-        names.contains(&name)
     }
 }
 

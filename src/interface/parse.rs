@@ -205,16 +205,9 @@ impl<'a> Converter<'a> {
     fn interface(mut self) -> Result<Interface, Flaw> {
         let package = self.package.name.to_string();
         check_name(&package, Span::default())?;
-        let mut interface = Interface {
-            package,
-            docs: docs(&self.package.docs),
-            types: self.named_types()?,
-            commands: Vec::new(),
-            queries: Vec::new(),
-            init: None,
-            upgrade: None,
-            event: None,
-        };
+        let types = self.named_types()?;
+        let mut interface =
+            Interface { package, docs: docs(&self.package.docs), types, ..Interface::default() };
         let mut callable = HashSet::new();
         for (_, source) in self.package.interfaces.iter() {
             let name = source.name.as_deref().unwrap_or_default();

@@ -26,7 +26,8 @@ impl Interface {
 
     /// Whether `event` is printed in `events`. It is printed in `types` if another type refers to it.
     pub(super) fn has_separate_event(&self) -> bool {
-        self.event.is_some() && !self.types.iter().any(|definition| definition.refers_to("event"))
+        let member_types = self.types.iter().flat_map(|definition| definition.types());
+        self.event.is_some() && !used_names(member_types).contains(&"event")
     }
 }
 

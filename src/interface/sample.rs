@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::encode::write_string;
+use super::encode::json_string;
 use super::{Case, DefinitionKind, Field, Function, Type};
 
 /// The number of values in one call after which collections stay empty and options are none.
@@ -59,10 +59,10 @@ impl<R: FnMut(usize) -> usize> Sampler<R> {
             Type::Bool => self.choose(&[true, false]).to_string(),
             Type::F32 | Type::F64 if is_extreme => self.choose(&EXTREME_FLOATS).to_string(),
             Type::F32 | Type::F64 => self.choose(&FLOATS).to_string(),
-            Type::Char if is_extreme => quoted(self.choose::<&str>(&["\0", "\"", "😀"])),
-            Type::String if is_extreme => quoted(self.choose::<&str>(&EXTREME_STRINGS)),
-            Type::Char | Type::String => quoted(self.choose::<&str>(&STRINGS)),
-            Type::Bytes => quoted(self.choose::<&str>(&["", "YQ==", "Yg==", "AP8="])),
+            Type::Char if is_extreme => json_string(self.choose::<&str>(&["\0", "\"", "😀"])),
+            Type::String if is_extreme => json_string(self.choose::<&str>(&EXTREME_STRINGS)),
+            Type::Char | Type::String => json_string(self.choose::<&str>(&STRINGS)),
+            Type::Bytes => json_string(self.choose::<&str>(&["", "YQ==", "Yg==", "AP8="])),
             Type::Option(_) if length == 0 => "null".into(),
             Type::Option(inner) => self.value(inner),
             Type::List(item) => array((0..length).map(|_| self.value(item))),
@@ -79,13 +79,13 @@ impl<R: FnMut(usize) -> usize> Sampler<R> {
                 DefinitionKind::Record(fields) => self.fields(fields),
                 DefinitionKind::Variant(cases) | DefinitionKind::Enum(cases) => match self.choose(cases) {
                     Case { name, ty: Some(ty), .. } => format!("{{\"{name}\":{}}}", self.value(ty)),
-                    Case { name, .. } => quoted(name),
+                    Case { name, .. } => json_string(name),
                 },
                 DefinitionKind::Flags(flags) => {
-                    array(flags.iter().filter(|_| (self.below)(2) == 0).map(|flag| quoted(&flag.name)))
+                    array(flags.iter().filter(|_| (self.below)(2) == 0).map(|flag| json_string(&flag.name)))
                 }
             },
-            Type::U64 | Type::S64 => quoted(&self.integer(ty, is_extreme).to_string()),
+            Type::U64 | Type::S64 => json_string(&self.integer(ty, is_extreme).to_string()),
             _ => self.integer(ty, is_extreme).to_string(),
         }
     }
@@ -102,18 +102,12 @@ impl<R: FnMut(usize) -> usize> Sampler<R> {
 
     fn key(&mut self, ty: &Type) -> String {
         let value = self.value(ty);
-        if value.starts_with('"') { value } else { quoted(&value) }
+        if value.starts_with('"') { value } else { json_string(&value) }
     }
 
     fn fields(&mut self, fields: &[Field]) -> String {
         object(fields.iter().map(|field| format!("\"{}\":{}", field.name, self.value(&field.ty))))
     }
-}
-
-fn quoted(text: &str) -> String {
-    let mut json = String::new();
-    write_string(&mut json, text);
-    json
 }
 
 fn array(elements: impl Iterator<Item = String>) -> String {

@@ -5,6 +5,8 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use wasm_encoder::{ComponentSection, CustomSection};
+
 use super::Interface;
 
 /// The name of the section.
@@ -56,15 +58,7 @@ pub(crate) fn remove(component: &[u8]) -> Cow<'_, [u8]> {
 
 /// Appends the section, without checking its content.
 pub(super) fn append(component: &mut Vec<u8>, content: &[u8]) {
-    component.push(CUSTOM);
-    let mut size = 1 + NAME.len() + content.len();
-    while size >= 0x80 {
-        component.push(size as u8 | 0x80);
-        size >>= 7;
-    }
-    component.extend([size as u8, NAME.len() as u8]);
-    component.extend_from_slice(NAME.as_bytes());
-    component.extend_from_slice(content);
+    CustomSection { name: NAME.into(), data: content.into() }.append_to_component(component);
 }
 
 /// Returns the position and content of each section called [`NAME`]. Stops at a malformed section, which
