@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use super::model::Done;
+use super::{Counts, Propose};
 use crate::machine::batch::{Act, Operation};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::raft::simulation::Rng;
-use crate::raft::simulation::workload::{Asked, Token, WorkloadProposal};
+use crate::raft::simulation::workload::{Asked, Token};
 
 /// How long the machine keeps a key.
 pub(super) const KEY_TTL_MS: u64 = 3_000;
@@ -58,19 +59,11 @@ pub(super) struct KeySenders {
     pending: BTreeMap<Token, KeyedCommand>,
     /// By user and key.
     used: BTreeMap<(u64, u64), FirstUse>,
-    repeated: u64,
-    reused: u64,
-    expired: u64,
+    pub(super) counts: Counts,
 }
 
 impl KeySenders {
-    pub(super) fn want(
-        &mut self,
-        asked: &Asked,
-        rng: &mut Rng,
-        token: &mut dyn FnMut() -> Token,
-        proposals: &mut Vec<WorkloadProposal>,
-    ) {
+    pub(super) fn want(&mut self, asked: &Asked, rng: &mut Rng, propose: &mut Propose) {
         if !asked.busy || !rng.one_in(if asked.leader_clock.is_some() { 8 } else { 60 }) {
             return;
         }
@@ -83,9 +76,7 @@ impl KeySenders {
         for (&command, sent_ms) in &mut self.open {
             if asked.now_ms >= *sent_ms + RESEND_AFTER_MS {
                 *sent_ms = asked.now_ms;
-                let token = token();
-                self.pending.insert(token, command);
-                proposals.push(WorkloadProposal { token, operation: command.operation() });
+                self.pending.insert(propose(command.operation()), command);
             }
         }
     }
@@ -101,18 +92,19 @@ impl KeySenders {
             match self.used.get(&(user, key)).filter(|first| done.time.0 < first.time_ms + KEY_TTL_MS) {
                 Some(first) if first.command == command => {
                     assert!(*outcome == first.outcome, "{name} does not have its first outcome: {outcome:?}");
-                    self.repeated += 1;
+                    self.counts.add("first outcome of a key returned again");
                 }
                 Some(_) => {
                     assert_eq!(outcome.outcome, Outcome::Host(HostCode::KeyReused), "{name} reuses a key");
-                    self.reused += 1;
+                    self.counts.add("reused key refused");
                 }
                 None => {
                     let is_applied =
                         outcome.index == done.index && outcome.outcome == Outcome::Ok(name.clone().into());
                     assert!(is_applied, "{name} is new, but ends with {outcome:?}");
                     let first = FirstUse { command, time_ms: done.time.0, outcome: outcome.clone() };
-                    self.expired += u64::from(self.used.insert((user, key), first).is_some());
+                    let has_expired = self.used.insert((user, key), first).is_some();
+                    self.counts.add_times("expired key used again", usize::from(has_expired));
                     applied += 1;
                 }
             }
@@ -129,13 +121,5 @@ impl KeySenders {
 
     pub(super) fn is_settled(&self) -> bool {
         self.open.is_empty()
-    }
-
-    pub(super) fn counts(&self) -> [(&'static str, u64); 3] {
-        [
-            ("first outcome of a key returned again", self.repeated),
-            ("reused key refused", self.reused),
-            ("expired key used again", self.expired),
-        ]
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::Done;
+use super::{Counts, Propose};
 use crate::id::{ClusterVersion, Term};
 use crate::machine::batch::{Act, Grant, Operation, Renew, RenewOutcome};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::raft::simulation::Rng;
-use crate::raft::simulation::workload::{Asked, Token, WorkloadProposal};
+use crate::raft::simulation::workload::{Asked, Token};
 
 /// Times to live, in milliseconds. Some are shorter than an election, some longer.
 const TTLS_MS: [u64; 4] = [200, 800, 2_500, 6_000];
@@ -39,13 +40,7 @@ pub(super) struct Holders {
 }
 
 impl Holders {
-    pub(super) fn want(
-        &mut self,
-        asked: &Asked,
-        rng: &mut Rng,
-        token: &mut dyn FnMut() -> Token,
-        proposals: &mut Vec<WorkloadProposal>,
-    ) {
+    pub(super) fn want(&mut self, asked: &Asked, rng: &mut Rng, propose: &mut Propose) {
         if !asked.busy || asked.calm || !rng.one_in(if asked.leader_clock.is_some() { 8 } else { 80 }) {
             return;
         }
@@ -72,9 +67,7 @@ impl Holders {
             }
             (_, None) => return,
         };
-        let token = token();
-        self.asked.insert(token);
-        proposals.push(WorkloadProposal { token, operation });
+        self.asked.insert(propose(operation));
     }
 
     pub(super) fn note_result(&mut self, token: Token, outcome: Option<&OutcomeAt>) {
@@ -126,12 +119,7 @@ pub(super) struct LeaseModel {
     led_since_ms: BTreeMap<Term, u64>,
     /// Expired leases that still exist after the faults have stopped, and when they were first seen.
     overdue_since_ms: BTreeMap<u64, u64>,
-    granted: u64,
-    renewed: u64,
-    ended: u64,
-    revoked: u64,
-    given_longer: u64,
-    last_extensions: u64,
+    pub(super) counts: Counts,
 }
 
 impl LeaseModel {
@@ -146,7 +134,7 @@ impl LeaseModel {
         if done.begins_term {
             self.term_began_ms = time_ms;
             let longer = self.leases.values().filter(|held| self.end_ms(held) > held.deadline_ms).count();
-            self.given_longer += longer as u64;
+            self.counts.add_times("lease extended by a new leader", longer);
         }
         for (operation, first) in &done.operations {
             self.follow(operation, &first.outcome, done, now_ms);
@@ -156,7 +144,7 @@ impl LeaseModel {
         for id in gone {
             let held = self.leases.remove(&id).expect("the id is from this map");
             self.check_end(id, &held, done, now_ms);
-            self.ended += 1;
+            self.counts.add("lease ended");
         }
         assert!(done.leases.iter().all(|id| self.leases.contains_key(id)), "a lease that nobody granted");
     }
@@ -177,9 +165,9 @@ impl LeaseModel {
                 if let Some(former) = self.leases.insert(id, held) {
                     assert!(self.end_ms(&former) <= time_ms, "lease {id} is granted twice");
                     self.check_end(id, &former, done, now_ms);
-                    self.ended += 1;
+                    self.counts.add("lease ended");
                 }
-                self.granted += 1;
+                self.counts.add("lease granted");
             }
             (Some(Act::Renew(renew)), Outcome::Ok(answer)) => {
                 let renewed: RenewOutcome = prost::Message::decode(answer.clone()).expect("a valid answer");
@@ -189,7 +177,7 @@ impl LeaseModel {
                     if let Some(held) = self.leases.get_mut(id).filter(|_| lives) {
                         let deadline_ms = time_ms + held.ttl_ms;
                         *held = Held { deadline_ms, extensions_left, term, since_ms, ..*held };
-                        self.renewed += 1;
+                        self.counts.add("lease renewed");
                     }
                 }
             }
@@ -198,7 +186,7 @@ impl LeaseModel {
                 assert_eq!(revoked, self.lives(*id, time_ms), "lease {id} is revoked only if it is live");
                 if revoked {
                     self.leases.remove(id);
-                    self.revoked += 1;
+                    self.counts.add("lease revoked");
                 }
             }
             (Some(Act::Expire(expire)), _) => expire.leases.iter().for_each(|id| self.put_off(*id, done)),
@@ -215,7 +203,7 @@ impl LeaseModel {
         if let Some(left) = held.extensions_left.filter(|_| held.due_ms > held.deadline_ms) {
             let (term, since_ms) = (done.term, self.led_since_ms[&done.term]);
             held = Held { deadline_ms: held.due_ms, extensions_left: Some(left - 1), term, since_ms, ..held };
-            self.last_extensions += u64::from(left == 1);
+            self.counts.add_times("lease extended for the last time", usize::from(left == 1));
         }
         self.leases.insert(id, held);
     }
@@ -256,17 +244,6 @@ impl LeaseModel {
                 self.leases[&id]
             );
         }
-    }
-
-    pub(super) fn counts(&self) -> [(&'static str, u64); 6] {
-        [
-            ("lease granted", self.granted),
-            ("lease renewed", self.renewed),
-            ("lease ended", self.ended),
-            ("lease revoked", self.revoked),
-            ("lease extended by a new leader", self.given_longer),
-            ("lease extended for the last time", self.last_extensions),
-        ]
     }
 }
 

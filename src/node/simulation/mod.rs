@@ -27,9 +27,10 @@ mod watchers;
 use std::collections::BTreeMap;
 
 use crate::id::{GroupId, Index, NodeId, Term};
+use crate::machine::batch::{Batch, Operation};
 use crate::raft::simulation::workload::{Asked, Fate, Tenant, Token, WorkloadProposal, run_with_tenant};
 use crate::raft::simulation::{Repeat, Rng, seeds};
-use crate::storage::entry::Entry;
+use crate::storage::entry::{Entry, EntryKind};
 
 use bug::Mistake;
 use idempotency::KeySenders;
@@ -37,6 +38,32 @@ use leases::{Holders, LeaseModel};
 use model::Truth;
 use sessions::Callers;
 use watchers::Watchers;
+
+/// Proposes an operation of a client, and returns the token under which its result is reported.
+type Propose<'a> = dyn FnMut(Operation) -> Token + 'a;
+
+/// Runs a workload with a seed, and returns its counts.
+type Run = fn(u64, Option<Mistake>) -> Vec<(&'static str, u64)>;
+
+/// How often things happened, by name.
+#[derive(Default)]
+struct Counts(BTreeMap<&'static str, u64>);
+
+impl Counts {
+    fn add(&mut self, name: &'static str) {
+        self.add_times(name, 1);
+    }
+
+    fn add_times(&mut self, name: &'static str, times: usize) {
+        *self.0.entry(name).or_default() += times as u64;
+    }
+}
+
+/// The batch of a committed entry, if it carries one.
+fn batch_of(entry: &Entry) -> Option<Batch> {
+    let has_batch = entry.kind == EntryKind::Batch && !entry.data.is_empty();
+    has_batch.then(|| Batch::read(entry.data.clone()).expect("a committed batch can be decoded"))
+}
 
 /// Leases, sessions and watches on a simulated cluster.
 #[derive(Default)]
@@ -96,24 +123,23 @@ impl Tenant for Coordination {
 
     fn wants(&mut self, asked: &Asked, rng: &mut Rng) -> Vec<WorkloadProposal> {
         let group = self.groups.entry(asked.group).or_default();
-        let mut operations = Vec::new();
-        let mut next = || {
+        let mut proposals = Vec::new();
+        let mut propose = |operation: Operation| {
             self.last_token += 1;
-            self.pending.insert(Token(self.last_token), asked.group);
-            Token(self.last_token)
+            let (token, trace) = (Token(self.last_token), asked.now_ms.to_be_bytes().to_vec());
+            self.pending.insert(token, asked.group);
+            proposals.push(WorkloadProposal { token, operation: Operation { trace, ..operation } });
+            token
         };
-        group.holders.want(asked, rng, &mut next, &mut operations);
-        group.callers.want(asked, rng, &mut next, &mut operations);
-        group.senders.want(asked, rng, &mut next, &mut operations);
-        group.truth.want(asked, rng, &mut next, &mut operations);
+        group.holders.want(asked, rng, &mut propose);
+        group.callers.want(asked, rng, &mut propose);
+        group.senders.want(asked, rng, &mut propose);
+        group.truth.want(asked, rng, &mut propose);
         group.watchers.look(asked, rng, &group.truth, self.mistake);
         if asked.calm {
             group.leases.check_calm(asked);
         }
-        for proposal in &mut operations {
-            proposal.operation.trace = asked.now_ms.to_be_bytes().to_vec();
-        }
-        operations
+        proposals
     }
 
     fn note_result(&mut self, token: Token, fate: Fate) {
@@ -138,18 +164,10 @@ impl Tenant for Coordination {
     }
 
     fn counts(&self) -> Vec<(&'static str, u64)> {
-        let mut total: BTreeMap<&'static str, u64> = BTreeMap::new();
-        for group in self.groups.values() {
-            let counts = group
-                .callers
-                .counts()
-                .into_iter()
-                .chain(group.senders.counts())
-                .chain(group.leases.counts())
-                .chain(group.watchers.counts());
-            counts.for_each(|(name, count)| *total.entry(name).or_default() += count);
-        }
-        total.into_iter().collect()
+        let parts = self.groups.values().flat_map(|group| {
+            [&group.callers.counts, &group.senders.counts, &group.leases.counts, &group.watchers.counts]
+        });
+        parts.flat_map(|counts| counts.0.clone()).collect()
     }
 }
 
@@ -160,17 +178,9 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Vec<(&'static str, u64)> {
 
 #[test]
 fn leases_sessions_and_watches_keep_their_promises_whatever_happens() {
-    let seeds = seeds(150);
-    let mut total: BTreeMap<&'static str, u64> = BTreeMap::new();
-    for &seed in &seeds {
-        let _repeat = Repeat(seed);
-        for (name, count) in run(seed, None) {
-            *total.entry(name).or_default() += count;
-        }
-    }
-    println!("{total:?}");
-    let few = total.iter().find(|(_, count)| **count < 10);
-    assert!(seeds.len() == 1 || few.is_none(), "happened fewer than ten times: {few:?}");
+    /// The number of names in the counts.
+    const KINDS: usize = 18;
+    assert_frequent(seeds(150), KINDS, 10, run);
 }
 
 #[test]
@@ -190,8 +200,21 @@ fn mistakes_are_noticed() {
     }
 }
 
+/// Runs a workload with each seed. Asserts that `kinds` things happen at least `times_min` times in all,
+/// unless a single seed is repeated.
+fn assert_frequent(seeds: Vec<u64>, kinds: usize, times_min: u64, run: Run) {
+    let mut total = Counts::default();
+    for &seed in &seeds {
+        let _repeat = Repeat(seed);
+        run(seed, None).into_iter().for_each(|(name, count)| total.add_times(name, count as usize));
+    }
+    println!("{:?}", total.0);
+    let frequent = total.0.values().filter(|count| **count >= times_min).count();
+    assert!(seeds.len() == 1 || frequent == kinds, "some things happened fewer than {times_min} times");
+}
+
 /// Asserts that a run with the mistake panics with the `expected` words, for one of the first seeds.
-fn assert_noticed<T>(mistake: Mistake, expected: &str, run: fn(u64, Option<Mistake>) -> T) {
+fn assert_noticed(mistake: Mistake, expected: &str, run: Run) {
     const SEEDS_MAX: u64 = 300;
     let finds = |seed: &u64| {
         let panic = std::panic::catch_unwind(|| drop(run(*seed, Some(mistake)))).err();

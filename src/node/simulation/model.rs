@@ -7,9 +7,10 @@ use bytes::Bytes;
 
 use super::bug::Mistake;
 use super::idempotency::KEY_TTL_MS;
+use super::{Propose, batch_of};
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision, Term};
 use crate::machine::apply;
-use crate::machine::batch::{Act, AppliedState, Batch, Expire, Operation};
+use crate::machine::batch::{Act, AppliedState, Expire, Operation};
 use crate::machine::event::{self, Event};
 use crate::machine::outcome::OutcomeAt;
 use crate::machine::settings::Settings;
@@ -17,8 +18,8 @@ use crate::machine::tests::guest::ScriptedGuest;
 use crate::machine::view::{MemoryView, Table};
 use crate::machine::{idempotency, lease};
 use crate::raft::simulation::Rng;
-use crate::raft::simulation::workload::{Asked, Token, WorkloadProposal};
-use crate::storage::entry::{Entry, EntryKind};
+use crate::raft::simulation::workload::Asked;
+use crate::storage::entry::Entry;
 
 /// Limit on the leases that one operation ends. Small, so that many operations are needed.
 const EXPIRE_MAX: usize = 6;
@@ -94,12 +95,11 @@ impl Truth {
     /// Applies the next entry. Returns `None` if it carries no batch.
     pub(super) fn apply(&mut self, entry: &Entry, mistake: Option<Mistake>) -> Option<Done<'_>> {
         self.expires = mistake != Some(Mistake::ForgetExpiry);
-        if entry.kind != EntryKind::Batch || entry.data.is_empty() {
+        let Some(mut batch) = batch_of(entry) else {
             self.applied_state.index = entry.index;
             self.note_revision();
             return None;
-        }
-        let mut batch = Batch::read(entry.data.clone()).expect("a committed batch can be decoded");
+        };
         let version =
             if entry.index < UPGRADE_INDEX { ClusterVersion::BACKUPS } else { ClusterVersion::NEWEST };
         batch.version = version.0;
@@ -189,18 +189,12 @@ impl Truth {
 
     /// The leader's own requests: trims of the event history, and the end of leases and idempotency keys that
     /// are due by its clock.
-    pub(super) fn want(
-        &self,
-        asked: &Asked,
-        rng: &mut Rng,
-        token: &mut dyn FnMut() -> Token,
-        proposals: &mut Vec<WorkloadProposal>,
-    ) {
+    pub(super) fn want(&self, asked: &Asked, rng: &mut Rng, propose: &mut Propose) {
         let Some(clock) = asked.leader_clock else { return };
         if asked.busy && rng.one_in(150) {
             // Keeps only the last few revisions.
             let first = self.applied_state.revision.0.saturating_sub(rng.below(12));
-            proposals.push(WorkloadProposal { token: token(), operation: Act::Trim(first).into() });
+            propose(Act::Trim(first).into());
         }
         if !self.expires || !rng.one_in(4) {
             return;
@@ -208,12 +202,11 @@ impl Truth {
         let expiry_ms = idempotency::next_expiry_ms(&self.rows, &self.applied_state.settings)
             .expect("memory has no faults");
         if asked.busy && expiry_ms.is_some_and(|expiry_ms| expiry_ms <= clock.0) && rng.one_in(10) {
-            proposals.push(WorkloadProposal { token: token(), operation: Act::ExpireKeys(()).into() });
+            propose(Act::ExpireKeys(()).into());
         }
         let leases = lease::due(&self.rows, clock.0, EXPIRE_MAX).expect("memory has no faults");
         if !leases.is_empty() {
-            proposals
-                .push(WorkloadProposal { token: token(), operation: Act::Expire(Expire { leases }).into() });
+            propose(Act::Expire(Expire { leases }).into());
         }
     }
 }

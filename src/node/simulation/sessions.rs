@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::Done;
+use super::{Counts, Propose};
 use crate::id::ClusterVersion;
 use crate::machine::batch::{Act, Grant, Operation, Renew, SequenceInfo};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::raft::simulation::Rng;
-use crate::raft::simulation::workload::{Asked, Token, WorkloadProposal};
+use crate::raft::simulation::workload::{Asked, Token};
 
 /// Clients of one group.
 const CALLERS: usize = 3;
@@ -36,11 +37,7 @@ pub(super) struct Callers {
     applied: BTreeSet<(u64, u64)>,
     /// The sessions that were opened with an owner.
     owned: BTreeSet<u64>,
-    foreign: u64,
-    acknowledged: u64,
-    sent_again: u64,
-    repeated_outcomes: u64,
-    expired: u64,
+    pub(super) counts: Counts,
 }
 
 #[derive(Default)]
@@ -57,61 +54,43 @@ struct Caller {
 }
 
 impl Callers {
-    pub(super) fn want(
-        &mut self,
-        asked: &Asked,
-        rng: &mut Rng,
-        token: &mut dyn FnMut() -> Token,
-        proposals: &mut Vec<WorkloadProposal>,
-    ) {
+    pub(super) fn want(&mut self, asked: &Asked, rng: &mut Rng, propose: &mut Propose) {
         if !asked.busy {
             return;
         }
         self.callers.resize_with(CALLERS, Caller::default);
         for number in 0..CALLERS {
             if rng.one_in(if asked.leader_clock.is_some() { 5 } else { 60 }) {
-                self.ask(number, asked, rng, token, proposals);
+                self.ask(number, asked, rng, propose);
             }
         }
     }
 
-    fn ask(
-        &mut self,
-        number: usize,
-        asked: &Asked,
-        rng: &mut Rng,
-        token: &mut dyn FnMut() -> Token,
-        proposals: &mut Vec<WorkloadProposal>,
-    ) {
+    fn ask(&mut self, number: usize, asked: &Asked, rng: &mut Rng, propose: &mut Propose) {
         let caller = &mut self.callers[number];
         let session = caller.session;
         if self.owned.contains(&session) && rng.one_in(20) {
             let acknowledged = caller.last_number;
             let numbered = SequenceInfo { session, number: acknowledged + 1, acknowledged };
             let operation = Operation::numbered(FOREIGN_COMMAND.into(), numbered);
-            proposals.push(WorkloadProposal {
-                token: token(),
-                operation: Operation { user: "stranger".into(), ..operation },
-            });
+            propose(Operation { user: "stranger".into(), ..operation });
         }
-        let mut propose = |command: u64, operation: Operation| {
-            let operation = Operation { user: OWNER.into(), ..operation };
-            let token = token();
+        let mut send = |command: u64, operation: Operation| {
+            let token = propose(Operation { user: OWNER.into(), ..operation });
             self.pending.insert(token, (number, session, command));
-            proposals.push(WorkloadProposal { token, operation });
             token
         };
         if caller.session == 0 {
             // After the faults have stopped no client opens a session, or the run would never end.
             if caller.opening.is_none() && !asked.calm {
                 let open = Act::OpenSession(Grant { ttl_ms: TTL_MS, id: 0 }).into();
-                caller.opening = Some(propose(0, open));
+                caller.opening = Some(send(0, open));
             }
             return;
         }
         if asked.now_ms >= caller.renewed_ms + RENEW_MS {
             caller.renewed_ms = asked.now_ms;
-            propose(0, Act::Renew(Renew { leases: vec![caller.session] }).into());
+            send(0, Act::Renew(Renew { leases: vec![caller.session] }).into());
         }
         if caller.open.len() < IN_FLIGHT_MAX && !asked.calm && rng.one_in(2) {
             caller.last_number += 1;
@@ -120,7 +99,7 @@ impl Callers {
         let acknowledged = caller.acknowledged;
         for (&number, sent_ms) in &mut caller.open {
             if asked.now_ms >= *sent_ms + RESEND_AFTER_MS || rng.one_in(20) {
-                self.sent_again += u64::from(*sent_ms > 0);
+                self.counts.add_times("command sent again", usize::from(*sent_ms > 0));
                 *sent_ms = asked.now_ms;
                 let value = format!("{session}.{number}");
                 let command = match number % 5 {
@@ -129,7 +108,7 @@ impl Callers {
                     _ => format!("emit s{} {value}; answer {value}", number % 7),
                 };
                 let numbered = SequenceInfo { session, number, acknowledged };
-                propose(number, Operation::numbered(command.into(), numbered));
+                send(number, Operation::numbered(command.into(), numbered));
             }
         }
     }
@@ -144,7 +123,9 @@ impl Callers {
                     self.owned.extend(Operation::granted(answer));
                 }
                 (Some(Act::Command(command)), outcome) if command == FOREIGN_COMMAND => match outcome {
-                    Outcome::Host(HostCode::ForeignSession) => self.foreign += 1,
+                    Outcome::Host(HostCode::ForeignSession) => {
+                        self.counts.add("command of a stranger refused")
+                    }
                     Outcome::Host(HostCode::UnknownSession) => {}
                     other => panic!("a stranger's command ends with {other:?}"),
                 },
@@ -154,7 +135,7 @@ impl Callers {
         let again = |(operation, first): &&(Operation, OutcomeAt)| {
             operation.numbered.is_some() && first.index != done.index
         };
-        self.repeated_outcomes += done.operations.iter().filter(again).count() as u64;
+        self.counts.add_times("first outcome returned again", done.operations.iter().filter(again).count());
         for event in done.events.iter().filter(|event| event.key.starts_with(b"s")) {
             let value = std::str::from_utf8(&event.value).expect("clients write text");
             let Some((session, number)) = value.split_once('.') else { continue };
@@ -179,7 +160,7 @@ impl Callers {
         let Some(OutcomeAt { outcome, .. }) = outcome.filter(|_| open) else { return };
         match outcome {
             Outcome::Host(HostCode::UnknownSession) => {
-                self.expired += 1;
+                self.counts.add("session expired with commands in flight");
                 *caller = Caller::default();
                 return;
             }
@@ -187,8 +168,7 @@ impl Callers {
                 assert_eq!(*answer, format!("{session}.{number}").as_bytes(), "outcome of another command");
                 assert!(
                     self.applied.contains(&(session, number)),
-                    "{number} is answered, but was not \
-                    applied"
+                    "{number} is answered, but was not applied"
                 );
             }
             Outcome::Ok(_) if number % 5 == 1 => {}
@@ -196,22 +176,12 @@ impl Callers {
             other => panic!("command {number} of session {session} ends with {other:?}"),
         }
         caller.open.remove(&number);
-        self.acknowledged += 1;
+        self.counts.add("command acknowledged");
         let first_open = caller.open.keys().next().copied().unwrap_or(caller.last_number + 1);
         caller.acknowledged = first_open - 1;
     }
 
     pub(super) fn is_settled(&self) -> bool {
         self.callers.iter().all(|caller| caller.open.is_empty() && caller.opening.is_none())
-    }
-
-    pub(super) fn counts(&self) -> [(&'static str, u64); 5] {
-        [
-            ("command of a stranger refused", self.foreign),
-            ("command acknowledged", self.acknowledged),
-            ("command sent again", self.sent_again),
-            ("first outcome returned again", self.repeated_outcomes),
-            ("session expired with commands in flight", self.expired),
-        ]
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use super::Counts;
 use super::bug::Mistake;
 use super::model::Truth;
 use crate::error::Error;
@@ -35,10 +36,7 @@ struct Replica {
 pub(super) struct Watchers {
     replicas: BTreeMap<NodeId, Replica>,
     watching: Vec<Watching>,
-    seen: u64,
-    moved: u64,
-    compacted: u64,
-    progress: u64,
+    pub(super) counts: Counts,
 }
 
 /// One client's watch.
@@ -95,7 +93,7 @@ impl Watchers {
             let next = Revision::FIRST.next();
             self.watching.push(Watching { selection, next, at: None, stalled_until_ms: 0 });
         }
-        let Watchers { replicas, watching, seen, moved, compacted, progress } = self;
+        let Watchers { replicas, watching, counts } = self;
         let Some(replica) = replicas.get(&asked.node) else { return };
         for watching in watching {
             if !asked.calm && rng.one_in(200) {
@@ -112,12 +110,11 @@ impl Watchers {
                 };
                 let watcher = Watcher::new(replica.hub.clone(), watching.selection.clone(), next);
                 watching.at = Some((asked.node, watcher));
-                *moved += 1;
+                counts.add("watch moved");
             }
             let here = watching.at.as_ref().is_some_and(|(at, _)| *at == asked.node);
             if here && asked.now_ms >= watching.stalled_until_ms {
-                let Delivery { events, marks, lost } = watching.look(replica, rng, truth);
-                (*seen, *progress, *compacted) = (*seen + events, *progress + marks, *compacted + lost);
+                watching.look(replica, rng, truth, counts);
             }
         }
     }
@@ -126,23 +123,6 @@ impl Watchers {
     pub(super) fn is_settled(&self, truth: &Truth) -> bool {
         self.watching.iter().all(|watching| watching.due(truth).is_none())
     }
-
-    pub(super) fn counts(&self) -> [(&'static str, u64); 4] {
-        [
-            ("revision seen", self.seen),
-            ("watch moved", self.moved),
-            ("watch behind the kept history", self.compacted),
-            ("progress reported", self.progress),
-        ]
-    }
-}
-
-/// How often a watcher received each kind of result in one poll.
-#[derive(Default)]
-struct Delivery {
-    events: u64,
-    marks: u64,
-    lost: u64,
 }
 
 impl Watching {
@@ -154,24 +134,23 @@ impl Watching {
         Some((first, same.cloned().collect()))
     }
 
-    fn look(&mut self, replica: &Replica, rng: &mut Rng, truth: &Truth) -> Delivery {
-        let mut delivered = Delivery::default();
+    fn look(&mut self, replica: &Replica, rng: &mut Rng, truth: &Truth, counts: &mut Counts) {
         for _ in 0..1 + rng.below(6) {
-            let Some((_, watcher)) = &mut self.at else { return delivered };
+            let Some((_, watcher)) = &mut self.at else { return };
             if rng.one_in(20) {
                 watcher.asker().want_progress();
             }
             match watcher.poll(Waker::noop()) {
-                Poll::Pending => return delivered,
+                Poll::Pending => return,
                 Poll::Ready(Ok(Step::Events(revised))) => {
                     self.check(revised, truth);
-                    delivered.events += 1;
+                    counts.add("revision seen");
                 }
                 Poll::Ready(Ok(Step::Progress(revision))) => {
                     let due = self.due(truth).filter(|(due, _)| *due <= revision);
                     assert_eq!(due, None, "progress to {revision} is reported too early");
                     self.next = self.next.max(revision.next());
-                    delivered.marks += 1;
+                    counts.add("progress reported");
                 }
                 Poll::Ready(Ok(Step::Read)) => {
                     let (revision, first) = truth.revisions_at(replica.applied);
@@ -181,11 +160,10 @@ impl Watching {
                         Err(Error::Compacted { first: kept, .. }) => {
                             assert!(
                                 self.next < kept && kept == first,
-                                "kept revisions reported as \
-                                compacted"
+                                "kept revisions reported as compacted"
                             );
                             (self.next, self.at) = (kept, None);
-                            delivered.lost += 1;
+                            counts.add("watch behind the kept history");
                         }
                         Err(other) => panic!("a watcher cannot read: {other}"),
                     }
@@ -193,7 +171,6 @@ impl Watching {
                 Poll::Ready(Err(why)) => panic!("a watch ends: {why}"),
             }
         }
-        delivered
     }
 
     /// Checks that the received events are the next matching ones.

@@ -23,30 +23,17 @@ use self::branch::Branch;
 use self::couriers::{Couriers, Parcel};
 use self::ledger::Ledger;
 use super::bug::Mistake;
+use super::{Counts, batch_of};
 use crate::id::{ClusterVersion, GroupId, Index, NodeId, Term};
 use crate::machine::batch::{Batch, Operation};
 use crate::machine::outcome::Outcome;
 use crate::raft::simulation::workload::{Asked, Fate, Tenant, Token, WorkloadProposal, run_until_settled};
-use crate::raft::simulation::{Repeat, Rng, seeds};
-use crate::storage::entry::{Entry, EntryKind};
+use crate::raft::simulation::{Rng, seeds};
+use crate::storage::entry::Entry;
 
 const BANKS: BankId = 10;
 /// Clients leave a bank alone while it has this many timers and open payments.
 const UNFINISHED_MAX: usize = 6;
-
-/// How often things happened, by name.
-#[derive(Default)]
-struct Counts(BTreeMap<&'static str, u64>);
-
-impl Counts {
-    fn add(&mut self, name: &'static str) {
-        self.add_times(name, 1);
-    }
-
-    fn add_times(&mut self, name: &'static str, times: usize) {
-        *self.0.entry(name).or_default() += times as u64;
-    }
-}
 
 /// The banks on a simulated cluster.
 #[derive(Default)]
@@ -118,10 +105,7 @@ impl Payments {
 
 impl Tenant for Payments {
     fn committed(&mut self, group: GroupId, entry: &Entry, _: u64) {
-        if entry.kind != EntryKind::Batch || entry.data.is_empty() {
-            return;
-        }
-        let batch = Batch::read(entry.data.clone()).expect("a committed batch can be decoded");
+        let Some(batch) = batch_of(entry) else { return };
         let time_ms = batch.time_ms.max(self.times_ms.get(&group).copied().unwrap_or(0));
         self.times_ms.insert(group, time_ms);
         let mut shares: BTreeMap<BankId, (Vec<usize>, Vec<Operation>)> = BTreeMap::new();
@@ -223,14 +207,7 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Vec<(&'static str, u64)> {
 fn messages_and_timers_keep_their_promises_whatever_happens() {
     /// The number of names in the counts.
     const KINDS: usize = 17;
-    let (seeds, mut total) = (seeds(20), Counts::default());
-    for &seed in &seeds {
-        let _repeat = Repeat(seed);
-        run(seed, None).into_iter().for_each(|(name, count)| total.add_times(name, count as usize));
-    }
-    println!("{:?}", total.0);
-    let frequent = total.0.values().filter(|count| **count >= 10).count();
-    assert!(seeds.len() == 1 || frequent == KINDS, "some things happened fewer than ten times");
+    super::assert_frequent(seeds(20), KINDS, 10, run);
 }
 
 #[test]

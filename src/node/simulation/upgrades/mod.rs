@@ -16,14 +16,15 @@ use std::collections::BTreeMap;
 
 use self::oracle::Oracle;
 use self::replica::{Log, SimulatedReplica, State};
+use super::batch_of;
 use super::bug::Mistake;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, Term};
-use crate::machine::batch::{Act, Batch, Grant, Operation, Upgrade};
+use crate::machine::batch::{Act, Grant, Operation, Upgrade};
 use crate::machine::guest::World;
 use crate::machine::versions::{History, Rollback, Safeguards, VersionAct};
 use crate::raft::simulation::workload::{Asked, Fate, Tenant, Token, WorkloadProposal, run_until_settled};
-use crate::raft::simulation::{Repeat, Rng, seeds};
-use crate::storage::entry::{Entry, EntryKind};
+use crate::raft::simulation::{Rng, seeds};
+use crate::storage::entry::Entry;
 
 /// The machine of one group.
 struct Subject {
@@ -136,10 +137,7 @@ fn next_step(state: &State, now_ms: u64, is_calm: bool) -> Option<VersionAct> {
 
 impl Tenant for Upgrades {
     fn committed(&mut self, group: GroupId, entry: &Entry, _: u64) {
-        if entry.kind != EntryKind::Batch || entry.data.is_empty() {
-            return;
-        }
-        let mut batch = Batch::read(entry.data.clone()).expect("a committed batch can be decoded");
+        let Some(mut batch) = batch_of(entry) else { return };
         batch.version = ClusterVersion::NEWEST.0;
         batch.operations.retain(|operation| !operation.trace.is_empty());
         if batch.operations.is_empty() {
@@ -209,7 +207,7 @@ impl Tenant for Upgrades {
     }
 
     fn counts(&self) -> Vec<(&'static str, u64)> {
-        self.subjects.values().flat_map(|subject| subject.oracle.counts.clone()).collect()
+        self.subjects.values().flat_map(|subject| subject.oracle.counts.0.clone()).collect()
     }
 }
 
@@ -221,14 +219,7 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Vec<(&'static str, u64)> {
 fn rollbacks_and_guards_keep_their_promises_whatever_happens() {
     /// The number of names in the counts.
     const KINDS: usize = 7;
-    let (seeds, mut total) = (seeds(30), BTreeMap::<_, u64>::new());
-    for &seed in &seeds {
-        let _repeat = Repeat(seed);
-        run(seed, None).into_iter().for_each(|(name, count)| *total.entry(name).or_default() += count);
-    }
-    println!("{total:?}");
-    let frequent = total.values().filter(|count| **count >= 5).count();
-    assert!(seeds.len() == 1 || frequent == KINDS, "some things happened fewer than five times");
+    super::assert_frequent(seeds(30), KINDS, 5, run);
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! A model of upgrades that copies the whole state, and the checks of a machine against it.
 
-use std::collections::BTreeMap;
-
 use prost::Message;
 
 use super::replica::State;
@@ -11,6 +9,7 @@ use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::machine::tests::guest::{Memory, text_of};
 use crate::machine::versions::{KeptState, Rollback, Safeguards, VersionAct, VersionStep};
+use crate::node::simulation::Counts;
 
 /// The part of a machine that a rollback of the state restores.
 #[derive(Clone)]
@@ -31,14 +30,15 @@ pub(super) struct Oracle {
     /// While the state is rolled back: the revision before.
     lost_revision: Option<Revision>,
     time_ms: u64,
-    pub counts: BTreeMap<&'static str, u64>,
+    pub counts: Counts,
 }
 
 impl Oracle {
     pub fn new() -> Oracle {
         let module = State::created().applied.module.expect("it is created");
         let present = Contents { module, data: Memory::new(), timers: 0, commands: 0 };
-        Oracle { present, kept: None, guard: None, lost_revision: None, time_ms: 0, counts: BTreeMap::new() }
+        let counts = Counts::default();
+        Oracle { present, kept: None, guard: None, lost_revision: None, time_ms: 0, counts }
     }
 
     /// Follows a batch, and compares the machine after it, which has this `data`.
@@ -46,7 +46,7 @@ impl Oracle {
         self.time_ms = state.applied.time.0;
         self.guard = self.guard.filter(|(until_ms, left)| self.time_ms < *until_ms || *left == 0);
         if self.kept.take_if(|(_, until_ms)| *until_ms <= state.applied.time.0).is_some() {
-            self.count("expired state");
+            self.counts.add("expired state");
         }
         batch.operations.iter().zip(outcomes).for_each(|(operation, first)| self.follow(operation, first));
         let safeguards = Safeguards::read(&*state.rows).expect("memory has no faults");
@@ -71,7 +71,7 @@ impl Oracle {
         match (&operation.act, &first.outcome) {
             (_, Outcome::Host(HostCode::RollingBack)) => {
                 assert!(self.lost_revision.is_some(), "an operation is refused without a rollback");
-                self.count("operation during a rollback");
+                self.counts.add("operation during a rollback");
             }
             (Some(Act::Command(text)), Outcome::Ok(_)) => {
                 self.present.commands += 1;
@@ -86,7 +86,7 @@ impl Oracle {
                     self.roll_back(rollback, answer, first)
                 }
                 (VersionAct::Rollback(rollback), _) => {
-                    self.count("stale rollback");
+                    self.counts.add("stale rollback");
                     // The guard of an upgrade to the same module may have none to return to.
                     self.guard.take_if(|(_, left)| *left == 0 && rollback.module.is_empty());
                 }
@@ -98,7 +98,7 @@ impl Oracle {
     }
 
     fn upgrade(&mut self, upgrade: &Upgrade) {
-        self.count("upgrade");
+        self.counts.add("upgrade");
         self.kept = (upgrade.keep_ms > 0).then(|| (self.present.clone(), self.time_ms + upgrade.keep_ms));
         self.guard =
             (upgrade.guard_ms > 0).then_some((self.time_ms + upgrade.guard_ms, upgrade.guard_crashes));
@@ -109,7 +109,7 @@ impl Oracle {
     fn roll_back(&mut self, rollback: &Rollback, answer: &[u8], first: &OutcomeAt) {
         let guard = self.guard.take();
         if rollback.with_state {
-            self.count("rollback with state");
+            self.counts.add("rollback with state");
             let (kept, _) = self.kept.take().expect("a state is kept");
             let lost = KeptState::decode(answer).expect("the answer of a rollback").commands;
             assert_eq!(lost, self.present.commands - kept.commands, "the lost commands are miscounted");
@@ -117,7 +117,7 @@ impl Oracle {
             return;
         }
         assert!(!rollback.by_guard || matches!(guard, Some((_, 0))), "a guard fires too early");
-        self.count(if rollback.by_guard { "rollback by a guard" } else { "rollback" });
+        self.counts.add(if rollback.by_guard { "rollback by a guard" } else { "rollback" });
         self.present.module = rollback.module().expect("a digest");
     }
 
@@ -131,9 +131,5 @@ impl Oracle {
                 _ => {}
             }
         }
-    }
-
-    fn count(&mut self, name: &'static str) {
-        *self.counts.entry(name).or_default() += 1;
     }
 }
