@@ -12,8 +12,8 @@ use super::replica::registry::Registry;
 use crate::id::NodeId;
 use crate::storage::directory::Directory;
 
-/// The settings, the storage and the parts below the router. Exists only while a node is being built: each
-/// part keeps the handles that it needs, and no others.
+/// The settings, the storage and the parts below the router. No feature holds it: each keeps the handles
+/// that it needs, and no others.
 pub(in crate::node) struct Base {
     pub id: NodeId,
     pub config: Arc<NodeConfig>,

@@ -328,14 +328,14 @@ mod tests {
         let config = NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "a") };
         let node = Node::open(config).await.unwrap();
         let check = || node.checks().into_iter().find(|check| check.name == "tasks").unwrap();
-        node.parts.lifecycle.spawn(async {}).await.unwrap();
-        let cancelled = node.parts.lifecycle.spawn(tokio::time::sleep(Duration::from_secs(3_600)));
+        node.parts.base.lifecycle.spawn(async {}).await.unwrap();
+        let cancelled = node.parts.base.lifecycle.spawn(tokio::time::sleep(Duration::from_secs(3_600)));
         cancelled.abort();
         cancelled.await.unwrap_err();
         assert_eq!((check().fails, &*check().problem), (false, ""));
 
-        node.parts.lifecycle.spawn(faulty_task()).await.unwrap_err();
-        let context = node.parts.context.clone();
+        node.parts.base.lifecycle.spawn(faulty_task()).await.unwrap_err();
+        let context = node.parts.base.context.clone();
         PeriodicThread::start("faulty thread", context, |_| panic!("with a secret")).unwrap().stop();
         let HealthCheck { fails, problem, .. } = check();
         assert!(fails && problem.contains("(faulty thread, node::health::tests::faulty_task)"), "{problem}");

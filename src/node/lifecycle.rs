@@ -82,11 +82,6 @@ impl Lifecycle {
         Ok(())
     }
 
-    /// Sets whether this node is creating the first machine of its cluster.
-    pub fn set_creating_first_machine(&self, is_creating: bool) {
-        self.creating_first_machine.send_replace(is_creating);
-    }
-
     /// Waits until the start is complete, or the node has failed.
     pub async fn started(&self) {
         let started = async {
@@ -108,10 +103,7 @@ impl Lifecycle {
 
     /// Fails if the node has stopped serving because this computer failed.
     pub fn check_alive(&self) -> Result<(), Error> {
-        match self.context.failure() {
-            None => Ok(()),
-            Some(fault) => Err(Error::Fault(fault)),
-        }
+        self.context.failure().map_or(Ok(()), |fault| Err(Error::Fault(fault)))
     }
 
     /// Waits until the node has stopped serving because this computer failed, and returns the fault.
@@ -131,16 +123,6 @@ impl Lifecycle {
             self.context.fail(fault);
         }
         why
-    }
-
-    /// Whether the node is about to stop.
-    pub fn is_leaving(&self) -> bool {
-        self.request_tracker.is_leaving()
-    }
-
-    /// Waits until the node is about to stop.
-    pub async fn draining_started(&self) {
-        self.request_tracker.draining_started().await;
     }
 
     /// Refuses new requests from now on, with an error that says that they were not applied.

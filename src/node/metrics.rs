@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use prometheus_client::encoding::{EncodeLabelSet, text};
+use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -193,14 +193,8 @@ struct Standing {
     asleep: Gauge,
     halted: Gauge,
     unapplied: Gauge,
-    disk_bytes: Family<Part, Gauge>,
+    disk_bytes: Family<Label, Gauge>,
     disk_free_bytes: Gauge,
-}
-
-/// A part of the data directory.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Part {
-    part: &'static str,
 }
 
 impl Standing {
@@ -238,7 +232,7 @@ impl Standing {
             ("modules", disk.modules_bytes),
         ];
         for (part, bytes) in parts {
-            self.disk_bytes.get_or_create(&Part { part }).set(bytes as i64);
+            self.disk_bytes.get_or_create(&[("part", part.to_owned())]).set(bytes as i64);
         }
     }
 }
@@ -246,26 +240,20 @@ impl Standing {
 /// The connections to other nodes, as of the last scrape.
 #[derive(Default)]
 struct Links {
-    connected: Family<Peer, Gauge>,
-    queued_bytes: Family<Peer, Gauge>,
+    connected: Family<Label, Gauge>,
+    queued_bytes: Family<Label, Gauge>,
     /// The largest number of entries that a replica on the other node lacks, of the groups led here.
-    behind: Family<Peer, Gauge>,
-    sent_bytes: Family<Peer, Counter>,
-    received_bytes: Family<Peer, Counter>,
-    messages_dropped: Family<Peer, Counter>,
+    behind: Family<Label, Gauge>,
+    sent_bytes: Family<Label, Counter>,
+    received_bytes: Family<Label, Counter>,
+    messages_dropped: Family<Label, Counter>,
     snapshots_sent_bytes: Counter,
     snapshots_received_bytes: Counter,
 }
 
-/// The label for another node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Peer {
-    peer: u64,
-}
-
 impl Links {
     fn register(&self, registry: &mut Registry) {
-        let mut gauges = |name: &str, help: &str, family: &Family<Peer, Gauge>| {
+        let mut gauges = |name: &str, help: &str, family: &Family<Label, Gauge>| {
             registry.register(name, help, family.clone());
         };
         gauges("peer_connected", "Whether a node is connected and not silent", &self.connected);
@@ -275,7 +263,7 @@ impl Links {
             "The largest number of entries that a replica on a node lacks",
             &self.behind,
         );
-        let mut counters = |name: &str, help: &str, family: &Family<Peer, Counter>| {
+        let mut counters = |name: &str, help: &str, family: &Family<Label, Counter>| {
             registry.register(name, help, family.clone());
         };
         counters("peer_sent_bytes", "Bytes sent to a node", &self.sent_bytes);
@@ -294,10 +282,10 @@ impl Links {
         self.received_bytes.clear();
         self.messages_dropped.clear();
         for behind in &report.behind {
-            self.behind.get_or_create(&Peer { peer: behind.node }).set(behind.entries as i64);
+            self.behind.get_or_create(&[("peer", behind.node.to_string())]).set(behind.entries as i64);
         }
         for link in &counters.peers {
-            let peer = Peer { peer: link.node.0 };
+            let peer = [("peer", link.node.to_string())];
             self.connected.get_or_create(&peer).set(i64::from(link.connected && !link.silent));
             self.queued_bytes.get_or_create(&peer).set(link.queued_bytes as i64);
             set_counter(&self.sent_bytes.get_or_create(&peer), link.bytes_sent);

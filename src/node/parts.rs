@@ -12,24 +12,17 @@ use super::cluster::ClusterMembership;
 use super::cluster::reconcile::Reconciler;
 use super::cluster::replication_controller::ReplicationController;
 use super::commands::Commands;
-use super::config::NodeConfig;
 use super::consistency::ConsistencyChecker;
 use super::delivery::Deliveries;
 use super::health::Health;
 use super::leases::Leases;
-use super::lifecycle::Lifecycle;
-use super::local_catalog::LocalCatalog;
 use super::machines::Machines;
-use super::module_cache::ModuleCache;
 use super::modules::Modules;
 use super::outboxes::Outboxes;
 use super::outboxes::destinations::Destinations;
-use super::peers::Peers;
 use super::rehearsals::Rehearsals;
 use super::replays::Replays;
-use super::replica::context::NodeContext;
 use super::replica::open::StartupState;
-use super::replica::registry::Registry;
 use super::report::Reports;
 use super::router::Router;
 use super::safeguards::SafeguardTasks;
@@ -41,21 +34,11 @@ use super::users::Users;
 use super::versions::Versions;
 use super::watches::WatchServer;
 use crate::error::Error;
-use crate::id::NodeId;
-use crate::storage::directory::Directory;
 use crate::thread_safe::thread_safe;
 
 /// The parts of a running node, from the bottom up. All clones of a [`Node`](super::Node) share them.
 pub(in crate::node) struct NodeParts {
-    pub id: NodeId,
-    pub config: Arc<NodeConfig>,
-    pub directory: Arc<Directory>,
-    pub context: Arc<NodeContext>,
-    pub registry: Arc<Registry>,
-    pub module_cache: Arc<ModuleCache>,
-    pub catalog: Arc<LocalCatalog>,
-    pub lifecycle: Arc<Lifecycle>,
-    pub peers: Arc<Peers>,
+    pub base: Base,
     pub router: Arc<Router>,
     pub modules: Arc<Modules>,
     pub commands: Arc<Commands>,
@@ -85,10 +68,9 @@ pub(in crate::node) struct NodeParts {
     pub startup_task: Mutex<Option<JoinHandle<Result<(), Error>>>>,
 }
 
-thread_safe!(NodeParts: id, config, directory, context, registry, module_cache, catalog, lifecycle, peers,
-    router, modules, commands, machines, leases, deliveries, watches, consistency, snapshot_transfers,
-    disk_upkeep, health, reports, users, outboxes, destinations, membership, reconciler, controller, backups,
-    safeguards, threads, versions, replays, rehearsals, balancer, startup_task);
+thread_safe!(NodeParts: base, router, modules, commands, machines, leases, deliveries, watches, consistency,
+    snapshot_transfers, disk_upkeep, health, reports, users, outboxes, destinations, membership, reconciler,
+    controller, backups, safeguards, threads, versions, replays, rehearsals, balancer, startup_task);
 
 impl NodeParts {
     /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
@@ -97,60 +79,39 @@ impl NodeParts {
         let modules = Arc::new(Modules::new(&base, &router));
         let commands = Arc::new(Commands::new(&base, &router));
         let machines = Arc::new(Machines::new(&base, &router, &modules));
-        let safeguards = Arc::new(SafeguardTasks::new(&base, &router, &modules, &machines));
         let leases = Arc::new(Leases::new(&base, &router));
-        let deliveries = Arc::new(Deliveries::new(&base, &router));
-        let watches = Arc::new(WatchServer::new(&base, &router, &modules, &commands));
-        let consistency = Arc::new(ConsistencyChecker::new(&base, &router, &modules));
-        let snapshot_transfers = Arc::new(SnapshotTransfers::new(&base, &router));
-        let disk_upkeep = Arc::new(DiskUpkeep::new(&base, &router, &commands));
         let health = Arc::new(Health::new(&base));
         let reports = Arc::new(Reports::new(&base, &router, &health));
         let users = Arc::new(Users::new(&base, &router, &reports));
-        let versions = Arc::new(Versions::new(&base, &router, &modules, &machines));
-        let rehearsals = Arc::new(Rehearsals::new(&base, &router, &modules));
-        let outboxes = Arc::new(Outboxes::new(&base, &router));
-        let replays = Replays::new(&base, &router, &modules);
-        let destinations = Arc::new(Destinations::new(&base, &router, &reports));
         let membership = Arc::new(ClusterMembership::new(&base, &router));
         let reconciler = Arc::new(Reconciler::new(&base, &router, &modules, removal, found));
-        let controller = Arc::new(ReplicationController::new(&base, &router, &machines, &membership));
-        let backups =
-            Arc::new(Backups::new(&base, &router, &modules, &machines, &leases, &users, &reconciler));
+        let backups = Backups::new(&base, &router, &modules, &machines, &leases, &users, &reconciler);
         NodeParts {
+            safeguards: Arc::new(SafeguardTasks::new(&base, &router, &modules, &machines)),
+            deliveries: Arc::new(Deliveries::new(&base, &router)),
+            watches: Arc::new(WatchServer::new(&base, &router, &modules, &commands)),
+            consistency: Arc::new(ConsistencyChecker::new(&base, &router, &modules)),
+            snapshot_transfers: Arc::new(SnapshotTransfers::new(&base, &router)),
+            disk_upkeep: Arc::new(DiskUpkeep::new(&base, &router, &commands)),
+            versions: Arc::new(Versions::new(&base, &router, &modules, &machines)),
+            rehearsals: Arc::new(Rehearsals::new(&base, &router, &modules)),
+            outboxes: Arc::new(Outboxes::new(&base, &router)),
+            replays: Replays::new(&base, &router, &modules),
+            destinations: Arc::new(Destinations::new(&base, &router, &reports)),
+            controller: Arc::new(ReplicationController::new(&base, &router, &machines, &membership)),
+            backups: Arc::new(backups),
             balancer: Arc::new(Balancer::new(&base, &router)),
-            id: base.id,
-            config: base.config,
-            directory: base.directory,
-            context: base.context,
-            registry: base.registry,
-            module_cache: base.module_cache,
-            catalog: base.catalog,
-            lifecycle: base.lifecycle,
-            peers: base.peers,
+            base,
             router,
             modules,
             commands,
             machines,
-            safeguards,
             leases,
-            deliveries,
-            watches,
-            consistency,
-            snapshot_transfers,
-            disk_upkeep,
             health,
             reports,
             users,
-            versions,
-            rehearsals,
-            outboxes,
-            replays,
-            destinations,
             membership,
             reconciler,
-            controller,
-            backups,
             threads: Mutex::new(Some(threads)),
             startup_task: Mutex::default(),
         }

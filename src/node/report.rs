@@ -313,28 +313,10 @@ fn size(directory: &Path) -> u64 {
 mod tests {
     use super::*;
     use crate::catalog::{MachineRecord, NodeRecord, ReplicaRecord};
-    use crate::id::Term;
-    use crate::raft::RoleChange;
-    use crate::storage::entry::Membership;
+    use crate::node::cluster::plan::tests::status;
 
     fn leads(group: GroupId, last: u64, matched: &[(u64, u64)]) -> (GroupId, GroupStatus) {
-        let standing =
-            RoleChange { group, term: Term(1), role: Role::Leader, leader: None, sole_voter: false };
-        let status = GroupStatus {
-            replica: ReplicaId(1),
-            standing,
-            serving: true,
-            start: Index(0),
-            last: Index(last),
-            committed: Index(last),
-            applied: Index(last),
-            membership: Membership::default(),
-            held_bytes: 0,
-            cache_bytes: 0,
-            awake: true,
-            matched: matched.iter().map(|(replica, index)| (ReplicaId(*replica), Index(*index))).collect(),
-        };
-        (group, status)
+        (group, GroupStatus { last: Index(last), ..status(&[], &[], matched) })
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! steps of a rollback of the state, and the deletion of a state that is no longer kept.
 //!
 //! The machine decides whether a step has an effect, so one that is late or repeated does no harm. A task
-//! that ends early is started again by `upkeep::version_steps`.
+//! that ends early is started again by `upkeep::deadlines`.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -1,6 +1,5 @@
 //! Starts a node: opens its databases, starts its threads and connects them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -31,20 +30,18 @@ use super::replica::registry::Registry;
 use super::replica::sweep::Activity;
 use super::replica::workers::{Pool, Workers};
 use super::threads::Threads;
-use super::upkeep::checkpoint::{self, CheckpointSettings};
 use super::upkeep::machine_gc::Removal;
-use super::upkeep::{disk_space, resident_snapshots};
+use super::upkeep::{checkpoint, disk_space, resident_snapshots};
 use crate::catalog::Catalog;
 use crate::channel;
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::raft::{Input, MultiRaftConfig};
 use crate::storage::directory::Directory;
-use crate::storage::entry::GroupLog;
 use crate::storage::log::{LogDb, LogThread};
 use crate::storage::modules::Modules;
 use crate::storage::snapshot::Snapshots;
-use crate::storage::state::{self, StateDb};
+use crate::storage::state::StateDb;
 use crate::time::{self, Clock};
 use crate::wasm::Engine;
 use crate::watch::Budget;
@@ -60,7 +57,11 @@ pub(super) struct StartedNode {
 /// Opens the databases of the data directory and starts the threads. Blocks.
 pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
     let Joined { directory, net } = joined;
-    let ((log_db, logs), (state, opened)) = open_databases(&config, &directory)?;
+    let (log_db, logs) = LogDb::open(&directory.log())?;
+    let (state, opened) = StateDb::open(&directory.state(), config.state_sizes())?;
+    // Each database keeps the directory locked for as long as it is in use.
+    log_db.hold(directory.hold());
+    state.hold(directory.hold());
     let snapshots = Snapshots::open(&directory.snapshots())?;
     let module_cache = Arc::new(open_module_cache(&config, &directory)?);
     let mut found = StartupState::of(logs, opened, &state, &snapshots)?;
@@ -125,21 +126,19 @@ fn start_threads(
     [ready, heavy]: [channel::Receiver<Option<Arc<Replica>>>; 2],
     log: LogThread,
 ) -> Result<(Threads, Arc<Removal>), Fault> {
-    let raft_loop = context.raft_loop.clone();
-    let raft_thread = raft_loop.start(raft_config(config, directory), context.clock, context.clone())?;
+    let raft_thread =
+        context.raft_loop.start(raft_config(config, directory), context.clock, context.clone())?;
     let workers = Workers::start(config.apply_workers, Pool::Normal, ready, context.clone())?;
     let heavy_workers = Workers::start(config.apply_workers, Pool::LowPriority, heavy, context.clone())?;
-    let checkpointer = checkpoint::start(checkpoint_settings(config), context.clone(), registry.clone())?;
+    let checkpointer = checkpoint::start(config, context.clone(), registry.clone())?;
     let snapshotter =
         resident_snapshots::start(config.resident_snapshot_entries, context.clone(), registry.clone())?;
     let (removal, removing) = Removal::start(context.clone())?;
     let threads = Threads {
         disk_monitor: disk_space::start_monitor(config, context.clone())?,
         reclaimer: disk_space::start_reclaimer(context.clone())?,
-        state: context.state.clone(),
         snapshotter,
         checkpointer,
-        raft_loop,
         raft_thread,
         context: context.clone(),
         heavy_workers,
@@ -148,18 +147,6 @@ fn start_threads(
         log,
     };
     Ok((threads, removal))
-}
-
-type Databases = ((LogDb, BTreeMap<GroupId, GroupLog>), (StateDb, state::Opened));
-
-/// Opens both databases and reads their contents. Each keeps the directory locked for as long as it is in
-/// use.
-fn open_databases(config: &NodeConfig, directory: &Directory) -> Result<Databases, Error> {
-    let log = LogDb::open(&directory.log())?;
-    let state = StateDb::open(&directory.state(), config.state_sizes())?;
-    log.0.hold(directory.hold());
-    state.0.hold(directory.hold());
-    Ok((log, state))
 }
 
 fn open_module_cache(config: &NodeConfig, directory: &Directory) -> Result<ModuleCache, Error> {
@@ -200,8 +187,4 @@ fn start_log(
     };
     let on_failure = move |fault: Fault| record_failure(&failure, &stop, fault);
     LogThread::start(log, on_done, on_failure)
-}
-
-fn checkpoint_settings(config: &NodeConfig) -> CheckpointSettings {
-    CheckpointSettings { flush_bytes: config.flush_bytes, flush_interval_ms: config.flush_interval_ms }
 }

@@ -4,25 +4,20 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use super::replica::context::NodeContext;
-use super::replica::raft_loop::RaftHandle;
 use super::replica::workers::Workers;
 use super::upkeep::periodic::PeriodicThread;
 use crate::storage::log::LogThread;
-use crate::storage::state::StateDb;
 
 /// The threads of a node, in the order in which they are stopped.
 pub struct Threads {
     pub disk_monitor: PeriodicThread,
     pub snapshotter: PeriodicThread,
     pub checkpointer: PeriodicThread,
-    pub raft_loop: RaftHandle,
     pub raft_thread: JoinHandle<()>,
     pub context: Arc<NodeContext>,
     pub heavy_workers: Workers,
     pub workers: Workers,
     pub removal: PeriodicThread,
-    /// The state database, whose compactions the reclaimer may be waiting for.
-    pub state: Arc<StateDb>,
     pub reclaimer: PeriodicThread,
     pub log: LogThread,
 }
@@ -34,22 +29,19 @@ impl Threads {
         self.disk_monitor.stop();
         self.snapshotter.stop();
         self.checkpointer.stop();
-        self.raft_loop.end();
-        join("raft", self.raft_thread);
+        self.context.raft_loop.end();
+        if self.raft_thread.join().is_err() {
+            tracing::error!(name = "raft", "a thread of the node panicked");
+        }
         self.context.fairness.end();
         self.heavy_workers.stop();
         self.workers.stop();
         self.removal.stop();
-        self.state.end_compactions();
+        // The reclaimer may be waiting for compactions.
+        self.context.state.end_compactions();
         self.reclaimer.stop();
         if let Err(fault) = self.log.stop() {
             tracing::error!(%fault, "could not close the log; the next start reads what was synced");
         }
-    }
-}
-
-fn join(name: &str, thread: JoinHandle<()>) {
-    if thread.join().is_err() {
-        tracing::error!(name, "a thread of the node panicked");
     }
 }

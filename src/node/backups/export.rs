@@ -18,11 +18,12 @@ use crate::backup::messages::{
 use crate::backup::rows::{self, END_OF_ROWS};
 use crate::backup::{ExportStep, PIECE_BYTES};
 use crate::error::{Error, Fault};
-use crate::id::{Digest, GroupId, Index};
+use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
 use crate::machine::view::Table;
 use crate::node::background;
 use crate::node::replica::machine::{Machine, QueryExecutor};
+use crate::node::rpc::digest_of;
 use crate::node::types::Consistency;
 use crate::node::upkeep::resident_snapshots;
 
@@ -139,9 +140,7 @@ impl Backups {
     }
 
     async fn export_module(&self, digest: &[u8]) -> Result<StepResponse, Error> {
-        let digest =
-            digest.try_into().map(Digest).map_err(|_| Error::Invalid("a digest has 32 bytes".into()))?;
-        let cache = self.module_cache.clone();
+        let (digest, cache) = (digest_of(digest)?, self.module_cache.clone());
         if !cache.has(digest) {
             self.modules.fetch_module(digest, &self.peers.other_nodes()).await?;
         }

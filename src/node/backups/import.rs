@@ -147,7 +147,7 @@ impl Backups {
         self: Arc<Self>,
         requester: Requester,
         request: RestoreMachine,
-        data: PieceReader,
+        mut data: PieceReader,
     ) -> Result<StepResponse, Error> {
         let saved = request.machine.unwrap_or_default();
         let (applied_state, former) =
@@ -172,10 +172,8 @@ impl Backups {
             restoring: true,
             ..former
         };
-        let record = MachineRecord::decode(
-            self.router.change_catalog(&requester, Change::CreateMachine(record)).await?,
-        )
-        .map_err(malformed)?;
+        let answer = self.router.change_catalog(&requester, Change::CreateMachine(record)).await?;
+        let record = MachineRecord::decode(answer).map_err(malformed)?;
         let (backups, group, replica) =
             (self.clone(), record.group(), record.replica_on(self.id).unwrap_or_default());
         let header = Header {
@@ -187,7 +185,6 @@ impl Backups {
             engine: String::new(),
         };
         let install = move || {
-            let mut data = data;
             backups.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
             let mut log = receive_log(applied_state.index, &mut data)?;
             backups.install_state(&header)?;

@@ -167,12 +167,8 @@ impl Recovery {
             snapshot.put(table, key, value)?;
         }
         snapshot.finish()?;
-        Ok(take_over(
-            group,
-            &mut GroupLog { start: (index, term), entries: Vec::new(), ..log },
-            FOUNDER,
-            None,
-        ))
+        let mut emptied = GroupLog { start: (index, term), entries: Vec::new(), ..log };
+        Ok(take_over(group, &mut emptied, FOUNDER, None))
     }
 }
 

@@ -106,7 +106,7 @@ impl Balancer {
         // A shutdown waits for the measurement, which holds the databases open.
         let _inside = self.lifecycle.enter()?;
         self.lifecycle.ready()?;
-        if self.lifecycle.is_leaving() {
+        if self.lifecycle.request_tracker.is_leaving() {
             return Err(Error::Unavailable("the node is stopping".into()));
         }
         let balancer = self.clone();

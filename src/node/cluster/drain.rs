@@ -39,9 +39,8 @@ impl ClusterMembership {
             for _ in 0..TRIES {
                 let led = stream::iter(self.router.led_replicas());
                 let led = led.map(|replica| self.hand_over(replica, &failed));
-                let handed =
-                    led.buffer_unordered(AT_A_TIME).fold(Handed::Nothing, async |all, one| all.max(one));
-                if handed.await == Handed::Nothing {
+                let handed = led.buffer_unordered(AT_A_TIME).fold(false, async |any, one| any || one);
+                if !handed.await {
                     return;
                 }
                 tokio::time::sleep(REST).await;
@@ -54,29 +53,25 @@ impl ClusterMembership {
     }
 
     /// Transfers one leadership. Commands wait meanwhile, so a replica that has `failed` to take over is
-    /// tried again only if there is no other.
-    async fn hand_over(
-        &self,
-        replica: Arc<Replica>,
-        failed: &Mutex<HashSet<(GroupId, ReplicaId)>>,
-    ) -> Handed {
+    /// tried again only if there is no other. Returns whether the group had a replica to take over.
+    async fn hand_over(&self, replica: Arc<Replica>, failed: &Mutex<HashSet<(GroupId, ReplicaId)>>) -> bool {
         let group = replica.group;
-        let Some(status) = self.router.group_status(group).await else { return Handed::Nothing };
+        let Some(status) = self.router.group_status(group).await else { return false };
         if status.standing.role != Role::Leader {
-            return Handed::Nothing;
+            return false;
         }
         let (tried, untried): (Vec<_>, Vec<_>) = (self.reachable_replicas(group).into_iter())
             .partition(|other| failed.lock().contains(&(group, other.replica)));
         let Some(to) = plan::successor(&untried, &status).or_else(|| plan::successor(&tried, &status)) else {
             tracing::debug!(%group, "no other replica can lead the group now");
-            return Handed::Nothing;
+            return false;
         };
         if let Err(why) = self.router.transfer_here(group, to).await {
             tracing::info!(%group, %to, %why, "cannot transfer the group's leadership");
             failed.lock().insert((group, to));
         }
         // Check the group again in any case: the new leader may be about to stop too.
-        Handed::Something
+        true
     }
 
     /// The replicas of a group on other nodes that can be reached.
@@ -94,13 +89,4 @@ impl ClusterMembership {
         let reachable = replicas.into_iter().filter(|(node, _)| heard.contains(node));
         reachable.map(|(_, replica)| Wanted { replica, voter: true }).collect()
     }
-}
-
-/// Whether a round has transferred any leadership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Handed {
-    /// There was nothing to transfer, or no replica to take over.
-    Nothing,
-    /// At least one group had a replica to take over.
-    Something,
 }

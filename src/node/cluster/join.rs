@@ -48,13 +48,9 @@ pub async fn enter(config: &NodeConfig, peer_handler: Arc<dyn PeerHandler>) -> R
     }
     let identity =
         directory.identity().cloned().ok_or_else(|| Fault::new("the data directory has no identity"))?;
-    let record_start = move || {
-        let age = directory.begin_run(time::seed());
-        (directory, age)
-    };
-    let recorded = background::blocking("recording the start in the data directory", record_start).await;
-    let (directory, age) = recorded?;
-    let (mut directory, age) = (directory, age?);
+    let record_start = move || directory.begin_run(time::seed()).map(|age| (directory, age));
+    let (mut directory, age) =
+        background::blocking("recording the start in the data directory", record_start).await??;
     let net = match &config.peer {
         Some(peer) => {
             let listen = NetConfig {

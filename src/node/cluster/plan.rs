@@ -13,7 +13,6 @@ const CAUGHT_UP_ENTRIES: u64 = 100;
 /// A replica as the catalog wants it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// Its id.
     pub replica: ReplicaId,
     /// Whether it should vote.
     pub voter: bool,
@@ -116,14 +115,14 @@ fn matched(status: &GroupStatus, replica: ReplicaId) -> Option<Index> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(in crate::node) mod tests {
     use super::*;
     use crate::id::{GroupId, Term};
     use crate::raft::{Role, RoleChange};
     use crate::storage::entry::Membership;
 
     /// Replica 1 leads and has 1,000 entries.
-    fn status(voters: &[u64], learners: &[u64], matched: &[(u64, u64)]) -> GroupStatus {
+    pub(in crate::node) fn status(voters: &[u64], learners: &[u64], matched: &[(u64, u64)]) -> GroupStatus {
         let standing = RoleChange {
             group: GroupId(1),
             term: Term(1),

@@ -234,13 +234,8 @@ impl Reconciler {
             }
             let (record, open) = (record.clone(), machine.open.clone());
             let (module, world) = (record.module()?, machine.world);
-            self.registry.insert(Arc::new(Machine {
-                record,
-                module,
-                world,
-                open,
-                last_leader: Mutex::default(),
-            }));
+            let changed = Machine { record, module, world, open, last_leader: Mutex::default() };
+            self.registry.insert(Arc::new(changed));
         }
         Ok(())
     }

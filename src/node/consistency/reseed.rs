@@ -55,8 +55,7 @@ impl ConsistencyChecker {
         let record = self.router.find(name).await?.record.clone();
         let target = self.catalog.member(node)?.node();
         if record.replica_on(target).is_none() {
-            let catalog = self.catalog.load();
-            let called = |node: NodeId| catalog.nodes.get(&node).map_or(node.to_string(), |n| n.name.clone());
+            let called = |node| self.catalog.node_name(node);
             let nodes: Vec<String> = record.replicas.iter().map(|r| called(r.node())).collect();
             return Err(Error::FailedPrecondition(format!(
                 "the node {:?} has no replica of {name:?}; its replicas are on {}",

@@ -91,12 +91,8 @@ impl Deliveries {
     pub async fn serve(self: Arc<Self>, group: GroupId, term: Term) {
         self.lifecycle.started().await;
         // A replica may apply its first entries before the registry has its machine.
-        while self
-            .catalog
-            .load()
-            .machine_of(group)
-            .is_some_and(|record| record.replica_on(self.router.id()).is_some())
-        {
+        let is_here = |record: &MachineRecord| record.replica_on(self.router.id()).is_some();
+        while self.catalog.load().machine_of(group).is_some_and(is_here) {
             if let Some(machine) = self.registry.by_group(group)
                 && let Some(replica) = machine.replica().cloned()
             {

@@ -9,8 +9,8 @@ use crate::node::replica::background_tasks::BackgroundTask;
 
 /// Runs background tasks until the node stops. Keeps the parts, and so the node's threads, alive until then.
 pub(in crate::node) async fn run(parts: Arc<NodeParts>, mut queue: mpsc::UnboundedReceiver<BackgroundTask>) {
-    let NodeParts { lifecycle, modules, snapshot_transfers, consistency, deliveries, safeguards, .. } =
-        &*parts;
+    let NodeParts { base, modules, snapshot_transfers, consistency, deliveries, safeguards, .. } = &*parts;
+    let lifecycle = &base.lifecycle;
     let mut stopping = lifecycle.stopping.subscribe();
     loop {
         let task = tokio::select! {

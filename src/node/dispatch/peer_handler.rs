@@ -8,8 +8,7 @@ use futures_util::future::BoxFuture;
 use crate::backup::step;
 use crate::catalog::removed;
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, ReplicaId, Revision};
-use crate::machine::batch::Operation;
+use crate::id::{ClusterVersion, GroupId, Index, NodeId, ReplicaId, Revision};
 use crate::machine::outcome::Outcome;
 use crate::net::{AdmissionError, BulkSource, DataAge, FileId, HandshakeRefusal, PeerHandler};
 use crate::node::cluster::rollback_guard::KnownCounters;
@@ -19,7 +18,9 @@ use crate::node::parts::NodeParts;
 use crate::node::replica::machine::Machine;
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::requester::Requester;
-use crate::node::rpc::{LogPosition, Propose, RpcMethod, RpcResult, SnapshotRequest, Transfer, encode_reply};
+use crate::node::rpc::{
+    LogPosition, Propose, RpcMethod, RpcResult, SnapshotRequest, Transfer, digest_of, encode_reply,
+};
 use crate::node::types::Applied;
 use crate::raft::{Input, PeerMessage};
 
@@ -46,7 +47,7 @@ impl PeerHandler for NodePeerHandler {
     fn messages(&self, from: NodeId, messages: Vec<(GroupId, PeerMessage)>) {
         let Some(node) = self.node() else { return };
         let input = |(group, message)| RaftRequest::Input(Input::Message { from, group, message });
-        node.context.raft_loop.send_all(messages.into_iter().map(input));
+        node.base.context.raft_loop.send_all(messages.into_iter().map(input));
     }
 
     fn ask(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes> {
@@ -63,13 +64,13 @@ impl PeerHandler for NodePeerHandler {
 
     fn task_died(&self, name: &str) {
         if let Some(own) = self.node() {
-            own.context.metrics.health.dead_tasks.record(name);
+            own.base.context.metrics.health.dead_tasks.record(name);
         }
     }
 
     fn silent(&self, node: NodeId) {
         if let Some(own) = self.node() {
-            own.context.raft_loop.send(RaftRequest::Input(Input::NodeSilent(node)));
+            own.base.context.raft_loop.send(RaftRequest::Input(Input::NodeSilent(node)));
         }
     }
 
@@ -77,7 +78,7 @@ impl PeerHandler for NodePeerHandler {
         // Until the node is open, it does not know which nodes may connect.
         let own =
             self.node().ok_or_else(|| AdmissionError::ForNow("the node is starting or stopping".into()))?;
-        let catalog = own.catalog.load();
+        let catalog = own.base.catalog.load();
         if catalog.removed.contains(&node) {
             self.ages.forget(node);
             return Err(AdmissionError::ForGood(removed(node)));
@@ -87,19 +88,19 @@ impl PeerHandler for NodePeerHandler {
 
     fn check_version(&self, node: NodeId, newest: ClusterVersion) -> Result<(), AdmissionError> {
         let Some(own) = self.node() else { return Ok(()) };
-        check_supported(own.catalog.load().version(), newest, &format!("node {node}"))
+        check_supported(own.base.catalog.load().version(), newest, &format!("node {node}"))
             .map_err(AdmissionError::ForGood)
     }
 
     fn announced(&self, node: NodeId, address: &str) {
-        if let Some(net) = self.node().and_then(|own| own.context.net.clone()) {
+        if let Some(net) = self.node().and_then(|own| own.base.context.net.clone()) {
             net.relocate(node, address.to_owned());
         }
     }
 
     fn turned_away(&self, by: NodeId, refusal: HandshakeRefusal) {
         match (refusal, self.node()) {
-            (HandshakeRefusal::Removed(why), Some(own)) => own.context.fail(Fault::new(why)),
+            (HandshakeRefusal::Removed(why), Some(own)) => own.base.context.fail(Fault::new(why)),
             (HandshakeRefusal::Busy(why), _) => {
                 tracing::info!(node = %by, why, "another node is not ready for connections yet")
             }
@@ -113,9 +114,9 @@ impl PeerHandler for NodePeerHandler {
         let starting = || Error::Unavailable("the node is starting".into());
         let node = self.node().ok_or_else(starting)?;
         match name {
-            FileId::Module(digest) => Ok(node.module_cache.bytes(digest)?.into()),
+            FileId::Module(digest) => Ok(node.base.module_cache.bytes(digest)?.into()),
             FileId::Snapshot { group, index } => {
-                Ok(node.context.snapshots.open_outgoing(group, index)?.into())
+                Ok(node.base.context.snapshots.open_outgoing(group, index)?.into())
             }
         }
     }
@@ -123,10 +124,11 @@ impl PeerHandler for NodePeerHandler {
 
 impl NodeParts {
     /// Proposes an operation that another node has forwarded.
-    async fn propose_for_other(&self, group: GroupId, operation: Operation) -> Result<RpcResult, Error> {
+    async fn propose_for_other(&self, propose: Propose) -> Result<RpcResult, Error> {
+        let (group, operation) = (GroupId(propose.group), propose.operation);
         let halted =
             |machine: Arc<Machine>| machine.replica().is_some_and(|replica| replica.halted().is_some());
-        if self.registry.by_group(group).is_some_and(halted) {
+        if self.base.registry.by_group(group).is_some_and(halted) {
             return Err(Error::NotLeader { leader: None });
         }
         match self.router.propose_here(group, &operation).await {
@@ -142,31 +144,31 @@ impl NodeParts {
     }
 
     fn take_disk_alarm(&self, from: NodeId, level: i32) -> RpcResult {
-        let (context, level) = (&self.context, DiskLevel::try_from(level).unwrap_or(DiskLevel::Critical));
+        let (context, level) =
+            (&self.base.context, DiskLevel::try_from(level).unwrap_or(DiskLevel::Critical));
         context.disks.raise(from, level, context.clock.now().monotonic_ms);
         RpcResult::Done(())
     }
 
     /// Handles the request of another node.
     async fn answer(&self, from: NodeId, question: RpcMethod) -> Result<RpcResult, Error> {
-        self.lifecycle.check_alive()?;
+        let lifecycle = &self.base.lifecycle;
+        lifecycle.check_alive()?;
         // Not counted as in flight: a node that stops does not wait for a compilation.
         let _inside = match question {
             RpcMethod::CompileModule(_) => None,
             // Not done here, but another node may do it.
-            _ => Some(self.lifecycle.request_tracker.enter().map_err(|_| Error::NotLeader { leader: None })?),
+            _ => Some(lifecycle.request_tracker.enter().map_err(|_| Error::NotLeader { leader: None })?),
         };
         match question {
-            RpcMethod::Propose(Propose { group, operation }) => {
-                self.propose_for_other(GroupId(group), operation).await
-            }
+            RpcMethod::Propose(propose) => self.propose_for_other(propose).await,
             RpcMethod::Query(query) => {
                 let consistency = query.consistency();
                 let requester = Requester::user(query.user.into());
                 let answer = self.commands.query_here(&requester, &query.machine, query.request, consistency);
                 Ok(answer.await?.into())
             }
-            RpcMethod::TakeModule(digest) => self.modules.take_module(from, digest_of(digest)?).await,
+            RpcMethod::TakeModule(digest) => self.modules.take_module(from, digest_of(&digest)?).await,
             RpcMethod::TakeSnapshot(offer) => {
                 self.snapshot_transfers.take_snapshot(from, offer).await.map(RpcResult::Done)
             }
@@ -193,7 +195,7 @@ impl NodeParts {
             RpcMethod::Settings(LogPosition { group, index }) => {
                 Ok(RpcResult::Settings(self.router.settings_here(GroupId(group), Index(index)).await?))
             }
-            RpcMethod::CompileModule(digest) => self.modules.compile_module(from, digest_of(digest)?).await,
+            RpcMethod::CompileModule(digest) => self.modules.compile_module(from, digest_of(&digest)?).await,
             RpcMethod::Export(request) => {
                 Ok(RpcResult::Step(Box::pin(self.backups.export_here(step(request.step)?)).await?.into()))
             }
@@ -222,8 +224,4 @@ impl NodeParts {
 /// The result of a request that returns only an index.
 fn done_at(index: Index) -> RpcResult {
     Applied { index, revision: Revision::default(), outcome: Outcome::Ok(Bytes::new()) }.into()
-}
-
-fn digest_of(bytes: Vec<u8>) -> Result<Digest, Error> {
-    bytes.try_into().map(Digest).map_err(|_| Error::Invalid("a digest has 32 bytes".into()))
 }

@@ -10,16 +10,16 @@ impl Node {
     /// Takes backups until the node stops. Failures show in the log, the metrics and the health checks.
     pub fn schedule_backups(&self, repository: Repository, schedule: Schedule) {
         tracing::info!(location = repository.location(), "backups are scheduled");
-        self.parts.context.metrics.health.backup_interval.set(schedule.every.as_secs() as i64);
-        let (node, mut stopping) = (self.clone(), self.parts.lifecycle.stopping.subscribe());
-        let task = self.parts.lifecycle.spawn_to_end(async move {
+        self.parts.base.context.metrics.health.backup_interval.set(schedule.every.as_secs() as i64);
+        let (node, mut stopping) = (self.clone(), self.parts.base.lifecycle.stopping.subscribe());
+        let task = self.parts.base.lifecycle.spawn_to_end(async move {
             let stop = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
             let report = |event: ScheduleEvent| node.parts.backups.record_backup(event);
             if let Err(why) = schedule.run_until(&node, &repository, node.id().0, &report, stop).await {
                 tracing::warn!(%why, "the backups may lack the last changes before the stop");
             }
         });
-        self.parts.lifecycle.tasks.lock().push(task);
+        self.parts.base.lifecycle.tasks.lock().push(task);
     }
 
     /// Runs a restore into this new node. If it does not succeed, the data directory cannot be served. Leases

@@ -14,17 +14,17 @@ use crate::storage::directory::Directory;
 impl Node {
     /// The cluster's id.
     pub fn cluster(&self) -> u64 {
-        self.parts.peers.cluster()
+        self.parts.base.peers.cluster()
     }
 
     /// The address at which other nodes reach this one, if they do.
     pub fn peer_address(&self) -> Option<String> {
-        self.parts.peers.peer_address()
+        self.parts.base.peers.peer_address()
     }
 
     /// The nodes of the cluster, by name.
     pub fn members(&self) -> Vec<MemberInfo> {
-        self.parts.peers.members()
+        self.parts.base.peers.members()
     }
 
     /// Starts the removal of a node from the cluster: its replicas move to other nodes first.

@@ -191,6 +191,6 @@ impl Node {
 
     /// Passes the requests that this thread makes to Raft together, when the guard is dropped.
     pub(crate) fn batch_requests(&self) -> impl Sized {
-        self.parts.context.raft_loop.defer()
+        self.parts.base.context.raft_loop.defer()
     }
 }

@@ -133,7 +133,7 @@ impl Node {
     /// Whether a machine runs `builtin:kv`, of any release.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn is_kv(&self, machine: &str) -> bool {
-        self.parts.catalog.is_kv(machine)
+        self.parts.base.catalog.is_kv(machine)
     }
 
     /// State of this node's replica of a machine; `None` if it has none.

@@ -24,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::background;
+use super::base::Base;
 use super::cluster::join;
 use super::config::{Join, NodeConfig};
 use super::dispatch::background_tasks;
@@ -150,8 +151,9 @@ impl Node {
         };
         let node = Node { parts: Arc::new(parts), requester: Requester::NONE.clone() };
         node.register_peers(&peer_handler, &foreseen);
-        let running = node.parts.lifecycle.spawn_to_end(background_tasks::run(node.parts.clone(), queue));
-        node.parts.lifecycle.tasks.lock().push(running);
+        let lifecycle = &node.parts.base.lifecycle;
+        let running = lifecycle.spawn_to_end(background_tasks::run(node.parts.clone(), queue));
+        lifecycle.tasks.lock().push(running);
         let taking_up = node.clone();
         *node.parts.startup_task.lock() =
             Some(tokio::spawn(async move { taking_up.start_serving(join).await }));
@@ -170,12 +172,12 @@ impl Node {
 
     /// Fails unless the node serves requests.
     pub fn ready(&self) -> Result<(), Error> {
-        self.parts.lifecycle.ready()
+        self.parts.base.lifecycle.ready()
     }
 
     /// This node's id.
     pub fn id(&self) -> NodeId {
-        self.parts.id
+        self.parts.base.id
     }
 
     /// A handle for requests of this user.
@@ -185,7 +187,7 @@ impl Node {
 
     /// Waits until the node has stopped serving because this computer failed, and returns the fault.
     pub async fn failed(&self) -> Fault {
-        self.parts.lifecycle.failed().await
+        self.parts.base.lifecycle.failed().await
     }
 
     /// Shuts the node down: transfers its leaderships to other nodes, waits for requests in flight, makes a
@@ -214,12 +216,12 @@ impl Node {
         let left = || timeout.saturating_sub(Duration::from_nanos(clock.elapsed_ns()));
         self.hand_over_within(left()).await;
         self.close_door();
-        if self.parts.context.failure().is_none() {
+        if self.parts.base.context.failure().is_none() {
             // For commands that are still running after the timeout, the outcome is unknown.
-            let _ = tokio::time::timeout(left(), self.parts.lifecycle.request_tracker.wait_idle()).await;
+            let _ = tokio::time::timeout(left(), self.parts.base.lifecycle.request_tracker.wait_idle()).await;
         }
         let timeout = left();
-        self.parts.lifecycle.stopping.send_replace(true);
+        self.parts.base.lifecycle.stopping.send_replace(true);
         self.parts.watches.end_watches();
         let stopped = self.stop_all();
         tokio::pin!(stopped);
@@ -229,8 +231,8 @@ impl Node {
                 waited_ms,
                 "shutdown timed out: interrupting guest code; its batch is replayed at the next start"
             );
-            self.parts.context.interrupted.store(true, Ordering::Release);
-            self.parts.module_cache.interrupt();
+            self.parts.base.context.interrupted.store(true, Ordering::Release);
+            self.parts.base.module_cache.interrupt();
             stopped.await;
         }
     }
@@ -251,19 +253,19 @@ impl Node {
     /// Refuses new requests from now on, with an error that says that they were not applied.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn close_door(&self) {
-        self.parts.lifecycle.refuse_requests();
+        self.parts.base.lifecycle.refuse_requests();
     }
 
     /// Whether the node is about to stop.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn is_leaving(&self) -> bool {
-        self.parts.lifecycle.is_leaving()
+        self.parts.base.lifecycle.request_tracker.is_leaving()
     }
 
     /// Waits until the node is about to stop.
     #[cfg_attr(not(internals), doc(hidden))]
     pub async fn draining_started(&self) {
-        self.parts.lifecycle.draining_started().await;
+        self.parts.base.lifecycle.request_tracker.draining_started().await;
     }
 
     #[doc(hidden)]
@@ -274,17 +276,17 @@ impl Node {
 
     /// Sets whether this node is creating the first machine of its cluster. Its start includes that.
     pub(crate) fn set_creating_first_machine(&self, is_creating: bool) {
-        self.parts.lifecycle.set_creating_first_machine(is_creating);
+        self.parts.base.lifecycle.creating_first_machine.send_replace(is_creating);
     }
 
     /// Fails until the node knows all machines that clients may expect.
     pub(crate) fn check_started(&self) -> Result<(), Error> {
-        self.parts.lifecycle.check_started()
+        self.parts.base.lifecycle.check_started()
     }
 
     /// Waits until the start is complete, or the node has failed.
     pub(crate) async fn started(&self) {
-        self.parts.lifecycle.started().await;
+        self.parts.base.lifecycle.started().await;
     }
 
     /// Waits until the replicas here have applied what was committed before this call. Does not wait for one
@@ -295,23 +297,25 @@ impl Node {
 
     /// Wraps a background task, so that a health check fails if it panics.
     pub(crate) fn supervised<F: Future>(&self, task: F) -> impl Future<Output = F::Output> + use<F> {
-        self.parts.lifecycle.supervised(task)
+        self.parts.base.lifecycle.supervised(task)
     }
 
     /// Starts to receive messages of other nodes, and registers their addresses.
     fn register_peers(&self, peer_handler: &NodePeerHandler, foreseen: &Catalog) {
         peer_handler.open(&self.parts);
-        if let (Some(net), Some(identity)) = (&self.parts.context.net, self.parts.directory.identity()) {
+        let Base { context, directory, peers, .. } = &self.parts.base;
+        if let (Some(net), Some(identity)) = (&context.net, directory.identity()) {
             for contact in &identity.contacts {
                 net.locate(NodeId(contact.node), Some(contact.peer_address.clone()));
             }
         }
-        self.parts.peers.locate_nodes(&mut LocatedNodes::default(), foreseen);
+        peers.locate_nodes(&mut LocatedNodes::default(), foreseen);
     }
 
     /// Updates the catalog, opens its machines, and finishes interrupted creations.
     async fn start_serving(&self, join: Option<Join>) -> Result<(), Error> {
-        let NodeParts { context, catalog, lifecycle, peers, router, machines, membership, .. } = &*self.parts;
+        let NodeParts { base, router, machines, membership, .. } = &*self.parts;
+        let Base { context, catalog, lifecycle, peers, .. } = base;
         tokio::select! {
             caught_up = router.catch_up() => caught_up?,
             never = peers.discover(join) => match never {},
@@ -342,7 +346,7 @@ impl Node {
 
     /// Spawns the background tasks of the parts.
     fn spawn_tasks(&self) {
-        let (parts, lifecycle) = (&self.parts, &self.parts.lifecycle);
+        let (parts, lifecycle) = (&self.parts, &self.parts.base.lifecycle);
         let mut tasks = vec![
             lifecycle.spawn(parts.backups.clone().discard_interrupted_restores()),
             lifecycle.spawn_to_end(parts.reconciler.clone().run()),
@@ -351,7 +355,7 @@ impl Node {
             lifecycle.spawn(parts.membership.clone().raise_version()),
             lifecycle.spawn(parts.disk_upkeep.clone().finish_compactions()),
         ];
-        if parts.context.net.is_some() {
+        if parts.base.context.net.is_some() {
             tasks.push(lifecycle.spawn(parts.controller.clone().run()));
             tasks.push(lifecycle.spawn(parts.balancer.clone().run()));
             tasks.push(lifecycle.spawn(parts.reconciler.clone().report_deleted()));
@@ -366,14 +370,14 @@ impl Node {
         if let Some(taking_up) = taking_up {
             taking_up.abort();
         }
-        let tasks = std::mem::take(&mut *self.parts.lifecycle.tasks.lock());
+        let tasks = std::mem::take(&mut *self.parts.base.lifecycle.tasks.lock());
         for task in tasks {
             if let Err(panic) = task.await {
                 tracing::error!(%panic, "a task of the node panicked");
             }
         }
         self.parts.backups.transfers.end_all();
-        if let Some(net) = &self.parts.context.net {
+        if let Some(net) = &self.parts.base.context.net {
             net.shutdown().await;
         }
         let threads = self.parts.threads.lock().take();

@@ -14,14 +14,14 @@ use crate::tls::TlsServer;
 impl Node {
     /// The node's version, uptime, machines and modules.
     pub fn status(&self) -> NodeStatus {
-        let catalog = self.parts.catalog.load();
+        let catalog = self.parts.base.catalog.load();
         NodeStatus {
             node: self.id(),
-            name: self.parts.config.name.clone(),
+            name: self.parts.base.config.name.clone(),
             version: env!("CARGO_PKG_VERSION"),
-            engine: self.parts.module_cache.fingerprint().to_owned(),
-            uptime: Duration::from_nanos(self.parts.context.clock.elapsed_ns()),
-            data_dir: self.parts.directory.root().to_owned(),
+            engine: self.parts.base.module_cache.fingerprint().to_owned(),
+            uptime: Duration::from_nanos(self.parts.base.context.clock.elapsed_ns()),
+            data_dir: self.parts.base.directory.root().to_owned(),
             machines: self.machines(),
             modules: catalog.modules.len(),
             cluster_version: catalog.version(),
@@ -80,6 +80,6 @@ impl Node {
 
     /// Counts a request of a client that failed with this gRPC code.
     pub(crate) fn count_client_error(&self, code: String) {
-        self.parts.context.metrics.client_errors.get_or_create(&[("code", code)]).inc();
+        self.parts.base.context.metrics.client_errors.get_or_create(&[("code", code)]).inc();
     }
 }

@@ -14,19 +14,19 @@ impl Node {
     /// The users and roles, as of the last change that this node has applied.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn rules(&self) -> Arc<Rules> {
-        self.parts.catalog.rules()
+        self.parts.base.catalog.rules()
     }
 
     /// Whether requests are checked by users and roles.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn has_rules(&self) -> bool {
-        self.parts.catalog.has_rules()
+        self.parts.base.catalog.has_rules()
     }
 
     /// Receives the revision of the rules whenever it changes.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn rules_changes(&self) -> watch::Receiver<u64> {
-        self.parts.catalog.rules_changes()
+        self.parts.base.catalog.rules_changes()
     }
 
     /// Changes users or roles, and waits until the other nodes apply the change. Returns the names of those

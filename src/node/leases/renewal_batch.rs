@@ -30,11 +30,8 @@ impl RenewalBatcher {
     /// Adds a request. Returns true if the group has no sending task: the caller must start it.
     pub(super) fn add(&self, group: GroupId, request: Request) -> bool {
         let mut waiting = self.waiting.lock();
-        let (first, requests) = match waiting.get_mut(&group) {
-            Some(requests) => (false, requests),
-            None => (true, waiting.entry(group).or_default()),
-        };
-        requests.push(request);
+        let first = !waiting.contains_key(&group);
+        waiting.entry(group).or_default().push(request);
         first
     }
 

@@ -56,9 +56,7 @@ pub struct ModuleUse {
 pub struct StoredModule {
     /// Its digest: that of the component, if a core module was sent.
     pub digest: Digest,
-    /// Its size.
     pub bytes: u64,
-    /// Its world.
     pub world: World,
     /// Its optional import that needs the highest cluster version.
     pub newest_import: Option<&'static wasm::OptionalImport>,
@@ -125,7 +123,7 @@ impl ModuleCache {
         self.files.load(digest).map(Bytes::from)
     }
 
-    /// Stores a module that another node has checked. It is compiled when it is needed.
+    /// Stores a module that this node or another has checked. It is compiled when it is needed.
     pub fn put(&self, digest: Digest, bytes: &[u8]) -> Result<(), Error> {
         let mut upload = self.files.upload()?;
         upload.write(bytes)?;
@@ -191,9 +189,7 @@ impl ModuleCache {
         let newest_import = inspected.newest_import();
         let _used = self.begin_use(digest, None);
         let is_new = !self.files.contains(digest);
-        let mut upload = self.files.upload()?;
-        upload.write(&inspected.component)?;
-        upload.finish(Some(digest))?;
+        self.put(digest, &inspected.component)?;
         self.try_again(digest);
         // A module that cannot even be instantiated could never run an input.
         let tried = self.compile_ahead(digest, urgency).and_then(|()| {

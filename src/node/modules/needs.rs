@@ -17,7 +17,7 @@ use crate::machine::batch::{Act, Batch};
 use crate::machine::versions::{History, Safeguards};
 use crate::node::background;
 use crate::node::replica::machine::{OpenMachine, QueryExecutor, ResidentQueries};
-use crate::node::rpc::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage};
+use crate::node::rpc::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage, digest_of};
 use crate::node::types::Consistency;
 use crate::node::upkeep::{checkpoint, resident_snapshots};
 use crate::storage::entry::EntryKind;
@@ -122,14 +122,14 @@ impl Modules {
         needs.add(state.applied.module, || format!("the machine {name:?} runs it"));
         let safeguards = Safeguards::read(&*state.view)?;
         if let Some(kept) = safeguards.kept_at(open.replica.time_ms(&state, &self.context.clock)) {
-            needs.add(digest_of(&kept.module), || {
+            needs.add(digest_of(&kept.module).ok(), || {
                 format!("the machine {name:?} keeps its state from before the last upgrade, which needs it")
             });
         }
         let history = History::read(&*state.view)?;
         needs.add(history.previous(), || format!("a rollback of the machine {name:?} would return to it"));
         for change in history.changes.iter().rev().take(CHANGES_KEPT) {
-            needs.add(digest_of(&change.previous), || {
+            needs.add(digest_of(&change.previous).ok(), || {
                 format!("the machine {name:?} ran it before one of its last {CHANGES_KEPT} changes of module")
             });
         }
@@ -226,10 +226,7 @@ impl Modules {
     /// The modules that the entries after `after` name, each with the last such entry. Blocks.
     fn named_in_log(&self, group: GroupId, mut after: Index) -> Result<BTreeMap<Digest, Index>, Fault> {
         let mut named = BTreeMap::new();
-        let Some(replica) = self.registry.by_group(group).and_then(|machine| machine.replica().cloned())
-        else {
-            return Ok(named);
-        };
+        let Some(replica) = self.registry.replica_of(group) else { return Ok(named) };
         let last = replica.read_state().applied.index;
         while after < last {
             let entries =
@@ -269,8 +266,4 @@ impl Modules {
         }
         Ok(())
     }
-}
-
-fn digest_of(bytes: &[u8]) -> Option<Digest> {
-    bytes.try_into().map(Digest).ok()
 }

@@ -9,8 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::Modules;
-use crate::catalog::MachineRecord;
-use crate::catalog::RemoveModule;
+use crate::catalog::{MachineRecord, RemoveModule};
 use crate::error::Error;
 use crate::id::{Digest, GroupId, NodeId};
 use crate::net::{DownloadError, DownloadTarget, FileId, Net};

@@ -34,6 +34,7 @@ use super::requester::Requester;
 use super::router::Router;
 use super::rpc::{
     RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep, RpcMethod, RpcResult,
+    digest_of,
 };
 use super::types::Consistency;
 use crate::error::Error;
@@ -71,6 +72,7 @@ pub(in crate::node) struct Rehearsals {
 }
 
 /// The state that a rehearsal shares with the calls of its client.
+#[derive(Default)]
 struct RehearsalState {
     machine: String,
     latest: watch::Sender<LatestReport>,
@@ -262,12 +264,7 @@ impl Rehearsals {
         order: RehearsalOrder,
     ) -> Result<RehearsalAnswer, Error> {
         let machine = self.caught_up(name).await?;
-        let state = Arc::new(RehearsalState {
-            machine: name.into(),
-            latest: watch::Sender::default(),
-            polled: Notify::new(),
-            is_stopped: AtomicBool::new(false),
-        });
+        let state = Arc::new(RehearsalState { machine: name.into(), ..RehearsalState::default() });
         let mut known = self.known.lock();
         if known.values().filter(|state| state.latest.borrow().end.is_none()).count() >= RUNNING_MAX {
             return Err(Error::LimitReached(format!(
@@ -310,7 +307,7 @@ impl Rehearsals {
         order: RehearsalOrder,
     ) -> Result<(), Error> {
         let RehearsalOrder { module, argument, user, follow } = order;
-        let module = Digest(module.try_into().map_err(|_| Error::Invalid("a digest has 32 bytes".into()))?);
+        let module = digest_of(&module)?;
         let present = machine.serving()?.replica.read_state().applied.module.unwrap_or(machine.module);
         let (before, after) =
             (self.modules.module_interface(present).await?, self.modules.module_interface(module).await?);

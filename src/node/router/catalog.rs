@@ -16,16 +16,7 @@ use crate::node::requester::Requester;
 impl Router {
     /// Changes the catalog, and returns the answer.
     pub async fn change_catalog(&self, requester: &Requester, change: Change) -> Result<Bytes, Error> {
-        self.change_catalog_at(requester, change).await.map(|(answer, _)| answer)
-    }
-
-    /// Changes the catalog, and returns the answer and the change's place in the log.
-    pub async fn change_catalog_at(
-        &self,
-        requester: &Requester,
-        change: Change,
-    ) -> Result<(Bytes, Index), Error> {
-        self.command_catalog(requester, change.command()).await
+        self.command_catalog(requester, change.command()).await.map(|(answer, _)| answer)
     }
 
     /// Changes the catalog's records for balancing, and returns the answer once this node has the change.

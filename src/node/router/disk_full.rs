@@ -69,7 +69,7 @@ impl Router {
     }
 
     fn disk_full(&self, node: NodeId, level: DiskLevel) -> Error {
-        let name = self.catalog.load().nodes.get(&node).map_or(node.to_string(), |node| node.name.clone());
+        let name = self.catalog.node_name(node);
         let remedy = match level {
             DiskLevel::Critical => {
                 "deleted keys take space until `statehouse kv compact`: compact, then delete more"

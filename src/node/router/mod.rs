@@ -313,21 +313,16 @@ impl Router {
     /// Finds the leader of a group. `hint`, which another node has just given, precedes what this node
     /// believes.
     fn leader_of(&self, group: GroupId, hint: Option<NodeId>) -> Leader {
-        let own = self.id;
-        let replica = match group {
-            GroupId::CATALOG => Some(self.catalog.replica.clone()),
-            group => self.registry.by_group(group).and_then(|machine| machine.replica().cloned()),
-        };
+        let replica = self.registry.replica_of(group);
         let role = replica.as_ref().and_then(|replica| replica.role());
+        let known = hint.or_else(|| role.and_then(|role| role.leader)).filter(|node| *node != self.id);
         if replica.as_ref().is_some_and(|replica| replica.halted().is_some()) && self.context.net.is_some() {
             // A halted replica must not append what it cannot apply: another one is about to lead.
-            let known = hint.or_else(|| role.and_then(|role| role.leader));
-            return known.filter(|node| *node != own).map_or(Leader::Unknown, Leader::At);
+            return known.map_or(Leader::Unknown, Leader::At);
         }
         if role.is_some_and(|role| role.role == Role::Leader) {
             return Leader::Here;
         }
-        let known = hint.or_else(|| role.and_then(|role| role.leader)).filter(|node| *node != own);
         match known {
             Some(node) => Leader::At(node),
             None if replica.is_none() => self.some_replica(group),

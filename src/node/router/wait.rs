@@ -71,10 +71,7 @@ impl Router {
         self.context.raft_loop.send(RaftRequest::Read { group, lease, waiter });
         let reply = reply.await;
         self.context.metrics.stages.read_point.observe(seconds(clock.elapsed_ns() - begun_ns));
-        match reply {
-            Ok(answer) => answer,
-            Err(_) => Err(Error::Unavailable(self.stopped("the read was not done"))),
-        }
+        reply.unwrap_or_else(|_| Err(Error::Unavailable(self.stopped("the read was not done"))))
     }
 
     /// Waits until the first [`CAUGHT_UP_MAX`] replicas here have applied what was committed before this

@@ -20,7 +20,7 @@ pub use self::versions::{VersionsAnswer, VersionsQuery};
 pub use self::watch::{WatchPoll, WatchPollResponse};
 use crate::backup::messages::{ExportRequest, ImportRequest, StepResponse};
 use crate::error::{Error, Fault};
-use crate::id::{GroupId, Index, LogTime, NodeId, ReplicaId, Revision, StateHash, Term};
+use crate::id::{Digest, GroupId, Index, LogTime, NodeId, ReplicaId, Revision, StateHash, Term};
 use crate::machine::batch::Operation;
 use crate::machine::outcome::{Outcome, OutcomeRow};
 use crate::machine::settings::Settings;
@@ -164,7 +164,6 @@ pub struct LeaseQuery {
 /// The parameters of [`RpcMethod::Compare`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Compare {
-    /// The group.
     #[prost(uint64, tag = "1")]
     pub group: u64,
     /// The batches that this replica remembers, in order.
@@ -215,7 +214,6 @@ impl Compared {
 /// The parameters of [`RpcMethod::SnapshotRequest`].
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct SnapshotRequest {
-    /// The group.
     #[prost(uint64, tag = "1")]
     pub group: u64,
     /// The replica to send the state to.
@@ -226,10 +224,8 @@ pub struct SnapshotRequest {
 /// The parameters of [`RpcMethod::Propose`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Propose {
-    /// The group.
     #[prost(uint64, tag = "1")]
     pub group: u64,
-    /// The operation.
     #[prost(message, required, tag = "2")]
     pub operation: Operation,
 }
@@ -257,7 +253,6 @@ pub struct Query {
 /// The parameters of [`RpcMethod::Transfer`].
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Transfer {
-    /// The group.
     #[prost(uint64, tag = "1")]
     pub group: u64,
     /// The next leader's replica.
@@ -268,10 +263,8 @@ pub struct Transfer {
 /// A position in a group's log.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct LogPosition {
-    /// The group.
     #[prost(uint64, tag = "1")]
     pub group: u64,
-    /// The index.
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
@@ -305,7 +298,6 @@ impl AppliedHash {
 /// The offer of a snapshot to a replica that is behind the log.
 #[derive(Clone, PartialEq, Message)]
 pub struct SnapshotOffer {
-    /// The group.
     #[prost(uint64, tag = "1")]
     pub group: u64,
     /// The leader's replica.
@@ -529,6 +521,11 @@ pub fn decode_reply(bytes: Bytes) -> Result<RpcResult, Error> {
     }
 }
 
+/// Reads the digest of a module in a request.
+pub fn digest_of(bytes: &[u8]) -> Result<Digest, Error> {
+    bytes.try_into().map(Digest).map_err(|_| Error::Invalid("a digest has 32 bytes".into()))
+}
+
 fn not_understood() -> Error {
     Error::Unknown("another node sent an unexpected answer".into())
 }
@@ -542,6 +539,12 @@ impl From<Applied> for RpcResult {
 impl From<OutcomeWithReason> for RpcResult {
     fn from(proposed: OutcomeWithReason) -> RpcResult {
         RpcResult::Outcome(OutcomeRow::explained(&proposed.applied, proposed.reason))
+    }
+}
+
+impl From<VersionsAnswer> for RpcResult {
+    fn from(answer: VersionsAnswer) -> RpcResult {
+        RpcResult::Versions(Box::new(answer))
     }
 }
 
@@ -567,23 +570,22 @@ impl RpcResult {
 
     /// The next events of a watch.
     pub fn watched(self) -> Result<WatchPollResponse, Error> {
-        match self {
-            RpcResult::Watched(words) => Ok(words),
-            _ => Err(not_understood()),
-        }
+        if let RpcResult::Watched(words) = self { Ok(words) } else { Err(not_understood()) }
     }
 
     /// Leases of a machine.
     pub fn leases(self) -> Result<LeasePage, Error> {
-        match self {
-            RpcResult::Leases(page) => Ok(page),
-            _ => Err(not_understood()),
-        }
+        if let RpcResult::Leases(page) = self { Ok(page) } else { Err(not_understood()) }
     }
 
     /// The status of an outbox, and a part of its entries.
     pub fn outbox(self) -> Result<OutboxAnswer, Error> {
         if let RpcResult::Outbox(answer) = self { Ok(*answer) } else { Err(not_understood()) }
+    }
+
+    /// The answer to [`RpcMethod::Versions`].
+    pub fn versions(self) -> Result<VersionsAnswer, Error> {
+        if let RpcResult::Versions(answer) = self { Ok(*answer) } else { Err(not_understood()) }
     }
 
     /// The answer to [`RpcMethod::Replay`].
@@ -642,7 +644,6 @@ impl RpcFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::Revision;
     use crate::machine::outcome::{HostCode, Refusal};
 
     #[test]

@@ -2,8 +2,6 @@
 
 use prost::Message;
 
-use super::{RpcResult, not_understood};
-use crate::error::Error;
 use crate::node::types::{HistoryEntry, LostKeys, VersionStatus};
 
 /// The parameters of [`RpcMethod::Versions`](super::RpcMethod::Versions).
@@ -32,18 +30,4 @@ pub struct VersionsAnswer {
     pub history: Vec<HistoryEntry>,
     #[prost(message, optional, tag = "3")]
     pub lost_keys: Option<LostKeys>,
-}
-
-impl From<VersionsAnswer> for RpcResult {
-    fn from(answer: VersionsAnswer) -> RpcResult {
-        RpcResult::Versions(Box::new(answer))
-    }
-}
-
-impl TryFrom<RpcResult> for VersionsAnswer {
-    type Error = Error;
-
-    fn try_from(result: RpcResult) -> Result<VersionsAnswer, Error> {
-        if let RpcResult::Versions(answer) = result { Ok(*answer) } else { Err(not_understood()) }
-    }
 }

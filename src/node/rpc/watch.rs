@@ -11,7 +11,6 @@ use crate::watch::{KeySpan, RevisionEvents, Selection};
 /// Asks for the next events of a watch.
 #[derive(Clone, PartialEq, Message)]
 pub struct WatchPoll {
-    /// The machine.
     #[prost(string, tag = "1")]
     pub machine: String,
     /// The next revision; 0 for a watch that starts now.

@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::key_expiry::KeyExpiry;
+use super::deadlines::Deadlines;
 use super::periodic::PeriodicThread;
 use super::retention::Retention;
-use super::version_steps::VersionSteps;
 use crate::error::Fault;
 use crate::id::Index;
+use crate::node::config::NodeConfig;
 use crate::node::disk::DiskLevel;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, QueryExecutor};
@@ -34,23 +34,15 @@ const FULL_INTERVAL_MS: u64 = 1_000;
 const UNSHRUNK_MACHINES_MAX: usize = 1_000;
 const IDLE_MS: u64 = 30_000;
 
-/// When to make a checkpoint.
-#[derive(Clone, Copy, Debug)]
-pub struct CheckpointSettings {
-    /// Flush after this many bytes of log entries. Bounds what a restart replays.
-    pub flush_bytes: u64,
-    /// Flush after this time, if anything was written.
-    pub flush_interval_ms: u64,
-}
-
 /// Starts the checkpoint thread. It makes a last checkpoint when it is stopped.
 pub fn start(
-    settings: CheckpointSettings,
+    config: &NodeConfig,
     context: Arc<NodeContext>,
     registry: Arc<Registry>,
 ) -> Result<PeriodicThread, Fault> {
     let mut checkpointer = Checkpointer {
-        settings,
+        flush_bytes: config.flush_bytes,
+        flush_interval_ms: config.flush_interval_ms,
         context: context.clone(),
         registry,
         flushed_ms: 0,
@@ -58,15 +50,15 @@ pub fn start(
         rounds: 0,
         sweep: Sweep::new(Sweeper::Upkeep),
         retention: Retention::default(),
-        key_expiry: KeyExpiry::default(),
-        version_steps: VersionSteps::default(),
-        recent: RecentUpkeep::new(settings.flush_interval_ms),
+        deadlines: Deadlines::default(),
+        recent: RecentUpkeep::new(config.flush_interval_ms),
     };
     PeriodicThread::start("checkpointer", context, move |stopping| checkpointer.round(stopping))
 }
 
 struct Checkpointer {
-    settings: CheckpointSettings,
+    flush_bytes: u64,
+    flush_interval_ms: u64,
     context: Arc<NodeContext>,
     registry: Arc<Registry>,
     /// The monotonic time of the last flush.
@@ -75,8 +67,7 @@ struct Checkpointer {
     rounds: u32,
     sweep: Sweep,
     retention: Retention,
-    key_expiry: KeyExpiry,
-    version_steps: VersionSteps,
+    deadlines: Deadlines,
     recent: RecentUpkeep,
 }
 
@@ -85,8 +76,7 @@ impl Checkpointer {
         if self.rounds.is_multiple_of(RETENTION_ROUNDS) {
             let visit = self.sweep.next(&self.registry, &self.context);
             self.retention.round(&visit, &self.context)?;
-            self.key_expiry.round(&visit, &self.context)?;
-            self.version_steps.round(&visit, &self.context)?;
+            self.deadlines.round(&visit, &self.context)?;
             self.recent.round(&visit, &self.context)?;
             self.shrink_idle(&visit);
         }
@@ -98,11 +88,11 @@ impl Checkpointer {
             self.context.log.preallocate();
         }
         let bytes = self.context.unflushed_bytes.load(Ordering::Relaxed);
-        let old = now_ms >= self.flushed_ms + self.settings.flush_interval_ms;
+        let old = now_ms >= self.flushed_ms + self.flush_interval_ms;
         // Deletions free space only once they are flushed.
         let is_full =
             self.context.disks.own() >= DiskLevel::Full && now_ms >= self.flushed_ms + FULL_INTERVAL_MS;
-        if is_full || bytes >= self.settings.flush_bytes || (bytes > 0 && (old || stopping)) {
+        if is_full || bytes >= self.flush_bytes || (bytes > 0 && (old || stopping)) {
             self.flushed_ms = now_ms;
             self.registry.replicas().iter().for_each(|replica| replica.renew_view(&self.context));
             checkpoint(&self.context, &self.registry)?;

@@ -178,12 +178,8 @@ impl DiskUpkeep {
         loop {
             let applied_state = replica.read_state().applied;
             let local = Consistency::Local { min_index: applied_state.index };
-            let answer = self
-                .commands
-                .query(Requester::NONE, &machine.record.name, request.clone(), local)
-                .await?
-                .outcome
-                .ok();
+            let query = self.commands.query(Requester::NONE, &machine.record.name, request.clone(), local);
+            let answer = query.await?.outcome.ok();
             let status = answer.and_then(|answer| StatusRequest::answer(&answer).ok()).unwrap_or_default();
             let compacted = u64::try_from(status.compact_revision).unwrap_or(0);
             let operation = match status.compacting {
@@ -191,12 +187,8 @@ impl DiskUpkeep {
                 true => Operation::command(request.clone()),
                 false => return Ok(()),
             };
-            if !matches!(
-                self.router.propose_here(replica.group, &operation).await?.applied.outcome,
-                Outcome::Ok(_)
-            ) {
-                return Ok(());
-            }
+            let applied = self.router.propose_here(replica.group, &operation).await?.applied;
+            let Outcome::Ok(_) = applied.outcome else { return Ok(()) };
         }
     }
 }

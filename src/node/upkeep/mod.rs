@@ -4,17 +4,16 @@
 //! - `periodic`: the threads
 //! - `checkpoint`: flushes state and truncates the log; `resident_snapshots`: snapshots resident machines
 //! - `snapshot_transfer`: sends snapshots to replicas that are behind the log
-//! - `retention`: trims event history; `key_expiry`: deletes expired idempotency keys
-//! - `version_steps`: finds rollbacks that are unfinished, and kept states whose time is over
+//! - `retention`: trims event history
+//! - `deadlines`: finds expired idempotency keys, unfinished rollbacks, and kept states whose time is over
 //! - `machine_gc`: deletes the state of removed machines
 //! - `disk_space`: watches the disk, and frees space when it is full
 
 pub(in crate::node) mod checkpoint;
+mod deadlines;
 pub(in crate::node) mod disk_space;
-mod key_expiry;
 pub(in crate::node) mod machine_gc;
 pub(in crate::node) mod periodic;
 pub(in crate::node) mod resident_snapshots;
 pub(in crate::node) mod retention;
 pub(in crate::node) mod snapshot_transfer;
-mod version_steps;

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use crate::error::Fault;
 use crate::id::{GroupId, Revision};
-use crate::machine::batch::{Act, AppliedState};
+use crate::machine::batch::Act;
 use crate::machine::retention::{self, Found};
 use crate::machine::settings::Settings;
 use crate::node::replica::context::NodeContext;
@@ -23,27 +23,11 @@ pub struct Retention {
 
 /// The result of the last check of a machine.
 struct RetentionCheck {
-    at: RetentionInputs,
+    /// The last revision, the first one that is kept, and the settings. Together with the time, they decide
+    /// how much of the history is kept.
+    at: (Revision, Revision, Settings),
     /// Until this time, an unchanged machine has nothing to trim.
     until_ms: u64,
-}
-
-/// The state of a machine that decides, together with the time, how much of its history is kept.
-#[derive(PartialEq, Eq)]
-struct RetentionInputs {
-    revision: Revision,
-    first: Revision,
-    settings: Settings,
-}
-
-impl RetentionInputs {
-    fn of(applied_state: &AppliedState) -> RetentionInputs {
-        RetentionInputs {
-            revision: applied_state.revision,
-            first: applied_state.history_first,
-            settings: applied_state.settings,
-        }
-    }
 }
 
 impl Retention {
@@ -59,26 +43,22 @@ impl Retention {
         if !replica.is_leader() {
             return Ok(());
         }
-        let read_state = replica.read_state();
+        let (group, read_state) = (replica.group, replica.read_state());
         let (applied_state, now_ms) = (&read_state.applied, replica.time_ms(&read_state, &context.clock));
-        let at = RetentionInputs::of(applied_state);
-        if self.looked.get(&replica.group).is_some_and(|last| last.at == at && now_ms < last.until_ms) {
+        let at = (applied_state.revision, applied_state.history_first, applied_state.settings);
+        if self.looked.get(&group).is_some_and(|last| last.at == at && now_ms < last.until_ms) {
             return Ok(());
         }
         let until_ms = match retention::look(&*read_state.view, applied_state, now_ms)? {
             Found::Within { until_ms } => until_ms,
             Found::Cut(first) => {
                 let operation = Act::Trim(first.0).into();
-                context.raft_loop.send(RaftRequest::Propose {
-                    group: replica.group,
-                    operation,
-                    waiter: None,
-                });
+                context.raft_loop.send(RaftRequest::Propose { group, operation, waiter: None });
                 // Check again in every round, until the cut is applied.
                 0
             }
         };
-        self.looked.insert(replica.group, RetentionCheck { at, until_ms });
+        self.looked.insert(group, RetentionCheck { at, until_ms });
         Ok(())
     }
 }
@@ -107,7 +87,7 @@ mod tests {
 
     /// The first revision whose events are kept, and the first whose events are there.
     fn kept(node: &Node) -> (Revision, Option<Revision>) {
-        let replica = node.parts.registry.get("kv").unwrap().replica().unwrap().clone();
+        let replica = node.parts.base.registry.get("kv").unwrap().replica().unwrap().clone();
         let read_state = replica.read_state();
         let mut there = None;
         event::visit_from(&*read_state.view, Revision(1), &mut |event| {
@@ -132,7 +112,7 @@ mod tests {
         node.create_machine("kv", kv, Bytes::new()).await.unwrap();
         let mut watch = node.watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();
         let settings = Settings { history_revisions: Some(40), ..Settings::default() };
-        let group = node.parts.registry.get("kv").unwrap().record.group();
+        let group = node.parts.base.registry.get("kv").unwrap().record.group();
         node.parts.router.propose(Requester::NONE, group, Act::Configure(settings).into()).await.unwrap();
         for number in 0..200 {
             put(&node, number).await;

@@ -42,29 +42,6 @@ const RESUMES_MAX: u32 = 25;
 /// Attempts to get the metadata of a state that the raft loop does not know to be applied yet.
 const HEAD_TRIES: u32 = 100;
 
-/// The snapshots that this node is sending.
-#[derive(Default)]
-struct OutgoingSnapshots {
-    to: Mutex<HashSet<(GroupId, ReplicaId)>>,
-    /// One file for each group at a time.
-    of_group: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
-}
-
-impl OutgoingSnapshots {
-    /// Returns false if a snapshot is already on its way to the replica.
-    fn begin(&self, wanted: &SnapshotWanted) -> bool {
-        self.to.lock().insert((wanted.group, wanted.to))
-    }
-
-    fn end(&self, wanted: &SnapshotWanted) {
-        self.to.lock().remove(&(wanted.group, wanted.to));
-    }
-
-    fn turn(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
-        self.of_group.lock().entry(group).or_default().clone()
-    }
-}
-
 /// Sends snapshots to other nodes, and receives theirs.
 pub(in crate::node) struct SnapshotTransfers {
     context: Arc<NodeContext>,
@@ -72,7 +49,10 @@ pub(in crate::node) struct SnapshotTransfers {
     catalog: Arc<LocalCatalog>,
     lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
-    outgoing: OutgoingSnapshots,
+    /// The replicas to which a snapshot is on its way.
+    receivers: Mutex<HashSet<(GroupId, ReplicaId)>>,
+    /// Each group has one outgoing file at a time.
+    turns: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 /// Sending.
@@ -84,13 +64,18 @@ impl SnapshotTransfers {
             catalog: base.catalog.clone(),
             lifecycle: base.lifecycle.clone(),
             router: router.clone(),
-            outgoing: OutgoingSnapshots::default(),
+            receivers: Mutex::default(),
+            turns: Mutex::default(),
         }
+    }
+
+    fn turn(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
+        self.turns.lock().entry(group).or_default().clone()
     }
 
     /// Starts to send a snapshot, unless one is already on its way to the replica.
     pub fn start_sending(self: &Arc<Self>, wanted: SnapshotWanted) {
-        if self.outgoing.begin(&wanted) {
+        if self.receivers.lock().insert((wanted.group, wanted.to)) {
             self.lifecycle.spawn(self.clone().send_snapshot(wanted));
         }
     }
@@ -101,7 +86,7 @@ impl SnapshotTransfers {
         wanted: SnapshotWanted,
         waiter: oneshot::Sender<Result<(), Error>>,
     ) {
-        let turn = self.outgoing.turn(wanted.group);
+        let turn = self.turn(wanted.group);
         let _of_group = turn.lock().await;
         // Fails if the caller is gone.
         let _ = waiter.send(self.make_and_offer(&wanted, true).await.map(drop));
@@ -109,21 +94,16 @@ impl SnapshotTransfers {
 
     async fn send_snapshot(self: Arc<Self>, wanted: SnapshotWanted) {
         let SnapshotWanted { group, to, node, .. } = wanted;
-        let turn = self.outgoing.turn(group);
+        let turn = self.turn(group);
         let _of_group = turn.lock().await;
         let sent = self.make_and_offer(&wanted, false).await;
-        let arrived = match sent {
-            Ok(index) => {
-                tracing::info!(%group, %node, %index, "sent a snapshot");
-                true
-            }
-            Err(why) => {
-                tracing::warn!(%group, %node, %why, "cannot send a snapshot; it is sent again when the group \
-                    asks for it");
-                false
-            }
-        };
-        self.outgoing.end(&wanted);
+        let arrived = sent.is_ok();
+        match sent {
+            Ok(index) => tracing::info!(%group, %node, %index, "sent a snapshot"),
+            Err(why) => tracing::warn!(%group, %node, %why, "cannot send a snapshot; it is sent again when \
+                the group asks for it"),
+        }
+        self.receivers.lock().remove(&(group, to));
         self.context.raft_loop.send(RaftRequest::Input(Input::SnapshotSent { group, to, arrived }));
     }
 

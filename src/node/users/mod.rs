@@ -70,7 +70,7 @@ impl Users {
         };
         self.catalog.check_version(version, feature).await?;
         let change = Change::Access(access::Change { action: Some(action) });
-        let (_, index) = self.router.change_catalog_at(requester, change).await?;
+        let (_, index) = self.router.command_catalog(requester, change.command()).await?;
         self.reports.wait_catalog_applied(index).await
     }
 }

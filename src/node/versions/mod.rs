@@ -271,7 +271,7 @@ impl Versions {
             Ok(_) if !machine.is_read_elsewhere() => self.read_here(query).await,
             Err(why) if machine.record.replicas.iter().all(|it| it.node() == self.router.id()) => Err(why),
             Ok(_) | Err(_) => {
-                self.router.ask_any(&machine.record, RpcMethod::Versions(query)).await?.try_into()
+                self.router.ask_any(&machine.record, RpcMethod::Versions(query)).await?.versions()
             }
         }
     }

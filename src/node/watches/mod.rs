@@ -169,21 +169,14 @@ impl WatchServer {
         let source = match found.is_read_elsewhere() {
             true => {
                 remote_permit = Some(self.take_remote_permit()?);
-                let begun = RemoteWatch::begin(
-                    self.router.clone(),
-                    self.peers.clone(),
-                    machine,
-                    spec.selection,
-                    from,
-                )
-                .await?;
+                let begun = RemoteWatch::begin(self.clone(), machine, spec.selection, from).await?;
                 EventSource::Elsewhere(Box::new(begun))
             }
             false => EventSource::Here(Box::new(self.watch_here(&found, spec.selection, from).await?)),
         };
         let first = match &source {
             EventSource::Here(watch) => watch.first,
-            EventSource::Elsewhere(watch) => watch.next_revision(),
+            EventSource::Elsewhere(watch) => watch.next,
         };
         Ok(Watch {
             server: self.clone(),
@@ -307,13 +300,12 @@ impl WatchServer {
         if self.keeps_history(machine) {
             return Ok(());
         }
+        let label = self.modules.module(machine.module).map(|module| module.label);
         Err(Error::Invalid(format!(
             "previous values are available for machines of {KEEPS_HISTORY} only, and {:?} runs {}: watch it \
              without them",
             machine.record.name,
-            self.modules
-                .module(machine.module)
-                .map_or_else(|_| machine.module.to_string(), |module| module.label)
+            label.unwrap_or_else(|_| machine.module.to_string())
         )))
     }
 
@@ -352,7 +344,7 @@ impl Watch {
     pub fn asker(&self) -> WatchAsker {
         WatchAsker(match &self.source {
             EventSource::Here(watch) => Ask::Here(watch.asker.clone()),
-            EventSource::Elsewhere(watch) => Ask::Elsewhere(watch.asked()),
+            EventSource::Elsewhere(watch) => Ask::Elsewhere(watch.asked.clone()),
         })
     }
 
@@ -447,22 +439,14 @@ pub(super) struct LocalWatch {
     /// `None` while it reads from disk, on another thread.
     watcher: Option<Watcher>,
     reading: Option<JoinHandle<(Watcher, Result<(), Error>)>>,
+    /// Requests progress while another task waits for the next update.
     asker: ProgressHandle,
+    /// The revision that the watch began with.
     first: Revision,
     _permit: Permit,
 }
 
 impl LocalWatch {
-    /// The revision that the watch began with.
-    pub fn first(&self) -> Revision {
-        self.first
-    }
-
-    /// A handle that can request progress while another task waits for the next update.
-    pub fn asker(&self) -> &ProgressHandle {
-        &self.asker
-    }
-
     /// Waits for the next update. Cancel safe: none is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<SourceUpdate, Error> {
         loop {

@@ -14,8 +14,6 @@ use super::{SourceUpdate, WatchServer};
 use crate::error::Error;
 use crate::id::Revision;
 use crate::machine::event::Event;
-use crate::node::peers::Peers;
-use crate::node::router::Router;
 use crate::node::rpc::{RpcMethod, RpcResult, WatchPoll, WatchPollResponse};
 use crate::watch::{RevisionEvents, Selection};
 
@@ -36,15 +34,16 @@ const ROUNDS_MAX: u32 = 25;
 
 /// A watch of a machine without a replica here.
 pub(in crate::node) struct RemoteWatch {
-    router: Arc<Router>,
-    peers: Arc<Peers>,
+    server: Arc<WatchServer>,
     machine: String,
     selection: Selection,
-    next: Revision,
+    /// The next revision to return.
+    pub(super) next: Revision,
     buffered: VecDeque<RevisionEvents>,
     /// The revision after those in `buffered`.
     after_buffered: Revision,
-    asked: Arc<Notify>,
+    /// Notified to request progress.
+    pub(super) asked: Arc<Notify>,
     /// Whether progress was requested.
     progress_wanted: bool,
 }
@@ -55,16 +54,14 @@ impl RemoteWatch {
     /// # Errors
     /// See [`Node::watch`](crate::Node::watch).
     pub async fn begin(
-        router: Arc<Router>,
-        peers: Arc<Peers>,
+        server: Arc<WatchServer>,
         machine: &str,
         selection: Selection,
         from: Option<Revision>,
     ) -> Result<RemoteWatch, Error> {
         let next = from.unwrap_or_default();
         let mut watch = RemoteWatch {
-            router,
-            peers,
+            server,
             machine: machine.to_owned(),
             selection,
             next,
@@ -73,27 +70,13 @@ impl RemoteWatch {
             asked: Arc::default(),
             progress_wanted: false,
         };
-        watch.first_question().await?;
-        Ok(watch)
-    }
-
-    async fn first_question(&mut self) -> Result<(), Error> {
-        let answer = self.ask(0).await?;
-        if self.next == Revision::default() {
+        let answer = watch.ask(0).await?;
+        if next == Revision::default() {
             // The watch starts now: the answer names its first revision.
-            self.next = answer.begun();
+            watch.next = answer.begun();
         }
-        self.take(answer)
-    }
-
-    /// The next revision to return.
-    pub fn next_revision(&self) -> Revision {
-        self.next
-    }
-
-    /// Notify it to request progress.
-    pub fn asked(&self) -> Arc<Notify> {
-        self.asked.clone()
+        watch.take(answer);
+        Ok(watch)
     }
 
     /// Waits for the next update. Cancel safe: none is lost if the future is dropped.
@@ -118,7 +101,7 @@ impl RemoteWatch {
                 }
             };
             let complete = answer.complete;
-            self.take(answer)?;
+            self.take(answer);
             if self.buffered.is_empty() && complete && std::mem::take(&mut self.progress_wanted) {
                 self.next = self.next.max(self.after_buffered);
                 return Ok(SourceUpdate::Progress(Revision(self.next.0 - 1)));
@@ -126,10 +109,9 @@ impl RemoteWatch {
         }
     }
 
-    fn take(&mut self, answer: WatchPollResponse) -> Result<(), Error> {
+    fn take(&mut self, answer: WatchPollResponse) {
         self.after_buffered = self.after_buffered.max(answer.next());
         self.buffered = answer.revised().filter(|revised| revised.revision >= self.next).collect();
-        Ok(())
     }
 
     /// Asks the nodes that have a replica, one after another.
@@ -139,11 +121,11 @@ impl RemoteWatch {
             if round > 0 {
                 tokio::time::sleep(PAUSE).await;
             }
-            let machine = self.router.find(&self.machine).await?;
-            for node in self.peers.replicas_elsewhere(&machine.record) {
+            let machine = self.server.router.find(&self.machine).await?;
+            for node in self.server.peers.replicas_elsewhere(&machine.record) {
                 let words = WatchPoll::new(&self.machine, &self.selection, self.next, wait_ms);
                 let timeout = Duration::from_millis(wait_ms) + ANSWER_MARGIN;
-                match self.router.ask(node, RpcMethod::Watch(words), timeout).await {
+                match self.server.router.ask(node, RpcMethod::Watch(words), timeout).await {
                     Ok(answer) => return answer.watched(),
                     Err(
                         why @ (Error::NotLeader { .. }
@@ -172,11 +154,11 @@ impl WatchServer {
             return Err(Error::NotLeader { leader: None });
         }
         let mut watch = self.watch_here(&found, words.selection()?, words.from()).await?;
-        let begun = watch.first();
+        let begun = watch.first;
         let (mut revisions, mut bytes, mut next, mut complete) = (Vec::new(), 0, begun, false);
         let wait = Duration::from_millis(words.wait_ms.min(WAIT_MS));
         let mut over = std::pin::pin!(tokio::time::sleep(wait));
-        let mut leaves = std::pin::pin!(self.lifecycle.draining_started());
+        let mut leaves = std::pin::pin!(self.lifecycle.request_tracker.draining_started());
         while !complete && bytes < ANSWER_BYTES {
             let word = tokio::select! {
                 biased;
@@ -184,7 +166,7 @@ impl WatchServer {
                 () = leaves.as_mut() => return Err(Error::NotLeader { leader: None }),
                 () = over.as_mut(), if revisions.is_empty() => {
                     over.as_mut().set(tokio::time::sleep(ANSWER_MARGIN));
-                    watch.asker().want_progress();
+                    watch.asker.want_progress();
                     continue;
                 }
             };
@@ -192,14 +174,11 @@ impl WatchServer {
                 SourceUpdate::Events(revised) => {
                     if revisions.is_empty() {
                         // Add the other events that there are, up to a progress report.
-                        watch.asker().want_progress();
+                        watch.asker.want_progress();
                     }
                     next = revised.revision.next();
-                    bytes += revised
-                        .events
-                        .iter()
-                        .map(|event: &Event| event.key.len() + event.value.len() + 64)
-                        .sum::<usize>();
+                    let size = |event: &Event| event.key.len() + event.value.len() + 64;
+                    bytes += revised.events.iter().map(size).sum::<usize>();
                     revisions.push(revised);
                 }
                 SourceUpdate::Progress(revision) => (next, complete) = (revision.next(), true),
