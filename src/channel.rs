@@ -50,7 +50,10 @@ impl<T> Sender<T> {
     /// Queues `item`, and wakes a receiver if one sleeps.
     pub fn send(&self, item: T) -> Result<(), Closed<T>> {
         let mut contents = self.queue.contents.lock();
-        contents.push(item)?;
+        if contents.receivers == 0 {
+            return Err(Closed(item));
+        }
+        contents.items.push_back(item);
         if contents.sleepers > 0 {
             contents.sleepers -= 1;
             self.queue.filled.notify_one();
@@ -93,16 +96,6 @@ impl<T> Receiver<T> {
             contents.sleepers += 1;
             self.queue.filled.wait(&mut contents);
         }
-    }
-}
-
-impl<T> Contents<T> {
-    fn push(&mut self, item: T) -> Result<(), Closed<T>> {
-        if self.receivers == 0 {
-            return Err(Closed(item));
-        }
-        self.items.push_back(item);
-        Ok(())
     }
 }
 

@@ -395,6 +395,9 @@ const TLS_KEYS: &str = "auto, cert, key, client_ca, peer_cert, peer_key, peer_ca
 const LISTEN_KEYS: &str = "client, peer, http, advertise, etcd, etcd_machine, etcd_advertise, etcd_origins, \
     etcd_hosts, http_origins, http_public, http_hosts";
 
+/// Checks a string and returns its normal form, or says what is wrong with it.
+type Normalize = fn(&str) -> Result<String, String>;
+
 struct ConfigReader<'t> {
     text: &'t str,
     errors: Vec<ConfigError>,
@@ -434,10 +437,7 @@ impl ConfigReader<'_> {
     }
 
     fn listen(&mut self, value: &Spanned<DeValue>, file: &mut ConfigFile) {
-        let Some(table) = value.get_ref().as_table() else {
-            return self.wrong_type("listen", value, "a table");
-        };
-        for (key, value) in table {
+        for (key, value) in self.table("listen", value).into_iter().flatten() {
             match key.get_ref().as_ref() {
                 "client" => file.client = self.address("listen.client", value),
                 "peer" => file.peer = self.address("listen.peer", value),
@@ -464,45 +464,28 @@ impl ConfigReader<'_> {
 
     fn tls(&mut self, value: &Spanned<DeValue>) -> TlsSettings {
         let mut tls = TlsSettings::default();
-        let Some(table) = value.get_ref().as_table() else {
-            self.wrong_type("tls", value, "a table");
-            return tls;
-        };
-        for (key, value) in table {
-            let name = key.get_ref().as_ref();
-            let path = match name {
-                "auto" => {
-                    tls.auto = self.truth("tls.auto", value);
-                    continue;
-                }
-                "peer_names" => {
-                    tls.peer_names = self.list("tls.peer_names", value, peer_name);
-                    continue;
-                }
-                "cert" => &mut tls.cert,
-                "key" => &mut tls.key,
-                "client_ca" => &mut tls.client_ca,
-                "peer_cert" => &mut tls.peer_cert,
-                "peer_key" => &mut tls.peer_key,
-                "peer_ca" => &mut tls.peer_ca,
+        for (key, value) in self.table("tls", value).into_iter().flatten() {
+            match key.get_ref().as_ref() {
+                "auto" => tls.auto = self.truth("tls.auto", value),
+                "cert" => tls.cert = self.path("tls.cert", value),
+                "key" => tls.key = self.path("tls.key", value),
+                "client_ca" => tls.client_ca = self.path("tls.client_ca", value),
+                "peer_cert" => tls.peer_cert = self.path("tls.peer_cert", value),
+                "peer_key" => tls.peer_key = self.path("tls.peer_key", value),
+                "peer_ca" => tls.peer_ca = self.path("tls.peer_ca", value),
+                "peer_names" => tls.peer_names = self.list("tls.peer_names", value, peer_name),
                 other => {
                     let message = format!("unknown key `tls.{other}`; valid keys: {TLS_KEYS}");
                     self.error(key.span().start, message);
-                    continue;
                 }
-            };
-            *path = self.path(&format!("tls.{name}"), value);
+            }
         }
         tls
     }
 
     fn audit(&mut self, value: &Spanned<DeValue>) -> AuditSettings {
         let mut audit = AuditSettings::default();
-        let Some(table) = value.get_ref().as_table() else {
-            self.wrong_type("audit", value, "a table");
-            return audit;
-        };
-        for (key, value) in table {
+        for (key, value) in self.table("audit", value).into_iter().flatten() {
             match key.get_ref().as_ref() {
                 "file" => audit.file = self.path("audit.file", value),
                 "reads" => audit.reads = self.truth("audit.reads", value),
@@ -515,11 +498,7 @@ impl ConfigReader<'_> {
 
     fn backup(&mut self, value: &Spanned<DeValue>) -> BackupSettings {
         let mut backup = BackupSettings::default();
-        let Some(table) = value.get_ref().as_table() else {
-            self.wrong_type("backup", value, "a table");
-            return backup;
-        };
-        for (key, value) in table {
+        for (key, value) in self.table("backup", value).into_iter().flatten() {
             match key.get_ref().as_ref() {
                 "to" => backup.to = self.text("backup.to", value),
                 "archive_log" => backup.archive_log = self.truth("backup.archive_log", value),
@@ -531,13 +510,18 @@ impl ConfigReader<'_> {
 
     fn section<T: Section>(&mut self, value: &Spanned<DeValue>) -> T {
         let mut section = T::default();
-        match value.get_ref().as_table() {
-            Some(table) => {
-                table.iter().for_each(|(key, value)| self.setting(&mut section, key, value, ""));
-            }
-            None => self.wrong_type(T::NAME, value, "a table"),
+        for (key, value) in self.table(T::NAME, value).into_iter().flatten() {
+            self.setting(&mut section, key, value, "");
         }
         section
+    }
+
+    fn table<'v, 'i>(&mut self, key: &str, value: &'v Spanned<DeValue<'i>>) -> Option<&'v DeTable<'i>> {
+        let table = value.get_ref().as_table();
+        if table.is_none() {
+            self.wrong_type(key, value, "a table");
+        }
+        table
     }
 
     /// Reads a number of a section. `others` are the section's keys that are no numbers.
@@ -584,13 +568,8 @@ impl ConfigReader<'_> {
 
     fn name(&mut self, value: &Spanned<DeValue>) -> Option<String> {
         let name = self.text("name", value)?;
-        match check_node_name(&name) {
-            Ok(()) => Some(name),
-            Err(message) => {
-                self.error(value.span().start, message);
-                None
-            }
-        }
+        check_node_name(&name).map_err(|message| self.error(value.span().start, message)).ok()?;
+        Some(name)
     }
 
     fn address(&mut self, key: &str, value: &Spanned<DeValue>) -> Option<String> {
@@ -602,23 +581,13 @@ impl ConfigReader<'_> {
     }
 
     /// Reads a string and normalizes it with `read`.
-    fn read(
-        &mut self,
-        key: &str,
-        value: &Spanned<DeValue>,
-        read: fn(&str) -> Result<String, String>,
-    ) -> Option<String> {
+    fn read(&mut self, key: &str, value: &Spanned<DeValue>, read: Normalize) -> Option<String> {
         let text = self.text(key, value)?;
         read(&text).map_err(|why| self.error(value.span().start, format!("`{key}`: {why}"))).ok()
     }
 
     /// Reads an array of strings and normalizes each with `read`.
-    fn list(
-        &mut self,
-        key: &str,
-        value: &Spanned<DeValue>,
-        read: fn(&str) -> Result<String, String>,
-    ) -> Vec<String> {
+    fn list(&mut self, key: &str, value: &Spanned<DeValue>, read: Normalize) -> Vec<String> {
         let Some(array) = value.get_ref().as_array() else {
             self.wrong_type(key, value, "an array of strings");
             return Vec::new();
@@ -627,19 +596,11 @@ impl ConfigReader<'_> {
     }
 
     fn client_urls(&mut self, key: &str, value: &Spanned<DeValue>) -> Vec<String> {
-        let Some(array) = value.get_ref().as_array() else {
+        if value.get_ref().as_array().is_none() {
             self.wrong_type(key, value, "an array of URLs");
             return Vec::new();
-        };
-        let mut urls = Vec::new();
-        for value in array {
-            match self.text(key, value).map(|text| client_url(&text)) {
-                Some(Ok(url)) => urls.push(url),
-                Some(Err(message)) => self.error(value.span().start, format!("`{key}`: {message}")),
-                None => {}
-            }
         }
-        urls
+        self.list(key, value, client_url)
     }
 
     fn text(&mut self, key: &str, value: &Spanned<DeValue>) -> Option<String> {
@@ -901,27 +862,15 @@ mod tests {
     }
 
     #[test]
-    fn every_default_is_within_its_range() {
-        fn check<T: Section>() {
+    fn every_default_is_within_its_range_and_the_range_fits_its_type() {
+        fn check<T: Section + fmt::Debug>() {
             for setting in T::SETTINGS {
                 let Setting { name, default, min, max, .. } = setting;
                 assert!((min..=max).contains(&default), "{name}: {default} is not in {min}..={max}");
-            }
-        }
-        check::<AuditFiles>();
-        check::<Limits>();
-        check::<Guests>();
-        check::<Storage>();
-    }
-
-    #[test]
-    fn every_end_of_a_range_fits_its_type() {
-        fn check<T: Section + PartialEq + fmt::Debug>(back: impl Fn(&T, &str) -> u64) {
-            for setting in T::SETTINGS {
                 for value in [setting.min, setting.max] {
                     let mut section = T::default();
                     (setting.set)(&mut section, value);
-                    assert_eq!(back(&section, setting.name), value, "{}", setting.name);
+                    assert_eq!(shown(&section, name), value, "{name}");
                 }
             }
         }
@@ -932,10 +881,10 @@ mod tests {
             let digits: String = text[from..].chars().take_while(char::is_ascii_digit).collect();
             digits.parse().expect("a number")
         }
-        check::<AuditFiles>(shown);
-        check::<Limits>(shown);
-        check::<Guests>(shown);
-        check::<Storage>(shown);
+        check::<AuditFiles>();
+        check::<Limits>();
+        check::<Guests>();
+        check::<Storage>();
     }
 
     #[test]

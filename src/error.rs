@@ -4,7 +4,6 @@
 //! never enters the log. Facts about a guest or a request are data, the same on every replica, and live in
 //! `machine`. [`Error`] is for callers of the library.
 
-use std::fmt;
 use std::sync::Arc;
 
 use crate::id::{NodeId, Revision};
@@ -15,7 +14,8 @@ pub(crate) const REPAIR: &str = "In a cluster, remove this node (statehouse memb
     directory and start the node with --join; if it is alone, restore the directory from a backup";
 
 /// A failure of this computer. The operation was neither done nor refused. Never replicated.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Fault {
     message: Arc<str>,
 }
@@ -26,14 +26,6 @@ impl Fault {
         Fault { message: message.into().into() }
     }
 }
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Fault {}
 
 /// The errors that hold only a message.
 const WITH_MESSAGE: [fn(String) -> Error; 18] = [

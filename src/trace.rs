@@ -58,9 +58,6 @@ impl fmt::Display for TraceContext {
 }
 
 impl TraceContext {
-    /// Size of an encoded context, in messages between nodes and in the log.
-    const BYTES: usize = 24;
-
     /// Creates a trace. Its ids are made of the random numbers `chance`.
     pub fn new(chance: [u64; 3]) -> TraceContext {
         let [first, second, third] = chance.map(u64::to_be_bytes);
@@ -73,13 +70,6 @@ impl TraceContext {
         context
     }
 
-    fn from_array(bytes: [u8; Self::BYTES]) -> TraceContext {
-        let mut context = TraceContext { trace: [0; 16], span: [0; 8] };
-        context.trace.copy_from_slice(&bytes[..16]);
-        context.span.copy_from_slice(&bytes[16..]);
-        context
-    }
-
     /// Encodes the context for other nodes and for the log.
     pub fn to_bytes(self) -> Vec<u8> {
         [&self.trace[..], &self.span[..]].concat()
@@ -88,7 +78,8 @@ impl TraceContext {
     /// Decodes [`to_bytes`](TraceContext::to_bytes). Returns `None` for empty bytes, and for the encoding of
     /// a newer version.
     pub fn from_bytes(bytes: &[u8]) -> Option<TraceContext> {
-        bytes.try_into().ok().map(TraceContext::from_array)
+        let (trace, span) = bytes.split_first_chunk::<16>()?;
+        Some(TraceContext { trace: *trace, span: span.try_into().ok()? })
     }
 
     /// The trace id, as 32 hexadecimal digits.

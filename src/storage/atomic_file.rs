@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::access::{self, FILE_MODE};
 use super::writeback::{DueParts, Writeback};
+use crate::error::Fault;
 
 /// Suffix of incomplete files, by which [`remove_leftovers`] finds them.
 pub const TEMPORARY_SUFFIX: &str = ".tmp";
@@ -79,6 +80,19 @@ impl Drop for NewFile {
 /// Makes the names in `directory` durable.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
+}
+
+/// Removes a file, unless it does not exist.
+pub fn remove_if_there(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// The fault for a failed operation on a file or directory.
+pub fn io_fault(doing: &str, path: &Path, error: &io::Error) -> Fault {
+    Fault::new(format!("{doing} {} failed: {error}", path.display()))
 }
 
 /// Removes files that a crash left incomplete.

@@ -128,19 +128,14 @@ impl Db {
     /// write that was in progress. The caller must check with [`ReadOnlyDb`] beforehand that no acknowledged
     /// write is lost.
     pub fn open_log(path: &Path, sizes: DbOptions) -> Result<Db, Error> {
-        let options = log_options(sizes);
-        let families = vec![ColumnFamilyDescriptor::new("default", options.clone())];
-        Db::open("log", path, options, families)
+        Db::open("log", path, log_options(sizes), &[])
     }
 
     /// Opens the state database with `families`, and creates those that do not exist.
     pub fn open_state(path: &Path, families: &[FamilyName], sizes: DbOptions) -> Result<Db, Error> {
         let mut options = state_options(sizes).map_err(|e| open_error("state", path, &e))?;
         compaction::fit_to_disk(&mut options, path);
-        let described = std::iter::once(FamilyName::DEFAULT).chain(families.iter().copied());
-        let described =
-            described.map(|family| ColumnFamilyDescriptor::new(family.0, options.clone())).collect();
-        let db = Db::open("state", path, options, described)?;
+        let db = Db::open("state", path, options, families)?;
         let failed = |e| Fault::new(format!("preparing {} failed: {e}", db.describe()));
         sst::prepare(path).map_err(failed)?;
         // Reads and writes take precedence over compaction. If it cannot keep up, RocksDB delays writes.
@@ -148,16 +143,14 @@ impl Db {
         Ok(db)
     }
 
-    fn open(
-        name: &'static str,
-        path: &Path,
-        options: Options,
-        families: Vec<ColumnFamilyDescriptor>,
-    ) -> Result<Db, Error> {
+    /// Opens a database with the default column family and `families`.
+    fn open(name: &'static str, path: &Path, options: Options, families: &[FamilyName]) -> Result<Db, Error> {
         check_list(name, path)?;
         let mut threads = Env::new().map_err(|e| open_error(name, path, &e))?;
         threads.set_background_threads(BACKGROUND_THREADS);
         threads.set_high_priority_background_threads(BACKGROUND_THREADS);
+        let families = std::iter::once(FamilyName::DEFAULT).chain(families.iter().copied());
+        let families = families.map(|family| ColumnFamilyDescriptor::new(family.0, options.clone()));
         let db = DB::open_cf_descriptors(&options, path, families).map_err(|e| open_error(name, path, &e))?;
         Ok(Db {
             name,
@@ -179,6 +172,11 @@ impl Db {
     /// Describes the database by name and path, for errors.
     pub fn describe(&self) -> String {
         format!("the {} database in {}", self.name, self.path.display())
+    }
+
+    /// The error for rows that are not as they were written.
+    pub fn damaged(&self, problem: &str) -> Error {
+        Error::Damaged(format!("{} is damaged: {problem}. {REPAIR}", self.describe()))
     }
 
     /// The failure that stopped the database, if one did.
@@ -252,6 +250,23 @@ impl Db {
         self.scan_with(scan, ReadOptions::default(), visit)
     }
 
+    /// Passes the rows before `end` to `take`, without filling the cache. Stops at the first row that `take`
+    /// refuses, and returns what is wrong with it.
+    pub fn load(
+        &self,
+        family: FamilyName,
+        end: &[u8],
+        mut take: impl FnMut(&[u8], &[u8]) -> Result<(), String>,
+    ) -> Result<Option<String>, Fault> {
+        let all = Scan { family, start: &[], end, direction: Direction::Forward, cache: false };
+        let mut problem = None;
+        self.scan(all, &mut |key, value| {
+            problem = take(key, value).err();
+            if problem.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(problem)
+    }
+
     fn get_with(
         &self,
         family: FamilyName,
@@ -298,10 +313,7 @@ impl Db {
 
     /// Fails if the database has stopped.
     pub fn check(&self) -> Result<(), Fault> {
-        match self.failed.get() {
-            None => Ok(()),
-            Some(fault) => Err(fault.clone()),
-        }
+        self.failure().map_or(Ok(()), Err)
     }
 
     /// Stops the database after `error`.
@@ -441,6 +453,12 @@ fn base_options(sizes: DbOptions) -> Options {
     options.set_paranoid_checks(true);
     options.set_max_open_files(sizes.open_files_max);
     options.set_max_background_jobs(2);
+    options.set_write_buffer_size(sizes.write_buffer_bytes / 2);
+    options.set_max_write_buffer_number(4);
+    // The log has only one writer, so support for concurrent ones would only cost time. In the state, they
+    // could not use the hint for inserts.
+    options.set_allow_concurrent_memtable_write(false);
+    options.set_enable_write_thread_adaptive_yield(false);
     options.set_bytes_per_sync(1 << 20);
     // Without preallocation the list of files never ends in zeros, not even after a power failure during a
     // change. RocksDB refuses a list that does.
@@ -477,17 +495,12 @@ fn block_options(cache: &Cache) -> BlockBasedOptions {
 fn log_options(sizes: DbOptions) -> Options {
     let mut options = base_options(sizes);
     options.set_block_based_table_factory(&block_options(&Cache::new_lru_cache(sizes.block_cache_bytes)));
-    options.set_write_buffer_size(sizes.write_buffer_bytes / 2);
-    options.set_max_write_buffer_number(4);
     // A sync takes half as long if the writes went to blocks of an old file, because there is no new file
     // size to record.
     options.set_recycle_log_file_num(4);
     // Starts writing unsynced data to the disk early.
     options.set_wal_bytes_per_sync(1 << 20);
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    // There is only one writer: support for concurrent ones would cost time.
-    options.set_allow_concurrent_memtable_write(false);
-    options.set_enable_write_thread_adaptive_yield(false);
     options
 }
 
@@ -509,12 +522,7 @@ fn state_options(sizes: DbOptions) -> Result<Options, rocksdb::Error> {
     blocks.set_data_block_index_type(rocksdb::DataBlockIndexType::BinaryAndHash);
     options.set_block_based_table_factory(&blocks);
     options.set_atomic_flush(true);
-    // Concurrent writers could not use the hint for inserts.
-    options.set_allow_concurrent_memtable_write(false);
-    options.set_enable_write_thread_adaptive_yield(false);
-    options.set_write_buffer_size(sizes.write_buffer_bytes / 2);
     options.set_db_write_buffer_size(sizes.write_buffer_bytes);
-    options.set_max_write_buffer_number(4);
     // A filter answers lookups of missing keys without a search through the rows in memory.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.02);

@@ -272,14 +272,13 @@ impl Directory {
         refuse_leftover_data(root)?;
         let lock = take_lock(root)?;
         remove_leftovers(root).map_err(failed("removing incomplete files"))?;
-        let (format, mut identity) = read_identity(root)?.unzip();
+        let (stored_format, mut identity) = read_identity(root)?.unzip();
+        let format = stored_format.unwrap_or(FORMAT).max(FORMAT);
         match &mut identity {
-            None => {}
             // The cluster has not admitted the node, perhaps because another one has its name. If it has, and
             // the answer was lost, it takes the new name with the next request to join.
             Some(found) if found.name != name && found.replica == 0 => {
                 name.clone_into(&mut found.name);
-                let format = format.unwrap_or(FORMAT).max(FORMAT);
                 write_identity(root, found, format).map_err(failed("writing its identity"))?;
             }
             Some(found) if found.name != name => {
@@ -289,10 +288,10 @@ impl Directory {
                     expected: name.to_owned(),
                 });
             }
-            Some(found) if format < Some(FORMAT) => {
+            Some(found) if stored_format < Some(FORMAT) => {
                 write_identity(root, found, FORMAT).map_err(failed("writing its identity"))?;
             }
-            Some(_) => {}
+            _ => {}
         }
         let former_mode = access::close_directory(root).map_err(failed("restricting its permissions"))?;
         // An empty directory contained nothing to read.
@@ -301,7 +300,6 @@ impl Directory {
             tracing::warn!(%path, mode, "other users had access to the data directory: their permissions \
                 were removed");
         }
-        let format = format.unwrap_or(FORMAT).max(FORMAT);
         let directory =
             Directory { root: root.to_owned(), identity, format, lock: DirectoryLock(Arc::new(lock)) };
         if directory.identity.is_some() {

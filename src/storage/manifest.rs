@@ -21,17 +21,14 @@ const RECYCLED_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
 /// without a list does not exist yet.
 pub fn damage(directory: &Path) -> io::Result<Option<String>> {
     let Some(current) = read_if_there(&directory.join("CURRENT"))? else { return Ok(None) };
-    let name = String::from_utf8_lossy(&current);
-    let Some(list) = read_if_there(&directory.join(name.trim_end()))? else {
-        return Ok(Some(format!("its list of files, {}, is missing", name.trim_end())));
+    let current = String::from_utf8_lossy(&current);
+    let name = current.trim_end();
+    let Some(list) = read_if_there(&directory.join(name))? else {
+        return Ok(Some(format!("its list of files, {name}, is missing")));
     };
     let damaged = list.chunks(BLOCK_BYTES).enumerate().find_map(|(block, bytes)| {
         let at = recycled_record(bytes)?;
-        Some(format!(
-            "its list of files, {}, is damaged at byte {}",
-            name.trim_end(),
-            block * BLOCK_BYTES + at
-        ))
+        Some(format!("its list of files, {name}, is damaged at byte {}", block * BLOCK_BYTES + at))
     });
     Ok(damaged)
 }

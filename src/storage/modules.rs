@@ -12,13 +12,15 @@
 //! ```
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use sha2::{Digest as _, Sha256};
 
-use super::atomic_file::{NewFile, make_directory, remove_leftovers, sync_directory};
+use super::atomic_file::{
+    NewFile, io_fault, make_directory, remove_if_there, remove_leftovers, sync_directory,
+};
 use crate::error::{Error, Fault};
 use crate::id::Digest;
 
@@ -59,15 +61,15 @@ impl Modules {
             .and_then(|()| make_directory(&compiled))
             .and_then(|()| remove_leftovers(directory))
             .and_then(|()| remove_leftovers(&compiled));
-        prepared.map_err(|e| fault("preparing", directory, &e))?;
+        prepared.map_err(|e| io_fault("preparing", directory, &e))?;
         Ok(modules)
     }
 
     /// Begins the upload of a module.
     pub fn upload(&self) -> Result<Upload<'_>, Fault> {
         let label = format!("upload-{}", self.uploads.fetch_add(1, Ordering::Relaxed));
-        let file =
-            NewFile::create(&self.directory, &label).map_err(|e| fault("writing to", &self.directory, &e))?;
+        let file = NewFile::create(&self.directory, &label)
+            .map_err(|e| io_fault("writing to", &self.directory, &e))?;
         Ok(Upload { modules: self, file, sum: Sha256::new(), bytes: 0 })
     }
 
@@ -82,7 +84,7 @@ impl Modules {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 return Err(Error::NotFound(format!("this node has no module {digest}")));
             }
-            Err(e) => return Err(fault("reading", &path, &e).into()),
+            Err(e) => return Err(io_fault("reading", &path, &e).into()),
         };
         let found = Digest::of(&bytes);
         if found != digest {
@@ -102,7 +104,7 @@ impl Modules {
 
     /// The digests and sizes of all modules, in order of their digests.
     pub fn list(&self) -> Result<Vec<(Digest, u64)>, Fault> {
-        let failed = |e| fault("listing", &self.directory, &e);
+        let failed = |e| io_fault("listing", &self.directory, &e);
         let mut modules = Vec::new();
         for entry in std::fs::read_dir(&self.directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
@@ -118,19 +120,19 @@ impl Modules {
 
     /// The size of a module's file and of its compiled artefacts; 0 if it has none.
     pub(crate) fn file_bytes(&self, digest: Digest) -> Result<u64, Fault> {
-        let mut paths = self.artefacts(digest).map_err(|e| fault("listing", &self.compiled(), &e))?;
+        let mut paths = self.artefacts(digest).map_err(|e| io_fault("listing", &self.compiled(), &e))?;
         paths.push(self.path(digest));
         let size = |path: &PathBuf| match std::fs::metadata(path) {
             Ok(metadata) => Ok(metadata.len()),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(0),
-            Err(e) => Err(fault("reading", path, &e)),
+            Err(e) => Err(io_fault("reading", path, &e)),
         };
         paths.iter().map(size).sum()
     }
 
     /// Removes a module and its compiled artefacts. Succeeds if it does not exist.
     pub fn remove(&self, digest: Digest) -> Result<(), Fault> {
-        let failed = |e| fault("removing a module from", &self.directory, &e);
+        let failed = |e| io_fault("removing a module from", &self.directory, &e);
         self.remove_artefacts(digest).map_err(failed)?;
         remove_if_there(&self.path(digest)).map_err(failed)?;
         sync_directory(&self.directory).map_err(failed)
@@ -158,18 +160,18 @@ impl Modules {
         let found = match sum_of(&path) {
             Ok(sum) => sum,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Artefact::Absent),
-            Err(e) => return Err(fault("reading", &path, &e)),
+            Err(e) => return Err(io_fault("reading", &path, &e)),
         };
         let expected = match std::fs::read(&sum_path) {
             Ok(sum) => sum,
             Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(e) => return Err(fault("reading", &sum_path, &e)),
+            Err(e) => return Err(io_fault("reading", &sum_path, &e)),
         };
         if expected == found.as_bytes() {
             return Ok(Artefact::Ready(path));
         }
         let expected = String::from_utf8_lossy(&expected).into_owned();
-        remove_if_there(&path).map_err(|e| fault("removing", &path, &e))?;
+        remove_if_there(&path).map_err(|e| io_fault("removing", &path, &e))?;
         Ok(Artefact::Removed(format!(
             "the compiled module {} is damaged: its checksum is {found}, and {expected:?} was stored",
             path.display()
@@ -180,7 +182,7 @@ impl Modules {
     /// what other engines compiled: earlier releases, most likely.
     pub fn store_artefact(&self, digest: Digest, fingerprint: &str, bytes: &[u8]) -> Result<PathBuf, Fault> {
         let (path, sum_path) = self.artefact_paths(digest, fingerprint)?;
-        let failed = |e| fault("writing", &path, &e);
+        let failed = |e| io_fault("writing", &path, &e);
         self.remove_artefacts(digest).map_err(failed)?;
         // The checksum first, so that an artefact never exists without one, unless somebody removes it.
         self.write_file(&sum_path, blake3::hash(bytes).to_hex().as_bytes()).map_err(failed)?;
@@ -232,7 +234,7 @@ impl Upload<'_> {
             )));
         }
         self.sum.update(bytes);
-        self.file.write_all(bytes).map_err(|e| self.failed(&e).into())
+        self.file.write_all(bytes).map_err(|e| io_fault("writing to", &self.modules.directory, &e).into())
     }
 
     /// Makes the module durable under its digest, which must match `expected` if the sender announced one.
@@ -247,38 +249,15 @@ impl Upload<'_> {
             )));
         }
         let path = self.modules.path(digest);
-        self.file.persist(&path).map_err(|e| fault("writing", &path, &e))?;
+        self.file.persist(&path).map_err(|e| io_fault("writing", &path, &e))?;
         Ok(digest)
-    }
-
-    fn failed(&self, error: &io::Error) -> Fault {
-        fault("writing to", &self.modules.directory, error)
-    }
-}
-
-fn fault(doing: &str, path: &Path, error: &io::Error) -> Fault {
-    Fault::new(format!("{doing} {} failed: {error}", path.display()))
-}
-
-fn remove_if_there(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
-        _ => Ok(()),
     }
 }
 
 /// Returns the blake3 of a file in hexadecimal digits. Reads in portions: an artefact is large, and is
 /// memory-mapped afterwards.
 fn sum_of(path: &Path) -> io::Result<String> {
-    let mut file = File::open(path)?;
-    let mut sum = blake3::Hasher::new();
-    let mut portion = vec![0; 256 << 10];
-    loop {
-        match file.read(&mut portion)? {
-            0 => return Ok(sum.finalize().to_hex().to_string()),
-            read => sum.update(&portion[..read]),
-        };
-    }
+    Ok(blake3::Hasher::new().update_reader(File::open(path)?)?.finalize().to_hex().to_string())
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ use prost::Message;
 pub use self::read::{GuestSource, SnapshotReader};
 pub use self::staged::Staging;
 pub use self::write::{GuestSink, SnapshotWriter};
-use super::atomic_file::{make_directory, remove_leftovers, sync_directory};
+use super::atomic_file::{io_fault, make_directory, remove_leftovers, sync_directory};
 use super::entry::Membership;
 use super::gradual_delete;
 use super::log::MembershipRow;
@@ -178,7 +178,7 @@ impl Snapshots {
     /// incomplete are removed.
     pub fn open(directory: &Path) -> Result<Snapshots, Fault> {
         let prepared = make_directory(directory).and_then(|()| remove_leftovers(directory));
-        prepared.map_err(|e| Fault::new(format!("preparing {} failed: {e}", directory.display())))?;
+        prepared.map_err(|e| io_fault("preparing", directory, &e))?;
         let snapshots = Snapshots { directory: directory.to_owned() };
         snapshots.drop_all_outgoing()?;
         Ok(snapshots)
@@ -221,7 +221,7 @@ impl Snapshots {
 
     /// Groups and indexes of the files with the extension `ending`, in order.
     fn files(&self, ending: &str) -> Result<Vec<(GroupId, Index)>, Fault> {
-        let failed = |e| Fault::new(format!("listing {} failed: {e}", self.directory.display()));
+        let failed = |e| io_fault("listing", &self.directory, &e);
         let mut found = Vec::new();
         for entry in std::fs::read_dir(&self.directory).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
@@ -258,8 +258,7 @@ impl Snapshots {
     }
 
     fn remove(&self, group: GroupId, which: impl Fn(Index) -> bool) -> Result<(), Fault> {
-        let failed =
-            |e| Fault::new(format!("removing a snapshot from {} failed: {e}", self.directory.display()));
+        let failed = |e| io_fault("removing a snapshot from", &self.directory, &e);
         let mut removed = false;
         for index in self.list(group)? {
             if which(index) {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FallocateFlags;
 
 use super::access::FILE_MODE;
+use super::atomic_file::remove_if_there;
 
 /// The reserve's name in the data directory.
 const RESERVE_FILE: &str = "reserve";
@@ -57,9 +58,6 @@ impl Reserve {
 
     /// Frees its space.
     pub fn release(&self) -> io::Result<()> {
-        match std::fs::remove_file(&self.0) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        remove_if_there(&self.0)
     }
 }

@@ -30,9 +30,9 @@ pub(crate) use self::packed::PackedRows;
 use self::row_cache::{RowAt, RowCache, Version};
 use self::view::{MachineRows, MachineView, TableScan};
 use self::write_behind::{DrainThread, SharedLayers, WriteBehind};
-use super::db::{Changes, Db, DbOptions, Durability, FamilyName, IncomingFile, Scan, SortedFile};
+use super::db::{Changes, Db, DbOptions, Durability, FamilyName, IncomingFile, SortedFile};
 use super::directory::DirectoryLock;
-use crate::error::{Error, Fault, REPAIR};
+use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
 use crate::machine::view::{Direction, Span, Table, View};
@@ -268,9 +268,7 @@ impl StateDb {
     /// Prepares to replace all rows of a machine with those of the snapshot at `index`. Until
     /// [`Replacement::finish`], nothing changes.
     pub fn replace(&self, group: GroupId, index: Index) -> Result<Replacement<'_>, Fault> {
-        if let Some(fault) = self.failure() {
-            return Err(fault);
-        }
+        self.db.check()?;
         let generation = self.places.lock().next(group)?;
         Ok(Replacement {
             state: self,
@@ -499,27 +497,13 @@ fn delete_rows(changes: &mut Changes, generation: &Generation) {
 /// Reads the applied state of every machine.
 fn read_heads(db: &Db, places: &KeyPrefixes) -> Result<Opened, Error> {
     let mut opened = Opened::default();
-    let mut damaged = None;
-    let scan = Scan {
-        family: family(Table::Head),
-        start: &[],
-        end: &[0xff; 16],
-        direction: Direction::Forward,
-        cache: false,
+    let take = |key: &[u8], value: &[u8]| take_head(&mut opened, places, key, value);
+    let damage = match db.load(family(Table::Head), &[0xff; 16], take) {
+        Ok(None) => return Ok(opened),
+        Ok(Some(problem)) => problem,
+        Err(fault) => fault.to_string(),
     };
-    let scanned = db.scan(scan, &mut |key, value| match take_head(&mut opened, places, key, value) {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(problem) => {
-            damaged = Some(problem);
-            ControlFlow::Break(())
-        }
-    });
-    let damage = match (scanned, damaged) {
-        (Ok(()), None) => return Ok(opened),
-        (Err(fault), _) => fault.to_string(),
-        (_, Some(problem)) => problem,
-    };
-    Err(Error::Damaged(format!("{} is damaged: {damage}. {REPAIR}", db.describe())))
+    Err(db.damaged(&damage))
 }
 
 fn take_head(opened: &mut Opened, places: &KeyPrefixes, key: &[u8], value: &[u8]) -> Result<(), String> {

@@ -28,10 +28,7 @@ fn number(db: &Db, property: &str) -> u64 {
 #[test]
 fn the_log_is_compacted_during_a_long_compaction_of_the_state() {
     let place = tempfile::tempdir().unwrap();
-    let open_state = |options: Options| {
-        let families = vec![ColumnFamilyDescriptor::new("default", options.clone())];
-        Db::open("state", &place.path().join("state"), options, families).unwrap()
-    };
+    let open_state = |options| Db::open("state", &place.path().join("state"), options, &[]).unwrap();
     let state = open_state(state_options(SIZES).unwrap());
     // Two files with the same keys have to be merged.
     add_file(&state, 2_000);

@@ -165,7 +165,9 @@ impl LogReader {
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         let mut damaged = None;
-        self.db.scan(Scan::forward(&start, &end), &mut |key, value| {
+        let (family, direction) = (FamilyName::DEFAULT, Direction::Forward);
+        let scan = Scan { family, start: &start, end: &end, direction, cache: true };
+        self.db.scan(scan, &mut |key, value| {
             let due = entries.last().map(|last| last.index.next());
             let entry = match Key::read(key) {
                 Some(Key::Entry(_, index)) if due.is_none_or(|due| due == index) => {
@@ -311,25 +313,15 @@ fn last_entries(
 /// Reads all rows and checks each.
 fn read_groups(db: &Db) -> Result<BTreeMap<GroupId, GroupLog>, Error> {
     let mut reading = ReadingLog::default();
-    let end = [0xff; 18];
-    let scanned = db.scan(Scan { cache: false, ..Scan::forward(&[], &end) }, &mut |key, value| match reading
-        .take(key, value)
-    {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(problem) => {
-            reading.damaged = Some(problem);
-            ControlFlow::Break(())
-        }
-    });
-    let damage = match (scanned, reading.damaged) {
-        (Ok(()), None) => return Ok(reading.groups),
-        (Ok(()), Some(problem)) => problem,
-        (Err(fault), _) => match reading.last {
+    let damage = match db.load(FamilyName::DEFAULT, &[0xff; 18], |key, value| reading.take(key, value)) {
+        Ok(None) => return Ok(reading.groups),
+        Ok(Some(problem)) => problem,
+        Err(fault) => match reading.last {
             Some(last) => format!("what follows {last} cannot be read ({fault})"),
             None => format!("its first row cannot be read ({fault})"),
         },
     };
-    Err(Error::Damaged(format!("{} is damaged: {damage}. {REPAIR}", db.describe())))
+    Err(db.damaged(&damage))
 }
 
 /// The rows read so far.
@@ -337,7 +329,6 @@ fn read_groups(db: &Db) -> Result<BTreeMap<GroupId, GroupLog>, Error> {
 struct ReadingLog {
     groups: BTreeMap<GroupId, GroupLog>,
     last: Option<Key>,
-    damaged: Option<String>,
 }
 
 impl ReadingLog {
@@ -372,13 +363,6 @@ impl ReadingLog {
 
     fn group(&mut self, group: GroupId) -> &mut GroupLog {
         self.groups.entry(group).or_default()
-    }
-}
-
-impl<'a> Scan<'a> {
-    /// A scan in order from `start` to `end` (exclusive).
-    fn forward(start: &'a [u8], end: &'a [u8]) -> Scan<'a> {
-        Scan { family: FamilyName::DEFAULT, start, end, direction: Direction::Forward, cache: true }
     }
 }
 

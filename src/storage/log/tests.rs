@@ -25,12 +25,16 @@ fn append(group: u64, number: u64, indexes: std::ops::RangeInclusive<u64>, term:
     LogWrite { group: GroupId(group), number, entries, ..LogWrite::default() }
 }
 
+/// Starts the log's thread, which must not fail. The receiver gets its reports.
+fn start(log: LogDb) -> (LogThread, mpsc::Receiver<Vec<(GroupId, u64)>>) {
+    let (done, reports) = mpsc::channel();
+    let thread = LogThread::start(log, move |pairs| done.send(pairs).unwrap(), |fault| panic!("{fault}"));
+    (thread.unwrap(), reports)
+}
+
 /// Opens the log, writes, waits until the last write is reported, and stops.
 fn write_all(path: &Path, writes: Vec<LogWrite>) {
-    let (log, _) = LogDb::open(path).unwrap();
-    let (done, reports) = mpsc::channel();
-    let thread =
-        LogThread::start(log, move |pairs| done.send(pairs).unwrap(), |fault| panic!("{fault}")).unwrap();
+    let (thread, reports) = start(LogDb::open(path).unwrap().0);
     let mut awaited: Vec<_> = writes.iter().map(|write| (write.group, write.number)).collect();
     for write in writes {
         thread.queue().write(vec![write]).unwrap();
@@ -145,10 +149,7 @@ fn a_gap_is_refused_stops_the_log_and_is_reported_once() {
 #[test]
 fn many_writers_share_syncs_and_all_are_reported() {
     let place = tempfile::tempdir().unwrap();
-    let (log, _) = LogDb::open(place.path()).unwrap();
-    let (done, reports) = mpsc::channel();
-    let thread =
-        LogThread::start(log, move |pairs| done.send(pairs).unwrap(), |fault| panic!("{fault}")).unwrap();
+    let (thread, reports) = start(LogDb::open(place.path()).unwrap().0);
     std::thread::scope(|scope| {
         for group in 1..=8 {
             let queue = thread.queue();
@@ -193,15 +194,11 @@ fn old_entries_are_read_in_portions() {
 #[test]
 fn a_row_that_changed_is_named_by_group_and_index() {
     let place = tempfile::tempdir().unwrap();
-    let mut write = append(7, 1, 1..=2, 1);
+    let mut write = LogWrite { group: GroupId(7), number: 1, ..LogWrite::default() };
     write.hard_state = Some(HardState { term: Term(1), vote: 1, commit: Index(1) });
     write.membership = Some((Index(1), Membership { voters: vec![1], ..Membership::default() }));
-    write_all(
-        place.path(),
-        vec![append(7, 0, 1..=1, 1), truncation(7, 0, 1, 1), append(7, 1, 2..=3, 1), {
-            LogWrite { entries: Vec::new(), ..write }
-        }],
-    );
+    let writes = vec![append(7, 0, 1..=1, 1), truncation(7, 0, 1, 1), append(7, 1, 2..=3, 1), write];
+    write_all(place.path(), writes);
     let group = GroupId(7);
     let rows: [(&[u8], &str); 4] = [
         (&entry_key(group, Index(3)), "entry 3 of group 7"),
@@ -210,13 +207,13 @@ fn a_row_that_changed_is_named_by_group_and_index() {
         (&own_key(group, Own::Membership), "the membership of group 7"),
     ];
     for (key, name) in rows {
-        let db = Db::open_log(place.path(), LogDbOptions::default().of_database()).unwrap();
-        let whole = db.get(FamilyName::DEFAULT, key).unwrap().expect(name);
-        put(&db, key, &flip_last(&whole));
-        drop(db);
+        let whole = open_db(place.path()).get(FamilyName::DEFAULT, key).unwrap().expect(name);
+        let mut flipped = whole.clone();
+        *flipped.last_mut().unwrap() ^= 0x40;
+        replace_row(place.path(), key, Some(&flipped));
         let problem = damage_of(place.path());
         assert!(problem.contains(name) && problem.contains("not as it was written"), "{problem}");
-        put(&Db::open_log(place.path(), LogDbOptions::default().of_database()).unwrap(), key, &whole);
+        replace_row(place.path(), key, Some(&whole));
     }
     assert_eq!(read_all(place.path())[&group].entries, [entry(2, 1), entry(3, 1)]);
 }
@@ -225,11 +222,7 @@ fn a_row_that_changed_is_named_by_group_and_index() {
 fn a_missing_entry_is_named_by_group_and_index() {
     let place = tempfile::tempdir().unwrap();
     write_all(place.path(), vec![append(7, 1, 1..=5, 1)]);
-    let db = Db::open_log(place.path(), LogDbOptions::default().of_database()).unwrap();
-    let mut changes = db.changes(&[FamilyName::DEFAULT]).unwrap();
-    changes.delete(FamilyName::DEFAULT, &entry_key(GroupId(7), Index(3)));
-    db.write(changes, Durability::Synced).unwrap();
-    drop(db);
+    replace_row(place.path(), &entry_key(GroupId(7), Index(3)), None);
     let problem = damage_of(place.path());
     assert!(problem.contains("entry 3 of group 7 is missing"), "{problem}");
 }
@@ -248,27 +241,17 @@ fn a_flipped_byte_in_a_block_is_reported_with_the_preceding_entry() {
     assert!(problem.contains("what follows entry ") && problem.contains("of group 3"), "{problem}");
 }
 
-/// Writes entries one after another to `groups` groups, and leaves the files of a killed process.
-fn write_and_vanish(path: &Path, groups: u64, entries: u64) {
-    vanish_after(path, |queue, reports| {
-        for index in 1..=entries {
-            let writes = (1..=groups).map(|group| append(group, index, index..=index, 1)).collect();
-            queue.write(writes).unwrap();
-            reports.recv_timeout(DEADLINE).unwrap();
-        }
-    });
-}
-
-/// Runs `work`, and then leaves the files as a killed process would: nothing flushed, everything in the
-/// write-ahead log.
-fn vanish_after(path: &Path, work: impl FnOnce(LogQueue, mpsc::Receiver<Vec<(GroupId, u64)>>)) {
+/// Writes entries one after another to `groups` groups, and then leaves the files as a killed process would:
+/// nothing flushed, everything in the write-ahead log.
+fn write_and_vanish(path: &Path, groups: u64, indexes: std::ops::RangeInclusive<u64>) {
     let (log, _) = LogDb::open(path).unwrap();
     let db = log.db.clone();
-    let (done, reports) = mpsc::channel();
-    // After the work, nobody receives reports.
-    let thread =
-        LogThread::start(log, move |pairs| drop(done.send(pairs)), |fault| panic!("{fault}")).unwrap();
-    work(thread.queue(), reports);
+    let (thread, reports) = start(log);
+    for index in indexes {
+        let writes = (1..=groups).map(|group| append(group, index, index..=index, 1)).collect();
+        thread.queue().write(writes).unwrap();
+        reports.recv_timeout(DEADLINE).unwrap();
+    }
     // The watermark is raised after the reports.
     let marked = || Watermark::read(&path.join(MARK_FILE)).unwrap() == Reading::UpTo(db.sequence());
     let due = Instant::now() + DEADLINE;
@@ -305,7 +288,7 @@ fn files(path: &Path, extension: &str) -> Vec<std::path::PathBuf> {
 fn a_flipped_byte_in_the_write_ahead_log_is_reported_with_group_and_index_and_changes_nothing() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("log");
-    write_and_vanish(&path, 2, 300);
+    write_and_vanish(&path, 2, 1..=300);
     let wal = files(&path, "log").pop().expect("there is a write-ahead log");
     let mut bytes = std::fs::read(&wal).unwrap();
     let place_of =
@@ -325,17 +308,14 @@ fn a_flipped_byte_in_the_write_ahead_log_is_reported_with_group_and_index_and_ch
 fn a_torn_end_is_dropped_only_after_the_acknowledged_entries() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("log");
-    write_and_vanish(&path, 1, 50);
+    write_and_vanish(&path, 1, 1..=50);
     let wal = files(&path, "log").pop().expect("there is a write-ahead log");
     let whole = std::fs::read(&wal).unwrap();
     // A write that was in progress: half a record, then nothing; or a record whose middle never reached the
     // disk.
     for torn in [&whole[100..130], &[0x5a; 4_000][..], &[0; 4_000][..]] {
         std::fs::write(&wal, [&whole, torn].concat()).unwrap();
-        let copy = place.path().join("copy");
-        copy_directory(&path, &copy);
-        assert_eq!(read_all(&copy)[&GroupId(1)].entries.len(), 50);
-        std::fs::remove_dir_all(&copy).unwrap();
+        assert_eq!(read_all_of_copy(&path, place.path()).unwrap()[&GroupId(1)].entries.len(), 50);
     }
     // The same tear within the last acknowledged record is a loss.
     std::fs::write(&wal, &whole[..whole.len() - 10]).unwrap();
@@ -347,7 +327,7 @@ fn a_torn_end_is_dropped_only_after_the_acknowledged_entries() {
 fn a_missing_write_ahead_log_is_detected() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("log");
-    write_and_vanish(&path, 1, 50);
+    write_and_vanish(&path, 1, 1..=50);
     for wal in files(&path, "log") {
         std::fs::remove_file(wal).unwrap();
     }
@@ -376,15 +356,7 @@ fn a_flipped_byte_anywhere_is_detected_or_harmless() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("log");
     write_all(&path, vec![append(1, 1, 1..=60, 1), append(2, 2, 1..=60, 1)]);
-    let more = |queue: LogQueue, reports: mpsc::Receiver<_>| {
-        for index in 61..=100 {
-            queue
-                .write(vec![append(1, index, index..=index, 1), append(2, index, index..=index, 1)])
-                .unwrap();
-            let _: Vec<(GroupId, u64)> = reports.recv_timeout(DEADLINE).unwrap();
-        }
-    };
-    vanish_after(&path, more);
+    write_and_vanish(&path, 2, 61..=100);
     let whole = read_all_of_copy(&path, place.path()).unwrap();
     assert_eq!(whole.values().map(|log| log.entries.len()).collect::<Vec<_>>(), [100, 100]);
     let (mut detected, mut flips) = (0, 0);
@@ -415,16 +387,19 @@ fn read_all_of_copy(path: &Path, place: &Path) -> Result<BTreeMap<GroupId, Group
     read
 }
 
-fn put(db: &Db, key: &[u8], value: &[u8]) {
-    let mut changes = db.changes(&[FamilyName::DEFAULT]).unwrap();
-    changes.put(FamilyName::DEFAULT, key, value);
-    db.write(changes, Durability::Synced).unwrap();
+fn open_db(path: &Path) -> Db {
+    Db::open_log(path, LogDbOptions::default().of_database()).unwrap()
 }
 
-fn flip_last(value: &[u8]) -> Vec<u8> {
-    let mut value = value.to_vec();
-    *value.last_mut().unwrap() ^= 0x40;
-    value
+/// Changes or deletes a row without the log's thread.
+fn replace_row(path: &Path, key: &[u8], value: Option<&[u8]>) {
+    let db = open_db(path);
+    let mut changes = db.changes(&[FamilyName::DEFAULT]).unwrap();
+    match value {
+        Some(value) => changes.put(FamilyName::DEFAULT, key, value),
+        None => changes.delete(FamilyName::DEFAULT, key),
+    }
+    db.write(changes, Durability::Synced).unwrap();
 }
 
 /// The simplest model of a group's log.

@@ -136,9 +136,7 @@ impl LogQueue {
     /// Queues `writes`. The queue is bounded by its users: a Raft group has a bounded number of entries in
     /// flight.
     pub fn write(&self, writes: Vec<LogWrite>) -> Result<(), Fault> {
-        if let Some(fault) = self.db.failure() {
-            return Err(fault);
-        }
+        self.db.check()?;
         self.sender.send(LogCommand::Write(writes)).map_err(|_| {
             self.db.failure().unwrap_or_else(|| Fault::new("the log is closed: the node is stopping"))
         })
@@ -316,38 +314,30 @@ impl LogWriter {
             self.tails.remove(&group);
             return Ok(());
         }
-        take_into(self.tails.entry(group).or_default(), write, gathered, &mut self.value)
-    }
-}
-
-fn take_into(
-    tail: &mut GroupLogIndex,
-    write: &LogWrite,
-    gathered: &mut Gathered,
-    value: &mut Vec<u8>,
-) -> Result<(), String> {
-    if let Some(start) = write.truncate {
-        take_start(tail, write.group, start, &mut gathered.changes);
-    }
-    if !write.entries.is_empty() {
-        take_entries(tail, write, &mut gathered.changes, value)?;
-        gathered.durability = Durability::Synced;
-    }
-    if let Some(state) = write.hard_state {
-        let key = row::own_key(write.group, Own::HardState);
-        gathered.changes.put(FamilyName::DEFAULT, &key, &row::write_hard_state(&key, state));
-        // The commit index may lag; term and vote may not.
-        if tail.promise != (state.term, state.vote) {
-            tail.promise = (state.term, state.vote);
+        let tail = self.tails.entry(group).or_default();
+        if let Some(start) = write.truncate {
+            take_start(tail, group, start, &mut gathered.changes);
+        }
+        if !write.entries.is_empty() {
+            take_entries(tail, write, &mut gathered.changes, &mut self.value)?;
             gathered.durability = Durability::Synced;
         }
+        if let Some(state) = write.hard_state {
+            let key = row::own_key(group, Own::HardState);
+            gathered.changes.put(FamilyName::DEFAULT, &key, &row::write_hard_state(&key, state));
+            // The commit index may lag; term and vote may not.
+            if tail.promise != (state.term, state.vote) {
+                tail.promise = (state.term, state.vote);
+                gathered.durability = Durability::Synced;
+            }
+        }
+        if let Some((index, members)) = &write.membership {
+            let key = row::own_key(group, Own::Membership);
+            gathered.changes.put(FamilyName::DEFAULT, &key, &row::write_membership(&key, *index, members));
+            gathered.durability = Durability::Synced;
+        }
+        Ok(())
     }
-    if let Some((index, members)) = &write.membership {
-        let key = row::own_key(write.group, Own::Membership);
-        gathered.changes.put(FamilyName::DEFAULT, &key, &row::write_membership(&key, *index, members));
-        gathered.durability = Durability::Synced;
-    }
-    Ok(())
 }
 
 fn take_entries(

@@ -35,7 +35,6 @@ pub enum Reading {
 }
 
 impl Watermark {
-    /// Reads the watermark at `path`.
     pub fn read(path: &Path) -> io::Result<Reading> {
         let bytes = match std::fs::read(path) {
             Ok(bytes) => bytes,
@@ -66,7 +65,6 @@ impl Watermark {
         Ok(mark)
     }
 
-    /// The path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }

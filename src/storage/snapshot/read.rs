@@ -5,8 +5,9 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use super::{BLOCK_BYTES, Header, MAGIC, PAYLOAD_BYTES_MAX, ROW_PART_BYTES_MAX, Section};
-use crate::error::{Error, Fault, REPAIR};
+use crate::error::{Error, REPAIR};
 use crate::machine::view::Table;
+use crate::storage::atomic_file::io_fault;
 use crate::storage::gradual_delete;
 use crate::storage::state::RowVisitor;
 
@@ -41,7 +42,7 @@ impl SnapshotReader {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 return Err(Error::NotFound(format!("there is no snapshot {}", path.display())));
             }
-            Err(e) => return Err(Fault::new(format!("reading {} failed: {e}", path.display())).into()),
+            Err(e) => return Err(io_fault("reading", path, &e).into()),
         };
         let mut blocks = Blocks {
             path: path.to_owned(),
@@ -103,10 +104,7 @@ impl SnapshotReader {
     /// Checks every byte that was not read yet.
     pub fn verify(mut self) -> Result<(), Error> {
         self.rows(&mut |_, _, _| Ok(()))?;
-        while self.blocks.more_of(Section::Guest)? {
-            self.blocks.read = self.blocks.block.len();
-        }
-        Ok(())
+        self.blocks.pass_over(Section::Guest)
     }
 }
 
@@ -115,7 +113,7 @@ impl Read for GuestSource {
         if into.is_empty() {
             return Ok(0);
         }
-        let more = self.blocks.pass_over_rows().and_then(|()| self.blocks.more_of(Section::Guest));
+        let more = self.blocks.pass_over(Section::Rows).and_then(|()| self.blocks.more_of(Section::Guest));
         if !more.map_err(io::Error::other)? {
             return Ok(0);
         }
@@ -146,8 +144,8 @@ impl Blocks {
         Ok(self.section == section && self.read < self.block.len())
     }
 
-    fn pass_over_rows(&mut self) -> Result<(), Error> {
-        while self.more_of(Section::Rows)? {
+    fn pass_over(&mut self, section: Section) -> Result<(), Error> {
+        while self.more_of(section)? {
             self.read = self.block.len();
         }
         Ok(())
@@ -231,7 +229,7 @@ impl Blocks {
     }
 
     fn failed(&self, error: &io::Error) -> Error {
-        Fault::new(format!("reading {} failed: {error}", self.path.display())).into()
+        io_fault("reading", &self.path, error).into()
     }
 
     fn damaged(&self, problem: &str) -> Error {

@@ -12,7 +12,7 @@ use super::write::block_front;
 use super::{Header, Section, SnapshotReader, SnapshotWriter, Snapshots};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
-use crate::storage::atomic_file::{NewFile, sync_directory};
+use crate::storage::atomic_file::{NewFile, io_fault, sync_directory};
 use crate::storage::gradual_delete;
 use crate::storage::writeback::DueParts;
 
@@ -76,7 +76,7 @@ impl Staging {
     pub fn append(&mut self, piece: &[u8]) -> Result<Option<(File, DueParts)>, Fault> {
         self.sum.update(piece);
         let written = self.file.write_all(piece).and_then(|()| self.file.due_parts());
-        written.map_err(|e| Fault::new(format!("writing {} failed: {e}", self.path.display())))
+        written.map_err(|e| io_fault("writing", &self.path, &e))
     }
 
     #[doc(hidden)]
@@ -93,30 +93,26 @@ impl Staging {
     /// is staged.
     pub fn finish(self) -> Result<Header, Error> {
         let Staging { file, path, group, index, sum } = self;
-        file.persist(&path).map_err(|e| Fault::new(format!("writing {} failed: {e}", path.display())))?;
+        file.persist(&path).map_err(|e| io_fault("writing", &path, &e))?;
         let read = SnapshotReader::open(&path).and_then(|reader| {
             let header = reader.header().clone();
             if !sum.is_whole() {
                 // Finds the damage, for the error.
                 reader.verify()?;
             }
-            Ok(header)
-        });
-        match read {
-            Ok(header) if (header.group, header.head.index) == (group, index) => Ok(header),
-            Ok(header) => {
-                remove(&path)?;
-                Err(Error::Damaged(format!(
+            if (header.group, header.head.index) != (group, index) {
+                return Err(Error::Damaged(format!(
                     "a snapshot of group {group} at index {index} was requested, and one of group {} at \
                      index {} was received",
                     header.group, header.head.index
-                )))
+                )));
             }
-            Err(why) => {
-                remove(&path)?;
-                Err(why)
-            }
+            Ok(header)
+        });
+        if read.is_err() {
+            remove(&path)?;
         }
+        read
     }
 }
 
@@ -125,7 +121,7 @@ impl Snapshots {
     pub fn begin_staging(&self, group: GroupId, index: Index) -> Result<Staging, Fault> {
         let path = self.path_of(group, index, STAGED);
         let file = NewFile::create(&self.directory, &format!("{STAGED}-{group}-{index}"));
-        let file = file.map_err(|e| Fault::new(format!("making {} failed: {e}", path.display())))?;
+        let file = file.map_err(|e| io_fault("making", &path, &e))?;
         Ok(Staging { file, path, group, index, sum: FileSum::default() })
     }
 
@@ -142,7 +138,7 @@ impl Snapshots {
             Err(e) if e.kind() == io::ErrorKind::NotFound && path.exists() => Ok(()),
             renamed => renamed.and_then(|()| sync_directory(&self.directory)),
         };
-        renamed.map_err(|e| Fault::new(format!("renaming {} failed: {e}", staged.display())))
+        renamed.map_err(|e| io_fault("renaming", &staged, &e))
     }
 
     #[doc(hidden)]
@@ -173,7 +169,7 @@ impl Snapshots {
         let (path, out) = (self.path(group, index), self.path_of(group, index, OUTGOING));
         match std::fs::hard_link(&path, &out) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            linked => linked.map_err(|e| Fault::new(format!("linking {} failed: {e}", out.display()))),
+            linked => linked.map_err(|e| io_fault("linking", &out, &e)),
         }
     }
 
@@ -187,9 +183,7 @@ impl Snapshots {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Err(Error::NotFound(format!(
                 "this node is not sending a snapshot of group {group} at index {index}"
             ))),
-            opened => {
-                opened.map_err(|e| Fault::new(format!("reading {} failed: {e}", path.display())).into())
-            }
+            opened => opened.map_err(|e| io_fault("reading", &path, &e).into()),
         }
     }
 
@@ -207,6 +201,6 @@ impl Snapshots {
 fn remove(path: &Path) -> Result<(), Fault> {
     match gradual_delete::remove(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(|e| Fault::new(format!("removing {} failed: {e}", path.display()))),
+        removed => removed.map_err(|e| io_fault("removing", path, &e)),
     }
 }

@@ -10,6 +10,14 @@ use crate::machine::view::Table;
 use crate::storage::corruption::{cuts, flips};
 use crate::storage::state::{Opened, StateSizes};
 
+type Row = (Table, Vec<u8>, Vec<u8>);
+
+fn snapshots() -> (tempfile::TempDir, Snapshots) {
+    let place = tempfile::tempdir().unwrap();
+    let snapshots = Snapshots::open(place.path()).unwrap();
+    (place, snapshots)
+}
+
 fn applied_at(index: u64) -> AppliedState {
     AppliedState {
         index: Index(index),
@@ -39,7 +47,7 @@ fn header(kind: Kind, index: u64) -> Header {
 }
 
 /// Rows that do not compress, over several blocks, in order.
-fn many_rows() -> Vec<(Table, Vec<u8>, Vec<u8>)> {
+fn many_rows() -> Vec<Row> {
     let value = |row: u64| {
         let mut bytes = vec![0; 300_000];
         blake3::Hasher::new().update(&row.to_le_bytes()).finalize_xof().fill(&mut bytes);
@@ -49,7 +57,7 @@ fn many_rows() -> Vec<(Table, Vec<u8>, Vec<u8>)> {
     (0..12).map(row).collect()
 }
 
-fn write(snapshots: &Snapshots, header: &Header, rows: &[(Table, Vec<u8>, Vec<u8>)], guest: &[u8]) {
+fn write(snapshots: &Snapshots, header: &Header, rows: &[Row], guest: &[u8]) {
     let mut writer = snapshots.create(header).unwrap();
     for (table, key, value) in rows {
         writer.put(*table, key, value).unwrap();
@@ -58,9 +66,7 @@ fn write(snapshots: &Snapshots, header: &Header, rows: &[(Table, Vec<u8>, Vec<u8
     writer.finish().unwrap();
 }
 
-type Everything = (Header, Vec<(Table, Vec<u8>, Vec<u8>)>, Vec<u8>);
-
-fn read(snapshots: &Snapshots, index: u64) -> Result<Everything, Error> {
+fn read(snapshots: &Snapshots, index: u64) -> Result<(Header, Vec<Row>, Vec<u8>), Error> {
     let mut reader = snapshots.read(GroupId(7), Index(index))?;
     let header = reader.header().clone();
     let mut rows = Vec::new();
@@ -76,8 +82,7 @@ fn read(snapshots: &Snapshots, index: u64) -> Result<Everything, Error> {
 
 #[test]
 fn a_snapshot_reads_back_rows_and_guest_bytes_over_many_blocks() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (_place, snapshots) = snapshots();
     let guest: Vec<u8> = (0..5_000_000u32).map(|at| (at % 251) as u8).collect();
     let header = header(Kind::Resident, 40);
     write(&snapshots, &header, &many_rows(), &guest);
@@ -92,8 +97,7 @@ fn a_snapshot_reads_back_rows_and_guest_bytes_over_many_blocks() {
 
 #[test]
 fn rows_out_of_order_are_detected_and_not_installed() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (place, snapshots) = snapshots();
     let row = |table, key: &str| (table, key.as_bytes().to_vec(), Vec::new());
     for (first, second) in [
         (row(Table::Store, "b"), row(Table::Store, "a")),
@@ -112,16 +116,14 @@ fn rows_out_of_order_are_detected_and_not_installed() {
 
 #[test]
 fn an_empty_snapshot_reads_back_empty() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (_place, snapshots) = snapshots();
     write(&snapshots, &header(Kind::Stored, 1), &[], b"");
     assert_eq!(read(&snapshots, 1).unwrap(), (header(Kind::Stored, 1), Vec::new(), Vec::new()));
 }
 
 #[test]
 fn every_flipped_bit_and_every_cut_is_reported_with_the_file_name() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (place, snapshots) = snapshots();
     let rows =
         [(Table::Store, b"key".to_vec(), b"value".to_vec()), (Table::Leases, b"l".to_vec(), Vec::new())];
     write(&snapshots, &header(Kind::Resident, 40), &rows, b"the guest's own");
@@ -144,8 +146,7 @@ fn every_flipped_bit_and_every_cut_is_reported_with_the_file_name() {
 
 #[test]
 fn a_cut_between_blocks_of_a_long_snapshot_is_detected() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (place, snapshots) = snapshots();
     write(&snapshots, &header(Kind::Stored, 40), &many_rows(), b"");
     let path = place.path().join("7-40.snap");
     let whole = std::fs::read(&path).unwrap();
@@ -164,8 +165,7 @@ fn a_cut_between_blocks_of_a_long_snapshot_is_detected() {
 
 #[test]
 fn an_unfinished_snapshot_leaves_nothing() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (place, snapshots) = snapshots();
     let mut writer = snapshots.create(&header(Kind::Stored, 1)).unwrap();
     writer.put(Table::Store, b"k", b"v").unwrap();
     drop(writer);
@@ -179,8 +179,7 @@ fn an_unfinished_snapshot_leaves_nothing() {
 
 #[test]
 fn rows_after_guest_bytes_and_bytes_after_the_end_are_refused() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (_place, snapshots) = snapshots();
     let mut writer = snapshots.create(&header(Kind::Resident, 1)).unwrap();
     let mut guest = writer.guest();
     guest.write_all(b"state").unwrap();
@@ -191,8 +190,7 @@ fn rows_after_guest_bytes_and_bytes_after_the_end_are_refused() {
 
 #[test]
 fn the_latest_is_found_and_older_ones_are_removed() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (_place, snapshots) = snapshots();
     assert_eq!(snapshots.latest(GroupId(7)).unwrap(), None);
     for index in [9, 100, 30] {
         write(&snapshots, &header(Kind::Stored, index), &[], b"");
@@ -208,8 +206,7 @@ fn the_latest_is_found_and_older_ones_are_removed() {
 
 #[test]
 fn all_that_is_staged_of_a_group_goes_with_it_and_nothing_of_others() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (_place, snapshots) = snapshots();
     for (group, index) in [(7, 40), (7, 41), (8, 40)] {
         let staged = snapshots.path_of(GroupId(group), Index(index), "staged");
         std::fs::write(staged, b"rows").unwrap();
@@ -221,8 +218,7 @@ fn all_that_is_staged_of_a_group_goes_with_it_and_nothing_of_others() {
 
 #[test]
 fn a_received_snapshot_is_whole_in_pieces_of_any_size_or_refused() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (place, snapshots) = snapshots();
     write(&snapshots, &header(Kind::Resident, 40), &many_rows()[..2], b"the guest's own");
     let whole = std::fs::read(place.path().join("7-40.snap")).unwrap();
     let receive = |bytes: &[u8], piece_bytes, index| {
@@ -255,8 +251,7 @@ fn a_received_snapshot_is_whole_in_pieces_of_any_size_or_refused() {
 
 #[test]
 fn a_renamed_snapshot_is_refused() {
-    let place = tempfile::tempdir().unwrap();
-    let snapshots = Snapshots::open(place.path()).unwrap();
+    let (place, snapshots) = snapshots();
     write(&snapshots, &header(Kind::Stored, 9), &[], b"");
     std::fs::rename(place.path().join("7-9.snap"), place.path().join("8-9.snap")).unwrap();
     let error = snapshots.read(GroupId(8), Index(9)).map(|_| ()).unwrap_err().to_string();
@@ -267,7 +262,7 @@ fn open_state(path: &Path) -> (StateDb, Opened) {
     StateDb::open(path, StateSizes::default()).unwrap()
 }
 
-fn state_rows(state: &StateDb) -> Vec<(Table, Vec<u8>, Vec<u8>)> {
+fn state_rows(state: &StateDb) -> Vec<Row> {
     let mut rows = Vec::new();
     let add = &mut |table, key: &[u8], value: &[u8]| {
         rows.push((table, key.to_vec(), value.to_vec()));

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::error::Fault;
 use crate::machine::view::Table;
-use crate::storage::atomic_file::NewFile;
+use crate::storage::atomic_file::{NewFile, io_fault};
 
 /// A snapshot being written. Dropping it before [`finish`](SnapshotWriter::finish) removes the file.
 pub struct SnapshotWriter {
@@ -37,7 +37,7 @@ impl SnapshotWriter {
     pub(super) fn create(directory: &Path, name: PathBuf, header: &Header) -> Result<SnapshotWriter, Fault> {
         let label = format!("snapshot-{}-{}", header.group, header.head.index);
         let begun = NewFile::create(directory, &label).and_then(|file| Blocks::begin(file, header));
-        let blocks = begun.map_err(|e| write_fault(&name, &e))?;
+        let blocks = begun.map_err(|e| io_fault("writing the snapshot", &name, &e))?;
         Ok(SnapshotWriter { name, blocks: Arc::new(Mutex::new(Some(blocks))) })
     }
 
@@ -53,13 +53,14 @@ impl SnapshotWriter {
             )));
         }
         let mut blocks = self.blocks.lock();
-        let blocks = blocks.as_mut().ok_or_else(|| write_fault(&self.name, &failed_before()))?;
+        let blocks =
+            blocks.as_mut().ok_or_else(|| io_fault("writing the snapshot", &self.name, &failed_before()))?;
         let mut front = [0; 9];
         front[0] = table as u8;
         front[1..5].copy_from_slice(&(key.len() as u32).to_le_bytes());
         front[5..].copy_from_slice(&(value.len() as u32).to_le_bytes());
         let added = [&front, key, value].into_iter().try_for_each(|part| blocks.add(Section::Rows, part));
-        added.map_err(|e| write_fault(&self.name, &e))
+        added.map_err(|e| io_fault("writing the snapshot", &self.name, &e))
     }
 
     /// The writer for a resident guest's state.
@@ -71,7 +72,7 @@ impl SnapshotWriter {
     pub fn finish(self) -> Result<(), Fault> {
         let blocks = self.blocks.lock().take();
         let kept = blocks.ok_or_else(failed_before).and_then(|blocks| blocks.end()?.persist(&self.name));
-        kept.map_err(|e| write_fault(&self.name, &e))
+        kept.map_err(|e| io_fault("writing the snapshot", &self.name, &e))
     }
 }
 
@@ -171,8 +172,4 @@ pub(super) fn block_front(section: Section, payload: &[u8]) -> [u8; 9] {
 
 fn failed_before() -> io::Error {
     io::Error::other("an earlier write failed, or the snapshot is finished")
-}
-
-fn write_fault(name: &Path, error: &io::Error) -> Fault {
-    Fault::new(format!("writing the snapshot {} failed: {error}", name.display()))
 }

@@ -82,7 +82,6 @@ impl WriteBuffer {
         WriteBuffer { writes: Mutex::default(), index: Mutex::new(index) }
     }
 
-    /// Appends a write.
     pub fn push(&self, rows: Arc<PackedRows>) {
         self.writes.lock().push(rows);
     }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use super::row_cache::Version;
-use crate::error::{Error, Fault, REPAIR};
+use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::machine::view::Direction;
 use crate::storage::db::{Changes, Db, FamilyName, Scan};
@@ -50,7 +50,6 @@ impl Generation {
         u64::from_be_bytes(self.0) >> GROUP_BITS
     }
 
-    /// The machine's group.
     pub fn group(self) -> GroupId {
         GroupId(u64::from_be_bytes(self.0) & ((1 << GROUP_BITS) - 1))
     }
@@ -66,7 +65,6 @@ impl Generation {
         u64::from_be_bytes(self.0).saturating_add(1).to_be_bytes()
     }
 
-    /// The key of a row.
     pub fn key(&self, row: &[u8]) -> Vec<u8> {
         [&self.0, row].concat()
     }
@@ -99,7 +97,6 @@ impl KeyPrefix {
         change()
     }
 
-    /// The current generation.
     pub fn now(&self) -> Generation {
         **self.generation.read()
     }
@@ -115,7 +112,6 @@ pub struct KeyPrefixes {
 }
 
 impl KeyPrefixes {
-    /// Reads the prefixes from the database.
     pub fn read(db: &Db) -> Result<KeyPrefixes, Error> {
         let mut places = KeyPrefixes::default();
         let mut strange = false;
@@ -137,13 +133,11 @@ impl KeyPrefixes {
             ControlFlow::Continue(())
         })?;
         if strange {
-            let problem = "the record of a key prefix is invalid";
-            return Err(Error::Damaged(format!("{} is damaged: {problem}. {REPAIR}", db.describe())));
+            return Err(db.damaged("the record of a key prefix is invalid"));
         }
         Ok(places)
     }
 
-    /// The key prefix of a machine.
     pub fn of(&mut self, group: GroupId) -> Arc<KeyPrefix> {
         self.places.entry(group).or_insert_with(|| KeyPrefix::new(Generation::first(group))).clone()
     }

@@ -44,7 +44,6 @@ impl PackedRows {
         PackedRows { keys, values: values.into(), ends }
     }
 
-    /// The number of rows.
     pub fn len(&self) -> usize {
         self.ends.len()
     }
@@ -60,12 +59,10 @@ impl PackedRows {
         (0..self.len()).map(move |row| (self.table(row), self.key(row), value(row)))
     }
 
-    /// The table of a row.
     pub fn table(&self, row: usize) -> Table {
         self.ends[row].table
     }
 
-    /// The key of a row.
     pub fn key(&self, row: usize) -> &[u8] {
         &self.keys[self.ends[..row].last().map_or(0, |previous| previous.key)..self.ends[row].key]
     }

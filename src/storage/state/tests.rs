@@ -6,9 +6,22 @@ use super::*;
 use crate::id::Revision;
 use crate::machine::view::Span;
 use crate::priority::{NICENESS, niceness_of};
+use crate::storage::db::Scan;
 
 fn open(path: &Path) -> (StateDb, Opened) {
     StateDb::open(path, StateSizes::default()).unwrap()
+}
+
+fn new_state() -> (tempfile::TempDir, StateDb) {
+    let place = tempfile::tempdir().unwrap();
+    let (state, _) = open(place.path());
+    (place, state)
+}
+
+/// Writes rows as the effects of the batch at `index`.
+fn put(state: &StateDb, group: GroupId, index: u64, rows: &[(Table, &str, &str)]) {
+    let rows = rows.iter().map(|&(table, key, value)| (table, key, Some(value)));
+    state.write(group, rows, &applied_at(index)).unwrap();
 }
 
 fn applied_at(index: u64) -> AppliedState {
@@ -36,10 +49,13 @@ fn keys(view: &dyn View, span: Span, direction: Direction) -> Vec<String> {
     rows(view, Table::Store, span, direction).into_iter().map(|(key, _)| key).collect()
 }
 
+fn all_keys(view: &dyn View) -> Vec<String> {
+    keys(view, ALL, Direction::Forward)
+}
+
 #[test]
 fn a_view_reads_and_scans_its_own_machine_and_table_only() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (_place, state) = new_state();
     for group in [1, 2, 3] {
         let value = group.to_string();
         let own: [Row; 4] = [
@@ -59,7 +75,7 @@ fn a_view_reads_and_scans_its_own_machine_and_table_only() {
             None,
             "a key longer than the short buffer"
         );
-        assert_eq!(keys(&*view, ALL, Direction::Forward), ["a", "b"]);
+        assert_eq!(all_keys(&*view), ["a", "b"]);
         assert_eq!(keys(&*view, ALL, Direction::Backward), ["b", "a"]);
         assert_eq!(keys(&*view, Span { start: b"a\0", end: None }, Direction::Backward), ["b"]);
         assert_eq!(keys(&*view, Span { start: b"", end: Some(b"b") }, Direction::Forward), ["a"]);
@@ -71,8 +87,7 @@ fn a_view_reads_and_scans_its_own_machine_and_table_only() {
 
 #[test]
 fn a_scan_ends_when_its_visitor_breaks() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (_place, state) = new_state();
     let three = [b"a", b"b", b"c"].map(|key| (Table::Store, key, Some(b"")));
     state.write(GroupId(1), three, &applied_at(1)).unwrap();
     let mut seen = 0;
@@ -86,22 +101,15 @@ fn a_scan_ends_when_its_visitor_breaks() {
 
 #[test]
 fn a_snapshot_view_stays_while_the_machine_goes_on_and_is_dropped() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, b"k", Some(b"old"))], &applied_at(1)).unwrap();
+    let (_place, state) = new_state();
+    put(&state, GroupId(1), 1, &[(Table::Store, "k", "old")]);
     let (then, now) = (state.snapshot_view(GroupId(1)), state.view(GroupId(1)));
-    state
-        .write(
-            GroupId(1),
-            [(Table::Store, b"k", Some(b"new")), (Table::Store, b"l", Some(b"new"))],
-            &applied_at(2),
-        )
-        .unwrap();
-    assert_eq!(keys(&*then, ALL, Direction::Forward), ["k"]);
-    assert_eq!(keys(&*now, ALL, Direction::Forward), ["k", "l"]);
+    put(&state, GroupId(1), 2, &[(Table::Store, "k", "new"), (Table::Store, "l", "new")]);
+    assert_eq!(all_keys(&*then), ["k"]);
+    assert_eq!(all_keys(&*now), ["k", "l"]);
     state.drop_group(GroupId(1)).unwrap();
     state.flush().unwrap();
-    assert_eq!(keys(&*now, ALL, Direction::Forward), [""; 0]);
+    assert_eq!(all_keys(&*now), [""; 0]);
     drop(state);
     // The view keeps the database open.
     assert_eq!(then.get(Table::Store, b"k").unwrap().as_deref(), Some(&b"old"[..]));
@@ -130,16 +138,9 @@ fn a_flush_makes_earlier_writes_durable_and_reports_them() {
 
 #[test]
 fn a_replacement_is_whole_after_it_is_finished() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
-    state
-        .write(
-            GroupId(1),
-            [(Table::Store, b"old", Some(b"1")), (Table::Events, b"old", Some(b"1"))],
-            &applied_at(5),
-        )
-        .unwrap();
-    state.write(GroupId(2), [(Table::Store, b"old", Some(b"1"))], &applied_at(5)).unwrap();
+    let (place, state) = new_state();
+    put(&state, GroupId(1), 5, &[(Table::Store, "old", "1"), (Table::Events, "old", "1")]);
+    put(&state, GroupId(2), 5, &[(Table::Store, "old", "1")]);
     let (before, latest) = (state.snapshot_view(GroupId(1)), state.view(GroupId(1)));
     let mut replacement = state.replace(GroupId(1), Index(90)).unwrap();
     for row in 0..6 {
@@ -147,46 +148,41 @@ fn a_replacement_is_whole_after_it_is_finished() {
     }
     replacement.put(Table::Leases, b"new", b"2").unwrap();
     replacement.finish(&applied_at(90)).unwrap();
-    assert_eq!(keys(&*before, ALL, Direction::Forward), ["old"]);
+    assert_eq!(all_keys(&*before), ["old"]);
     let new = ["new0", "new1", "new2", "new3", "new4", "new5"];
-    assert_eq!(keys(&*latest, ALL, Direction::Forward), new, "the view of who writes goes on");
-    state.write(GroupId(1), [(Table::Store, b"new6", Some(b"3"))], &applied_at(91)).unwrap();
+    assert_eq!(all_keys(&*latest), new, "the view of who writes goes on");
+    put(&state, GroupId(1), 91, &[(Table::Store, "new6", "3")]);
     assert_eq!(latest.get(Table::Store, b"new6").unwrap().as_deref(), Some(&b"3"[..]));
-    assert_eq!(keys(&*state.snapshot_view(GroupId(1)), ALL, Direction::Forward).len(), 7);
+    assert_eq!(all_keys(&*state.snapshot_view(GroupId(1))).len(), 7);
     drop((before, latest, state));
     let (state, opened) = open(place.path());
     assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), applied_at(91)), (GroupId(2), applied_at(5))]));
     assert!(opened.interrupted.is_empty());
     let view = state.view(GroupId(1));
-    assert_eq!(keys(&*view, ALL, Direction::Forward), [&new[..], &["new6"]].concat());
+    assert_eq!(all_keys(&*view), [&new[..], &["new6"]].concat());
     assert_eq!(rows(&*view, Table::Events, ALL, Direction::Forward), []);
     assert_eq!(rows(&*view, Table::Leases, ALL, Direction::Forward), [("new".to_owned(), "2".to_owned())]);
-    assert_eq!(keys(&*state.view(GroupId(2)), ALL, Direction::Forward), ["old"]);
+    assert_eq!(all_keys(&*state.view(GroupId(2))), ["old"]);
 }
 
 #[test]
 fn an_interrupted_replacement_is_reported_at_every_open_until_it_is_repeated() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, b"old", Some(b"1"))], &applied_at(5)).unwrap();
+    let (place, state) = new_state();
+    put(&state, GroupId(1), 5, &[(Table::Store, "old", "1")]);
     state.flush().unwrap();
     let mut replacement = state.replace(GroupId(1), Index(90)).unwrap();
     replacement.put(Table::Store, b"new", b"2").unwrap();
     replacement.put(Table::Events, b"new", b"2").unwrap();
-    assert_eq!(keys(&*state.view(GroupId(1)), ALL, Direction::Forward), ["old"]);
+    assert_eq!(all_keys(&*state.view(GroupId(1))), ["old"]);
     replacement.interrupt().unwrap();
     assert_eq!(state.durable(GroupId(1)), Index(0));
-    assert_eq!(
-        keys(&*state.view(GroupId(1)), ALL, Direction::Forward),
-        ["new"],
-        "the crash comes in the middle"
-    );
+    assert_eq!(all_keys(&*state.view(GroupId(1))), ["new"], "the crash comes in the middle");
     drop(state);
     for _ in 0..2 {
         let (state, opened) = open(place.path());
         assert_eq!(opened.interrupted, BTreeMap::from([(GroupId(1), Index(90))]));
         assert!(opened.heads.is_empty());
-        assert_eq!(keys(&*state.view(GroupId(1)), ALL, Direction::Forward), [""; 0], "no half of it is left");
+        assert_eq!(all_keys(&*state.view(GroupId(1))), [""; 0], "no half of it is left");
         state.flush().unwrap();
     }
     open(place.path()).0.replace(GroupId(1), Index(91)).unwrap().finish(&applied_at(91)).unwrap();
@@ -198,8 +194,7 @@ fn an_interrupted_replacement_is_reported_at_every_open_until_it_is_repeated() {
 
 #[test]
 fn a_replacement_of_more_than_one_file_is_whole() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (_place, state) = new_state();
     const ROWS: u64 = FILE_BYTES / VALUE_BYTES as u64 + 2;
     const VALUE_BYTES: usize = 1 << 20;
     // Random bytes, which do not compress.
@@ -226,9 +221,8 @@ fn a_replacement_of_more_than_one_file_is_whole() {
 
 #[test]
 fn a_replacement_that_is_given_up_changes_nothing_and_leaves_no_file() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, b"old", Some(b"1"))], &applied_at(5)).unwrap();
+    let (place, state) = new_state();
+    put(&state, GroupId(1), 5, &[(Table::Store, "old", "1")]);
     let mut replacement = state.replace(GroupId(1), Index(90)).unwrap();
     replacement.put(Table::Store, b"row", b"1").unwrap();
     let incoming = || std::fs::read_dir(place.path().join("incoming")).unwrap().count();
@@ -237,7 +231,7 @@ fn a_replacement_that_is_given_up_changes_nothing_and_leaves_no_file() {
     assert_eq!(incoming(), 2);
     drop(replacement);
     assert_eq!(incoming(), 0);
-    assert_eq!(keys(&*state.view(GroupId(1)), ALL, Direction::Forward), ["old"]);
+    assert_eq!(all_keys(&*state.view(GroupId(1))), ["old"]);
     state.flush().unwrap();
     drop(state);
     assert_eq!(open(place.path()).1.heads, BTreeMap::from([(GroupId(1), applied_at(5))]));
@@ -278,18 +272,15 @@ fn replace(state: &StateDb, group: GroupId, index: u64, value: &[u8]) {
 
 #[test]
 fn rows_that_were_replaced_go_when_nobody_reads_them_and_no_others() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (place, state) = new_state();
     let others = [GroupId(1), GroupId(3)];
     for group in others {
         // A row with an empty key has the first key after those of the generation before.
-        state
-            .write(group, [(Table::Store, "", Some("")), (Table::Store, "other", Some(""))], &applied_at(5))
-            .unwrap();
+        put(&state, group, 5, &[(Table::Store, "", ""), (Table::Store, "other", "")]);
         replace(&state, group, 6, b"other");
-        state.write(group, [(Table::Store, "", Some(""))], &applied_at(7)).unwrap();
+        put(&state, group, 7, &[(Table::Store, "", "")]);
     }
-    state.write(GroupId(2), [(Table::Store, "row000", Some("first"))], &applied_at(5)).unwrap();
+    put(&state, GroupId(2), 5, &[(Table::Store, "row000", "first")]);
     let first = state.snapshot_view(GroupId(2));
     replace(&state, GroupId(2), 6, b"second");
     let second = state.snapshot_view(GroupId(2));
@@ -314,29 +305,27 @@ fn rows_that_were_replaced_go_when_nobody_reads_them_and_no_others() {
 
 #[test]
 fn a_group_that_was_dropped_and_comes_back_keeps_its_rows() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, "first", Some(""))], &applied_at(5)).unwrap();
+    let (place, state) = new_state();
+    put(&state, GroupId(1), 5, &[(Table::Store, "first", "")]);
     let (reader, writer) = (state.snapshot_view(GroupId(1)), state.view(GroupId(1)));
     replace(&state, GroupId(1), 6, b"second");
     state.drop_group(GroupId(1)).unwrap();
     assert_eq!(all_rows(&state, Table::Store), 0);
-    assert_eq!(keys(&*reader, ALL, Direction::Forward), ["first"]);
-    state.write(GroupId(1), [(Table::Store, "again", Some(""))], &applied_at(1)).unwrap();
-    assert_eq!(keys(&*writer, ALL, Direction::Forward), ["again"]);
+    assert_eq!(all_keys(&*reader), ["first"]);
+    put(&state, GroupId(1), 1, &[(Table::Store, "again", "")]);
+    assert_eq!(all_keys(&*writer), ["again"]);
     drop(reader);
     drop_all_replaced(&state);
     state.flush().unwrap();
     drop((writer, state));
     let (state, opened) = open(place.path());
     assert_eq!(opened.heads, BTreeMap::from([(GroupId(1), applied_at(1))]));
-    assert_eq!(keys(&*state.view(GroupId(1)), ALL, Direction::Forward), ["again"]);
+    assert_eq!(all_keys(&*state.view(GroupId(1))), ["again"]);
 }
 
 #[test]
 fn rows_that_replace_others_need_not_be_merged_with_anything() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (place, state) = new_state();
     for group in 1..=5 {
         let rows = (0..100).map(|row| (Table::Store, format!("row{row:03}"), Some("made here")));
         state.write(GroupId(group), rows, &applied_at(5)).unwrap();
@@ -388,7 +377,7 @@ fn that_a_state_is_not_to_be_relied_on_survives_a_kill_and_goes_with_the_rows_on
     let (state, opened) = open(place.path());
     assert!(opened.halted.is_empty());
     for group in [GroupId(1), GroupId(2)] {
-        state.write(group, [(Table::Store, b"row", Some(b"1"))], &applied_at(5)).unwrap();
+        put(&state, group, 5, &[(Table::Store, "row", "1")]);
         state.note_halted(group, b"first").unwrap();
     }
     state.note_halted(GroupId(1), b"it differs").unwrap();
@@ -418,8 +407,7 @@ fn that_a_state_is_not_to_be_relied_on_survives_a_kill_and_goes_with_the_rows_on
 /// Flips one byte at many places of each table file: every read afterwards is correct, or an error.
 #[test]
 fn a_flipped_byte_in_a_block_is_a_fault_and_never_a_wrong_answer() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (place, state) = new_state();
     let name = |row: u32| format!("key{row:06}").into_bytes();
     let value = |row: u32| blake3::hash(&name(row)).to_hex().to_string().into_bytes();
     const ROWS: u32 = 2_000;
@@ -428,10 +416,8 @@ fn a_flipped_byte_in_a_block_is_a_fault_and_never_a_wrong_answer() {
         .unwrap();
     state.flush().unwrap();
     drop(state);
-    let tables: Vec<_> =
-        std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    let tables: Vec<_> =
-        tables.into_iter().filter(|path| path.extension().is_some_and(|e| e == "sst")).collect();
+    let files = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path());
+    let tables: Vec<_> = files.filter(|path| path.extension().is_some_and(|e| e == "sst")).collect();
     assert_eq!(tables.len(), 2, "one of the heads, one of the store");
     let mut faults = 0;
     for table in tables {
@@ -473,9 +459,8 @@ fn read_everything(
 
 #[test]
 fn after_a_fault_every_call_answers_it() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
-    state.write(GroupId(1), [(Table::Store, b"k", Some(b"v"))], &applied_at(1)).unwrap();
+    let (_place, state) = new_state();
+    put(&state, GroupId(1), 1, &[(Table::Store, "k", "v")]);
     let (view, snapshot) = (state.view(GroupId(1)), state.snapshot_view(GroupId(1)));
     state.db.fail(Fault::new("the disk is gone"));
     let expected =
@@ -492,16 +477,11 @@ fn after_a_fault_every_call_answers_it() {
 
 #[test]
 fn rows_before_a_key_go_and_views_that_were_made_before_keep_them() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (_place, state) = new_state();
     for group in [1, 2, 3] {
-        let own: [Row; 4] = [
-            (Table::Events, b"a", Some(b"1")),
-            (Table::Events, b"b", Some(b"2")),
-            (Table::Events, b"c", Some(b"3")),
-            (Table::Store, b"a", Some(b"4")),
-        ];
-        state.write(GroupId(group), own, &applied_at(1)).unwrap();
+        let events = [(Table::Events, "a", "1"), (Table::Events, "b", "2"), (Table::Events, "c", "3")];
+        put(&state, GroupId(group), 1, &events);
+        put(&state, GroupId(group), 1, &[(Table::Store, "a", "4")]);
     }
     let before = state.snapshot_view(GroupId(2));
     state.remove_before(GroupId(2), Table::Events, b"c").unwrap();
@@ -509,7 +489,7 @@ fn rows_before_a_key_go_and_views_that_were_made_before_keep_them() {
     assert_eq!(events(&*before), 3);
     let left = rows(&*state.view(GroupId(2)), Table::Events, ALL, Direction::Forward);
     assert_eq!(left, [("c".to_owned(), "3".to_owned())]);
-    assert_eq!(keys(&*state.view(GroupId(2)), ALL, Direction::Forward), ["a"]);
+    assert_eq!(all_keys(&*state.view(GroupId(2))), ["a"]);
     assert_eq!([1, 3].map(|group| events(&*state.view(GroupId(group)))), [3, 3]);
 }
 
@@ -531,8 +511,7 @@ proptest::proptest! {
     #[test]
     fn cached_rows_are_those_of_each_view(steps in proptest::collection::vec([0..40_usize, 0..48], 300)) {
         const KEYS: [&str; 3] = ["a", "b", "c"];
-        let place = tempfile::tempdir().unwrap();
-        let (state, _) = open(place.path());
+        let (_place, state) = new_state();
         let mut views = vec![state.view(GroupId(1)), state.view(GroupId(2))];
         for (number, [step, choice]) in steps.into_iter().enumerate() {
             let (group, key) = (GroupId(1 + choice as u64 % 2), KEYS[choice % 3]);
@@ -559,8 +538,7 @@ proptest::proptest! {
 
 #[test]
 fn readers_cache_no_stale_rows_beside_a_writer() {
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (_place, state) = new_state();
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for number in 0..5_000_usize {
@@ -595,8 +573,7 @@ proptest::proptest! {
     #[test]
     fn drains_change_no_view(steps in proptest::collection::vec([0..20_usize, 0..60], 200)) {
         let keys = Vec::from_iter((0..10).map(|key| key.to_string()));
-        let place = tempfile::tempdir().unwrap();
-        let (state, _) = open(place.path());
+        let (_place, state) = new_state();
         let (mut models, mut snapshots) = ([Model::new(), Model::new()], Vec::new());
         for (number, [step, choice]) in steps.into_iter().enumerate() {
             let (group, key) = (GroupId(1 + choice as u64 % 2), &keys[choice / 2 % keys.len()]);
@@ -627,8 +604,7 @@ proptest::proptest! {
 #[test]
 fn a_snapshot_has_whole_writes_while_buffers_are_drained() {
     const KEYS: u64 = 50;
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (_place, state) = new_state();
     let keys = Vec::from_iter((0..KEYS).map(|key| format!("{key:02}")));
     // Each write replaces the oldest of the keys, so the rows follow from the applied index.
     let row = |index: u64| (keys[(index % KEYS) as usize].clone(), index.to_string());
@@ -664,8 +640,7 @@ fn write_watched(state: &StateDb, group: GroupId, index: u64, value: &[u8]) -> s
 #[test]
 fn buffers_are_bounded_and_idle_machines_keep_none() {
     const VALUE_BYTES: usize = 1 << 20;
-    let place = tempfile::tempdir().unwrap();
-    let (state, _) = open(place.path());
+    let (_place, state) = new_state();
     let of_idle = write_watched(&state, GroupId(1), 1, b"idle");
     let idle = state.snapshot_view(GroupId(1));
     let writes_max = StateSizes::default().write_buffer_bytes / 2 / VALUE_BYTES + 2;

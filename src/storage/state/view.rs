@@ -23,7 +23,6 @@ pub struct MachineRows {
 }
 
 impl MachineRows {
-    /// Takes a snapshot of the rows.
     pub fn snapshot(self) -> StateSnapshot {
         // Locked until the snapshot exists, so that the snapshot has exactly this version and generation.
         let locked = self.place.version.read();
