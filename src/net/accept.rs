@@ -19,7 +19,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::counters::Traffic;
 use super::file_server::FileServer;
 use super::frame::{Frame, FrameKind};
 use super::handshake::{self, AgeFrame, DataAge, Hello, PAYLOAD_BYTES_MAX, Purpose, RejectReason};
@@ -119,7 +118,7 @@ impl PeerListener {
                     _ => tracing::warn!(%node, %address, %objection, "rejected a node"),
                 }
                 // A node that does not receive the reason tries again.
-                let _ = handshake::refuse(&socket, &self.context.me, &objection, timeout).await;
+                let _ = socket.send(FrameKind::Refusal, &self.context.me.refusal(&objection), timeout).await;
                 return;
             }
         };
@@ -146,9 +145,9 @@ impl PeerListener {
                 link.address, hello.address
             )));
         }
-        self.context.host.admit(node, hello.data_age()).map_err(RejectReason::from)?;
+        self.context.host.admit(node, hello.data_age())?;
         let newest = ClusterVersion::reported(hello.newest_version);
-        self.context.host.check_version(node, newest).map_err(RejectReason::from)?;
+        self.context.host.check_version(node, newest)?;
         match purpose {
             Purpose::Link => Ok(Admission::Link),
             Purpose::Bulk => self.file_server.permit().map(Admission::Bulk).map_err(RejectReason::Busy),
@@ -165,7 +164,7 @@ impl PeerListener {
     ) -> Option<ConnectionError> {
         let node = NodeId(hello.from);
         let (stay, replaced) = self.guests.enter(node, &admission, hello.incarnation);
-        if let Err(trouble) = handshake::welcome(&socket, &self.context.me, timeout).await {
+        if let Err(trouble) = socket.send(FrameKind::Welcome, &self.context.me.welcome(), timeout).await {
             return Some(trouble);
         }
         self.context.host.announced(node, &hello.address);
@@ -193,8 +192,7 @@ impl PeerListener {
         let config = &self.context.config;
         let node = NodeId(hello.from);
         let bounds = InFlightLimits { count_max: config.asks_max, bytes_max: config.ask_bytes_max };
-        let traffic = self.peers.get(node).map(|link| link.traffic.clone());
-        let traffic = traffic.unwrap_or_else(|| Arc::new(Traffic::default()));
+        let traffic = self.peers.get(node).map(|link| link.traffic.clone()).unwrap_or_default();
         let send_queue = Arc::new(SendQueue::new(config.queue_bytes_max, bounds, traffic));
         let bytes_max = usize::try_from(hello.frame_bytes_max).unwrap_or(usize::MAX);
         send_queue.open(socket.stream().clone(), bytes_max.min(config.frame_bytes_max));

@@ -66,23 +66,19 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// Counts written bytes.
     pub(super) fn sent(&self, bytes: usize) {
         self.bytes_sent.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Counts a written frame.
     pub(super) fn frame_sent(&self) {
         self.frames_sent.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts received frames and bytes.
     pub(super) fn received(&self, frames: u64, bytes: u64) {
         self.frames_received.fetch_add(frames, Ordering::Relaxed);
         self.bytes_received.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Counts dropped messages.
     pub(super) fn dropped(&self, messages: u64) {
         if messages > 0 {
             self.messages_dropped.fetch_add(messages, Ordering::Relaxed);

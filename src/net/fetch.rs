@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::Context;
 use super::file_server::{
     BEHIND_END, FetchFrame, FileId, FoundFrame, MISSING, PIECE_FRAME_BYTES, WithheldFrame, read_piece,
 };
-use super::frame::{self, Frame, FrameKind};
+use super::frame::{Frame, FrameKind};
 use super::handshake::{ConnectError, HandshakeRefusal, Purpose, decode};
 use super::link;
-use super::socket::{ConnectionError, Socket, write_all};
+use super::socket::{ConnectionError, Socket, payload_of};
 use crate::id::NodeId;
 
 /// Why a file could not be fetched.
@@ -163,15 +163,10 @@ impl Download {
             error => FetchError::Broken(error.to_string()),
         })?;
         socket.raise_limit(PIECE_FRAME_BYTES);
-        let mut out = BytesMut::new();
-        frame::put(&mut out, FrameKind::Fetch, &FetchFrame::new(name, offset));
         let mut download = Download { socket, context, total_bytes: u64::MAX, offset };
-        write_all(download.socket.stream(), &out, download.timeout()).await?;
-        let frame = download.frame().await?;
-        if frame.kind != FrameKind::Found {
-            return Err(ConnectionError::Misplaced(frame.kind).into());
-        }
-        download.total_bytes = decode::<FoundFrame>("a file length", frame.payload)?.total_bytes;
+        download.socket.send(FrameKind::Fetch, &FetchFrame::new(name, offset), download.timeout()).await?;
+        let found = payload_of(download.frame().await?, FrameKind::Found)?;
+        download.total_bytes = decode::<FoundFrame>("a file length", found)?.total_bytes;
         if download.total_bytes < offset {
             return Err(FetchError::Offset { offset, total_bytes: download.total_bytes });
         }
@@ -193,12 +188,9 @@ impl Download {
         if self.offset == self.total_bytes {
             return Ok(None);
         }
-        let frame = self.frame().await?;
-        if frame.kind != FrameKind::Piece {
-            return Err(ConnectionError::Misplaced(frame.kind).into());
-        }
+        let payload = payload_of(self.frame().await?, FrameKind::Piece)?;
         let wrong = |problem: String| FetchError::Broken(format!("the node sent {problem}"));
-        let (place, piece) = read_piece(frame.payload).ok_or_else(|| wrong("an empty piece".into()))?;
+        let (place, piece) = read_piece(payload).ok_or_else(|| wrong("an empty piece".into()))?;
         let left = self.total_bytes - self.offset;
         if place != self.offset || piece.len() as u64 > left {
             let (bytes, end) = (piece.len(), self.total_bytes);

@@ -11,7 +11,7 @@
 //! block a network thread on the disk.
 
 use std::fs::File;
-use std::future::Future;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Context;
 use super::frame::{self, FrameKind};
 use super::handshake::decode;
-use super::socket::{ConnectionError, Socket, write_all};
+use super::socket::{ConnectionError, Socket, payload_of, write_all};
 use super::throttle::Throttle;
 use crate::error::Error;
 use crate::id::{Digest, GroupId, Index, NodeId};
@@ -165,7 +165,6 @@ pub(super) struct FileServer {
 }
 
 impl FileServer {
-    /// Starts without transfers.
     pub(super) fn new(context: Arc<Context>) -> FileServer {
         let config = &context.config;
         let burst_bytes = (config.bulk_bytes_per_s / 10).max(PIECE_BYTES as u64);
@@ -197,13 +196,10 @@ impl FileServer {
         let frame = tokio::time::timeout(timeout, socket.frame())
             .await
             .map_err(|_| ConnectionError::Quiet { waited_ms })??;
-        if frame.kind != FrameKind::Fetch {
-            return Err(ConnectionError::Misplaced(frame.kind));
-        }
-        let request: FetchFrame = decode("a request for a file", frame.payload)?;
+        let request: FetchFrame = decode("a request for a file", payload_of(frame, FrameKind::Fetch)?)?;
         match self.open(&socket, node, &request).await? {
             Ok(file) => self.send(&socket, file, request.offset).await,
-            Err(withheld) => self.write(&socket, FrameKind::Withheld, &withheld).await,
+            Err(withheld) => socket.send(FrameKind::Withheld, &withheld, self.timeout()).await,
         }
     }
 
@@ -237,7 +233,7 @@ impl FileServer {
     /// Sends a file, starting at `offset`.
     async fn send(&self, socket: &Socket, pages: OpenFile, mut offset: u64) -> Result<(), ConnectionError> {
         let total_bytes = pages.total_bytes;
-        self.write(socket, FrameKind::Found, &FoundFrame { total_bytes }).await?;
+        socket.send(FrameKind::Found, &FoundFrame { total_bytes }, self.timeout()).await?;
         let mut buffer = BytesMut::new();
         while offset < total_bytes {
             let bytes = PIECE_BYTES.min(usize::try_from(total_bytes - offset).unwrap_or(PIECE_BYTES));
@@ -249,7 +245,8 @@ impl FileServer {
             buffer = match self.with_keepalive(socket, pages.put_piece(buffer, offset, bytes)).await? {
                 Ok(buffer) => buffer,
                 Err(text) => {
-                    return self.write(socket, FrameKind::Withheld, &WithheldFrame::new(FAILED, &text)).await;
+                    let withheld = WithheldFrame::new(FAILED, &text);
+                    return socket.send(FrameKind::Withheld, &withheld, self.timeout()).await;
                 }
             };
             write_all(socket.stream(), &buffer, self.timeout()).await?;
@@ -270,24 +267,9 @@ impl FileServer {
         loop {
             match tokio::time::timeout(beat, &mut future).await {
                 Ok(done) => return Ok(done),
-                Err(_) => {
-                    let mut out = BytesMut::new();
-                    frame::begin(&mut out).end(&mut out, FrameKind::Heartbeat);
-                    write_all(socket.stream(), &out, self.timeout()).await?;
-                }
+                Err(_) => socket.send(FrameKind::Heartbeat, &(), self.timeout()).await?,
             }
         }
-    }
-
-    async fn write(
-        &self,
-        socket: &Socket,
-        kind: FrameKind,
-        message: &impl Message,
-    ) -> Result<(), ConnectionError> {
-        let mut out = BytesMut::new();
-        frame::put(&mut out, kind, message);
-        write_all(socket.stream(), &out, self.timeout()).await
     }
 
     fn timeout(&self) -> Duration {
@@ -324,7 +306,7 @@ impl OpenFile {
                 BulkSource::File(file) => {
                     let begin = buffer.len();
                     buffer.put_bytes(0, bytes);
-                    read_at(file, &mut buffer[begin..], offset)
+                    file.read_exact_at(&mut buffer[begin..], offset)
                         .map_err(|error| format!("cannot read {bytes} bytes at offset {offset}: {error}"))?;
                 }
             }
@@ -338,9 +320,4 @@ impl OpenFile {
                 .unwrap_or_else(|broke| Err(format!("reading the file failed: {broke}"))),
         }
     }
-}
-
-#[cfg(unix)]
-fn read_at(file: &File, into: &mut [u8], offset: u64) -> std::io::Result<()> {
-    std::os::unix::fs::FileExt::read_exact_at(file, into, offset)
 }

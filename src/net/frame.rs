@@ -71,7 +71,6 @@ const KINDS: [FrameKind; 13] = [
 /// A received frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
-    /// Its kind.
     pub(super) kind: FrameKind,
     /// The payload; shares the memory of the connection's buffer.
     pub(super) payload: Bytes,
@@ -198,12 +197,6 @@ impl Decoder {
         let known = KINDS.into_iter().find(|known| *known as u8 == kind);
         Ok(Some((bytes, known.ok_or(FrameError::UnknownKind(kind))?)))
     }
-
-    /// The memory that the buffer has allocated.
-    #[cfg(test)]
-    fn memory_bytes(&self) -> usize {
-        self.buffer.capacity()
-    }
 }
 
 #[cfg(test)]
@@ -300,8 +293,8 @@ mod tests {
             let mut decoder = Decoder::new(LIMIT);
             decoder.room().extend_from_slice(&garbage);
             while let Ok(Some(_)) = decoder.next() {}
-            decoder.room();
-            prop_assert!(decoder.memory_bytes() <= 2 * (LIMIT + READ_BYTES), "{}", decoder.memory_bytes());
+            let memory_bytes = decoder.room().capacity();
+            prop_assert!(memory_bytes <= 2 * (LIMIT + READ_BYTES), "{memory_bytes}");
         }
     }
 
@@ -312,8 +305,8 @@ mod tests {
         header.push(FrameKind::Messages as u8);
         decoder.room().extend_from_slice(&header);
         assert_eq!(decoder.next(), Ok(None));
-        decoder.room();
-        assert!(decoder.memory_bytes() <= 2 * GROWTH_BYTES, "{}", decoder.memory_bytes());
+        let memory_bytes = decoder.room().capacity();
+        assert!(memory_bytes <= 2 * GROWTH_BYTES, "{memory_bytes}");
     }
 
     #[test]
@@ -337,7 +330,7 @@ mod tests {
                 assert!(frame.kind == FrameKind::Heartbeat || frame.payload.len() == LARGE);
             }
         }
-        decoder.room();
-        assert!(decoder.memory_bytes() <= GROWTH_BYTES, "{}", decoder.memory_bytes());
+        let memory_bytes = decoder.room().capacity();
+        assert!(memory_bytes <= GROWTH_BYTES, "{memory_bytes}");
     }
 }

@@ -18,7 +18,7 @@ use prost::Message;
 
 use super::AdmissionError;
 use super::frame::{self, FrameError, FrameKind};
-use super::socket::{ConnectionError, Socket, write_all};
+use super::socket::{ConnectionError, Socket, payload_of, write_all};
 use crate::id::{ClusterVersion, NodeId};
 
 /// Version of the protocol after the handshake. Incremented with every change that the previous version would
@@ -258,7 +258,14 @@ impl Identity {
         hello.purpose().ok_or(RejectReason::Purpose(hello.purpose))
     }
 
-    fn refusal(&self, objection: &RejectReason) -> RefusalFrame {
+    /// The response that accepts a connection.
+    pub(super) fn welcome(&self) -> HelloResponse {
+        let (frame_bytes_max, newest_version) = (self.frame_bytes_max as u64, ClusterVersion::NEWEST.0);
+        HelloResponse { frame_bytes_max, newest_version, incarnation: self.incarnation }
+    }
+
+    /// The response that rejects a connection, with the reason.
+    pub(super) fn refusal(&self, objection: &RejectReason) -> RefusalFrame {
         let code = match objection {
             RejectReason::Cluster { .. } => OTHER_CLUSTER,
             RejectReason::Version { .. } => OTHER_VERSION,
@@ -334,40 +341,7 @@ pub(super) async fn receive(socket: &mut Socket) -> Result<Hello, ConnectionErro
     if socket.raw(MAGIC.len()).await? != MAGIC {
         return Err(ConnectionError::OtherProtocol);
     }
-    let frame = socket.frame().await?;
-    match frame.kind {
-        FrameKind::Greeting => decode("a handshake request", frame.payload),
-        other => Err(ConnectionError::Misplaced(other)),
-    }
-}
-
-/// Accepts a connection.
-pub(super) async fn welcome(
-    socket: &Socket,
-    me: &Identity,
-    timeout: Duration,
-) -> Result<(), ConnectionError> {
-    let mut out = BytesMut::new();
-    let frame_bytes_max = me.frame_bytes_max as u64;
-    let newest_version = ClusterVersion::NEWEST.0;
-    frame::put(
-        &mut out,
-        FrameKind::Welcome,
-        &HelloResponse { frame_bytes_max, newest_version, incarnation: me.incarnation },
-    );
-    write_all(socket.stream(), &out, timeout).await
-}
-
-/// Rejects a connection, with the reason.
-pub(super) async fn refuse(
-    socket: &Socket,
-    me: &Identity,
-    objection: &RejectReason,
-    timeout: Duration,
-) -> Result<(), ConnectionError> {
-    let mut out = BytesMut::new();
-    frame::put(&mut out, FrameKind::Refusal, &me.refusal(objection));
-    write_all(socket.stream(), &out, timeout).await
+    decode("a handshake request", payload_of(socket.frame().await?, FrameKind::Greeting)?)
 }
 
 /// Decodes a message. The error calls it `expected`.

@@ -105,9 +105,10 @@ impl Link {
         self.send_queue.load().close(why);
     }
 
-    /// Queues messages, which are sent with the next `flush`.
-    pub(super) fn queue(&self, messages: impl IntoIterator<Item = (GroupId, PeerMessage)>) {
+    /// Queues messages, and sends what can be sent.
+    pub(super) fn send(&self, messages: Vec<(GroupId, PeerMessage)>) {
         self.send_queue.load().queue(messages);
+        self.send_queue.load().flush();
     }
 
     /// Reports this node's rollback counter. If it cannot be sent now, the next handshake contains it.
@@ -116,11 +117,6 @@ impl Link {
         if !send_queue.is_closed() {
             let _ = send_queue.push(Outgoing::Age(age));
         }
-    }
-
-    /// Sends the queued messages.
-    pub(super) fn flush(&self) {
-        self.send_queue.load().flush();
     }
 
     /// Whether everything queued has been passed to the system, or cannot be.
@@ -199,7 +195,7 @@ impl Link {
         let mut logged = None;
         loop {
             let began_ms = self.context.clock.now().monotonic_ms;
-            match self.connect().await {
+            match connect(&self.context, self.node, &self.address, Purpose::Link).await {
                 Ok((socket, welcome)) => {
                     logged = None;
                     let trouble = self.run_connection(socket, welcome).await;
@@ -229,11 +225,6 @@ impl Link {
                 () = self.reconnect.notified() => {}
             }
         }
-    }
-
-    /// Resolves the address, connects, and completes the handshake.
-    async fn connect(&self) -> Result<(Socket, HelloResponse), ConnectError> {
-        connect(&self.context, self.node, &self.address, Purpose::Link).await
     }
 
     /// Sends and receives until the connection ends.

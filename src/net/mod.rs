@@ -333,10 +333,7 @@ impl Net {
     pub fn send(&self, messages: Vec<PeerOut>) {
         for (to, messages) in by_node(messages) {
             match self.peers.get(to) {
-                Some(link) => {
-                    link.queue(messages);
-                    link.flush();
-                }
+                Some(link) => link.send(messages),
                 None => {
                     self.unlocated_dropped.fetch_add(messages.len() as u64, Ordering::Relaxed);
                 }

@@ -32,7 +32,6 @@ struct AddressBook {
 }
 
 impl Peers {
-    /// Starts without links.
     pub(super) fn new(context: Arc<Context>) -> Peers {
         Peers { context, links: ArcSwap::default(), changing: Mutex::default() }
     }
@@ -42,7 +41,6 @@ impl Peers {
         self.links.load().get(&node).cloned()
     }
 
-    /// All links.
     pub(super) fn all(&self) -> Vec<Arc<Link>> {
         self.links.load().values().cloned().collect()
     }

@@ -112,7 +112,6 @@ struct WaitingRpcs {
 }
 
 impl PendingRpcs {
-    /// Starts without requests.
     pub(super) fn new(bounds: InFlightLimits) -> PendingRpcs {
         PendingRpcs { bounds, waiting: Mutex::default() }
     }

@@ -97,6 +97,7 @@ pub(super) struct SendQueue {
     pump: Notify,
 }
 
+#[derive(Default)]
 struct State {
     phase: Phase,
     queue: VecDeque<Outgoing>,
@@ -111,8 +112,10 @@ struct State {
     spare: (VecDeque<Outgoing>, BytesMut),
 }
 
+#[derive(Default)]
 enum Phase {
     /// There is no connection yet.
+    #[default]
     Waiting,
     /// Frames with payloads up to `bytes_max` may be written.
     Open { stream: Arc<PeerStream>, bytes_max: usize },
@@ -131,20 +134,11 @@ struct SocketWrite {
 impl SendQueue {
     /// Creates an empty queue without a connection.
     pub(super) fn new(queue_bytes_max: usize, bounds: InFlightLimits, traffic: Arc<Traffic>) -> SendQueue {
-        let state = State {
-            phase: Phase::Waiting,
-            queue: VecDeque::new(),
-            queued_bytes: 0,
-            writing: false,
-            left: None,
-            wrote: false,
-            spare: Default::default(),
-        };
         SendQueue {
             rpcs: PendingRpcs::new(bounds),
             traffic,
             queue_bytes_max,
-            state: Mutex::new(state),
+            state: Mutex::default(),
             pump: Notify::new(),
         }
     }
@@ -190,7 +184,6 @@ impl SendQueue {
         true
     }
 
-    /// Whether the queue is closed.
     pub(super) fn is_closed(&self) -> bool {
         matches!(self.state.lock().phase, Phase::Closed(_))
     }
@@ -261,9 +254,7 @@ impl SendQueue {
                 true
             }
             Ok(false) => {
-                let mut state = self.state.lock();
-                state.left = Some(buffer);
-                drop(state);
+                self.state.lock().left = Some(buffer);
                 self.pump.notify_one();
                 false
             }
@@ -353,26 +344,22 @@ impl SendQueue {
 
     /// Closes the queue. Queued requests fail as not sent; the result of those sent before is unknown.
     pub(super) fn close(&self, why: &Arc<str>) {
-        if self.end(why) {
-            self.rpcs.give_up(|| RpcError::Unknown(why.to_string()));
-        }
+        self.end(why, RpcError::Unknown);
     }
 
     /// Closes the queue after the peer's farewell: the peer did not accept the requests that it has not
     /// answered.
     pub(super) fn close_after_goodbye(&self, why: &Arc<str>) {
-        if self.end(why) {
-            self.rpcs.give_up(|| RpcError::Refused(why.to_string()));
-        }
+        self.end(why, RpcError::Refused);
     }
 
-    /// Closes the queue. Returns false if it was closed already.
-    fn end(&self, why: &Arc<str>) -> bool {
+    /// Closes the queue. Requests that were sent fail with the error `unanswered`.
+    fn end(&self, why: &Arc<str>, unanswered: fn(String) -> RpcError) {
         let queue = {
             let mut state = self.state.lock();
             let before = std::mem::replace(&mut state.phase, Phase::Closed(why.clone()));
             if matches!(before, Phase::Closed(_)) {
-                return false;
+                return;
             }
             (state.queued_bytes, state.left) = (0, None);
             std::mem::take(&mut state.queue)
@@ -387,7 +374,7 @@ impl SendQueue {
         }
         self.traffic.dropped(dropped);
         self.pump.notify_one();
-        true
+        self.rpcs.give_up(|| unanswered(why.to_string()));
     }
 }
 
@@ -452,16 +439,10 @@ impl Packer<'_> {
                 let answer = Some(self.fitting(answer));
                 self.put_frame(FrameKind::Answer, &AnswerFrame { id, answer });
             }
-            Outgoing::Heartbeat => self.put_empty(FrameKind::Heartbeat),
-            Outgoing::GoAway => self.put_empty(FrameKind::GoAway),
+            Outgoing::Heartbeat => self.put_frame(FrameKind::Heartbeat, &()),
+            Outgoing::GoAway => self.put_frame(FrameKind::GoAway, &()),
             Outgoing::Age(age) => self.put_frame(FrameKind::Age, &AgeFrame { age }),
         }
-    }
-
-    fn put_empty(&mut self, kind: FrameKind) {
-        self.end_messages();
-        frame::begin(self.out).end(self.out, kind);
-        self.traffic.frame_sent();
     }
 
     fn put_frame(&mut self, kind: FrameKind, message: &impl prost::Message) {

@@ -7,7 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::frame::{Decoder, Frame, FrameError, FrameKind};
+use bytes::{Bytes, BytesMut};
+
+use super::frame::{self, Decoder, Frame, FrameError, FrameKind};
 use super::stream::PeerStream;
 use super::wire::WireError;
 
@@ -107,6 +109,23 @@ impl Socket {
             self.fill().await?;
         }
     }
+
+    /// Writes one frame with [`write_all`].
+    pub(super) async fn send(
+        &self,
+        kind: FrameKind,
+        message: &impl prost::Message,
+        timeout: Duration,
+    ) -> Result<(), ConnectionError> {
+        let mut out = BytesMut::new();
+        frame::put(&mut out, kind, message);
+        write_all(&self.stream, &out, timeout).await
+    }
+}
+
+/// The payload of a frame that must be of this kind.
+pub(super) fn payload_of(frame: Frame, kind: FrameKind) -> Result<Bytes, ConnectionError> {
+    if frame.kind == kind { Ok(frame.payload) } else { Err(ConnectionError::Misplaced(frame.kind)) }
 }
 
 /// Writes all bytes. Fails if the peer accepts none of them within `timeout`.

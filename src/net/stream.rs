@@ -72,8 +72,7 @@ impl PeerStream {
         loop {
             match stream.advance_handshake() {
                 Ok(None) => break,
-                Ok(Some(Waits::Readable)) => stream.tcp.readable().await?,
-                Ok(Some(Waits::Writable)) => stream.tcp.writable().await?,
+                Ok(Some(interest)) => _ = stream.tcp.ready(interest).await?,
                 Err(why) => {
                     // The other end learns the reason, too.
                     tls::close_after(stream.tcp, Vec::new());
@@ -88,14 +87,16 @@ impl PeerStream {
         Ok(stream)
     }
 
-    /// Does what can be done of the handshake. Returns `None` when it is complete.
-    fn advance_handshake(&self) -> Result<Option<Waits>, ConnectionError> {
+    /// Does what can be done of the handshake. Returns what it waits for; `None` when it is complete.
+    fn advance_handshake(&self) -> Result<Option<Interest>, ConnectionError> {
         let Some(tls) = &self.tls else { return Ok(None) };
         let session = &mut *tls.lock();
         loop {
             match session.flush(&self.tcp) {
                 Ok(()) => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Some(Waits::Writable)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    return Ok(Some(Interest::WRITABLE));
+                }
                 Err(error) => return Err(error.into()),
             }
             if !session.connection.is_handshaking() {
@@ -107,7 +108,9 @@ impl PeerStream {
                     return Err(ConnectionError::Tls(why.into()));
                 }
                 Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Some(Waits::Readable)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    return Ok(Some(Interest::READABLE));
+                }
                 Err(error) => {
                     // Tells the other end why.
                     let _ = session.flush(&self.tcp);
@@ -183,12 +186,6 @@ impl PeerStream {
         });
         emptied.map_or(read, Ok)
     }
-}
-
-/// What a handshake waits for.
-enum Waits {
-    Readable,
-    Writable,
 }
 
 impl Session {

@@ -56,21 +56,14 @@ fn large_appends_go_whole_or_in_pieces_and_one_entry_over_the_limit_is_dropped_a
         let large = [append(TWO, 3, 900_000), append(TWO, 1, LIMIT), append(TWO, 200, 100_000)];
         one.send(large.clone().into());
         one.send(vec![numbered(TWO, 9, 77)]);
-        let entries = |out: &PeerOut| match &out.message.body {
-            PeerBody::Append { entries, .. } => entries.clone(),
-            other => panic!("{other:?}"),
-        };
-        let expected = [entries(&large[0]), entries(&large[2])].concat();
+        let expected = entries_of(&large[0].message).iter().chain(entries_of(&large[2].message));
         let messages = host
             .wait("the last message", |seen| {
                 let last = seen.messages.last().is_some_and(|(_, group, _)| group.0 == 9);
                 last.then(|| seen.messages.clone())
             })
             .await;
-        let found = messages.iter().flat_map(|(.., message)| match &message.body {
-            PeerBody::Append { entries, .. } => entries.clone(),
-            _ => Vec::new(),
-        });
+        let found = messages.iter().flat_map(|(.., message)| entries_of(message));
         assert!(found.eq(expected));
         assert_eq!(peer(&one, TWO).messages_dropped, 1);
     });

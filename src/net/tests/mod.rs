@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 
 use self::proxy::Proxy;
 use super::*;
@@ -32,7 +32,6 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// A host that records its calls.
 struct TestHost {
     seen: Mutex<Seen>,
-    changed: Notify,
     /// Requests that begin with `wait` wait for a permit.
     gate: Arc<Semaphore>,
     removed: Mutex<Vec<NodeId>>,
@@ -60,7 +59,6 @@ impl TestHost {
     fn with(file: Option<Bytes>, on_disk: bool) -> Arc<TestHost> {
         Arc::new(TestHost {
             seen: Mutex::default(),
-            changed: Notify::new(),
             gate: Arc::new(Semaphore::new(0)),
             removed: Mutex::default(),
             file: Mutex::new(file),
@@ -68,25 +66,9 @@ impl TestHost {
         })
     }
 
-    fn note(&self, change: impl FnOnce(&mut Seen)) {
-        change(&mut self.seen.lock());
-        self.changed.notify_waiters();
-    }
-
     /// Waits until `found` returns something from the recorded calls.
     async fn wait<T>(&self, description: &str, found: impl Fn(&Seen) -> Option<T>) -> T {
-        let wait = async {
-            loop {
-                let changed = self.changed.notified();
-                let mut changed = std::pin::pin!(changed);
-                changed.as_mut().enable();
-                if let Some(found) = found(&self.seen.lock()) {
-                    return found;
-                }
-                changed.await;
-            }
-        };
-        tokio::time::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("timed out: {description}"))
+        until(description, || found(&self.seen.lock())).await
     }
 
     async fn wait_for_messages(&self, count: usize) -> Vec<(NodeId, GroupId, PeerMessage)> {
@@ -98,14 +80,13 @@ impl TestHost {
 impl PeerHandler for TestHost {
     fn messages(&self, from: NodeId, messages: Vec<(GroupId, PeerMessage)>) {
         let messages = messages.into_iter().map(|(group, message)| (from, group, message));
-        self.note(|seen| seen.messages.extend(messages));
+        self.seen.lock().messages.extend(messages);
     }
 
     fn ask(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes> {
-        self.note(|seen| {
-            seen.asked += 1;
-            seen.messages_before_last_ask = seen.messages.len();
-        });
+        let seen = &mut *self.seen.lock();
+        seen.asked += 1;
+        seen.messages_before_last_ask = seen.messages.len();
         let (gate, waits) = (self.gate.clone(), request.starts_with(b"wait"));
         let answer = match &request[..] {
             b"large" => Bytes::from(vec![1; 200_000]),
@@ -122,11 +103,11 @@ impl PeerHandler for TestHost {
     }
 
     fn silent(&self, node: NodeId) {
-        self.note(|seen| seen.silent.push(node));
+        self.seen.lock().silent.push(node);
     }
 
     fn admit(&self, node: NodeId, age: DataAge) -> Result<(), AdmissionError> {
-        self.note(|seen| seen.ages.push((node, age.age)));
+        self.seen.lock().ages.push((node, age.age));
         match self.removed.lock().contains(&node) {
             true => Err(AdmissionError::ForGood(format!("node {node} was removed from the cluster"))),
             false => Ok(()),
@@ -134,7 +115,7 @@ impl PeerHandler for TestHost {
     }
 
     fn turned_away(&self, by: NodeId, refusal: HandshakeRefusal) {
-        self.note(|seen| seen.turned_away.push((by, refusal)));
+        self.seen.lock().turned_away.push((by, refusal));
     }
 
     fn open_bulk(&self, _from: NodeId, name: FileId) -> Result<BulkSource, Error> {
@@ -232,6 +213,14 @@ fn number_of(message: &PeerMessage) -> u64 {
     match &message.body {
         PeerBody::Heartbeat { commit, .. } => commit.0,
         other => panic!("{other:?} is not numbered"),
+    }
+}
+
+/// The entries of an append; none for another message.
+fn entries_of(message: &PeerMessage) -> &[Entry] {
+    match &message.body {
+        PeerBody::Append { entries, .. } => entries,
+        _ => &[],
     }
 }
 

@@ -2,12 +2,6 @@
 
 use super::*;
 
-/// Two nodes. The first connects to the second through a proxy.
-async fn through_proxy(two: NetConfig) -> (Net, Proxy, Arc<TestHost>, Net) {
-    let ([(_, one), (host, two)], proxy) = proxied_pair(config(ONE), two).await;
-    (one, proxy, host, two)
-}
-
 async fn asked(host: &TestHost, count: usize) {
     host.wait("the request", |seen| (seen.asked >= count).then_some(())).await;
 }
@@ -65,7 +59,7 @@ fn a_request_that_cannot_leave_was_not_sent() {
 #[test]
 fn of_a_request_whose_link_breaks_nobody_knows() {
     run(async {
-        let (one, proxy, host, _two) = through_proxy(config(TWO)).await;
+        let ([(_, one), (host, _two)], proxy) = proxied_pair(config(ONE), config(TWO)).await;
         let (answer, ()) = tokio::join!(one.ask(TWO, "wait".into(), DEADLINE), async {
             asked(&host, 1).await;
             proxy.cut();

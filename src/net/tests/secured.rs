@@ -1,6 +1,6 @@
 //! Connections between nodes with TLS.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 use super::*;
 use crate::tls::TlsFiles;
@@ -8,34 +8,29 @@ use crate::tls::testing::Authority;
 
 /// A node with a certificate from `authority` for the loopback address.
 fn secured(node: NodeId, authority: &Authority) -> NetConfig {
-    let (certificate, key) = authority.issue(&format!("node-{node}"), &["127.0.0.1"]);
-    let authorities = vec![authority.file.clone()];
-    let tls = TlsFiles { certificate: Some(certificate), key: Some(key), authorities };
-    NetConfig { tls: Some(tls), ..config(node) }
+    certified(node, authority.issue(&format!("node-{node}"), &["127.0.0.1"]), authority)
 }
 
-fn authority(directory: &Path, name: &str) -> Authority {
-    Authority::new(directory, name)
+/// A node with this certificate, which trusts one authority.
+fn certified(node: NodeId, (certificate, key): (PathBuf, PathBuf), trusted: &Authority) -> NetConfig {
+    let authorities = vec![trusted.file.clone()];
+    let tls = TlsFiles { certificate: Some(certificate), key: Some(key), authorities };
+    NetConfig { tls: Some(tls), ..config(node) }
 }
 
 #[test]
 fn messages_requests_and_files_travel_through_tls() {
     run(async {
         let directory = tempfile::tempdir().unwrap();
-        let nodes = authority(directory.path(), "nodes");
+        let nodes = Authority::new(directory.path(), "nodes");
         let [(_one, one_net), (two, two_net)] = pair(secured(ONE, &nodes), secured(TWO, &nodes)).await;
         connected(&one_net, TWO).await;
         connected(&two_net, ONE).await;
         // More than a socket takes at once, in both directions.
         one_net.send((0..30).map(|_| append(TWO, 20, 50_000)).collect());
         let received = two.wait_for_messages(30).await;
-        let all_of = |message: &PeerMessage| -> usize {
-            match &message.body {
-                PeerBody::Append { entries, .. } => entries.iter().map(|entry| entry.data.len()).sum(),
-                other => panic!("{other:?} was not sent"),
-            }
-        };
-        assert_eq!(received.iter().map(|(_, _, message)| all_of(message)).sum::<usize>(), 30_000_000);
+        let entries = received.iter().flat_map(|(.., message)| entries_of(message));
+        assert_eq!(entries.map(|entry| entry.data.len()).sum::<usize>(), 30_000_000);
         for _ in 0..50 {
             let answer = one_net.ask(TWO, "large".into(), DEADLINE).await.unwrap();
             assert_eq!(answer.len(), 200_000);
@@ -56,7 +51,7 @@ fn messages_requests_and_files_travel_through_tls() {
 fn only_nodes_with_a_certificate_of_the_cluster_connect() {
     run(async {
         let directory = tempfile::tempdir().unwrap();
-        let [nodes, others] = ["nodes", "others"].map(|name| authority(directory.path(), name));
+        let [nodes, others] = ["nodes", "others"].map(|name| Authority::new(directory.path(), name));
         let (host, member) = start(secured(ONE, &nodes)).await;
         let reach = |config| {
             let address = member.advertised().to_owned();
@@ -64,11 +59,6 @@ fn only_nodes_with_a_certificate_of_the_cluster_connect() {
         };
         reach(secured(TWO, &nodes)).await.unwrap();
         let admitted = host.seen.lock().ages.len();
-        let other_name = {
-            let (certificate, key) = nodes.issue("else", &["else.example.com"]);
-            let authorities = vec![nodes.file.clone()];
-            TlsFiles { certificate: Some(certificate), key: Some(key), authorities }
-        };
         for (config, words) in [
             (config(TWO), "this one does not: give this one --peer-ca"),
             (secured(TWO, &others), "not trusted here"),
@@ -77,14 +67,12 @@ fn only_nodes_with_a_certificate_of_the_cluster_connect() {
             assert!(why.contains(words), "{why}");
         }
         // It trusts the member, but the member does not trust it.
-        let (certificate, key) = others.issue("foreign", &["127.0.0.1"]);
-        let authorities = vec![nodes.file.clone()];
-        let foreign = TlsFiles { certificate: Some(certificate), key: Some(key), authorities };
-        let why = reach(NetConfig { tls: Some(foreign), ..config(TWO) }).await.unwrap_err().to_string();
+        let foreign = certified(TWO, others.issue("foreign", &["127.0.0.1"]), &nodes);
+        let why = reach(foreign).await.unwrap_err().to_string();
         assert!(why.contains("rejects this side's certificate"), "{why}");
         assert_eq!(host.seen.lock().ages.len(), admitted, "a stranger was looked at");
         // The connecting node checks the name of the other one.
-        let (_, named) = start(NetConfig { tls: Some(other_name), ..config(TWO) }).await;
+        let (_, named) = start(certified(TWO, nodes.issue("else", &["else.example.com"]), &nodes)).await;
         let (_, asking) = start(secured(ONE, &nodes)).await;
         let why = asking.check_reachable(TWO, named.advertised()).await.unwrap_err().to_string();
         assert!(why.contains("not for 127.0.0.1, but for else.example.com"), "{why}");
