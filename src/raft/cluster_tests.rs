@@ -48,6 +48,7 @@ struct Member {
     state: State,
 }
 
+#[derive(Default)]
 struct Cluster {
     members: BTreeMap<u64, Member>,
     now: Now,
@@ -74,36 +75,12 @@ impl Cluster {
         let membership =
             Membership { voters: (1..=voters).map(|n| replica(n).0).collect(), ..Membership::default() };
         let log = GroupLog { membership: (Index(0), membership), ..GroupLog::default() };
-        let mut cluster = Cluster {
-            members: BTreeMap::new(),
-            now: Now { monotonic_ms: 0, wall_ms: 1_000 },
-            down: BTreeSet::new(),
-            packets: VecDeque::new(),
-            sent: Vec::new(),
-            refused: Vec::new(),
-            reads: Vec::new(),
-            wanted: Vec::new(),
-            unwanted: Vec::new(),
-            transferred: Vec::new(),
-        };
+        let mut cluster = Cluster { now: Now { monotonic_ms: 0, wall_ms: 1_000 }, ..Cluster::default() };
         for node in 1..=size {
-            let disk = Disk {
-                logs: [(G, log.clone())].into(),
-                flushed: [(G, State::default())].into(),
-                ..Disk::default()
-            };
-            let multi_raft = MultiRaft::new(config(node));
+            let (multi_raft, disk) = (MultiRaft::new(config(node)), Disk::new(&[G], &log));
             cluster.members.insert(node, Member { multi_raft, disk, state: State::default() });
-            let start = GroupStart {
-                group: G,
-                replica: replica(node),
-                log: log.clone(),
-                applied: Index(0),
-                time_floor: LogTime(0),
-                nodes: (1..=size).map(|other| (replica(other), NodeId(other))).collect(),
-            };
-            cluster.give(node, Input::Open(Box::new(start)));
         }
+        (1..=size).for_each(|node| cluster.open(node));
         cluster.give(1, Input::Campaign { group: G });
         cluster.settle();
         assert_eq!(cluster.status(1).standing.role, Role::Leader);
@@ -226,9 +203,13 @@ impl Cluster {
 
     /// Restarts the process with what the disk holds.
     fn restart(&mut self, node: u64) {
+        self.members.get_mut(&node).unwrap().multi_raft = MultiRaft::new(config(node));
+        self.open(node);
+    }
+
+    fn open(&mut self, node: u64) {
         let nodes = self.members.keys().map(|&other| (replica(other), NodeId(other))).collect();
-        let member = self.members.get_mut(&node).unwrap();
-        member.multi_raft = MultiRaft::new(config(node));
+        let member = &self.members[&node];
         let (log, applied) = (member.disk.logs[&G].clone(), member.state.applied);
         let time_floor = LogTime(0);
         let start = GroupStart { group: G, replica: replica(node), log, applied, time_floor, nodes };

@@ -50,15 +50,15 @@ impl Bench {
         Bench { multi_raft: MultiRaft::new(config), now: Now { monotonic_ms: 0, wall_ms: 1_000 } }
     }
 
-    fn with_group() -> (Bench, Output) {
-        let mut bench = Bench::new(config());
-        let out = bench.handle([Input::Open(Box::new(new_group(G)))]);
+    fn open(config: MultiRaftConfig, start: GroupStart) -> (Bench, Output) {
+        let mut bench = Bench::new(config);
+        let out = bench.handle([Input::Open(Box::new(start))]);
         (bench, out)
     }
 
     /// A group that has committed and applied its first entry.
     fn serving() -> Bench {
-        let (mut bench, out) = Bench::with_group();
+        let (mut bench, out) = Bench::open(config(), new_group(G));
         let out = bench.sync(&out);
         bench.apply(&out);
         bench
@@ -71,7 +71,7 @@ impl Bench {
     }
 
     fn sync(&mut self, out: &Output) -> Output {
-        self.handle(persisted(out))
+        self.handle(out.log.iter().map(|write| Input::Persisted { group: write.group, number: write.number }))
     }
 
     fn apply(&mut self, out: &Output) -> Output {
@@ -84,12 +84,12 @@ impl Bench {
     }
 }
 
-fn persisted(out: &Output) -> Vec<Input> {
-    out.log.iter().map(|write| Input::Persisted { group: write.group, number: write.number }).collect()
-}
-
 fn ids(ids: std::ops::Range<u64>) -> Vec<ProposalId> {
     ids.map(ProposalId).collect()
+}
+
+fn entry(index: u64, term: u64) -> Entry {
+    Entry { index: Index(index), term: Term(term), kind: EntryKind::Batch, data: Bytes::new() }
 }
 
 fn batch_of(entry: &Entry) -> Batch {
@@ -98,17 +98,14 @@ fn batch_of(entry: &Entry) -> Batch {
 
 #[test]
 fn the_only_voter_leads_at_once_and_begins_its_term_with_an_empty_entry() {
-    let (mut bench, out) = Bench::with_group();
+    let (mut bench, out) = Bench::open(config(), new_group(G));
     let role = out.roles.last().unwrap();
     assert_eq!(
         (role.role, role.term, role.leader, role.sole_voter),
         (Role::Leader, Term(1), Some(NodeId(1)), true)
     );
     let [write] = &out.log[..] else { panic!("one write: {:?}", out.log) };
-    assert_eq!(
-        write.entries,
-        [Entry { index: Index(1), term: Term(1), kind: EntryKind::Batch, data: Bytes::new() }]
-    );
+    assert_eq!(write.entries, [entry(1, 1)]);
     assert_eq!(write.hard_state.unwrap(), HardState { term: Term(1), vote: 5, commit: Index(0) });
     assert!(out.apply.is_empty(), "nothing is applied before it is synced");
     let out = bench.sync(&out);
@@ -150,8 +147,7 @@ fn after_a_large_batch_the_next_waits_until_it_is_as_large_or_the_first_is_appli
 
 #[test]
 fn a_full_batch_does_not_wait_for_a_larger_one() {
-    let mut bench = Bench::new(MultiRaftConfig { batch_bytes_max: 200, ..config() });
-    let out = bench.handle([Input::Open(Box::new(new_group(G)))]);
+    let (mut bench, out) = Bench::open(MultiRaftConfig { batch_bytes_max: 200, ..config() }, new_group(G));
     bench.sync(&out);
     let first = bench.propose(0..10);
     bench.sync(&first);
@@ -169,8 +165,7 @@ fn batches_respect_their_limits_and_the_order_of_commands() {
         batches_unapplied_max: 99,
         ..config()
     };
-    let mut bench = Bench::new(limits);
-    bench.handle([Input::Open(Box::new(new_group(G)))]);
+    let (mut bench, _) = Bench::open(limits, new_group(G));
     let out = bench.handle((0..12).map(|id| propose(G, id)));
     let sizes: Vec<usize> = out.proposed.iter().map(|batch| batch.ids.len()).collect();
     assert_eq!(sizes, [5, 5, 2], "20 bytes each");
@@ -185,8 +180,7 @@ fn batches_respect_their_limits_and_the_order_of_commands() {
 #[test]
 fn held_bytes_are_bounded_until_they_are_applied() {
     let limits = MultiRaftConfig { group_held_bytes_max: 3 * 84, ..config() };
-    let mut bench = Bench::new(limits);
-    let out = bench.handle([Input::Open(Box::new(new_group(G)))]);
+    let (mut bench, out) = Bench::open(limits, new_group(G));
     bench.sync(&out);
     let out = bench.propose(0..4);
     assert_eq!(out.refused, [(ProposalId(3), ProposeError::Overloaded { held_bytes: 252, bytes_max: 252 })]);
@@ -227,10 +221,7 @@ fn a_restart_recommits_the_entries_of_the_log() {
     let mut bench = Bench::serving();
     let out = bench.propose(0..1);
     // The batch reaches the disk, its commit index does not.
-    let entries = vec![
-        Entry { index: Index(1), term: Term(1), kind: EntryKind::Batch, data: Bytes::new() },
-        out.log[0].entries[0].clone(),
-    ];
+    let entries = vec![entry(1, 1), out.log[0].entries[0].clone()];
     let stamp = batch_of(&entries[1]).time_ms;
     let mut start = new_group(G);
     start.log.entries = entries.clone();
@@ -252,14 +243,11 @@ fn a_restart_recommits_the_entries_of_the_log() {
 #[test]
 fn a_stored_membership_raises_the_commit_index() {
     let mut start = new_group(G);
-    let empty =
-        |index| Entry { index: Index(index), term: Term(1), kind: EntryKind::Batch, data: Bytes::new() };
-    start.log.entries = (1..=4).map(empty).collect();
+    start.log.entries = (1..=4).map(|index| entry(index, 1)).collect();
     start.log.hard_state = HardState { term: Term(1), vote: 5, commit: Index(1) };
     start.log.membership = (Index(3), Membership { voters: vec![5, 6], ..Membership::default() });
     let committed = |start: &GroupStart| {
-        let mut bench = Bench::new(config());
-        bench.handle([Input::Open(Box::new(start.clone()))]);
+        let (bench, _) = Bench::open(config(), start.clone());
         bench.multi_raft.group_status(G).unwrap().committed
     };
     assert_eq!(committed(&start), Index(3));
@@ -270,11 +258,10 @@ fn a_stored_membership_raises_the_commit_index() {
 
 /// Three committed entries; the second makes replica 6 a learner.
 fn changed_group() -> GroupStart {
-    let empty =
-        |index| Entry { index: Index(index), term: Term(1), kind: EntryKind::Batch, data: Bytes::new() };
     let data = learner_added(ReplicaId(6));
     let mut start = new_group(G);
-    start.log.entries = vec![empty(1), Entry { kind: EntryKind::Membership, data, ..empty(2) }, empty(3)];
+    start.log.entries =
+        vec![entry(1, 1), Entry { kind: EntryKind::Membership, data, ..entry(2, 1) }, entry(3, 1)];
     start.log.hard_state = HardState { term: Term(1), vote: 5, commit: Index(3) };
     start
 }
@@ -285,8 +272,7 @@ fn changed_group() -> GroupStart {
 fn a_change_of_membership_that_only_the_state_remembers_is_written_before_its_entry_goes() {
     let mut start = changed_group();
     start.applied = Index(3);
-    let mut bench = Bench::new(config());
-    let mut out = bench.handle([Input::Open(Box::new(start.clone()))]);
+    let (mut bench, mut out) = Bench::open(config(), start.clone());
     out.log.extend(bench.handle([Input::Truncate { group: G, to: Index(3) }]).log);
     let written = out.log.iter().position(|write| write.membership.is_some()).expect("it is written");
     let cut = out.log.iter().position(|write| write.truncate.is_some());
@@ -295,15 +281,14 @@ fn a_change_of_membership_that_only_the_state_remembers_is_written_before_its_en
     assert_eq!(out.log[written].membership, Some((Index(2), members.clone())));
     // Once it is on disk it is not written again.
     start.log.membership = (Index(2), members);
-    let out = Bench::new(config()).handle([Input::Open(Box::new(start))]);
+    let (_, out) = Bench::open(config(), start);
     assert!(out.log.iter().all(|write| write.membership.is_none()), "{:?}", out.log);
 }
 
 /// The machine may wait for an exhaustion decision, which only a leader can propose.
 #[test]
 fn a_replica_leads_although_its_machine_has_not_applied_a_change_of_membership() {
-    let mut bench = Bench::new(config());
-    bench.handle([Input::Open(Box::new(changed_group()))]);
+    let (mut bench, _) = Bench::open(config(), changed_group());
     for _ in 0..50 {
         bench.now.monotonic_ms += 100;
         bench.handle([Input::Tick]);
@@ -317,8 +302,7 @@ fn a_replica_leads_although_its_machine_has_not_applied_a_change_of_membership()
 #[test]
 fn a_verdict_goes_into_the_log_whatever_waits_for_the_machine() {
     let limits = MultiRaftConfig { group_held_bytes_max: 3 * 84, held_bytes_max: 4 * 84, ..config() };
-    let mut bench = Bench::new(limits);
-    let mut out = bench.handle([Input::Open(Box::new(new_group(G)))]);
+    let (mut bench, mut out) = Bench::open(limits, new_group(G));
     for id in 0..3 {
         bench.sync(&out);
         out = bench.propose(id..id + 1);
@@ -346,13 +330,10 @@ fn a_verdict_goes_into_the_log_whatever_waits_for_the_machine() {
 fn a_restart_applies_nothing_twice() {
     let mut start = new_group(G);
     let data = Bytes::from_static(b"\x08\x05");
-    start.log.entries = (1..=4)
-        .map(|i| Entry { index: Index(i), term: Term(1), kind: EntryKind::Batch, data: data.clone() })
-        .collect();
+    start.log.entries = (1..=4).map(|index| Entry { data: data.clone(), ..entry(index, 1) }).collect();
     start.log.hard_state = HardState { term: Term(1), vote: 5, commit: Index(2) };
     start.applied = Index(3);
-    let mut bench = Bench::new(config());
-    let out = bench.handle([Input::Open(Box::new(start))]);
+    let (mut bench, out) = Bench::open(config(), start);
     assert!(out.apply.is_empty());
     let out = bench.sync(&out);
     assert_eq!(out.apply[0].entries[0].index, Index(4));
@@ -365,7 +346,7 @@ fn answered(reads: &[ReadReady]) -> Vec<(Vec<ReadId>, Result<Index, ReadError>)>
 
 #[test]
 fn reads_wait_for_the_first_commit_of_the_term_and_then_for_nothing() {
-    let (mut bench, first) = Bench::with_group();
+    let (mut bench, first) = Bench::open(config(), new_group(G));
     assert!(bench.handle([read(1)]).reads.is_empty());
     let out = bench.sync(&first);
     assert_eq!(answered(&out.reads), [(vec![ReadId(1)], Ok(Index(1)))]);
@@ -378,7 +359,7 @@ fn reads_wait_for_the_first_commit_of_the_term_and_then_for_nothing() {
 
 #[test]
 fn reads_that_cannot_be_served_are_refused_in_time() {
-    let (mut bench, _) = Bench::with_group();
+    let (mut bench, _) = Bench::open(config(), new_group(G));
     bench.handle([read(1)]);
     bench.now.monotonic_ms = config().wait_ms - 1;
     assert!(bench.handle([Input::Tick]).reads.is_empty());
@@ -445,12 +426,6 @@ fn a_broken_group_is_isolated_and_its_callers_get_errors() {
 
 #[test]
 fn a_start_that_no_sound_node_leaves_behind_is_refused_with_its_reason() {
-    let entry = |index, term| Entry {
-        index: Index(index),
-        term: Term(term),
-        kind: EntryKind::Batch,
-        data: Bytes::new(),
-    };
     let good = || {
         let mut start = new_group(G);
         start.log.start = (Index(2), Term(1));
@@ -473,8 +448,7 @@ fn a_start_that_no_sound_node_leaves_behind_is_refused_with_its_reason() {
     for (damage, expected) in cases {
         let mut start = good();
         damage(&mut start);
-        let mut bench = Bench::new(config());
-        let out = bench.handle([Input::Open(Box::new(start))]);
+        let (_, out) = Bench::open(config(), start);
         let reason = out.quarantined.first().map_or("", |(_, reason)| reason);
         assert!(
             reason.contains(expected) && reason.is_empty() == expected.is_empty(),

@@ -7,10 +7,7 @@ fn nobody_passes_on_anothers_question_and_a_replica_stays_where_it_is() {
     let mut cluster = Cluster::new(3, 3);
     // A read-index request from 3 to 2, as if 2 still led.
     let body = PeerBody::ReadIndex { context: Bytes::from_static(b"mark") };
-    let message = PeerMessage { from: replica(3), to: replica(2), term: Term(0), body: body.clone() };
-    cluster.sent.clear();
-    cluster.give(2, Input::Message { from: NodeId(3), group: G, message });
-    assert_eq!(cluster.sent, []);
+    assert_eq!(cluster.said_to(2, (3, 0), body.clone()), []);
     // If it were forwarded, the leader must not look for replica 3 on node 2.
     let message = PeerMessage { from: replica(3), to: replica(1), term: Term(0), body };
     cluster.give(1, Input::Message { from: NodeId(2), group: G, message });
@@ -26,17 +23,14 @@ fn a_rejection_that_was_overtaken_changes_nothing() {
     let term = cluster.status(1).standing.term;
     let hint = (Index(0), Term(0));
     let body = PeerBody::Rejected { index: Index(1), hint, commit: Index(0) };
-    let message = PeerMessage { from: replica(2), to: replica(1), term, body };
-    cluster.sent.clear();
-    cluster.give(1, Input::Message { from: NodeId(2), group: G, message });
-    assert_eq!(cluster.sent, []);
+    assert_eq!(cluster.said_to(1, (2, term.0), body), []);
 }
 
 #[test]
 fn a_read_whose_leader_is_gone_is_asked_again_as_soon_as_there_is_another() {
     let mut cluster = Cluster::new(3, 3);
     cluster.down.insert(1);
-    cluster.give(3, Input::Read { group: G, id: ReadId(1), lease: false });
+    cluster.read(3, 1, false);
     cluster.settle();
     cluster.give(2, Input::Campaign { group: G });
     cluster.settle();

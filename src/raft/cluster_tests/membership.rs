@@ -96,13 +96,7 @@ fn changes_that_cannot_be_are_refused_with_their_reason() {
             "{refusal:?}"
         );
     }
-    cluster.give(
-        2,
-        Input::ChangeMembership {
-            group: G,
-            id: ProposalId(9),
-            steps: vec![MembershipStep::AddVoter(replica(3))],
-        },
-    );
+    let steps = vec![MembershipStep::AddVoter(replica(3))];
+    cluster.give(2, Input::ChangeMembership { group: G, id: ProposalId(9), steps });
     assert_eq!(cluster.refusal(), ProposeError::NotLeader { leader: Some(NodeId(1)) });
 }

@@ -56,7 +56,7 @@ fn on_a_crowded_node_a_group_sleeps_one_tick_after_each_command() {
 fn a_read_on_any_replica_wakes_the_group() {
     for node in 1..=4 {
         let mut cluster = asleep();
-        cluster.give(node, Input::Read { group: G, id: ReadId(1), lease: false });
+        cluster.read(node, 1, false);
         cluster.settle();
         let [ReadReady { point: Ok(point), .. }] = &cluster.reads[..] else {
             panic!("node {node}: {:?}", cluster.reads)
@@ -93,8 +93,7 @@ fn messages_sent_before_the_leader_fell_asleep_wake_nobody() {
         (PeerBody::Append { previous: (last.next(), term), entries: Vec::new(), commit }, true),
     ];
     for (body, wakes) in late {
-        let message = PeerMessage { from: replica(1), to: replica(4), term, body };
-        cluster.give(4, Input::Message { from: NodeId(1), group: G, message });
+        cluster.said_to(4, (1, term.0), body);
         assert_eq!(cluster.status(4).awake, wakes);
     }
 }
@@ -109,9 +108,7 @@ fn a_replica_that_lags_keeps_the_group_awake() {
     // A sleep message that does not match the log is ignored.
     let term = cluster.status(1).standing.term;
     for last in [Index(1), Index(99)] {
-        let body = PeerBody::Sleep { last };
-        let message = PeerMessage { from: replica(1), to: replica(2), term, body };
-        cluster.give(2, Input::Message { from: NodeId(1), group: G, message });
+        cluster.said_to(2, (1, term.0), PeerBody::Sleep { last });
         assert!(cluster.status(2).awake, "{last}");
     }
 }

@@ -14,16 +14,19 @@ fn with_laggard() -> Cluster {
     cluster
 }
 
+/// Reports to node 3 that a snapshot from node 1 has arrived.
+fn receive(cluster: &mut Cluster, group: GroupId, term: Term, head: SnapshotHead) {
+    let (from, time_floor) = (replica(1), LogTime(1_000));
+    cluster.give(3, Input::SnapshotReceived { group, from, term, head, time_floor, reseed: false });
+}
+
 /// Stages the state of node 1 on node 3, as a transfer would.
 fn stage(cluster: &mut Cluster, wanted: SnapshotWanted) -> SnapshotHead {
     let state = cluster.members[&1].state;
     let head = cluster.members[&1].multi_raft.snapshot_head(G, state.applied).unwrap();
     let staged = StagedState { head: head.clone(), state };
     cluster.members.get_mut(&3).unwrap().disk.staged.insert(G, staged);
-    let (from, term, time_floor) = (replica(1), wanted.term, LogTime(1_000));
-    let input =
-        Input::SnapshotReceived { group: G, from, term, head: head.clone(), time_floor, reseed: false };
-    cluster.give(3, input);
+    receive(cluster, G, wanted.term, head.clone());
     cluster.settle();
     head
 }
@@ -88,15 +91,10 @@ fn a_snapshot_takes_the_place_of_nothing_newer() {
     let state = cluster.members[&3].state;
     assert!(state.applied > old.index);
     // The same snapshot arrives again, late.
-    let (from, term, time_floor) = (replica(1), wanted.term, LogTime(1_000));
-    let input =
-        Input::SnapshotReceived { group: G, from, term, head: old.clone(), time_floor, reseed: false };
-    cluster.give(3, input);
+    receive(&mut cluster, G, wanted.term, old.clone());
     assert_eq!(cluster.unwanted, [(G, old.index)]);
     assert_eq!(cluster.status(3).applied, state.applied);
-    let head = SnapshotHead { index: Index(9_999), ..old };
-    let input = Input::SnapshotReceived { group: GroupId(77), from, term, head, time_floor, reseed: false };
-    cluster.give(3, input);
+    receive(&mut cluster, GroupId(77), wanted.term, SnapshotHead { index: Index(9_999), ..old });
     assert_eq!(cluster.unwanted[1], (GroupId(77), Index(9_999)), "a group that is not here");
 }
 

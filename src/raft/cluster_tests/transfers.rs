@@ -7,8 +7,7 @@ fn leadership_moves_to_the_voter_that_was_named() {
     let mut cluster = Cluster::new(3, 3);
     cluster.tick(3);
     transfer(&mut cluster, 1, replica(3));
-    let operation = Operation::command(Bytes::from_static(b"meanwhile"));
-    cluster.give(1, Input::Propose { group: G, id: ProposalId(2), operation, bytes: 20 });
+    cluster.begin_proposing(1, 2);
     assert_eq!(cluster.refused, [], "the command waits");
     cluster.settle();
     assert_eq!(cluster.status(3).standing.role, Role::Leader);

@@ -139,12 +139,8 @@ impl World {
     /// Informs the running nodes of the node of a new replica.
     pub(super) fn announce(&mut self, id: NodeId) {
         let replica = self.nodes[&id].replica();
-        for (&other, &group) in
-            self.ids.clone().iter().flat_map(|id| self.groups.iter().map(move |g| (id, g)))
-        {
-            if let Some(life) = self.nodes.get_mut(&other).and_then(|node| node.life.as_mut()) {
-                life.inbox.push(Input::Locate { group, replica, node: id });
-            }
+        for life in self.nodes.values_mut().filter_map(|node| node.life.as_mut()) {
+            life.inbox.extend(self.groups.iter().map(|&group| Input::Locate { group, replica, node: id }));
         }
     }
 

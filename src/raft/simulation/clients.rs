@@ -45,13 +45,10 @@ impl World {
         group: GroupId,
         operation: impl FnOnce(ProposalId) -> Operation,
     ) -> ProposalId {
-        self.last_id += 1;
-        let id = ProposalId(self.last_id);
+        let id = self.next_proposal(node);
         let operation = operation(id);
-        let life = self.life(node);
-        life.open.insert(id, None);
         let bytes = operation.size();
-        life.inbox.push(Input::Propose { group, id, operation, bytes });
+        self.queue_input(node, Input::Propose { group, id, operation, bytes });
         id
     }
 
@@ -117,13 +114,11 @@ impl World {
                 ProposeError::Unknown => self.faults.count("unknown fate"),
                 _ => {}
             }
-            let place = self
-                .life(node)
-                .open
-                .remove(&id)
-                .unwrap_or_else(|| panic!("{id:?} has a second outcome: {error}"));
+            let life = self.life(node);
+            let place =
+                life.open.remove(&id).unwrap_or_else(|| panic!("{id:?} has a second outcome: {error}"));
             if let Some(key) = place {
-                self.life(node).proposed.remove(&key);
+                life.proposed.remove(&key);
             }
         }
     }

@@ -35,8 +35,7 @@ impl Disk {
         Disk {
             logs: groups.iter().map(|&group| (group, log.clone())).collect(),
             flushed: groups.iter().map(|&group| (group, State::default())).collect(),
-            staged: BTreeMap::new(),
-            halted: BTreeSet::new(),
+            ..Disk::default()
         }
     }
 

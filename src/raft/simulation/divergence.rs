@@ -38,7 +38,7 @@ impl World {
         self.idle_until_ms = u64::MAX;
         let group = self.some_group();
         // Commands that are still gathered would be applied first, and the beacon would be too old.
-        self.step_until("all is applied", |world| {
+        self.wait_until("all is applied", |world| {
             let mut lives = world.nodes.values().filter_map(|node| node.life.as_ref());
             let is_idle = lives.all(|life| life.open.is_empty());
             is_idle && world.oracle.committed(group) > 0 && world.all_applied(group)
@@ -56,12 +56,12 @@ impl World {
     /// commands, which may get lost when the leader changes.
     fn deliver_beacon(&mut self, group: GroupId) -> NodeId {
         loop {
-            self.step_until("somebody leads", |world| world.leader_of(group).is_some());
+            self.wait_until("somebody leads", |world| world.leader_of(group).is_some());
             let leader = self.leader_of(group).unwrap();
             let id = self.send_beacon(leader, group).expect("something is applied");
-            self.step_until("the beacon has an outcome", |world| !world.life(leader).open.contains_key(&id));
+            self.wait_until("the beacon has an outcome", |world| !world.life(leader).open.contains_key(&id));
             if self.oracle.acknowledged.contains_key(&id) {
-                self.step_until("the beacon is applied", |world| world.all_applied(group));
+                self.wait_until("the beacon is applied", |world| world.all_applied(group));
                 return leader;
             }
         }
@@ -73,11 +73,7 @@ impl World {
         lives.all(|life| life.is_some_and(|life| life.states[&group].applied.0 == committed))
     }
 
-    fn step_until(&mut self, description: &str, done: impl Fn(&mut World) -> bool) {
-        let end_ms = self.now_ms + 20_000;
-        while !done(self) {
-            self.step();
-            assert!(self.now_ms < end_ms, "not within 20 seconds: {description}: {}", self.describe());
-        }
+    fn wait_until(&mut self, description: &str, done: impl Fn(&mut World) -> bool) {
+        self.step_until(20, &format!("not within 20 seconds: {description}"), done);
     }
 }

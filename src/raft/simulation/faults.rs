@@ -357,12 +357,10 @@ impl World {
         }
     }
 
-    /// A random node.
     pub(super) fn some_node(&mut self) -> NodeId {
         self.ids[self.rng.below(self.ids.len() as u64) as usize]
     }
 
-    /// A random group.
     pub(super) fn some_group(&mut self) -> GroupId {
         self.groups[self.rng.below(self.groups.len() as u64) as usize]
     }

@@ -1,7 +1,7 @@
 //! Halted replicas, whose state is unreliable: they keep their log and their vote, skip the entries that they
 //! would apply, and get the state of another replica.
 
-use super::workload::Fate;
+use super::workload::{Fate, Token};
 use crate::id::{GroupId, NodeId, ReplicaId};
 use crate::raft::input::Input;
 use crate::raft::output::{ProposeError, Role, SnapshotHead, SnapshotWanted};
@@ -67,13 +67,9 @@ impl World {
     /// Acts for the halted replicas: those that lead transfer their leadership, the others request the
     /// leader's state.
     pub(super) fn tend_halted(&mut self) {
-        let halted = |id: &NodeId| {
-            let node = &self.nodes[id];
-            let awake = node.life.is_some() && !node.is_paused(self.now_ms);
-            let groups = node.disk.halted.iter().filter(move |_| awake);
-            groups.map(|group| (node.id, *group)).collect::<Vec<_>>()
-        };
-        let all: Vec<(NodeId, GroupId)> = self.ids.iter().flat_map(halted).collect();
+        let running = self.nodes.values().filter(|node| node.is_running(self.now_ms));
+        let halted = running.flat_map(|node| node.disk.halted.iter().map(move |group| (node.id, *group)));
+        let all: Vec<(NodeId, GroupId)> = halted.collect();
         for (id, group) in all {
             if self.rng.one_in(20) {
                 let status = self.life(id).multi_raft.group_status(group);
@@ -161,16 +157,14 @@ impl World {
 
     /// Skips entries. The outcome of their proposals on this node is unknown.
     fn pass_over(&mut self, id: NodeId, group: GroupId, entries: &[Entry]) {
-        let mut unknown = Vec::new();
+        let mut unknown: Vec<Token> = Vec::new();
         let life = self.nodes.get_mut(&id).unwrap().life.as_mut().unwrap();
         for entry in entries {
             let key = (group, entry.index, entry.term);
             for id in life.proposed.remove(&key).unwrap_or_default() {
                 assert_eq!(life.open.remove(&id), Some(Some(key)), "{id:?}");
                 self.oracle.refuse(id, &ProposeError::Unknown);
-                if let Some(token) = self.tokens.remove(&id) {
-                    unknown.push(token);
-                }
+                unknown.extend(self.tokens.remove(&id));
             }
             life.passed_over.insert(group, entry.index);
             life.inbox.push(Input::Applied { group, index: entry.index });

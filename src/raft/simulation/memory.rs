@@ -34,7 +34,7 @@ impl World {
     pub(super) fn tend_short_of_memory(&mut self) {
         for id in self.ids.clone() {
             let node = &self.nodes[&id];
-            let Some(life) = node.life.as_ref().filter(|_| !node.is_paused(self.now_ms)) else { continue };
+            let Some(life) = node.life.as_ref().filter(|_| node.is_running(self.now_ms)) else { continue };
             for group in life.short_of_memory.clone() {
                 let status = self.life(id).multi_raft.group_status(group);
                 let leads = status.is_some_and(|status| status.standing.role == Role::Leader);

@@ -167,9 +167,9 @@ fn seeds_that_once_found_a_fault_find_it_no_more() {
     FOUND.iter().for_each(|&seed| drop(run(seed, false)));
 }
 
-/// The panic message of a run with an injected bug, if the simulation finds the bug.
-fn said_with(bug: Bug, seed: u64) -> Option<String> {
-    let panic = std::panic::catch_unwind(|| drop(run_with(seed, Some(bug), false))).err()?;
+/// The message with which `work` panics, if it does.
+fn panic_of(work: impl FnOnce() + std::panic::UnwindSafe) -> Option<String> {
+    let panic = std::panic::catch_unwind(work).err()?;
     let text = panic.downcast_ref::<String>().map(String::as_str);
     Some(text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("").to_owned())
 }
@@ -202,7 +202,8 @@ fn the_simulation_finds_known_mistakes() {
     ];
     const SEEDS_MAX: u64 = 1_000;
     for (bug, expected) in cases {
-        let finds = |seed: &u64| said_with(bug, *seed).is_some_and(|said| said.contains(expected));
+        let said_with = |seed: u64| panic_of(|| drop(run_with(seed, Some(bug), false)));
+        let finds = |seed: &u64| said_with(*seed).is_some_and(|said| said.contains(expected));
         let seed = (1..=SEEDS_MAX).find(finds);
         assert!(seed.is_some(), "{bug:?} is not found in {SEEDS_MAX} seeds");
         println!("{bug:?} is found by seed {}", seed.unwrap_or_default());

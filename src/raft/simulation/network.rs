@@ -44,9 +44,7 @@ impl Network {
 
     /// Takes the messages that are due.
     pub(super) fn deliver(&mut self, now_ms: u64) -> Due {
-        let (mut due, later): (Vec<Packet>, Vec<Packet>) =
-            std::mem::take(&mut self.packets).into_iter().partition(|packet| packet.due_ms <= now_ms);
-        self.packets = later;
+        let mut due: Vec<Packet> = self.packets.extract_if(.., |packet| packet.due_ms <= now_ms).collect();
         due.sort_by_key(|packet| packet.due_ms);
         let sent = due.len();
         due.retain(|packet| self.carries(packet.from, packet.out.to, now_ms));

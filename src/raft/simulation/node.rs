@@ -68,6 +68,7 @@ impl Stalled {
     }
 }
 
+#[derive(Default)]
 pub(super) struct SimNode {
     pub(super) id: NodeId,
     /// How often the node has started with an empty disk.
@@ -109,21 +110,7 @@ pub(super) fn first_replica_of(node: NodeId) -> ReplicaId {
 impl SimNode {
     /// A node that has never run.
     pub(super) fn new(id: NodeId, disk: Disk) -> SimNode {
-        SimNode {
-            id,
-            incarnation: 1,
-            shadow: disk.clone(),
-            disk,
-            life: None,
-            lives: 0,
-            back_at_ms: 0,
-            paused_until_ms: 0,
-            slow_until_ms: 0,
-            drift_permille: 0,
-            wall_offset_ms: 0,
-            leaves_staged: false,
-            installed_at_start: 0,
-        }
+        SimNode { id, incarnation: 1, shadow: disk.clone(), disk, ..SimNode::default() }
     }
 
     /// The id of its replica in every group.
@@ -157,9 +144,9 @@ impl SimNode {
         }
     }
 
-    /// Whether the process is paused.
-    pub(super) fn is_paused(&self, world_ms: u64) -> bool {
-        self.life.is_some() && self.paused_until_ms > world_ms
+    /// Whether the process is up and not paused.
+    pub(super) fn is_running(&self, world_ms: u64) -> bool {
+        self.life.is_some() && self.paused_until_ms <= world_ms
     }
 
     /// Completes what a crash interrupted: a log that begins after the state needs the staged snapshot.

@@ -210,6 +210,7 @@ mod tests {
 
     use super::*;
     use crate::raft::output::Role;
+    use crate::raft::simulation::panic_of;
     use crate::raft::simulation::state::command;
     use prost::Message as _;
 
@@ -322,10 +323,7 @@ mod tests {
 
     fn assert_named(cases: &[(Breach, &str)]) {
         for (breach, expected) in cases {
-            let said = std::panic::catch_unwind(|| breach(&mut oracle())).expect_err(expected);
-            let said = said.downcast_ref::<String>().cloned().unwrap_or_else(|| {
-                said.downcast_ref::<&str>().map_or_else(String::new, |text| (*text).to_owned())
-            });
+            let said = panic_of(|| breach(&mut oracle())).expect(expected);
             assert!(said.contains(expected), "{said} / {expected}");
         }
     }

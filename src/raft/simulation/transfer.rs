@@ -82,11 +82,10 @@ impl World {
                 continue;
             }
             let (from, to) = (transfer.from, transfer.to);
-            let stands =
-                |id: NodeId| self.nodes[&id].life.is_none() || self.nodes[&id].is_paused(self.now_ms);
+            let runs = |id: NodeId| self.nodes[&id].is_running(self.now_ms);
             let carries =
                 self.network.carries(from, to, self.now_ms) && self.network.carries(to, from, self.now_ms);
-            let receives = carries && !stands(to) && !stands(from);
+            let receives = carries && runs(to) && runs(from);
             if transfer.chunks_left == 0 && receives {
                 self.end_transfer(transfer);
             } else if self.now_ms >= transfer.give_up_at_ms {
@@ -114,7 +113,6 @@ impl World {
                 return;
             }
         }
-        let receiver = self.nodes.get_mut(&transfer.to).unwrap();
         let newer = receiver
             .life
             .as_ref()
@@ -123,7 +121,6 @@ impl World {
             self.faults.count("reseed that came too late");
             return;
         }
-        let receiver = self.nodes.get_mut(&transfer.to).unwrap();
         if receiver.disk.staged.contains_key(&transfer.group) {
             self.faults.count("snapshot for a busy node");
             self.report_transfer(&transfer, false);

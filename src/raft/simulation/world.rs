@@ -173,17 +173,11 @@ impl World {
             (node.back_at_ms, node.paused_until_ms, node.slow_until_ms) = (0, 0, 0);
         }
         self.idle_until_ms = 0;
-        let end_ms = self.now_ms + limit_s * 1_000;
         let (before, last_id) = (self.oracle.acknowledged.len(), self.last_id);
         let committed: Vec<u64> = self.groups.iter().map(|&group| self.oracle.committed(group)).collect();
-        while !self.settled(last_id, &committed) || self.oracle.acknowledged.len() < before + 10 {
-            self.step();
-            assert!(
-                self.now_ms < end_ms,
-                "no progress within {limit_s} s without faults: {}",
-                self.describe()
-            );
-        }
+        self.step_until(limit_s, &format!("no progress within {limit_s} s without faults"), |world| {
+            world.settled(last_id, &committed) && world.oracle.acknowledged.len() >= before + 10
+        });
         self.faults.count_times("acknowledged", before as u64);
         self.faults.count_times("read answered", self.oracle.reads_answered);
         let made_good = self.nodes.values().map(|node| node.installed_at_start).sum();
@@ -204,26 +198,29 @@ impl World {
             self.step();
         }
         self.close_outsiders();
-        let end_ms = self.now_ms + 60_000;
-        while !self.all_asleep() || !self.network.is_silent() {
-            self.step();
-            assert!(self.now_ms < end_ms, "still awake after a minute of rest: {}", self.describe());
-        }
+        self.step_until(60, "still awake after a minute of rest", |world| world.is_quiet());
         self.faults.count("all asleep");
         let quiet_ms = self.now_ms + 10_000;
         while self.now_ms < quiet_ms {
             self.step();
-            let quiet = self.network.is_silent() && self.all_asleep();
-            assert!(quiet, "a group woke without a reason: {}", self.describe());
+            assert!(self.is_quiet(), "a group woke without a reason: {}", self.describe());
         }
         let victim = self.some_node();
         let back_at_ms = self.now_ms + 10_000 + self.rng.below(10_000);
         self.crash(victim, back_at_ms);
         self.idle_until_ms = 0;
-        let (end_ms, before) = (self.now_ms + 60_000, self.oracle.acknowledged.len());
-        while self.oracle.acknowledged.len() < before + 10 {
+        let before = self.oracle.acknowledged.len();
+        self.step_until(60, "no progress within a minute after a crash", |world| {
+            world.oracle.acknowledged.len() >= before + 10
+        });
+    }
+
+    /// Runs until `done`. Panics with the message `failure` if that takes `limit_s` or longer.
+    pub(super) fn step_until(&mut self, limit_s: u64, failure: &str, done: impl Fn(&mut World) -> bool) {
+        let end_ms = self.now_ms + limit_s * 1_000;
+        while !done(self) {
             self.step();
-            assert!(self.now_ms < end_ms, "no progress within a minute after a crash: {}", self.describe());
+            assert!(self.now_ms < end_ms, "{failure}: {}", self.describe());
         }
     }
 
@@ -242,23 +239,21 @@ impl World {
         }
     }
 
-    fn all_asleep(&self) -> bool {
+    /// Whether all groups sleep on all nodes, and no message is in flight.
+    fn is_quiet(&self) -> bool {
         let awake = |life: &Life| {
             let awake =
                 |group: &GroupId| life.multi_raft.group_status(*group).is_some_and(|status| status.awake);
             self.groups.iter().any(awake)
         };
-        self.nodes.values().all(|node| node.life.as_ref().is_some_and(|life| !awake(life)))
+        let all_asleep = self.nodes.values().all(|node| node.life.as_ref().is_some_and(|life| !awake(life)));
+        all_asleep && self.network.is_silent()
     }
 
     /// Informs nodes of each other's silence, as heartbeats between nodes would.
     fn listen(&mut self) {
         const TIMEOUT_MS: u64 = 1_500;
-        let awake = |id: &NodeId| {
-            let node = &self.nodes[id];
-            node.life.is_some() && !node.is_paused(self.now_ms)
-        };
-        let awake: Vec<bool> = self.ids.iter().map(awake).collect();
+        let awake: Vec<bool> = self.ids.iter().map(|id| self.nodes[id].is_running(self.now_ms)).collect();
         for (&listener, &hears) in self.ids.iter().zip(&awake) {
             for (&speaker, &says) in self.ids.iter().zip(&awake) {
                 let heard = self.heard.entry((listener, speaker)).or_insert((self.now_ms, false));
@@ -329,7 +324,7 @@ impl World {
             if self.nodes[&id].life.is_none() && self.nodes[&id].back_at_ms <= self.now_ms {
                 self.start(id);
             }
-            if self.nodes[&id].life.is_some() && !self.nodes[&id].is_paused(self.now_ms) {
+            if self.nodes[&id].is_running(self.now_ms) {
                 self.clients_ask(id);
                 self.work(id);
                 self.call(id);
