@@ -3,6 +3,8 @@
 //! The test program runs itself as the node to be killed. This child prints each put that the node has
 //! acknowledged. The parent records these lines, and kills the child.
 
+mod harness;
+
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -10,8 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use statehouse::kv::Call;
-use statehouse::kv::messages::{PutRequest, RangeRequest};
+use harness::in_process::{get, put};
 use statehouse::machine::outcome::Outcome;
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
@@ -88,9 +89,7 @@ fn child(directory: &Path) {
     runtime.block_on(async {
         let node = open(directory).await;
         let writers = (0..WRITERS).map(|writer| tokio::spawn(write(node.clone(), writer)));
-        for writer in writers.collect::<Vec<_>>() {
-            writer.await.unwrap();
-        }
+        futures_util::future::try_join_all(writers).await.unwrap();
     });
 }
 
@@ -98,9 +97,7 @@ async fn write(node: Node, writer: u64) {
     let mut number = read(&node, writer).await;
     loop {
         number += 1;
-        let (key, value) = (format!("writer-{writer}").into_bytes(), number.to_string().into_bytes());
-        let put = PutRequest { key, value, ..Default::default() }.to_envelope();
-        let applied = node.apply("kv", put.into()).await.unwrap();
+        let applied = node.apply("kv", put(&format!("writer-{writer}"), &number.to_string())).await.unwrap();
         assert!(matches!(applied.outcome, Outcome::Ok(_)), "{applied:?}");
         let mut out = std::io::stdout().lock();
         writeln!(out, "acknowledged {writer} {number}").and_then(|()| out.flush()).unwrap();
@@ -108,11 +105,8 @@ async fn write(node: Node, writer: u64) {
 }
 
 async fn read(node: &Node, writer: u64) -> u64 {
-    let get = RangeRequest { key: format!("writer-{writer}").into_bytes(), ..Default::default() };
-    let answered = node.query("kv", get.to_envelope().into(), Consistency::Linearizable).await.unwrap();
-    let Ok(answer) = answered.outcome else { panic!("expected an answer: {answered:?}") };
-    let found = RangeRequest::answer(&answer).unwrap().kvs.pop();
-    found.map_or(0, |kv| String::from_utf8(kv.value).unwrap().parse().unwrap())
+    let value = get(node, "kv", &format!("writer-{writer}"), Consistency::Linearizable).await;
+    value.map_or(0, |value| value.parse().unwrap())
 }
 
 async fn open(directory: &Path) -> Node {

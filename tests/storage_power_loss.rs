@@ -32,6 +32,7 @@ use statehouse::storage::log::{LogDb, LogDbOptions, LogQueue, LogThread};
 use statehouse::storage::modules::{Artefact, Modules};
 use statehouse::storage::snapshot::{Header, Kind, SnapshotReader, Snapshots};
 use statehouse::storage::state::{Replacement, StateDb, StateSizes};
+use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const EIO: i32 = 5;
@@ -125,13 +126,14 @@ extern "C" fn write(fd: c_int, bytes: *const c_void, count: usize) -> isize {
 }
 
 impl Disk {
-    /// Creates the directory `name` in `place`, and a disk for it.
-    fn under(place: &Path, name: &str) -> Arc<Disk> {
-        let root = place.canonicalize().unwrap().join(name);
+    /// Creates a temporary directory, and a disk for a directory in it.
+    fn create() -> (TempDir, Arc<Disk>) {
+        let place = tempfile::tempdir().unwrap();
+        let root = place.path().canonicalize().unwrap().join("disk");
         std::fs::create_dir(&root).unwrap();
         let disk = Arc::new(Disk { root, state: Mutex::default() });
         DISKS.lock().unwrap().push(disk.clone());
-        disk
+        (place, disk)
     }
 
     fn call(&self, path: &Path, fd: c_int, call: Call) -> c_int {
@@ -285,17 +287,29 @@ fn each_outcome<T>(place: &Path, frozen: &[(Frozen, T)], mut check: impl FnMut(&
     }
 }
 
+/// Bytes that do not compress.
+fn random_bytes(seed: &[u8], length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new().update(seed).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+fn state_at(index: u64) -> AppliedState {
+    AppliedState { index: Index(index), ..AppliedState::default() }
+}
+
 const SMALL_LOG: LogDbOptions = LogDbOptions { write_buffer_bytes: 128 << 10 };
 
 fn log_entry(group: u64, index: u64) -> Entry {
-    let mut data = vec![0; 100 + (index % 7) as usize * 300];
-    blake3::Hasher::new().update(&[group as u8]).update(&index.to_le_bytes()).finalize_xof().fill(&mut data);
-    Entry {
-        index: Index(index),
-        term: Term(1 + index / 500),
-        kind: EntryKind::Batch,
-        data: Bytes::from(data),
-    }
+    let seed = [&[group as u8][..], &index.to_le_bytes()].concat();
+    let data = Bytes::from(random_bytes(&seed, 100 + (index % 7) as usize * 300));
+    Entry { index: Index(index), term: Term(1 + index / 500), kind: EntryKind::Batch, data }
+}
+
+/// The write that appends the entry at `index` to the log of group 1.
+fn append(index: u64) -> Vec<LogWrite> {
+    let entries = vec![log_entry(1, index)];
+    vec![LogWrite { group: GroupId(1), number: index, entries, ..LogWrite::default() }]
 }
 
 /// The acknowledged part of the log: for each group, the last entry and the vote of the last hard state.
@@ -319,8 +333,7 @@ fn check_log(groups: &BTreeMap<GroupId, GroupLog>, acknowledged: &Acknowledged, 
 fn every_acknowledged_entry_survives_a_power_failure_at_any_moment() {
     const GROUPS: u64 = 4;
     const ROUNDS: u64 = 1_200;
-    let place = tempfile::tempdir().unwrap();
-    let disk = Disk::under(place.path(), "disk");
+    let (place, disk) = Disk::create();
     let (log, _) = LogDb::open_sized(&disk.root.join("log"), SMALL_LOG).unwrap();
     let (done, reports) = mpsc::channel();
     let on_done = move |pairs| done.send(pairs).unwrap();
@@ -365,14 +378,12 @@ fn every_acknowledged_entry_survives_a_power_failure_at_any_moment() {
 
 #[test]
 fn a_log_cut_below_its_last_sync_does_not_open() {
-    let place = tempfile::tempdir().unwrap();
-    let disk = Disk::under(place.path(), "disk");
+    let (place, disk) = Disk::create();
     let (log, _) = LogDb::open(&disk.root.join("log")).unwrap();
     let (done, reports) = mpsc::channel();
     let thread = LogThread::start(log, move |p| done.send(p).unwrap(), |fault| panic!("{fault}")).unwrap();
     for index in 1..=20 {
-        let entries = vec![log_entry(1, index)];
-        thread.queue().write(vec![LogWrite { group: GroupId(1), entries, ..LogWrite::default() }]).unwrap();
+        thread.queue().write(append(index)).unwrap();
         reports.recv_timeout(DEADLINE).unwrap();
     }
     let mut frozen = disk.freeze();
@@ -402,8 +413,7 @@ fn a_log_cut_below_its_last_sync_does_not_open() {
 #[test]
 fn a_log_opens_that_lost_nothing_but_truncations_that_came_alone() {
     const ENTRIES: u64 = 20;
-    let place = tempfile::tempdir().unwrap();
-    let disk = Disk::under(place.path(), "disk");
+    let (place, disk) = Disk::create();
     let (log, _) = LogDb::open(&disk.root.join("log")).unwrap();
     let (done, reports) = mpsc::channel();
     let queue: Arc<OnceLock<LogQueue>> = Arc::default();
@@ -426,9 +436,7 @@ fn a_log_opens_that_lost_nothing_but_truncations_that_came_alone() {
     let mut frozen = Vec::new();
     for index in 1..=ENTRIES {
         let before = std::fs::read(&mark_path).unwrap();
-        let entries = vec![log_entry(1, index)];
-        let write = LogWrite { group: GroupId(1), number: index, entries, ..LogWrite::default() };
-        thread.queue().write(vec![write]).unwrap();
+        thread.queue().write(append(index)).unwrap();
         assert_eq!(reports.recv_timeout(DEADLINE).unwrap(), index);
         let begun = Instant::now();
         while std::fs::read(&mark_path).unwrap() == before {
@@ -452,21 +460,12 @@ fn a_log_opens_that_lost_nothing_but_truncations_that_came_alone() {
 
 #[test]
 fn after_a_failed_sync_the_log_acknowledges_nothing_more_and_reports_the_fault_once() {
-    let place = tempfile::tempdir().unwrap();
-    let disk = Disk::under(place.path(), "disk");
+    let (_place, disk) = Disk::create();
     let (log, _) = LogDb::open(&disk.root.join("log")).unwrap();
     let ((done, reports), (fault_sender, faults)) = (mpsc::channel(), mpsc::channel());
     let on_failure = move |fault: Fault| fault_sender.send(fault.to_string()).unwrap();
     let thread = LogThread::start(log, move |pairs| done.send(pairs).unwrap(), on_failure).unwrap();
-    let write = |index| {
-        let entries = vec![log_entry(1, index)];
-        thread.queue().write(vec![LogWrite {
-            group: GroupId(1),
-            number: index,
-            entries,
-            ..LogWrite::default()
-        }])
-    };
+    let write = |index| thread.queue().write(append(index));
     write(1).unwrap();
     assert_eq!(reports.recv_timeout(DEADLINE).unwrap(), [(GroupId(1), 1)]);
     disk.break_down(".log", Call::Sync, EIO);
@@ -483,25 +482,21 @@ fn after_a_failed_sync_the_log_acknowledges_nothing_more_and_reports_the_fault_o
 
 #[test]
 fn a_full_disk_stops_the_state_and_a_restart_finds_the_durable_rows() {
-    let place = tempfile::tempdir().unwrap();
-    let disk = Disk::under(place.path(), "disk");
+    let (_place, disk) = Disk::create();
     let path = disk.root.join("state");
     let (state, _) = StateDb::open(&path, StateSizes::default()).unwrap();
     write_batch(&state, 1, 1);
     state.flush().unwrap();
     write_batch(&state, 1, 2);
-    let (view, applied_state) =
-        (state.view(GroupId(1)), AppliedState { index: Index(3), ..AppliedState::default() });
+    let view = state.view(GroupId(1));
     disk.break_down(".sst", Call::Write, ENOSPC);
     let fault = state.flush().unwrap_err().to_string();
     assert!(disk.mend() > 0, "no error was injected");
     assert!(fault.contains("No space left on device"), "{fault}");
     assert_eq!(state.durable(GroupId(1)), Index(1), "a batch that was not flushed is reported as durable");
     assert_eq!(view.get(Table::Head, AppliedState::KEY).unwrap_err().to_string(), fault);
-    assert_eq!(
-        state.write(GroupId(1), [(Table::Store, b"k", Some(b"v"))], &applied_state).unwrap_err().to_string(),
-        fault
-    );
+    let written = state.write(GroupId(1), [(Table::Store, b"k", Some(b"v"))], &state_at(3));
+    assert_eq!(written.unwrap_err().to_string(), fault);
     assert_eq!(state.flush().unwrap_err().to_string(), fault);
     drop((view, state));
     let (state, opened) = StateDb::open(&path, StateSizes::default()).unwrap();
@@ -512,16 +507,13 @@ fn a_full_disk_stops_the_state_and_a_restart_finds_the_durable_rows() {
 /// Writes the batch at `index` of a machine: rows in every table, with values that depend on the index.
 fn write_batch(state: &StateDb, group: u64, index: u64) {
     let now = index.to_be_bytes().to_vec();
-    let mut filler = vec![0; 2_000];
-    blake3::Hasher::new().update(&now).finalize_xof().fill(&mut filler);
     let rows = [
         (Table::Store, b"last".to_vec(), Some(now.clone())),
-        (Table::Store, format!("filler {}", index % 40).into_bytes(), Some(filler)),
+        (Table::Store, format!("filler {}", index % 40).into_bytes(), Some(random_bytes(&now, 2_000))),
         (Table::Events, now.clone(), Some(now.clone())),
         (Table::Leases, b"last".to_vec(), (!index.is_multiple_of(3)).then_some(now)),
     ];
-    let applied_state = AppliedState { index: Index(index), ..AppliedState::default() };
-    state.write(GroupId(group), rows, &applied_state).unwrap();
+    state.write(GroupId(group), rows, &state_at(index)).unwrap();
 }
 
 /// Checks that the machine has exactly the rows of the batch at `index`.
@@ -553,8 +545,7 @@ const SMALL_STATE: StateSizes =
 #[test]
 fn after_a_power_failure_each_machine_has_exactly_the_rows_of_a_head_no_older_than_the_last_flush() {
     const GROUPS: u64 = 3;
-    let place = tempfile::tempdir().unwrap();
-    let disk = Disk::under(place.path(), "disk");
+    let (place, disk) = Disk::create();
     let (state, _) = StateDb::open(&disk.root.join("state"), SMALL_STATE).unwrap();
     let mut frozen = Vec::new();
     let mut durable = BTreeMap::new();
@@ -588,9 +579,8 @@ fn after_a_power_failure_each_machine_has_exactly_the_rows_of_a_head_no_older_th
 
 /// Adds the rows of a machine at `index`, some megabytes in two files. Calls `meanwhile` now and then.
 fn put_rows(replacement: &mut Replacement, index: u64, mut meanwhile: impl FnMut()) {
-    let mut filler = vec![0; 50_000];
     for row in 1..=index {
-        blake3::Hasher::new().update(&row.to_le_bytes()).finalize_xof().fill(&mut filler);
+        let filler = random_bytes(&row.to_le_bytes(), 50_000);
         replacement.put(Table::Store, format!("filler {row:02}").as_bytes(), &filler).unwrap();
     }
     replacement.put(Table::Store, b"last", &index.to_be_bytes()).unwrap();
@@ -616,15 +606,14 @@ fn a_power_failure_while_rows_are_replaced_again_leaves_the_old_the_new_or_a_mar
     replace_under_power_failures(|state| {
         let mut first = state.replace(GroupId(1), Index(21)).unwrap();
         put_rows(&mut first, 21, || {});
-        first.finish(&AppliedState { index: Index(21), ..AppliedState::default() }).unwrap();
+        first.finish(&state_at(21)).unwrap();
         while state.drop_replaced().unwrap() {}
     });
 }
 
 /// Replaces the rows at index 21, which `make` writes, with those at 90, under power failures.
 fn replace_under_power_failures(make: impl FnOnce(&StateDb)) {
-    let place = tempfile::tempdir().unwrap();
-    let disk = Disk::under(place.path(), "disk");
+    let (place, disk) = Disk::create();
     let (state, _) = StateDb::open(&disk.root.join("state"), SMALL_STATE).unwrap();
     make(&state);
     let mut frozen = Vec::new();
@@ -635,7 +624,7 @@ fn replace_under_power_failures(make: impl FnOnce(&StateDb)) {
     let finished = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| while state.drop_replaced().unwrap() || !finished.load(Ordering::Acquire) {});
-        replacement.finish(&AppliedState { index: Index(90), ..AppliedState::default() }).unwrap();
+        replacement.finish(&state_at(90)).unwrap();
         finished.store(true, Ordering::Release);
     });
     // Adds a power failure after each sync, of files with rows and of the files that list them.
@@ -661,10 +650,14 @@ fn replace_under_power_failures(make: impl FnOnce(&StateDb)) {
     assert!(interrupted > 0, "no power failure came during the replacement");
 }
 
+fn header(group: u64, kind: Kind, index: u64, term: u64) -> Header {
+    let (membership, engine) = (Membership::default(), String::new());
+    Header { group: GroupId(group), kind, head: state_at(index), term: Term(term), membership, engine }
+}
+
 #[test]
 fn at_every_sync_files_are_whole_or_not_there() {
-    let place = tempfile::tempdir().unwrap();
-    let disk = Disk::under(place.path(), "disk");
+    let (place, disk) = Disk::create();
     disk.record_history();
     let data = disk.root.join("data");
     let identity = Identity { node: 7, name: "n1".to_owned(), cluster: 9, replica: 1, contacts: Vec::new() };
@@ -676,17 +669,7 @@ fn at_every_sync_files_are_whole_or_not_there() {
     let digest = upload.finish(None).unwrap();
     modules.store_artefact(digest, "1", b"native code").unwrap();
     let snapshots = Snapshots::open(&directory.snapshots()).unwrap();
-    let applied_state = AppliedState { index: Index(5), ..AppliedState::default() };
-    let (group, term) = (GroupId(3), Term(1));
-    let header = Header {
-        group,
-        kind: Kind::Resident,
-        head: applied_state,
-        term,
-        membership: Membership::default(),
-        engine: String::new(),
-    };
-    let writer = snapshots.create(&header).unwrap();
+    let writer = snapshots.create(&header(3, Kind::Resident, 5, 1)).unwrap();
     writer.guest().write_all(b"the guest's state").unwrap();
     writer.finish().unwrap();
     drop(directory);
@@ -743,8 +726,7 @@ fn check_files(directory: &Directory, digest: Digest, label: &str) -> (bool, boo
 
 #[test]
 fn a_disk_that_fails_leaves_no_half_file() {
-    let place = tempfile::tempdir().unwrap();
-    let disk = Disk::under(place.path(), "disk");
+    let (_place, disk) = Disk::create();
     let modules = Modules::open(&disk.root.join("modules"), 1 << 20).unwrap();
     let snapshots = Snapshots::open(&disk.root.join("snapshots")).unwrap();
     for (call, error, expected) in
@@ -754,14 +736,7 @@ fn a_disk_that_fails_leaves_no_half_file() {
         let mut upload = modules.upload().unwrap();
         let failed = upload.write(b"a component").and_then(|()| upload.finish(None)).unwrap_err();
         assert!(matches!(&failed, Error::Fault(fault) if fault.to_string().contains(expected)), "{failed}");
-        let header = Header {
-            group: GroupId(1),
-            kind: Kind::Stored,
-            head: AppliedState::default(),
-            term: Term(0),
-            membership: Membership::default(),
-            engine: String::new(),
-        };
+        let header = header(1, Kind::Stored, 0, 0);
         let failed = snapshots.create(&header).and_then(|writer| writer.finish()).unwrap_err().to_string();
         assert!(failed.contains(expected), "{failed}");
         assert!(disk.mend() >= 2, "no error was injected");

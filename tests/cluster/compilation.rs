@@ -11,9 +11,10 @@ use statehouse::node::config::{CompileIn, NodeConfig};
 use statehouse::node::types::{Consistency, Push};
 use tempfile::TempDir;
 
+use super::upgrades::push;
 use crate::harness::in_process::{Cluster, get, put, serves};
 
-const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wasm");
+pub const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wasm");
 
 /// Creates a compiler program for a node, which takes `seconds` longer than the real one.
 fn slowed(name: &str, seconds: u32) -> CompileIn {
@@ -41,8 +42,7 @@ async fn a_machine_is_used_as_soon_as_a_majority_has_compiled_it_and_others_wait
     cluster.create_kv("first", 3).await;
     cluster.wait("all nodes have compiled the key-value machine", |node| serves(node, "first")).await;
     let begun = Instant::now();
-    let push = Push { digest: Digest::of(COUNTER), label: "slow".into(), bytes: COUNTER.into() };
-    let module = cluster.node(0).push_module(push).await.unwrap().digest;
+    let module = push(cluster.node(0), COUNTER.into()).await;
     cluster.node(0).create_replicated("slow", module, Bytes::from_static(b"40"), 3).await.unwrap();
     for node in cluster.nodes() {
         node.apply("slow", Bytes::from_static(b"2")).await.unwrap();

@@ -1,6 +1,8 @@
 //! A diverged replica is detected and halts. It refuses queries, also after a restart, and serves again once
 //! it has the leader's state.
 
+use std::path::Path;
+
 use statehouse::id::{GroupId, Index};
 use statehouse::machine::batch::AppliedState;
 use statehouse::machine::view::{Table, View};
@@ -8,10 +10,11 @@ use statehouse::node::Node;
 use statehouse::node::types::{Consistency, Verified};
 use statehouse::storage::state::{StateDb, StateSizes};
 
+use super::three_with_kv;
 use crate::harness::in_process::{Cluster, get, put};
 
 /// Changes the value of the key `a` from "1" to "9" in the state of a stopped node.
-pub fn damage_value(directory: &std::path::Path, group: GroupId) {
+pub fn damage_value(directory: &Path, group: GroupId) {
     change(directory, group, |view, _| {
         let row = b"ca".to_vec();
         let mut value = view.get(Table::Store, &row).unwrap().expect("the key exists");
@@ -23,7 +26,7 @@ pub fn damage_value(directory: &std::path::Path, group: GroupId) {
 }
 
 /// Changes the state hash, as a wrong computation would.
-pub fn damage_hash(directory: &std::path::Path, group: GroupId) {
+pub fn damage_hash(directory: &Path, group: GroupId) {
     change(directory, group, |_, applied_state| {
         applied_state.hash.0[0] ^= 1;
         Vec::new()
@@ -32,11 +35,7 @@ pub fn damage_hash(directory: &std::path::Path, group: GroupId) {
 
 type Row = (Table, Vec<u8>, Option<Vec<u8>>);
 
-fn change(
-    directory: &std::path::Path,
-    group: GroupId,
-    how: impl Fn(&dyn View, &mut AppliedState) -> Vec<Row>,
-) {
+fn change(directory: &Path, group: GroupId, how: impl Fn(&dyn View, &mut AppliedState) -> Vec<Row>) {
     let (state, opened) = StateDb::open(&directory.join("state"), StateSizes::default()).unwrap();
     let mut applied_state: AppliedState = opened.heads[&group];
     let rows = how(&*state.view(group), &mut applied_state);
@@ -52,8 +51,7 @@ fn failure(verified: &Verified, node: &Node) -> Option<String> {
 /// Starts three nodes with a machine in which `a` is "1". Returns the number of a follower and the machine's
 /// group as well.
 pub async fn cluster_and_follower() -> (Cluster, usize, GroupId) {
-    let cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let cluster = three_with_kv().await;
     cluster.node(0).apply("kv", put("a", "1")).await.unwrap();
     cluster.assert_lockstep("kv").await;
     let group = cluster.node(0).machine("kv").unwrap().group;

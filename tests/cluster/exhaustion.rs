@@ -24,6 +24,17 @@ async fn apply(node: &Node, command: &'static str) -> Option<Outcome> {
     }
 }
 
+/// Sends a command that loops and then `command` to a node, while the next node becomes the leader. Checks
+/// that the loop is ended, and returns the outcome of `command`.
+async fn apply_beside_loop(cluster: &Cluster, number: usize, command: &'static str) -> Option<Outcome> {
+    let (node, next) = (cluster.node(number), format!("n{}", (number + 1) % 3 + 1));
+    // The transfer may fail: the node may lead already, or may not have caught up yet.
+    let transfer = node.transfer_leader(Some("m"), &next);
+    let (looping, outcome, _) = tokio::join!(apply(node, "loop"), apply(node, command), transfer);
+    assert!(looping.is_none_or(|outcome| outcome == Outcome::Host(HostCode::Exhausted)));
+    outcome
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_current_leader_decides_about_a_command_that_loops() {
     // Fuel for a fifth of a second per command.
@@ -31,12 +42,7 @@ async fn the_current_leader_decides_about_a_command_that_loops() {
     let module = push(cluster.node(0), counts('A')).await;
     cluster.node(0).create_replicated("m", module, Bytes::new(), 3).await.unwrap();
     for round in 0..4 {
-        let (node, next) = (cluster.node(round % 3), format!("n{}", (round + 1) % 3 + 1));
-        let (looping, counted, _) = tokio::join!(apply(node, "loop"), apply(node, "add"), async {
-            // The transfer may fail: the node may lead already, or may not have caught up yet.
-            let _ = node.transfer_leader(Some("m"), &next).await;
-        });
-        assert!(looping.is_none_or(|outcome| outcome == Outcome::Host(HostCode::Exhausted)));
+        let counted = apply_beside_loop(&cluster, round % 3, "add").await;
         assert!(counted.is_none_or(|outcome| matches!(outcome, Outcome::Ok(_))));
     }
     // The leader stops while all replicas run the command.
@@ -71,12 +77,7 @@ async fn replicas_of_a_stored_machine_agree_on_commands_that_run_out() {
     let has_risen = |node: &Node| node.status().cluster_version == ClusterVersion::NEWEST;
     cluster.wait("the cluster's version rises", has_risen).await;
     for round in 0..3 {
-        let (node, next) = (cluster.node(round), format!("n{}", (round + 1) % 3 + 1));
-        let (looping, sinking, _) = tokio::join!(apply(node, "loop"), apply(node, "sinks"), async {
-            // The transfer may fail: the node may lead already, or may not have caught up yet.
-            let _ = node.transfer_leader(Some("m"), &next).await;
-        });
-        assert!(looping.is_none_or(|outcome| outcome == Outcome::Host(HostCode::Exhausted)));
+        let sinking = apply_beside_loop(&cluster, round, "sinks").await;
         assert!(sinking.is_none_or(|outcome| outcome == Outcome::Ok(Bytes::new())));
     }
     cluster.assert_lockstep("m").await;

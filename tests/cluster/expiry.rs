@@ -10,17 +10,14 @@ use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::node::types::Consistency;
 
-use crate::harness::in_process::{Cluster, put};
+use super::three_with_kv;
+use crate::harness::in_process::put;
 
 const KEYS: u64 = 300;
 
 async fn living(node: &Node) -> i64 {
-    let all = RangeRequest {
-        key: b"t/".to_vec(),
-        range_end: b"t0".to_vec(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
+    let (key, range_end) = (b"t/".to_vec(), b"t0".to_vec());
+    let all = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let answered = node.query("kv", all.to_envelope().into(), Consistency::Linearizable).await.unwrap();
     RangeRequest::answer(&answered.outcome.unwrap()).unwrap().count
 }
@@ -40,8 +37,7 @@ fn load(node: Node, ended: Arc<AtomicBool>) -> tokio::task::JoinHandle<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_has_ended_at_one_node_does_not_come_back_at_another() {
-    let cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let cluster = three_with_kv().await;
     for number in 0..KEYS {
         let key = format!("t/{number}").into_bytes();
         // The keys expire one by one, a few milliseconds apart.

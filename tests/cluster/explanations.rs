@@ -6,7 +6,7 @@ use bytes::Bytes;
 use statehouse::error::Error;
 use statehouse::id::Index;
 use statehouse::kv::Call;
-use statehouse::kv::messages::{RangeRequest, Request, RequestOp, TxnRequest};
+use statehouse::kv::messages::{RequestOp, TxnRequest};
 use statehouse::node::Node;
 use statehouse::node::types::Explanation;
 
@@ -44,6 +44,14 @@ async fn explained(asked: &Node, victim: usize) -> Explanation {
     panic!("the divergence is not explained in time")
 }
 
+/// Checks that an explanation is complete, and names these two indexes.
+#[track_caller]
+fn assert_diverged_between(explanation: &Explanation, agreed: Index, differed: Index) {
+    assert_eq!(explanation.agreed_index(), Some(agreed), "{explanation:?}");
+    assert_eq!(explanation.differed_index(), Some(differed), "{explanation:?}");
+    assert_eq!(explanation.unknown, "", "{explanation:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_that_was_changed_behind_its_back_is_explained_with_index_and_key_also_after_a_restart() {
     let (mut cluster, victim, before) = with_wrong_value().await;
@@ -53,16 +61,8 @@ async fn a_state_that_was_changed_behind_its_back_is_explained_with_index_and_ke
     let later = cluster.node(0).apply("kv", put("c", "3")).await.unwrap();
     assert!(later.index > applied.index);
     let explanation = found_out(&cluster, victim).await;
-    assert_eq!(
-        (explanation.agreed_index(), explanation.differed_index()),
-        (Some(before), Some(applied.index)),
-        "{explanation:?}"
-    );
-    assert_eq!(
-        (explanation.unknown.as_str(), explanation.operations[0].bytes),
-        ("", bytes),
-        "{explanation:?}"
-    );
+    assert_diverged_between(&explanation, before, applied.index);
+    assert_eq!(explanation.operations[0].bytes, bytes, "{explanation:?}");
     assert_eq!((explanation.operations.len(), explanation.operations[0].kind.as_str()), (1, "command"));
     // The put adds the version that it replaced to the key's history, and thereby shows the wrong value.
     let [difference] = explanation.differences.as_slice() else {
@@ -104,20 +104,13 @@ async fn a_halt_is_explained_as_soon_as_it_can_be_seen() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_that_answered_otherwise_is_explained_with_the_outcome() {
     let (cluster, victim, before) = with_wrong_value().await;
-    let range = RangeRequest { key: b"a".to_vec(), ..Default::default() };
-    let read = RequestOp { request: Some(Request::RequestRange(range)) };
-    let read = TxnRequest { success: vec![read], ..Default::default() };
+    let read = TxnRequest::default().then([RequestOp::get("a")]);
     // Sent at the same time, so that several share a batch.
     let reads = (0..20).map(|_| cluster.node(0).apply("kv", Bytes::from(read.to_envelope())));
     let applied = futures_util::future::join_all(reads).await;
     let first = applied.into_iter().map(|applied| applied.unwrap().index).min().unwrap();
     let explanation = found_out(&cluster, victim).await;
-    assert_eq!(
-        (explanation.agreed_index(), explanation.differed_index()),
-        (Some(before), Some(first)),
-        "{explanation:?}"
-    );
-    assert_eq!(explanation.unknown, "");
+    assert_diverged_between(&explanation, before, first);
     assert_eq!(
         explanation.differences.len(),
         explanation.operations.len().min(20),
@@ -142,11 +135,7 @@ async fn forgotten_effects_are_reported_as_unknown_and_nothing_is_made_up() {
     cluster.start(victim).await;
     cluster.node(victim).apply("kv", put("b", "1")).await.unwrap();
     let explanation = found_out(&cluster, victim).await;
-    assert_eq!(
-        (explanation.agreed_index(), &explanation.differences),
-        (None, &Vec::new()),
-        "{explanation:?}"
-    );
+    assert!(explanation.agreed_index().is_none() && explanation.differences.is_empty(), "{explanation:?}");
     assert!(explanation.unknown.contains("no longer known"), "{explanation:?}");
     cluster.shutdown().await;
 }

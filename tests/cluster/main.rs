@@ -21,13 +21,39 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use harness::in_process::{Cluster, get, put, serves};
+use harness::wait::Wait;
 use statehouse::id::Index;
-use statehouse::node::types::{Consistency, NodeReport};
+use statehouse::node::Node;
+use statehouse::node::config::NodeConfig;
+use statehouse::node::types::{Consistency, NodeReport, ReplicaLog};
+
+const WAIT: Wait = Wait::up_to(Duration::from_secs(60));
+
+/// Starts three nodes, each with a replica of the machine `kv`.
+async fn three_with_kv() -> Cluster {
+    let cluster = Cluster::of(3).await;
+    cluster.create_kv("kv", 3).await;
+    cluster
+}
+
+fn flush_often(config: &mut NodeConfig) {
+    config.flush_bytes = 64 << 10;
+    config.log_keep_entries = 20;
+}
+
+/// Writes so much to `kv` that nodes with [`flush_often`] truncate what their logs had before.
+async fn outgrow_the_log(node: &Node) {
+    let value = "x".repeat(1_000);
+    for round in 0..60 {
+        let puts =
+            (0..250).map(|number| node.apply("kv", put(&format!("k{}", round * 250 + number), &value)));
+        futures_util::future::try_join_all(puts).await.unwrap();
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_answer_alike_and_any_takes_any_request() {
-    let cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let cluster = three_with_kv().await;
     for (number, node) in cluster.nodes().enumerate() {
         let key = format!("k{number}");
         let applied = node.apply("kv", put(&key, "v")).await.unwrap();
@@ -59,8 +85,7 @@ async fn a_machine_grows_to_three_replicas_as_nodes_join() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_node_reports_the_status_of_all_nodes_and_replicas() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let mut cluster = three_with_kv().await;
     let applied = cluster.node(0).apply("kv", put("k", "v")).await.unwrap();
     cluster.assert_lockstep("kv").await;
     for node in cluster.nodes() {
@@ -71,23 +96,16 @@ async fn any_node_reports_the_status_of_all_nodes_and_replicas() {
         assert_eq!(reports.iter().map(|report| report.leading).sum::<u64>(), 2, "{reports:?}");
         let known = |report: &NodeReport| report.leading == 0 || report.behind.len() == 2;
         assert!(reports.iter().all(known), "{reports:?}");
-        assert!(
-            reports.iter().all(|report| report.disk.is_some_and(|disk| disk.log_bytes > 0)),
-            "{reports:?}"
-        );
+        let has_log = |report: &NodeReport| report.disk.is_some_and(|disk| disk.log_bytes > 0);
+        assert!(reports.iter().all(has_log), "{reports:?}");
         // The Raft engine learns the applied index a moment after clients get their responses.
-        let hearing = async {
-            loop {
-                let replicas = node.replicas("kv").await.unwrap();
-                let logs: Vec<_> = replicas.into_iter().map(|replica| replica.log.unwrap()).collect();
-                if logs.iter().all(|log| log.applied >= applied.index.0) {
-                    return logs;
-                }
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
+        let mut logs: Vec<ReplicaLog> = Vec::new();
+        let all_report = async || {
+            let replicas = node.replicas("kv").await.unwrap();
+            logs = replicas.into_iter().map(|replica| replica.log.unwrap()).collect();
+            logs.iter().all(|log| log.applied >= applied.index.0)
         };
-        let logs =
-            tokio::time::timeout(Duration::from_secs(60), hearing).await.expect("every replica reports it");
+        WAIT.until_async("every replica reports the index", all_report).await;
         assert_eq!(logs.iter().filter(|log| log.role == "leader").count(), 1, "{logs:?}");
         assert!(logs.iter().all(|log| log.last >= log.applied), "{logs:?}");
     }
@@ -115,8 +133,7 @@ async fn a_machine_of_one_replica_is_used_from_every_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_of_three_go_on_and_the_third_catches_up() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let mut cluster = three_with_kv().await;
     cluster.node(0).apply("kv", put("before", "1")).await.unwrap();
     for stopped in [2, 0] {
         cluster.stop(stopped).await;
@@ -152,8 +169,7 @@ async fn a_removed_node_learns_of_its_removal_and_its_replicas_move() {
     let failure = tokio::time::timeout(Duration::from_secs(30), cluster.node(leaving).failed()).await;
     assert!(failure.expect("the node fails").to_string().contains("removed"), "the error gives no reason");
     cluster.stop(leaving).await;
-    let here = |node: &statehouse::Node| serves(node, "kv");
-    cluster.wait("the remaining nodes have the replicas", here).await;
+    cluster.wait("the remaining nodes have the replicas", |node| serves(node, "kv")).await;
     assert_eq!(cluster.node(stays).members().len(), 3);
     cluster.assert_lockstep("kv").await;
     let local = Consistency::Local { min_index: applied.index };
@@ -165,23 +181,11 @@ async fn a_removed_node_learns_of_its_removal_and_its_replicas_move() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_behind_the_log_gets_a_snapshot() {
-    let mut cluster = Cluster::with(3, |config| {
-        config.flush_bytes = 64 << 10;
-        config.log_keep_entries = 20;
-    })
-    .await;
+    let mut cluster = Cluster::with(3, flush_often).await;
     cluster.create_kv("kv", 3).await;
     cluster.node(0).apply("kv", put("first", "1")).await.unwrap();
     cluster.stop(2).await;
-    let value = "x".repeat(1_000);
-    for round in 0..60 {
-        let puts = (0..250).map(|number| {
-            let node = cluster.node(0).clone();
-            let command = put(&format!("k{}", round * 250 + number), &value);
-            async move { node.apply("kv", command).await.unwrap() }
-        });
-        futures_util::future::join_all(puts).await;
-    }
+    outgrow_the_log(cluster.node(0)).await;
     cluster.start(2).await;
     cluster.assert_lockstep("kv").await;
     assert_eq!(get(cluster.node(2), "kv", "first", Consistency::Linearizable).await.as_deref(), Some("1"));
@@ -203,7 +207,7 @@ async fn the_log_of_large_commands_is_cut_by_its_bytes() {
         last = cluster.node(number % 3).apply("kv", put("large", &value)).await.unwrap().index;
     }
     // `log_keep_bytes` has room for ten commands. Entries since the last flush may be in the log as well.
-    let cut = async |node: &statehouse::Node| {
+    let cut = async |node: &Node| {
         let replicas = node.replicas("kv").await.unwrap();
         replicas.iter().all(|replica| replica.log.as_ref().is_ok_and(|log| log.start + 12 >= last.0))
     };

@@ -6,23 +6,18 @@ use std::path::Path;
 
 use statehouse::node::types::Consistency;
 
-use crate::harness::in_process::{Cluster, copy, get, put};
+use super::three_with_kv;
+use crate::harness::in_process::{copy, get, put};
 
-fn empty(directory: &Path) {
-    for entry in fs::read_dir(directory).unwrap() {
-        let entry = entry.unwrap();
-        if entry.file_type().unwrap().is_dir() {
-            fs::remove_dir_all(entry.path()).unwrap();
-        } else {
-            fs::remove_file(entry.path()).unwrap();
-        }
-    }
+/// Replaces a data directory with a copy of `backup`.
+fn restore(backup: &Path, directory: &Path) {
+    fs::remove_dir_all(directory).unwrap();
+    copy(backup, directory);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_an_old_copy_of_its_data_is_not_let_in_and_the_others_go_on() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let mut cluster = three_with_kv().await;
     cluster.node(0).apply("kv", put("a", "1")).await.unwrap();
     let (old, newest) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let place = cluster.directory(2).to_owned();
@@ -36,8 +31,7 @@ async fn a_node_with_an_old_copy_of_its_data_is_not_let_in_and_the_others_go_on(
     cluster.assert_lockstep("kv").await;
     cluster.stop(2).await;
     copy(&place, newest.path());
-    empty(&place);
-    copy(old.path(), &place);
+    restore(old.path(), &place);
     // Starting the node again does not help.
     for _ in 0..4 {
         let why = cluster.start_failing(2).await;
@@ -48,14 +42,12 @@ async fn a_node_with_an_old_copy_of_its_data_is_not_let_in_and_the_others_go_on(
         cluster.stop(other).await;
         cluster.start(other).await;
     }
-    empty(&place);
-    copy(old.path(), &place);
+    restore(old.path(), &place);
     let why = cluster.start_failing(2).await;
     assert!(why.contains("old copy"), "{why}");
     cluster.node(0).apply("kv", put("d", "3")).await.unwrap();
     // With its latest data, the node is accepted again.
-    empty(&place);
-    copy(newest.path(), &place);
+    restore(newest.path(), &place);
     cluster.start(2).await;
     cluster.assert_lockstep("kv").await;
     for (key, value) in [("a", "1"), ("b", "2"), ("c", "2"), ("d", "3")] {

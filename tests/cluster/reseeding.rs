@@ -1,21 +1,24 @@
 //! Reseeding replaces a replica's state with the leader's, also while commands are applied or the node stops.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use statehouse::error::Error;
-use statehouse::id::{Digest, Index};
+use statehouse::id::Index;
+use statehouse::kv::Call;
+use statehouse::kv::messages::RangeRequest;
 use statehouse::machine::outcome::Outcome;
 use statehouse::node::Node;
-use statehouse::node::types::{Consistency, Push};
+use statehouse::node::types::Consistency;
 
+use super::compilation::COUNTER;
 use super::divergence::{cluster_and_follower, damage_value, halted};
+use super::three_with_kv;
+use super::upgrades::push;
 use crate::harness::in_process::{Cluster, get, put};
-
-const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wasm");
+use crate::harness::wait::SOON;
 
 /// Sends puts to a node until `stop` is set, and returns how many succeeded.
 fn load(node: &Node, stop: &Arc<AtomicBool>) -> tokio::task::JoinHandle<u32> {
@@ -54,47 +57,39 @@ async fn a_node_that_stops_while_its_replica_is_reseeded_never_serves_the_state_
     let (mut cluster, victim, group) = cluster_and_follower().await;
     // Several megabytes, so that reseeding takes long enough to be interrupted.
     let value = "x".repeat(20_000);
-    let puts = (0..200).map(|number| cluster.node(0).apply("kv", put(&format!("k{number}"), &value)).boxed());
-    futures_util::future::join_all(puts.collect::<Vec<_>>()).await;
+    let puts = (0..200).map(|number| cluster.node(0).apply("kv", put(&format!("k{number}"), &value)));
+    futures_util::future::join_all(puts).await;
     cluster.assert_lockstep("kv").await;
     cluster.stop(victim).await;
     damage_value(cluster.directory(victim), group);
     cluster.start(victim).await;
-    let (name, interrupted) = (format!("n{}", victim + 1), AtomicU32::new(0));
+    let (name, mut interrupted) = (format!("n{}", victim + 1), 0);
     for round in 0..6u64 {
-        let node = cluster.node(victim).clone();
         let (asking, called) = (cluster.node((victim + 1) % 3).clone(), name.clone());
         let reseeding = tokio::spawn(async move { asking.reseed_machine("kv", &called).await });
-        let begun = tokio::time::timeout(Duration::from_secs(20), async {
-            while halted(&node).is_none() && !reseeding.is_finished() {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        });
-        begun.await.expect("the replica halts in time");
+        let has_begun = async || halted(cluster.node(victim)).is_some() || reseeding.is_finished();
+        SOON.every_ms(1).until_async("the replica halts", has_begun).await;
         tokio::time::sleep(Duration::from_millis(round * 8)).await;
-        drop(node);
         cluster.stop(victim).await;
         cluster.start(victim).await;
         // The caller may get an error that leaves the result unknown.
         let result = tokio::time::timeout(Duration::from_secs(60), reseeding).await;
         let done = result.is_ok_and(|result| result.unwrap().is_ok());
-        let request = statehouse::kv::messages::RangeRequest { key: b"a".into(), ..Default::default() };
-        let request = statehouse::kv::Call::to_envelope(&request);
+        let request = RangeRequest { key: b"a".into(), ..Default::default() }.to_envelope();
         let local = Consistency::Local { min_index: Index(0) };
         match cluster.node(victim).query("kv", request.into(), local).await {
             Ok(answered) => {
-                let answer = answered.outcome.unwrap();
-                let found = <statehouse::kv::messages::RangeRequest as statehouse::kv::Call>::answer(&answer);
+                let found = RangeRequest::answer(&answered.outcome.unwrap());
                 assert_eq!(found.unwrap().kvs[0].value, b"1", "the replaced state is served");
             }
             Err(why) => {
                 assert!(!done, "the call succeeded, but the replica is not reseeded: {why}");
                 assert!(why.to_string().contains("reseeded"), "{why}");
-                interrupted.fetch_add(1, Ordering::Relaxed);
+                interrupted += 1;
             }
         }
     }
-    assert!(interrupted.into_inner() > 0, "no reseeding was interrupted");
+    assert!(interrupted > 0, "no reseeding was interrupted");
     cluster.node(victim).reseed_machine("kv", &name).await.unwrap();
     let local = Consistency::Local { min_index: Index(0) };
     assert_eq!(get(cluster.node(victim), "kv", "a", local).await.as_deref(), Some("1"));
@@ -105,9 +100,8 @@ async fn a_node_that_stops_while_its_replica_is_reseeded_never_serves_the_state_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resident_machine_is_reseeded_and_its_queries_see_the_new_state() {
     let cluster = Cluster::of(3).await;
-    let push = Push { digest: Digest::of(COUNTER), label: "counter".into(), bytes: COUNTER.into() };
-    let module = cluster.node(0).push_module(push).await.unwrap();
-    cluster.node(0).create_replicated("sum", module.digest, Bytes::new(), 3).await.unwrap();
+    let module = push(cluster.node(0), COUNTER.into()).await;
+    cluster.node(0).create_replicated("sum", module, Bytes::new(), 3).await.unwrap();
     let add = |number: usize| cluster.node(number).apply("sum", Bytes::from_static(b"2"));
     for number in 0..9 {
         assert!(matches!(add(number % 3).await.unwrap().outcome, Outcome::Ok(_)));
@@ -129,30 +123,28 @@ async fn a_resident_machine_is_reseeded_and_its_queries_see_the_new_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_impossible_reseed_is_refused_with_a_remedy() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let mut cluster = three_with_kv().await;
     cluster.create_kv("one", 1).await;
     cluster.create_kv("two", 2).await;
     cluster.assert_lockstep("kv").await;
-    let error_of = |machine: &'static str, node: String| {
-        let asked = cluster.node(0).clone();
-        async move { asked.reseed_machine(machine, &node).await.unwrap_err() }
+    let error_of = async |machine: &str, number: usize| {
+        cluster.node(0).reseed_machine(machine, &format!("n{}", number + 1)).await.unwrap_err()
     };
-    let unknown = error_of("absent", "n1".into()).await;
+    let unknown = error_of("absent", 0).await;
     assert!(matches!(&unknown, Error::NotFound(text) if text.contains("absent")), "{unknown}");
-    let unknown = error_of("kv", "n9".into()).await;
+    let unknown = error_of("kv", 8).await;
     assert!(matches!(&unknown, Error::NotFound(text) if text.contains("n1, n2, n3")), "{unknown}");
     let leader = (0..3).find(|number| cluster.leads(*number, "kv")).unwrap();
-    let leads = error_of("kv", format!("n{}", leader + 1)).await;
+    let leads = error_of("kv", leader).await;
     assert!(matches!(&leads, Error::FailedPrecondition(text) if text.contains("transfer-leader")), "{leads}");
     let has = |number: usize, machine: &str| {
         cluster.node(number).machine(machine).is_ok_and(|machine| machine.replica.is_some())
     };
     let only = (0..3).find(|number| has(*number, "one")).unwrap();
-    let only = error_of("one", format!("n{}", only + 1)).await;
+    let only = error_of("one", only).await;
     assert!(matches!(&only, Error::FailedPrecondition(text) if text.contains("only one replica")), "{only}");
     let without = (0..3).find(|number| !has(*number, "two")).unwrap();
-    let none = error_of("two", format!("n{}", without + 1)).await;
+    let none = error_of("two", without).await;
     assert!(matches!(&none, Error::FailedPrecondition(text) if text.contains("no replica")), "{none}");
 
     let away = (leader + 1) % 3;

@@ -12,6 +12,7 @@ use statehouse::kv::messages::RangeRequest;
 use statehouse::machine::batch::SequenceInfo;
 use statehouse::node::types::{Applied, Consistency};
 
+use super::{WAIT, flush_often, outgrow_the_log, three_with_kv};
 use crate::harness::in_process::{Cluster, get, put};
 
 /// Longer than any test takes.
@@ -29,26 +30,9 @@ async fn put_numbered(node: &Node, numbered: SequenceInfo, value: &str) -> Resul
     node.apply_numbered("kv", put("numbered", value), numbered).await
 }
 
-/// Transfers the machine's leadership to a node, and waits until that node leads.
-async fn have_lead(cluster: &Cluster, number: usize) {
-    let name = format!("n{}", number + 1);
-    let leading = async {
-        while !cluster.leads(number, "kv") {
-            // Refused until the replica has caught up.
-            let _ = cluster.node(number).transfer_leader(Some("kv"), &name).await;
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), leading).await.expect("the node leads in time");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_return_the_first_outcome_after_a_snapshot_and_after_a_restart() {
-    let mut cluster = Cluster::with(3, |config| {
-        config.flush_bytes = 64 << 10;
-        config.log_keep_entries = 20;
-    })
-    .await;
+    let mut cluster = Cluster::with(3, flush_often).await;
     cluster.create_kv("kv", 3).await;
     cluster.assert_lockstep("kv").await;
     let opened = cluster.node(2).open_session("kv", LONG).await.unwrap();
@@ -56,22 +40,19 @@ async fn replicas_return_the_first_outcome_after_a_snapshot_and_after_a_restart(
     cluster.stop(2).await;
     let numbered = SequenceInfo { session: opened.session, number: 1, acknowledged: 0 };
     let first = put_numbered(cluster.node(0), numbered, "first").await.unwrap();
-    let value = "x".repeat(1_000);
-    for round in 0..60 {
-        let puts = (0..250).map(|number| {
-            let (node, command) =
-                (cluster.node(0).clone(), put(&format!("k{}", round * 250 + number), &value));
-            async move { node.apply("kv", command).await.unwrap() }
-        });
-        futures_util::future::join_all(puts).await;
-    }
+    outgrow_the_log(cluster.node(0)).await;
     let logs = cluster.node(0).replicas("kv").await.unwrap();
     let cut =
         logs.iter().filter_map(|replica| replica.log.as_ref().ok()).all(|log| log.start > first.index.0);
     assert!(cut, "the command is still in a log: {logs:?}");
     cluster.start(2).await;
     cluster.assert_lockstep("kv").await;
-    have_lead(&cluster, 2).await;
+    let leads = async || {
+        // Refused until the replica has caught up.
+        let _ = cluster.node(2).transfer_leader(Some("kv"), "n3").await;
+        cluster.leads(2, "kv")
+    };
+    WAIT.until_async("the third node leads", leads).await;
     assert_eq!(put_numbered(cluster.node(2), numbered, "again").await.unwrap(), first);
     for number in 0..3 {
         cluster.stop(number).await;
@@ -90,8 +71,7 @@ async fn replicas_return_the_first_outcome_after_a_snapshot_and_after_a_restart(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_ends_while_commands_are_under_way_applies_none_of_them_later() {
     const WRITERS: usize = 8;
-    let cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let cluster = three_with_kv().await;
     cluster.assert_lockstep("kv").await;
     let ttl = Duration::from_millis(700);
     let opened = cluster.node(0).open_session("kv", ttl).await.unwrap();

@@ -12,10 +12,7 @@ async fn every_node_returns_and_changes_the_settings_of_a_machine() {
     let cluster = Cluster::of(3).await;
     let kv = cluster.node(0).builtin("kv").await.unwrap();
     let given = Settings { sessions_max: Some(5), ..Settings::default() };
-    let create = |settings: Settings| {
-        let node = cluster.node(0).clone();
-        async move { node.create_settled("one", kv, "".into(), 1, Some(settings)).await }
-    };
+    let create = |settings| cluster.node(0).create_settled("one", kv, "".into(), 1, Some(settings));
     let over = create(Settings { session_window: Some(4_097), ..given }).await.unwrap_err();
     assert!(matches!(&over, Error::Invalid(text) if text.contains("4096")), "{over:?}");
     create(given).await.unwrap();

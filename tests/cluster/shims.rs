@@ -13,9 +13,9 @@ use statehouse::machine::outcome::{HostCode, Outcome};
 use statehouse::node::Node;
 use statehouse::node::types::{Consistency, Push, QueryResponse};
 
+use super::WAIT;
 use super::upgrades::text;
 use crate::harness::in_process::{Cluster, serves};
-use crate::harness::wait::Wait;
 
 const WORLD: &str = include_str!("../../src/wasm/testing/wasi.wit");
 
@@ -296,18 +296,10 @@ fn guest(shim: &Shim, world: World) -> Vec<u8> {
     );
     let apply =
         format!("(if (i32.eqz (local.get $case)) (then (return (call $ok)))) {}", act.replace("KEEP", &keep));
-    let query = format!(
-        "(if (local.get $length) (then (return {}))) \
-        {answer}",
-        block(&act.replace("KEEP", ""))
-    );
+    let act = act.replace("KEEP", "");
+    let query = format!("(if (local.get $length) (then (return (block (result i32) {act})))) {answer}");
     let wit = WORLD.replace("machine/stored@", &format!("machine/{}@", world.name()));
     text::component_of(&text::guest_text(&items, &apply, &query), &[&wit], "guest")
-}
-
-/// Wraps instructions, the last of which leaves an `i32`, in a single block.
-fn block(instructions: &str) -> String {
-    format!("(block (result i32) {instructions})")
 }
 
 /// Code with which a guest keeps the results of a command.
@@ -388,15 +380,12 @@ async fn use_shim(cluster: &Cluster, shim: &Shim, seen: &mut Vec<Vec<u8>>) {
 
 /// Has each replica use the shim in two queries. Adds the results of one query to `seen`.
 async fn query_shim(cluster: &Cluster, shim: &Shim, min_index: Index, seen: &mut Vec<Vec<u8>>) {
-    let ask = |node: &Node| {
-        let node = node.clone();
-        async move { node.query(shim.name, USE.into(), Consistency::Local { min_index }).await }
-    };
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     loop {
         let mut answers = Vec::new();
         for node in cluster.nodes().chain(cluster.nodes()) {
-            match (&shim.expected, ask(node).await) {
+            let answered = node.query(shim.name, USE.into(), Consistency::Local { min_index }).await;
+            match (&shim.expected, answered) {
                 (Expected::Trap, Err(Error::Guest(why))) if why.contains("trapped") => {}
                 (
                     Expected::Satisfies(holds) | Expected::Chance(holds),
@@ -452,8 +441,7 @@ async fn wait_saved(cluster: &Cluster, number: usize) {
             .collect();
         groups.len()
     };
-    let wait = Wait::up_to(Duration::from_secs(60));
-    wait.until_async("every machine has a snapshot", async || saved() == shims().count()).await;
+    WAIT.until_async("every machine has a snapshot", async || saved() == shims().count()).await;
 }
 
 async fn all_get_the_same_results(world: World) {

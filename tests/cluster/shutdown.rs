@@ -11,6 +11,7 @@ use statehouse::node::types::Consistency;
 use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
 
+use super::{WAIT, three_with_kv};
 use crate::harness::in_process::{Cluster, get, put};
 
 /// Clients of each node. Each sends one request at a time.
@@ -20,6 +21,7 @@ const CLIENTS: usize = 8;
 const COMMANDS: u64 = 100;
 
 /// Clients that write through all nodes that accept requests.
+#[derive(Default)]
 struct Load {
     /// By number; `None` once the node has stopped.
     nodes: Arc<RwLock<Vec<Option<Node>>>>,
@@ -34,12 +36,7 @@ type Written = BTreeMap<String, String>;
 impl Load {
     fn start(cluster: &Cluster) -> Load {
         let nodes: Vec<Option<Node>> = (0..3).map(|number| Some(cluster.node(number).clone())).collect();
-        let mut load = Load {
-            nodes: Arc::new(RwLock::new(nodes)),
-            stop: Arc::default(),
-            done: Arc::default(),
-            clients: Vec::new(),
-        };
+        let mut load = Load { nodes: Arc::new(RwLock::new(nodes)), ..Load::default() };
         for number in 0..3 * CLIENTS {
             let (nodes, stop, done) = (load.nodes.clone(), load.stop.clone(), load.done.clone());
             load.clients.push(tokio::spawn(async move {
@@ -60,21 +57,13 @@ impl Load {
     /// Waits until [`COMMANDS`] more commands are done.
     async fn go_on(&self) {
         let before = self.done.load(Ordering::SeqCst);
-        let going_on = async {
-            while self.done.load(Ordering::SeqCst) < before + COMMANDS {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), going_on).await.expect("the clients make progress");
+        let goes_on = async || self.done.load(Ordering::SeqCst) >= before + COMMANDS;
+        WAIT.every_ms(5).until_async("the clients make progress", goes_on).await;
     }
 
     async fn end(self) -> Vec<Written> {
         self.stop.store(true, Ordering::SeqCst);
-        let mut all = Vec::new();
-        for client in self.clients {
-            all.push(client.await.expect("a client got an unexpected response"));
-        }
-        all
+        futures_util::future::try_join_all(self.clients).await.expect("a client got an unexpected response")
     }
 }
 
@@ -97,8 +86,7 @@ async fn write(nodes: &RwLock<Vec<Option<Node>>>, client: usize, key: &str, valu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_stop_under_load_leave_no_fate_unknown() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let mut cluster = three_with_kv().await;
     let load = Load::start(&cluster);
     let mut led = 0;
     for round in 0..6 {
@@ -128,8 +116,7 @@ async fn nodes_that_stop_under_load_leave_no_fate_unknown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_hands_over_its_leaderships_and_serves_until_then() {
-    let cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let cluster = three_with_kv().await;
     let leader = (0..3).find(|number| cluster.leads(*number, "kv")).expect("one node leads");
     let leaving = cluster.node(leader);
     assert!(!leaving.is_leaving());

@@ -13,6 +13,7 @@ use statehouse::node::types::{Consistency, KeySpan, WatchEvents, WatchSpec, Watc
 use statehouse::node::watches::Watch;
 use tokio::sync::RwLock;
 
+use super::three_with_kv;
 use crate::harness::in_process::{Cluster, put, serves};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -101,18 +102,17 @@ async fn follow(
     }
 }
 
+/// The node with the replica of the machine `one`, and another node.
+fn with_and_without_replica(cluster: &Cluster) -> (&Node, &Node) {
+    let has_replica = |node: &&Node| node.machine("one").unwrap().replica.is_some();
+    (cluster.nodes().find(has_replica).unwrap(), cluster.nodes().find(|node| !has_replica(node)).unwrap())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_of_machines_elsewhere_are_bounded_apart_from_others() {
     let cluster = Cluster::with(2, |config| config.remote_watches_max = 2).await;
     cluster.create_kv("one", 1).await;
-    let (mut here, mut elsewhere) = (None, None);
-    for node in cluster.nodes() {
-        match node.machine("one").unwrap().replica {
-            Some(_) => here = Some(node.clone()),
-            None => elsewhere = Some(node.clone()),
-        }
-    }
-    let (here, elsewhere) = (here.unwrap(), elsewhere.unwrap());
+    let (here, elsewhere) = with_and_without_replica(&cluster);
     let all = || WatchSpec::of(KeySpan::all());
     let mut two =
         vec![elsewhere.watch("one", all()).await.unwrap(), elsewhere.watch("one", all()).await.unwrap()];
@@ -131,14 +131,12 @@ async fn watches_of_machines_elsewhere_are_bounded_apart_from_others() {
 async fn a_node_without_a_replica_looks_after_leases_like_one_that_has_one() {
     let cluster = Cluster::of(3).await;
     cluster.create_kv("one", 1).await;
-    let here = |node: &&Node| node.machine("one").unwrap().replica.is_some();
-    let (there, node) = (cluster.nodes().find(here).unwrap(), cluster.nodes().find(|n| !here(n)).unwrap());
+    let (there, node) = with_and_without_replica(&cluster);
     let id = node.grant_lease("one", 3_600_000, 0).await.unwrap();
     let chosen = node.grant_lease("one", 3_600_000, 77).await.unwrap();
     assert_eq!(chosen, 77);
     for number in 0..1_200_u64 {
-        let key = format!("k{number:04}").into_bytes();
-        let put = PutRequest { key, lease: id as i64, ..PutRequest::default() };
+        let put = PutRequest::new(format!("k{number:04}"), "").with_lease(id);
         node.apply("one", put.to_envelope().into()).await.unwrap();
     }
     assert_eq!(node.renew_leases("one", &[id, 5, 77]).await.unwrap(), [3_600_000, 0, 3_600_000]);
@@ -160,8 +158,7 @@ async fn a_node_without_a_replica_looks_after_leases_like_one_that_has_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_move_from_node_to_node_while_nodes_stop_and_miss_nothing() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.create_kv("kv", 3).await;
+    let mut cluster = three_with_kv().await;
     cluster.wait("kv is everywhere", |node| serves(node, "kv")).await;
     let nodes: Vec<Option<Node>> = (0..3).map(|number| Some(cluster.node(number).clone())).collect();
     let nodes = Arc::new(RwLock::new(nodes));

@@ -3,7 +3,7 @@
 //! Not compared are the ids of clusters and members and the terms (only whether they are set), the remaining
 //! time of a lease, and the order of lists that etcd returns in random order.
 
-use std::fmt::{self, Write};
+use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use statehouse::kv::messages::{
@@ -146,7 +146,7 @@ pub fn readable(debug: &str) -> String {
         out += before;
         match list.find(']').map(|end| (&list[1..end], end)) {
             Some((inner, end)) if is_bytes(inner) => {
-                show_bytes(&mut out, inner);
+                out += &shown_bytes(inner);
                 rest = &list[end + 1..];
             }
             _ => {
@@ -162,17 +162,13 @@ fn is_bytes(inner: &str) -> bool {
     inner.bytes().all(|byte| byte.is_ascii_digit() || byte == b',' || byte == b' ')
 }
 
-fn show_bytes(out: &mut String, inner: &str) {
+fn shown_bytes(inner: &str) -> String {
     let bytes: Vec<u8> = inner.split(", ").filter_map(|number| number.parse().ok()).collect();
-    out.push('"');
-    for byte in bytes.iter().take(SHOWN_BYTES_MAX) {
-        // Writing to a string cannot fail.
-        let _ = write!(out, "{}", byte.escape_ascii());
+    if bytes.len() <= SHOWN_BYTES_MAX {
+        return format!("\"{}\"", bytes.escape_ascii());
     }
-    out.push('"');
-    if bytes.len() > SHOWN_BYTES_MAX {
-        let mut hasher = DefaultHasher::new();
-        bytes.hash(&mut hasher);
-        let _ = write!(out, "... ({} bytes, hash {:x})", bytes.len(), hasher.finish());
-    }
+    let mut hasher = DefaultHasher::new();
+    bytes.hash(&mut hasher);
+    let beginning = bytes[..SHOWN_BYTES_MAX].escape_ascii();
+    format!("\"{beginning}\"... ({} bytes, hash {:x})", bytes.len(), hasher.finish())
 }

@@ -80,15 +80,10 @@ async fn etcdctl_is_served_only_with_a_password_or_a_certificate() {
     let _alone = alone().await;
     for login in [Login::PasswordWithTls, Login::Certificate] {
         let node = SecuredNode::start(login);
-        let put = || {
-            let mut command = node.command(etcdctl::command);
-            command.args(["put", "colour", "green"]);
-            command
-        };
-        assert_eq!(run_with(&mut put(), b"").ok(), "OK");
-        let mut anonymous = put();
-        anonymous.env_remove("ETCDCTL_USER").env_remove("ETCDCTL_CERT").env_remove("ETCDCTL_KEY");
-        assert_ne!(run_with(&mut anonymous, b"").code, 0);
+        let mut put = node.command(etcdctl::command);
+        assert_eq!(run_with(put.args(["put", "colour", "green"]), b"").ok(), "OK");
+        let anonymous = put.env_remove("ETCDCTL_USER").env_remove("ETCDCTL_CERT").env_remove("ETCDCTL_KEY");
+        assert_ne!(run_with(anonymous, b"").code, 0);
     }
 }
 

@@ -194,15 +194,8 @@ struct Pair {
 }
 
 impl Pair {
-    fn both(&self, arguments: &[&str]) {
-        for endpoints in &self.endpoints {
-            etcdctl(endpoints, arguments).ok();
-        }
-    }
-
     fn ask(&mut self, question: &str, part: &str) {
-        let [first, second] = &mut self.resolvers;
-        let (first, second) = (first.ask(question), second.ask(question));
+        let [first, second] = self.resolvers.each_mut().map(|resolver| resolver.ask(question));
         if first != second || !second.contains(part) {
             self.differences.push(format!(
                 "{question}, expected: {part}\n  on the first:  {first}\n  on the second: {second}"
@@ -245,7 +238,9 @@ pub fn differences(first: &Server, second: &Server) -> Vec<String> {
     }
     pair.leased();
     for (arguments, question, part) in CHANGES {
-        pair.both(arguments);
+        for endpoints in &pair.endpoints {
+            etcdctl(endpoints, arguments).ok();
+        }
         pair.ask(question, part);
     }
     pair.differences

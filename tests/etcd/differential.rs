@@ -83,7 +83,7 @@ struct Side {
 impl Side {
     async fn of(server: &Server) -> Side {
         let stubs = Stubs::new(server.channel().await);
-        let watching = (0..=STREAMS).map(|_| Watching::open(stubs.watch())).collect();
+        let watching = (0..=STREAMS).map(|_| Watching::open(stubs.watch.clone())).collect();
         Side { name: server.name, stubs, watching }
     }
 
@@ -120,8 +120,7 @@ pub async fn compare(first: &mut Server, second: &mut Server, run: Run) -> Repor
     let mut generator = Generator::new(run.seed);
     for number in 0..run.requests {
         let request = generator.next(&comparison.past);
-        let go_on = comparison.step(number, request).await;
-        if !go_on {
+        if !comparison.step(number, request).await {
             break;
         }
     }
@@ -155,11 +154,7 @@ impl Comparison {
         let parted = matches!(revisions, (Some(first), Some(second)) if first != second);
         if of_first != of_second {
             let request_text = readable(&format!("{request:?}"));
-            self.differ(
-                format!("request {number}: {request_text}"),
-                of_first.to_string(),
-                of_second.to_string(),
-            );
+            self.differ(format!("request {number}: {request_text}"), &of_first, &of_second);
         }
         self.learn(&request, &of_first, watch);
         let enough = if self.run.fault.is_some() { 1 } else { DIFFERENCES_MAX };
@@ -189,7 +184,7 @@ impl Comparison {
         let (of_first, of_second) =
             tokio::join!(first.settle(stream, &self.past), second.settle(stream, &self.past));
         if of_first != of_second {
-            self.differ(format!("settling stream {stream}"), of_first.to_string(), of_second.to_string());
+            self.differ(format!("settling stream {stream}"), of_first, of_second);
         }
     }
 
@@ -213,9 +208,10 @@ impl Comparison {
         *refused += usize::from(answer.is_error);
     }
 
-    fn differ(&mut self, at: String, first: String, second: String) {
-        let [a, b] = &self.sides;
-        self.report.differences.push(Difference { at, first: (a.name, first), second: (b.name, second) });
+    fn differ(&mut self, at: String, first: impl fmt::Display, second: impl fmt::Display) {
+        let (first, second) =
+            ((self.sides[0].name, first.to_string()), (self.sides[1].name, second.to_string()));
+        self.report.differences.push(Difference { at, first, second });
     }
 
     async fn compare_watches(&mut self) {
@@ -240,7 +236,8 @@ impl Comparison {
         self.report.events += first.values().map(Vec::len).sum::<usize>();
         let ids: std::collections::BTreeSet<i64> = first.keys().chain(second.keys()).copied().collect();
         for id in ids {
-            let (first, second) = (first.get(&id), second.get(&id));
+            let [first, second] =
+                [&first, &second].map(|lines| lines.get(&id).map_or(&[][..], Vec::as_slice));
             if let Some((at, first, second)) = first_difference(first, second) {
                 self.differ(format!("stream {stream}, watch {id}, line {at}"), first, second);
             }
@@ -248,18 +245,14 @@ impl Comparison {
         for side in 0..2 {
             for broken in self.sides[side].watching[stream].broken() {
                 let name = self.sides[side].name;
-                self.differ(format!("stream {stream}: {name} broke a rule"), broken, String::new());
+                self.differ(format!("stream {stream}: {name} broke a rule"), broken, "");
             }
         }
     }
 }
 
 /// The first line at which two lists differ: its number, and both texts.
-fn first_difference(
-    first: Option<&Vec<String>>,
-    second: Option<&Vec<String>>,
-) -> Option<(usize, String, String)> {
-    let (first, second) = (first.map_or(&[][..], Vec::as_slice), second.map_or(&[][..], Vec::as_slice));
+fn first_difference(first: &[String], second: &[String]) -> Option<(usize, String, String)> {
     let line = |of: &[String], at: usize| of.get(at).cloned().unwrap_or(format!("nothing after {at} lines"));
     let at = (0..first.len().max(second.len())).find(|&at| first.get(at) != second.get(at))?;
     Some((at, line(first, at), line(second, at)))

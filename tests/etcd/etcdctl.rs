@@ -113,24 +113,25 @@ fn is_log(line: &str) -> bool {
 fn shown(text: &str) -> String {
     match serde_json::from_str::<Value>(text) {
         Ok(mut value) if value.is_object() || value.is_array() => {
-            hide_figures(&mut value);
+            hide_fields(&mut value, &FIGURES);
             format!("{value:#}")
         }
         _ => text.to_owned(),
     }
 }
 
-fn hide_figures(value: &mut Value) {
+/// Replaces the values of the fields with these names, at any depth.
+pub fn hide_fields(value: &mut Value, names: &[&str]) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
-                match FIGURES.contains(&name.as_str()) {
+                match names.contains(&name.as_str()) {
                     true => *value = Value::from("figure"),
-                    false => hide_figures(value),
+                    false => hide_fields(value, names),
                 }
             }
         }
-        Value::Array(values) => values.iter_mut().for_each(hide_figures),
+        Value::Array(values) => values.iter_mut().for_each(|value| hide_fields(value, names)),
         _ => {}
     }
 }
@@ -298,9 +299,8 @@ pub fn a_lease(first: &Server, second: &Server) -> Differences {
     ];
     let mut differences: Differences =
         commands.iter().filter_map(|arguments| differ(&first, &second, arguments, "")).collect();
-    let granted = |side: &Controlled| side.run(&["lease", "grant", "600", "-w", "json"], "").json();
     for side in [&first, &second] {
-        let grant = granted(side);
+        let grant = side.run(&["lease", "grant", "600", "-w", "json"], "").json();
         if grant["TTL"] != 600 || grant["ID"].as_i64().is_none_or(|id| id <= 0) {
             differences.push(format!("{}: {grant}", side.server.name));
         }
@@ -316,15 +316,11 @@ impl Running {
         Running(LoggedProcess::spawn(&mut side.command(arguments), directory()))
     }
 
-    fn output(&self) -> String {
-        self.0.output()
-    }
-
     /// Waits until its output ends with `text`.
     #[track_caller]
     fn says(&self, text: &str) {
         Wait::up_to(TIMEOUT).every_ms(10).until_ok(&format!("the output ends with {text:?}"), || {
-            let output = self.output();
+            let output = self.0.output();
             if output.ends_with(text) { Ok(()) } else { Err(output) }
         });
     }
@@ -389,17 +385,14 @@ pub fn a_snapshot(server: &Server) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let file = directory.path().join("snapshot.db");
     let file = file.to_str().expect("a path of text");
-    let saved = side.run(&["snapshot", "save", file], "");
-    assert_eq!(saved.code, 0, "{saved:?}");
-    let mut command = Command::new(tool("etcdutl"));
-    let status = run_with(command.args(["snapshot", "status", file, "-w", "json"]), b"").json();
+    side.run(&["snapshot", "save", file], "").ok();
+    let etcdutl = || Command::new(tool("etcdutl"));
+    let status = run_with(etcdutl().args(["snapshot", "status", file, "-w", "json"]), b"").json();
     assert!(status["totalKey"].as_i64().is_some_and(|keys| keys >= 50), "{status}");
     let revision = side.run(&["get", "s/0", "-w", "json"], "").json()["header"]["revision"].clone();
     assert_eq!(status["revision"], revision, "{status}");
     let restored = directory.path().join("restored");
-    let mut command = Command::new(tool("etcdutl"));
-    let restore = run_with(command.args(["snapshot", "restore", file, "--data-dir"]).arg(&restored), b"");
-    assert_eq!(restore.code, 0, "{restore:?}");
+    run_with(etcdutl().args(["snapshot", "restore", file, "--data-dir"]).arg(&restored), b"").ok();
 }
 
 /// Runs etcdctl's own performance check, which fails below 150 writes a second, or if one takes longer than

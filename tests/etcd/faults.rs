@@ -5,8 +5,8 @@ use statehouse::kv::messages::{DeleteRangeRequest, PutRequest, RangeRequest, Req
 
 use super::request::Request;
 
-/// The part of a request that the second server ignores or changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The part of a request that the second server ignores or changes. `ValueEnum` lists the variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
     Limit,
     Revision,
@@ -29,29 +29,6 @@ pub enum Fault {
     WatchEnd,
     Canceled,
 }
-
-pub const ALL: [Fault; 20] = [
-    Fault::Limit,
-    Fault::Revision,
-    Fault::SortOrder,
-    Fault::SortTarget,
-    Fault::KeysOnly,
-    Fault::MaxCreateRevision,
-    Fault::PrevKvOfPut,
-    Fault::PrevKvOfDelete,
-    Fault::IgnoreValue,
-    Fault::LeaseOfPut,
-    Fault::NestedTxn,
-    Fault::CompareResult,
-    Fault::Granted,
-    Fault::KeptAlive,
-    Fault::Revoked,
-    Fault::WatchFilter,
-    Fault::WatchPrevKv,
-    Fault::WatchStart,
-    Fault::WatchEnd,
-    Fault::Canceled,
-];
 
 impl Fault {
     /// The request as the faulty server reads it.

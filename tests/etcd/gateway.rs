@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use super::etcdctl::hide_fields;
 use crate::harness::etcd::Server;
 use crate::harness::process::run_with;
 
@@ -116,26 +117,11 @@ fn ask(server: &Server, path: &str, body: &str) -> String {
     let answer = done.ok().replace('\u{a0}', " ");
     let (body, status) = answer.rsplit_once('\n').expect("a status");
     let mut parsed: Value = serde_json::from_str(body).unwrap_or_else(|_| Value::from(body.trim()));
-    hide_ids(&mut parsed);
+    hide_fields(&mut parsed, &["cluster_id", "member_id", "raft_term", "hash"]);
     if parsed["message"].as_str().is_some_and(|message| SYNTAX.iter().any(|words| message.contains(words))) {
         parsed["message"] = Value::from("about the syntax");
     }
     format!("{status} {parsed}")
-}
-
-fn hide_ids(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            for (name, value) in fields {
-                match ["cluster_id", "member_id", "raft_term", "hash"].contains(&name.as_str()) {
-                    true => *value = Value::from("figure"),
-                    false => hide_ids(value),
-                }
-            }
-        }
-        Value::Array(values) => values.iter_mut().for_each(hide_ids),
-        _ => {}
-    }
 }
 
 /// The requests that two servers answered differently, with both answers.

@@ -89,6 +89,11 @@ impl Generator {
         self.random.below(100) < percent
     }
 
+    /// One of `values` in `percent` of the cases, otherwise 0.
+    fn maybe_pick<T: Copy + Default>(&mut self, percent: u64, values: &[T]) -> T {
+        if self.likely(percent) { self.random.pick(values) } else { T::default() }
+    }
+
     fn key(&mut self) -> Vec<u8> {
         if self.likely(1) { Vec::new() } else { self.random.pick(&KEYS).to_vec() }
     }
@@ -162,18 +167,10 @@ impl Generator {
         RangeRequest {
             range_end: self.range_end(&key, 30),
             key,
-            limit: if self.likely(40) {
-                self.random.pick(&[1, 2, 3, 5, 12, -1, i64::MAX, i64::MIN])
-            } else {
-                0
-            },
+            limit: self.maybe_pick(40, &[1, 2, 3, 5, 12, -1, i64::MAX, i64::MIN]),
             revision: self.maybe_revision(past, 35),
-            sort_order: if self.likely(50) { self.random.pick(&[1, 1, 1, 2, 2, 2, 2, 3, -1]) } else { 0 },
-            sort_target: if self.likely(50) {
-                self.random.pick(&[1, 2, 3, 4, 1, 2, 3, 4, 4, 5, -7])
-            } else {
-                0
-            },
+            sort_order: self.maybe_pick(50, &[1, 1, 1, 2, 2, 2, 2, 3, -1]),
+            sort_target: self.maybe_pick(50, &[1, 2, 3, 4, 1, 2, 3, 4, 4, 5, -7]),
             serializable: self.likely(30),
             keys_only: self.likely(20),
             count_only: self.likely(12),
@@ -236,10 +233,8 @@ impl Generator {
         let mut txn = self.txn_of_depth(past, 2);
         if self.likely(2) {
             let over = 128 + self.random.below(2) as usize;
-            let range = RangeRequest { key: b"a".to_vec(), ..RangeRequest::default() };
-            let step = RequestOp { request: Some(Step::RequestRange(range)) };
             let at = if self.likely(50) { &mut txn.success } else { &mut txn.failure };
-            at.resize(over, step);
+            at.resize(over, RequestOp::get("a"));
         }
         spare_etcd(&mut txn);
         txn
@@ -336,7 +331,7 @@ impl Generator {
             progress_notify: self.likely(30),
             filters: filters.to_vec(),
             prev_kv: self.likely(50),
-            watch_id: if self.likely(25) { self.random.pick(&[1, 2, 3, 7, 1_000, -5, i64::MAX]) } else { 0 },
+            watch_id: self.maybe_pick(25, &[1, 2, 3, 7, 1_000, -5, i64::MAX]),
             fragment: self.likely(30),
         };
         Request::Watch(stream, create)
@@ -349,7 +344,7 @@ impl Generator {
         let id = if live.is_empty() || self.likely(10) {
             self.random.pick(&[0, 1, 5_000, -1])
         } else {
-            live[self.random.below(live.len() as u64) as usize]
+            self.random.pick(live)
         };
         Request::CancelWatch(stream, id)
     }
@@ -371,24 +366,18 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 /// the checks of etcd, which see an empty range there. If the put keeps the value or the lease, the process
 /// of etcd ends. Statehouse refuses such a transaction. So these deletions are generated only without puts.
 fn spare_etcd(txn: &mut TxnRequest) {
-    if deletes_to_the_end(txn) && puts(txn) {
+    let deletes_to_the_end =
+        |step: &Step| matches!(step, Step::RequestDeleteRange(delete) if delete.range_end == [0]);
+    if any_step(txn, deletes_to_the_end) && any_step(txn, |step| matches!(step, Step::RequestPut(_))) {
         delete_single_keys(txn);
     }
 }
 
-fn deletes_to_the_end(txn: &TxnRequest) -> bool {
+/// Whether `holds` is true of a step, also of one in a nested transaction.
+fn any_step(txn: &TxnRequest, holds: fn(&Step) -> bool) -> bool {
     txn.success.iter().chain(&txn.failure).any(|step| match &step.request {
-        Some(Step::RequestDeleteRange(delete)) => delete.range_end == [0],
-        Some(Step::RequestTxn(inner)) => deletes_to_the_end(inner),
-        _ => false,
-    })
-}
-
-fn puts(txn: &TxnRequest) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|step| match &step.request {
-        Some(Step::RequestPut(_)) => true,
-        Some(Step::RequestTxn(inner)) => puts(inner),
-        _ => false,
+        Some(Step::RequestTxn(inner)) => any_step(inner, holds),
+        other => other.as_ref().is_some_and(holds),
     })
 }
 

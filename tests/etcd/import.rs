@@ -8,19 +8,20 @@ use prost::Message;
 use serde_json::{Value, json};
 use statehouse::bbolt::etcd::Lease;
 use statehouse::bbolt::snapshot::{About, Snapshot};
-use statehouse::kv::messages::{KeyValue, PutRequest, Request as Step, RequestOp, TxnRequest};
+use statehouse::kv::messages::{KeyValue, PutRequest, RequestOp, TxnRequest};
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 
+use super::etcdctl;
 use crate::harness::etcd::{Server, tool};
 use crate::harness::process::{Done, Node, Process, free_ports, run_with};
 use crate::harness::wait::Wait;
 
-/// Timeout for an etcd to answer.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// For an etcd to answer.
+const WAIT: Wait = Wait::up_to(Duration::from_secs(60));
 
 /// Runs etcdctl with `input` on standard input.
 fn ctl(endpoint: &str, arguments: &[&str], input: &str) -> Done {
-    run_with(Command::new(tool("etcdctl")).args(["--endpoints", endpoint]).args(arguments), input.as_bytes())
+    run_with(etcdctl::command(endpoint).args(arguments), input.as_bytes())
 }
 
 fn json_of(endpoint: &str, arguments: &[&str]) -> Value {
@@ -127,14 +128,10 @@ impl Restored {
         command.args(["--log-level", "fatal", "--data-dir"]).arg(data);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer]);
-        let restored = Restored {
-            _process: Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null())),
-            endpoint: client,
-        };
-        Wait::up_to(TIMEOUT).every_ms(100).until(&format!("{etcd} answers on the restored snapshot"), || {
-            ctl(&restored.endpoint, &["endpoint", "health"], "").code == 0
-        });
-        restored
+        let process = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
+        let is_healthy = || ctl(&client, &["endpoint", "health"], "").code == 0;
+        WAIT.every_ms(100).until(&format!("{etcd} answers on the restored snapshot"), is_healthy);
+        Restored { _process: process, endpoint: client }
     }
 }
 
@@ -191,42 +188,32 @@ fn check_restored(etcd: &Restored) {
 fn no_key_outlives_its_lease_in_an_etcd_that_was_made_of_a_snapshot() {
     const KEYS: usize = 12_000;
     let statehouse = Server::statehouse();
-    let put = |more: &[&str]| {
-        let done = ctl(&statehouse.address, &[&["put"], more].concat(), "");
-        assert_eq!(done.code, 0, "{done:?}");
-    };
-    put(&["stays", "1"]);
-    let lease = json_of(&statehouse.address, &["lease", "grant", "3600"])["ID"].as_i64().unwrap();
-    let lease = format!("{lease:016x}");
+    ctl(&statehouse.address, &["put", "stays", "1"], "").ok();
+    let lease = json_of(&statehouse.address, &["lease", "grant", "3600"])["ID"].as_u64().unwrap();
     for some in (0..KEYS).collect::<Vec<_>>().chunks(100) {
         // etcdctl's transactions do not support leases, so a gRPC client puts these keys.
-        put_with_lease(&statehouse, some, &lease);
+        put_with_lease(&statehouse, some, lease);
     }
     let short = json_of(&statehouse.address, &["lease", "grant", "2"])["ID"].as_i64().unwrap();
-    put(&["short", "1", "--lease", &format!("{short:016x}")]);
+    ctl(&statehouse.address, &["put", "short", "1", "--lease", &format!("{short:016x}")], "").ok();
     // The lease has more keys than the machine deletes at once: later writes delete the rest.
-    assert_eq!(ctl(&statehouse.address, &["lease", "revoke", &lease], "").code, 0);
+    assert_eq!(ctl(&statehouse.address, &["lease", "revoke", &format!("{lease:016x}")], "").code, 0);
     assert_eq!(pairs(&statehouse.address).len(), 2);
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("snapshot.db");
     assert_eq!(ctl(&statehouse.address, &["snapshot", "save", file.to_str().unwrap()], "").code, 0);
     for version in VERSIONS {
         let etcd = Restored::start(version, &file, &directory.path().join(version.1), &[]);
-        Wait::up_to(TIMEOUT)
-            .every_ms(200)
+        WAIT.every_ms(200)
             .until(&format!("{}: keys end with their lease", version.1), || pairs(&etcd.endpoint).len() <= 1);
         assert_eq!(json_of(&etcd.endpoint, &["get", "stays"])["count"], json!(1));
     }
 }
 
 /// Puts some keys with a lease, as one transaction.
-fn put_with_lease(server: &Server, keys: &[usize], lease: &str) {
-    let lease = i64::from_str_radix(lease, 16).unwrap();
-    let step = |key: &usize| {
-        let put = PutRequest { key: format!("leased/{key}").into(), lease, ..PutRequest::default() };
-        RequestOp { request: Some(Step::RequestPut(put)) }
-    };
-    let txn = TxnRequest { success: keys.iter().map(step).collect(), ..TxnRequest::default() };
+fn put_with_lease(server: &Server, keys: &[usize], lease: u64) {
+    let put = |key: &usize| RequestOp::from(PutRequest::new(format!("leased/{key}"), "").with_lease(lease));
+    let txn = TxnRequest::default().then(keys.iter().map(put));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async { KvClient::new(server.channel().await).txn(txn).await.unwrap() });
 }

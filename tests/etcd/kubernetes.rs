@@ -4,11 +4,10 @@
 //!
 //! Promises: all of a package's tests run, each test on a server of its own, and every one passes.
 
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::harness::etcd::{tool, tools};
-use crate::harness::process::{Node, program, serve_arguments};
+use crate::harness::process::Node;
 
 /// Packages of Kubernetes' API server, each with the minimum number of tests that must pass: fewer would
 /// prove nothing.
@@ -23,7 +22,8 @@ const TIMEOUT: &str = "20m";
 pub fn passes(package: &str, tests_min: usize) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let new = directory.path().join("new");
-    compiled_once(&new);
+    // The data of a node that has compiled its first machine, and has done nothing else.
+    Node::serve(&new, &["--etcd", "127.0.0.1:0"]).stop();
     let mut command = Command::new(tool(&format!("kubernetes-{package}")));
     command.args(["-test.v", "-test.parallel", "2", "-test.timeout", TIMEOUT]);
     command.env("STATEHOUSE", env!("CARGO_BIN_EXE_statehouse")).env("STATEHOUSE_NEW", &new);
@@ -41,14 +41,4 @@ pub fn passes(package: &str, tests_min: usize) {
         panic!("{}; the whole output is in {}: {failed:#?} ... {end:#?}", done.status, all.display());
     }
     assert!(passed.len() >= tests_min, "only {} of at least {tests_min} tests passed", passed.len());
-}
-
-/// Creates the data directory of a node that has compiled its first machine, and has done nothing else.
-fn compiled_once(data: &Path) {
-    let mut command = program();
-    serve_arguments(&mut command, data);
-    command.args(["--etcd", "127.0.0.1:0"]);
-    let node = Node::start(&mut command);
-    node.signal(rustix::process::Signal::TERM);
-    assert_eq!(node.end().0, Some(0), "the node stops cleanly");
 }

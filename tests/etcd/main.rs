@@ -35,6 +35,7 @@ mod three;
 mod users;
 mod watching;
 
+use clap::ValueEnum;
 use differential::{Report, Run, compare};
 use generate::{Generator, Past};
 use harness::etcd::Server;
@@ -63,32 +64,24 @@ async fn alone() -> MutexGuard<'static, ()> {
 
 /// A number from the environment.
 fn given(name: &str) -> Option<u64> {
-    std::env::var(name)
-        .ok()
-        .map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text}: not a number")))
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text}: not a number")))
 }
 
-fn seeds() -> Vec<u64> {
-    given("ETCD_SEED").map_or(SEEDS.to_vec(), |seed| vec![seed])
-}
-
-fn requests() -> usize {
-    given("ETCD_REQUESTS").map_or(REQUESTS, |requests| requests as usize)
-}
-
-fn shown(run: Run, report: &Report) -> String {
-    let mut text = format!("{} differences; repeat with ETCD_SEED={}\n", report.differences.len(), run.seed);
-    for difference in &report.differences {
-        text += &difference.to_string();
+/// Checks that the servers that `start` returns answer as etcd does, in runs with every kind of request and
+/// with events.
+async fn compare_with_etcd(start: fn() -> Server) {
+    let _alone = alone().await;
+    let requests = given("ETCD_REQUESTS").map_or(REQUESTS, |requests| requests as usize);
+    for seed in given("ETCD_SEED").map_or(SEEDS.to_vec(), |seed| vec![seed]) {
+        let run = Run { seed, requests, fault: None };
+        let Report { differences, kinds, events } = compare(&mut Server::etcd(), &mut start(), run).await;
+        let shown = String::from_iter(differences.iter().map(ToString::to_string));
+        assert!(shown.is_empty(), "{} differences; repeat with ETCD_SEED={seed}\n{shown}", differences.len());
+        println!("{kinds:?}, {events} lines of watches");
+        assert_eq!(kinds.len(), 14, "some kind of request was never sent: {kinds:?}");
+        assert!(events > 1_000, "watches received only {events} lines");
     }
-    text
-}
-
-/// Checks that a run had every kind of request, and watches with events.
-fn met_everything(report: &Report) {
-    println!("{:?}, {} lines of watches", report.kinds, report.events);
-    assert_eq!(report.kinds.len(), 14, "some kind of request was never sent: {:?}", report.kinds);
-    assert!(report.events > 1_000, "watches received only {} lines", report.events);
 }
 
 #[test]
@@ -96,8 +89,7 @@ fn a_seed_repeats_its_requests_and_another_has_others() {
     let past = Past { revision: 40, compacted: 10, watches: vec![vec![1, 2], vec![3], vec![]] };
     let stream = |seed| {
         let mut generator = Generator::new(seed);
-        let requests: Vec<String> = (0..500).map(|_| format!("{:?}", generator.next(&past))).collect();
-        requests
+        Vec::from_iter((0..500).map(|_| format!("{:?}", generator.next(&past))))
     };
     assert_eq!(stream(1), stream(1));
     assert_ne!(stream(1), stream(2));
@@ -114,25 +106,13 @@ fn bytes_are_shown_as_text_and_lists_stay_lists() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd and its clients: make test-clients"]
 async fn statehouse_answers_as_etcd_does() {
-    let _alone = alone().await;
-    for seed in seeds() {
-        let run = Run { seed, requests: requests(), fault: None };
-        let report = compare(&mut Server::etcd(), &mut Server::statehouse(), run).await;
-        assert!(report.differences.is_empty(), "{}", shown(run, &report));
-        met_everything(&report);
-    }
+    compare_with_etcd(Server::statehouse).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd and its clients: make test-clients"]
 async fn etcd_does_not_differ_from_etcd() {
-    let _alone = alone().await;
-    for seed in seeds() {
-        let run = Run { seed, requests: requests(), fault: None };
-        let report = compare(&mut Server::etcd(), &mut Server::etcd(), run).await;
-        assert!(report.differences.is_empty(), "{}", shown(run, &report));
-        met_everything(&report);
-    }
+    compare_with_etcd(Server::etcd).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,7 +120,7 @@ async fn etcd_does_not_differ_from_etcd() {
 async fn a_server_that_ignores_a_part_of_a_request_is_noticed() {
     let _alone = alone().await;
     let mut unnoticed = Vec::new();
-    for fault in faults::ALL {
+    for &fault in faults::Fault::value_variants() {
         let run = Run { seed: SEEDS[0], requests: REQUESTS_OF_A_FAULT, fault: Some(fault) };
         let report = compare(&mut Server::etcd(), &mut Server::etcd(), run).await;
         match report.differences.first() {

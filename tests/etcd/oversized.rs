@@ -56,37 +56,19 @@ impl Padded {
     }
 }
 
-fn path(method: &str) -> PathAndQuery {
-    PathAndQuery::from_maybe_shared(format!("/{method}")).expect("a path")
-}
-
-async fn client(channel: &Channel) -> Grpc<Channel> {
+/// Sends `message`, on a stream after a valid one, and returns how the call ends.
+async fn ask(channel: &Channel, method: &str, message: Padded) -> Result<(), Status> {
     let mut client = Grpc::new(channel.clone());
     client.ready().await.expect("connected");
-    client
-}
-
-async fn unary(channel: &Channel, method: &str, message: Padded) -> Result<(), Status> {
+    let path = PathAndQuery::from_maybe_shared(format!("/{method}")).expect("a path");
     let codec: ProstCodec<Padded, Padded> = ProstCodec::default();
-    let answer = client(channel).await.unary(Request::new(message), path(method), codec).await;
-    answer.map(drop)
-}
-
-/// Sends a valid message and then `message` on a stream, and returns how the stream ends.
-async fn streamed(channel: &Channel, method: &str, message: Padded) -> Result<(), Status> {
-    let codec: ProstCodec<Padded, Padded> = ProstCodec::default();
+    if !STREAMS.contains(&method) {
+        return client.unary(Request::new(message), path, codec).await.map(drop);
+    }
     let messages = stream::iter([Padded::default(), message]);
-    let answers = client(channel).await.streaming(Request::new(messages), path(method), codec).await;
-    let mut answers = answers?.into_inner();
+    let mut answers = client.streaming(Request::new(messages), path, codec).await?.into_inner();
     while answers.message().await?.is_some() {}
     Ok(())
-}
-
-fn said(answer: Result<(), Status>) -> String {
-    match answer {
-        Ok(()) => "no error".into(),
-        Err(status) => format!("{:?} {:?}", status.code(), status.message()),
-    }
 }
 
 /// The requests whose error on one of two servers is not that of etcd's gRPC library.
@@ -94,29 +76,20 @@ pub async fn differences(first: &Server, second: &Server) -> Vec<String> {
     let channels = [first.channel().await, second.channel().await];
     let mut differences = Vec::new();
     for size in SIZES {
-        for (method, is_stream) in
-            UNARY.map(|method| (method, false)).into_iter().chain(STREAMS.map(|m| (m, true)))
-        {
-            let due = format!("grpc: received message larger than max ({size} vs. {MESSAGE_BYTES_MAX})");
-            let due = said(Err(Status::new(Code::ResourceExhausted, due)));
+        let text = format!("grpc: received message larger than max ({size} vs. {MESSAGE_BYTES_MAX})");
+        let is_due = |status: &Status| status.code() == Code::ResourceExhausted && status.message() == text;
+        for method in UNARY.into_iter().chain(STREAMS) {
             let mut answers = Vec::new();
             for channel in &channels {
-                let message = Padded::of(size);
-                answers.push(match is_stream {
-                    false => said(unary(channel, method, message).await),
-                    true => said(streamed(channel, method, message).await),
-                });
+                answers.push(ask(channel, method, Padded::of(size)).await);
             }
-            if answers.iter().any(|answers| *answers != due) {
+            if !answers.iter().all(|answer| answer.as_ref().is_err_and(is_due)) {
                 differences.push(format!("{method}, {size} bytes: {answers:?}"));
             }
         }
     }
     for channel in &channels {
-        assert_eq!(
-            said(unary(channel, "etcdserverpb.Maintenance/Status", Padded::default()).await),
-            "no error"
-        );
+        ask(channel, "etcdserverpb.Maintenance/Status", Padded::default()).await.expect("still usable");
     }
     differences
 }

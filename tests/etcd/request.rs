@@ -13,8 +13,8 @@ use statehouse::proto::etcd::etcdserverpb::{
     WatchCreateRequest,
 };
 use tokio_stream::StreamExt;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use super::answer::{Answer, Compared, failed};
 
@@ -44,11 +44,10 @@ pub enum Request {
 }
 
 /// The stubs of one server.
-#[derive(Clone)]
 pub struct Stubs {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
-    watch: WatchClient<Channel>,
+    pub watch: WatchClient<Channel>,
 }
 
 impl Stubs {
@@ -62,17 +61,13 @@ impl Stubs {
         }
     }
 
-    pub fn watch(&self) -> WatchClient<Channel> {
-        self.watch.clone()
-    }
-
     /// Sends a request, and waits for the whole answer. Must not be called for watches, which have their own
     /// streams.
     pub async fn send(&self, request: Request) -> Answer {
         let (mut kv, mut lease) = (self.kv.clone(), self.lease.clone());
         match request {
             Request::Range(range) => answer_of(kv.range(range).await),
-            Request::RangeStream(range) => self.range_stream(range).await,
+            Request::RangeStream(range) => answer_of(range_stream(kv, range).await),
             Request::Put(put) => answer_of(kv.put(put).await),
             Request::DeleteRange(delete) => answer_of(kv.delete_range(delete).await),
             Request::Txn(txn) => answer_of(kv.txn(txn).await),
@@ -88,22 +83,6 @@ impl Stubs {
         }
     }
 
-    /// Joins the messages of a streamed range, because each server may split the keys differently.
-    async fn range_stream(&self, range: RangeRequest) -> Answer {
-        let mut stream = match self.kv.clone().range_stream(range).await {
-            Ok(answer) => answer.into_inner(),
-            Err(status) => return failed(&status),
-        };
-        let mut joined = RangeResponse::default();
-        while let Some(part) = stream.next().await {
-            match part {
-                Ok(part) => join(&mut joined, part.range_response.unwrap_or_default()),
-                Err(status) => return failed(&status),
-            }
-        }
-        joined.answer()
-    }
-
     async fn keep_alive(&self, ids: Vec<i64>) -> Answer {
         let requests: Vec<_> = ids.into_iter().map(|id| LeaseKeepAliveRequest { id }).collect();
         let mut stream = match self.lease.clone().lease_keep_alive(tokio_stream::iter(requests)).await {
@@ -112,20 +91,30 @@ impl Stubs {
         };
         let mut all = Answer::default();
         while let Some(answer) = stream.next().await {
-            all.add(answer_of(answer.map(tonic::Response::new)));
+            all.add(answer_of(answer.map(Response::new)));
         }
         all
     }
 }
 
-fn join(joined: &mut RangeResponse, part: RangeResponse) {
-    joined.header = part.header.or(joined.header);
-    joined.more |= part.more;
-    joined.count = joined.count.max(part.count);
-    joined.kvs.extend(part.kvs);
+/// Joins the messages of a streamed range, because each server may split the keys differently.
+async fn range_stream(
+    mut kv: KvClient<Channel>,
+    range: RangeRequest,
+) -> Result<Response<RangeResponse>, Status> {
+    let mut stream = kv.range_stream(range).await?.into_inner();
+    let mut joined = RangeResponse::default();
+    while let Some(part) = stream.message().await? {
+        let part = part.range_response.unwrap_or_default();
+        joined.header = part.header.or(joined.header);
+        joined.more |= part.more;
+        joined.count = joined.count.max(part.count);
+        joined.kvs.extend(part.kvs);
+    }
+    Ok(Response::new(joined))
 }
 
-fn answer_of<M: Compared>(result: Result<tonic::Response<M>, Status>) -> Answer {
+fn answer_of<M: Compared>(result: Result<Response<M>, Status>) -> Answer {
     match result {
         Ok(answer) => answer.into_inner().answer(),
         Err(status) => failed(&status),

@@ -6,9 +6,10 @@
 //! of its revision or a later one, and every response has a complete header.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use statehouse::kv::messages::Event;
 use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;
 use statehouse::proto::etcd::etcdserverpb::watch_request::RequestUnion;
@@ -18,8 +19,8 @@ use statehouse::proto::etcd::etcdserverpb::{
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
-use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 use tonic::transport::Channel;
 
 use super::answer::{Answer, readable};
@@ -73,16 +74,16 @@ impl Drop for Watching {
 }
 
 impl Watching {
-    pub fn open(mut client: WatchClient<Channel>) -> Watching {
+    pub fn open(client: WatchClient<Channel>) -> Watching {
         let (requests, receiver) = mpsc::channel(16);
         let seen = Arc::new(Seen::default());
         let noting = seen.clone();
         let task = tokio::spawn(async move {
-            let ended = match client.watch(ReceiverStream::new(receiver)).await {
-                Ok(answers) => noting.receive(answers.into_inner()).await,
+            let ended = match noting.receive(client, ReceiverStream::new(receiver)).await {
+                Ok(()) => "closed".to_owned(),
                 Err(status) => format!("{:?}: {}", status.code(), status.message()),
             };
-            noting.responses.lock().expect("no thread panics while it holds the lock").ended = Some(ended);
+            noting.responses.lock().ended = Some(ended);
             noting.changed.notify_waiters();
         });
         Watching { requests, seen, task }
@@ -160,7 +161,7 @@ impl Watching {
 
 impl Seen {
     fn read<T>(&self, of: impl FnOnce(&Responses) -> T) -> T {
-        of(&self.responses.lock().expect("no thread panics while it holds the lock"))
+        of(&self.responses.lock())
     }
 
     async fn wait<T>(&self, extract: impl Fn(&Responses) -> Option<T>) -> Option<T> {
@@ -184,17 +185,18 @@ impl Seen {
         }
     }
 
-    async fn receive(&self, mut answers: tonic::Streaming<WatchResponse>) -> String {
-        loop {
-            match answers.next().await {
-                Some(Ok(response)) => {
-                    self.responses.lock().expect("no thread panics while it holds the lock").note(response)
-                }
-                Some(Err(status)) => return format!("{:?}: {}", status.code(), status.message()),
-                None => return "closed".into(),
-            }
+    /// Records the responses of a stream until it ends.
+    async fn receive(
+        &self,
+        mut client: WatchClient<Channel>,
+        requests: ReceiverStream<WatchRequest>,
+    ) -> Result<(), Status> {
+        let mut answers = client.watch(requests).await?.into_inner();
+        while let Some(response) = answers.message().await? {
+            self.responses.lock().note(response);
             self.changed.notify_waiters();
         }
+        Ok(())
     }
 }
 

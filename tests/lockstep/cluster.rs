@@ -7,7 +7,6 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -22,7 +21,6 @@ use tempfile::TempDir;
 
 use super::clocks::Clocks;
 use super::links::Links;
-use super::process_ids::ProcessIds;
 use crate::harness::cluster::start_all;
 use crate::harness::process::{Node, directory, program};
 use crate::harness::wait::Wait;
@@ -47,7 +45,6 @@ static CLUSTERS: AtomicUsize = AtomicUsize::new(0);
 pub struct Cluster {
     members: Vec<Member>,
     pub links: Links,
-    ids: Arc<ProcessIds>,
     /// None: all nodes use the computer's clock.
     clocks: Option<Clocks>,
     /// Kept on disk if the test fails, to find the cause.
@@ -80,27 +77,24 @@ impl Cluster {
 
     async fn start_in(directory: TempDir, clocks: Option<Clocks>) -> Cluster {
         let cluster = CLUSTERS.fetch_add(1, Ordering::Relaxed);
-        let (id, ids) = (std::process::id() as usize, Arc::new(ProcessIds::default()));
+        let id = std::process::id() as usize;
         let host = |node| format!("127.{}.{}.{}", 1 + id / 250 % 250, 1 + id % 250, 1 + cluster * 20 + node);
-        let member = |node: usize| {
-            let data = directory.path().join(format!("n{}", node + 1));
-            Member {
-                name: format!("n{}", node + 1),
-                data,
-                host: host(node),
-                advertised: host(10 + node),
-                process: None,
-                id: None,
-            }
+        let member = |node: usize| Member {
+            name: format!("n{}", node + 1),
+            data: directory.path().join(format!("n{}", node + 1)),
+            host: host(node),
+            advertised: host(10 + node),
+            process: None,
+            id: None,
         };
         let members: Vec<Member> = (0..NODES).map(member).collect();
-        let links = Links::new(ids.clone());
+        let links = Links::default();
         for (node, member) in members.iter().enumerate() {
             let listens: SocketAddr = format!("{}:{PEER_PORT}", member.host).parse().expect("an address");
             let advertised = format!("{}:{PEER_PORT}", member.advertised);
             links.open(node, &advertised, listens).await.expect("no other program uses the address");
         }
-        let mut cluster = Cluster { members, links, ids, clocks, directory: Some(directory) };
+        let mut cluster = Cluster { members, links, clocks, directory: Some(directory) };
         for node in 0..NODES {
             cluster.begin(&[node]);
         }
@@ -112,10 +106,8 @@ impl Cluster {
     async fn settle(&mut self) {
         let client = self.client();
         WAIT.until_async("all nodes are members", async || {
-            client
-                .members()
-                .await
-                .is_ok_and(|(_, members)| members.iter().filter(|m| m.voter).count() == NODES)
+            let members = client.members().await;
+            members.is_ok_and(|(_, members)| members.iter().filter(|m| m.voter).count() == NODES)
         })
         .await;
         for member in client.members().await.expect("the members were just listed").1 {
@@ -138,7 +130,7 @@ impl Cluster {
 
     /// Starts the processes of `nodes` in parallel, and waits until they are ready.
     pub fn begin(&mut self, nodes: &[usize]) {
-        let started = start_all(nodes.iter().copied(), |node| self.start_process(node, program()));
+        let started = start_all(nodes.iter().copied(), |node| self.start_process(node));
         for (&node, process) in nodes.iter().zip(started) {
             self.members[node].process = Some(process);
         }
@@ -155,17 +147,18 @@ impl Cluster {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let child = tokio::process::Command::from(command).kill_on_drop(true).spawn();
         let child = child.expect("the program starts");
-        self.ids.set(node, child.id().expect("the process was just started"));
+        self.links.set_process(node, child.id().expect("the process was just started"));
         child
     }
 
-    fn start_process(&self, node: usize, mut command: Command) -> Node {
+    fn start_process(&self, node: usize) -> Node {
+        let mut command = program();
         let member = &self.members[node];
         assert!(member.process.is_none(), "{} is already running", member.name);
         self.serve(node, &mut command);
         let log = member.data.with_extension("log");
         let log = std::fs::File::options().create(true).append(true).open(log).expect("writable");
-        Node::start_noting(&mut command, Stdio::from(log), |process| self.ids.set(node, process))
+        Node::start_noting(&mut command, Stdio::from(log), |process| self.links.set_process(node, process))
     }
 
     /// Adds the arguments with which a node serves to `command`.

@@ -21,7 +21,8 @@ const READERS: u64 = 24;
 /// Minimum duration of a network partition after writes have continued.
 const OUTAGE: Duration = Duration::from_millis(300);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A kind of fault. `ValueEnum` lists the variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Fault {
     /// SIGKILL to the leader.
     KillLeader,
@@ -44,23 +45,12 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Fault; 9] = [
-        Fault::KillLeader,
-        Fault::KillFollower,
-        Fault::KillAll,
-        Fault::PauseLeader,
-        Fault::IsolateLeader,
-        Fault::DeafenLeader,
-        Fault::CutOneLink,
-        Fault::Transfer,
-        Fault::Restart,
-    ];
-
     /// Injects the fault, and repairs it.
     pub async fn inject(self, cluster: &mut Cluster, load: &mut Load, random: &mut Random) {
         let leader = cluster.leader().await;
         let follower = (leader + 1 + random.below(NODES as u64 - 1) as usize) % NODES;
-        under_load(load).await;
+        go_on(load, "no fault is active").await;
+        WAIT.until_async("requests are in flight", async || load.recorder.in_flight() > 0).await;
         match self {
             Fault::KillLeader => crash(cluster, load, &[leader]).await,
             Fault::KillFollower => crash(cluster, load, &[follower]).await,
@@ -69,11 +59,7 @@ impl Fault {
                 cluster.begin(&[0, 1, 2]);
             }
             Fault::PauseLeader => pause(cluster, load, leader).await,
-            Fault::IsolateLeader => {
-                let others = (0..NODES).filter(|&node| node != leader);
-                let ways: Vec<_> = others.flat_map(|node| [(leader, node), (node, leader)]).collect();
-                cut(cluster, load, &ways, random).await;
-            }
+            Fault::IsolateLeader => cut(cluster, load, &ways_of(leader), random).await,
             Fault::DeafenLeader => {
                 let others = (0..NODES).filter(|&node| node != leader);
                 let mute = random.below(2) == 0;
@@ -94,10 +80,9 @@ impl Fault {
     }
 }
 
-/// Waits until writes are acknowledged and other requests are in flight.
-async fn under_load(load: &Load) {
-    go_on(load, "no fault is active").await;
-    WAIT.until_async("requests are in flight", async || load.recorder.in_flight() > 0).await;
+/// Both directions of each link of a node.
+pub fn ways_of(node: usize) -> Vec<(usize, usize)> {
+    (0..NODES).filter(|&other| other != node).flat_map(|other| [(node, other), (other, node)]).collect()
 }
 
 /// Waits until `WRITES` more writes are acknowledged. `although` describes the state of the cluster in the
@@ -137,7 +122,7 @@ async fn pause(cluster: &Cluster, load: &mut Load, leader: usize) {
 }
 
 async fn cut(cluster: &Cluster, load: &Load, ways: &[(usize, usize)], random: &mut Random) {
-    cluster.links.cut(ways.iter().copied(), random.pick(&[Cut::Silent, Cut::Broken]));
+    cluster.links.cut(ways, random.pick(&[Cut::Silent, Cut::Broken]));
     go_on(load, "a majority is connected").await;
     // Gives the nodes that are cut off time to do harm, if they can.
     tokio::time::sleep(OUTAGE).await;

@@ -6,11 +6,11 @@
 //! that was certainly not applied is left out, so that a read of its effect is an error.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use todc_utils::linearizability::WGLChecker;
 use todc_utils::linearizability::history::{Action, History};
 use todc_utils::specifications::Specification;
@@ -127,7 +127,7 @@ impl Recorder {
     fn push(&self, call: &Call, operation: Operation, returned: Option<u64>) {
         self.in_flight.fetch_sub(1, Ordering::SeqCst);
         let event = Event { key: call.key, operation, called: call.called, returned };
-        self.events.lock().expect("no thread panics while it holds the lock").push(event);
+        self.events.lock().push(event);
     }
 
     /// Number of acknowledged writes.
@@ -142,12 +142,12 @@ impl Recorder {
 
     /// Records an error that a client received.
     pub fn error(&self, error: String) {
-        self.errors.lock().expect("no thread panics while it holds the lock").push(error);
+        self.errors.lock().push(error);
     }
 
     /// The errors that clients received.
     pub fn errors(&self) -> Vec<String> {
-        self.errors.lock().expect("no thread panics while it holds the lock").clone()
+        self.errors.lock().clone()
     }
 
     /// Number of operations in flight.
@@ -157,7 +157,7 @@ impl Recorder {
 
     /// Number of recorded operations.
     pub fn recorded(&self) -> usize {
-        self.events.lock().expect("no thread panics while it holds the lock").len()
+        self.events.lock().len()
     }
 
     /// Checks the history of every key.
@@ -166,7 +166,7 @@ impl Recorder {
     /// The key and its history, if it is not linearizable or the search did not end in time.
     pub fn check(&self) -> Result<(), String> {
         let mut of_keys: BTreeMap<u64, Vec<Event>> = BTreeMap::new();
-        for event in self.events.lock().expect("no thread panics while it holds the lock").iter() {
+        for event in self.events.lock().iter() {
             of_keys.entry(event.key).or_default().push(*event);
         }
         for (key, mut events) in of_keys {
@@ -175,16 +175,12 @@ impl Recorder {
             let (send, verdict) = mpsc::channel();
             // After the time limit, nothing receives the verdict.
             std::thread::spawn(move || send.send(WGLChecker::<Register>::is_linearizable(history)));
-            match verdict.recv_timeout(SEARCH_TIMEOUT) {
-                Ok(true) => {}
-                Ok(false) => return Err(format!("key {key} is not linearizable:\n{}", describe(&events))),
-                Err(_) => {
-                    return Err(format!(
-                        "key {key}: no verdict in {SEARCH_TIMEOUT:?}:\n{}",
-                        describe(&events)
-                    ));
-                }
-            }
+            let problem = match verdict.recv_timeout(SEARCH_TIMEOUT) {
+                Ok(true) => continue,
+                Ok(false) => format!("key {key} is not linearizable"),
+                Err(_) => format!("key {key}: no verdict in {SEARCH_TIMEOUT:?}"),
+            };
+            return Err(format!("{problem}:\n{}", describe(&events)));
         }
         Ok(())
     }
@@ -206,8 +202,7 @@ fn describe(events: &[Event]) -> String {
     let mut text = String::new();
     for Event { operation, called, returned, .. } in events {
         let returned = returned.map_or("?".to_owned(), |returned| returned.to_string());
-        // Writing to a string does not fail.
-        let _ = writeln!(text, "  {called:>7} ..{returned:>7}  {operation:?}");
+        text += &format!("  {called:>7} ..{returned:>7}  {operation:?}\n");
     }
     text
 }

@@ -4,17 +4,16 @@
 //! forwards everything. The proxy identifies the connecting node by the process that owns the socket, and
 //! does not read the messages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-
-use super::process_ids::ProcessIds;
 
 /// How a link is cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,26 +39,29 @@ impl State {
 }
 
 /// All links between the nodes of a cluster.
+#[derive(Default)]
 pub struct Links {
     state: watch::Sender<State>,
-    ids: Arc<ProcessIds>,
+    /// The current process id of each node.
+    processes: Arc<Mutex<BTreeMap<usize, u32>>>,
 }
 
 impl Links {
-    pub fn new(ids: Arc<ProcessIds>) -> Links {
-        Links { state: watch::Sender::new(State::default()), ids }
+    /// Records the new process of a node.
+    pub fn set_process(&self, node: usize, process: u32) {
+        self.processes.lock().insert(node, process);
     }
 
     /// Starts the proxy of `node`: forwards connections from `advertised`, the address that other nodes use,
     /// to `listens`, the address of the node.
     pub async fn open(&self, node: usize, advertised: &str, listens: SocketAddr) -> io::Result<()> {
         let listener = TcpListener::bind(advertised).await?;
-        let (ids, state) = (self.ids.clone(), self.state.subscribe());
+        let (processes, state) = (self.processes.clone(), self.state.subscribe());
         tokio::spawn(async move {
             while let Ok((near, from)) = listener.accept().await {
                 let Ok(to) = near.local_addr() else { continue };
                 // A process that has ended needs no connection.
-                if let Some(from) = ids.owner(from, to) {
+                if let Some(from) = owner(&processes, from, to) {
                     tokio::spawn(pass(near, listens, (from, node), state.clone()));
                 }
             }
@@ -68,12 +70,11 @@ impl Links {
     }
 
     /// Cuts the links from the first node to the second of each pair.
-    pub fn cut(&self, ways: impl IntoIterator<Item = (usize, usize)>, how: Cut) {
-        let ways: Vec<(usize, usize)> = ways.into_iter().collect();
+    pub fn cut(&self, ways: &[(usize, usize)], how: Cut) {
         self.state.send_modify(|state| {
-            state.silent.extend(&ways);
+            state.silent.extend(ways);
             if how == Cut::Broken {
-                state.broken.extend(&ways);
+                state.broken.extend(ways);
             }
         });
     }
@@ -126,8 +127,14 @@ async fn one_way(
     }
 }
 
+/// The node whose process connected from `from` to `to`.
+fn owner(processes: &Mutex<BTreeMap<usize, u32>>, from: SocketAddr, to: SocketAddr) -> Option<usize> {
+    let inode = socket_inode(from, to)?;
+    processes.lock().iter().find(|(_, process)| owns(**process, &inode)).map(|(node, _)| *node)
+}
+
 /// The inode of the socket that is connected from `from` to `to`, from `/proc/net/tcp`.
-pub fn socket_inode(from: SocketAddr, to: SocketAddr) -> Option<String> {
+fn socket_inode(from: SocketAddr, to: SocketAddr) -> Option<String> {
     let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux lists its sockets");
     let (from, to) = (kernel_form(from), kernel_form(to));
     table.lines().find_map(|line| {
@@ -144,7 +151,7 @@ fn kernel_form(address: SocketAddr) -> String {
 }
 
 /// Whether a process has the socket with this inode.
-pub fn owns(process: u32, inode: &str) -> bool {
+fn owns(process: u32, inode: &str) -> bool {
     let Ok(open) = std::fs::read_dir(format!("/proc/{process}/fd")) else { return false };
     let name = format!("socket:[{inode}]");
     open.flatten().any(|file| std::fs::read_link(file.path()).is_ok_and(|to| to == Path::new(&name)))

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use statehouse::Client;
 use statehouse::error::Error;
 use statehouse::kv::Call;
 use statehouse::kv::messages::{
-    Compare, CompareResult, CompareTarget, PutRequest, RangeRequest, Request, RequestOp, Response,
-    TargetUnion, TxnRequest,
+    Compare, CompareResult, PutRequest, RangeRequest, RequestOp, Response, TargetUnion, TxnRequest,
 };
 use statehouse::machine::outcome::Outcome;
 use statehouse::node::types::Consistency;
 use tokio::task::JoinHandle;
 
 use super::cluster::{Cluster, MACHINE, NODES};
-use super::history::{Operation, Recorder, Swapped, Value};
+use super::history::{self, Operation, Recorder, Swapped, Value};
 use crate::harness::random::Random;
 
 /// Number of clients.
@@ -151,7 +151,8 @@ impl Session {
                 Some(value)
             }
             Err(error) => {
-                self.fate(&error);
+                // Only records and checks the error: a read has no effect.
+                self.may_be_applied(&error);
                 self.recorder.not_done(call);
                 None
             }
@@ -160,41 +161,43 @@ impl Session {
 
     async fn write(&self, key: u64) -> Option<Value> {
         let value = NEXT_VALUE.fetch_add(1, Ordering::SeqCst);
-        let put = PutRequest { key: name(key), value: text(value), prev_kv: true, ..Default::default() };
-        let call = self.recorder.call(key);
-        match self.client.apply(MACHINE, put.to_envelope()).await {
-            Ok(applied) => {
-                let answer = PutRequest::answer(&done(applied.outcome)).expect("an answer");
-                let before = answer.prev_kv.map_or(0, |kv| value_of(&kv.value));
-                self.recorder.done(call, Operation::Write { value, before: Some(before) });
-                return Some(value);
-            }
-            Err(error) if self.fate(&error) == Fate::Unknown => {
-                self.recorder.unknown(call, Operation::Write { value, before: None });
-            }
-            Err(_) => self.recorder.not_done(call),
-        }
-        None
+        let put = PutRequest { prev_kv: true, ..PutRequest::new(name(key), text(value)) };
+        let operation = |before| Operation::Write { value, before };
+        let (call, answer) = self.apply(key, put.to_envelope(), operation(None)).await?;
+        let before = PutRequest::answer(&answer).expect("an answer").prev_kv;
+        self.recorder.done(call, operation(Some(before.map_or(0, |kv| value_of(&kv.value)))));
+        Some(value)
     }
 
     async fn swap(&self, key: u64, expected: Value) -> Option<Value> {
         let value = NEXT_VALUE.fetch_add(1, Ordering::SeqCst);
-        let call = self.recorder.call(key);
         let operation = |found| Operation::Swap { expected, value, found };
-        match self.client.apply(MACHINE, swap(key, expected, value).to_envelope()).await {
-            Ok(applied) => {
-                let mut answer = TxnRequest::answer(&done(applied.outcome)).expect("an answer");
-                if answer.succeeded {
-                    self.recorder.done(call, operation(Some(Swapped::Done)));
-                    return Some(value);
-                }
-                let found = answer.responses.pop().and_then(|step| step.response);
-                let Some(Response::ResponseRange(mut range)) = found else { panic!("the range is missing") };
-                let held = range.kvs.pop().map_or(0, |kv| value_of(&kv.value));
-                self.recorder.done(call, operation(Some(Swapped::Held(held))));
-                return Some(held);
-            }
-            Err(error) if self.fate(&error) == Fate::Unknown => self.recorder.unknown(call, operation(None)),
+        let (call, answer) =
+            self.apply(key, swap(key, expected, value).to_envelope(), operation(None)).await?;
+        let mut answer = TxnRequest::answer(&answer).expect("an answer");
+        if answer.succeeded {
+            self.recorder.done(call, operation(Some(Swapped::Done)));
+            return Some(value);
+        }
+        let found = answer.responses.pop().and_then(|step| step.response);
+        let Some(Response::ResponseRange(mut range)) = found else { panic!("the range is missing") };
+        let held = range.kvs.pop().map_or(0, |kv| value_of(&kv.value));
+        self.recorder.done(call, operation(Some(Swapped::Held(held))));
+        Some(held)
+    }
+
+    /// Sends a command, and returns its call and its answer. If its fate is unknown, records `unanswered`.
+    async fn apply(
+        &self,
+        key: u64,
+        command: Vec<u8>,
+        unanswered: Operation,
+    ) -> Option<(history::Call, Bytes)> {
+        let call = self.recorder.call(key);
+        match self.client.apply(MACHINE, command).await.map(|applied| applied.outcome) {
+            Ok(Outcome::Ok(answer)) => return Some((call, answer)),
+            Ok(other) => panic!("the guest refuses a valid command: {other:?}"),
+            Err(error) if self.may_be_applied(&error) => self.recorder.unknown(call, unanswered),
             Err(_) => self.recorder.not_done(call),
         }
         None
@@ -202,48 +205,23 @@ impl Session {
 
     /// Whether a command that failed may have been applied. Panics at errors that no fault of a node or a
     /// network explains.
-    fn fate(&self, error: &Error) -> Fate {
+    fn may_be_applied(&self, error: &Error) -> bool {
         self.recorder.error(format!("{error:?}"));
         match error {
-            Error::Unavailable(_) | Error::NotLeader { .. } | Error::Overloaded(_) => Fate::NotDone,
-            Error::Unknown(_) | Error::DeadlineExceeded(_) | Error::Fault(_) => Fate::Unknown,
+            Error::Unavailable(_) | Error::NotLeader { .. } | Error::Overloaded(_) => false,
+            Error::Unknown(_) | Error::DeadlineExceeded(_) | Error::Fault(_) => true,
             other => panic!("no fault explains this error: {other:?}"),
         }
     }
 }
 
 fn swap(key: u64, expected: Value, value: Value) -> TxnRequest {
-    let (target, union) = match expected {
-        0 => (CompareTarget::Version, TargetUnion::Version(0)),
-        expected => (CompareTarget::Value, TargetUnion::Value(text(expected))),
+    let compare = match expected {
+        0 => Compare::new(name(key), CompareResult::Equal, TargetUnion::Version(0)),
+        expected => Compare::value_is(name(key), text(expected)),
     };
-    let compare = Compare {
-        result: CompareResult::Equal.into(),
-        target: target.into(),
-        key: name(key),
-        target_union: Some(union),
-        ..Default::default()
-    };
-    let put = PutRequest { key: name(key), value: text(value), ..Default::default() };
-    let range = RangeRequest { key: name(key), ..Default::default() };
-    TxnRequest {
-        compare: vec![compare],
-        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
-        failure: vec![RequestOp { request: Some(Request::RequestRange(range)) }],
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    NotDone,
-    Unknown,
-}
-
-fn done(outcome: Outcome) -> bytes::Bytes {
-    match outcome {
-        Outcome::Ok(answer) => answer,
-        other => panic!("the guest refuses a valid command: {other:?}"),
-    }
+    let put = RequestOp::put(name(key), text(value));
+    TxnRequest::when([compare]).then([put]).otherwise([RequestOp::get(name(key))])
 }
 
 fn name(key: u64) -> Vec<u8> {

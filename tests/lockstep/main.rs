@@ -18,7 +18,6 @@ mod history;
 mod links;
 mod load;
 mod observers;
-mod process_ids;
 mod sessions;
 
 use std::collections::BTreeMap;
@@ -27,25 +26,23 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, MACHINE, NODES};
+use clap::ValueEnum;
+use cluster::{Cluster, MACHINE, NODES, WAIT, WAIT_TIMEOUT};
 use faults::{Fault, go_on};
 use harness::process::{program, run_with};
 use harness::random::Random;
 use links::Cut;
 use load::Load;
 use observers::Observers;
-use sessions::{Askers, Counters};
+use sessions::Counters;
 use statehouse::id::Index;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
 use statehouse::node::types::Consistency;
 use tokio::sync::{Mutex, MutexGuard};
 
-/// Cycles in `make test`.
+/// Cycles in `make test`. Each has one fault, so that they include each kind three times and end soon.
 const CYCLES: u64 = 30;
-
-/// Faults per cycle. One, so that 30 cycles include each kind three times and end soon.
-const FAULTS: usize = 1;
 
 /// Keys per cycle.
 const KEYS: u64 = 12;
@@ -72,33 +69,27 @@ async fn cycles_of_faults_lose_nothing_and_every_history_is_linearizable() {
     );
     let mut random = Random::new(seed);
     let mut cluster = Cluster::start().await;
-    let (mut come, mut met) = (Vec::new(), BTreeMap::new());
-    let mut loads = Vec::new();
+    let (mut come, mut met) = (Vec::<Fault>::new(), BTreeMap::new());
+    let (kinds, mut loads) = (Fault::value_variants(), Vec::new());
     let observers = Observers::start(&cluster, &mut random).await;
     for cycle in 0..cycles {
         let begun = Instant::now();
         // Every kind of fault occurs once, in random order, before any occurs again.
-        if come.len() < FAULTS {
-            let mut next = Fault::ALL;
-            random.shuffle(&mut next);
-            come.extend(next);
+        if come.is_empty() {
+            come = kinds.to_vec();
+            random.shuffle(&mut come);
         }
-        let faults: Vec<Fault> = come.drain(..FAULTS).collect();
+        let fault = come.remove(0);
         let mut load = Load::start(&cluster, cycle * KEYS..(cycle + 1) * KEYS, &mut random);
-        for fault in &faults {
-            let begun = Instant::now();
-            fault.inject(&mut cluster, &mut load, &mut random).await;
-            *met.entry(*fault).or_insert(0) += 1;
-            eprintln!("cycle {cycle}: {fault:?} in {:.1} s", begun.elapsed().as_secs_f64());
-        }
+        fault.inject(&mut cluster, &mut load, &mut random).await;
+        *met.entry(fault).or_insert(0) += 1;
+        eprintln!("cycle {cycle}: {fault:?} in {:.1} s", begun.elapsed().as_secs_f64());
         load.end().await;
         let resting = observers.rest().await;
         cluster.together().await;
         drop(resting);
         load.read_everywhere(&cluster).await;
-        if let Err(why) = load.recorder.check() {
-            panic!("cycle {cycle} with {faults:?}: {why}");
-        }
+        load.recorder.check().unwrap_or_else(|why| panic!("cycle {cycle} with {fault:?}: {why}"));
         eprintln!(
             "cycle {cycle}: {} operations, {} of unknown fate, in {:.1} s",
             load.recorder.recorded(),
@@ -118,8 +109,8 @@ async fn cycles_of_faults_lose_nothing_and_every_history_is_linearizable() {
     let recorded: usize = loads.iter().map(|load| load.recorder.recorded()).sum();
     let unknown: u64 = loads.iter().map(|load| load.recorder.unknown_fates()).sum();
     eprintln!("{recorded} operations, {unknown} of unknown fate; faults: {met:?}");
-    if cycles as usize * FAULTS >= Fault::ALL.len() + FAULTS {
-        assert_eq!(met.len(), Fault::ALL.len(), "some kinds of fault never occurred: {met:?}");
+    if cycles as usize > kinds.len() {
+        assert_eq!(met.len(), kinds.len(), "some kinds of fault never occurred: {met:?}");
     }
 }
 
@@ -134,8 +125,7 @@ async fn a_read_of_a_copy_behind_a_cut_is_stale_and_caught_and_no_linearizable_r
     let (honest, healed) = (Load::idle(0..1), Load::idle(0..1));
     honest.write_once(&cluster, leader, 0).await.expect("the cluster is healthy");
     cluster.together().await;
-    let others = (0..NODES).filter(|&node| node != follower);
-    cluster.links.cut(others.flat_map(|node| [(follower, node), (node, follower)]), Cut::Silent);
+    cluster.links.cut(&faults::ways_of(follower), Cut::Silent);
     let value = honest.write_once(&cluster, leader, 0).await.expect("a majority is connected");
     let linearizable = honest.read_once(&cluster, follower, 0, Consistency::Linearizable).await;
     assert!(linearizable.is_none_or(|found| found == value), "a stale read: {linearizable:?} after {value}");
@@ -193,7 +183,7 @@ async fn a_node_sends_a_sessions_command_again_by_itself_and_it_counts_once() {
     for _ in 0..ROUNDS_MAX {
         let leader = cluster.leader().await;
         let asked = (leader + 1) % NODES;
-        let askers = Askers::start(&cluster, asked);
+        let mut askers = Counters::start_at(&cluster, asked);
         askers.go_on().await;
         cluster.kill(&[leader]);
         askers.go_on().await;
@@ -260,10 +250,7 @@ async fn a_killed_leader_is_missed_for_less_than_two_seconds_in_the_median() {
                     if let Ok(applied) = client.apply(MACHINE, put.clone()).await {
                         return applied;
                     }
-                    assert!(
-                        killed.elapsed() < cluster::WAIT_TIMEOUT,
-                        "two of three nodes acknowledge no write"
-                    );
+                    assert!(killed.elapsed() < WAIT_TIMEOUT, "two of three nodes acknowledge no write");
                 }
             })
         });
@@ -318,8 +305,7 @@ fn value(number: usize) -> Vec<u8> {
 async fn fill(cluster: &Cluster, node: usize, values: usize) {
     let client = cluster.client_of(node);
     for number in 0..values {
-        let key = format!("large-{number}").into_bytes();
-        let put = PutRequest { key, value: value(number), ..Default::default() };
+        let put = PutRequest::new(format!("large-{number}"), value(number));
         client.apply(MACHINE, put.to_envelope()).await.expect("a majority accepts writes");
     }
 }
@@ -386,11 +372,8 @@ async fn a_flipped_byte_keeps_its_node_out_and_the_others_go_on() {
     // The damaged log cannot be repaired: the node is removed, and joins again with an empty directory.
     let client = cluster.client_of(leader);
     client.remove_member(cluster.name(damaged)).await.expect("a majority can remove a node");
-    cluster::WAIT
-        .until_async("the node is removed", async || {
-            client.members().await.is_ok_and(|(_, members)| members.len() == NODES - 1)
-        })
-        .await;
+    let is_removed = async || client.members().await.is_ok_and(|(_, members)| members.len() == NODES - 1);
+    WAIT.until_async("the node is removed", is_removed).await;
     cluster.empty(damaged);
     cluster.begin(&[damaged]);
     cluster.together().await;

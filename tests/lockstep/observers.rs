@@ -14,8 +14,7 @@ use statehouse::error::Error;
 use statehouse::id::Revision;
 use statehouse::kv::Call;
 use statehouse::kv::messages::{
-    Compare, CompareResult, CompareTarget, PutRequest, RangeRequest, Request, RequestOp, TargetUnion,
-    TxnRequest,
+    Compare, CompareResult, KeyValue, PutRequest, RangeRequest, RequestOp, TargetUnion, TxnRequest,
 };
 use statehouse::machine::event::EventKind;
 use statehouse::machine::outcome::Outcome;
@@ -43,6 +42,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 type Seen = (u64, bool, Vec<u8>, Vec<u8>);
 
 /// Running watchers and lock holders.
+#[derive(Default)]
 pub struct Observers {
     stop: Arc<AtomicBool>,
     /// Locked for reading by each holder while it works: locking it for writing pauses all holders.
@@ -74,14 +74,7 @@ fn selections() -> Vec<Selection> {
 impl Observers {
     /// Starts the holders, and watchers from the first event on. Each node is the first choice of some.
     pub async fn start(cluster: &Cluster, random: &mut Random) -> Observers {
-        let mut observers = Observers {
-            stop: Arc::default(),
-            at_work: Arc::default(),
-            holders: Vec::new(),
-            watchers: Vec::new(),
-            written: Arc::default(),
-            refused: Arc::default(),
-        };
+        let mut observers = Observers::default();
         for (number, selection) in selections().into_iter().enumerate() {
             let (client, seen) = (cluster.client_from(number % NODES), Arc::new(Mutex::new(Vec::new())));
             let task = tokio::spawn(watch(client, selection.clone(), seen.clone()));
@@ -186,12 +179,9 @@ async fn check_keys(cluster: &Cluster, history: &[Seen]) {
     }
     let all = RangeRequest { key: vec![0], range_end: vec![0], keys_only: true, ..RangeRequest::default() };
     for node in 0..NODES {
-        let client = cluster.client_from(node);
-        let answered = client
-            .query(MACHINE, all.to_envelope(), Default::default())
-            .await
-            .expect("the cluster is healthy");
-        let found = RangeRequest::answer(&answered.outcome.expect("no refusal")).expect("an answer");
+        let answered = cluster.client_from(node).query(MACHINE, all.to_envelope(), Default::default()).await;
+        let answer = answered.expect("the cluster is healthy").outcome.expect("no refusal");
+        let found = RangeRequest::answer(&answer).expect("an answer");
         let found: BTreeMap<_, _> = found.kvs.into_iter().map(|kv| (kv.key, kv.mod_revision)).collect();
         assert!(found == keys, "node {node} has {} keys, the history gives {}", found.len(), keys.len());
     }
@@ -224,20 +214,20 @@ fn check_order(history: &[Seen]) {
 fn check_lock(history: &[Seen]) {
     // The revision at which the current holder took the lock.
     let mut held = None;
-    let (mut takers, mut ends) = (BTreeMap::new(), 0);
+    let (mut takers, mut ends) = (0, 0);
     for (revision, put, key, value) in history {
         match (&key[..], put) {
             (LOCK, true) => {
                 assert_eq!(held, None, "the lock was taken at revision {revision} although it was held");
                 held = Some(*revision);
-                takers.insert(*revision, ());
+                takers += 1;
             }
             (LOCK, false) => {
                 held = None;
                 ends += 1;
             }
             (GUARDED, true) => {
-                let pair = <statehouse::kv::messages::KeyValue as prost::Message>::decode(&value[..]);
+                let pair = <KeyValue as prost::Message>::decode(&value[..]);
                 let token = String::from_utf8(pair.expect("a pair").value).expect("a number");
                 let token = token.parse::<u64>().expect("a number");
                 assert_eq!(held, Some(token), "written at revision {revision} with the token {token}");
@@ -245,7 +235,7 @@ fn check_lock(history: &[Seen]) {
             _ => {}
         }
     }
-    assert!(!takers.is_empty() && ends > 0, "the lock was never taken, or never released");
+    assert!(takers > 0 && ends > 0, "the lock was never taken, or never released");
 }
 
 struct Holder {
@@ -277,8 +267,7 @@ impl Holder {
     /// Takes the lock if it is free. Returns the lease and the fencing token.
     async fn take(&self) -> Option<(u64, u64)> {
         let lease = self.client.grant_lease(MACHINE, TTL, None).await.ok()?;
-        let put = PutRequest { key: LOCK.into(), lease: lease as i64, ..Default::default() };
-        let txn = txn(LOCK, TargetUnion::CreateRevision(0), put);
+        let txn = put_if_locked_at(0, PutRequest::new(LOCK, "").with_lease(lease));
         let applied = self.client.apply(MACHINE, txn.to_envelope()).await.ok()?;
         // The lease may have expired before the transaction: then the lock is not taken.
         let Outcome::Ok(answer) = applied.outcome else { return None };
@@ -288,9 +277,7 @@ impl Holder {
 
     /// Writes if the lock still has this fencing token.
     async fn write(&self, token: u64) {
-        let value = token.to_string().into_bytes();
-        let put = PutRequest { key: GUARDED.into(), value, ..Default::default() };
-        let txn = txn(LOCK, TargetUnion::CreateRevision(token as i64), put);
+        let txn = put_if_locked_at(token, PutRequest::new(GUARDED, token.to_string()));
         let Ok(applied) = self.client.apply(MACHINE, txn.to_envelope()).await else { return };
         let Outcome::Ok(answer) = applied.outcome else { panic!("{:?}", applied.outcome) };
         let done = TxnRequest::answer(&answer).expect("an answer").succeeded;
@@ -299,17 +286,10 @@ impl Holder {
     }
 }
 
-/// A transaction that does `put` if `key` was created at revision `made_at`; 0 if it must not exist.
-fn txn(key: &[u8], made_at: TargetUnion, put: PutRequest) -> TxnRequest {
-    let compare = Compare {
-        key: key.to_vec(),
-        target: CompareTarget::Create as i32,
-        result: CompareResult::Equal as i32,
-        target_union: Some(made_at),
-        ..Default::default()
-    };
-    let request = Some(Request::RequestPut(put));
-    TxnRequest { compare: vec![compare], success: vec![RequestOp { request }], failure: Vec::new() }
+/// A transaction that does `put` if the lock was taken at `revision`; 0 if it must be free.
+fn put_if_locked_at(revision: u64, put: PutRequest) -> TxnRequest {
+    let compare = Compare::new(LOCK, CompareResult::Equal, TargetUnion::CreateRevision(revision as i64));
+    TxnRequest::when([compare]).then([RequestOp::from(put)])
 }
 
 mod tests {
@@ -322,8 +302,7 @@ mod tests {
     }
 
     fn seen(revision: u64, put: bool, key: &[u8], token: u64) -> Seen {
-        let pair =
-            statehouse::kv::messages::KeyValue { value: token.to_string().into(), ..Default::default() };
+        let pair = KeyValue { value: token.to_string().into(), ..Default::default() };
         (revision, put, key.to_vec(), prost::Message::encode_to_vec(&pair))
     }
 

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use statehouse::Client;
 use statehouse::client::{Session, SessionOptions};
@@ -14,7 +13,7 @@ use statehouse::machine::outcome::Outcome;
 use statehouse::node::types::Consistency;
 use tokio::task::JoinHandle;
 
-use super::cluster::{Cluster, MACHINE, WAIT_TIMEOUT};
+use super::cluster::{Cluster, MACHINE, WAIT, WAIT_TIMEOUT};
 
 /// Sessions, and commands in flight in each.
 const SESSIONS: usize = 4;
@@ -30,6 +29,7 @@ const COMMANDS: u64 = 50;
 const KEY: &str = "counted";
 
 /// Running clients that count through sessions.
+#[derive(Default)]
 pub struct Counters {
     sessions: Vec<Arc<Session>>,
     acknowledged: Arc<AtomicU64>,
@@ -39,12 +39,7 @@ pub struct Counters {
 
 impl Counters {
     pub async fn start(cluster: &Cluster) -> Counters {
-        let mut counters = Counters {
-            sessions: Vec::new(),
-            acknowledged: Arc::default(),
-            stop: Arc::default(),
-            clients: Vec::new(),
-        };
+        let mut counters = Counters::default();
         // No session expires, and no command times out, during any fault.
         let options = SessionOptions::default().with_ttl(2 * WAIT_TIMEOUT).with_patience(2 * WAIT_TIMEOUT);
         for first in 0..SESSIONS {
@@ -59,9 +54,23 @@ impl Counters {
         counters
     }
 
-    /// Waits until more commands are acknowledged.
+    /// Starts clients that send each session command once, to one node. If the leader fails, the node must
+    /// repeat the command.
+    pub fn start_at(cluster: &Cluster, node: usize) -> Counters {
+        let mut counters = Counters::default();
+        let client = cluster.client_of(node).with_timeout(WAIT_TIMEOUT);
+        for _ in 0..ASKERS {
+            let (client, acknowledged) = (client.clone(), counters.acknowledged.clone());
+            counters.clients.push(tokio::spawn(ask(client, acknowledged, counters.stop.clone())));
+        }
+        counters
+    }
+
+    /// Waits until [`COMMANDS`] more commands are acknowledged.
     pub async fn go_on(&self) {
-        go_on(&self.acknowledged).await;
+        let before = self.acknowledged.load(Ordering::SeqCst);
+        let goes_on = async || self.acknowledged.load(Ordering::SeqCst) >= before + COMMANDS;
+        WAIT.every_ms(5).until_async("more commands are acknowledged", goes_on).await;
     }
 
     /// Number of repeated commands.
@@ -79,19 +88,8 @@ impl Counters {
     }
 }
 
-async fn go_on(acknowledged: &AtomicU64) {
-    let (begun, before) = (Instant::now(), acknowledged.load(Ordering::SeqCst));
-    while acknowledged.load(Ordering::SeqCst) < before + COMMANDS {
-        assert!(
-            begun.elapsed() < WAIT_TIMEOUT,
-            "fewer than {COMMANDS} commands were acknowledged within {WAIT_TIMEOUT:?}"
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
 async fn count(session: Arc<Session>, acknowledged: Arc<AtomicU64>, stop: Arc<AtomicBool>) {
-    let put = PutRequest { key: KEY.into(), value: b"x".to_vec(), ..Default::default() }.to_envelope();
+    let put = PutRequest::new(KEY, "x").to_envelope();
     while !stop.load(Ordering::SeqCst) {
         let applied = session.apply(put.clone()).await.expect("the session repeats the command");
         assert!(matches!(applied.outcome, Outcome::Ok(_)), "{applied:?}");
@@ -102,51 +100,14 @@ async fn count(session: Arc<Session>, acknowledged: Arc<AtomicU64>, stop: Arc<At
 /// How often the key was put.
 pub async fn counted(cluster: &Cluster) -> u64 {
     let range = RangeRequest { key: KEY.into(), ..Default::default() }.to_envelope();
-    let answered = cluster
-        .client()
-        .query(MACHINE, range, Consistency::Linearizable)
-        .await
-        .expect("the cluster is healthy");
-    let found = RangeRequest::answer(&answered.outcome.expect("no refusal")).expect("an answer");
+    let answered = cluster.client().query(MACHINE, range, Consistency::Linearizable).await;
+    let answer = answered.expect("the cluster is healthy").outcome.expect("no refusal");
+    let found = RangeRequest::answer(&answer).expect("an answer");
     found.kvs.first().map_or(0, |kv| kv.version as u64)
 }
 
-/// Clients that send each session command once, to one node. If the leader fails, the node must repeat the
-/// command.
-pub struct Askers {
-    acknowledged: Arc<AtomicU64>,
-    stop: Arc<AtomicBool>,
-    askers: Vec<JoinHandle<()>>,
-}
-
-impl Askers {
-    pub fn start(cluster: &Cluster, node: usize) -> Askers {
-        let mut askers = Askers { acknowledged: Arc::default(), stop: Arc::default(), askers: Vec::new() };
-        let client = cluster.client_of(node).with_timeout(WAIT_TIMEOUT);
-        for _ in 0..ASKERS {
-            let (client, acknowledged) = (client.clone(), askers.acknowledged.clone());
-            askers.askers.push(tokio::spawn(ask(client, acknowledged, askers.stop.clone())));
-        }
-        askers
-    }
-
-    /// Waits until more commands are acknowledged.
-    pub async fn go_on(&self) {
-        go_on(&self.acknowledged).await;
-    }
-
-    /// Stops the clients, and returns the number of acknowledged commands.
-    pub async fn end(self) -> u64 {
-        self.stop.store(true, Ordering::SeqCst);
-        for asker in self.askers {
-            asker.await.expect("no client panics");
-        }
-        self.acknowledged.load(Ordering::SeqCst)
-    }
-}
-
 async fn ask(client: Client, acknowledged: Arc<AtomicU64>, stop: Arc<AtomicBool>) {
-    let put = PutRequest { key: KEY.into(), value: b"x".to_vec(), ..Default::default() }.to_envelope();
+    let put = PutRequest::new(KEY, "x").to_envelope();
     let session =
         client.open_session(MACHINE, 2 * WAIT_TIMEOUT).await.expect("the cluster is healthy").session;
     for number in 1.. {

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use statehouse::machine::outcome::{HostCode, Outcome};
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::MachineInfo;
 
 use super::guests::*;
 
@@ -28,15 +27,14 @@ async fn count(node: &Node, millions: u8) -> Outcome {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_left_in_the_log_end_as_before_whatever_the_fuel_in_the_settings_is_now() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(config(&directory)).await.unwrap();
+    let (directory, node) = new_node().await;
     create(&node, "counts", &counts_millions()).await;
     assert!(matches!(count(&node, 2).await, Outcome::Ok(_)));
     assert_eq!(count(&node, 200).await, Outcome::Host(HostCode::Exhausted));
     // Comes after the decision on the exhausted command, which is an entry of its own.
     assert!(matches!(count(&node, 2).await, Outcome::Ok(_)));
-    let before = node.machine("counts").unwrap();
-    assert_eq!(before.input_fuel, 100_000_000);
+    let before = replica(&node, "counts");
+    assert_eq!(node.machine("counts").unwrap().input_fuel, 100_000_000);
     assert!(node.metrics().await.contains("checkpoints_total 0\n"), "there is nothing to replay");
     let copies = [(); 2].map(|()| tempfile::tempdir().unwrap());
     copies.iter().for_each(|to| copy(directory.path(), to.path()));
@@ -45,10 +43,9 @@ async fn entries_left_in_the_log_end_as_before_whatever_the_fuel_in_the_settings
     // Each of these fuels would change the outcome of one of the two commands.
     for (copied, input_fuel) in copies.iter().zip([1_000_000, 100_000_000_000]) {
         let node = Node::open(NodeConfig { input_fuel, ..config(copied) }).await.unwrap();
-        let replayed = |node: &Node| applied_of(&node.machine("counts").unwrap()) >= applied_of(&before);
-        WAIT.until_async("the log is applied", async || replayed(&node)).await;
-        let now = node.machine("counts").unwrap();
-        assert_eq!(now.replica.unwrap().hash, before.replica.as_ref().unwrap().hash, "fuel {input_fuel}");
+        WAIT.until_async("the log is applied", async || replica(&node, "counts").applied >= before.applied)
+            .await;
+        assert_eq!(replica(&node, "counts").hash, before.hash, "fuel {input_fuel}");
         assert!(matches!(count(&node, 2).await, Outcome::Ok(_)));
         assert_eq!(count(&node, 200).await, Outcome::Host(HostCode::Exhausted));
         // A new machine gets the current fuel.
@@ -56,10 +53,6 @@ async fn entries_left_in_the_log_end_as_before_whatever_the_fuel_in_the_settings
         assert_eq!(node.machine("later").unwrap().input_fuel, input_fuel);
         node.shutdown().await;
     }
-}
-
-fn applied_of(machine: &MachineInfo) -> u64 {
-    machine.replica.as_ref().unwrap().applied.0
 }
 
 /// Creates a guest whose commands take 188 MiB of memory.

@@ -35,10 +35,7 @@ async fn looping(config: NodeConfig) -> (Node, GroupId, JoinHandle<Result<Applie
     create_kv(&node).await;
     create(&node, "attacker", &attacker()).await;
     node.apply("attacker", Bytes::from_static(b"write")).await.unwrap();
-    let command = tokio::spawn({
-        let node = node.clone();
-        async move { node.apply("attacker", Bytes::from_static(b"loop")).await }
-    });
+    let command = begin_loop(&node, "attacker");
     // By now the command is in the log and being applied, because a later put is done.
     must_put(&node, "k", "before").await;
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -115,9 +112,7 @@ async fn a_node_stops_and_starts_while_a_deleted_machine_loops() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_drops_rows_and_snapshots_of_groups_that_the_catalog_does_not_know() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(config(&directory)).await.unwrap();
-    create_kv(&node).await;
+    let (directory, node) = node_with_kv().await;
     let kv = node.machine("kv").unwrap().group;
     node.shutdown().await;
     drop(node);

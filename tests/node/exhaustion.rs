@@ -47,8 +47,7 @@ fn counted(count: u8) -> Outcome {
 /// fuel, because too many batches in it were not applied yet.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_loops_does_not_keep_those_behind_it_waiting() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(config(&directory)).await.unwrap();
+    let (directory, node) = new_node().await;
     create(&node, "m", &counts_and_leaks()).await;
     for round in 0..2_u8 {
         // The first command is in the log before the others arrive, which follow in separate batches.
@@ -67,8 +66,7 @@ async fn a_command_that_loops_does_not_keep_those_behind_it_waiting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_does_not_fail_for_memory_that_earlier_ones_have_used_up() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(config(&directory)).await.unwrap();
+    let (_directory, node) = new_node().await;
     create(&node, "m", &counts_and_leaks()).await;
     assert_eq!(apply(&node, "add").await, counted(1));
     for number in 0..300 {

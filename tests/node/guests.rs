@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use statehouse::error::Error;
 use statehouse::id::Digest;
-use statehouse::kv::Call;
-use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::machine::outcome::Outcome;
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::{Applied, Consistency, ModuleInfo, Push};
+use statehouse::node::types::{Applied, Consistency, ModuleInfo, Push, ReplicaInfo};
+use tempfile::TempDir;
+use tokio::task::JoinHandle;
 
+use crate::harness::in_process;
 pub use crate::harness::in_process::copy;
 use crate::harness::wait::Wait;
 
@@ -26,8 +27,28 @@ pub const WAIT: Wait = Wait::up_to(std::time::Duration::from_secs(10));
 
 /// Default settings, but with fuel for a tenth of a second per input and half a second per query, so that
 /// tests of loops are short.
-pub fn config(directory: &tempfile::TempDir) -> NodeConfig {
+pub fn config(directory: &TempDir) -> NodeConfig {
     NodeConfig { input_fuel: 100_000_000, query_fuel: 500_000_000, ..super::config(directory) }
+}
+
+/// Opens a node in a new directory.
+pub async fn new_node() -> (TempDir, Node) {
+    new_node_with(|_| {}).await
+}
+
+/// Opens a node in a new directory, with `settings` applied to [`config`].
+pub async fn new_node_with(settings: fn(&mut NodeConfig)) -> (TempDir, Node) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = config(&directory);
+    settings(&mut config);
+    (directory, Node::open(config).await.unwrap())
+}
+
+/// Opens a node with a machine `kv` in a new directory.
+pub async fn node_with_kv() -> (TempDir, Node) {
+    let (directory, node) = new_node().await;
+    create_kv(&node).await;
+    (directory, node)
 }
 
 /// Pushes a component.
@@ -49,8 +70,7 @@ pub async fn create_kv(node: &Node) {
 }
 
 pub async fn put(node: &Node, key: &str, value: &str) -> Result<Applied, Error> {
-    let put = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
-    node.apply("kv", put.to_envelope().into()).await
+    node.apply("kv", in_process::put(key, value)).await
 }
 
 /// Puts a value, and panics unless the machine accepts it.
@@ -60,15 +80,25 @@ pub async fn must_put(node: &Node, key: &str, value: &str) {
 }
 
 pub async fn get(node: &Node, key: &str) -> Option<Vec<u8>> {
-    let request = RangeRequest { key: key.into(), ..Default::default() }.to_envelope();
-    let answered = node.query("kv", request.into(), Consistency::Linearizable).await.unwrap();
-    RangeRequest::answer(&answered.outcome.unwrap()).unwrap().kvs.pop().map(|kv| kv.value)
+    in_process::get(node, "kv", key, Consistency::Linearizable).await.map(String::into_bytes)
 }
 
 /// The smallest stored example guest: it stores `NAME=TEXT`.
 pub const NOTES: &[u8] = include_bytes!("../../guests/notes/notes.component.wasm");
 
-/// The node's metrics as a scrape returns them. Needs a runtime with several threads.
-pub fn metrics(node: &Node) -> String {
-    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(node.metrics()))
+/// Sends the command that makes a machine of [`attacker`] loop, without waiting for it.
+pub fn begin_loop(node: &Node, machine: &str) -> JoinHandle<Result<Applied, Error>> {
+    let (node, machine) = (node.clone(), machine.to_owned());
+    tokio::spawn(async move { node.apply(&machine, "loop".into()).await })
+}
+
+pub fn replica(node: &Node, machine: &str) -> ReplicaInfo {
+    node.machine(machine).unwrap().replica.unwrap()
+}
+
+/// The value of a metric without labels.
+pub async fn metric(node: &Node, name: &str) -> usize {
+    let metrics = node.metrics().await;
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.expect("the node exports this metric").parse().expect("a number")
 }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use statehouse::error::Error;
 use statehouse::machine::outcome::{HostCode, Outcome};
 use statehouse::node::Node;
-use statehouse::node::config::NodeConfig;
 use statehouse::node::types::Consistency;
 
 use super::guests::*;
@@ -24,19 +23,17 @@ const ATTACKS: [(&str, HostCode); 7] = [
 ];
 
 async fn attack(node: &Node, attack_name: &'static str) -> Outcome {
-    node.apply("attacker", Bytes::from_static(attack_name.as_bytes())).await.unwrap().outcome
+    node.apply("attacker", attack_name.into()).await.unwrap().outcome
 }
 
 async fn ask(node: &Node, attack_name: &'static str) -> Result<(), Error> {
-    let asked =
-        node.query("attacker", Bytes::from_static(attack_name.as_bytes()), Consistency::Linearizable).await;
+    let asked = node.query("attacker", attack_name.into(), Consistency::Linearizable).await;
     asked.map(|answered| drop(answered.outcome.unwrap()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_modules_are_refused_at_upload_and_leave_nothing() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(config(&directory)).await.unwrap();
+    let (directory, node) = new_node().await;
     let loops = "(func $forever (loop (br 0))) (start $forever)";
     let with_memory = |memory: &str| {
         let text = guest_text_with_memory(memory, "", "(call $ok)", "(call $ok)");
@@ -69,9 +66,7 @@ async fn hostile_modules_are_refused_at_upload_and_leave_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn attacks_end_with_a_code_and_leave_the_machine_and_its_neighbour_whole() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(config(&directory)).await.unwrap();
-    create_kv(&node).await;
+    let (directory, node) = node_with_kv().await;
     create(&node, "attacker", &attacker()).await;
     for (attack_name, code) in ATTACKS {
         assert_eq!(attack(&node, attack_name).await, Outcome::Host(code), "{attack_name}");
@@ -83,12 +78,12 @@ async fn attacks_end_with_a_code_and_leave_the_machine_and_its_neighbour_whole()
     let error = ask(&node, "write").await.expect_err("a write in a query").to_string();
     assert!(error.contains("only apply may change the state"), "{error}");
     ask(&node, "x").await.expect("the machine still answers");
-    let hash = node.machine("attacker").unwrap().replica.unwrap().hash;
+    let hash = replica(&node, "attacker").hash;
     node.shutdown().await;
     drop(node);
 
     let node = Node::open(config(&directory)).await.unwrap();
-    assert_eq!(node.machine("attacker").unwrap().replica.unwrap().hash, hash, "the replay diverged");
+    assert_eq!(replica(&node, "attacker").hash, hash, "the replay diverged");
     assert!(matches!(attack(&node, "x").await, Outcome::Ok(_)));
     assert!(get(&node, "loop").await.is_some());
     node.shutdown().await;
@@ -109,25 +104,18 @@ async fn slowest_of(node: &Node, rounds: usize) -> Duration {
 /// Minimum time for which a looping guest occupies a thread. The other machines must not wait for it.
 const LOOP: Duration = Duration::from_secs(4);
 
-fn unlimited_fuel_config(directory: &tempfile::TempDir) -> NodeConfig {
-    let forever = 1_000_000_000_000;
-    let time = LOOP.as_millis() as u64;
-    NodeConfig { input_fuel: forever, query_fuel: forever, query_time_ms: time, ..config(directory) }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_looping_command_and_many_looping_queries_do_not_hold_up_the_neighbours() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(unlimited_fuel_config(&directory)).await.unwrap();
+    let (directory, node) = new_node_with(|config| {
+        (config.input_fuel, config.query_fuel) = (1_000_000_000_000, 1_000_000_000_000);
+        config.query_time_ms = LOOP.as_millis() as u64;
+    })
+    .await;
     create_kv(&node).await;
     create(&node, "attacker", &attacker()).await;
-    let counter = include_bytes!("../../guests/counter/counter.component.wasm");
-    create(&node, "counter", counter).await;
+    create(&node, "counter", super::COUNTER).await;
 
-    let command = tokio::spawn({
-        let node = node.clone();
-        async move { node.apply("attacker", Bytes::from_static(b"loop")).await }
-    });
+    let command = begin_loop(&node, "attacker");
     let queries: Vec<_> = (0..20)
         .map(|_| {
             let node = node.clone();

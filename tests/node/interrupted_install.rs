@@ -5,47 +5,38 @@ use std::path::Path;
 
 use bytes::Bytes;
 use statehouse::error::Error;
-use statehouse::id::{GroupId, Index, Term};
+use statehouse::id::{GroupId, Index, StateHash, Term};
 use statehouse::machine::view::Table;
 use statehouse::node::Node;
 use statehouse::storage::entry::Membership;
 use statehouse::storage::snapshot::{Header, Kind, Snapshots, write_rows};
 use statehouse::storage::state::{StateDb, StateSizes};
+use tempfile::TempDir;
 
 use super::guests::*;
 
 /// Creates the data of a stopped node with a machine `kv`, which has a key `k`, and a machine `notes`.
-/// Returns the group of `kv` and its hash.
-async fn prepared(directory: &tempfile::TempDir) -> (GroupId, String) {
-    let node = Node::open(config(directory)).await.unwrap();
-    create_kv(&node).await;
+/// Returns the directory, the group of `kv` and its hash.
+async fn prepared() -> (TempDir, GroupId, StateHash) {
+    let (directory, node) = node_with_kv().await;
     create(&node, "notes", NOTES).await;
     must_put(&node, "k", "whole").await;
     let kv = node.machine("kv").unwrap();
     node.shutdown().await;
-    (kv.group, kv.replica.unwrap().hash.to_string())
-}
-
-fn open_state(directory: &Path) -> StateDb {
-    StateDb::open(&directory.join("state"), StateSizes::default()).unwrap().0
+    (directory, kv.group, kv.replica.unwrap().hash)
 }
 
 /// Changes the state like a node that is killed while it installs a snapshot.
 fn interrupt(directory: &Path, group: GroupId, index: Index) {
-    let state = open_state(directory);
+    let (state, _) = StateDb::open(&directory.join("state"), StateSizes::default()).unwrap();
     let mut replacement = state.replace(group, index).unwrap();
     replacement.put(Table::Store, b"half", &vec![0; 5 << 20]).unwrap();
     replacement.interrupt().unwrap();
     state.flush().unwrap();
 }
 
-/// Saves a snapshot of a stopped node's machine and returns its index.
-fn save(directory: &Path, group: GroupId) -> Index {
-    save_as(directory, group, "")
-}
-
-/// Like [`save`], but with the snapshot of a node that runs `engine`.
-fn save_as(directory: &Path, group: GroupId, engine: &str) -> Index {
+/// Saves a snapshot of a stopped node's machine, as a node that runs `engine` does, and returns its index.
+fn save(directory: &Path, group: GroupId, engine: &str) -> Index {
     let (state, opened) = StateDb::open(&directory.join("state"), StateSizes::default()).unwrap();
     let applied_state = opened.heads[&group];
     let membership = Membership { voters: vec![1], ..Membership::default() };
@@ -59,14 +50,13 @@ fn save_as(directory: &Path, group: GroupId, engine: &str) -> Index {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_that_was_cut_short_is_done_again_from_its_snapshot() {
-    let directory = tempfile::tempdir().unwrap();
-    let (group, hash) = prepared(&directory).await;
-    let index = save(directory.path(), group);
+    let (directory, group, hash) = prepared().await;
+    let index = save(directory.path(), group, "");
     interrupt(directory.path(), group, index);
 
     for _ in 0..2 {
         let node = Node::open(config(&directory)).await.unwrap();
-        assert_eq!(node.machine("kv").unwrap().replica.unwrap().hash.to_string(), hash);
+        assert_eq!(replica(&node, "kv").hash, hash);
         assert_eq!(get(&node, "k").await.unwrap(), b"whole");
         node.shutdown().await;
     }
@@ -77,8 +67,7 @@ async fn a_replacement_that_was_cut_short_is_done_again_from_its_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_cut_short_without_its_snapshot_is_not_served_and_can_be_deleted() {
-    let directory = tempfile::tempdir().unwrap();
-    let (group, _) = prepared(&directory).await;
+    let (directory, group, _) = prepared().await;
     interrupt(directory.path(), group, Index(77));
 
     for _ in 0..2 {
@@ -88,7 +77,7 @@ async fn a_machine_cut_short_without_its_snapshot_is_not_served_and_can_be_delet
         let text = error.to_string();
         assert!(text.contains("\"kv\"") && text.contains("77") && text.contains("delete"), "{text}");
         assert!(node.query("kv", Bytes::new(), Default::default()).await.is_err());
-        let halted = node.machine("kv").unwrap().replica.unwrap().halted.expect("the replica is halted");
+        let halted = replica(&node, "kv").halted.expect("the replica is halted");
         assert!(halted.contains("77"), "{halted}");
         node.apply("notes", Bytes::from_static(b"a=b")).await.expect("the other machine is served");
         node.shutdown().await;
@@ -106,9 +95,8 @@ async fn a_machine_cut_short_without_its_snapshot_is_not_served_and_can_be_delet
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_does_not_make_a_machine_whole() {
-    let directory = tempfile::tempdir().unwrap();
-    let (group, _) = prepared(&directory).await;
-    let index = save(directory.path(), group);
+    let (directory, group, _) = prepared().await;
+    let index = save(directory.path(), group, "");
     interrupt(directory.path(), group, index);
     let path = directory.path().join(format!("snapshots/{group}-{index}.snap"));
     let mut bytes = std::fs::read(&path).unwrap();
@@ -124,9 +112,8 @@ async fn a_damaged_snapshot_does_not_make_a_machine_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_with_unknown_rules_is_not_installed_again() {
     const OTHER: &str = "47.0.0_0123456789abcdef";
-    let directory = tempfile::tempdir().unwrap();
-    let (group, _) = prepared(&directory).await;
-    let index = save_as(directory.path(), group, OTHER);
+    let (directory, group, _) = prepared().await;
+    let index = save(directory.path(), group, OTHER);
     interrupt(directory.path(), group, index);
     for _ in 0..2 {
         let node = Node::open(config(&directory)).await.unwrap();

@@ -5,27 +5,15 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use statehouse::error::Error;
-use statehouse::id::Index;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
 use statehouse::node::Node;
 
 use super::guests::*;
 
-async fn node_with_kv() -> (tempfile::TempDir, Node) {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(config(&directory)).await.unwrap();
-    create_kv(&node).await;
-    (directory, node)
-}
-
 async fn grant_many(node: &Node, count: usize, ttl_ms: u64) -> Vec<u64> {
     let granted = join_all((0..count).map(|_| node.grant_lease("kv", ttl_ms, 0))).await;
     granted.into_iter().map(Result::unwrap).collect()
-}
-
-fn applied(node: &Node) -> Index {
-    node.machine("kv").unwrap().replica.unwrap().applied
 }
 
 async fn live(node: &Node) -> usize {
@@ -44,23 +32,20 @@ async fn live(node: &Node) -> usize {
 async fn renewals_that_arrive_together_are_few_operations() {
     let (_directory, node) = node_with_kv().await;
     let leases = grant_many(&node, 1_000, 600_000).await;
-    let before = applied(&node);
-    let renewed = join_all(leases.iter().map(|&id| {
-        let node = node.clone();
-        async move { node.renew_leases("kv", &[id, u64::MAX]).await.unwrap() }
-    }))
-    .await;
+    let before = replica(&node, "kv").applied;
+    let renew = async |id: u64| node.renew_leases("kv", &[id, u64::MAX]).await.unwrap();
+    let renewed = join_all(leases.iter().copied().map(renew)).await;
     assert!(renewed.iter().all(|ttls_ms| ttls_ms == &[600_000, 0]));
-    let entries = applied(&node).0 - before.0;
+    let entries = replica(&node, "kv").applied.0 - before.0;
     assert!((1..=20).contains(&entries), "1,000 renewals took {entries} entries");
 
     // A single renewal waits only for the log.
     let alone = grant_many(&node, 5, 600_000).await;
-    let (begun, before) = (Instant::now(), applied(&node));
+    let (begun, before) = (Instant::now(), replica(&node, "kv").applied);
     for lease in &alone {
         assert_eq!(node.renew_leases("kv", &[*lease]).await.unwrap(), [600_000]);
     }
-    assert_eq!(applied(&node).0 - before.0, 5);
+    assert_eq!(replica(&node, "kv").applied.0 - before.0, 5);
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
     node.shutdown().await;
     let refused = node.renew_leases("kv", &leases[..1]).await;
@@ -71,7 +56,7 @@ async fn renewals_that_arrive_together_are_few_operations() {
 async fn a_recently_renewed_lease_gets_its_remaining_time_without_the_log() {
     let (_directory, node) = node_with_kv().await;
     let lease = grant_many(&node, 1, 600_000).await[0];
-    let before = applied(&node);
+    let before = replica(&node, "kv").applied;
     let (mut whole, mut cut) = (0, 0);
     for _ in 0..500 {
         match node.renew_leases("kv", &[lease]).await.unwrap()[..] {
@@ -80,7 +65,8 @@ async fn a_recently_renewed_lease_gets_its_remaining_time_without_the_log() {
             ref other => panic!("{other:?}"),
         }
     }
-    assert_eq!(applied(&node).0 - before.0, whole, "renewals that return the full time are logged");
+    let entries = replica(&node, "kv").applied.0 - before.0;
+    assert_eq!(entries, whole, "renewals that return the full time are logged");
     assert!(cut > whole, "{cut} renewals without the log, {whole} through it");
     node.revoke_lease("kv", lease).await.unwrap();
     assert_eq!(node.renew_leases("kv", &[lease]).await.unwrap(), [0], "the revoked lease was renewed");
@@ -104,13 +90,8 @@ async fn leases_that_end_together_do_so_soon_and_commands_get_in_between() {
     let (_directory, node) = node_with_kv().await;
     let leases = grant_many(&node, COUNT, 600_000).await;
     let ends = grant_many(&node, 1, 1).await[0];
-    WAIT.until_async("a lease of a millisecond ends", async || {
-        let lease = tokio::task::block_in_place(|| {
-            tokio::runtime::Handle::current().block_on(node.lease("kv", ends))
-        });
-        matches!(lease, Err(Error::NotFound(_)))
-    })
-    .await;
+    let has_ended = async || matches!(node.lease("kv", ends).await, Err(Error::NotFound(_)));
+    WAIT.until_async("a lease of a millisecond ends", has_ended).await;
     assert_eq!(live(&node).await, COUNT);
 
     // As many leases again, which end within a second of each other.
@@ -139,11 +120,7 @@ async fn leases_that_end_together_do_so_soon_and_commands_get_in_between() {
 async fn all_keys_of_a_lease_are_listed_however_many_there_are() {
     let (_directory, node) = node_with_kv().await;
     let lease = grant_many(&node, 1, 600_000).await[0];
-    let put = |number: usize| PutRequest {
-        key: format!("key/{number:04}").into(),
-        lease: lease as i64,
-        ..PutRequest::default()
-    };
+    let put = |number: usize| PutRequest::new(format!("key/{number:04}"), "").with_lease(lease);
     let puts = join_all((0..2_345).map(|number| node.apply("kv", put(number).to_envelope().into()))).await;
     assert!(puts.iter().all(Result::is_ok));
     let shown = node.lease("kv", lease).await.unwrap();

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use statehouse::error::Error;
 use statehouse::node::Node;
-use statehouse::node::config::NodeConfig;
 use statehouse::node::types::Applied;
 use tokio::task::JoinHandle;
 
@@ -20,27 +19,20 @@ async fn loop_in_commands(node: &Node) -> Vec<JoinHandle<Result<Applied, Error>>
     for number in 0..LOOPING {
         node.create_machine(&format!("loops-{number}"), module, Bytes::new()).await.unwrap();
     }
-    let begin = |number| {
-        let node = node.clone();
-        tokio::spawn(async move { node.apply(&format!("loops-{number}"), Bytes::from_static(b"loop")).await })
-    };
-    (0..LOOPING).map(begin).collect()
+    (0..LOOPING).map(|number| begin_loop(node, &format!("loops-{number}"))).collect()
 }
 
-fn apply_threads(node: &Node) -> usize {
-    let text = metrics(node);
-    let line = text.lines().find_map(|line| line.strip_prefix("statehouse_apply_threads "));
-    line.expect("the node exports this metric").parse().expect("a number")
+async fn apply_threads(node: &Node) -> usize {
+    metric(node, "statehouse_apply_threads").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn eight_machines_that_loop_in_commands_leave_a_thread_to_the_others() {
-    let directory = tempfile::tempdir().unwrap();
     // Fuel for a quarter of an hour.
-    let node = Node::open(NodeConfig { input_fuel: 1_000_000_000_000, ..config(&directory) }).await.unwrap();
+    let (_directory, node) = new_node_with(|config| config.input_fuel = 1_000_000_000_000).await;
     create_kv(&node).await;
     let commands = loop_in_commands(&node).await;
-    WAIT.until_async("eight threads loop", async || apply_threads(&node) >= LOOPING).await;
+    WAIT.until_async("eight threads loop", async || apply_threads(&node).await >= LOOPING).await;
 
     let begun = Instant::now();
     let work = async {
@@ -54,7 +46,7 @@ async fn eight_machines_that_loop_in_commands_leave_a_thread_to_the_others() {
     let worked = tokio::time::timeout(Duration::from_secs(20), work).await;
     worked.unwrap_or_else(|_| panic!("the others waited for looping machines: {:?}", begun.elapsed()));
     assert!(commands.iter().all(|command| !command.is_finished()), "a command ended too early for this test");
-    let threads = apply_threads(&node);
+    let threads = apply_threads(&node).await;
     assert!((LOOPING..=LOOPING + 4).contains(&threads), "{threads} threads");
 
     node.shutdown_within(Duration::from_millis(100)).await;
@@ -65,14 +57,13 @@ async fn eight_machines_that_loop_in_commands_leave_a_thread_to_the_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn threads_that_stood_in_for_slow_ones_end() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(config(&directory)).await.unwrap();
+    let (_directory, node) = new_node().await;
     let commands = loop_in_commands(&node).await;
-    WAIT.until_async("more threads than configured", async || apply_threads(&node) > 4).await;
+    WAIT.until_async("more threads than configured", async || apply_threads(&node).await > 4).await;
     for command in commands {
         command.await.unwrap().unwrap();
     }
-    WAIT.until_async("as many threads as configured", async || apply_threads(&node) == 4).await;
+    WAIT.until_async("as many threads as configured", async || apply_threads(&node).await == 4).await;
     create_kv(&node).await;
     must_put(&node, "k", "v").await;
     node.shutdown().await;

@@ -25,7 +25,7 @@ use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
 use statehouse::node::types::{Consistency, Push, World};
 
-use guests::{WAIT, get};
+use guests::{WAIT, create_kv, get, must_put};
 use harness::in_process::put;
 
 const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wasm");
@@ -39,11 +39,9 @@ fn config(directory: &tempfile::TempDir) -> NodeConfig {
 async fn puts_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::open(config(&directory)).await.unwrap();
-    let kv = node.builtin("kv").await.unwrap();
-    node.create_machine("kv", kv, Bytes::new()).await.unwrap();
+    create_kv(&node).await;
     for number in 0..100 {
-        let applied = node.apply("kv", put(&format!("k{number}"), "v")).await.unwrap();
-        assert!(matches!(applied.outcome, Outcome::Ok(_)));
+        must_put(&node, &format!("k{number}"), "v").await;
     }
     assert_eq!(get(&node, "k99").await.unwrap(), b"v");
     let hash = node.machine("kv").unwrap().replica.unwrap().hash;
@@ -64,8 +62,7 @@ async fn a_resident_machine_counts_on_from_its_snapshot_and_the_log() {
     let directory = tempfile::tempdir().unwrap();
     let config = |directory| NodeConfig { resident_snapshot_entries: 8, ..config(directory) };
     let node = Node::open(config(&directory)).await.unwrap();
-    let push = Push { digest: Digest::of(COUNTER), label: "counter".into(), bytes: COUNTER.into() };
-    let module = node.push_module(push).await.unwrap();
+    let module = guests::push(&node, COUNTER).await.unwrap();
     assert_eq!(module.world, World::Resident);
     node.create_machine("counter", module.digest, Bytes::new()).await.unwrap();
     for _ in 0..10 {
@@ -91,7 +88,6 @@ async fn a_resident_machine_counts_on_from_its_snapshot_and_the_log() {
     node.shutdown().await;
 }
 
-/// The error's text.
 fn error_text<T: std::fmt::Debug>(result: Result<T, statehouse::error::Error>) -> String {
     result.unwrap_err().to_string()
 }

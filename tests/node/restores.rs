@@ -10,12 +10,12 @@ use statehouse::backup::{
 use statehouse::node::Node;
 
 use super::guests::*;
+use crate::harness::wait::Wait;
 
 async fn node_with_guest() -> (Node, [tempfile::TempDir; 2]) {
-    let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let node = Node::open(config(&directories[0])).await.unwrap();
+    let (data, node) = new_node().await;
     create(&node, "guest", &super::wasi::guest()).await;
-    (node, directories)
+    (node, [data, tempfile::tempdir().unwrap()])
 }
 
 /// The guest stores random numbers, which derive from its group; a restored machine has another one.
@@ -31,12 +31,8 @@ async fn the_archived_log_gives_the_same_hash_in_another_group() {
     let machine = Some(("guest".into(), "copy".into()));
     let options =
         RestoreOptions { point: RestorePoint::Index(index.0), machine, keep_history: true, cluster: None };
-    let restoring = async {
-        while backup::restore(&node, &repository(), &options, &|_, _| ()).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), restoring).await.unwrap();
+    let restores = async || backup::restore(&node, &repository(), &options, &|_, _| ()).await.is_ok();
+    Wait::up_to(Duration::from_secs(60)).every_ms(100).until_async("the log is archived", restores).await;
     let hash = |name| node.replica(name).unwrap().unwrap().hash;
     assert_eq!(hash("copy"), hash("guest"));
     node.shutdown().await;

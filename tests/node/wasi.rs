@@ -71,8 +71,7 @@ async fn apply(node: &Node) -> (u64, u64, u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_of_a_stock_toolchain_runs_and_replays_to_the_same_state() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(config(&directory)).await.unwrap();
+    let (directory, node) = new_node().await;
     create(&node, "guest", &guest()).await;
     let (first, second) = (apply(&node).await, apply(&node).await);
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
@@ -85,15 +84,13 @@ async fn a_guest_of_a_stock_toolchain_runs_and_replays_to_the_same_state() {
     // Copies what a crash would leave: the whole log, but no state.
     let crashed = tempfile::tempdir().unwrap();
     copy(directory.path(), crashed.path());
-    let machine = node.machine("guest").unwrap();
+    let (group, before) = (node.machine("guest").unwrap().group, replica(&node, "guest"));
     node.shutdown().await;
     let state = StateDb::open(&crashed.path().join("state"), StateSizes::default()).unwrap().1;
-    assert!(!state.heads.contains_key(&machine.group), "the state was flushed: there is nothing to replay");
+    assert!(!state.heads.contains_key(&group), "the state was flushed: there is nothing to replay");
     let node = Node::open(config(&crashed)).await.unwrap();
-    let again = || node.machine("guest").unwrap().replica.unwrap();
-    WAIT.until_async("the replay", async || again().applied >= machine.replica.as_ref().unwrap().applied)
-        .await;
+    WAIT.until_async("the replay", async || replica(&node, "guest").applied >= before.applied).await;
     // The restarted node begins a term with an empty entry, which does not change the hash.
-    assert_eq!(again().hash, machine.replica.unwrap().hash, "the replay diverged");
+    assert_eq!(replica(&node, "guest").hash, before.hash, "the replay diverged");
     node.shutdown().await;
 }

@@ -10,7 +10,6 @@ use statehouse::kv::Call;
 use statehouse::kv::messages::{DeleteRangeRequest, KeyValue};
 use statehouse::machine::event::EventKind;
 use statehouse::node::Node;
-use statehouse::node::config::NodeConfig;
 use statehouse::node::types::{KeySpan, Selection, WatchEvents, WatchSpec, Watched};
 use statehouse::node::watches::Watch;
 
@@ -40,22 +39,10 @@ fn value(encoded: &Bytes) -> String {
     String::from_utf8(pair.value).unwrap()
 }
 
-async fn delete(node: &Node, key: &str) {
-    let request = DeleteRangeRequest { key: key.into(), ..Default::default() };
-    node.apply("kv", request.to_envelope().into()).await.unwrap();
-}
-
-async fn node_with_kv(directory: &tempfile::TempDir) -> Node {
-    let node = Node::open(config(directory)).await.unwrap();
-    create_kv(&node).await;
-    node
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn history_comes_before_live_events_and_nothing_is_missed_in_between() {
     const WRITES: u64 = 2_000;
-    let directory = tempfile::tempdir().unwrap();
-    let node = node_with_kv(&directory).await;
+    let (_directory, node) = node_with_kv().await;
     for number in 0..100 {
         must_put(&node, "k", &number.to_string()).await;
     }
@@ -90,8 +77,7 @@ async fn history_comes_before_live_events_and_nothing_is_missed_in_between() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_delivers_only_the_selected_events() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = node_with_kv(&directory).await;
+    let (_directory, node) = node_with_kv().await;
     let selection = |span, puts, deletes| Selection::new(span, puts, deletes).unwrap();
     let spec = |selection| WatchSpec { selection, ..WatchSpec::of(KeySpan::all()) };
     let prefix = KeySpan::prefix("user/").unwrap();
@@ -103,7 +89,8 @@ async fn a_watch_delivers_only_the_selected_events() {
     for (key, value) in [("user/1", "x"), ("other", "y"), ("b", "z"), ("c", "z"), ("user/1", "w")] {
         must_put(&node, key, value).await;
     }
-    delete(&node, "user/1").await;
+    let delete = DeleteRangeRequest { key: "user/1".into(), ..Default::default() };
+    node.apply("kv", delete.to_envelope().into()).await.unwrap();
 
     let delivered = [events(&mut puts).await, events(&mut puts).await];
     let values: Vec<_> =
@@ -127,8 +114,7 @@ async fn a_watch_delivers_only_the_selected_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_gets_periodic_progress_if_it_asks_for_it() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(NodeConfig { watch_progress_ms: 50, ..config(&directory) }).await.unwrap();
+    let (_directory, node) = new_node_with(|config| config.watch_progress_ms = 50).await;
     create_kv(&node).await;
     let spec = WatchSpec { progress: true, ..WatchSpec::of(KeySpan::key("silent").unwrap()) };
     let mut watch = node.watch("kv", spec).await.unwrap();
@@ -152,8 +138,7 @@ async fn ten_thousand_watches_that_nobody_reads_hold_nothing_and_slow_no_writer(
     const WATCHES: usize = 10_000;
     const WRITES: u64 = 600;
     const BEFORE: usize = 200;
-    let directory = tempfile::tempdir().unwrap();
-    let node = node_with_kv(&directory).await;
+    let (_directory, node) = node_with_kv().await;
     let large = "x".repeat(1_000);
     let mut alone = Vec::new();
     for _ in 0..BEFORE {
@@ -168,11 +153,7 @@ async fn ten_thousand_watches_that_nobody_reads_hold_nothing_and_slow_no_writer(
     }
     // Queueing an event costs much less than opening a watch. Both take longer without optimization.
     let allowance = (begun.elapsed() / 3).max(Duration::from_millis(10));
-    let queued = || async {
-        let metrics = node.metrics().await;
-        let line = metrics.lines().find_map(|line| line.strip_prefix("statehouse_watch_queue_bytes "));
-        line.expect("the node exports this metric").parse::<u64>().unwrap()
-    };
+    let queued = || metric(&node, "statehouse_watch_queue_bytes");
     let (mut most, mut watched) = (0, Vec::new());
     for number in 0..WRITES {
         watched.push(timed_put(&node, &large).await);
@@ -216,8 +197,7 @@ fn median(times: &mut [Duration]) -> Duration {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_that_cannot_be_are_refused_with_the_reason() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = Node::open(NodeConfig { watches_max: 2, ..config(&directory) }).await.unwrap();
+    let (_directory, node) = new_node_with(|config| config.watches_max = 2).await;
     create_kv(&node).await;
     create(&node, "notes", NOTES).await;
     must_put(&node, "k", "v").await;
@@ -244,8 +224,7 @@ async fn watches_that_cannot_be_are_refused_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_ends_when_its_machine_is_deleted_or_its_node_stops() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = node_with_kv(&directory).await;
+    let (_directory, node) = node_with_kv().await;
     let kv = node.builtin("kv").await.unwrap();
     node.create_machine("other", kv, Bytes::new()).await.unwrap();
     let mut deleted = node.watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();

@@ -165,31 +165,34 @@ fn sizes_of_files_are_caught_and_tests_do_not_count() {
     assert_eq!(rules_of("src/node/replica/long.rs", &tests), [""; 0]);
 }
 
+/// The lines at which a file with this text breaks a rule.
+fn lines_found(path: &str, text: &str) -> Vec<usize> {
+    rules::check(&Source::read(path, text)).iter().map(|finding| finding.line).collect()
+}
+
 #[test]
 fn parts_of_the_node_depend_on_each_other_in_one_direction() {
     let text = "//! A file.\nuse crate::node::router::find;\nuse super::super::leases::expiry;\n\
         use crate::node::Node;\nuse super::applier::Applier;\nuse crate::node::rpc::RpcMethod;\n\
         #[cfg(test)]\nmod tests {\n    use crate::node::router::find;\n}\n";
-    let found = |path: &str| -> Vec<usize> {
-        rules::check(&Source::read(path, text)).iter().map(|finding| finding.line).collect()
-    };
-    assert_eq!(found("src/node/replica/workers.rs"), [2, 3, 4]);
-    assert_eq!(found("src/node/replica/mod.rs"), [2, 4], "`super::super` is the crate there");
-    assert_eq!(found("src/node/rpc/mod.rs"), [2, 4]);
-    assert_eq!(found("src/node/watches/remote.rs"), [3, 4], "parts of one layer do not use each other");
-    assert_eq!(found("src/node/backups/import.rs"), [4]);
-    assert_eq!(found("src/node/facade/leases.rs"), [0; 0]);
-    assert_eq!(found("src/node/unlisted.rs"), [1]);
+    assert_eq!(lines_found("src/node/replica/workers.rs", text), [2, 3, 4]);
+    assert_eq!(lines_found("src/node/replica/mod.rs", text), [2, 4], "`super::super` is the crate there");
+    assert_eq!(lines_found("src/node/rpc/mod.rs", text), [2, 4]);
+    assert_eq!(
+        lines_found("src/node/watches/remote.rs", text),
+        [3, 4],
+        "parts of one layer do not use each other"
+    );
+    assert_eq!(lines_found("src/node/backups/import.rs", text), [4]);
+    assert_eq!(lines_found("src/node/facade/leases.rs", text), [0; 0]);
+    assert_eq!(lines_found("src/node/unlisted.rs", text), [1]);
 }
 
 #[test]
 fn only_the_facade_adds_methods_to_the_node() {
     let text = "//! A file.\nimpl Node {}\nimpl JoinTarget for Node {}\nimpl NodeParts {}\n";
-    let found = |path: &str| -> Vec<usize> {
-        rules::check(&Source::read(path, text)).iter().map(|finding| finding.line).collect()
-    };
-    assert_eq!(found("src/node/leases/mod.rs"), [2, 3]);
-    assert_eq!(found("src/node/facade/leases.rs"), [0; 0]);
+    assert_eq!(lines_found("src/node/leases/mod.rs", text), [2, 3]);
+    assert_eq!(lines_found("src/node/facade/leases.rs", text), [0; 0]);
 }
 
 #[test]
@@ -210,12 +213,9 @@ fn a_type_name_may_be_used_twice_but_not_three_times() {
 #[test]
 fn a_library_is_allowed_in_its_own_file() {
     let text = "//! A file.\nuse rocksdb::DB;\nuse ::raft::RawNode;\nuse crate::raft::Shard;\n";
-    let found = |path: &str| -> Vec<usize> {
-        rules::check(&Source::read(path, text)).iter().map(|finding| finding.line).collect()
-    };
-    assert_eq!(found("src/storage/db.rs"), [3, 4]);
-    assert_eq!(found("src/node/mod.rs"), [2, 3]);
-    assert_eq!(found("src/raft/group.rs"), [2]);
+    assert_eq!(lines_found("src/storage/db.rs", text), [3, 4]);
+    assert_eq!(lines_found("src/node/mod.rs", text), [2, 3]);
+    assert_eq!(lines_found("src/raft/group.rs", text), [2]);
 }
 
 #[test]

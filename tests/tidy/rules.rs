@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::source::Source;
+use super::source::{Path, Source};
 
 const LINE_CHARS_MAX: usize = 110;
 const FUNCTION_LINES_MAX: usize = 70;
@@ -415,17 +415,14 @@ struct Findings<'a> {
 }
 
 impl Findings<'_> {
-    fn add(&mut self, line: usize, rule: &'static str, message: String) {
-        self.found.push(Finding { path: self.source.path.clone(), line, rule, message });
+    fn add(&mut self, line: usize, rule: &'static str, message: impl Into<String>) {
+        self.found.push(Finding { path: self.source.path.clone(), line, rule, message: message.into() });
     }
 
     fn header(&mut self) {
         if !self.source.lines.first().is_some_and(|line| line.starts_with("//! ")) {
-            self.add(
-                1,
-                "header",
-                "begin with //!: the purpose of the file, what it promises, what it must never do".into(),
-            );
+            let message = "begin with //!: the purpose of the file, what it promises, what it must never do";
+            self.add(1, "header", message);
         }
     }
 
@@ -434,11 +431,8 @@ impl Findings<'_> {
         for (number, line) in source.lines.iter().enumerate() {
             let chars = line.chars().count();
             if chars > LINE_CHARS_MAX {
-                self.add(
-                    number + 1,
-                    "long line",
-                    format!("{chars} characters, at most {LINE_CHARS_MAX}: wrap it"),
-                );
+                let message = format!("{chars} characters, at most {LINE_CHARS_MAX}: wrap it");
+                self.add(number + 1, "long line", message);
             }
         }
         let (lines, max) = match source.path.as_str() {
@@ -480,11 +474,8 @@ impl Findings<'_> {
             let declares =
                 matches!(pair[0].text.as_str(), "struct" | "enum" | "trait" | "fn" | "mod" | "type");
             if let Some(word) = empty(&pair[1].text).filter(|_| declares) {
-                self.add(
-                    pair[1].line,
-                    "name",
-                    format!("{word:?} in {} is too vague: name the purpose", pair[1].text),
-                );
+                let message = format!("{word:?} in {} is too vague: name the purpose", pair[1].text);
+                self.add(pair[1].line, "name", message);
             }
         }
     }
@@ -505,14 +496,10 @@ impl Findings<'_> {
             let in_attribute = at > 1 && source.tokens[at - 1].text == "[";
             match token.text.as_str() {
                 "unsafe" if !in_attribute && !explained() => {
-                    self.add(token.line, "reason", "say in a comment above why this is sound".into());
+                    self.add(token.line, "reason", "say in a comment above why this is sound");
                 }
                 "allow" if in_attribute && !explained() && !self.attribute_has_reason(at) => {
-                    self.add(
-                        token.line,
-                        "reason",
-                        "say in a comment above why this lint is wrong here".into(),
-                    );
+                    self.add(token.line, "reason", "say in a comment above why this lint is wrong here");
                 }
                 "unwrap"
                     if is_method
@@ -520,12 +507,12 @@ impl Findings<'_> {
                         && !source.in_tests(token.line) =>
                 {
                     let reason = "use expect(\"why this cannot fail\"), or return an error";
-                    self.add(token.line, "reason", reason.into());
+                    self.add(token.line, "reason", reason);
                 }
                 "expect" if is_method && !source.in_tests(token.line) => {
                     let message = source.tokens.get(at + 2).and_then(|token| token.literal.as_ref());
                     if message.is_some_and(|text| text.len() < REASON_CHARS_MIN) && !explained() {
-                        self.add(token.line, "reason", "let the message say why this cannot fail".into());
+                        self.add(token.line, "reason", "let the message say why this cannot fail");
                     }
                 }
                 _ => {}
@@ -544,8 +531,7 @@ impl Findings<'_> {
         let Some(module) = top_module(&source.path) else { return };
         let Some(may) = arrows_of(&module) else { return };
         let inside = source.path.matches('/').count() - usize::from(source.path.ends_with("/mod.rs"));
-        for path in source.paths() {
-            let parts = path.as_strs();
+        for Path { line, parts } in source.paths() {
             let supers = parts.iter().take_while(|part| **part == "super").count();
             let target = match parts[0] {
                 "crate" | "statehouse" => &parts[1..],
@@ -558,12 +544,12 @@ impl Findings<'_> {
                 || may.contains(&"*")
                 || may.contains(name)
                 || with_file.is_some_and(|file| may.contains(&file.as_str()));
-            if !allowed && !source.in_tests(path.line) {
+            if !allowed && !source.in_tests(line) {
                 let message = format!(
                     "{module} must not use {}: it may use {may:?} (ARROWS in tests/tidy/rules.rs)",
                     target.join("::")
                 );
-                self.add(path.line, "arrow", message);
+                self.add(line, "arrow", message);
             }
         }
     }
@@ -582,8 +568,7 @@ impl Findings<'_> {
         };
         let own = directory_of_submodules(&source.path);
         let own: Vec<&str> = own.split('/').skip(1).collect();
-        for path in source.paths() {
-            let parts = path.as_strs();
+        for Path { line, parts } in source.paths() {
             let supers = parts.iter().take_while(|part| **part == "super").count();
             let target = match parts[0] {
                 "crate" => parts[1..].to_vec(),
@@ -596,10 +581,10 @@ impl Findings<'_> {
                 _ => continue,
             };
             let is_below = layer_of(other).is_none_or(|other| other > layer) || NODE_SHARED.contains(&other);
-            if other != part && !is_below && !source.in_tests(path.line) {
+            if other != part && !is_below && !source.in_tests(line) {
                 let message =
                     format!("node::{part} must not use node::{other} (NODE_LAYERS in tests/tidy/rules.rs)");
-                self.add(path.line, "arrow", message);
+                self.add(line, "arrow", message);
             }
         }
     }
@@ -621,15 +606,14 @@ impl Findings<'_> {
     fn libraries(&mut self) {
         let source = self.source;
         let Some(module) = top_module(&source.path) else { return };
-        for path in source.paths() {
-            let parts = path.as_strs();
-            let in_tests = source.in_tests(path.line);
+        for Path { line, parts } in source.paths() {
+            let in_tests = source.in_tests(line);
             if PURE.contains(&module.as_str())
                 && !in_tests
                 && IMPURE.iter().any(|impure| parts.starts_with(impure))
             {
                 let message = format!("{module} is pure: it must not use {}", parts.join("::"));
-                self.add(path.line, "library", message);
+                self.add(line, "library", message);
                 continue;
             }
             let may = |foreign: &&Foreign| {
@@ -645,7 +629,7 @@ impl Findings<'_> {
                     foreign.only_in,
                     foreign.instead
                 );
-                self.add(path.line, "library", message);
+                self.add(line, "library", message);
             }
         }
     }

@@ -34,18 +34,11 @@ pub struct Token {
 
 /// A path as written: `crate::id::Index` is `["crate", "id", "Index"]`. Use trees are expanded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Path {
+pub struct Path<'a> {
     /// From 1.
     pub line: usize,
     /// At least two parts.
-    pub parts: Vec<String>,
-}
-
-impl Path {
-    /// The parts as text, for comparing.
-    pub fn as_strs(&self) -> Vec<&str> {
-        self.parts.iter().map(String::as_str).collect()
-    }
+    pub parts: Vec<&'a str>,
 }
 
 impl Source {
@@ -181,7 +174,7 @@ impl Source {
     }
 
     /// All paths of two parts or more, with those of `use` trees expanded.
-    pub fn paths(&self) -> Vec<Path> {
+    pub fn paths(&self) -> Vec<Path<'_>> {
         let mut paths = Vec::new();
         let mut at = 0;
         while at < self.tokens.len() {
@@ -207,18 +200,18 @@ impl Source {
     }
 
     /// The names joined by `::` from `at` on, and the index after them.
-    fn chain(&self, at: usize) -> (usize, Vec<String>) {
-        let mut parts = vec![self.tokens[at].text.clone()];
+    fn chain(&self, at: usize) -> (usize, Vec<&str>) {
+        let mut parts = vec![self.tokens[at].text.as_str()];
         let mut at = at + 1;
         while self.starts_with(at, &["::"]) && self.tokens.get(at + 1).is_some_and(|t| is_name(&t.text)) {
-            parts.push(self.tokens[at + 1].text.clone());
+            parts.push(self.tokens[at + 1].text.as_str());
             at += 2;
         }
         (at, parts)
     }
 
     /// Adds the paths of one branch of a `use` tree, and returns the index after it.
-    fn use_tree(&self, at: usize, prefix: &[String], paths: &mut Vec<Path>) -> usize {
+    fn use_tree<'a>(&'a self, at: usize, prefix: &[&'a str], paths: &mut Vec<Path<'a>>) -> usize {
         let mut at = if self.starts_with(at, &["::"]) { at + 1 } else { at };
         let Some(first) = self.tokens.get(at) else { return at };
         let line = first.line;
