@@ -8,79 +8,34 @@
 mod kv;
 
 use std::hint::black_box;
-use std::sync::Arc;
 
-use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use statehouse::id::Index;
-use statehouse::machine::apply;
-use statehouse::machine::batch::{AppliedState, Batch, Operation};
-use statehouse::machine::guest::Guest;
-use statehouse::machine::view::MemoryView;
-use statehouse::wasm::GuestSettings;
+use kv::{Component, native, puts};
+use statehouse::machine::batch::Batch;
 use statehouse_kv::memory::Memory;
-use statehouse_kv::messages::PutRequest;
-use statehouse_kv::{Call, Input, Moment};
-
-fn puts(count: usize) -> Vec<Bytes> {
-    let put = |number: usize| {
-        let key = format!("{number:08}").into_bytes();
-        PutRequest { key, value: vec![b'v'; 256], ..Default::default() }.to_envelope().into()
-    };
-    (0..count).map(put).collect()
-}
-
-fn at(revision: u64) -> Moment {
-    Moment { revision, time_ms: 1 }
-}
-
-/// Creates an empty kv machine.
-fn created() -> (AppliedState, Arc<MemoryView>, Box<dyn Guest>) {
-    let mut guest = kv::module().guest([0; 32], GuestSettings::default());
-    let create = Batch {
-        time_ms: 1,
-        operations: vec![Operation::create(kv::digest(), Bytes::new())],
-        ..Batch::default()
-    };
-    let view = Arc::new(MemoryView::default());
-    let applied = apply::stored(&AppliedState::default(), Index(1), &create, view, guest.as_mut())
-        .expect("the input is applied");
-    let mut rows = MemoryView::default();
-    for write in applied.writes {
-        rows.put(write.table, write.key, write.value);
-    }
-    (applied.head, Arc::new(rows), guest)
-}
+use statehouse_kv::{Input, Moment};
 
 fn bench(criterion: &mut Criterion) {
-    let (applied_state, view, mut guest) = created();
+    let mut component = Component::created(1);
     let mut group = criterion.benchmark_group("put of 256 bytes");
     for count in [1, 10, 100, 1_000] {
         group.throughput(Throughput::Elements(count as u64));
-        let batch = Batch::of_commands(2, puts(count));
+        let batch = Batch::of_commands(2, puts(count, None));
         group.bench_with_input(BenchmarkId::new("guest", count), &batch, |bencher, batch| {
-            bencher.iter(|| {
-                apply::stored(&applied_state, Index(2), black_box(batch), view.clone(), guest.as_mut())
-                    .expect("the input is applied")
-            });
+            bencher.iter(|| component.apply(black_box(batch)));
         });
-        let commands = puts(count);
+        let commands = puts(count, None);
         group.bench_with_input(BenchmarkId::new("native", count), &commands, |bencher, commands| {
-            let fresh = || {
-                let mut memory = Memory::default();
-                statehouse_kv::apply(&mut memory, at(2), Input::Created(b""))
-                    .expect("the machine is created");
-                memory
-            };
             let run = |mut memory: Memory| {
                 for (number, command) in commands.iter().enumerate() {
                     let input = Input::Command(black_box(command));
-                    let applied = statehouse_kv::apply(&mut memory, at(number as u64 + 2), input);
+                    let moment = Moment { revision: number as u64 + 2, time_ms: 1 };
+                    let applied = statehouse_kv::apply(&mut memory, moment, input);
                     black_box(applied.expect("the input is applied"));
                 }
                 memory
             };
-            bencher.iter_batched(fresh, run, BatchSize::LargeInput);
+            bencher.iter_batched(|| native(1), run, BatchSize::LargeInput);
         });
     }
     group.finish();

@@ -14,18 +14,8 @@ mod process;
 use std::time::{Duration, Instant};
 
 use load::Kind;
-use process::{Cluster, Node};
+use process::Cluster;
 use statehouse::client::Client;
-
-impl load::Target for Cluster {
-    fn client(&self) -> Client {
-        self.nodes[0].client()
-    }
-
-    fn cpu_us(&self) -> u64 {
-        self.nodes.iter().map(Node::cpu_us).sum()
-    }
-}
 
 /// Kills the leader's node, and returns the time until the next put was acknowledged.
 async fn kill_the_leader(cluster: &mut Cluster) -> Duration {
@@ -43,8 +33,8 @@ async fn main() {
     let (time, words) = load::arguments();
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start(directory.path()).await;
-    load::warm_up(&cluster).await;
-    load::lines(&cluster, &[1, 100, 1_000], &[1, 100, 1_000], (time, words.as_deref())).await;
+    load::warm_up(&cluster.nodes).await;
+    load::lines(&cluster.nodes, &[1, 100, 1_000], &[1, 100, 1_000], (time, words.as_deref())).await;
     if words.is_none() {
         let took = kill_the_leader(&mut cluster).await;
         println!("put after the leader was killed, at the others {:>9.2} s", took.as_secs_f64());

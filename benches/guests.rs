@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use process::{Node, program};
+use process::{Node, apply, median, program};
 use statehouse::client::Client;
 use statehouse::id::Digest;
 use statehouse::kv::Call;
@@ -181,11 +181,6 @@ fn compare_transfers() {
     );
 }
 
-fn median(mut numbers: Vec<f64>) -> f64 {
-    numbers.sort_by(f64::total_cmp);
-    numbers[numbers.len() / 2]
-}
-
 /// Puts to another machine until `stop` is set. Returns the longest latency of a put.
 async fn use_another(client: Client, stop: Arc<AtomicBool>) -> Duration {
     let mut longest = Duration::ZERO;
@@ -198,11 +193,6 @@ async fn use_another(client: Client, stop: Arc<AtomicBool>) -> Duration {
         }
     }
     longest
-}
-
-async fn apply(client: &Client, machine: &str, command: Bytes) {
-    let outcome = client.apply(machine, command).await.expect("applied").outcome;
-    assert!(matches!(outcome, Outcome::Ok(_)), "{outcome:?}");
 }
 
 /// Keeps a hundred inputs in flight on one stream. Returns the inputs a second, and the node's processor time

@@ -16,9 +16,8 @@ use axum::http::{Request, StatusCode, header};
 use bytes::Bytes;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use process::Node;
+use process::{Node, apply};
 use statehouse::client::Client;
-use statehouse::machine::outcome::Outcome;
 use tokio::net::TcpStream;
 
 const CLIENTS: usize = 100;
@@ -34,10 +33,7 @@ enum Sender {
 impl Sender {
     async fn send(&mut self) {
         match self {
-            Sender::Grpc { client, command } => {
-                let outcome = client.apply("bank", command.clone()).await.expect("applied").outcome;
-                assert!(matches!(outcome, Outcome::Ok(_)), "{outcome:?}");
-            }
+            Sender::Grpc { client, command } => apply(client, "bank", command.clone()).await,
             Sender::Http { connection, arguments, authorization } => {
                 let mut request = Request::post("/v1/machines/bank/transfer")
                     .header(header::HOST, "localhost")
@@ -107,14 +103,11 @@ async fn run(node: &Node, senders: Vec<Sender>, time: Duration) -> Run {
 }
 
 async fn create_bank(node: &Node) {
-    let mut create = process::program();
-    create.args(["--endpoints", node.address(), "machine", "create", "bank", "--module", BANK]);
-    let created = create.envs(node.token.iter().map(|token| ("STATEHOUSE_TOKEN", token))).output();
-    assert!(created.as_ref().is_ok_and(|created| created.status.success()), "{created:?}");
+    node.run(&["machine", "create", "bank", "--module", BANK]);
     let client = node.client();
     for number in 0..CLIENTS {
         let deposit = format!(r#"{{"deposit":{{"account":"account-{number}","amount":"1000000000"}}}}"#);
-        Sender::Grpc { client: client.clone(), command: deposit.into() }.send().await;
+        apply(&client, "bank", deposit).await;
     }
 }
 
@@ -132,14 +125,7 @@ async fn main() {
     assert!(std::env::var_os("STATEHOUSE_TLS").is_none(), "this bench has no TLS: unset STATEHOUSE_TLS");
     let words = std::env::args().skip(1).filter(|word| word != "--bench");
     let mut numbers = words.map(|word| word.parse::<u64>().ok().filter(|number| *number > 0));
-    let mut number = |default| {
-        numbers.next().map_or(default, |given| {
-            given.expect(
-                "usage: [SECONDS] \
-        [PAIRS]",
-            )
-        })
-    };
+    let mut number = |default| numbers.next().unwrap_or(Some(default)).expect("usage: [SECONDS] [PAIRS]");
     let (time, count) = (Duration::from_secs(number(5)), number(7));
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Node::start(directory.path());

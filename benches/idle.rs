@@ -27,13 +27,9 @@ impl Cluster {
     /// Creates groups that have elected a leader and committed its first entry. The nodes lead in turn.
     fn new(groups: u64, sleep_after_ticks: usize) -> Cluster {
         let config = |node| MultiRaftConfig { sleep_after_ticks, ..MultiRaftConfig::new(NodeId(node), node) };
-        let shards = (1..=NODES).map(|node| MultiRaft::new(config(node))).collect();
-        let mut cluster = Cluster {
-            multi_rafts: shards,
-            groups,
-            now: Now { monotonic_ms: 0, wall_ms: 1 },
-            packets: VecDeque::new(),
-        };
+        let multi_rafts = (1..=NODES).map(|node| MultiRaft::new(config(node))).collect();
+        let now = Now { monotonic_ms: 0, wall_ms: 1 };
+        let mut cluster = Cluster { multi_rafts, groups, now, packets: VecDeque::new() };
         let voters = (1..=NODES).map(replica).map(|replica| replica.0).collect();
         let membership = Membership { voters, ..Membership::default() };
         for group in (0..groups).map(GroupId) {

@@ -14,7 +14,8 @@ mod process;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
-use process::{Cluster, Node};
+use futures_util::future::try_join_all;
+use process::{Cluster, cpu_us, numbers};
 use statehouse::client::Client;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
@@ -31,10 +32,6 @@ const GRANTS_UNDER_WAY: usize = 500;
 const UNTIL_END: Duration = Duration::from_secs(120);
 /// The number of grants between two renewals of the earlier leases.
 const GRANTS_BETWEEN: usize = 5_000;
-
-fn cpu_us(cluster: &Cluster) -> u64 {
-    cluster.nodes.iter().map(Node::cpu_us).sum()
-}
 
 /// Grants leases, and renews the earlier ones until all are granted.
 async fn grant(client: &Client, count: usize, ttl: Duration) -> Vec<u64> {
@@ -76,7 +73,7 @@ async fn keep(client: Client, leases: Vec<u64>, in_message: usize, end: Instant)
 }
 
 async fn keep_all(cluster: &Cluster, leases: &[u64], in_message: usize, time: Duration) {
-    let (begun, before) = (Instant::now(), cpu_us(cluster));
+    let (begun, before) = (Instant::now(), cpu_us(&cluster.nodes));
     let end = begun + time;
     let renewers: Vec<_> = leases
         .chunks(leases.len().div_ceil(STREAMS))
@@ -86,11 +83,8 @@ async fn keep_all(cluster: &Cluster, leases: &[u64], in_message: usize, time: Du
             tokio::spawn(keep(client, part.to_vec(), in_message, end))
         })
         .collect();
-    let mut late = 0;
-    for renewer in renewers {
-        late += renewer.await.expect("a renewer does not panic");
-    }
-    let cores = (cpu_us(cluster) - before) as f64 / begun.elapsed().as_micros() as f64;
+    let late: usize = try_join_all(renewers).await.expect("a renewer does not panic").iter().sum();
+    let cores = (cpu_us(&cluster.nodes) - before) as f64 / begun.elapsed().as_micros() as f64;
     let live = cluster.nodes[0].client().leases("kv").await.expect("a list").len();
     println!(
         "{} leases of {TTL:?} kept alive for {:.0} s, {in_message:>3} in a message: {:>5.1} % of a core on \
@@ -107,8 +101,7 @@ async fn end_all(cluster: &Cluster) {
     let due = Instant::now() + UNTIL_END;
     let grants = futures_util::stream::iter(0..ENDING).map(async |number| {
         let lease = client.grant_lease("kv", due - Instant::now(), None).await.expect("granted");
-        let key = format!("of/{number}").into_bytes();
-        let put = PutRequest { key, lease: lease as i64, ..Default::default() };
+        let put = PutRequest::new(format!("of/{number}"), "").with_lease(lease);
         client.apply("kv", put.to_envelope()).await.expect("applied");
     });
     grants.buffer_unordered(GRANTS_UNDER_WAY).collect::<()>().await;
@@ -140,7 +133,7 @@ async fn end_all(cluster: &Cluster) {
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
-    let seconds = std::env::args().skip(1).find_map(|argument| argument.parse().ok()).unwrap_or(60);
+    let [seconds] = numbers([60]);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::start(directory.path()).await;
     for in_message in [100, 1] {

@@ -17,22 +17,16 @@
 mod kv;
 
 use std::hint::black_box;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use criterion::measurement::WallTime;
 use criterion::{
     BatchSize, BenchmarkGroup, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main,
 };
-use statehouse::id::Index;
-use statehouse::machine::apply;
-use statehouse::machine::batch::{AppliedState, Batch, Operation};
-use statehouse::machine::call::CallState;
-use statehouse::machine::guest::{Ending, Guest, QueryView};
-use statehouse::machine::view::MemoryView;
-use statehouse::wasm::{Budget, GuestSettings, QueryPool};
+use kv::{Component, key, native, puts};
+use statehouse::machine::batch::Batch;
 use statehouse_kv::memory::Memory;
-use statehouse_kv::messages::{PutRequest, RangeRequest};
+use statehouse_kv::messages::RangeRequest;
 use statehouse_kv::{Call, Input, Moment};
 
 const KEYS: usize = 1_000;
@@ -42,18 +36,6 @@ const READ_MS: u64 = 2_000;
 /// The times to live of the keys, in milliseconds.
 const CASES: [(&str, Option<u64>); 3] =
     [("no time to live", None), ("living", Some(3_600_000)), ("expired", Some(500))];
-
-fn key(number: usize) -> Vec<u8> {
-    format!("{number:08}").into_bytes()
-}
-
-fn puts(ttl_ms: Option<u64>) -> Vec<Bytes> {
-    let put = |number: usize| {
-        let value = vec![b'v'; 256];
-        PutRequest { key: key(number), value, ttl_ms, ..Default::default() }.to_envelope().into()
-    };
-    (0..KEYS).map(put).collect()
-}
 
 fn get() -> Vec<u8> {
     RangeRequest { key: key(KEYS / 2), ..Default::default() }.to_envelope()
@@ -66,67 +48,12 @@ fn count(revision: i64) -> Vec<u8> {
     RangeRequest { count_only: true, revision, ..all }.to_envelope()
 }
 
-/// Creates the machine as native code.
-fn native() -> Memory {
-    let mut memory = Memory::default();
-    let moment = Moment { revision: 2, time_ms: WRITTEN_MS };
-    statehouse_kv::apply(&mut memory, moment, Input::Created(b"")).expect("the machine is created");
-    memory
-}
-
 fn put_natively(memory: &mut Memory, commands: &[Bytes]) {
     for (number, command) in commands.iter().enumerate() {
         let moment = Moment { revision: number as u64 + 2, time_ms: WRITTEN_MS };
         let input = Input::Command(black_box(command));
         black_box(statehouse_kv::apply(memory, moment, input).expect("the input is applied"));
         memory.next_input();
-    }
-}
-
-/// The machine as a component, with its state in memory.
-struct Component {
-    applied_state: AppliedState,
-    view: Arc<MemoryView>,
-    guest: Box<dyn Guest>,
-    pool: QueryPool,
-}
-
-impl Component {
-    fn created() -> Component {
-        let module = kv::module();
-        let (guest, pool) = (module.guest([0; 32], GuestSettings::default()), module.queries([0; 32]));
-        let mut made =
-            Component { applied_state: AppliedState::default(), view: Arc::default(), guest, pool };
-        let operations = vec![Operation::create(kv::digest(), Bytes::new())];
-        made.keep(&Batch { time_ms: WRITTEN_MS, operations, begins_term: true, ..Batch::default() });
-        made
-    }
-
-    fn apply(&mut self, batch: &Batch) -> apply::Applied {
-        let index = Index(self.applied_state.index.0 + 1);
-        apply::stored(&self.applied_state, index, batch, self.view.clone(), self.guest.as_mut())
-            .expect("the input is applied")
-    }
-
-    fn keep(&mut self, batch: &Batch) {
-        let applied = self.apply(batch);
-        let mut rows = (*self.view).clone();
-        for write in applied.writes {
-            rows.put(write.table, write.key, write.value);
-        }
-        self.applied_state = applied.head;
-        self.view = Arc::new(rows);
-    }
-
-    fn query(&self, request: &[u8]) -> Bytes {
-        let revision = self.applied_state.revision.0;
-        let view = QueryView { index: self.applied_state.index.0, time: READ_MS, revision };
-        let call_state = CallState::for_query(self.view.clone(), view, &self.applied_state);
-        let budget = Budget::new(1_000_000_000, std::time::Duration::from_secs(5));
-        match self.pool.query(call_state, view, request, budget).1 {
-            Ending::Answer(answer) => answer,
-            other => panic!("{other:?}"),
-        }
     }
 }
 
@@ -141,17 +68,17 @@ fn reads(criterion: &mut Criterion) {
         let mut group = criterion.benchmark_group(name);
         group.throughput(Throughput::Elements(elements));
         for (case, ttl_ms) in CASES {
-            let mut memory = native();
-            put_natively(&mut memory, &puts(ttl_ms));
+            let mut memory = native(WRITTEN_MS);
+            put_natively(&mut memory, &puts(KEYS, ttl_ms));
             group.bench_function(BenchmarkId::new("native", case), |bencher| {
                 bencher.iter(|| statehouse_kv::query(&memory, now, black_box(&request)).expect("an answer"));
             });
         }
         for (case, ttl_ms) in CASES {
-            let mut component = Component::created();
-            component.keep(&Batch::of_commands(WRITTEN_MS, puts(ttl_ms)));
+            let mut component = Component::created(WRITTEN_MS);
+            component.keep(&Batch::of_commands(WRITTEN_MS, puts(KEYS, ttl_ms)));
             group.bench_function(BenchmarkId::new("component", case), |bencher| {
-                bencher.iter(|| component.query(black_box(&request)));
+                bencher.iter(|| component.query(black_box(&request), READ_MS));
             });
         }
     }
@@ -161,12 +88,12 @@ fn writes(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("put");
     group.throughput(Throughput::Elements(KEYS as u64));
     for (case, ttl_ms) in [CASES[0], CASES[1]] {
-        put_native(&mut group, &format!("{case}, new keys"), native(), ttl_ms);
-        let mut full = native();
-        put_natively(&mut full, &puts(None));
+        put_native(&mut group, &format!("{case}, new keys"), native(WRITTEN_MS), ttl_ms);
+        let mut full = native(WRITTEN_MS);
+        put_natively(&mut full, &puts(KEYS, None));
         put_native(&mut group, &format!("{case}, over keys without"), full, ttl_ms);
-        let mut component = Component::created();
-        let batch = Batch::of_commands(WRITTEN_MS, puts(ttl_ms));
+        let mut component = Component::created(WRITTEN_MS);
+        let batch = Batch::of_commands(WRITTEN_MS, puts(KEYS, ttl_ms));
         group.bench_function(BenchmarkId::new("component", format!("{case}, new keys")), |bencher| {
             bencher.iter(|| component.apply(black_box(&batch)));
         });
@@ -174,7 +101,7 @@ fn writes(criterion: &mut Criterion) {
 }
 
 fn put_native(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, start: Memory, ttl_ms: Option<u64>) {
-    let commands = puts(ttl_ms);
+    let commands = puts(KEYS, ttl_ms);
     group.bench_function(BenchmarkId::new("native", name), |bencher| {
         let run = |mut memory: Memory| {
             put_natively(&mut memory, &commands);

@@ -16,21 +16,15 @@ mod process;
 
 use std::time::{Duration, Instant};
 
-use process::{Cluster, Node, report};
+use process::{Cluster, apply, cpu_us, numbers, report};
 use statehouse::client::Client;
-use statehouse::machine::outcome::Outcome;
 use statehouse::node::types::Consistency;
 
 const CLIENTS: usize = 100;
 const COURIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/courier/courier.component.wasm");
 
-fn run(cluster: &Cluster, arguments: &[&str]) {
-    let done = process::program().args(["--endpoints", cluster.nodes[0].address()]).args(arguments).output();
-    assert!(done.as_ref().is_ok_and(|done| done.status.success()), "{done:?}");
-}
-
 async fn create(cluster: &Cluster, name: &str, leader: &str) {
-    run(cluster, &["machine", "create", name, "--module", COURIER, "--init", name]);
+    cluster.nodes[0].run(&["machine", "create", name, "--module", COURIER, "--init", name]);
     let (client, begun) = (cluster.nodes[0].client(), Instant::now());
     while let Err(why) = client.transfer_leader(Some(name), leader).await {
         assert!(begun.elapsed() < Duration::from_secs(60), "{why}");
@@ -38,18 +32,9 @@ async fn create(cluster: &Cluster, name: &str, leader: &str) {
     }
 }
 
-async fn apply(client: &Client, machine: &str, command: &str) {
-    let outcome = client.apply(machine, command.to_owned()).await.expect("applied").outcome;
-    assert!(matches!(outcome, Outcome::Ok(_)), "{outcome:?}");
-}
-
 async fn query(client: &Client, machine: &str, query: &'static str) -> String {
     let answer = client.query(machine, query, Consistency::Linearizable).await.expect("answered").outcome;
     String::from_utf8(answer.expect("not refused").into()).expect("text")
-}
-
-fn cpu_us(cluster: &Cluster) -> u64 {
-    cluster.nodes.iter().map(Node::cpu_us).sum()
 }
 
 /// The 99th percentile of the timers' lateness, in milliseconds.
@@ -59,7 +44,7 @@ async fn lateness_ms(cluster: &Cluster, machine: &str, time: Duration) -> f64 {
     apply(&client, machine, "note now").await;
     let now_ms: u64 = query(&client, machine, "log").await["now at=".len()..].parse().expect("a time");
     for first in (0..count).step_by(1_000) {
-        apply(&client, machine, &format!("spread 1000 1 {}", now_ms + 2_000 + first as u64)).await;
+        apply(&client, machine, format!("spread 1000 1 {}", now_ms + 2_000 + first as u64)).await;
     }
     tokio::time::sleep(time + Duration::from_secs(3)).await;
     let log = query(&client, machine, "log").await;
@@ -73,7 +58,7 @@ async fn lateness_ms(cluster: &Cluster, machine: &str, time: Duration) -> f64 {
 async fn cost(cluster: &Cluster, command: &'static str, time: Duration) -> (f64, f64) {
     let client = cluster.nodes[0].client();
     let received = async || query(&client, "receiver", "count").await.parse::<u64>().expect("a number");
-    let (received_before, cpu_before_us, begun) = (received().await, cpu_us(cluster), Instant::now());
+    let (received_before, cpu_before_us, begun) = (received().await, cpu_us(&cluster.nodes), Instant::now());
     let repeat = async |_| {
         let mut count = 0;
         while begun.elapsed() < time {
@@ -86,7 +71,8 @@ async fn cost(cluster: &Cluster, command: &'static str, time: Duration) -> (f64,
     while command.starts_with("send") && received().await < received_before + count {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    ((cpu_us(cluster) - cpu_before_us) as f64 / count as f64, count as f64 / begun.elapsed().as_secs_f64())
+    let used_us = cpu_us(&cluster.nodes) - cpu_before_us;
+    (used_us as f64 / count as f64, count as f64 / begun.elapsed().as_secs_f64())
 }
 
 /// The 99th percentile of a lone client's commands, in milliseconds.
@@ -108,12 +94,12 @@ async fn compare_beside_loop(cluster: &Cluster, time: Duration, rounds: u64) {
     create(cluster, "pong", "bench-2").await;
     apply(&client, "ping", "echo pong").await;
     for _ in 0..rounds {
-        run(cluster, &["outbox", "pause", "ping"]);
+        cluster.nodes[0].run(&["outbox", "pause", "ping"]);
         let alone = latency_ms(&client, time).await;
-        run(cluster, &["outbox", "resume", "ping"]);
+        cluster.nodes[0].run(&["outbox", "resume", "ping"]);
         pairs.push((alone, latency_ms(&client, time).await));
     }
-    run(cluster, &["outbox", "pause", "ping"]);
+    cluster.nodes[0].run(&["outbox", "pause", "ping"]);
     assert!(query(&client, "pong", "count").await.parse::<u64>().is_ok_and(|count| count > 100));
     report("a lone client, 99th percentile, ms", pairs.iter().map(|pair| pair.0).collect());
     report("the same beside endless messages", pairs.iter().map(|pair| pair.1).collect());
@@ -123,15 +109,15 @@ async fn compare_beside_loop(cluster: &Cluster, time: Duration, rounds: u64) {
 async fn idle_percent(cluster: &Cluster) -> f64 {
     // Compactions end, and groups fall asleep.
     tokio::time::sleep(Duration::from_secs(20)).await;
-    let before_us = cpu_us(cluster);
+    let before_us = cpu_us(&cluster.nodes);
     tokio::time::sleep(Duration::from_secs(10)).await;
-    (cpu_us(cluster) - before_us) as f64 / 100_000.0
+    (cpu_us(&cluster.nodes) - before_us) as f64 / 100_000.0
 }
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
-    let mut numbers = std::env::args().filter_map(|argument| argument.parse::<u64>().ok());
-    let (time, rounds) = (Duration::from_secs(numbers.next().unwrap_or(5)), numbers.next().unwrap_or(5));
+    let [seconds, rounds] = numbers([5, 5]);
+    let time = Duration::from_secs(seconds);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::start(directory.path()).await;
     create(&cluster, "sender", "bench-1").await;

@@ -16,17 +16,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use process::{Cluster, Node};
+use process::{Cluster, apply, fill, numbers, random_bytes};
 use statehouse::client::Client;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
-use statehouse::machine::outcome::Outcome;
 
 /// The size of the machine's initial values.
 const VALUE_BYTES: usize = 1 << 10;
 /// The size of the values in measured puts.
 const PUT_BYTES: usize = 256;
-const UNDER_WAY: usize = 200;
+const UNDER_WAY: u64 = 200;
 /// How many times a follower is reseeded.
 const ROUNDS: u32 = 3;
 /// How long puts are measured before each reseeding, in seconds, unless told otherwise. At least as long as
@@ -37,25 +36,8 @@ const SETTLING: Duration = Duration::from_secs(20);
 const CONNECTIONS: usize = 8;
 
 fn put(number: u64, value_bytes: usize) -> Bytes {
-    let key = format!("key{number:08}").into_bytes();
-    // Random bytes, which do not compress.
-    let mut value = vec![0; value_bytes];
-    blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut value);
-    PutRequest { key, value, ..Default::default() }.to_envelope().into()
-}
-
-/// Puts all values once, over one stream.
-async fn fill(client: &Client, values: u64) {
-    let (sender, mut answers) = client.apply_stream().await.expect("a stream");
-    let mut sent = 0;
-    for done in 0..values {
-        while sent < values && sent - done < UNDER_WAY as u64 {
-            sender.send(sent, "kv", put(sent, VALUE_BYTES)).await.expect("sent");
-            sent += 1;
-        }
-        let (_, result) = answers.next().await.expect("the stream continues").expect("an answer");
-        assert!(matches!(result.expect("the put succeeds").outcome, Outcome::Ok(_)));
-    }
+    let value = random_bytes(&number.to_le_bytes(), value_bytes);
+    PutRequest::new(format!("key{number:08}"), value).to_envelope().into()
 }
 
 /// Puts at a steady rate until `during` completes. Prints the latencies, and returns the result of `during`.
@@ -89,16 +71,11 @@ async fn load(cluster: &Cluster, values: u64, rate: u64, stop: &AtomicBool) -> V
         let client = clients[number as usize % clients.len()].clone();
         tasks.push(tokio::spawn(async move {
             let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % values;
-            let outcome = client.apply("kv", put(spread, PUT_BYTES)).await.expect("applied").outcome;
-            assert!(matches!(outcome, Outcome::Ok(_)), "{outcome:?}");
+            apply(&client, "kv", put(spread, PUT_BYTES)).await;
             due.elapsed().as_micros() as u32
         }));
     }
-    let mut took_us = Vec::new();
-    for task in tasks {
-        took_us.push(task.await.expect("a put does not panic"));
-    }
-    took_us
+    futures_util::future::try_join_all(tasks).await.expect("a put does not panic")
 }
 
 fn report(label: &str, time: Duration, mut took_us: Vec<u32>) {
@@ -116,7 +93,7 @@ fn report(label: &str, time: Duration, mut took_us: Vec<u32>) {
 }
 
 fn memory(cluster: &Cluster) -> Vec<u64> {
-    cluster.nodes.iter().map(|node| Node::memory_bytes(node) >> 20).collect()
+    cluster.nodes.iter().map(|node| node.memory_bytes() >> 20).collect()
 }
 
 /// Reseeds the third node's replica. Returns the peak memory of each node during that time, in MiB.
@@ -134,13 +111,12 @@ async fn reseed(cluster: &Cluster) -> Vec<u64> {
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
-    let mut numbers = std::env::args().filter_map(|argument| argument.parse::<u64>().ok());
-    let (values, rate) = (numbers.next().unwrap_or(1_000_000), numbers.next().unwrap_or(1_000));
-    let usual = Duration::from_secs(numbers.next().unwrap_or(USUAL_S));
+    let [values, rate, usual_s] = numbers([1_000_000, 1_000, USUAL_S]);
+    let usual = Duration::from_secs(usual_s);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::start(directory.path()).await;
     let begun = Instant::now();
-    fill(&cluster.nodes[0].client(), values).await;
+    fill(&cluster.nodes[0].client(), 0..values, UNDER_WAY, |number| put(number, VALUE_BYTES)).await;
     println!("{values} values of {VALUE_BYTES} bytes in {:.0} s", begun.elapsed().as_secs_f64());
     for round in 1..=ROUNDS {
         println!("round {round}");

@@ -12,23 +12,12 @@ mod load;
 mod process;
 
 use process::Node;
-use statehouse::client::Client;
-
-impl load::Target for Node {
-    fn client(&self) -> Client {
-        Node::client(self)
-    }
-
-    fn cpu_us(&self) -> u64 {
-        Node::cpu_us(self)
-    }
-}
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
     let (time, words) = load::arguments();
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::start(directory.path());
-    load::warm_up(&node).await;
-    load::lines(&node, &[1, 100], &[1, 100, 1_000], (time, words.as_deref())).await;
+    let nodes = [Node::start(directory.path())];
+    load::warm_up(&nodes).await;
+    load::lines(&nodes, &[1, 100], &[1, 100, 1_000], (time, words.as_deref())).await;
 }

@@ -11,7 +11,7 @@ mod process;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use process::Node;
+use process::{Node, median, numbers, random_bytes};
 use statehouse::client::Client;
 use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
@@ -35,27 +35,13 @@ fn key(number: u64) -> Vec<u8> {
 }
 
 fn put(number: u64, value_bytes: usize) -> Bytes {
-    // Random bytes, which do not compress.
-    let mut value = vec![0; value_bytes];
-    blake3::Hasher::new().update(&number.to_be_bytes()).finalize_xof().fill(&mut value);
-    PutRequest { key: key(number), value, ..Default::default() }.to_envelope().into()
+    PutRequest::new(key(number), random_bytes(&number.to_be_bytes(), value_bytes)).to_envelope().into()
 }
 
 /// Puts the keys `from..to` through one stream.
 async fn fill(client: &Client, from: u64, to: u64, value_bytes: usize) {
     let under_way = (UNDER_WAY_BYTES / value_bytes.max(1)).clamp(1, 1_000) as u64;
-    let (sender, mut answers) = client.apply_stream().await.expect("a stream");
-    let (mut sent, mut answered) = (from, from);
-    while answered < to {
-        while sent < to && sent - answered < under_way {
-            sender.send(sent, "kv", put(sent, value_bytes)).await.expect("sent");
-            sent += 1;
-        }
-        let (_, result) =
-            answers.next().await.expect("the stream continues").expect("each put has a response");
-        assert!(matches!(result.expect("the put succeeds").outcome, Outcome::Ok(_)));
-        answered += 1;
-    }
+    process::fill(client, from..to, under_way, |number| put(number, value_bytes)).await;
 }
 
 /// Waits until the node has finished its background work.
@@ -87,10 +73,7 @@ async fn compare_us(nodes: [&Node; 2], first: u64) -> [f64; 2] {
             costs.push(round_us(node, first + round * TIMED_PUTS).await);
         }
     }
-    costs.map(|mut costs| {
-        costs.sort_by(f64::total_cmp);
-        costs[costs.len() / 2]
-    })
+    costs.map(median)
 }
 
 fn mib(bytes: u64) -> u64 {
@@ -99,9 +82,8 @@ fn mib(bytes: u64) -> u64 {
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
-    let numbers: Vec<u64> = std::env::args().filter_map(|argument| argument.parse().ok()).collect();
-    let keys = numbers.first().copied().unwrap_or(1_000_000);
-    let value_bytes = numbers.get(1).copied().unwrap_or(256) as usize;
+    let [keys, value_bytes] = numbers([1_000_000, 256]);
+    let value_bytes = value_bytes as usize;
     let place = tempfile::tempdir().expect("a temporary directory");
     let (small_directory, directory) = (place.path().join("small"), place.path().join("large"));
 

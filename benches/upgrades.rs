@@ -21,9 +21,8 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::future::join_all;
-use process::{Cluster, report};
+use process::{Cluster, apply, numbers, random_bytes, report};
 use statehouse::client::Client;
-use statehouse::machine::outcome::Outcome;
 
 const TARIFF: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/tariff/tariff.component.wasm");
 const LOADERS: usize = 200;
@@ -44,18 +43,11 @@ async fn run(cluster: &Cluster, line: &str) -> f64 {
     begun.elapsed().as_secs_f64()
 }
 
-async fn apply(client: &Client, command: String) {
-    let outcome = client.apply("bank", command).await.expect("applied").outcome;
-    assert!(matches!(outcome, Outcome::Ok(_)), "{outcome:?}");
-}
-
 async fn load(client: &Client, rows: usize) {
     let open = async |first: usize| {
         for row in (first..rows).step_by(LOADERS) {
-            let mut bytes = [0; 750];
-            blake3::Hasher::new().update(&row.to_be_bytes()).finalize_xof().fill(&mut bytes);
-            let email = BASE64_STANDARD.encode(bytes);
-            apply(client, format!(r#"{{"open":{{"account":"{row}","email":"{email}"}}}}"#)).await;
+            let email = BASE64_STANDARD.encode(random_bytes(&row.to_be_bytes(), 750));
+            apply(client, "bank", format!(r#"{{"open":{{"account":"{row}","email":"{email}"}}}}"#)).await;
         }
     };
     join_all((0..LOADERS).map(open)).await;
@@ -83,7 +75,7 @@ async fn send_commands(client: &Client, rows: usize, time: Duration) -> Latencie
         while begun.elapsed() < time {
             pace.tick().await;
             let (row, sent) = (getrandom::u32().expect("a random number") as usize % rows, Instant::now());
-            apply(client, format!(r#"{{"deposit":{{"account":"{row}","amount":1}}}}"#)).await;
+            apply(client, "bank", format!(r#"{{"deposit":{{"account":"{row}","amount":1}}}}"#)).await;
             latencies.push(((sent - begun).as_secs_f64(), sent.elapsed().as_secs_f64() * 1_000.0));
         }
         latencies
@@ -115,8 +107,7 @@ fn write_module(directory: &Path, number: u8) -> String {
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
-    let mut numbers = std::env::args().filter_map(|argument| argument.parse::<usize>().ok());
-    let [rows, seconds, rounds] = [1_000_000, 10, 5].map(|default| numbers.next().unwrap_or(default));
+    let [rows, seconds, rounds] = numbers([1_000_000, 10, 5]).map(|number| number as usize);
     let (time, directory) = (Duration::from_secs(seconds as u64), tempfile::tempdir().expect("a directory"));
     let cluster = Cluster::start(directory.path()).await;
     let client = cluster.nodes[0].client();

@@ -104,8 +104,7 @@ async fn writes(cluster: &Cluster) {
             let begun = Instant::now();
             for number in 0..WRITES {
                 tokio::time::sleep_until((begun + BETWEEN * number as u32).into()).await;
-                let put =
-                    PutRequest { key: key(number).into(), value: vec![b'v'; 256], ..Default::default() };
+                let put = PutRequest::new(key(number), vec![b'v'; 256]);
                 sent.lock().insert(key(number), Instant::now());
                 client.apply("kv", put.to_envelope()).await.expect("applied");
             }

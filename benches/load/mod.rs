@@ -1,6 +1,5 @@
 //! Generates load over the network: puts of 256 bytes and point reads of the kv machine, as single calls and
-//! on a stream.
-#![allow(dead_code, reason = "each bench uses a part of it")]
+//! on a stream, sent to the first of some nodes.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +10,7 @@ use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::machine::outcome::Outcome;
 use statehouse::node::types::Consistency;
 
-/// The node or cluster under load.
-pub trait Target {
-    /// A new connection.
-    fn client(&self) -> Client;
-    /// The processor time that its processes have used so far, in microseconds.
-    fn cpu_us(&self) -> u64;
-}
+use crate::process::{Node, cpu_us};
 
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
@@ -57,9 +50,9 @@ pub async fn one(client: &Client, kind: Kind, number: u64) {
 
 /// Runs `clients` clients, each with one request at a time. Returns the latency of each request, in
 /// microseconds.
-pub async fn unary(target: &impl Target, kind: Kind, clients: usize, time: Duration) -> Vec<u32> {
+pub async fn unary(nodes: &[Node], kind: Kind, clients: usize, time: Duration) -> Vec<u32> {
     let connections: Vec<Client> =
-        (0..clients.div_ceil(CLIENTS_PER_CONNECTION)).map(|_| target.client()).collect();
+        (0..clients.div_ceil(CLIENTS_PER_CONNECTION)).map(|_| nodes[0].client()).collect();
     let end = Instant::now() + time;
     let tasks: Vec<_> = (0..clients)
         .map(|number| {
@@ -76,16 +69,12 @@ pub async fn unary(target: &impl Target, kind: Kind, clients: usize, time: Durat
             })
         })
         .collect();
-    let mut all = Vec::new();
-    for task in tasks {
-        all.extend(task.await.expect("a client does not panic"));
-    }
-    all
+    futures_util::future::try_join_all(tasks).await.expect("a client does not panic").concat()
 }
 
 /// Keeps `under_way` requests in flight on one stream. Returns the latency of each, in microseconds.
-pub async fn stream(target: &impl Target, kind: Kind, under_way: usize, time: Duration) -> Vec<u32> {
-    let client = target.client();
+pub async fn stream(nodes: &[Node], kind: Kind, under_way: usize, time: Duration) -> Vec<u32> {
+    let client = nodes[0].client();
     let mut began = vec![Instant::now(); under_way];
     let mut took = Vec::new();
     let end = Instant::now() + time;
@@ -127,11 +116,11 @@ pub async fn stream(target: &impl Target, kind: Kind, under_way: usize, time: Du
 }
 
 /// Prints one row of the table.
-pub fn report(label: &str, target: &impl Target, cpu_before_us: u64, time: Duration, mut took_us: Vec<u32>) {
+pub fn report(label: &str, nodes: &[Node], cpu_before_us: u64, time: Duration, mut took_us: Vec<u32>) {
     took_us.sort_unstable();
     let count = took_us.len();
     let at = |share: f64| f64::from(took_us[(share * (count - 1) as f64) as usize]) / 1_000.0;
-    let cpu_us = (target.cpu_us() - cpu_before_us) as f64 / count as f64;
+    let cpu_us = (cpu_us(nodes) - cpu_before_us) as f64 / count as f64;
     println!(
         "{label:<34} {:>9.0}/s   p50 {:>7.2} ms   p99 {:>7.2} ms   servers' CPU {cpu_us:>5.1} us each",
         count as f64 / time.as_secs_f64(),
@@ -149,8 +138,8 @@ pub fn arguments() -> (Duration, Option<String>) {
 }
 
 /// Puts for [`WARM_UP`], without measuring.
-pub async fn warm_up(target: &impl Target) {
-    let (client, begun) = (target.client(), Instant::now());
+pub async fn warm_up(nodes: &[Node]) {
+    let (client, begun) = (nodes[0].client(), Instant::now());
     for number in 0.. {
         one(&client, Kind::Put, number).await;
         if begun.elapsed() >= WARM_UP {
@@ -162,7 +151,7 @@ pub async fn warm_up(target: &impl Target) {
 /// Measures and prints the rows that contain the words: each kind of request, with each number of clients and
 /// with each number of requests in flight on one stream.
 pub async fn lines(
-    target: &impl Target,
+    nodes: &[Node],
     clients: &[usize],
     under_way: &[usize],
     (time, words): (Duration, Option<&str>),
@@ -172,17 +161,17 @@ pub async fn lines(
         for &clients in clients {
             let line = format!("{name}, calls of {clients} clients");
             if wanted(&line) {
-                let before = target.cpu_us();
-                let took = unary(target, kind, clients, time).await;
-                report(&line, target, before, time, took);
+                let before = cpu_us(nodes);
+                let took = unary(nodes, kind, clients, time).await;
+                report(&line, nodes, before, time, took);
             }
         }
         for &under_way in under_way {
             let line = format!("{name}, stream, {under_way} under way");
             if wanted(&line) {
-                let before = target.cpu_us();
-                let took = stream(target, kind, under_way, time).await;
-                report(&line, target, before, time, took);
+                let before = cpu_us(nodes);
+                let took = stream(nodes, kind, under_way, time).await;
+                report(&line, nodes, before, time, took);
             }
         }
     }

@@ -1,16 +1,21 @@
 //! Runs nodes as separate processes, for benches that load them over the network. If `STATEHOUSE_TLS` is set,
 //! the nodes and their clients use TLS; with `STATEHOUSE_USERS`, clients log in.
+//!
+//! Also has what these benches share: their arguments, their commands and their reports.
 #![allow(dead_code, reason = "each bench uses a part of it")]
 
 #[path = "../../tests/harness/mod.rs"]
 mod harness;
 
 use std::io::Write;
+use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use statehouse::client::Client;
+use statehouse::machine::outcome::Outcome;
 use statehouse::tls::TlsFiles;
 
 /// The program to measure: this build, unless `STATEHOUSE_PROGRAM` names another one.
@@ -56,6 +61,14 @@ impl Node {
             node.token = Some(node.with_password("login root"));
         }
         node
+    }
+
+    /// Runs a command against this node. It must succeed.
+    pub fn run(&self, arguments: &[&str]) {
+        let mut command = program();
+        command.args(["--endpoints", self.address()]).args(arguments);
+        let done = command.envs(self.token.iter().map(|token| ("STATEHOUSE_TOKEN", token))).output();
+        assert!(done.as_ref().is_ok_and(|done| done.status.success()), "{done:?}");
     }
 
     /// Runs a command that asks for a password, and returns what it prints.
@@ -130,6 +143,11 @@ impl Node {
     }
 }
 
+/// The processor time that some nodes have used so far, in microseconds.
+pub fn cpu_us(nodes: &[Node]) -> u64 {
+    nodes.iter().map(Node::cpu_us).sum()
+}
+
 const NODES: usize = 3;
 
 /// Timeout for starting a cluster.
@@ -171,6 +189,44 @@ impl Cluster {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
+}
+
+/// The numbers on the command line, with the defaults of those that are missing.
+pub fn numbers<const N: usize>(defaults: [u64; N]) -> [u64; N] {
+    let mut given = std::env::args().filter_map(|argument| argument.parse::<u64>().ok());
+    defaults.map(|default| given.next().unwrap_or(default))
+}
+
+/// Bytes that do not compress.
+pub fn random_bytes(seed: &[u8], length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new().update(seed).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+/// Applies a command, which the machine must accept.
+pub async fn apply(client: &Client, machine: &str, command: impl Into<Bytes>) {
+    let outcome = client.apply(machine, command).await.expect("applied").outcome;
+    assert!(matches!(outcome, Outcome::Ok(_)), "{outcome:?}");
+}
+
+/// Sends `put` of each number to the kv machine on one stream, with `under_way` of them in flight.
+pub async fn fill(client: &Client, numbers: Range<u64>, under_way: u64, put: impl Fn(u64) -> Bytes) {
+    let (sender, mut answers) = client.apply_stream().await.expect("a stream");
+    let (mut sent, end) = (numbers.start, numbers.end);
+    for answered in numbers {
+        while sent < end && sent - answered < under_way {
+            sender.send(sent, "kv", put(sent)).await.expect("sent");
+            sent += 1;
+        }
+        let (_, result) = answers.next().await.expect("the stream continues").expect("an answer");
+        assert!(matches!(result.expect("the put succeeds").outcome, Outcome::Ok(_)));
+    }
+}
+
+pub fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
 }
 
 /// Prints the median and the range of some values.

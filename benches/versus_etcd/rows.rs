@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use statehouse::kv::messages::{
-    DeleteRangeRequest, EventType, PutRequest, RangeRequest, Request, RequestOp, TxnRequest,
+    DeleteRangeRequest, EventType, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
@@ -25,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use super::servers::Servers;
+use crate::harness::process;
 
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
@@ -143,12 +144,7 @@ fn single_threaded() -> Runtime {
 }
 
 async fn connect(servers: &Servers) -> Channel {
-    connect_to(&servers.leader).await
-}
-
-async fn connect_to(address: &str) -> Channel {
-    let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
-    endpoint.connect().await.expect("the server listens")
+    process::channel(&servers.leader).await
 }
 
 fn key(number: u64) -> Vec<u8> {
@@ -206,19 +202,14 @@ async fn add_listed(servers: &Servers) {
         let mut kv = kv.clone();
         tokio::spawn(async move {
             for first in (client * ADDED_TOGETHER..LISTED).step_by(ADDING_CLIENTS * ADDED_TOGETHER) {
-                let put = |number: usize| {
-                    let key = format!("listed/{number:08}").into_bytes();
-                    let put = PutRequest { key, value: vec![b'v'; VALUE_BYTES], ..PutRequest::default() };
-                    RequestOp { request: Some(Request::RequestPut(put)) }
-                };
-                let success = (first..first + ADDED_TOGETHER).map(put).collect();
-                kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.expect("written");
+                let put =
+                    |number: usize| RequestOp::put(format!("listed/{number:08}"), vec![b'v'; VALUE_BYTES]);
+                let txn = TxnRequest::default().then((first..first + ADDED_TOGETHER).map(put));
+                kv.txn(txn).await.expect("written");
             }
         })
     });
-    for client in clients.collect::<Vec<_>>() {
-        client.await.expect("a client does not panic");
-    }
+    try_join_all(clients).await.expect("a client does not panic");
 }
 
 /// Measures pages of a listing of two million keys: the first one repeatedly, each at a new revision, or
@@ -258,8 +249,7 @@ async fn next_page(kv: &mut KvClient<Channel>, page: &mut RangeRequest, left: us
 }
 
 async fn put(kv: &mut KvClient<Channel>, key: Vec<u8>) {
-    let put = PutRequest { key, value: vec![b'v'; VALUE_BYTES], ..PutRequest::default() };
-    kv.put(put).await.expect("written");
+    kv.put(PutRequest::new(key, vec![b'v'; VALUE_BYTES])).await.expect("written");
 }
 
 /// Measures requests from many clients, each with one at a time. `shape` has the numbers of connections and
@@ -329,7 +319,7 @@ async fn watched(servers: &Servers, time: Duration) -> Figures {
         let share = async move {
             let mut watchers = JoinSet::new();
             for _ in (first..connections).step_by(threads) {
-                for channel in std::iter::repeat_n(connect_to(&leader).await, WATCHERS_PER_CONNECTION) {
+                for channel in std::iter::repeat_n(process::channel(&leader).await, WATCHERS_PER_CONNECTION) {
                     watchers.spawn(watch(channel, arrivals.clone()));
                 }
             }

@@ -92,11 +92,10 @@ async fn replicated(client: &Client, nodes: usize) {
     let begun = Instant::now();
     loop {
         let verified = client.verify_machine("kv").await;
-        let agreed = verified.as_ref().map(|verified| {
-            verified.replicas.len() == nodes
-                && verified.replicas.iter().all(|replica| replica.standing.is_ok())
-        });
-        if matches!(agreed, Ok(true)) {
+        if let Ok(verified) = &verified
+            && verified.replicas.len() == nodes
+            && verified.replicas.iter().all(|replica| replica.standing.is_ok())
+        {
             return;
         }
         assert!(
