@@ -1,59 +1,47 @@
 //! The audit log of a node.
 
-use std::path::Path;
-
 use serde_json::{Value, json};
 use statehouse::client::Client;
 use statehouse::kv::messages::{PutRequest, RangeRequest, Request, RequestOp, TxnRequest};
 use statehouse::node::types::{KeySpan, WatchSpec};
-use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
-use tonic::transport::Channel;
 
-use crate::harness::process::{Node, directory, program, run_with};
-
-const PASSWORD: &str = "correct horse";
+use crate::etcd::kv_client;
+use crate::harness::process::{Node, directory, json_lines, run_with, serve_command};
+use crate::users::{PASSWORD, run_as};
 
 /// The lines of a log, without their times and addresses.
-fn lines(path: &Path) -> Vec<Value> {
-    let text = std::fs::read_to_string(path).expect("the node has written it");
-    let line = |line: &str| {
-        let mut line: Value = serde_json::from_str(line).expect("a line is JSON");
+fn lines(text: &str) -> Vec<Value> {
+    let mut lines = json_lines(text);
+    for line in &mut lines {
         let fields = line.as_object_mut().expect("an object");
         assert!(fields.remove("time").is_some_and(|time| time.as_str().expect("text").ends_with('Z')));
         assert_eq!(fields.remove("address"), Some("127.0.0.1".into()));
-        line
-    };
-    text.lines().map(line).collect()
+    }
+    lines
 }
 
 #[test]
 fn the_log_records_changes_and_denials_with_their_users() {
-    let directory = directory();
-    let log = directory.path().join("audit.log");
-    let data = directory.path().join("data");
-    let node = Node::serve(&data, &["--audit-log", log.to_str().expect("text")]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let node = Node::audited(&[]).with_kv();
     node.run(["kv", "put", "a", "secret"]).ok();
     node.run(["kv", "get", "a"]).ok();
     node.run(["apply", "kv", "no request"]).failed(1, &[]);
     run_with(&mut node.command(["auth", "enable"]), PASSWORD.as_bytes()).ok();
     run_with(&mut node.command(["login", "root"]), b"a wrong one").failed(1, &[]);
     let token = run_with(&mut node.command(["login", "root"]), PASSWORD.as_bytes()).ok().to_owned();
-    let as_root = |arguments: &[&str]| {
-        run_with(node.command(arguments).env("STATEHOUSE_TOKEN", &token), b"").ok().to_owned()
-    };
+    let as_root = |arguments: &[&str]| run_as(&node, &token, arguments).ok().to_owned();
     as_root(&["role", "add", "r"]);
     as_root(&["role", "grant", "r", "read", "--prefix", "b"]);
     as_root(&["user", "add", "ann", "--role", "r", "--no-password"]);
     let ann = as_root(&["token", "create", "ann"]);
     node.run(["kv", "get", "a"]).failed(1, &[]);
-    run_with(node.command(["kv", "get", "a"]).env("STATEHOUSE_TOKEN", &ann), b"").failed(1, &[]);
-    run_with(node.command(["kv", "get", "b"]).env("STATEHOUSE_TOKEN", &ann), b"").failed(1, &[]);
+    run_as(&node, &ann, &["kv", "get", "a"]).failed(1, &[]);
+    run_as(&node, &ann, &["kv", "get", "b"]).failed(1, &[]);
     as_root(&["machine", "delete", "kv"]);
 
-    let text = std::fs::read_to_string(&log).expect("the log");
+    let text = node.audit_log();
     assert!(!text.contains("secret") && !text.contains("horse") && !text.contains("\"a\""), "{text}");
-    let mut written = lines(&log);
+    let mut written = lines(&text);
     assert!(written[0]["details"].take().as_str().expect("text").starts_with("the module "));
     let users = "statehouse.v1.Users/Change";
     let by_root =
@@ -96,23 +84,17 @@ fn the_log_records_changes_and_denials_with_their_users() {
 async fn reads_and_keys_are_written_if_they_are_asked_for() {
     let directory = directory();
     let log = directory.path().join("audit.log");
-    let config = directory.path().join("node.toml");
     let text = format!("[audit]\nfile = {:?}\nreads = true\nfile_bytes_max = 1_048_576\n", log);
-    std::fs::write(&config, text).expect("written");
-    let flags = ["--config", config.to_str().expect("text"), "--audit-keys", "--etcd", "127.0.0.1:0"];
-    let node = Node::serve(&directory.path().join("data"), &flags);
-    let begun = lines(&log).len();
+    let node = Node::configured(&text, &["--audit-keys", "--etcd", "127.0.0.1:0"]);
+    let logged = || lines(&std::fs::read_to_string(&log).expect("the node has written it"));
+    let begun = logged().len();
 
-    let address = format!("http://{}", node.etcd[0]);
-    let channel = Channel::from_shared(address).expect("an address").connect().await.expect("it listens");
-    let mut etcd = KvClient::new(channel);
-    let put = |key: &str| PutRequest { key: key.into(), value: b"v".into(), ..PutRequest::default() };
-    etcd.put(put("a")).await.expect("put");
+    let mut etcd = kv_client(&node).await;
+    etcd.put(PutRequest::new("a", "v")).await.expect("put");
     let range = RangeRequest { key: b"a".into(), range_end: b"c".into(), ..RangeRequest::default() };
     etcd.range(range.clone()).await.expect("read");
-    let step = |request| RequestOp { request: Some(request) };
-    let steps = vec![step(Request::RequestPut(put("b"))), step(Request::RequestRange(range))];
-    etcd.txn(TxnRequest { success: steps, ..TxnRequest::default() }).await.expect("done");
+    let steps = [RequestOp::put("b", "v"), RequestOp { request: Some(Request::RequestRange(range)) }];
+    etcd.txn(TxnRequest::default().then(steps)).await.expect("done");
 
     let client = Client::new([&node.client]).expect("an address");
     let spec = WatchSpec::of(KeySpan::Key(b"w".to_vec().into()));
@@ -126,7 +108,7 @@ async fn reads_and_keys_are_written_if_they_are_asked_for() {
     drop((sender, answers));
     drop(watch);
 
-    let written = lines(&log);
+    let written = logged();
     let line = |method: &str, keys: Value| {
         let mut line = json!({ "method": method, "machine": "kv", "outcome": "Ok" });
         line["keys"] = keys;
@@ -149,16 +131,7 @@ async fn reads_and_keys_are_written_if_they_are_asked_for() {
 #[test]
 fn a_log_that_cannot_be_written_is_named_before_the_node_starts() {
     let directory = directory();
-    let data = directory.path().join("data");
-    let data = data.to_str().expect("text");
-    let run = |flags: &[&str]| {
-        run_with(
-            program()
-                .args(["serve", "--bootstrap", "--client", "127.0.0.1:0", "--data-dir", data])
-                .args(flags),
-            b"",
-        )
-    };
+    let run = |flags: &[&str]| run_with(serve_command(&directory.path().join("data")).args(flags), b"");
     run(&["--audit-log", "/nowhere/audit.log"]).failed(1, &["/nowhere/audit.log", "No such file"]);
     run(&["--audit-reads"]).failed(2, &["--audit-log FILE"]);
 }

@@ -112,7 +112,7 @@ async fn count(clients: &[Client], machines: &[String], stop: &AtomicBool) -> us
     while !stop.load(Ordering::Relaxed) {
         round += 1;
         let write_and_read = async |machine: &String| {
-            let put = PutRequest { key: b"n".into(), value: round.to_string().into(), ..Default::default() };
+            let put = PutRequest::new("n", round.to_string());
             let applied = clients[round % clients.len()].apply(machine, put.to_envelope()).await.unwrap();
             assert!(matches!(applied.outcome, Outcome::Ok(_)), "{applied:?}");
             assert_eq!(read(&clients[(round + 1) % clients.len()], machine).await, round.to_string());
@@ -179,11 +179,8 @@ fn three_nodes_grow_to_five_and_shrink_again_under_load_without_an_error() {
     for machine in &machines {
         assert_eq!(runtime.block_on(read(&clients[2], machine)), last.to_string());
         let verified = runtime.block_on(clients[0].verify_machine(machine)).unwrap();
-        assert_eq!(
-            verified.replicas.iter().filter(|replica| replica.standing.is_ok()).count(),
-            3,
-            "{machine}"
-        );
+        let standing = verified.replicas.iter().filter(|replica| replica.standing.is_ok());
+        assert_eq!(standing.count(), 3, "{machine}");
     }
     assert!(!site.run("balance unpin m0").ok().contains("pinned"));
 }
@@ -245,9 +242,7 @@ fn replicas_spread_over_zones_outlive_one_and_are_rebuilt_for_a_lost_node() {
 
 #[test]
 fn settings_have_limits_and_need_rights() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &["--zone", "a"]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let node = Node::temporary(&["--zone", "a"]).with_kv();
     node.run(["balance", "set"]).failed(2, &["--moves"]);
     node.run(["balance", "set", "--moves", "0"]).failed(1, &["cannot be 0", "1 to 1000"]);
     node.run(["balance", "set", "--bandwidth", "fast"]).failed(2, &["\"fast\"", "64MiB"]);

@@ -1,11 +1,9 @@
 //! Components that are composed of others, and so have several memories.
 
-use std::path::Path;
-
 use wasmparser::{Parser, Payload};
 
 use super::text::{component_of, guest_text_with_memory, section, stored};
-use crate::harness::process::{Node, directory, program, run_with};
+use crate::harness::process::{Node, directory, offline, program, run_with, write_file};
 
 const WORLDS: &str = "package test:composed;
     interface letters { capitalize: func(text: list<u8>) -> list<u8>; }
@@ -73,17 +71,11 @@ pub fn composed(pages: u32) -> Vec<u8> {
     whole
 }
 
-fn write(directory: &Path, name: &str, bytes: &[u8]) -> String {
-    let file = directory.join(name);
-    std::fs::write(&file, bytes).expect("writable");
-    file.to_str().expect("text").to_owned()
-}
-
 #[test]
 fn a_composed_component_runs_on_a_node_and_in_memory() {
     let directory = directory();
-    let file = write(directory.path(), "composed.wasm", &composed(2));
-    let settings = write(directory.path(), "node.toml", b"[guests]\ninstances_max = 16\n");
+    let file = write_file(directory.path(), "composed.wasm", composed(2));
+    let settings = write_file(directory.path(), "node.toml", "[guests]\ninstances_max = 16\n");
     let start = || Node::serve(&directory.path().join("data"), &["--config", &settings]);
     let node = start();
     // If idle instances counted only once, those of these machines would take all 16 memories.
@@ -97,15 +89,14 @@ fn a_composed_component_runs_on_a_node_and_in_memory() {
 
     let run = run_with(program().args(["module", "run", &file]), b"apply word\n");
     assert!(run.ok().contains("Word"), "{run:?}");
-    run_with(program().args(["module", "check", &file, "--count", "20"]), b"").ok();
+    offline(&["module", "check", &file, "--count", "20"]).ok();
 }
 
 #[test]
 fn memories_share_one_limit_and_a_core_module_has_only_one() {
-    let directory = directory();
-    let settings = write(directory.path(), "node.toml", b"[guests]\nmemory_bytes_max = 1048576\n");
-    let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
-    let push = |bytes: &[u8]| node.run(["module", "push", &write(directory.path(), "guest.wasm", bytes)]);
+    let node = Node::configured("[guests]\nmemory_bytes_max = 1048576\n", &[]);
+    let push =
+        |bytes: &[u8]| node.run(["module", "push", &write_file(node.directory(), "guest.wasm", bytes)]);
     push(&composed(8)).ok();
     push(&composed(9)).failed(1, &["memories together", "1048576 bytes", "guests.memory_bytes_max"]);
     let two = "(memory (export \"memory\") 2) (memory 1)";

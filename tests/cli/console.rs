@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::authorities::Authority;
 use crate::harness::process::{Node, component, directory, run_with};
+use crate::users::{PASSWORD, add, run_as};
 
-const PASSWORD: &str = "correct horse";
 /// The command `a=b` for the machine `notes`.
 const COMMAND: &str = r#"{"machine": "notes", "command": "YT1i"}"#;
 
@@ -38,10 +38,7 @@ fn call(address: &str, method: &str, body: impl AsRef<[u8]>, options: &[&str]) -
 
 #[test]
 fn other_sites_names_and_proxies_are_refused_without_users() {
-    let directory = directory();
-    let log = directory.path().join("audit.log");
-    let node = Node::serve(&directory.path().join("data"), &["--audit-log", log.to_str().unwrap()]);
-    node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
+    let node = Node::audited(&[]).with_machine("notes", &component("notes"));
     for (header, why) in [
         ("origin: http://other.example", "another site (http://other.example)"),
         ("origin: null", "another site"),
@@ -63,7 +60,7 @@ fn other_sites_names_and_proxies_are_refused_without_users() {
         assert!(reply.0 == 405 && !reply.1.contains("access-control"), "{reply:?}");
     }
     node.run(["query", "notes", "a"]).failed(1, &["no such note"]);
-    assert!(std::fs::read_to_string(log).unwrap().contains(r#"Commands/Apply","outcome":"Unauthenticated""#));
+    assert!(node.audit_log().contains(r#"Commands/Apply","outcome":"Unauthenticated""#));
 
     for header in ["host: localhost:9000", "host: [::1]:7072", &format!("origin: http://{}", node.http)] {
         call(&node.http, "Commands/Apply", COMMAND, &["-H", header]).is(200, r#""ok":"Yg==""#);
@@ -74,10 +71,7 @@ fn other_sites_names_and_proxies_are_refused_without_users() {
 
 #[test]
 fn rights_limits_and_the_audit_log_apply() {
-    let directory = directory();
-    let log = directory.path().join("audit.log");
-    let node = Node::serve(&directory.path().join("data"), &["--audit-log", log.to_str().unwrap()]);
-    node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
+    let node = Node::audited(&[]).with_machine("notes", &component("notes"));
     run_with(&mut node.command(["auth", "enable"]), PASSWORD.as_bytes()).ok();
     for method in ["Commands/Apply", "Machines/List", "Nodes/Status", "Modules/Push", "Watches/Watch"] {
         call(&node.http, method, "{}", &[]).is(401, "this cluster has users");
@@ -87,15 +81,10 @@ fn rights_limits_and_the_audit_log_apply() {
     };
     login("a wrong one").is(401, "password");
     let root: Value = serde_json::from_str(&login(PASSWORD).1).unwrap();
-    let as_root = |line: &str| {
-        let mut command = node.command(line.split(' '));
-        run_with(command.env("STATEHOUSE_TOKEN", root["token"].as_str().unwrap()), b"").ok().to_owned()
-    };
-    as_root("role add writers");
-    as_root("role grant writers command --machine notes");
-    as_root("user add ann --role writers --no-password");
-    as_root("user limit ann --command-rate 1");
-    let token = format!("authorization: Bearer {}", as_root("token create ann"));
+    let root = root["token"].as_str().unwrap();
+    let token =
+        format!("authorization: Bearer {}", add(&node, root, "ann", &[&["command", "--machine", "notes"]]));
+    run_as(&node, root, &["user", "limit", "ann", "--command-rate", "1"]).ok();
     let as_ann =
         |method, body: &str| call(&node.http, method, body, &["-H", &token, "-H", "host: a.example"]);
     as_ann("Commands/Apply", COMMAND).is(200, r#""ok""#);
@@ -103,7 +92,7 @@ fn rights_limits_and_the_audit_log_apply() {
     as_ann("Nodes/Survey", "{}").is(403, "monitor the cluster");
     as_ann("Modules/Push", "bytes").is(403, "upload modules");
     as_ann("Watches/Watch", r#"{"create": {"machine": "kv"}}"#).is(200, "no role that grants");
-    let log = std::fs::read_to_string(log).unwrap();
+    let log = node.audit_log();
     for end in [
         r#"Commands/Apply","machine":"notes","outcome":"Ok""#,
         r#"Modules/Push","outcome":"PermissionDenied""#,
@@ -111,7 +100,7 @@ fn rights_limits_and_the_audit_log_apply() {
         let line = format!(r#""user":"ann","address":"127.0.0.1","method":"statehouse.v1.{end}"#);
         assert!(log.contains(&line), "{line} is not in {log}");
     }
-    as_root("auth disable");
+    run_as(&node, root, &["auth", "disable"]).ok();
     as_ann("Machines/List", "{}").is(403, "own computer");
 }
 
@@ -125,8 +114,7 @@ fn client_certificates_are_required_and_name_the_user() {
     });
     let [ca, cert, key, ann, ann_key] =
         [&authority.file, &cert, &key, &ann, &ann_key].map(|path| path.to_str().unwrap());
-    let node =
-        Node::serve(&directory.path().join("data"), &["--cert", cert, "--key", key, "--client-ca", ca]);
+    let node = Node::temporary(&["--cert", cert, "--key", key, "--client-ca", ca]);
     let address = format!("https://{}", node.http);
     let as_ann = ["--cacert", ca, "--cert", ann, "--key", ann_key, "-H", "host: a.example"];
     call(&address, "Machines/List", "{}", &as_ann[..2]).is(403, "only clients with a certificate");
@@ -134,19 +122,8 @@ fn client_certificates_are_required_and_name_the_user() {
     let api = format!("{address}/v1/machines/none/openapi.json");
     curl(&api, &as_ann[..2], b"").is(403, "only clients with a certificate");
     curl(&api, &as_ann, b"").is(404, "no machine is called");
-    node.run([
-        "auth",
-        "enable",
-        "ann",
-        "--certificate",
-        "--ca",
-        ca,
-        "--client-cert",
-        ann,
-        "--client-key",
-        ann_key,
-    ])
-    .ok();
+    let identity = ["--ca", ca, "--client-cert", ann, "--client-key", ann_key];
+    run_with(node.command(["auth", "enable", "ann", "--certificate"]).args(identity), b"").ok();
     call(&address, "Users/WhoAmI", "{}", &as_ann).is(200, r#""user":"ann""#);
     call(&address, "Users/Login", "{}", &as_ann[..2]).is(403, "only clients with a certificate");
     // A browser also presents its certificate when another site sends the request.
@@ -156,8 +133,7 @@ fn client_certificates_are_required_and_name_the_user() {
 
 #[test]
 fn bad_requests_are_explained() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     for (body, why) in [
         ("{", "expected GetMachineRequest as JSON"),
         (r#"{"nmae": "a"}"#, "nmae"),

@@ -1,13 +1,11 @@
 //! etcd's API as its clients see it, tested without etcd. `tests/etcd` compares the answers with etcd's.
 
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{Stream, StreamExt, stream};
 use statehouse::kv::messages::{
-    CompactionRequest, DeleteRangeRequest, EventType, PutRequest, RangeRequest, Request, RequestOp,
+    CompactionRequest, DeleteRangeRequest, EventType, KeyValue, PutRequest, RangeRequest, Request, RequestOp,
     SortOrder, TxnRequest,
 };
 use statehouse::proto::etcd::authpb::Permission;
@@ -34,15 +32,12 @@ use super::calls;
 use crate::harness::process::{Node, channel, directory, program};
 use crate::harness::wait::SOON;
 
-fn serve(data: &Path) -> Node {
-    Node::serve(data, &["--etcd", "127.0.0.1:0"])
+/// A client of the node's first etcd port that accepts large answers.
+pub async fn kv_client(node: &Node) -> KvClient<Channel> {
+    KvClient::new(channel(&node.etcd[0]).await).max_decoding_message_size(64 << 20)
 }
 
-fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
-}
-
-fn get(key: &str) -> RangeRequest {
+pub fn get(key: &str) -> RangeRequest {
     RangeRequest { key: key.into(), ..RangeRequest::default() }
 }
 
@@ -50,10 +45,33 @@ pub fn everything() -> RangeRequest {
     RangeRequest { key: vec![0], range_end: vec![0], ..RangeRequest::default() }
 }
 
+/// A client's stream that sends one message and stays open.
+pub fn open_stream<T: Send + 'static>(first: T) -> impl Stream<Item = T> + Send + 'static {
+    stream::iter([first]).chain(stream::pending())
+}
+
+/// A client's stream that creates a watch of one key and stays open.
+pub fn watch_of(key: &'static str) -> impl Stream<Item = pb::WatchRequest> + Send + 'static {
+    let create = pb::WatchCreateRequest { key: key.into(), ..pb::WatchCreateRequest::default() };
+    open_stream(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+}
+
+pub fn with_metadata<T>(message: T, name: &'static str, value: &str) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert(name, value.parse().expect("text"));
+    request
+}
+
 #[track_caller]
 pub fn said<T: std::fmt::Debug>(answer: Result<tonic::Response<T>, Status>, code: Code, text: &str) {
     let status = answer.expect_err("a refusal");
     assert_eq!((status.code(), status.message()), (code, text));
+}
+
+/// The client URLs in the list of members.
+pub async fn client_urls(channel: Channel, linearizable: bool) -> Vec<String> {
+    let listed = ClusterClient::new(channel).member_list(pb::MemberListRequest { linearizable }).await;
+    listed.expect("listed").into_inner().members.into_iter().flat_map(|member| member.client_ur_ls).collect()
 }
 
 /// A client's stream of watches.
@@ -92,11 +110,11 @@ fn all_keys(start_revision: i64) -> pb::WatchCreateRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_put_read_deleted_and_compacted_as_in_etcd() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let mut kv = KvClient::new(channel(&node.etcd[0]).await);
-    for (request, revision) in [(put("a", "1"), 2), (put("b", "2"), 3), (put("a", "3"), 4)] {
-        let header = kv.put(request).await.expect("put").into_inner().header.expect("a header");
+    for (key, value, revision) in [("a", "1", 2), ("b", "2", 3), ("a", "3", 4)] {
+        let put = PutRequest::new(key, value);
+        let header = kv.put(put).await.expect("put").into_inner().header.expect("a header");
         assert_eq!(header.revision, revision);
         assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term > 0, "{header:?}");
     }
@@ -106,46 +124,42 @@ async fn keys_are_put_read_deleted_and_compacted_as_in_etcd() {
     let past = RangeRequest { revision: 3, serializable: true, ..get("a") };
     assert_eq!(kv.range(past.clone()).await.expect("found").into_inner().kvs[0].value, b"1");
 
-    let steps = [Request::RequestPut(put("c", "4")), Request::RequestRange(get("c"))];
-    let success = steps.into_iter().map(|step| RequestOp { request: Some(step) }).collect();
-    let done = kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.expect("done").into_inner();
+    let txn = TxnRequest::default().then([RequestOp::put("c", "4"), RequestOp::get("c")]);
+    let done = kv.txn(txn).await.expect("done").into_inner();
     assert_eq!((done.succeeded, done.responses.len()), (true, 2));
     let delete = DeleteRangeRequest { key: "c".into(), ..DeleteRangeRequest::default() };
     assert_eq!(kv.delete_range(delete).await.expect("deleted").into_inner().deleted, 1);
     kv.compact(CompactionRequest { revision: 4, physical: true }).await.expect("compacted");
 
     let (invalid, range) = (Code::InvalidArgument, Code::OutOfRange);
-    said(kv.put(put("", "1")).await, invalid, "etcdserver: key is not provided");
+    said(kv.put(PutRequest::new("", "1")).await, invalid, "etcdserver: key is not provided");
     said(kv.range(past).await, range, "etcdserver: mvcc: required revision has been compacted");
     let future = RangeRequest { revision: 99, ..get("a") };
     said(kv.range(future).await, range, "etcdserver: mvcc: required revision is a future revision");
     let sorted = RangeRequest { sort_target: 77, ..get("a") };
     said(kv.range(sorted).await, invalid, "etcdserver: invalid sort option");
-    let leased = PutRequest { lease: 77, ..put("a", "1") };
+    let leased = PutRequest { lease: 77, ..PutRequest::new("a", "1") };
     said(kv.put(leased).await, Code::NotFound, "etcdserver: requested lease not found");
-    let large = put("a", &"v".repeat(1_600 << 10));
+    let large = PutRequest::new("a", "v".repeat(1_600 << 10));
     said(kv.put(large).await, invalid, "etcdserver: request is too large");
-    let too_large = kv.put(put("a", &"v".repeat(3 << 20))).await;
+    let too_large = kv.put(PutRequest::new("a", "v".repeat(3 << 20))).await;
     let text = format!("grpc: received message larger than max ({} vs. 2097152)", (3 << 20) + 8);
     said(too_large, Code::ResourceExhausted, &text);
     // etcd 3.5 crashed when a transaction deleted all keys from one on, and then put one of them.
     let to_the_end = DeleteRangeRequest { key: "a".into(), range_end: vec![0], prev_kv: false };
-    let again = PutRequest { ignore_value: true, ..put("b", "") };
-    let steps = [Request::RequestDeleteRange(to_the_end), Request::RequestPut(again)];
-    let success = steps.into_iter().map(|step| RequestOp { request: Some(step) }).collect();
-    let crash = kv.txn(TxnRequest { success, ..TxnRequest::default() }).await;
+    let again = PutRequest { ignore_value: true, ..PutRequest::new("b", "") };
+    let steps = [RequestOp { request: Some(Request::RequestDeleteRange(to_the_end)) }, again.into()];
+    let crash = kv.txn(TxnRequest::default().then(steps)).await;
     said(crash, invalid, "etcdserver: duplicate key given in txn request");
 
-    node.kill();
-    let node = serve(directory.path());
+    let node = node.kill_and_restart(&["--etcd", "127.0.0.1:0"]);
     let mut kv = KvClient::new(channel(&node.etcd[0]).await);
     assert_eq!(kv.range(get("b")).await.expect("found").into_inner().kvs[0].value, b"2");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn undecodable_requests_and_unknown_methods_get_etcds_errors() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let channel = channel(&node.etcd[0]).await;
     let methods = calls::methods();
     for (of, answer) in calls::unreadable(&channel).await {
@@ -178,8 +192,7 @@ async fn undecodable_requests_and_unknown_methods_get_etcds_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_checks_report_that_the_node_serves() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let mut health = HealthClient::new(channel(&node.etcd[0]).await);
     let of = |service: &str| HealthCheckRequest { service: service.into() };
     // A separate task reports the first status, maybe after this request.
@@ -198,8 +211,7 @@ async fn health_checks_report_that_the_node_serves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_about_users_that_cannot_be_met_have_etcds_errors() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let mut auth = AuthClient::new(channel(&node.etcd[0]).await);
     let (invalid, failed) = (Code::InvalidArgument, Code::FailedPrecondition);
     said(auth.role_add(pb::AuthRoleAddRequest::default()).await, invalid, "etcdserver: role name is empty");
@@ -224,12 +236,11 @@ async fn requests_about_users_that_cannot_be_met_have_etcds_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn more_than_the_machine_answers_at_once_is_put_together() {
-    let directory = directory();
-    let node = serve(directory.path());
-    let mut kv = KvClient::new(channel(&node.etcd[0]).await).max_decoding_message_size(64 << 20);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
+    let mut kv = kv_client(&node).await;
     let value = "v".repeat(700 << 10);
     for number in 0..9 {
-        kv.put(put(&format!("k{number}"), &value)).await.expect("put");
+        kv.put(PutRequest::new(format!("k{number}"), value.as_str())).await.expect("put");
     }
     let all = everything();
     let found = kv.range(all.clone()).await.expect("found").into_inner();
@@ -250,7 +261,7 @@ async fn more_than_the_machine_answers_at_once_is_put_together() {
     let writing = tokio::spawn(async move {
         let mut written = 0;
         while stopped.try_recv().is_err() {
-            writer.put(put(&format!("z{written:06}"), "")).await.expect("put");
+            writer.put(PutRequest::new(format!("z{written:06}"), "")).await.expect("put");
             written += 1;
         }
         written
@@ -266,10 +277,9 @@ async fn more_than_the_machine_answers_at_once_is_put_together() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_machine_that_is_named_answers_and_has_the_same_keys_for_everybody() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0", "--machine", "settings"]);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0", "--machine", "settings"]);
     let mut kv = KvClient::new(channel(&node.etcd[0]).await);
-    kv.put(put("a", "1")).await.expect("put");
+    kv.put(PutRequest::new("a", "1")).await.expect("put");
     assert_eq!(node.run(["kv", "--machine", "settings", "get", "a"]).ok(), "1");
     node.run(["kv", "get", "a"]).failed(1, &["no machine is called \"kv\""]);
     node.run(["kv", "--machine", "settings", "put", "b", "2"]).ok();
@@ -278,13 +288,12 @@ async fn the_machine_that_is_named_answers_and_has_the_same_keys_for_everybody()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_begin_in_the_past_now_or_in_the_future_and_say_how_far_they_are() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let channel = channel(&node.etcd[0]).await;
     let mut kv = KvClient::new(channel.clone());
     let mut watcher = Watcher::connect(channel).await;
-    kv.put(put("a", "1")).await.expect("put");
-    kv.put(put("a", "2")).await.expect("put");
+    kv.put(PutRequest::new("a", "1")).await.expect("put");
+    kv.put(PutRequest::new("a", "2")).await.expect("put");
 
     watcher.create(pb::WatchCreateRequest { prev_kv: true, ..all_keys(2) }).await;
     let created = watcher.next().await;
@@ -294,13 +303,8 @@ async fn watches_begin_in_the_past_now_or_in_the_future_and_say_how_far_they_are
     while received.len() < 2 {
         received.extend(watcher.next().await.events);
     }
-    let seen: Vec<_> = received
-        .iter()
-        .map(|event| {
-            let value = |kv: &statehouse::kv::messages::KeyValue| kv.value.clone();
-            (event.kv.as_ref().map(value), event.prev_kv.as_ref().map(value))
-        })
-        .collect();
+    let value = |kv: Option<KeyValue>| kv.map(|kv| kv.value);
+    let seen: Vec<_> = received.into_iter().map(|event| (value(event.kv), value(event.prev_kv))).collect();
     assert_eq!(seen, [(Some(b"1".to_vec()), None), (Some(b"2".to_vec()), Some(b"1".to_vec()))]);
 
     // This watch starts at revision 5, without puts.
@@ -309,7 +313,7 @@ async fn watches_begin_in_the_past_now_or_in_the_future_and_say_how_far_they_are
     assert_eq!(watcher.next().await.watch_id, 7);
     let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
     kv.delete_range(delete.clone()).await.expect("deleted");
-    kv.put(put("a", "3")).await.expect("put");
+    kv.put(PutRequest::new("a", "3")).await.expect("put");
     kv.delete_range(delete).await.expect("deleted");
     let mut of_seven = Vec::new();
     let mut of_zero = 0;
@@ -333,8 +337,7 @@ async fn watches_begin_in_the_past_now_or_in_the_future_and_say_how_far_they_are
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_goes_on_when_its_client_has_said_all() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let events = calls::half_closed(&channel(&node.etcd[0]).await).await;
     let values: Vec<_> = events.into_iter().filter_map(|event| Some(event.kv?.value)).collect();
     assert_eq!(values, [b"1", b"2"]);
@@ -342,8 +345,7 @@ async fn a_watch_goes_on_when_its_client_has_said_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_that_are_too_large_for_a_message_come_in_parts() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let channel = channel(&node.etcd[0]).await;
     let mut kv = KvClient::new(channel.clone());
     let mut watchers = Vec::new();
@@ -355,10 +357,8 @@ async fn events_that_are_too_large_for_a_message_come_in_parts() {
     }
     // With the previous values, two of these events exceed the size of a message.
     for value in ["1", "2"] {
-        let large = value.repeat(700 << 10);
-        let steps = ["a", "b"].map(|key| Request::RequestPut(put(key, &large)));
-        let success = steps.map(|step| RequestOp { request: Some(step) }).into();
-        kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.expect("done");
+        let steps = ["a", "b"].map(|key| RequestOp::put(key, value.repeat(700 << 10)));
+        kv.txn(TxnRequest::default().then(steps)).await.expect("done");
     }
     let parts = async |watcher: &mut Watcher, parts: usize| {
         let mut seen = Vec::new();
@@ -383,13 +383,12 @@ async fn events_that_are_too_large_for_a_message_come_in_parts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_of_compacted_revisions_and_empty_ranges_are_canceled() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let channel = channel(&node.etcd[0]).await;
     let mut kv = KvClient::new(channel.clone());
     let mut watcher = Watcher::connect(channel).await;
     for value in ["1", "2", "3", "4"] {
-        kv.put(put("a", value)).await.expect("put");
+        kv.put(PutRequest::new("a", value)).await.expect("put");
     }
     kv.compact(CompactionRequest { revision: 5, physical: false }).await.expect("compacted");
     watcher.create(all_keys(2)).await;
@@ -411,8 +410,7 @@ async fn watches_of_compacted_revisions_and_empty_ranges_are_canceled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_keep_etcds_seconds_and_take_their_keys_along() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let channel = channel(&node.etcd[0]).await;
     let (mut leases, mut kv) = (LeaseClient::new(channel.clone()), KvClient::new(channel));
     let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 7 }).await.expect("granted");
@@ -423,7 +421,7 @@ async fn leases_keep_etcds_seconds_and_take_their_keys_along() {
     let long = leases.lease_grant(pb::LeaseGrantRequest { ttl: 9_000_000_001, id: 8 }).await;
     said(long, Code::OutOfRange, "etcdserver: too large lease TTL");
     for key in ["a", "b"] {
-        kv.put(PutRequest { lease: 7, ..put(key, "1") }).await.expect("put");
+        kv.put(PutRequest { lease: 7, ..PutRequest::new(key, "1") }).await.expect("put");
     }
     let asked = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
     let shown = leases.lease_time_to_live(asked).await.expect("shown").into_inner();
@@ -455,14 +453,7 @@ async fn three_nodes_take_any_request_and_locks_and_elections_pass_on() {
         channels.push(channel(address).await);
     }
     let [one, two, three] = &channels[..] else { panic!("three nodes, not {:?}", node.etcd) };
-    let members = ClusterClient::new(one.clone()).member_list(pb::MemberListRequest::default()).await;
-    let mut addresses: Vec<_> = members
-        .expect("listed")
-        .into_inner()
-        .members
-        .into_iter()
-        .flat_map(|member| member.client_ur_ls)
-        .collect();
+    let mut addresses = client_urls(one.clone(), false).await;
     addresses.sort_unstable();
     let mut due: Vec<_> = node.etcd.iter().map(|address| format!("http://{address}")).collect();
     due.sort_unstable();
@@ -471,7 +462,7 @@ async fn three_nodes_take_any_request_and_locks_and_elections_pass_on() {
     let mut watcher = Watcher::connect(three.clone()).await;
     watcher.create(all_keys(0)).await;
     assert!(watcher.next().await.created);
-    KvClient::new(one.clone()).put(put("a", "1")).await.expect("put");
+    KvClient::new(one.clone()).put(PutRequest::new("a", "1")).await.expect("put");
     let found = KvClient::new(two.clone()).range(get("a")).await.expect("found").into_inner();
     assert_eq!(found.kvs[0].value, b"1");
     assert_eq!(watcher.next().await.events.len(), 1);

@@ -2,59 +2,45 @@
 
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use statehouse::kv::messages::{PutRequest, RangeRequest};
+use statehouse::kv::messages::PutRequest;
 use statehouse::proto::etcd::etcdserverpb as pb;
-use statehouse::proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use statehouse::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
+use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::transport::Channel;
-use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+use crate::etcd::{client_urls, get, with_metadata};
 use crate::harness::cluster::{ports, serve};
-use crate::harness::process::{
-    Node, channel, directory, free_ports, page, program, run_with, serve_arguments,
-};
+use crate::harness::process::{Node, channel, directory, free_ports, offline, page, run_with, serve_command};
 use crate::harness::wait::Wait;
+use crate::operations;
 
 /// Time limit for a node to become ready.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(2);
 
-/// The client URLs in the list of members.
-async fn client_urls(node: &Node) -> Vec<String> {
-    let asked = pb::MemberListRequest { linearizable: true };
-    let listed = ClusterClient::new(channel(&node.etcd[0]).await).member_list(asked).await.expect("listed");
-    listed.into_inner().members.into_iter().flat_map(|member| member.client_ur_ls).collect()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn members_have_the_urls_that_they_were_given() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
-    assert_eq!(client_urls(&node).await, [format!("http://{}", node.etcd[0])]);
-    node.kill();
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
+    let listed = async |node: &Node| client_urls(channel(&node.etcd[0]).await, true).await;
+    assert_eq!(listed(&node).await, [format!("http://{}", node.etcd[0])]);
     let urls = "http://a.example.com:2379,https://etcd.example.com:443/";
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0", "--etcd-advertise", urls]);
-    assert_eq!(client_urls(&node).await, ["http://a.example.com:2379", "https://etcd.example.com:443"]);
+    let node = node.kill_and_restart(&["--etcd", "127.0.0.1:0", "--etcd-advertise", urls]);
+    assert_eq!(listed(&node).await, ["http://a.example.com:2379", "https://etcd.example.com:443"]);
 }
 
 #[test]
 fn a_node_whose_address_nobody_can_know_does_not_start() {
     let directory = directory();
-    let start = |arguments: &[&str]| {
-        let mut command = program();
-        serve_arguments(&mut command, directory.path());
-        run_with(command.args(arguments), b"")
-    };
+    let start = |arguments: &[&str]| run_with(serve_command(directory.path()).args(arguments), b"");
     let refused = start(&["--etcd", "0.0.0.0:2379"]);
     refused.failed(2, &["--etcd 0.0.0.0:2379", "--etcd-advertise http://HOST:2379", "--advertise HOST"]);
     let refused = start(&["--etcd", "127.0.0.1:0", "--etcd-advertise", "http://0.0.0.0:2379"]);
@@ -77,23 +63,14 @@ async fn a_node_that_says_it_is_ready_answers_clients_of_etcd() {
     }
 }
 
-/// The command that begins a cluster, or opens its first node again, on addresses that are known in advance.
-fn founder(data: &Path, addresses: &[(&str, &str)]) -> Command {
-    let mut command = program();
-    command.args(["serve", "--json", "--bootstrap", "--peer", "127.0.0.1:0", "--data-dir"]).arg(data);
-    command.args(addresses.iter().flat_map(|(option, address)| [option, address]));
-    command
-}
-
 #[test]
 fn no_node_of_a_new_cluster_is_ready_before_the_first_machine() {
     let directory = directory();
     let (client, http) = (free_address(), free_address());
-    let mut first = founder(&directory.path().join("a"), &[("--client", &client), ("--http", &http)]);
-    let mut second = program();
-    second.args(["serve", "--json", "--name", "b", "--join", &client, "--client", "127.0.0.1:0"]);
-    second.args(["--peer", "127.0.0.1:0", "--data-dir"]).arg(directory.path().join("b"));
-    let put = |address: &str| run_with(program().args(["kv", "put", "a", "1", "--endpoints", address]), b"");
+    let mut first =
+        operations::serve(directory.path(), "a", &["--bootstrap", "--client", &client, "--http", &http]);
+    let mut second = operations::serve(directory.path(), "b", &["--join", &client]);
+    let put = |address: &str| offline(&["kv", "put", "a", "1", "--endpoints", address]);
     thread::scope(|scope| {
         let first = scope.spawn(|| Node::start(&mut first));
         let second = scope.spawn(|| {
@@ -114,10 +91,10 @@ fn no_node_of_a_new_cluster_is_ready_before_the_first_machine() {
 async fn a_restarting_node_holds_requests_of_etcd_and_then_says_that_it_is_starting() {
     let directory = directory();
     let (client, etcd) = (free_address(), free_address());
-    let mut first = founder(&directory.path().join("a"), &[("--client", &client), ("--etcd", &etcd)]);
-    let mut second = program();
-    second.args(["serve", "--json", "--name", "b", "--join", &client, "--client", "127.0.0.1:0"]);
-    second.args(["--peer", &free_address(), "--data-dir"]).arg(directory.path().join("b"));
+    let mut first =
+        operations::serve(directory.path(), "a", &["--bootstrap", "--client", &client, "--etcd", &etcd]);
+    let mut second =
+        operations::serve(directory.path(), "b", &["--join", &client, "--peer", &free_address()]);
     let (a, b) = (Node::start(&mut first), Node::start(&mut second));
     WAIT.until("both nodes vote", || {
         a.run(["machine", "show", "kv", "--json"]).text().contains("\"follower\"")
@@ -132,10 +109,10 @@ async fn a_restarting_node_holds_requests_of_etcd_and_then_says_that_it_is_start
     let channel = channel(&etcd).await;
     let (mut kv, mut maintenance) = (KvClient::new(channel.clone()), MaintenanceClient::new(channel));
     let begun = Instant::now();
-    let read = kv.range(RangeRequest { key: "a".into(), ..RangeRequest::default() });
+    let read = kv.range(get("a"));
     let (read, status) = tokio::join!(read, maintenance.status(pb::StatusRequest {}));
     let waited = begun.elapsed();
-    let listed = run_with(program().args(["machine", "list", "--endpoints", &client]), b"");
+    let listed = offline(&["machine", "list", "--endpoints", &client]);
     let _nodes = (Node::start(&mut second), starting.join().expect("the node starts"));
     assert!(waited >= Duration::from_secs(7), "{waited:?}");
     for error in [read.unwrap_err(), status.unwrap_err()] {
@@ -146,25 +123,17 @@ async fn a_restarting_node_holds_requests_of_etcd_and_then_says_that_it_is_start
 
 /// Starts a node on addresses that are known in advance, and sends requests as soon as it reports that it is
 /// ready.
-async fn ready_means_ready(data: &Path) {
+async fn ready_means_ready(root: &Path) {
     let (http, etcd) = (free_address(), free_address());
-    let starting = thread::spawn({
-        let (data, http, etcd) = (data.to_owned(), http.clone(), etcd.clone());
-        move || {
-            let mut command = program();
-            command.args(["serve", "--json", "--bootstrap", "--client", "127.0.0.1:0"]);
-            command.args(["--peer", "127.0.0.1:0", "--http", &http, "--etcd", &etcd, "--data-dir"]);
-            Node::start(command.arg(data))
-        }
-    });
+    let mut command = operations::serve(root, "a", &["--bootstrap", "--http", &http, "--etcd", &etcd]);
+    let starting = thread::spawn(move || Node::start(&mut command));
     WAIT.every_ms(1)
         .until_async("the node is ready", async || {
             TcpStream::connect(&http).is_ok() && page(&http, "/readyz").0 == 200
         })
         .await;
     // Without a leader, this read is refused at once instead of waiting for one.
-    let mut read = Request::new(RangeRequest { key: "a".into(), ..RangeRequest::default() });
-    read.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
+    let read = with_metadata(get("a"), "hasleader", "true");
     let channel = channel(&etcd).await;
     KvClient::new(channel.clone()).range(read).await.expect("a ready node answers");
     let health = HealthClient::new(channel).check(HealthCheckRequest::default()).await.expect("checked");
@@ -181,10 +150,7 @@ async fn a_node_without_a_replica_answers_as_the_others_do() {
     let mut command = serve(directory.path(), 1, &ports);
     let second = Node::start(command.args(["--etcd", "127.0.0.1:0", "--machine", "one"]));
     let channel = channel(&second.etcd[0]).await;
-    KvClient::new(channel.clone())
-        .put(PutRequest { key: "a".into(), value: "1".into(), ..PutRequest::default() })
-        .await
-        .expect("put");
+    KvClient::new(channel.clone()).put(PutRequest::new("a", "1")).await.expect("put");
     let mut maintenance = MaintenanceClient::new(channel.clone());
     let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
     let header = status.header.expect("a header");
@@ -203,14 +169,12 @@ async fn a_node_without_a_replica_answers_as_the_others_do() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compressed_requests_are_read_and_bounded_as_they_were_before() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let channel = channel(&node.etcd[0]).await;
     let mut kv = KvClient::new(channel.clone()).send_compressed(Gzip);
-    let put = |size: usize| PutRequest { key: "a".into(), value: vec![b'v'; size], ..PutRequest::default() };
+    let put = |size: usize| PutRequest::new("a", vec![b'v'; size]);
     kv.put(put(1 << 20)).await.expect("put");
-    let read = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-    assert_eq!(kv.range(read).await.expect("found").into_inner().kvs[0].value.len(), 1 << 20);
+    assert_eq!(kv.range(get("a")).await.expect("found").into_inner().kvs[0].value.len(), 1 << 20);
     let large = kv.put(put(64 << 20)).await.expect_err("it is too large once it is decompressed");
     assert_eq!(large.code(), tonic::Code::ResourceExhausted, "{large:?}");
     let mut leases = LeaseClient::new(channel).send_compressed(Gzip);

@@ -9,13 +9,12 @@ use statehouse::Client;
 use statehouse::bbolt::etcd::{EtcdFile, Lease};
 use statehouse::bbolt::snapshot::{About, Snapshot};
 use statehouse::kv::Call;
-use statehouse::kv::messages::{KeyValue, PutRequest, Request, RequestOp, TxnRequest};
+use statehouse::kv::messages::{KeyValue, PutRequest, RequestOp, TxnRequest};
 use statehouse::proto::etcd::etcdserverpb::SnapshotRequest;
 use statehouse::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use super::leases::node_with_kv;
 use crate::harness::cluster::{ports, serve};
-use crate::harness::process::{Done, Node, channel, directory};
+use crate::harness::process::{Done, Node, channel, component, directory, run_with, write_file};
 use crate::harness::wait::SOON;
 
 /// A snapshot of etcd 3.7.3. The script `make` beside it shows its content.
@@ -26,7 +25,7 @@ fn snapshot() -> PathBuf {
 fn import(node: &Node, source: &Path, more: &[&str]) -> Done {
     let source = source.to_str().expect("paths of tests are text");
     let arguments = ["import-etcd", source].into_iter().chain(more.iter().copied());
-    super::run_with(&mut node.command(arguments), b"")
+    run_with(&mut node.command(arguments), b"")
 }
 
 /// The key-value pairs of a machine that have a prefix, with all their metadata.
@@ -35,14 +34,9 @@ fn pairs(node: &Node, prefix: &str) -> Vec<Value> {
     found["kvs"].as_array().expect("a list").clone()
 }
 
-fn count(node: &Node) -> usize {
-    pairs(node, "").len()
-}
-
 #[test]
 fn keys_and_leases_of_a_snapshot_are_in_the_machine_and_say_so() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let done = import(&node, &snapshot(), &["--json"]).json();
     assert_eq!(
         (&done["keys"], &done["leases"], &done["etcd_revision"]),
@@ -103,25 +97,18 @@ fn keys_and_leases_of_a_snapshot_are_in_the_machine_and_say_so() {
 
 #[test]
 fn a_bare_database_is_brought_as_well() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let bytes = std::fs::read(snapshot()).expect("the fixture");
-    let bare = directory.path().join("db");
-    std::fs::write(&bare, &bytes[..bytes.len() - 32]).expect("written");
-    let done = import(&node, &bare, &["--json"]).json();
+    let bare = write_file(node.directory(), "db", &bytes[..bytes.len() - 32]);
+    let done = import(&node, bare.as_ref(), &["--json"]).json();
     assert_eq!(done["keys"], json!(128));
 }
 
 #[test]
 fn an_unusable_source_is_named_and_nothing_is_written() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let bytes = std::fs::read(snapshot()).expect("the fixture");
-    let file = |name: &str, bytes: &[u8]| {
-        let path = directory.path().join(name);
-        std::fs::write(&path, bytes).expect("written");
-        path
-    };
+    let file = |name: &str, bytes: &[u8]| PathBuf::from(write_file(node.directory(), name, bytes));
     let mut damaged = bytes.clone();
     damaged[bytes.len() / 2] ^= 1;
     import(&node, &file("flipped", &damaged), &[]).failed(1, &["flipped", "checksum is wrong"]);
@@ -131,7 +118,7 @@ fn an_unusable_source_is_named_and_nothing_is_written() {
     import(&node, &file("cut", &bytes[..bytes.len() / 2]), &[]).failed(1, &["page", "the file ends"]);
     import(&node, &file("text", b"colour=green"), &[]).failed(1, &["text", "not an etcd database"]);
     import(&node, &file("empty", b""), &[]).failed(1, &["not an etcd database"]);
-    import(&node, directory.path(), &[]).failed(1, &["not a file", "member/snap/db"]);
+    import(&node, node.directory(), &[]).failed(1, &["not a file", "member/snap/db"]);
     import(&node, Path::new("no-such-file"), &[]).failed(1, &["no file no-such-file", "HOST:PORT"]);
     import(&node, Path::new("127.0.0.1:1"), &[]).failed(1, &["no etcd answers at 127.0.0.1:1"]);
     import(&node, Path::new("http://nonsense"), &[]).failed(2, &["nonsense", "host:port"]);
@@ -139,9 +126,9 @@ fn an_unusable_source_is_named_and_nothing_is_written() {
     // The node's own client port serves gRPC, but not etcd's API.
     import(&node, Path::new(&node.client), &[]).failed(1, &["no etcd of version 3"]);
     import(&node, &snapshot(), &["--machine", "nowhere"]).failed(1, &["nowhere"]);
-    node.run(["machine", "create", "notes", "--module", &super::component("notes")]).ok();
+    node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
     import(&node, &snapshot(), &["--machine", "notes"]).failed(1, &["notes", "builtin:kv"]);
-    assert_eq!(count(&node), 0, "nothing was written");
+    assert_eq!(pairs(&node, "").len(), 0, "nothing was written");
 }
 
 /// Requests a snapshot from a node through etcd's API: the file that `etcdctl snapshot save` would store.
@@ -158,16 +145,12 @@ async fn snapshot_of(node: &Node) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_for_etcd_has_a_lease_for_each_key_that_ends() {
     const KEYS: u32 = 12_000;
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     node.run(["lease", "grant", "--ttl", "1h", "--id", "7"]).ok();
     let client = Client::connect([&node.client]).await.expect("the node answers");
     for some in (0..KEYS).collect::<Vec<_>>().chunks(100) {
-        let step = |number: &u32| {
-            let put = PutRequest { key: format!("k/{number}").into(), lease: 7, ..PutRequest::default() };
-            RequestOp { request: Some(Request::RequestPut(put)) }
-        };
-        let txn = TxnRequest { success: some.iter().map(step).collect(), ..TxnRequest::default() };
+        let puts = some.iter().map(|number| PutRequest::new(format!("k/{number}"), "").with_lease(7));
+        let txn = TxnRequest::default().then(puts.map(RequestOp::from));
         client.apply("kv", txn.to_envelope()).await.expect("put");
     }
     node.run(["kv", "put", "own", "1", "--ttl", "1h"]).ok();
@@ -224,16 +207,15 @@ fn counted(node: &Node) -> i64 {
 /// Starts an import, and waits until some of its keys are in the machine.
 fn begin_importing(node: &Node, source: &str) -> JoinHandle<Done> {
     let mut command = node.command(["import-etcd", source, "--json"]);
-    let importing = std::thread::spawn(move || super::run_with(&mut command, b""));
+    let importing = std::thread::spawn(move || run_with(&mut command, b""));
     SOON.until("some keys are imported", || counted(node) > 0);
     importing
 }
 
 #[test]
 fn an_import_that_somebody_writes_into_says_so_and_fails() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
-    let importing = begin_importing(&node, &large(directory.path()));
+    let node = Node::temporary(&[]).with_kv();
+    let importing = begin_importing(&node, &large(node.directory()));
     node.run(["kv", "put", "zz", "of somebody else"]).ok();
     assert!(!importing.is_finished(), "the import ended before the write: raise `KEYS`");
     let done = importing.join().expect("no panic");

@@ -4,25 +4,16 @@
 use std::cmp::Reverse;
 
 use statehouse::kv::messages::{
-    DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, Request, RequestOp, SortOrder, SortTarget,
-    TxnRequest,
+    DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use tonic::transport::Channel;
 
-use super::etcd::everything;
-use crate::harness::process::{Node, channel, directory};
+use super::etcd::{everything, kv_client};
+use crate::harness::process::Node;
 
 /// Twelve keys of this size are 6 MB.
 const VALUE_BYTES: usize = 500_000;
-
-async fn client(node: &Node) -> KvClient<Channel> {
-    KvClient::new(channel(&node.etcd[0]).await).max_decoding_message_size(64 << 20)
-}
-
-fn put(key: String, value: Vec<u8>) -> PutRequest {
-    PutRequest { key: key.into(), value, ..PutRequest::default() }
-}
 
 /// Sorts like etcd: pairs that compare equal stay in key order.
 fn sorted(mut pairs: Vec<KeyValue>, target: SortTarget, order: SortOrder) -> Vec<KeyValue> {
@@ -46,17 +37,16 @@ fn sorted(mut pairs: Vec<KeyValue>, target: SortTarget, order: SortOrder) -> Vec
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_range_over_4_mib_comes_in_the_order_that_was_asked_for() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
-    let mut kv = client(&node).await;
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
+    let mut kv = kv_client(&node).await;
     let mut all = Vec::new();
     for number in 0..12_u8 {
         // Neither the values nor the versions nor the revisions are in the order of the keys.
         let key = format!("{:02}", number * 5 % 12);
         for _ in 0..number % 4 {
-            kv.put(put(key.clone(), b"small".into())).await.expect("put");
+            kv.put(PutRequest::new(key.clone(), "small")).await.expect("put");
         }
-        kv.put(put(key.clone(), vec![b'a' + number * 7 % 12; VALUE_BYTES])).await.expect("put");
+        kv.put(PutRequest::new(key.clone(), vec![b'a' + number * 7 % 12; VALUE_BYTES])).await.expect("put");
     }
     for number in 0..12 {
         let one = RangeRequest { key: format!("{number:02}").into(), ..RangeRequest::default() };
@@ -102,23 +92,19 @@ async fn a_range_over_4_mib_comes_in_the_order_that_was_asked_for() {
 /// Puts `keys` keys, from `segment/00000` on, a hundred in each transaction.
 async fn fill(kv: &mut KvClient<Channel>, keys: usize) {
     for some in (0..keys).collect::<Vec<_>>().chunks(100) {
-        let step = |number: &usize| RequestOp {
-            request: Some(Request::RequestPut(put(format!("segment/{number:05}"), b"x".into()))),
-        };
-        let txn = TxnRequest { success: some.iter().map(step).collect(), ..TxnRequest::default() };
-        kv.txn(txn).await.expect("put");
+        let puts = some.iter().map(|number| RequestOp::put(format!("segment/{number:05}"), "x"));
+        kv.txn(TxnRequest::default().then(puts)).await.expect("put");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn more_keys_are_deleted_than_one_input_of_the_machine_changes() {
     const KEYS: usize = 12_000;
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
-    let mut kv = client(&node).await;
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
+    let mut kv = kv_client(&node).await;
     fill(&mut kv, KEYS).await;
     for key in ["segment.", "segment0"] {
-        kv.put(put(key.into(), b"stays".into())).await.expect("put");
+        kv.put(PutRequest::new(key, "stays")).await.expect("put");
     }
     let prefix =
         |prev_kv| DeleteRangeRequest { key: "segment/".into(), range_end: "segment0".into(), prev_kv };
@@ -130,7 +116,8 @@ async fn more_keys_are_deleted_than_one_input_of_the_machine_changes() {
 
     // The same with large values, which the answer returns.
     for number in 0..40 {
-        kv.put(put(format!("segment/{number:02}"), vec![number; VALUE_BYTES])).await.expect("put");
+        let put = PutRequest::new(format!("segment/{number:02}"), vec![number; VALUE_BYTES]);
+        kv.put(put).await.expect("put");
     }
     let done = kv.delete_range(prefix(true)).await.expect("deleted").into_inner();
     assert_eq!((done.deleted, done.prev_kvs.len()), (40, 40));
@@ -143,12 +130,12 @@ async fn more_keys_are_deleted_than_one_input_of_the_machine_changes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_line_reads_and_deletes_as_much() {
     const KEYS: usize = 12_000;
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
-    let mut kv = client(&node).await;
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
+    let mut kv = kv_client(&node).await;
     fill(&mut kv, KEYS).await;
     for number in 0..10 {
-        kv.put(put(format!("large/{number}"), vec![b'0' + number; VALUE_BYTES])).await.expect("put");
+        let put = PutRequest::new(format!("large/{number}"), vec![b'0' + number; VALUE_BYTES]);
+        kv.put(put).await.expect("put");
     }
     let lines = |limit: &str| {
         let found = node.run(["kv", "get", "", "--prefix", "--limit", limit]);

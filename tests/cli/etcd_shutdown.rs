@@ -4,7 +4,6 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use futures_util::stream::{self, Stream};
 use futures_util::{FutureExt, StreamExt};
 use statehouse::NodeConfig;
 use statehouse::api::Server;
@@ -15,7 +14,6 @@ use statehouse::node::types::Consistency;
 use statehouse::proto::etcd::etcdserverpb as pb;
 use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;
-use statehouse::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use statehouse::proto::etcd::v3electionpb as election;
 use statehouse::proto::etcd::v3electionpb::election_client::ElectionClient;
 use statehouse::proto::etcd::v3lockpb as lock;
@@ -30,6 +28,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::{v1 as reflection, v1alpha as old_reflection};
 
+use crate::etcd::{open_stream, watch_of};
 use crate::harness::process::{Node, channel, directory};
 
 /// Time limit for each wait. A node that waits for its streams stops after 5 seconds.
@@ -37,11 +36,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The status that ends a stream, or an error if that is OK.
 type End = Pin<Box<dyn Future<Output = Result<Status, &'static str>> + Send>>;
-
-/// A client's stream that sends one message and stays open.
-fn open<T: Send + 'static>(first: T) -> impl Stream<Item = T> + Send + 'static {
-    stream::iter([first]).chain(stream::pending())
-}
 
 /// Waits for the first answer of a stream. Returns a future that waits for its end.
 async fn end_of<T: Send + 'static>(opened: Result<Response<Streaming<T>>, Status>) -> End {
@@ -61,9 +55,7 @@ async fn end_of<T: Send + 'static>(opened: Result<Response<Streaming<T>>, Status
 /// Opens all long-lived streams of etcd's API, and calls that wait for a lock or a leadership.
 async fn of_etcd(channel: &Channel) -> Vec<(&'static str, End)> {
     let mut leases = LeaseClient::new(channel.clone());
-    let renewal = open(pb::LeaseKeepAliveRequest { id: 4_711 });
-    let create = pb::WatchCreateRequest { key: "a".into(), ..pb::WatchCreateRequest::default() };
-    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let renewal = open_stream(pb::LeaseKeepAliveRequest { id: 4_711 });
     let mut elections = ElectionClient::new(channel.clone());
     let campaign = election::CampaignRequest { name: "e".into(), lease: 0, value: "me".into() };
     elections.campaign(campaign.clone()).await.expect("elected");
@@ -77,7 +69,7 @@ async fn of_etcd(channel: &Channel) -> Vec<(&'static str, End)> {
         Box::pin(async move { elections.campaign(campaign).await.err().ok_or("a leader") });
     vec![
         ("LeaseKeepAlive", end_of(leases.lease_keep_alive(renewal).await).await),
-        ("Watch", end_of(WatchClient::new(channel.clone()).watch(open(create)).await).await),
+        ("Watch", end_of(WatchClient::new(channel.clone()).watch(watch_of("a")).await).await),
         ("Observe", end_of(observed).await),
         ("Health.Watch", health(channel, "").await),
         ("Health.Watch of an unknown service", health(channel, "etcdserverpb.KV").await),
@@ -110,17 +102,16 @@ async fn of_ours(channel: &Channel) -> Vec<(&'static str, End)> {
     let mut new = reflection::server_reflection_client::ServerReflectionClient::new(channel.clone());
     let mut old = old_reflection::server_reflection_client::ServerReflectionClient::new(channel.clone());
     vec![
-        ("Watches.Watch", end_of(WatchesClient::new(channel.clone()).watch(open(create)).await).await),
+        ("Watches.Watch", end_of(WatchesClient::new(channel.clone()).watch(open_stream(create)).await).await),
         ("our Health.Watch", health(channel, "statehouse.v1.Commands").await),
-        ("ServerReflection v1", end_of(new.server_reflection_info(open(ask)).await).await),
-        ("ServerReflection v1alpha", end_of(old.server_reflection_info(open(ask_old)).await).await),
+        ("ServerReflection v1", end_of(new.server_reflection_info(open_stream(ask)).await).await),
+        ("ServerReflection v1alpha", end_of(old.server_reflection_info(open_stream(ask_old)).await).await),
     ]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_stream_ends_as_if_it_were_complete_when_the_node_stops() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let (etcd, own) = (channel(&node.etcd[0]).await, channel(&node.client).await);
     let mut ends = of_etcd(&etcd).await;
     ends.extend(of_ours(&own).await);

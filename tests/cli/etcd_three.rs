@@ -4,8 +4,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use futures_util::stream::{self, Stream};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use statehouse::kv::messages::{PutRequest, RangeRequest, Request as Step, RequestOp, TxnRequest};
 use statehouse::proto::etcd::etcdserverpb as pb;
 use statehouse::proto::etcd::etcdserverpb::cluster_client::ClusterClient;
@@ -13,12 +12,11 @@ use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use statehouse::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;
-use statehouse::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use super::etcd::said;
-use crate::harness::cluster::{ThreeNodes, ports, serve, wait_for_replicas};
+use super::etcd::{open_stream, said, watch_of, with_metadata};
+use crate::harness::cluster::{ThreeNodes, wait_for_replicas};
 use crate::harness::process::{channel, page};
 use crate::harness::wait::Wait;
 
@@ -39,12 +37,7 @@ struct Three {
 
 impl Three {
     async fn start() -> Three {
-        let ports = [ports(), ports(), ports()];
-        let nodes = ThreeNodes::start_with(move |root, number| {
-            let mut command = serve(root, number, &ports);
-            command.args(["--etcd", "127.0.0.1:0"]);
-            command
-        });
+        let nodes = ThreeNodes::start_empty(&["--etcd", "127.0.0.1:0"]);
         wait_for_replicas(nodes.node(0), "kv");
         let mut channels = Vec::new();
         for node in nodes.running() {
@@ -84,7 +77,7 @@ impl Three {
 }
 
 fn put() -> PutRequest {
-    PutRequest { key: "a".into(), value: "1".into(), ..PutRequest::default() }
+    PutRequest::new("a", "1")
 }
 
 fn get(serializable: bool) -> RangeRequest {
@@ -98,19 +91,7 @@ fn txn(ranges: &[RangeRequest]) -> TxnRequest {
 
 /// A request that the node must refuse while it knows no leader.
 fn led<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
-    request
-}
-
-/// A client's stream that sends one message and stays open.
-fn on_and_on<T: Send + 'static>(first: T) -> impl Stream<Item = T> + Send + 'static {
-    stream::iter([first]).chain(stream::pending())
-}
-
-fn watch() -> impl Stream<Item = pb::WatchRequest> + Send + 'static {
-    let create = pb::WatchCreateRequest { key: "a".into(), ..pb::WatchCreateRequest::default() };
-    on_and_on(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+    with_metadata(message, "hasleader", "true")
 }
 
 /// The status that ends a stream, or `None` if it is still open after [`TIMEOUT`].
@@ -184,12 +165,13 @@ async fn streams(last: &Channel) -> [Answers; 3] {
     let mut leases = LeaseClient::new(last.clone());
     let lease = leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.expect("granted");
     let renewal = pb::LeaseKeepAliveRequest { id: lease.into_inner().id };
-    let mut renewed = leases.lease_keep_alive(led(on_and_on(renewal))).await.expect("a stream").into_inner();
+    let mut renewed =
+        leases.lease_keep_alive(led(open_stream(renewal))).await.expect("a stream").into_inner();
     assert_eq!(renewed.next().await.expect("an answer").expect("no error").ttl, 600);
     let mut watches = WatchClient::new(last.clone());
-    let mut watched = watches.watch(led(watch())).await.expect("a stream").into_inner();
+    let mut watched = watches.watch(led(watch_of("a"))).await.expect("a stream").into_inner();
     assert!(watched.next().await.expect("an answer").expect("no error").created);
-    let mut plain_watch = watches.watch(watch()).await.expect("a stream").into_inner();
+    let mut plain_watch = watches.watch(watch_of("a")).await.expect("a stream").into_inner();
     assert!(plain_watch.next().await.expect("an answer").expect("no error").created);
     let renewed = renewed.map(|answer| answer.map(drop));
     let [watched, plain_watch] = [watched, plain_watch].map(|stream| stream.map(|answer| answer.map(drop)));
@@ -202,7 +184,7 @@ async fn requests_that_require_a_leader_are_refused(last: &Channel) {
     said(kv.put(led(put())).await, Code::Unavailable, NO_LEADER);
     let leases = LeaseClient::new(last.clone()).lease_leases(led(pb::LeaseLeasesRequest {})).await;
     said(leases, Code::Unavailable, NO_LEADER);
-    let watching = WatchClient::new(last.clone()).watch(led(watch())).await;
+    let watching = WatchClient::new(last.clone()).watch(led(watch_of("a"))).await;
     said(watching, Code::Unavailable, NO_LEADER);
 }
 
@@ -274,12 +256,12 @@ async fn leadership_moves_and_a_member_leaves() {
     let nobody = cluster.member_remove(pb::MemberRemoveRequest { id: 4711 }).await;
     said(nobody, Code::NotFound, "etcdserver: member not found");
     let left = cluster.member_remove(pb::MemberRemoveRequest { id: ids[other] }).await.expect("removed");
-    assert_eq!(member_ids(left.into_inner().members), sorted([ids[at], ids[next]]));
+    assert_eq!(sorted(left.get_ref().members.iter().map(|member| member.id)), sorted([ids[at], ids[next]]));
     let mut cluster = ClusterClient::new(three.channels[at].clone());
     WAIT.until_async("the member is gone everywhere", async || {
         let asked = pb::MemberListRequest { linearizable: true };
         let listed = cluster.member_list(asked).await.expect("listed").into_inner();
-        member_ids(listed.members) == sorted([ids[at], ids[next]])
+        sorted(listed.members.iter().map(|member| member.id)) == sorted([ids[at], ids[next]])
     })
     .await;
     let found = three.kv(at).range(get(false)).await.expect("found").into_inner();
@@ -302,13 +284,8 @@ async fn revocations_return_their_revision(three: &Three, leader: usize, followe
     }
 }
 
-fn sorted(mut ids: [u64; 2]) -> Vec<u64> {
-    ids.sort_unstable();
-    ids.to_vec()
-}
-
-fn member_ids(members: Vec<pb::Member>) -> Vec<u64> {
-    let mut ids: Vec<u64> = members.into_iter().map(|member| member.id).collect();
+fn sorted(ids: impl IntoIterator<Item = u64>) -> Vec<u64> {
+    let mut ids = Vec::from_iter(ids);
     ids.sort_unstable();
     ids
 }

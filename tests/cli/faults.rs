@@ -16,7 +16,9 @@ use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::machine::outcome::Outcome;
 
 use super::text::attacker;
-use crate::harness::process::{Node, component, directory, program, run_with, serve_arguments};
+use crate::harness::process::{
+    Done, Node, assert_has, component, directory, run_with, serve_arguments, serve_command, write_file,
+};
 use crate::harness::wait::SOON;
 
 /// The size of a value: large enough to fill a small disk quickly.
@@ -29,13 +31,16 @@ pub fn value(number: usize) -> Vec<u8> {
     value
 }
 
+/// The command that puts the [`value`] of a number.
+pub fn put(number: usize) -> Vec<u8> {
+    PutRequest::new(format!("k{number}"), value(number)).to_envelope()
+}
+
 /// Puts values until the node fails. Returns the number of acknowledged puts and the error.
 async fn put_until_it_fails(node: &Node) -> (usize, Error) {
     let client = Client::new([&node.client]).expect("an address");
     for number in 0..10_000 {
-        let key = format!("k{number}").into_bytes();
-        let put = PutRequest { key, value: value(number), ..Default::default() }.to_envelope();
-        match client.apply("kv", put).await {
+        match client.apply("kv", put(number)).await {
             Ok(applied) => assert!(matches!(applied.outcome, Outcome::Ok(_)), "{applied:?}"),
             Err(error) => return (number, error),
         }
@@ -43,22 +48,22 @@ async fn put_until_it_fails(node: &Node) -> (usize, Error) {
     panic!("10,000 puts did not fill the disk");
 }
 
-async fn check_values(node: &Node, count: usize) {
+/// Reads the first `count` values until a read fails, and checks that no answer is wrong.
+async fn check_values(node: &Node, count: usize) -> Result<(), Error> {
     let client = Client::new([&node.client]).expect("an address");
     for number in 0..count {
         let get = RangeRequest { key: format!("k{number}").into_bytes(), ..Default::default() };
-        let answered = client.query("kv", get.to_envelope(), Default::default()).await.expect("answered");
+        let answered = client.query("kv", get.to_envelope(), Default::default()).await?;
         let found = RangeRequest::answer(&answered.outcome.expect("no refusal")).expect("an answer");
         assert_eq!(found.kvs.len(), 1, "k{number} is gone, one of {count} acknowledged keys");
         assert!(found.kvs[0].value == value(number), "k{number} has another value");
     }
+    Ok(())
 }
 
 /// Creates a data directory with a machine `kv`, and stops its node.
 fn prepare(data: &Path) {
-    let node = Node::serve(data, &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
-    node.stop();
+    Node::serve(data, &[]).with_kv().stop();
 }
 
 /// Fills the disk, and checks that the node stops with exit code 1 and the reason. Returns the number of
@@ -69,9 +74,7 @@ async fn fill(node: Node, words: &[&str]) -> usize {
     assert!(matches!(error, Error::Unknown(_) | Error::Fault(_)), "{error:?}");
     let (code, stderr) = node.end();
     assert_eq!(code, Some(1), "{stderr}");
-    for word in words.iter().chain(&["everything it acknowledged is on disk"]) {
-        assert!(stderr.contains(word), "{word:?} is not in: {stderr}");
-    }
+    assert_has(&stderr, &[words, &["everything it acknowledged is on disk"]].concat());
     acknowledged
 }
 
@@ -80,19 +83,16 @@ async fn a_node_whose_files_may_not_grow_stops_and_has_everything_afterwards() {
     let directory = directory();
     prepare(directory.path());
     // Makes writes fail without root's rights: no file may be larger than 2 MiB.
-    let mut command = Command::new("sh");
-    let limited = "ulimit -f 4096; trap '' XFSZ; exec \"$0\" \"$@\"";
-    command.args(["-c", limited, env!("CARGO_BIN_EXE_statehouse")]);
-    serve_arguments(&mut command, directory.path());
-    let acknowledged = fill(Node::start(&mut command), &["File too large", "log database"]).await;
+    let node = serve_limited(directory.path(), "ulimit -f 4096; trap '' XFSZ");
+    let acknowledged = fill(node, &["File too large", "log database"]).await;
     let node = Node::serve(directory.path(), &[]);
-    check_values(&node, acknowledged).await;
+    check_values(&node, acknowledged).await.expect("answered");
 }
 
-/// Starts a node from a shell that limits open files: `limit` has the arguments of `ulimit`.
+/// Starts a node from a shell that first runs the commands in `limit`.
 fn serve_limited(data: &Path, limit: &str) -> Node {
     let mut command = Command::new("sh");
-    let limited = format!("ulimit {limit}; exec \"$0\" \"$@\"");
+    let limited = format!("{limit}; exec \"$0\" \"$@\"");
     command.args(["-c", &limited, env!("CARGO_BIN_EXE_statehouse")]);
     serve_arguments(&mut command, data);
     Node::start(&mut command)
@@ -105,7 +105,7 @@ fn connect(node: &Node, connections: usize) -> Vec<TcpStream> {
 #[test]
 fn a_shell_that_allows_few_open_files_does_not_keep_clients_out() {
     let directory = directory();
-    let node = serve_limited(directory.path(), "-Sn 128");
+    let node = serve_limited(directory.path(), "ulimit -Sn 128");
     let _connections = connect(&node, 256);
     node.run(["status"]).ok();
 }
@@ -113,7 +113,7 @@ fn a_shell_that_allows_few_open_files_does_not_keep_clients_out() {
 #[test]
 fn clients_that_take_every_connection_do_not_end_the_node() {
     let directory = directory();
-    let node = serve_limited(directory.path(), "-n 300");
+    let node = serve_limited(directory.path(), "ulimit -n 300");
     let connections = connect(&node, 400);
     node.run(["status", "--timeout", "1"]).failed(1, &[&node.client]);
     assert_eq!(node.page("/healthz"), (200, "ok\n".into()));
@@ -158,18 +158,15 @@ async fn a_node_without_a_reserve_stops_on_a_full_disk_and_loses_nothing() {
     let data = directory.path().join("disk");
     let disk = SmallDisk::mount(&data, "12m");
     prepare(&data);
-    let config = directory.path().join("config.toml");
-    fs::write(&config, "[storage]\ndisk_free_bytes_min = 0\ndisk_reserve_bytes = 0\n").expect("writable");
-    let node = Node::serve(&data, &["--config", config.to_str().expect("text")]);
+    let settings = "[storage]\ndisk_free_bytes_min = 0\ndisk_reserve_bytes = 0\n";
+    let node = Node::serve(&data, &["--config", &write_file(directory.path(), "config.toml", settings)]);
     let acknowledged = fill(node, &["No space left on device"]).await;
     // While the disk is full, the node does not start, and prints the reason.
-    let mut again = program();
-    serve_arguments(&mut again, &data);
-    let done = run_with(&mut again, b"");
+    let done = run_with(&mut serve_command(&data), b"");
     assert!(done.code == 1 && done.stderr.contains("No space left on device"), "{done:?}");
     disk.resize("100m");
     let node = Node::serve(&data, &[]);
-    check_values(&node, acknowledged).await;
+    check_values(&node, acknowledged).await.expect("answered");
     node.run(["kv", "put", "after", "all"]).ok();
     drop(node);
 }
@@ -212,13 +209,10 @@ fn flip_a_byte(directory: &Path) {
 
 /// Starts a node, and puts 20 values.
 async fn filled(data: &Path) -> Node {
-    let node = Node::serve(data, &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let node = Node::serve(data, &[]).with_kv();
     let client = Client::new([&node.client]).expect("an address");
     for number in 0..20 {
-        let key = format!("k{number}").into_bytes();
-        let put = PutRequest { key, value: value(number), ..Default::default() }.to_envelope();
-        client.apply("kv", put).await.expect("applied");
+        client.apply("kv", put(number)).await.expect("applied");
     }
     node
 }
@@ -229,10 +223,8 @@ async fn a_flipped_byte_in_the_state_is_never_an_answer_and_ends_the_node_with_1
     let node = filled(directory.path()).await;
     node.stop();
     flip_a_byte(&directory.path().join("state"));
-    let mut serve = program();
-    serve_arguments(&mut serve, directory.path());
     // A compaction at the start may find the damage before the first read.
-    let (code, stderr) = match Node::attempt(&mut serve, Stdio::piped(), |_| {}) {
+    let (code, stderr) = match Node::attempt(&mut serve_command(directory.path()), Stdio::piped(), |_| {}) {
         Ok(node) => ask_until_it_ends(node).await,
         Err(ended) => ended,
     };
@@ -242,26 +234,12 @@ async fn a_flipped_byte_in_the_state_is_never_an_answer_and_ends_the_node_with_1
     assert!(stderr.contains("state database") && stderr.contains("orruption"), "{stderr}");
 }
 
-/// Reads the values of [`filled`] from a node with a damaged one until a read fails, and checks that no
-/// answer is wrong. Returns the node's exit code and standard error.
+/// Reads the values of [`filled`] from a node with a damaged one. Returns the node's exit code and standard
+/// error.
 async fn ask_until_it_ends(node: Node) -> (Option<i32>, String) {
-    let client = Client::new([&node.client]).expect("an address");
-    let mut failed = None;
-    for number in 0..20 {
-        let get = RangeRequest { key: format!("k{number}").into_bytes(), ..Default::default() };
-        match client.query("kv", get.to_envelope(), Default::default()).await {
-            Ok(answered) => {
-                let found = RangeRequest::answer(&answered.outcome.expect("no refusal")).expect("an answer");
-                assert!(found.kvs[0].value == value(number), "k{number} has another value");
-            }
-            Err(error) => {
-                failed = Some(error);
-                break;
-            }
-        }
-    }
+    let read = check_values(&node, 20).await;
     let noticed = Instant::now();
-    let error = failed.expect("the flipped byte was not noticed").to_string();
+    let error = read.expect_err("the flipped byte was not noticed").to_string();
     // The node may find the damage by itself, and end during a read.
     assert!(error.contains("state database") || error.contains("connection"), "{error}");
     let ended = node.end();
@@ -275,9 +253,7 @@ async fn a_flipped_byte_in_the_log_is_reported_at_the_start() {
     // A node that stops cleanly has little left in its log.
     filled(directory.path()).await.kill();
     flip_a_byte(&directory.path().join("log"));
-    let mut serve = program();
-    serve_arguments(&mut serve, directory.path());
-    run_with(&mut serve, b"").failed(1, &["log database", "damaged", "backup"]);
+    run_with(&mut serve_command(directory.path()), b"").failed(1, &["log database", "damaged", "backup"]);
 }
 
 #[test]
@@ -290,28 +266,19 @@ fn a_data_directory_of_a_newer_format_is_left_alone() {
     assert!(!text.starts_with(&line), "there was no format to change");
     let newer = format!("{line}\nblake3 {}\n", blake3::hash(line.as_bytes()).to_hex());
     fs::write(&path, &newer).expect("writable");
-    let mut serve = program();
-    serve_arguments(&mut serve, directory.path());
-    run_with(&mut serve, b"").failed(1, &["format 9", "newer version"]);
+    run_with(&mut serve_command(directory.path()), b"").failed(1, &["format 9", "newer version"]);
     assert_eq!(fs::read_to_string(&path).expect("an identity"), newer);
 }
 
 /// Starts a node with a machine `attacker` whose guest may loop for minutes, and a client whose command makes
 /// it loop.
-fn looping(
-    directory: &Path,
-    stop_wait_ms: u32,
-) -> (Node, std::thread::JoinHandle<crate::harness::process::Done>) {
-    let settings = directory.join("s.toml");
+fn looping(directory: &Path, stop_wait_ms: u32) -> (Node, std::thread::JoinHandle<Done>) {
     let text = format!(
         "[limits]\nstop_wait_ms = {stop_wait_ms}\n[guests]\ninput_fuel = 1_000_000_000_000\nquery_fuel = \
          1_000_000"
     );
-    fs::write(&settings, text).expect("writable");
-    let guest = directory.join("attacker.wasm");
-    fs::write(&guest, attacker()).expect("writable");
-    let node = Node::serve(&directory.join("data"), &["--config", settings.to_str().expect("text")]);
-    node.run(["machine", "create", "attacker", "--module", guest.to_str().expect("text")]).ok();
+    let node = Node::serve(&directory.join("data"), &["--config", &write_file(directory, "s.toml", text)]);
+    let node = node.with_machine("attacker", &write_file(directory, "attacker.wasm", attacker()));
     let mut apply = node.command(["apply", "attacker", "loop"]);
     let client = std::thread::spawn(move || run_with(&mut apply, b""));
     SOON.until("the command arrives", || node.page("/metrics").1.contains("statehouse_commands_total 1\n"));
@@ -360,17 +327,12 @@ fn a_second_signal_ends_the_node_at_once() {
 
 #[test]
 fn a_module_that_takes_too_long_to_compile_is_refused_with_the_limit() {
-    let directory = directory();
-    let settings = directory.path().join("s.toml");
-    fs::write(&settings, "[guests]\ncompile_seconds_max = 1\n").expect("writable");
-    let data = directory.path().join("data");
-    let node = Node::serve(&data, &["--config", settings.to_str().expect("text")]);
-    let bomb = directory.path().join("bomb.wasm");
-    fs::write(&bomb, super::text::slow_component(4, 50_000)).expect("writable");
-    let push = ["module", "push", bomb.to_str().expect("text")];
-    node.run(push).failed(1, &["more than 1 s", "compile_seconds_max"]);
+    let node = Node::configured("[guests]\ncompile_seconds_max = 1\n", &[]);
+    let bomb = write_file(node.directory(), "bomb.wasm", super::text::slow_component(4, 50_000));
+    node.run(["module", "push", &bomb]).failed(1, &["more than 1 s", "compile_seconds_max"]);
     node.run(["machine", "create", "n", "--module", &component("notes")]).ok();
-    assert_eq!(fs::read_dir(data.join("modules")).expect("a directory").count(), 2, "notes, and `compiled`");
+    let modules = fs::read_dir(node.directory().join("data/modules")).expect("a directory");
+    assert_eq!(modules.count(), 2, "notes, and `compiled`");
 }
 
 #[test]
@@ -378,12 +340,8 @@ fn a_node_whose_standard_error_nobody_reads_serves_on() {
     let directory = directory();
     let (nobody, pipe) = std::io::pipe().expect("a pipe");
     drop(nobody);
-    let mut serve = program();
-    serve_arguments(&mut serve, &directory.path().join("data"));
-    let node = Node::start_with_stderr(&mut serve, pipe.into());
-    let guest = directory.path().join("attacker.wasm");
-    fs::write(&guest, attacker()).expect("writable");
-    node.run(["machine", "create", "attacker", "--module", guest.to_str().expect("text")]).ok();
+    let node = Node::start_with_stderr(&mut serve_command(&directory.path().join("data")), pipe.into());
+    let node = node.with_machine("attacker", &write_file(directory.path(), "attacker.wasm", attacker()));
     // Each trap writes a line to the node's log, from the thread that applies commands.
     for _ in 0..5 {
         node.run(["apply", "attacker", "trap"]).failed(1, &["trapped"]);

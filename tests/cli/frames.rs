@@ -122,8 +122,7 @@ const RANGE: (&str, &[u8]) = ("/etcdserverpb.KV/Range", b"\x0a\x01a");
 
 #[test]
 fn calls_that_name_several_hosts_are_answered() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let mut connection = Connection::open(&node.etcd[0]);
     // What gRPC for C++ and Python, and etcd's Go client 3.5.0, send as the authority.
     let authorities = ["127.0.0.1:2379,127.0.0.2:2379", "#initially=[http://127.0.0.1:2379]", "a.b:1"];
@@ -139,8 +138,7 @@ fn calls_that_name_several_hosts_are_answered() {
 #[test]
 fn many_calls_canceled_at_once_do_not_end_the_others_of_their_connection() {
     const CANCELED: u32 = 5_000;
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let mut connection = Connection::open(&node.etcd[0]);
     // A watch of the key `a`, which stays open.
     let watch = "/etcdserverpb.Watch/Watch";
@@ -186,8 +184,7 @@ async fn a_server_that_stops_answers_connections_that_it_had_not_accepted() {
 
 #[test]
 fn a_node_that_stops_does_not_reset_a_client_that_still_writes() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let mut connection = Connection::open(&node.client);
     connection.send(&[call(1, "/statehouse.v1.Nodes/Status", "a"), message(1, b"")]);
     connection.answer(1);

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use statehouse::trial::script::{Ending, Line, Said};
 
-use super::languages::{SETTINGS_FILE, write_slow_compile_settings};
+use super::languages::SLOW_COMPILE_SETTINGS;
 use crate::harness::cluster::{ThreeNodes, ports, serve, wait_for_replicas};
-use crate::harness::process::{Done, Node, component, directory, program, run_with};
+use crate::harness::process::{Done, Node, component, directory, finish, program, run_with, write_file};
 
 /// Time limit for each wait for the cluster.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,18 +32,17 @@ impl Three {
         let ports = [ports(), ports(), ports()];
         let mut nodes = ThreeNodes::new(move |root, number| {
             let mut command = serve(root, number, &ports);
-            command.arg("--config").arg(root.join(SETTINGS_FILE));
+            command.arg("--config").arg(root.join("node.toml"));
             command
         });
-        write_slow_compile_settings(nodes.directory.path());
+        write_file(nodes.directory.path(), "node.toml", SLOW_COMPILE_SETTINGS);
         nodes.restart(0);
         nodes.restart_all(1..3);
         let mut three = Three { nodes, turn: 0 };
         let create = ["--timeout", "900", "machine", "create", MACHINE, "--init", configuration];
         let mut create = three.next().command(create.into_iter().chain(["--module", component]));
         // Only `--timeout` limits this command, because the component may take long to compile.
-        let created = create.output().expect("the program starts");
-        assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+        finish(&mut create).ok();
         wait_for_replicas(three.next(), MACHINE);
         three
     }
@@ -71,16 +70,7 @@ impl Three {
 
     /// Checks that all replicas have the same hash, and that each node answers the query from its own state.
     fn stand_together(&mut self, question: &Sent, answer: &str) {
-        let begun = Instant::now();
-        // A replica that was down may still be behind.
-        let verified = loop {
-            let verified = self.next().run(["machine", "verify", MACHINE]);
-            if verified.code == 0 || begun.elapsed() > TIMEOUT {
-                break verified;
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        };
-        assert_eq!(verified.ok().matches("in lockstep").count(), 3, "{verified:?}");
+        wait_for_replicas(self.next(), MACHINE);
         for node in self.nodes.running() {
             assert_eq!(question.to(node, &["--consistency", "local"]).ok(), answer, "{question:?}");
         }

@@ -17,6 +17,7 @@ use tonic::{Code, Request};
 use tonic_types::StatusExt;
 
 use crate::harness::process::{Node, channel, component, directory};
+use crate::harness::wait::SOON;
 
 /// Time limit for each wait.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -128,8 +129,7 @@ async fn the_machine_of_a_stream_is_named_once() {
 
 #[tokio::test]
 async fn errors_carry_a_reason_and_the_fate() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let mut commands = CommandsClient::new(channel(&node.client).await);
     let request = v1::ApplyRequest { machine: "nobody".into(), ..Default::default() };
     let status = commands.apply(request).await.unwrap_err();
@@ -142,8 +142,7 @@ async fn errors_carry_a_reason_and_the_fate() {
 #[tokio::test]
 async fn an_upload_must_keep_its_word() {
     use v1::push_module_request::Part;
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let bytes = std::fs::read(component("notes")).unwrap();
     let digest = statehouse::id::Digest::of(&bytes).to_string();
     let header = |digest: &str, total_bytes: usize| {
@@ -180,8 +179,7 @@ async fn an_upload_must_keep_its_word() {
 
 #[tokio::test]
 async fn an_upload_reports_its_progress() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let client = Client::connect([&node.client]).await.unwrap();
     let bytes = Bytes::from(std::fs::read(component("kv")).unwrap());
     let (send, steps) = std::sync::mpsc::channel();
@@ -200,22 +198,19 @@ async fn health_and_reflection_are_served() {
     use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
     use tonic_reflection::pb::v1::{ServerReflectionRequest, ServiceResponse};
 
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let channel = channel(&node.client).await;
     let mut health = HealthClient::new(channel.clone());
     for service in ["", "statehouse.v1.Commands", "statehouse.v1.Machines", "statehouse.v1.Modules"] {
         let asked = HealthCheckRequest { service: service.into() };
         // A separate task reports the first status, maybe after this request.
-        let mut answer = health.check(asked.clone()).await;
-        for _ in 0..100 {
-            if answer.as_ref().is_ok_and(|a| a.get_ref().status() == ServingStatus::Serving) {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            answer = health.check(asked.clone()).await;
-        }
-        assert_eq!(answer.unwrap().into_inner().status(), ServingStatus::Serving, "{service:?}");
+        let serves = async || {
+            health
+                .check(asked.clone())
+                .await
+                .is_ok_and(|answer| answer.get_ref().status() == ServingStatus::Serving)
+        };
+        SOON.until_async(&format!("the service {service:?} serves"), serves).await;
     }
 
     let ask = ServerReflectionRequest {

@@ -14,23 +14,17 @@ use statehouse::proto::v1::watches_client::WatchesClient;
 
 use crate::harness::cluster::{ThreeNodes, wait_for_replicas};
 use crate::harness::process::{Node, directory};
+use crate::harness::wait::Wait;
 
 /// Time limit for each wait.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-async fn node_with_kv(directory: &tempfile::TempDir) -> (Node, Client) {
-    let node = Node::serve(directory.path(), &[]);
-    let client = Client::connect([&node.client]).await.unwrap();
-    client.create_machine("kv", "builtin:kv", "").await.unwrap();
-    (node, client)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_on_a_stream_are_renewed_and_one_bad_message_ends_nothing() {
     const MESSAGES: u64 = 500;
-    let directory = directory();
-    let (_node, client) = node_with_kv(&directory).await;
+    let node = Node::temporary(&[]).with_kv();
+    let client = Client::connect([&node.client]).await.unwrap();
     let [a, b, gone] = [None, Some(77), None].map(|id| client.grant_lease("kv", HOUR, id));
     let (a, b, gone) = (a.await.unwrap(), b.await.unwrap(), gone.await.unwrap());
     client.revoke_lease("kv", gone).await.unwrap();
@@ -69,7 +63,8 @@ async fn leases_on_a_stream_are_renewed_and_one_bad_message_ends_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_ends_a_stream_of_renewals_and_says_so() {
     let directory = directory();
-    let (node, client) = node_with_kv(&directory).await;
+    let node = Node::serve(directory.path(), &[]).with_kv();
+    let client = Client::connect([&node.client]).await.unwrap();
     let id = client.grant_lease("kv", HOUR, None).await.unwrap();
     let (sender, mut answers) = client.keep_alive().await.unwrap();
     sender.send(1, "kv", vec![id]).await.unwrap();
@@ -88,8 +83,8 @@ async fn a_stopping_node_ends_a_stream_of_renewals_and_says_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn times_to_live_that_cannot_be_are_refused_at_the_node_with_the_limit() {
-    let directory = directory();
-    let (_node, client) = node_with_kv(&directory).await;
+    let node = Node::temporary(&[]).with_kv();
+    let client = Client::connect([&node.client]).await.unwrap();
     let longest = Duration::from_secs(100 * 365 * 86_400);
     for ttl in [Duration::ZERO, longest + Duration::from_millis(1)] {
         let lease = client.grant_lease("kv", ttl, None).await.unwrap_err();
@@ -121,8 +116,7 @@ async fn first_response(node: &Node, create: v1::CreateWatch) -> Response {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_that_cannot_be_are_refused_at_the_node_too() {
-    let directory = directory();
-    let (node, _client) = node_with_kv(&directory).await;
+    let node = Node::temporary(&[]).with_kv();
     let range = |start: &'static str, end: &'static str| {
         let keys = v1::KeyRange { start: start.into(), end: Some(end.into()) };
         v1::create_watch::Keys::Range(keys)
@@ -142,8 +136,8 @@ async fn watches_that_cannot_be_are_refused_at_the_node_too() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn history_limited_by_bytes_or_age_is_reported_with_its_first_revision() {
-    let directory = directory();
-    let (node, client) = node_with_kv(&directory).await;
+    let node = Node::temporary(&[]).with_kv();
+    let client = Client::connect([&node.client]).await.unwrap();
     node.run(["machine", "create", "short", "--module", "builtin:kv"]).ok();
     node.run(["machine", "set", "kv", "history_bytes=20000"]).ok();
     node.run(["machine", "set", "short", "history_age=1s"]).ok();
@@ -217,10 +211,6 @@ async fn a_kept_lease_outlives_its_nodes_and_its_client_knows_when_it_may_have_e
     [0, 1].into_iter().for_each(|number| three.restart(number));
     let id = lease.id();
     drop(lease);
-    let gone = async {
-        while !matches!(client.lease("kv", id).await, Err(Error::NotFound(_))) {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, gone).await.expect("a lease that nobody renews ends");
+    let is_gone = async || matches!(client.lease("kv", id).await, Err(Error::NotFound(_)));
+    Wait::up_to(TIMEOUT).every_ms(100).until_async("a lease that nobody renews ends", is_gone).await;
 }

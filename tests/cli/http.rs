@@ -6,7 +6,6 @@ mod cluster;
 mod wire;
 
 use std::io::{Read, Write};
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use self::wire::{Connection, Events, Reply, send};
-use crate::harness::process::{Node, component, directory, run_with};
+use crate::harness::process::{Node, component, run_with, write_file};
 use crate::harness::wait::Wait;
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(100);
@@ -22,14 +21,9 @@ const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(100);
 const BANK: &str = "/v1/machines/bank";
 const DEPOSIT: &str = r#"{"account": "A", "amount": 10}"#;
 
-/// Starts a node in `root` with the machine `bank`, more `arguments`, and these lines of `[limits]`.
-fn with_bank(root: &Path, arguments: &[&str], limits: &str) -> Node {
-    let config = root.join("statehouse.toml");
-    std::fs::write(&config, format!("[limits]\n{limits}\n")).unwrap();
-    let node =
-        Node::serve(&root.join("data"), &[&["--config", config.to_str().unwrap()], arguments].concat());
-    node.run(["machine", "create", "bank", "--module", &component("bank")]).ok();
-    node
+/// Starts a node with the machine `bank`, and these lines of `[limits]`.
+fn with_bank(limits: &str) -> Node {
+    Node::configured(&format!("[limits]\n{limits}\n"), &[]).with_machine("bank", &component("bank"))
 }
 
 fn post(node: &Node, path: &str, headers: &[&str], body: &str) -> Reply {
@@ -42,18 +36,10 @@ fn get(node: &Node, path: &str, headers: &[&str]) -> Reply {
 
 #[test]
 fn curl_calls_functions_and_gets_typed_answers_and_errors() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "");
+    let node = with_bank("");
     let mut curl = Command::new("curl");
-    curl.args([
-        "--silent",
-        "--noproxy",
-        "*",
-        "--max-time",
-        "50",
-        "--json",
-        r#"{"account":"Ä &","amount":50}"#,
-    ]);
+    curl.args(["--silent", "--noproxy", "*", "--max-time", "50"]);
+    curl.args(["--json", r#"{"account":"Ä &","amount":50}"#]);
     assert_eq!(run_with(curl.arg(format!("{}{BANK}/deposit", node.http)), b"").ok(), "\"50\"");
 
     let moved = post(&node, "transfer", &[], r#"{"amount": "30", "target": "B", "source": "Ä &"}"#);
@@ -78,8 +64,7 @@ fn curl_calls_functions_and_gets_typed_answers_and_errors() {
 
 #[test]
 fn bad_requests_are_explained_and_change_nothing() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "command_bytes_max = 4096");
+    let node = with_bank("command_bytes_max = 4096");
     let deep = format!(r#"{{"account": {}}}"#, "[".repeat(1_000));
     for (path, body, parts) in [
         ("deposit", r#"{"account": "A", "amount": true}"#, &["amount", "s64", "true"][..]),
@@ -131,12 +116,9 @@ fn bad_requests_are_explained_and_change_nothing() {
 
 #[test]
 fn any_machine_takes_bytes() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    let attacker = directory.path().join("attacker.wasm");
-    std::fs::write(&attacker, crate::text::attacker()).unwrap();
-    node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
-    node.run(["machine", "create", "attacker", "--module", attacker.to_str().unwrap()]).ok();
+    let node = Node::temporary(&[]).with_machine("notes", &component("notes"));
+    let attacker = write_file(node.directory(), "attacker.wasm", crate::text::attacker());
+    node.run(["machine", "create", "attacker", "--module", &attacker]).ok();
     let call = |path: &str, body: &[u8]| send(&node.http, &format!("POST /v1/machines/{path}"), &[], body);
     let mut events = Events::open(&node.http, "/v1/machines/notes/-/events?key=%FF", &[]);
     assert_eq!(call("notes/-/apply", b"\xff=\x00\xfe").body, b"\x00\xfe");
@@ -160,8 +142,7 @@ fn any_machine_takes_bytes() {
 
 #[test]
 fn sessions_and_leases_are_opened_renewed_and_ended() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "");
+    let node = with_bank("");
     let delete = |path: &str| send(&node.http, &format!("DELETE {BANK}/-/{path}"), &[], "");
     let opened = post(&node, "-/sessions", &[], r#"{"ttl-ms": "600000"}"#).json();
     let (id, window) = (opened["id"].as_str().unwrap(), opened["window"].as_str().unwrap());
@@ -192,15 +173,14 @@ fn sessions_and_leases_are_opened_renewed_and_ended() {
 
 #[test]
 fn a_quiet_stream_has_heartbeats_and_its_id_moves_on() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "");
+    let node = with_bank("");
     let mut events = Events::open(&node.http, &format!("{BANK}/-/events?prefix=B"), &[]);
     assert_eq!(events.id, "2.0");
     post(&node, "deposit", &[], DEPOSIT).ok();
     assert!(events.block().unwrap().contains_key(""));
-    WAIT.until_some("the id is past the deposit", || {
+    WAIT.until("the id is past the deposit", || {
         assert!(!events.block().unwrap().contains_key("data"));
-        (events.id == "3.0").then_some(())
+        events.id == "3.0"
     });
     for (query, header, part) in [
         ("key=a&prefix=a", "accept: */*", "not both"),
@@ -214,8 +194,7 @@ fn a_quiet_stream_has_heartbeats_and_its_id_moves_on() {
 
 #[test]
 fn health_checks_and_calls_are_answered_at_the_limits() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "http_connections_max = 20\nread_wait_ms = 600000");
+    let node = with_bank("http_connections_max = 20\nread_wait_ms = 600000");
     let path = format!("{BANK}/-/events");
     let mut streams: Vec<Events> = (0..10).map(|_| Events::open(&node.http, &path, &[])).collect();
     let problem = get(&node, "-/events", &[]).problem(503, "OVERLOADED", &["10 event streams"]);
@@ -238,16 +217,13 @@ fn health_checks_and_calls_are_answered_at_the_limits() {
         assert_eq!((node.page("/healthz").0, node.page("/readyz").0), (200, 200));
     }
     drop(waiting);
-    WAIT.until_some("calls end with their clients", || {
-        (post(&node, "deposit", &[], DEPOSIT).status == 200).then_some(())
-    });
+    WAIT.until("calls end with their clients", || post(&node, "deposit", &[], DEPOSIT).status == 200);
     assert!(streams.iter_mut().all(|stream| stream.event()["event"]["changed"]["balance"] == "20"));
 }
 
 #[test]
 fn health_checks_are_answered_while_many_clients_keep_their_connections() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "");
+    let node = with_bank("");
     let mut clients: Vec<Connection> = (0..110).map(|_| Connection::open(&node.http)).collect();
     for _ in 0..3 {
         for client in &mut clients {
@@ -261,8 +237,7 @@ fn health_checks_are_answered_while_many_clients_keep_their_connections() {
 
 #[test]
 fn a_node_that_stops_answers_its_calls_and_ends_its_streams() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "stop_wait_ms = 60000");
+    let node = with_bank("stop_wait_ms = 60000");
     let events = Events::open(&node.http, &format!("{BANK}/-/events?key=B"), &[]);
     let (mut begun, _idle) = (Connection::open(&node.http), Connection::open(&node.http));
     let length = format!("content-length: {}", DEPOSIT.len());

@@ -2,7 +2,7 @@
 
 use super::text::{component_of, guest_text};
 use super::users::{add, enable, join, run_as};
-use crate::harness::process::{Node, directory};
+use crate::harness::process::{Node, directory, write_file};
 
 /// Creates a guest that answers with the user; `$tell` returns the text at 200, if there is one. A query that
 /// is not empty returns the creator.
@@ -29,12 +29,10 @@ fn guest() -> Vec<u8> {
 #[test]
 fn a_machine_knows_the_user_of_each_request_on_every_node() {
     let directory = directory();
-    let module = directory.path().join("guest.wasm");
-    std::fs::write(&module, guest()).expect("writable");
-    let module = module.to_str().expect("text");
+    let module = write_file(directory.path(), "guest.wasm", guest());
     let data = ["a", "b"].map(|name| directory.path().join(name));
     let first = Node::serve(&data[0], &["--name", "a"]);
-    let open = first.run(["machine", "create", "open", "--module", module, "--json"]).json();
+    let open = first.run(["machine", "create", "open", "--module", &module, "--json"]).json();
     let module = open["module"].as_str().expect("its digest");
     assert_eq!(first.run(["apply", "open", ""]).ok(), "", "there are no users yet");
 

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::text::{guest_text, stored};
 use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
-use crate::harness::process::{Node, directory, program, run_with};
+use crate::harness::process::{Node, directory, offline, program, run_with, write_file};
 
 /// Writes a guest whose command `burn` takes about 20,000,000 of fuel, and `write` writes 20 MiB. `loop`
 /// never ends.
@@ -25,9 +25,7 @@ pub fn guest(directory: &Path) -> String {
         (if (i32.eq (local.get $c) (i32.const 119)) (then (call $write)))
         (if (i32.eq (local.get $c) (i32.const 108)) (then (loop (br 0))))
         (call $ok)";
-    let file = directory.join("guest.wasm");
-    std::fs::write(&file, stored(&guest_text(items, apply, "(call $ok)"))).expect("writable");
-    file.to_str().expect("text").to_owned()
+    write_file(directory, "guest.wasm", stored(&guest_text(items, apply, "(call $ok)")))
 }
 
 #[test]
@@ -100,12 +98,11 @@ fn a_machine_in_memory_takes_the_same_limits() {
     run("input_write_bytes=2GiB", "").failed(2, &["16MiB to 1GiB"]);
     run("leases_max=1", "").failed(2, &["input_fuel, input_write_bytes"]);
 
-    let commands = directory.path().join("commands.txt");
-    std::fs::write(&commands, "burn\n").expect("writable");
+    let commands = write_file(directory.path(), "commands.txt", "burn\n");
     let check = |setting: &str| {
-        let mut check = program();
-        check.args(["module", "check", &file, "--set", setting, "--json", "--commands"]).arg(&commands);
-        run_with(&mut check, b"").ok().contains("\"exhausted\":1")
+        let checked =
+            offline(&["module", "check", &file, "--set", setting, "--json", "--commands", &commands]);
+        checked.ok().contains("\"exhausted\":1")
     };
     assert_eq!((check("input_fuel=1000000"), check("input_fuel=default")), (true, false));
 }

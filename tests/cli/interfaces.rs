@@ -5,7 +5,7 @@ mod compare;
 
 use compare::compare;
 
-use crate::harness::process::{Node, directory, program, run_with};
+use crate::harness::process::{Node, directory, offline, program, run_with};
 use crate::harness::wait::SOON;
 
 #[test]
@@ -79,10 +79,10 @@ fn without_names(usage: &str) -> String {
 
 #[test]
 fn nodes_and_machines_have_all_settings_of_former_releases() {
-    let printed = run_with(program().args(["serve", "--print-config"]), b"");
+    let printed = offline(&["serve", "--print-config"]);
     let mut present = settings(printed.ok());
     // The error for an unknown setting of a machine lists the valid ones.
-    let refused = run_with(program().args(["machine", "set", "kv", "unknown=1"]), b"").stderr;
+    let refused = offline(&["machine", "set", "kv", "unknown=1"]).stderr;
     let names = refused.lines().find_map(|line| line.split_once("valid names: ")).expect("a list").1;
     present.extend(names.split(", ").map(|name| format!("machine set {name}")));
     compare("settings.txt", &present);

@@ -1,20 +1,13 @@
 //! Many keys on the command line: `kv export`, `kv import`, and `kv del` in parts.
 
 use std::io::Read;
-use std::path::Path;
 use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::harness::process::{Done, Node, component, directory, run_with, wait};
+use crate::harness::process::{Done, Node, component, run_with, wait, write_file};
 
 const HEADER: &str = "{\"export\":\"kv\"}\n";
-
-fn serve(directory: &Path) -> Node {
-    let node = Node::serve(&directory.join("data"), &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
-    node
-}
 
 fn import(node: &Node, lines: impl AsRef<[u8]>) -> Done {
     run_with(&mut node.command(["kv", "import", "-"]), lines.as_ref())
@@ -30,8 +23,7 @@ fn numbered(count: usize) -> String {
 
 #[test]
 fn any_bytes_survive_import_and_export() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&[]).with_kv();
     let mut lines = line("\0", "") + &line("k\u{e4}se\n", "\"a\"\r\n");
     lines.extend((0..6).map(|number| line(&format!("large/{number}"), &"x".repeat(900_000))));
     lines += "{\"key\":{\"hex\":\"ff\"},\"value\":{\"hex\":\"00fe0a\"}}\n";
@@ -53,8 +45,7 @@ fn any_bytes_survive_import_and_export() {
 
 #[test]
 fn many_keys_are_exported_at_one_revision_and_deleted_in_parts() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&[]).with_kv();
     let lines = numbered(12_000);
     assert_eq!(import(&node, &lines).ok(), "12000");
     let mut export = node.command(["kv", "export"]).stdout(Stdio::piped()).spawn().unwrap();
@@ -79,18 +70,16 @@ fn many_keys_are_exported_at_one_revision_and_deleted_in_parts() {
 
 #[test]
 fn an_export_that_was_cut_short_is_refused() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&[]).with_kv();
     let handwritten = import(&node, numbered(300));
     assert!(handwritten.ok() == "300" && handwritten.stderr.contains("cannot check"), "{handwritten:?}");
     let whole = node.run(["kv", "export"]).text().to_owned();
     node.run(["kv", "del", "", "--prefix"]).ok();
     let first = |lines: usize| whole.split_inclusive('\n').take(lines).collect::<String>();
 
-    let file = directory.path().join("cut.jsonl");
     for cut in [first(1), first(201), first(301), first(201) + r#"{"key":"n/"#, first(201) + &whole] {
-        std::fs::write(&file, &cut).unwrap();
-        node.run(["kv", "import", file.to_str().unwrap()]).failed(2, &["cut.jsonl is incomplete"]);
+        let file = write_file(node.directory(), "cut.jsonl", cut);
+        node.run(["kv", "import", &file]).failed(2, &["cut.jsonl is incomplete"]);
     }
     assert_eq!(node.run(["kv", "get", "", "--prefix", "--count"]).ok(), "0");
     import(&node, first(201)).failed(1, &["ends after 200 rows", "imported up to line 129"]);
@@ -107,8 +96,7 @@ fn an_export_that_was_cut_short_is_refused() {
 
 #[test]
 fn a_machine_is_not_created_from_an_export_that_was_cut_short() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&[]).with_kv();
     node.run(["machine", "create", "notes", "--module", &component("notes"), "--init", "milk=2"]).ok();
     node.run(["apply", "notes", "tea=1"]).ok();
     let import_as = |name: &str, lines: &str| {
@@ -127,8 +115,7 @@ fn a_machine_is_not_created_from_an_export_that_was_cut_short() {
 
 #[test]
 fn temporary_keys_do_not_become_permanent() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&[]).with_kv();
     node.run(["kv", "put", "code", "1", "--ttl", "1h"]).ok();
     let lease = node.run(["lease", "grant", "--ttl", "1h"]);
     node.run(["kv", "put", "lock", "1", "--lease", lease.ok()]).ok();
@@ -149,8 +136,7 @@ fn temporary_keys_do_not_become_permanent() {
 
 #[test]
 fn errors_name_the_line_and_the_progress_of_the_import() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&[]).with_kv();
     for (bad, why) in [
         (&br#"{"key":"a""#[..], "column 10"),
         (br#"{"key":"a"}"#, "`value` is missing"),
@@ -163,9 +149,9 @@ fn errors_name_the_line_and_the_progress_of_the_import() {
     }
     import(&node, b"\xff\xfe{\0}\0").failed(2, &["UTF-16", "iconv"]);
     import(&node, vec![b' '; 33 << 20]).failed(2, &["line 1", "33554432 bytes"]);
-    let (file, lines) = (directory.path().join("keys.jsonl"), numbered(200) + "oops\n");
-    std::fs::write(&file, &lines).unwrap();
-    node.run(["kv", "import", file.to_str().unwrap()]).failed(2, &["line 201 of", "keys.jsonl"]);
+    let lines = numbered(200) + "oops\n";
+    let file = write_file(node.directory(), "keys.jsonl", &lines);
+    node.run(["kv", "import", &file]).failed(2, &["line 201 of", "keys.jsonl"]);
     assert_eq!(node.run(["kv", "export", "--no-trailer"]).ok(), "");
 
     import(&node, lines).failed(1, &["line 201", "imported up to line 128"]);
@@ -177,10 +163,8 @@ fn errors_name_the_line_and_the_progress_of_the_import() {
 
 #[test]
 fn an_import_waits_for_a_rate_limit() {
-    let directory = directory();
-    let node = serve(directory.path());
+    let node = Node::temporary(&[]).with_kv();
     node.run(["machine", "set", "kv", "command_rate=2"]).ok();
-    let file = directory.path().join("keys.jsonl");
-    std::fs::write(&file, numbered(600)).unwrap();
-    assert_eq!(node.run(["kv", "import", file.to_str().unwrap()]).ok(), "600");
+    let file = write_file(node.directory(), "keys.jsonl", numbered(600));
+    assert_eq!(node.run(["kv", "import", &file]).ok(), "600");
 }

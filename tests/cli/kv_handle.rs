@@ -8,13 +8,13 @@ use statehouse::client::{Kv, KvWatch};
 use statehouse::error::Error;
 use statehouse::kv::messages::{Compare, Event, EventType, KeyValue, PutRequest, RequestOp, TxnRequest};
 use statehouse::node::types::{KeySpan, WatchSpec};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::leases::node_with_kv;
 use super::sessions::Between;
 use super::users;
 use crate::harness::cluster::ThreeNodes;
-use crate::harness::process::{Node, directory};
+use crate::harness::process::Node;
+use crate::harness::wait::Wait;
 
 /// Time limit of each request and wait. Generous, because computers that run tests are busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,12 +35,8 @@ async fn next(watch: &mut KvWatch) -> Vec<Event> {
 
 /// Waits until exactly `count` keys begin with `prefix`.
 async fn wait_for_keys(kv: &Kv, prefix: &str, count: i64) {
-    let poll = async {
-        while kv.get_prefix(prefix).await.unwrap().count != count {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("{prefix} does not get {count} keys"));
+    let has_keys = async || kv.get_prefix(prefix).await.unwrap().count == count;
+    Wait::up_to(TIMEOUT).until_async(&format!("{prefix} has {count} keys"), has_keys).await;
 }
 
 /// The ids of the open sessions of `kv`.
@@ -51,8 +47,7 @@ async fn sessions(client: &Client) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_written_read_compared_and_deleted() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let client = client(&node);
     let kv = client.kv("kv");
     assert_eq!(kv.get("colour").await.unwrap(), None);
@@ -106,8 +101,7 @@ async fn keys_are_written_read_compared_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_decodes_the_events_of_each_revision() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let kv = client(&node).kv("kv");
     let before = kv.put("user/ann", "1").await.unwrap();
     let users = || KeySpan::prefix("user/").unwrap();
@@ -135,8 +129,7 @@ async fn a_watch_decodes_the_events_of_each_revision() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_prefix_is_read_at_one_revision_and_deleted_in_parts() {
     const KEYS: usize = 10_100;
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let kv = client(&node).kv("kv");
     let key = |number: usize| format!("row/{number:05}");
     for first in (0..KEYS).step_by(100) {
@@ -176,8 +169,7 @@ async fn a_large_prefix_is_read_at_one_revision_and_deleted_in_parts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_moves_to_a_new_session_only_if_it_was_certainly_not_applied() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let (direct, between) = (client(&node), Between::start(&node.client));
     let kv = Client::new([&between.address]).unwrap().with_timeout(TIMEOUT).kv("kv");
     let end_session = async || direct.revoke_lease("kv", sessions(&direct).await[0]).await.unwrap();
@@ -252,8 +244,7 @@ async fn writes_a_watch_and_a_lock_outlast_a_killed_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_contenders_hold_a_lock_in_turn() {
     const TURNS: usize = 10;
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     // Without mutual exclusion, one would overwrite what the other has appended.
     let contend = |kv: Kv| async move {
         for _ in 0..TURNS {
@@ -273,8 +264,7 @@ async fn two_contenders_hold_a_lock_in_turn() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_is_released_when_dropped_and_reports_its_loss() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let client = client(&node);
     let kv = client.kv("kv");
     let wait = || {
@@ -317,8 +307,7 @@ async fn a_lock_is_released_when_dropped_and_reports_its_loss() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_with_rights_on_a_prefix_uses_the_whole_handle_there_and_nowhere_else() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let root = users::enable(&node);
     let (read, write) = (["read", "--prefix", "app/"], ["write", "--prefix", "app/"]);
     let handle = |token: String| client(&node).with_token(&token).unwrap().kv("kv");

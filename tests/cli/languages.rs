@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::harness::process::{Done, Node, directory, program, run_with};
+use crate::harness::process::{
+    Done, Node, assert_has, directory, finish, json_lines, program, run_with, write_file,
+};
 use crate::harness::wait::Wait;
 
 mod edits;
@@ -84,10 +86,18 @@ fn path_with_program() -> OsString {
     std::env::join_paths(folders).expect("no colons in them")
 }
 
-pub fn new(parent: &Path, language: &str, world: &str) -> Done {
-    let mut command = program();
-    command.args(["module", "new", "tally", "--lang", language, "--world", world]).current_dir(parent);
-    run_with(&mut command, b"")
+/// Creates a counter in `parent`. Returns the folder of its project.
+pub fn new_project(parent: &Path, language: &str, world: &str) -> PathBuf {
+    let arguments = ["module", "new", "tally", "--lang", language, "--world", world];
+    assert!(run_with(program().args(arguments).current_dir(parent), b"").ok().contains("tally/README.md"));
+    parent.join("tally")
+}
+
+/// Creates a typed project in `parent`. Returns its folder.
+fn new_typed_project(parent: &Path, language: &str) -> PathBuf {
+    let arguments = ["module", "new", "tally", "--lang", language, "--typed"];
+    run_with(program().args(arguments).current_dir(parent), b"").ok();
+    parent.join("tally")
 }
 
 /// Locks the target directory that projects in Rust share. Hold it from creating a project to its last build:
@@ -112,22 +122,16 @@ fn in_project<'a>(command: &'a mut Command, project: &Path, path: OsString) -> &
 
 /// Builds the project, without a time limit for the language's tools. Returns the path of the component.
 fn build(project: &Path) -> String {
-    let mut command = program();
-    command.args(["--json", "module", "build"]);
-    let output = in_project(&mut command, project, path()).output().expect("the program starts");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "the build failed: {stderr}");
-    assert!(!stderr.contains("cannot be linked"), "{stderr}");
-    let built: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON value");
+    let built = finish(in_project(program().args(["--json", "module", "build"]), project, path()));
+    assert!(built.code == 0 && !built.stderr.contains("cannot be linked"), "{}", built.stderr);
     let component = project.join("tally.component.wasm");
-    assert_eq!(built["bytes"], std::fs::metadata(&component).expect("a component").len());
+    assert_eq!(built.json()["bytes"], std::fs::metadata(&component).expect("a component").len());
     component.display().to_string()
 }
 
 /// Creates and builds a counter in `parent`. Returns the path of its component.
 pub fn built(parent: &Path, language: &str, world: &str) -> String {
-    assert!(new(parent, language, world).ok().contains("tally/README.md"));
-    build(&parent.join("tally"))
+    build(&new_project(parent, language, world))
 }
 
 /// Runs a project's own tests, as its README says: the lines of its first code block, except those that
@@ -145,27 +149,17 @@ fn run_tests(project: &Path) {
     for test in tests {
         let mut command = Command::new("sh");
         command.args(["-e", "-c", &format!("{shell}{test}")]);
-        let output = in_project(&mut command, project, path.clone()).output().expect("a shell");
-        let printed = [output.stdout, output.stderr]
-            .map(|printed| String::from_utf8_lossy(&printed).into_owned())
-            .concat();
-        assert!(output.status.success(), "{test}: {printed}");
+        let done = finish(in_project(&mut command, project, path.clone()));
+        let printed = format!("{}{}", done.text(), done.stderr);
+        assert_eq!(done.code, 0, "{test}: {printed}");
         let none = ["running 0 tests", "no test files", "Ran 0 tests", "tests 0"];
         let ran = test.contains("module run") || none.iter().all(|none| !printed.contains(none));
         assert!(ran, "{test} tested nothing: {printed}");
     }
 }
 
-/// The file of [`write_slow_compile_settings`].
-pub const SETTINGS_FILE: &str = "settings.toml";
-
-/// Writes settings with more time for compiling, and returns their path. A JavaScript guest nearly reaches
-/// the default on a shared computer.
-pub fn write_slow_compile_settings(directory: &Path) -> String {
-    let settings = directory.join(SETTINGS_FILE);
-    std::fs::write(&settings, "[guests]\ncompile_seconds_max = 600\n").expect("writable");
-    settings.display().to_string()
-}
+/// Settings with more time for compiling. A JavaScript guest nearly reaches the default on a shared computer.
+pub const SLOW_COMPILE_SETTINGS: &str = "[guests]\ncompile_seconds_max = 600\n";
 
 fn the_counter_answers(language: &str) {
     for world in ["stored", "resident"] {
@@ -180,20 +174,17 @@ fn the_counter_answers(language: &str) {
         assert!(libraries <= 1, "{libraries} shared libraries are not linked into one module");
         run_tests(&directory.path().join("tally"));
         drop(target);
-        let settings = write_slow_compile_settings(directory.path());
-        let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
-        create(&node, &component, world);
-        follow(&node);
+        follow(&serve(&component, world));
     }
 }
 
-/// Creates the machine, with a long time limit, because its component is compiled first.
-fn create(node: &Node, component: &str, world: &str) {
+/// Starts a node with the machine `tally`. Its creation has a long time limit, because its component is
+/// compiled first.
+fn serve(component: &str, world: &str) -> Node {
+    let node = Node::configured(SLOW_COMPILE_SETTINGS, &[]);
     let mut command = node.command(["--timeout", "900", "machine", "create", "tally", "--init", "40"]);
-    let output = command.args(["--module", component]).output().expect("the program starts");
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(stdout.contains(world), "{stdout}");
+    assert_has(finish(command.args(["--module", component])).ok(), &[world]);
+    node
 }
 
 fn follow(node: &Node) {
@@ -223,8 +214,7 @@ fn follow(node: &Node) {
     seen.push("50".to_owned());
     let count = seen.len().to_string();
     let watched = node.run(["watch", "tally", "--from", "2", "--limit", &count, "--json"]);
-    let events: Vec<serde_json::Value> =
-        watched.text().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let events = json_lines(watched.text());
     assert_eq!(events.len(), seen.len(), "{watched:?}");
     for (at, (event, value)) in events.iter().zip(&seen).enumerate() {
         assert_eq!((&event["key"], &event["value"]), (&"sum".into(), &value.as_str().into()), "{event}");
@@ -245,12 +235,10 @@ fn a_counter_in_c_answers_like_all_others() {
 #[test]
 fn a_project_in_any_language_supplies_its_interface_by_hand() {
     let directory = directory();
-    new(directory.path(), "c", "stored").ok();
-    let project = directory.path().join("tally");
+    let project = new_project(directory.path(), "c", "stored");
     let wit = "package my:tally;\n\ninterface commands {\n  /// Adds.\n  add: func(step: s64) -> s64;\n}";
     std::fs::write(project.join("interface.wit"), wit).unwrap();
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    node.run(["machine", "create", "tally", "--module", &build(&project)]).ok();
+    let node = Node::temporary(&[]).with_machine("tally", &build(&project));
     assert_eq!(node.run(["machine", "describe", "tally"]).ok(), wit);
 }
 
@@ -328,10 +316,8 @@ fn unsuitable_tools_are_reported_with_suitable_ones() {
         ("c", "clang", "wasm-ld", ["a C compiler for WebAssembly", "apt-get install clang lld"]),
     ] {
         let directory = directory();
-        let tool = directory.path().join(tool);
-        std::fs::write(&tool, format!("#!/bin/sh\necho {says}\n")).expect("writable");
-        std::fs::set_permissions(&tool, std::fs::Permissions::from_mode(0o755)).expect("ours");
-        new(directory.path(), language, "stored").ok();
+        write_script(directory.path(), tool, &format!("echo {says}"));
+        new_project(directory.path(), language, "stored");
         let mut build = program();
         build.args(["module", "build", "tally"]).current_dir(directory.path());
         run_with(build.env("PATH", directory.path()), b"").failed(1, &expected);
@@ -341,8 +327,7 @@ fn unsuitable_tools_are_reported_with_suitable_ones() {
 /// Creates and builds a project with more `files`. The text for a file that exists is appended.
 fn with_files(parent: &Path, language: &str, files: &[(&str, &str)]) -> Done {
     let _target = lock_target(language);
-    new(parent, language, "stored").ok();
-    let project = parent.join("tally");
+    let project = new_project(parent, language, "stored");
     for (name, text) in files {
         append(&project, name, text);
     }
@@ -351,10 +336,14 @@ fn with_files(parent: &Path, language: &str, files: &[(&str, &str)]) -> Done {
 
 /// Appends text to a file of a project, and creates the file if necessary.
 fn append(project: &Path, name: &str, text: &str) {
-    let file = project.join(name);
-    std::fs::create_dir_all(file.parent().expect("a folder")).expect("a folder");
-    let before = std::fs::read_to_string(&file).unwrap_or_default();
-    std::fs::write(&file, before + text).expect("writable");
+    let before = std::fs::read_to_string(project.join(name)).unwrap_or_default();
+    write_file(project, name, before + text);
+}
+
+/// Writes an executable shell script.
+fn write_script(directory: &Path, name: &str, script: &str) {
+    let file = write_file(directory, name, format!("#!/bin/sh\n{script}\n"));
+    std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o755)).expect("ours");
 }
 
 /// Copies the files of a folder in `tests/cli/languages` over those of a project.
@@ -371,20 +360,13 @@ fn plays_its_scenario(project: &Path, component: &str) {
 
 /// Runs a build that may fail.
 fn try_build(project: &Path) -> Done {
-    run_build(&mut build_command(project))
+    finish(&mut build_command(project))
 }
 
 fn build_command(project: &Path) -> Command {
     let mut command = program();
     in_project(command.args(["module", "build"]), project, path());
     command
-}
-
-/// Runs a [`build_command`], without a time limit for the language's tools.
-fn run_build(command: &mut Command) -> Done {
-    let output = command.output().expect("the program starts");
-    let stderr = String::from_utf8(output.stderr).expect("messages are text");
-    Done { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr }
 }
 
 #[test]

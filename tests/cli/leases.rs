@@ -4,20 +4,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::harness::process::{Node, directory, wait};
+use crate::harness::process::{Node, wait};
 use crate::harness::wait::SOON;
-
-pub fn node_with_kv(directory: &tempfile::TempDir) -> Node {
-    let node = Node::serve(directory.path(), &[]);
-    // The module is compiled first, which may take long.
-    node.run(["machine", "create", "kv", "--module", "builtin:kv", "--timeout", "300"]).ok();
-    node
-}
 
 #[test]
 fn a_key_with_a_time_to_live_goes_by_itself_and_is_deleted_in_the_log() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     node.run(["kv", "put", "stays", "1"]).ok();
     let begun = Instant::now();
     assert_eq!(node.run(["kv", "put", "goes", "1", "--ttl", "2s"]).ok(), "3");
@@ -35,8 +27,7 @@ fn a_key_with_a_time_to_live_goes_by_itself_and_is_deleted_in_the_log() {
 
 #[test]
 fn times_that_make_no_sense_are_named() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     for (time, words) in [("0s", "3650d"), ("3651d", "3650d"), ("30", "30s"), ("soon", "10s")] {
         node.run(["kv", "put", "k", "v", "--ttl", time]).failed(2, &[time, words]);
     }
@@ -50,8 +41,7 @@ fn times_that_make_no_sense_are_named() {
 
 #[test]
 fn an_id_is_read_as_it_is_printed_and_as_etcdctl_prints_it() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let grant = |id: &str| node.run(["lease", "grant", "--ttl", "1h", "--id", id]).ok().to_owned();
     let ids = || -> Vec<i64> {
         let all = node.run(["lease", "list", "--json"]).json();
@@ -74,8 +64,7 @@ fn an_id_is_read_as_it_is_printed_and_as_etcdctl_prints_it() {
 
 #[test]
 fn ids_that_nobody_chose_are_far_apart_and_every_id_can_be_granted_again() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let grant = || node.run(["lease", "grant", "--ttl", "1h"]).ok().parse::<u64>().expect("a number");
     let (one, two) = (grant(), grant());
     assert!(one.abs_diff(two) > 1_000 && one.min(two) > 1 << 40, "{one} {two}");
@@ -94,8 +83,7 @@ fn ids_that_nobody_chose_are_far_apart_and_every_id_can_be_granted_again() {
 
 #[test]
 fn a_lease_is_granted_renewed_shown_and_takes_its_keys_along() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let id = node.run(["lease", "grant", "--ttl", "1h"]).ok().to_string();
     assert_eq!(node.run(["lease", "grant", "--ttl", "1h", "--id", "77", "--json"]).json()["id"], 77);
     node.run(["kv", "put", "a", "1", "--lease", "77"]).ok();
@@ -134,8 +122,7 @@ fn a_lease_is_granted_renewed_shown_and_takes_its_keys_along() {
 
 #[test]
 fn a_lease_that_nobody_keeps_alive_ends_and_one_that_is_kept_lives() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let grant = || node.run(["lease", "grant", "--ttl", "1s"]).ok().to_string();
     let (kept, left) = (grant(), grant());
     let mut renewer = node.command(["lease", "keep-alive", &kept]);
@@ -153,8 +140,7 @@ fn a_lease_that_nobody_keeps_alive_ends_and_one_that_is_kept_lives() {
 
 #[test]
 fn invalid_leases_are_refused_with_the_valid_range() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     node.run(["lease", "grant", "--ttl", "0s"]).failed(2, &["0s", "1ms"]);
     node.run(["lease", "grant", "--ttl", "36501d"]).failed(2, &["36501d", "36500d"]);
     node.run(["lease", "grant", "--id", "0"]).failed(2, &["id 0"]);
@@ -166,8 +152,7 @@ fn invalid_leases_are_refused_with_the_valid_range() {
 
 #[test]
 fn one_lease_too_many_is_refused_with_the_limit_and_its_name() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     node.run(["machine", "set", "kv", "leases_max=2"]).ok();
     let first = node.run(["lease", "grant", "--ttl", "1h"]).ok().to_string();
     node.run(["lease", "grant", "--ttl", "1h"]).ok();

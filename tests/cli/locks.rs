@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::leases::node_with_kv;
-use crate::harness::process::{Node, directory, run_with, wait};
+use crate::harness::process::{Node, finish, run_with, wait};
 use crate::harness::wait::SOON;
 
 /// Shell code that writes a key only if its lock is still held, and saves the transaction's answer to the
@@ -46,9 +45,8 @@ fn succeeded(file: &Path) -> bool {
 
 #[test]
 fn a_paused_holder_loses_the_lock_and_its_write_is_refused() {
-    let (data, place) = (directory(), directory());
-    let node = node_with_kv(&data);
-    let place = place.path();
+    let node = Node::temporary(&[]).with_kv();
+    let place = node.directory();
     let script = format!(
         "trap 'touch told; exit 0' TERM
         echo $STATEHOUSE_LOCK_TOKEN > first.tmp; mv first.tmp first.token
@@ -60,9 +58,8 @@ fn a_paused_holder_loses_the_lock_and_its_write_is_refused() {
     SOON.until("the first has the lock", || place.join("first.token").exists());
     // The holder can keep the lock for longer than its time to live.
     std::thread::sleep(Duration::from_millis(1_500));
-    let busy = lock(&node, place, &["work", "--wait", "300ms"], "true", "none").output().expect("started");
-    assert_eq!(busy.status.code(), Some(1), "{busy:?}");
-    assert!(String::from_utf8_lossy(&busy.stderr).contains("within 300 ms"), "{busy:?}");
+    finish(&mut lock(&node, place, &["work", "--wait", "300ms"], "true", "none"))
+        .failed(1, &["within 300 ms"]);
 
     // The paused holder no longer renews the lock, and its command does not know.
     signal(&first, Signal::STOP);
@@ -87,9 +84,8 @@ fn a_paused_holder_loses_the_lock_and_its_write_is_refused() {
 
 #[test]
 fn waiters_take_the_lock_in_order_of_arrival() {
-    let (data, place) = (directory(), directory());
-    let node = node_with_kv(&data);
-    let place = place.path();
+    let node = Node::temporary(&[]).with_kv();
+    let place = node.directory();
     let script = "echo $1 $STATEHOUSE_LOCK_TOKEN >> order; until [ -e go ]; do sleep 0.02; done";
     let mut holders = Vec::new();
     for (number, name) in ["one", "two", "three"].into_iter().enumerate() {
@@ -119,22 +115,21 @@ fn waiters_take_the_lock_in_order_of_arrival() {
 
 #[test]
 fn a_command_that_is_not_there_leaves_the_lock_free() {
-    let data = directory();
-    let node = node_with_kv(&data);
+    let node = Node::temporary(&[]).with_kv();
     let done = run_with(&mut node.command(["kv", "lock", "work", "--", "/no/such/program"]), b"");
     done.failed(1, &["/no/such/program"]);
     assert_eq!(node.run(["kv", "lock", "work", "--wait", "5s", "--", "true"]).code, 0);
     // A process that receives SIGTERM while it waits ends, and leaves the queue.
     let script = "until [ -e go ]; do sleep 0.02; done";
-    let place = directory();
-    let mut holder = begin(&mut lock(&node, place.path(), &["work"], script, ""));
+    let place = node.directory();
+    let mut holder = begin(&mut lock(&node, place, &["work"], script, ""));
     let keys = || node.run(["kv", "get", "work/", "--prefix", "--json"]).json()["count"].clone();
     SOON.until("the lock is held", || keys() == 1);
-    let mut waiter = begin(&mut lock(&node, place.path(), &["work"], "true", ""));
+    let mut waiter = begin(&mut lock(&node, place, &["work"], "true", ""));
     SOON.until("another process waits", || keys() == 2);
     signal(&waiter, Signal::TERM);
     assert_eq!(wait(&mut waiter).code(), Some(128 + 15));
     assert_eq!(keys(), 1);
-    std::fs::write(place.path().join("go"), b"").expect("written");
+    std::fs::write(place.join("go"), b"").expect("written");
     assert!(wait(&mut holder).success());
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::users::{add, enable, join, run_as};
-use crate::harness::process::{Done, Node, component, directory, program, run_with};
+use crate::harness::process::{Done, Node, component, directory, offline, run_with, write_file};
 
 const FIRST: &str = "\
 /// Keeps notes.
@@ -36,20 +36,14 @@ interface hooks {
   upgrade: func(loudly: bool);
 }";
 
-fn file(directory: &TempDir, name: &str, bytes: &[u8]) -> String {
-    let path = directory.path().join(name);
-    std::fs::write(&path, bytes).unwrap();
-    path.to_str().unwrap().to_owned()
-}
-
 fn embed(input: &str, interface: &str, out: &str) -> Done {
-    run_with(program().args(["module", "embed", input, "--interface", interface, "--out", out]), b"")
+    offline(&["module", "embed", input, "--interface", interface, "--out", out])
 }
 
 /// Writes `guests/notes` with an interface to the file `name`, and returns its path.
 fn notes_with(directory: &TempDir, name: &str, wit: &str) -> String {
     let out = directory.path().join(name).to_str().unwrap().to_owned();
-    embed(&component("notes"), &file(directory, "interface.wit", wit.as_bytes()), &out).ok();
+    embed(&component("notes"), &write_file(directory.path(), "interface.wit", wit), &out).ok();
     out
 }
 
@@ -66,26 +60,26 @@ fn an_interface_is_embedded_from_a_file_of_any_editor() {
     let directory = directory();
     let first = notes_with(&directory, "first.wasm", FIRST);
     let second = notes_with(&directory, "second.wasm", SECOND);
-    let saved = file(&directory, "saved.wit", format!("\u{feff}{}", FIRST.replace('\n', "\r\n")).as_bytes());
+    let saved = write_file(directory.path(), "saved.wit", format!("\u{feff}{}", FIRST.replace('\n', "\r\n")));
     embed(&second, &saved, &second).ok();
     assert!(std::fs::read(&first).unwrap() == std::fs::read(&second).unwrap(), "it replaces the former one");
 
     let utf16: Vec<u8> = "\u{feff}package a:b;".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    embed(&first, &file(&directory, "wide.wit", &utf16), &second).failed(2, &["wide.wit", "UTF-16"]);
-    let streams = file(&directory, "bad.wit", FIRST.replace("-> string", "-> stream<u8>").as_bytes());
+    embed(&first, &write_file(directory.path(), "wide.wit", utf16), &second)
+        .failed(2, &["wide.wit", "UTF-16"]);
+    let streams = write_file(directory.path(), "bad.wit", FIRST.replace("-> string", "-> stream<u8>"));
     embed(&first, &streams, &second).failed(2, &["bad.wit: line 10", "`find`", "`stream`"]);
     embed(&saved, &saved, &second).failed(1, &["saved.wit", "not a WebAssembly component"]);
 }
 
 #[test]
 fn an_invalid_section_is_refused_at_the_upload() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
+    let node = Node::temporary(&[]);
     let with_section = |content: &[u8]| {
         let body = [b"\x14statehouse:interface", content].concat();
         let size = [body.len() as u8 | 0x80, (body.len() >> 7) as u8 | 0x80, (body.len() >> 14) as u8];
         let notes = std::fs::read(component("notes")).unwrap();
-        file(&directory, "bad.wasm", &[&notes[..], &[0], &size, &body].concat())
+        write_file(node.directory(), "bad.wasm", [&notes[..], &[0], &size, &body].concat())
     };
     let doubling: String = (1..30).map(|n| format!("record t{n} {{ a: t{0}, b: t{0} }}", n - 1)).collect();
     for (content, why) in [
@@ -208,13 +202,8 @@ fn bash_completes_machines_functions_and_parameters() {
         echo "${COMPREPLY[*]}""#;
     let complete = |line: &str| {
         let mut bash = Command::new("bash");
-        bash.env("STATEHOUSE_ENDPOINTS", &node.client).args([
-            "-c",
-            script,
-            env!("CARGO_BIN_EXE_statehouse"),
-            line,
-        ]);
-        run_with(&mut bash, b"").ok().to_owned()
+        bash.args(["-c", script, env!("CARGO_BIN_EXE_statehouse"), line]);
+        run_with(bash.env("STATEHOUSE_ENDPOINTS", &node.client), b"").ok().to_owned()
     };
     assert_eq!(complete("call "), "notes");
     assert_eq!(complete("machine describe n"), "notes");

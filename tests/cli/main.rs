@@ -64,15 +64,13 @@ mod user_input;
 mod users;
 mod watches;
 
-use harness::process::{Done, Node, component, directory, program, run_with};
+use harness::process::{Done, Node, component, directory, offline, program, run_with, write_file};
 use rustix::process::Signal;
 use serde_json::json;
 
 #[test]
 fn the_tour_works_and_a_killed_node_has_everything() {
-    let directory = directory();
-    let data = directory.path().join("data");
-    let node = Node::serve(&data, &["--name", "one"]);
+    let node = Node::temporary(&["--name", "one"]);
 
     let digest = node.run(["module", "push", &component("notes")]).ok().to_string();
     assert_eq!(digest.len(), 64);
@@ -94,9 +92,8 @@ fn the_tour_works_and_a_killed_node_has_everything() {
     }"#;
     let done = run_with(&mut node.command(["kv", "txn", "-"]), transaction.as_bytes()).json();
     assert_eq!((&done["succeeded"], &done["revision"]), (&json!(true), &json!(4)));
-    node.kill();
 
-    let node = Node::serve(&data, &["--name", "one"]);
+    let node = node.kill_and_restart(&["--name", "one"]);
     assert_eq!(node.run(["query", "notes", "milk"]).ok(), "two pints");
     assert_eq!(node.run(["apply", "sum", "0"]).ok(), "42");
     assert_eq!(node.run(["kv", "get", "colour"]).ok(), "blue");
@@ -136,8 +133,7 @@ fn a_development_node_has_a_machine_and_needs_no_settings() {
 
 #[test]
 fn sigterm_stops_a_node_cleanly() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     node.run(["status"]).ok();
     let stderr = node.stop();
     assert!(!stderr.contains("ERROR") && !stderr.contains("WARN"), "{stderr}");
@@ -145,9 +141,7 @@ fn sigterm_stops_a_node_cleanly() {
 
 #[test]
 fn status_describes_the_node() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--name", "eins"]);
-    node.run(["machine", "create", "k", "--module", "builtin:kv"]).ok();
+    let node = Node::temporary(&["--name", "eins"]).with_machine("k", "builtin:kv");
     let status = node.run(["status", "--json"]).json();
     assert_eq!((&status["name"], &status["not_ready"]), (&json!("eins"), &json!(null)));
     assert_eq!(status["version"], env!("CARGO_PKG_VERSION"));
@@ -159,8 +153,7 @@ fn status_describes_the_node() {
 
 #[test]
 fn the_health_and_metrics_pages_are_served() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     assert_eq!(node.page("/healthz"), (200, "ok\n".into()));
     assert_eq!(node.page("/readyz"), (200, "ready\n".into()));
     node.run(["machine", "create", "k", "--module", "builtin:kv"]).ok();
@@ -173,12 +166,8 @@ fn the_health_and_metrics_pages_are_served() {
 
 #[test]
 fn bytes_are_given_as_text_a_file_standard_input_or_digits() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
-    let file = directory.path().join("command");
-    std::fs::write(&file, b"file=\xff\x00").unwrap();
-    let from_file = format!("@{}", file.display());
+    let node = Node::temporary(&[]).with_machine("notes", &component("notes"));
+    let from_file = format!("@{}", write_file(node.directory(), "command", b"file=\xff\x00"));
     assert_eq!(node.run(["apply", "notes", &from_file]).code, 0);
     assert_eq!(node.run(["query", "notes", "file"]).stdout, b"\xff\x00", "bytes are printed unchanged");
     assert_eq!(node.run(["query", "notes", "--hex", &hex::encode("file")]).ok(), "ff00");
@@ -196,9 +185,7 @@ fn bytes_are_given_as_text_a_file_standard_input_or_digits() {
 #[test]
 fn keys_and_values_may_be_any_bytes() {
     use std::os::unix::ffi::OsStrExt;
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let node = Node::temporary(&[]).with_kv();
     let key = std::ffi::OsStr::from_bytes(b"\xff\xfe");
     let kv = |arguments: &[&std::ffi::OsStr]| run_with(node.command(["kv"]).args(arguments), b"");
     assert_eq!(kv(&["put".as_ref(), key, key]).ok(), "2");
@@ -210,9 +197,7 @@ fn keys_and_values_may_be_any_bytes() {
 
 #[test]
 fn answers_carry_an_index_that_a_local_read_can_wait_for() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
-    node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
+    let node = Node::temporary(&[]).with_machine("notes", &component("notes"));
     let index = node.run(["apply", "notes", "a=1", "--json"]).json()["index"].to_string();
     let local = ["query", "notes", "a", "--consistency", "local", "--min-index", &index];
     assert_eq!(node.run(local).ok(), "1");
@@ -222,8 +207,7 @@ fn answers_carry_an_index_that_a_local_read_can_wait_for() {
 
 #[test]
 fn everything_is_json_with_json() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let digest = node.run(["module", "push", &component("notes"), "--json"]).json()["digest"].clone();
     let digest = digest.as_str().expect("a digest").to_string();
     assert_eq!(node.run(["module", "show", &digest, "--json"]).json()["label"], "notes.component.wasm");
@@ -235,16 +219,13 @@ fn everything_is_json_with_json() {
     assert_eq!(node.run(["kv", "del", "a", "--json"]).json(), json!({ "revision": 3, "deleted": 1 }));
     assert_eq!(node.run(["kv", "compact", "3", "--json"]).json()["compacted"], 3);
     assert_eq!(node.run(["machine", "delete", "kv", "--json"]).json(), json!({ "deleted": "kv" }));
-    let gone = node.run(["kv", "get", "a", "--json"]);
-    assert_eq!((gone.code, gone.stdout.len()), (1, 0));
-    let json: serde_json::Value = serde_json::from_str(&gone.stderr).expect("an error as JSON");
-    assert_eq!(json["error"]["reason"], "NOT_FOUND");
+    assert_eq!(sessions::reason(&node.run(["kv", "get", "a", "--json"])), "NOT_FOUND");
 }
 
 #[test]
 fn completions_are_scripts_for_each_shell() {
     for (shell, word) in [("bash", "complete"), ("zsh", "#compdef"), ("fish", "complete -c statehouse")] {
-        let done = run_with(program().args(["completions", shell]), b"");
+        let done = offline(&["completions", shell]);
         assert!(done.ok().contains(word), "{shell}");
     }
 }
@@ -252,34 +233,21 @@ fn completions_are_scripts_for_each_shell() {
 #[test]
 fn a_configuration_is_printed_that_reads_back() {
     let directory = directory();
-    let path = directory.path().join("statehouse.toml");
-    let printed = run_with(program().args(["serve", "--print-config"]), b"");
+    let printed = offline(&["serve", "--print-config"]);
     let data = directory.path().join("data");
     let text = printed.ok().replace("#data_dir = \"statehouse-data\"", &format!("data_dir = {data:?}"));
-    std::fs::write(&path, text.replace("#name = \"node-1\"", "name = \"from-file\"")).unwrap();
+    let text = text.replace("#name = \"node-1\"", "name = \"from-file\"");
+    let config = write_file(directory.path(), "statehouse.toml", text);
     let mut serve = program();
-    serve
-        .args([
-            "serve",
-            "--json",
-            "--bootstrap",
-            "--client",
-            "127.0.0.1:0",
-            "--peer",
-            "127.0.0.1:0",
-            "--config",
-        ])
-        .arg(&path);
-    let node = Node::start(&mut serve);
+    serve.args(["serve", "--json", "--bootstrap", "--config", &config]);
+    let node = Node::start(serve.args(["--client", "127.0.0.1:0", "--peer", "127.0.0.1:0"]));
     assert_eq!(node.run(["status", "--json"]).json()["name"], "from-file");
     assert!(data.is_dir());
 }
 
 #[test]
 fn keys_are_listed_in_pages_counted_and_shown_without_their_values() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let node = Node::temporary(&[]).with_kv();
     for key in ["a", "user/1", "user/2", "user/3", "v"] {
         node.run(["kv", "put", key, "value"]).ok();
     }

@@ -1,13 +1,13 @@
 //! A node that has no memory for a guest, although the machine's limit allows it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, prlimit};
 
 use super::text::{guest_text, stored};
 use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
-use crate::harness::process::Node;
-use crate::harness::process::memory_bytes;
+use crate::harness::process::{Node, memory_bytes, write_file};
+use crate::harness::wait::Wait;
 
 /// Bytes that the node can still allocate while it is short of memory: less than the guest needs.
 const SLACK_BYTES: u64 = 100 << 20;
@@ -31,10 +31,8 @@ fn large() -> Vec<u8> {
 #[test]
 fn a_node_without_memory_for_a_command_leaves_it_to_the_others_and_catches_up() {
     let three = ThreeNodes::start();
-    let component = tempfile::NamedTempFile::new().expect("a temporary file");
-    std::fs::write(&component, large()).expect("writable");
-    let module = component.path().to_str().expect("text");
-    three.node(1).run(["machine", "create", "large", "--module", module, "--timeout", "60"]).ok();
+    let module = write_file(three.directory.path(), "large.wasm", large());
+    three.node(1).run(["machine", "create", "large", "--module", &module, "--timeout", "60"]).ok();
     wait_for_replicas(three.node(1), "large");
     three.node(1).run(["apply", "large", "first"]).ok();
 
@@ -46,10 +44,8 @@ fn a_node_without_memory_for_a_command_leaves_it_to_the_others_and_catches_up() 
             true => first.failed(1, &["other replicas may apply it", "cannot allocate memory"]),
             false => drop(first.ok()),
         }
-        let begun = Instant::now();
-        while three.node(1).run(["apply", "large", "third"]).code != 0 {
-            assert!(begun.elapsed() < Duration::from_secs(60), "the other nodes do not serve the machine");
-        }
+        let is_served = || three.node(1).run(["apply", "large", "third"]).code == 0;
+        Wait::up_to(Duration::from_secs(60)).until("the other nodes serve the machine", is_served);
         let verified = three.node(1).run(["machine", "verify", "large"]);
         assert_eq!(verified.code, 1, "a replica has halted: {verified:?}");
         let stdout = verified.text();

@@ -2,16 +2,12 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::process::{Done, component, program, run_with};
+use crate::harness::process::{Done, assert_has, component, json_lines, offline, program, run_with};
 
 fn run(guest: &str, arguments: &[&str], script: &str) -> Done {
     let mut command = program();
     command.args(["module", "run", &component(guest)]).args(arguments);
     run_with(&mut command, script.as_bytes())
-}
-
-fn lines(done: &Done) -> Vec<Value> {
-    done.ok().lines().map(|line| serde_json::from_str(line).expect("a JSON value on each line")).collect()
 }
 
 #[test]
@@ -40,9 +36,7 @@ fn a_script_runs_on_a_machine_in_memory() {
         "two pints\n4\tput\teggs\tsix\n736978\nsix\n74776f2070696e7473\nindex 4: 6 rows, 0 bytes of its \
          own\ntwo pints\nmilk\ttwo pints\n3\tput\tmilk\ttwo pints\n4\tput\teggs\tsix"
     );
-    for part in ["NAME=TEXT is expected", "there is no such note", "[\"before\"]"] {
-        assert!(done.stderr.contains(part), "{part:?} is not in {}", done.stderr);
-    }
+    assert_has(&done.stderr, &["NAME=TEXT is expected", "there is no such note", "[\"before\"]"]);
 }
 
 #[test]
@@ -50,7 +44,7 @@ fn a_resident_machine_keeps_time_leases_and_snapshots() {
     let script = "apply 2\ngrant 10s\nadvance 4s\nleases\nrenew 1\nadvance 9s\nsnapshot\nadvance 1m\n\
         apply 1\nrestore\nquery x\nleases\nrevoke 1\nleases\nhash\n";
     let done = run("counter", &["--init", "40", "--json"], script);
-    let lines = lines(&done);
+    let lines = json_lines(done.ok());
     assert_eq!(lines[0]["ok"], "42");
     assert_eq!(lines[1], json!({ "id": 1, "ttl_ms": 10_000 }));
     assert_eq!(lines[2], json!({ "time_ms": 1_767_225_604_000u64, "ended": [] }));
@@ -73,9 +67,7 @@ fn a_resident_machine_keeps_time_leases_and_snapshots() {
 fn the_first_line_that_fails_ends_a_script() {
     let failed = run("notes", &[], "apply a=b\nquery a\nquery b\napply c=d\n");
     assert_eq!((failed.code, failed.text()), (1, "b\nb\n"));
-    for part in ["line 3", "query b", "there is no such note"] {
-        assert!(failed.stderr.contains(part), "{part:?} is not in {}", failed.stderr);
-    }
+    assert_has(&failed.stderr, &["line 3", "query b", "there is no such note"]);
     let done = run("notes", &[], "apply a=b\n!query a\n");
     assert_eq!(done.code, 1, "{done:?}");
     assert!(done.stderr.contains("it was expected to fail"), "{done:?}");
@@ -104,9 +96,7 @@ fn a_script_states_the_expected_answers() {
     ] {
         let failed = run("notes", &[], script);
         assert_eq!(failed.code, 1, "{script:?}: {failed:?}");
-        for part in parts {
-            assert!(failed.stderr.contains(part), "{part:?} is not in {}", failed.stderr);
-        }
+        assert_has(&failed.stderr, &parts);
     }
 }
 
@@ -114,9 +104,9 @@ fn a_script_states_the_expected_answers() {
 fn a_file_that_is_not_a_machine_is_reported() {
     run("counter", &["--argument", "many"], "").failed(1, &["not created", "a whole number"]);
     let file = component("notes").replace("notes.component.wasm", "src/lib.rs");
-    let done = run_with(program().args(["module", "run", &file]), b"");
+    let done = offline(&["module", "run", &file]);
     done.failed(1, &["not a WebAssembly component"]);
-    run_with(program().args(["module", "run", "/nowhere.wasm"]), b"").failed(1, &["/nowhere.wasm"]);
+    offline(&["module", "run", "/nowhere.wasm"]).failed(1, &["/nowhere.wasm"]);
 }
 
 /// Runs `module check` on an example guest, with a file of these commands.
@@ -135,7 +125,7 @@ fn a_deterministic_machine_has_a_certificate() {
     let commands = "milk=two pints\n# a comment\n{\"hex\": \"613d62\"}\n{\"query\": \
         \"milk\"}\n{\"grant_ms\": 500}\nnonsense\nmilk=\n";
     let done = check("notes", &["--count", "60", "--seed", "7"], commands);
-    for part in [
+    let parts = [
         "world     stored",
         "import    statehouse:machine/store@0.1.0",
         "export    statehouse:machine/behavior@0.1.0",
@@ -148,9 +138,8 @@ fn a_deterministic_machine_has_a_certificate() {
         "ok        another replica, the same as a replica",
         "ok        plain code, the same as a replica",
         "deterministic: no difference was found",
-    ] {
-        assert!(done.ok().contains(part), "{part:?} is not in {}", done.ok());
-    }
+    ];
+    assert_has(done.ok(), &parts);
     assert!(!done.stderr.contains("warning"), "there is nothing to warn of: {done:?}");
 
     let exactly = check("counter", &["--argument", "40", "--json"], "1\n2\nmany\n").json();
@@ -206,7 +195,7 @@ fn a_certificate_over_refusals_is_worth_a_warning() {
     let done = check("counter", &[], "one\ntwo\n");
     assert_eq!(done.code, 0, "{done:?}");
     assert!(done.stderr.contains("not one command was accepted"), "{done:?}");
-    run_with(program().args(["module", "check", &component("counter"), "--argument", "many"]), b"")
+    offline(&["module", "check", &component("counter"), "--argument", "many"])
         .failed(1, &["not created", "a whole number"]);
     check("counter", &[], "# nothing\n").failed(2, &["has none"]);
     check("counter", &[], "{\"hex\": \"0\"}\n").failed(2, &["line 1", "hexadecimal"]);
@@ -231,27 +220,24 @@ fn every_refusal_is_listed_with_a_remedy_beside_the_components_summary() {
     assert_eq!((done.code, done.stderr.as_str()), (1, ""), "{done:?}");
     let bytes = wat::parse_str(UNFIT).expect("a component").len();
     let expected = [
-        "digest    ".to_owned(),
-        format!("bytes     {bytes}"),
-        "world     stored".to_owned(),
-        "import    wasi:http/types@0.2.3: refused".to_owned(),
-        "import    wasi:clocks/wall-clock@0.2.6: asks the clock: gets the log's".to_owned(),
-        "import    acme:mail/send@1.0.0: refused".to_owned(),
-        "features  component-model".to_owned(),
+        "digest    ",
+        &format!("bytes     {bytes}"),
+        "world     stored",
+        "import    wasi:http/types@0.2.3: refused",
+        "import    wasi:clocks/wall-clock@0.2.6: asks the clock: gets the log's",
+        "import    acme:mail/send@1.0.0: refused",
+        "features  component-model",
         "REFUSED   the import wasi:http/types@0.2.3 is not allowed: a machine reaches nothing but its own \
-         state, or replicas would differ; build the guest without networking"
-            .to_owned(),
+         state, or replicas would differ; build the guest without networking",
         "REFUSED   the import acme:mail/send@1.0.0 is not allowed: only interfaces of statehouse:machine and \
-         a small part of WASI are given to machines; leave out"
-            .to_owned(),
+         a small part of WASI are given to machines; leave out",
         "REFUSED   the export statehouse:machine/behavior@0.1.0 is missing, which the world stored demands: \
-         build the guest for"
-            .to_owned(),
-        "NOT a machine: no node takes it, and nothing of it was run".to_owned(),
+         build the guest for",
+        "NOT a machine: no node takes it, and nothing of it was run",
     ];
     let lines: Vec<&str> = done.text().lines().collect();
     assert_eq!(lines.len(), expected.len(), "{}", done.text());
-    for (line, begins) in lines.iter().zip(&expected) {
+    for (line, begins) in lines.iter().zip(expected) {
         assert!(line.starts_with(begins), "{line:?} does not begin with {begins:?}");
     }
     assert!(!done.text().contains("inputs "), "nothing was run: {}", done.text());
@@ -263,14 +249,13 @@ fn an_exceeded_bound_is_reported_with_the_limit_beside_the_imports() {
         format!("(component (import \"wasi:cli/stdin@0.2.6\" (instance)) {})", "(component)".repeat(101));
     let done = check_text(&text, &[]);
     assert_eq!((done.code, done.stderr.as_str()), (1, ""), "{done:?}");
-    for part in [
+    let parts = [
         "world     stored",
         "import    wasi:cli/stdin@0.2.6: reads its input",
         "REFUSED   the module has 101 components, at most 100 are allowed: compose it of fewer",
         "NOT a machine",
-    ] {
-        assert!(done.text().contains(part), "{part:?} is not in {}", done.text());
-    }
+    ];
+    assert_has(done.text(), &parts);
     assert_eq!(check_text(&text, &["--json"]).json()["features"], Value::Null);
 }
 
@@ -298,14 +283,13 @@ fn an_unsupported_feature_is_reported_by_name() {
         (func (drop (i32x4.relaxed_trunc_f32x4_s (v128.const i32x4 0 0 0 0)))))";
     let done = check_text(&format!("(component {module})"), &[]);
     assert_eq!(done.code, 1, "{done:?}");
-    for part in [
+    let parts = [
         "features  simd, relaxed-simd, threads, component-model",
         "REFUSED   the feature relaxed-simd of WebAssembly is not given to machines (",
         "REFUSED   the feature threads of WebAssembly is not given to machines (",
         "NOT a machine",
-    ] {
-        assert!(done.text().contains(part), "{part:?} is not in {}", done.text());
-    }
+    ];
+    assert_has(done.text(), &parts);
 }
 
 /// Checks that `module check` finds the mistake in a guest of `guests/bad`. The commands are more than enough
@@ -313,9 +297,7 @@ fn an_unsupported_feature_is_reported_by_name() {
 fn caught(guest: &str, commands: &str, parts: &[&str]) -> Done {
     let done = check(&format!("bad/{guest}"), &[], commands);
     assert_eq!(done.code, 1, "{done:?}");
-    for part in parts.iter().chain(&["NOT deterministic", "ok        another replica"]) {
-        assert!(done.text().contains(part), "{part:?} is not in {}", done.text());
-    }
+    assert_has(done.text(), &[parts, &["NOT deterministic", "ok        another replica"]].concat());
     done
 }
 

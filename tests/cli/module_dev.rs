@@ -175,11 +175,15 @@ pub fn edit(file: &Path, old: &str, new: &str) {
     fs::write(file, text.replacen(old, new, 1)).unwrap();
 }
 
+/// Inserts a text into a file, after the first occurrence of `behind`.
+pub fn insert(file: &Path, behind: &str, text: &str) {
+    edit(file, behind, &format!("{behind}{text}"));
+}
+
 #[test]
 fn a_project_in_c_is_upgraded_at_each_save_and_survives_bad_ones() {
     let parent = directory();
-    languages::new(parent.path(), "c", "stored").ok();
-    let source = parent.path().join("tally/machine.c");
+    let source = languages::new_project(parent.path(), "c", "stored").join("machine.c");
     let mut command = program();
     command.args(["module", "dev", "--no-checks", "--init", "40"]).env("PATH", languages::path());
     let mut dev = Dev::start(command.current_dir(parent.path().join("tally")));

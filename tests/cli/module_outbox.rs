@@ -1,8 +1,10 @@
 //! Timers, messages and webhooks in `module run` and `module check`.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::harness::process::{Done, component, directory, program, run_with};
+use crate::harness::process::{
+    Done, component, directory, json_lines, offline, program, run_with, write_file,
+};
 
 const START_MS: u64 = 1_767_225_600_000;
 
@@ -93,7 +95,7 @@ fn a_script_ends_messages_and_webhooks_and_sends_as_another_machine() {
 #[test]
 fn the_outbox_and_its_timers_have_a_json_form() {
     let done = run(&["--json"], "apply ask stock add 1\napply after 5 refuse add 1\nadvance 5ms\noutbox");
-    let lines: Vec<Value> = done.ok().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let lines = json_lines(done.ok());
     let reason = "refused with code 7: no";
     let fired =
         json!({ "id": 2, "kind": "timer", "time_ms": START_MS + 5, "reason": reason, "next_ms": null });
@@ -126,12 +128,9 @@ fn a_wrong_outcome_or_sender_is_explained() {
 #[test]
 fn the_check_fires_timers_and_gets_past_frequent_and_crashing_ones() {
     let directory = directory();
-    let file = directory.path().join("commands.txt");
     let commands = "break\nevery 1 add 1\nafter 5 fragile add 1\nask stock add 1\nlease 60000\n";
-    std::fs::write(&file, commands).unwrap();
-    let mut check = program();
-    check.args(["module", "check", &component("courier"), "--json", "--commands"]).arg(&file);
-    let report = run_with(&mut check, b"").json();
+    let file = write_file(directory.path(), "commands.txt", commands);
+    let report = offline(&["module", "check", &component("courier"), "--json", "--commands", &file]).json();
     let count = |name: &str| report["inputs"][name].as_u64().unwrap_or_else(|| panic!("{name} in {report}"));
     assert_eq!((count("lease_ends"), count("trapped")), (1, 3), "{report}");
     assert!((30..100).contains(&count("accepted")), "{report}");

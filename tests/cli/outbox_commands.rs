@@ -6,8 +6,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::harness::cluster::lead;
-use crate::harness::process::{Done, Node, component, directory, program, run_with};
+use crate::harness::process::{
+    Done, Node, assert_has, component, directory, json_lines, offline, run_with, write_file,
+};
 use crate::harness::wait::Wait;
+use crate::upgrades::run;
 use crate::users::{add, enable, join, run_as};
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
@@ -15,11 +18,6 @@ const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
 const URL: &str = "http://127.0.0.1:9/private-path?key=private-query";
 /// The base64 of 24 bytes.
 const SECRET: &str = "whsec_cHJpdmF0ZS1zZWNyZXQtMjQtYnl0ZXMh";
-
-/// Runs a command line whose arguments have no spaces.
-fn run(node: &Node, line: &str) -> Done {
-    run_with(&mut node.command(line.split(' ')), b"")
-}
 
 fn apply(node: &Node, command: &str) -> String {
     node.run(["apply", "a", command, "--timeout", "300"]).ok().to_owned()
@@ -53,13 +51,6 @@ fn findings(node: &Node) -> Vec<String> {
     let all = problems.as_array().expect("a list").iter();
     let all = all.map(|problem| format!("{} {}", text(problem, "check"), text(problem, "verdict")));
     all.filter(|finding| finding.starts_with("outbox") || finding.starts_with("crashes")).collect()
-}
-
-#[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "{part:?} is not in: {text}");
-    }
 }
 
 #[track_caller]
@@ -179,11 +170,10 @@ fn a_lane_whose_receiver_has_no_leader_shows_its_obstacle() {
 
 #[test]
 fn a_secret_is_printed_once_kept_and_rotated() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
+    let node = Node::temporary(&[]);
     let generated = set_destination(&node, "pay", &[]).ok().to_owned();
     assert_eq!((&generated[..6], generated.len()), ("whsec_", 6 + 44));
-    let file = directory.path().join("file");
+    let file = node.directory().join("file");
     let path = file.to_str().expect("text");
     std::fs::write(&file, "\u{feff}X-One: private\r\n\r\nX-Two:private\r\n").unwrap();
     let options = ["--machine", "shop-*", "--headers-file", path, "--timeout", "100ms"];
@@ -217,8 +207,7 @@ fn a_secret_is_printed_once_kept_and_rotated() {
 
 #[test]
 fn an_invalid_destination_is_refused_without_repeating_its_secrets() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
+    let node = Node::temporary(&[]);
     let refused = |done: Done, code, words| {
         done.failed(code, &[words]);
         assert_no_secrets(&done.stderr);
@@ -252,7 +241,6 @@ fn an_invalid_destination_is_refused_without_repeating_its_secrets() {
     ] {
         refused(set_destination(&node, "pay", options), code, words);
     }
-    let file = directory.path().join("secret");
     for (content, code, words) in [
         (&b""[..], 2, "has no secret"),
         (b"private!", 2, "has no secret"),
@@ -260,17 +248,15 @@ fn an_invalid_destination_is_refused_without_repeating_its_secrets() {
         (&SECRET.as_bytes()[..34], 1, "has 21 bytes"),
         (&[b'A'; 88], 1, "has 66 bytes"),
     ] {
-        std::fs::write(&file, content).unwrap();
-        refused(set_destination(&node, "pay", &["--secret-file", file.to_str().expect("text")]), code, words);
+        let file = write_file(node.directory(), "secret", content);
+        refused(set_destination(&node, "pay", &["--secret-file", &file]), code, words);
     }
     assert_eq!(run(&node, "destination list --json").json(), json!([]));
 }
 
 #[test]
 fn the_commands_need_their_rights_and_are_audited_without_secrets() {
-    let directory = directory();
-    let (log, secret) = (directory.path().join("audit.log"), directory.path().join("secret"));
-    let node = Node::serve(&directory.path().join("data"), &["--audit-log", log.to_str().expect("text")]);
+    let node = Node::audited(&[]);
     run(&node, "machine create a --module builtin:kv").ok();
     let root = enable(&node);
     let ann = add(&node, &root, "ann", &[&["manage", "query", "--machine", "a"]]);
@@ -286,18 +272,18 @@ fn the_commands_need_their_rights_and_are_audited_without_secrets() {
     run(&eve, "outbox list a").failed(1, &["query the machine \"a\""]);
     run(&eve, "outbox retry a --all").ok();
 
-    std::fs::write(&secret, SECRET).unwrap();
-    let set = format!("set pay {URL} --machine a --header Key:private --secret-file {}", secret.display());
+    let secret = write_file(node.directory(), "secret", SECRET);
+    let set = format!("set pay {URL} --machine a --header Key:private --secret-file {secret}");
     for line in [set.as_str(), "rotate pay", "list", "remove pay"] {
         run(&ann, &format!("destination {line}")).failed(1, &["administer"]);
         run(&root, &format!("destination {line}")).ok();
     }
     run(&root, &format!("destination set {URL} pay --machine a")).failed(1, &[]);
 
-    let text = std::fs::read_to_string(&log).expect("the log");
+    let text = node.audit_log();
     assert_no_secrets(&text);
     assert_no_secrets(&node.stop());
-    let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let lines = json_lines(&text);
     let fields = |user: &str, outcome: &str, field: &str| -> Vec<String> {
         let lines = lines.iter().filter(|line| line["user"] == user && line["outcome"] == outcome);
         lines.filter_map(|line| line[field].as_str()).map(|text| text.replace("statehouse.v1.", "")).collect()
@@ -346,7 +332,7 @@ fn a_restore_brings_destinations_back_and_names_paused_outboxes_as_a_recovery_do
 
     run(&node, "outbox resume a").ok();
     node.kill();
-    let recovered = run_with(program().args(["recover", "--yes", "--data-dir", &path("data")]), b"");
+    let recovered = offline(&["recover", "--yes", "--data-dir", &path("data")]);
     assert_has(recovered.ok(), &["paused", "statehouse outbox resume a\n"]);
     assert!(!recovered.ok().contains("resume kv"), "{recovered:?}");
     let node = Node::serve(Path::new(&path("data")), &[]);

@@ -10,27 +10,16 @@ use statehouse::kv::messages::PutRequest;
 use statehouse::node::types::{KeySpan, WatchSpec};
 use statehouse::proto::etcd::etcdserverpb::LeaseGrantRequest;
 use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use statehouse::proto::etcd::v3lockpb::LockRequest;
 use statehouse::proto::etcd::v3lockpb::lock_client::LockClient;
-use tonic::transport::Channel;
-use tonic::{Code, Request};
+use tonic::Code;
 
 use super::users::{add, enable, join, run_as};
-use crate::harness::process::{Node, component, directory, run_with};
+use crate::etcd::{kv_client, with_metadata};
+use crate::harness::process::{Node, channel, component, directory, run_with};
 
 fn put() -> PutRequest {
-    PutRequest { key: b"k".into(), value: b"v".into(), ..PutRequest::default() }
-}
-
-fn etcd_channel(node: &Node) -> Channel {
-    Channel::from_shared(format!("http://{}", node.etcd[0])).expect("an address").connect_lazy()
-}
-
-fn with_token<T>(token: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("token", token.parse().expect("text"));
-    request
+    PutRequest::new("k", "v")
 }
 
 /// Puts 100 times at once. Returns the errors.
@@ -61,12 +50,9 @@ async fn watch_twice(client: &Client, machine: &str, parts: &[&str]) {
 
 #[tokio::test]
 async fn a_machine_over_its_limits_names_them_and_others_answer() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let limited = ["--set", "command_rate=50", "--set", "watches_max=1"];
-    let mut create = vec!["machine", "create", "kv", "--module", "builtin:kv"];
-    create.extend(limited);
-    run_with(&mut node.command(&create), b"").ok();
+    run_with(node.command(["machine", "create", "kv", "--module", "builtin:kv"]).args(limited), b"").ok();
     node.run(["machine", "create", "free", "--module", "builtin:kv"]).ok();
     let client = Client::new([&node.client]).expect("an address");
 
@@ -82,8 +68,7 @@ async fn a_machine_over_its_limits_names_them_and_others_answer() {
 
 #[tokio::test]
 async fn a_user_over_a_limit_is_refused_and_others_are_served() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let root = enable(&node);
     let as_root = |arguments: &[&str]| run_as(&node, &root, arguments);
     let token = add(&node, &root, "ann", &[&["command", "watch"]]);
@@ -102,9 +87,9 @@ async fn a_user_over_a_limit_is_refused_and_others_are_served() {
     assert!(put_often(&root, "kv").await.is_empty());
     watch_twice(&ann, "kv", &["\"ann\"", "the limit is 1", "statehouse user limit"]).await;
 
-    let etcd = KvClient::new(etcd_channel(&node));
+    let etcd = kv_client(&node).await;
     let puts = (0..100).map(|_| {
-        let (mut etcd, request) = (etcd.clone(), with_token(&token, put()));
+        let (mut etcd, request) = (etcd.clone(), with_metadata(put(), "token", &token));
         async move { etcd.put(request).await }
     });
     let refusal = join_all(puts).await.into_iter().find_map(Result::err).expect("too many");
@@ -133,9 +118,7 @@ fn fill(node: &Node, machine: &str) -> usize {
 
 #[test]
 fn a_machine_with_a_full_state_takes_deletions_and_goes_on_after_a_compaction() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let node = Node::temporary(&[]).with_kv();
     node.run(["kv", "put", "before", "the limit"]).ok();
     node.run(["machine", "set", "kv", "state_bytes_max=64KiB"]).ok();
     let puts = fill(&node, "kv");
@@ -168,8 +151,7 @@ fn a_machine_with_a_full_state_takes_deletions_and_goes_on_after_a_compaction() 
 async fn a_users_leases_are_limited_on_both_apis_and_after_a_restart() {
     const HOUR: Duration = Duration::from_secs(3_600);
     const LIMIT: &str = "\"ann\" may have 2 leases and sessions in \"kv\"";
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let root = enable(&node);
     let token = add(&node, &root, "ann", &[&["command", "--machine", "*"]]);
     run_as(&node, &root, &["user", "limit", "ann", "--leases", "2"]).ok();
@@ -178,8 +160,7 @@ async fn a_users_leases_are_limited_on_both_apis_and_after_a_restart() {
     let lease = client(&node, &token).grant_lease("kv", HOUR, None).await.unwrap();
     client(&node, &token).open_session("kv", HOUR).await.unwrap();
 
-    node.kill();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
+    let node = node.kill_and_restart(&["--etcd", "127.0.0.1:0"]);
     let (ann, administrator) = (client(&node, &token), client(&node, &root));
     let expiring = PutRequest { ttl_ms: Some(60_000), ..put() };
     let errors = [
@@ -188,12 +169,12 @@ async fn a_users_leases_are_limited_on_both_apis_and_after_a_restart() {
         ann.apply("kv", expiring.to_envelope()).await.unwrap_err(),
     ];
     check(&errors, &[LIMIT, "--leases"]);
-    let mut etcd = LeaseClient::new(etcd_channel(&node));
-    let grant = || with_token(&token, LeaseGrantRequest { ttl: 3_600, id: 0 });
+    let mut etcd = LeaseClient::new(channel(&node.etcd[0]).await);
+    let grant = || with_metadata(LeaseGrantRequest { ttl: 3_600, id: 0 }, "token", &token);
     let refusal = etcd.lease_grant(grant()).await.unwrap_err();
     assert!(refusal.code() == Code::ResourceExhausted && refusal.message().contains(LIMIT), "{refusal:?}");
-    let lock = with_token(&token, LockRequest { name: "lock".into(), lease: 0 });
-    let refusal = LockClient::new(etcd_channel(&node)).lock(lock).await.unwrap_err();
+    let lock = with_metadata(LockRequest { name: "lock".into(), lease: 0 }, "token", &token);
+    let refusal = LockClient::new(channel(&node.etcd[0]).await).lock(lock).await.unwrap_err();
     assert!(refusal.message().contains(LIMIT), "{refusal:?}");
 
     ann.grant_lease("other", HOUR, None).await.expect("each machine has its own count");
@@ -230,8 +211,8 @@ async fn a_users_state_is_limited_on_all_nodes_until_a_compaction() {
         }
     };
     fill();
-    let request = with_token(&token, PutRequest { value: value.clone().into(), ..put() });
-    let refusal = KvClient::new(etcd_channel(&first)).put(request).await.unwrap_err();
+    let request = with_metadata(PutRequest { value: value.clone().into(), ..put() }, "token", &token);
+    let refusal = kv_client(&first).await.put(request).await.unwrap_err();
     assert!(refusal.code() == Code::ResourceExhausted && refusal.message().contains(LIMIT), "{refusal:?}");
     as_root(&["kv", "put", "large", &value.repeat(10)]).ok();
 

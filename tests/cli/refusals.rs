@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::harness::process::{Node, component, directory, program, run_with};
+use crate::harness::process::{
+    Done, Node, component, directory, finish, offline, program, run_with, write_file,
+};
 
 #[test]
 fn usage_errors_exit_with_2_and_point_to_the_help() {
@@ -12,7 +14,7 @@ fn usage_errors_exit_with_2_and_point_to_the_help() {
         done.failed(2, &["help"]);
     }
     run_with(program().arg("serve"), b"").failed(2, &["--data-dir"]);
-    let done = run_with(program().args(["status", "--log", "=,="]), b"");
+    let done = offline(&["status", "--log", "=,="]);
     done.failed(2, &["--log", "=,="]);
 }
 
@@ -29,14 +31,13 @@ fn usage_errors_are_json_with_json() {
 
 #[test]
 fn huge_inputs_are_refused_with_little_memory() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    let (module, txn) = (directory.path().join("huge.wasm"), directory.path().join("huge.json"));
+    let node = Node::temporary(&[]);
+    let module = node.directory().join("huge.wasm");
     std::fs::File::create(&module).unwrap().set_len(1 << 30).unwrap();
     let step = r#"{"put":{"key":"a","value":""}}"#;
-    std::fs::write(&txn, format!("{{\"success\":[{}{step}]}}", format!("{step},").repeat(2_000_000)))
-        .unwrap();
-    let (module, txn) = (module.to_str().unwrap(), format!("@{}", txn.display()));
+    let txn = format!("{{\"success\":[{}{step}]}}", format!("{step},").repeat(2_000_000));
+    let (module, txn) =
+        (module.to_str().unwrap(), format!("@{}", write_file(node.directory(), "huge.json", txn)));
     for (arguments, code, why) in [
         (&["module", "push", module][..], 1, "1073741824 bytes, the limit is 67108864"),
         (&["machine", "create", "m", "--module", module], 1, "limits.module_bytes_max"),
@@ -53,13 +54,9 @@ fn huge_inputs_are_refused_with_little_memory() {
 
 #[test]
 fn output_that_cannot_be_written_is_a_failure_unless_nobody_reads_it() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let full = std::fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
-    let done = node.command(["status", "--json"]).stdout(full).output().expect("the program runs");
-    let stderr = String::from_utf8(done.stderr).expect("text");
-    assert_eq!(done.status.code(), Some(1), "{stderr}");
-    assert!(stderr.contains("cannot write to standard output"), "{stderr}");
+    finish(node.command(["status", "--json"]).stdout(full)).failed(1, &["cannot write to standard output"]);
     let (nobody, pipe) = std::io::pipe().expect("a pipe");
     drop(nobody);
     let done = node.command(["status"]).stdout(pipe).output().expect("the program runs");
@@ -68,36 +65,33 @@ fn output_that_cannot_be_written_is_a_failure_unless_nobody_reads_it() {
 
 #[test]
 fn help_goes_to_standard_output() {
-    let done = run_with(program().args(["kv", "put", "--help"]), b"");
+    let done = offline(&["kv", "put", "--help"]);
     assert!(done.ok().contains("Examples:"), "{done:?}");
     assert!(done.stderr.is_empty());
 }
 
 #[test]
 fn a_node_that_is_not_there_is_named() {
-    let done = run_with(program().args(["status", "--endpoints", "127.0.0.1:1"]), b"");
+    let done = offline(&["status", "--endpoints", "127.0.0.1:1"]);
     done.failed(1, &["127.0.0.1:1", "is a node running there?"]);
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
-    let done = run_with(program().args(["status", "--endpoints", &node.http]), b"");
+    let node = Node::temporary(&[]);
+    let done = offline(&["status", "--endpoints", &node.http]);
     done.failed(1, &[&node.http, "does not answer as a node does"]);
-    let both = run_with(program().args(["status", "--endpoints", "127.0.0.1:1,127.0.0.1:2"]), b"");
+    let both = offline(&["status", "--endpoints", "127.0.0.1:1,127.0.0.1:2"]);
     both.failed(1, &["127.0.0.1:1", "127.0.0.1:2"]);
 }
 
 #[test]
 fn the_first_endpoint_that_answers_is_used() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--name", "there"]);
+    let node = Node::temporary(&["--name", "there"]);
     let endpoints = format!("127.0.0.1:1,{}", node.client);
-    let done = run_with(program().args(["status", "--json", "--endpoints", &endpoints]), b"");
+    let done = offline(&["status", "--json", "--endpoints", &endpoints]);
     assert_eq!(done.json()["name"], "there");
 }
 
 #[test]
 fn unknown_and_taken_and_ill_formed_names() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     node.run(["machine", "create", "k", "--module", "builtin:kv"]).ok();
     node.run(["machine", "create", "k", "--module", "builtin:kv"]).failed(1, &["\"k\""]);
     node.run(["machine", "create", "a b", "--module", "builtin:kv"]).failed(1, &["a b"]);
@@ -117,9 +111,7 @@ fn unknown_and_taken_and_ill_formed_names() {
 
 #[test]
 fn a_refusal_of_the_guest_is_reported_with_its_code() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
-    node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
+    let node = Node::temporary(&[]).with_machine("notes", &component("notes"));
     node.run(["apply", "notes", "no equals sign"]).failed(1, &["refused with code 1", "NAME=TEXT"]);
     let done = node.run(["apply", "notes", "no equals sign", "--json"]);
     assert_eq!(done.code, 1);
@@ -132,8 +124,7 @@ fn a_refusal_of_the_guest_is_reported_with_its_code() {
 
 #[test]
 fn a_machine_is_upgraded_to_a_component_of_its_world_and_to_nothing_else() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let (notes, counter) = (component("notes"), component("counter"));
     node.run(["machine", "create", "notes", "--module", &notes]).ok();
     node.run(["apply", "notes", "a=1"]).ok();
@@ -151,14 +142,10 @@ fn a_machine_is_upgraded_to_a_component_of_its_world_and_to_nothing_else() {
 
 #[test]
 fn an_invalid_component_is_refused_and_nothing_remains() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
+    let node = Node::temporary(&[]);
     let whole = std::fs::read(component("notes")).unwrap();
-    let push = |name: &str, bytes: &[u8]| {
-        let file = directory.path().join(name);
-        std::fs::write(&file, bytes).unwrap();
-        node.run(["module", "push", &file.display().to_string()])
-    };
+    let push =
+        |name: &str, bytes: &[u8]| node.run(["module", "push", &write_file(node.directory(), name, bytes)]);
     push("empty.wasm", b"").failed(1, &["error: "]);
     push("text.wasm", b"(component)").failed(1, &["error: "]);
     push("half.wasm", &whole[..whole.len() / 2]).failed(1, &["error: "]);
@@ -178,36 +165,27 @@ fn an_invalid_component_is_refused_and_nothing_remains() {
 
 #[test]
 fn oversized_input_is_refused_with_its_size_and_the_limit() {
-    let directory = directory();
-    let path = directory.path().join("s.toml");
     let limits = "[limits]\nmodule_bytes_max = 20000\ncommand_bytes_max = 2000\nquery_bytes_max = 1500\n";
-    std::fs::write(&path, limits).unwrap();
-    let node = Node::serve(&directory.path().join("data"), &["--config", path.to_str().expect("text")]);
+    let node = Node::configured(limits, &[]);
     node.run(["module", "push", &component("counter")]).failed(1, &["20000", "module_bytes_max"]);
     node.run(["machine", "create", "n", "--module", &component("notes")]).ok();
     let note = |bytes: usize| format!("a={}", "x".repeat(bytes - 2));
     node.run(["apply", "n", &note(2000)]).ok();
     node.run(["apply", "n", &note(2001)]).failed(1, &["2001", "2000", "command_bytes_max"]);
     node.run(["query", "n", &note(1501)]).failed(1, &["1501", "1500", "query_bytes_max"]);
-    let large = directory.path().join("large");
     // This exceeds the transport's limit, too.
-    std::fs::write(&large, note(5 << 20)).unwrap();
+    let large = write_file(node.directory(), "large", note(5 << 20));
     let parts = ["has 5242", "accepts at most", "command_bytes_max"];
-    node.run(["apply", "n", &format!("@{}", large.display())]).failed(1, &parts);
+    node.run(["apply", "n", &format!("@{large}")]).failed(1, &parts);
     assert_eq!(node.run(["query", "n", "a"]).ok().len(), 1998);
 }
 
 #[test]
 fn the_largest_command_that_can_be_allowed_reaches_the_machine() {
     const BYTES_MAX: usize = 16 << 20;
-    let directory = directory();
-    let path = directory.path().join("s.toml");
-    std::fs::write(&path, format!("[limits]\ncommand_bytes_max = {BYTES_MAX}\n")).unwrap();
-    let node = Node::serve(&directory.path().join("data"), &["--config", path.to_str().expect("text")]);
+    let node = Node::configured(&format!("[limits]\ncommand_bytes_max = {BYTES_MAX}\n"), &[]);
     node.run(["machine", "create", "n", "--module", &component("notes")]).ok();
-    let large = directory.path().join("large");
-    std::fs::write(&large, vec![b'x'; BYTES_MAX]).unwrap();
-    let from_file = format!("@{}", large.display());
+    let from_file = format!("@{}", write_file(node.directory(), "large", vec![b'x'; BYTES_MAX]));
     node.run(["apply", "n", &from_file]).failed(1, &["NAME=TEXT is expected"]);
     node.run(["apply", "n", "a=b"]).ok();
 }
@@ -219,17 +197,13 @@ fn all_mistakes_of_a_configuration_are_reported_at_once() {
     std::fs::write(&path, "nam = 'x'\n[limits]\ncommand_bytes_max = 1\n[listen]\nclient = 7070\n").unwrap();
     let done = run_with(program().args(["serve", "--config"]).arg(&path), b"");
     done.failed(2, &["line 1: ", "`nam`", "line 3: ", "1024", "line 5: ", "string"]);
-    let done = run_with(program().args(["serve", "--config", "/nowhere/s.toml"]), b"");
+    let done = offline(&["serve", "--config", "/nowhere/s.toml"]);
     done.failed(1, &["/nowhere/s.toml"]);
 }
 
-fn serve(data_dir: &Path, arguments: &[&str]) -> crate::harness::process::Done {
-    let mut command = program();
-    command
-        .args(["serve", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data-dir"])
-        .arg(data_dir)
-        .args(arguments);
-    run_with(&mut command, b"")
+fn serve(data_dir: &Path, arguments: &[&str]) -> Done {
+    let common = ["serve", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data-dir"];
+    run_with(program().args(common).arg(data_dir).args(arguments), b"")
 }
 
 #[test]
@@ -257,8 +231,7 @@ fn a_taken_address_is_named() {
 
 #[test]
 fn a_node_that_is_to_join_another_cluster_than_its_own_does_not_start() {
-    let (own, others) = (directory(), directory());
-    let other = Node::serve(others.path(), &[]);
+    let (own, other) = (directory(), Node::temporary(&[]));
     Node::serve(own.path(), &[]).kill();
     let join = |address: &str| {
         let mut command = program();

@@ -5,14 +5,15 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::cluster::wait_for_replicas;
-use crate::harness::process::{Node, directory, program, run_with};
-use crate::harness::wait::SOON;
+use crate::harness::process::{Node, directory, json_lines, program, run_with, write_file};
+use crate::harness::wait::{SOON, Wait};
+use crate::operations;
 
 const MACHINES: [&str; 5] = ["kv", "notes", "sum", "held", "brackets"];
 
@@ -166,8 +167,7 @@ fn exports_import_completely() {
         let node = restore(folder.path(), &[]);
         let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect("an export");
         let rows = |export: &str| -> Vec<(Value, Value)> {
-            let lines = export.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-            let rows = lines.filter(|line| line.get("key").is_some());
+            let rows = json_lines(export).into_iter().filter(|line| line.get("key").is_some());
             rows.map(|row| (row["key"].clone(), row["value"].clone())).collect()
         };
         node.run(["machine", "create", "keys", "--module", "builtin:kv"]).ok();
@@ -204,24 +204,13 @@ fn users_keep_their_passwords_and_rights() {
 
 /// Waits until no other run uses [`PEERS`].
 fn lock_peers() -> TcpListener {
-    let begun = Instant::now();
-    loop {
-        match TcpListener::bind(PEERS_LOCK) {
-            Ok(lock) => return lock,
-            Err(e) => assert!(begun.elapsed() < Duration::from_secs(600), "{PEERS_LOCK}: {e}"),
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let bind = || TcpListener::bind(PEERS_LOCK).map_err(|why| format!("{PEERS_LOCK}: {why}"));
+    Wait::up_to(Duration::from_secs(600)).every_ms(100).until_ok("no other run uses the peers", bind)
 }
 
 /// Starts nodes of a release's cluster at the same time, because none is ready before a majority runs.
 fn start_nodes<const N: usize>(data: &Path, numbers: [usize; N]) -> [Node; N] {
-    let start = |number: usize| {
-        let name = format!("n{number}");
-        let mut serve = program();
-        serve.args(["serve", "--json", "--client", "127.0.0.1:0", "--peer", PEERS[number]]);
-        Node::start(serve.args(["--name", &name, "--data-dir"]).arg(data.join(&name)))
-    };
+    let start = |number: usize| operations::start(data, &format!("n{number}"), &["--peer", PEERS[number]]);
     std::thread::scope(|scope| {
         let starting = numbers.map(|number| scope.spawn(move || start(number)));
         starting.map(|node| node.join().expect("the node starts"))
@@ -235,9 +224,8 @@ fn composed_components_and_limits_of_inputs_wait_for_the_last_node() {
     let _lock = lock_peers();
     let data = extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/0bf8cdc"), "cluster");
     let [node, _second] = start_nodes(data.path(), [0, 1]);
-    let file = data.path().join("composed.wasm");
-    std::fs::write(&file, super::composition::composed(2)).expect("writable");
-    let push = || node.run(["module", "push", file.to_str().expect("text")]);
+    let file = write_file(data.path(), "composed.wasm", super::composition::composed(2));
+    let push = || node.run(["module", "push", &file]);
     let set = || node.run(["machine", "set", "notes", "input_fuel=5000000000"]);
     std::thread::scope(|scope| {
         scope.spawn(|| push().failed(1, &["several memories", "cluster version 8", "has 6"]));

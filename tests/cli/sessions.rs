@@ -19,12 +19,11 @@ use statehouse::error::Error;
 use statehouse::machine::batch::SequenceInfo;
 use statehouse::machine::outcome::Outcome;
 
-use crate::harness::process::{Done, Node, component, directory};
+use crate::harness::process::{Done, Node, component, run_with};
+use crate::harness::wait::SOON;
 
-fn node_with_counter(directory: &tempfile::TempDir) -> Node {
-    let node = Node::serve(directory.path(), &[]);
-    node.run(["machine", "create", "sum", "--module", &component("counter")]).ok();
-    node
+fn node_with_counter() -> Node {
+    Node::temporary(&[]).with_machine("sum", &component("counter"))
 }
 
 fn open(node: &Node, ttl: &str) -> String {
@@ -35,13 +34,12 @@ fn open(node: &Node, ttl: &str) -> String {
 /// acknowledged number.
 fn add(node: &Node, session: &str, step: &str, place: [&str; 2]) -> Done {
     let [number, acknowledged] = place;
-    let place = ["--session", session, "--number", number, "--acknowledged", acknowledged, "--json"];
-    let [a, b, c, d, e, f, g] = place;
-    node.run(["apply", "sum", step, a, b, c, d, e, f, g])
+    let place = ["--session", session, "--number", number, "--acknowledged", acknowledged];
+    run_with(node.command(["apply", "sum", step, "--json"]).args(place), b"")
 }
 
 /// The reason in an error that was printed as JSON.
-fn reason(done: &Done) -> serde_json::Value {
+pub fn reason(done: &Done) -> serde_json::Value {
     assert_eq!((done.code, done.stdout.len()), (1, 0), "{done:?}");
     let json: serde_json::Value = serde_json::from_str(&done.stderr).expect("an error as JSON");
     json["error"]["reason"].clone()
@@ -49,8 +47,7 @@ fn reason(done: &Done) -> serde_json::Value {
 
 #[test]
 fn a_command_sent_again_has_its_first_outcome_and_is_applied_once_also_after_a_crash() {
-    let directory = directory();
-    let node = node_with_counter(&directory);
+    let node = node_with_counter();
     let session = open(&node, "1h");
     let first = add(&node, &session, "5", ["1", "0"]).json();
     assert_eq!(first["ok"], "5");
@@ -61,8 +58,7 @@ fn a_command_sent_again_has_its_first_outcome_and_is_applied_once_also_after_a_c
         assert_eq!(add(&node, &session, "5", ["1", "0"]).json(), first, "index and revision too");
         assert_eq!(add(&node, &session, "many", ["2", "0"]).json(), refused);
     }
-    node.kill();
-    let node = Node::serve(directory.path(), &[]);
+    let node = node.kill_and_restart(&[]);
     assert_eq!(add(&node, &session, "5", ["1", "0"]).json(), first);
     assert_eq!(add(&node, &session, "7", ["3", "2"]).json()["ok"], "112");
     assert_eq!(node.run(["query", "sum", ""]).ok(), "112");
@@ -72,8 +68,7 @@ fn a_command_sent_again_has_its_first_outcome_and_is_applied_once_also_after_a_c
 
 #[test]
 fn invalid_command_numbers_get_distinct_errors() {
-    let directory = directory();
-    let node = node_with_counter(&directory);
+    let node = node_with_counter();
     let opened = node.run(["session", "open", "--machine", "sum", "--ttl", "1h", "--json"]).json();
     assert_eq!((&opened["ttl_ms"], &opened["window"]), (&json!(3_600_000), &json!(256)));
     let session = opened["session"].to_string();
@@ -93,8 +88,7 @@ fn invalid_command_numbers_get_distinct_errors() {
 
 #[test]
 fn a_session_that_has_ended_is_an_error_of_its_own_and_nothing_is_applied_again() {
-    let directory = directory();
-    let node = node_with_counter(&directory);
+    let node = node_with_counter();
     let (closed, expires, kept) = (open(&node, "1h"), open(&node, "1s"), open(&node, "3s"));
     let begun = Instant::now();
     for session in [&closed, &expires, &kept] {
@@ -160,8 +154,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, mute: &AtomicBool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_answer_is_got_by_sending_again_which_counts_twice_without_a_session() {
-    let directory = directory();
-    let node = node_with_counter(&directory);
+    let node = node_with_counter();
     let between = Between::start(&node.client);
     let sum = || node.run(["query", "sum", ""]).ok().to_owned();
     let client = || Client::new([&between.address, &node.client]).expect("addresses");
@@ -197,8 +190,7 @@ async fn a_lost_answer_is_got_by_sending_again_which_counts_twice_without_a_sess
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_kept_alive_acknowledges_by_itself_and_ends_as_an_error_of_its_own() {
-    let directory = directory();
-    let node = node_with_counter(&directory);
+    let node = node_with_counter();
     let client = Client::new([&node.client]).expect("an address");
     let options = SessionOptions::default().with_ttl(Duration::from_secs(2));
     let session = Arc::new(client.session("sum", options).await.expect("opened"));
@@ -209,10 +201,7 @@ async fn a_session_is_kept_alive_acknowledges_by_itself_and_ends_as_an_error_of_
     });
     let all: Vec<_> = futures_util::stream::iter(adding).buffer_unordered(64).collect().await;
     assert!(all.into_iter().all(|added| added.is_ok()));
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(5) {
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(session.apply("1").await.expect("the session is alive").outcome, Outcome::Ok("1025".into()));
     // Another client closes the session, which has the same effect as its expiry: commands in flight and
     // later ones fail.
@@ -240,8 +229,7 @@ async fn a_session_is_kept_alive_acknowledges_by_itself_and_ends_as_an_error_of_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_is_dropped_is_closed_and_one_whose_client_is_gone_expires() {
-    let directory = directory();
-    let node = node_with_counter(&directory);
+    let node = node_with_counter();
     let client = Client::new([&node.client]).expect("an address");
     let options = SessionOptions::default().with_ttl(Duration::from_secs(1));
     let session = client.session("sum", options.with_ttl(Duration::from_secs(3_600))).await.expect("opened");
@@ -258,11 +246,9 @@ async fn a_session_that_is_dropped_is_closed_and_one_whose_client_is_gone_expire
     let lost = lost.1.await.expect("opened");
     runtime.shutdown_background();
     for session in [dropped, lost] {
-        let begun = Instant::now();
-        while client.renew_leases("sum", &[session]).await.expect("the node answers") != [None] {
-            assert!(begun.elapsed() < Duration::from_secs(20), "the session {session} is still open");
-            // The check has just renewed the session whose client is gone: it lives for another second.
-            tokio::time::sleep(Duration::from_millis(1_500)).await;
-        }
+        let has_ended =
+            async || client.renew_leases("sum", &[session]).await.expect("the node answers") == [None];
+        // Each check renews the session whose client is gone: it lives for another second.
+        SOON.every_ms(1_500).until_async(&format!("the session {session} ends"), has_ended).await;
     }
 }

@@ -2,15 +2,13 @@
 
 use serde_json::json;
 
-use crate::harness::process::{Node, directory};
+use crate::harness::process::{Node, run_with};
 
 #[test]
 fn settings_are_given_changed_taken_back_and_outlive_a_crash() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let create = ["machine", "create", "kv", "--module", "builtin:kv", "--set", "sessions_max=2"];
-    let [a, b, c, d, e, f, g] = create;
-    let created = node.run([a, b, c, d, e, f, g, "--set", "history_age=90m"]);
+    let created = run_with(node.command(create).args(["--set", "history_age=90m"]), b"");
     assert!(created.ok().contains("sessions_max      2\n"), "{created:?}");
     assert!(created.ok().contains("history_age       90m\n"), "{created:?}");
     assert!(created.ok().contains("leases_max        1000000 (default)\n"), "{created:?}");
@@ -33,9 +31,8 @@ fn settings_are_given_changed_taken_back_and_outlive_a_crash() {
     let session = session["session"].to_string();
     let ahead = ["apply", "kv", "x", "--session", &session, "--number", "5"];
     node.run(ahead).failed(1, &["4 ahead", "session_window"]);
-    node.kill();
 
-    let node = Node::serve(directory.path(), &[]);
+    let node = node.kill_and_restart(&[]);
     node.run(["session", "open", "--ttl", "1h"]).failed(1, &["3 open sessions"]);
     let shown = node.run(["machine", "set", "kv", "sessions_max=default", "session_window=default"]);
     assert!(shown.ok().contains("sessions_max      100000 (default)\n"), "{shown:?}");
@@ -47,9 +44,7 @@ fn settings_are_given_changed_taken_back_and_outlive_a_crash() {
 
 #[test]
 fn settings_that_cannot_be_are_refused_with_those_that_can() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let node = Node::temporary(&[]).with_kv();
     for (assignment, words) in [
         ("leases=5", "leases_max, sessions_max, session_window"),
         ("leases_max", "NAME=VALUE"),

@@ -21,10 +21,7 @@ fn replicas_that_fall_behind_the_log_are_reseeded_and_nothing_is_lost() {
 
 #[test]
 fn impossible_options_are_refused_with_a_remedy() {
-    let refused = |arguments: &[&str]| {
-        let mut command = program();
-        run_with(command.arg("soak").args(arguments), b"")
-    };
+    let refused = |arguments: &[&str]| run_with(program().arg("soak").args(arguments), b"");
     refused(&["--down", "2"]).failed(2, &["--down 2", "of 3 replicas 1", "--replicas 5"]);
     refused(&["--replicas", "8"]).failed(2, &["8", "1..=7"]);
     let full = tempfile::tempdir().expect("a directory");

@@ -9,21 +9,15 @@ use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
 use super::gallery::plays;
-use super::languages::{new, path};
-use crate::harness::process::directory;
+use super::languages::{new_project, path};
+use super::module_dev::insert;
+use crate::harness::process::{directory, finish, write_file};
 
 /// Runs a tool in a project, and checks that it succeeds.
 fn run(project: &Path, tool: &str, arguments: &[&str], environment: &[(&str, &str)]) {
     let mut command = Command::new(tool);
     command.args(arguments).current_dir(project).env("PATH", path()).envs(environment.iter().copied());
-    let output = command.output().unwrap_or_else(|why| panic!("{tool}: {why}"));
-    assert!(output.status.success(), "{tool}: {}", String::from_utf8_lossy(&output.stderr));
-}
-
-/// Creates the project of a stored counter. Returns its directory.
-fn project(parent: &Path, language: &str) -> std::path::PathBuf {
-    new(parent, language, "stored").ok();
-    parent.join("tally")
+    finish(&mut command).ok();
 }
 
 /// Turns a core module that names its world into a component, like `wasm-tools component new
@@ -40,7 +34,7 @@ fn adapted(core: &[u8]) -> Vec<u8> {
 #[ignore = "needs Go: make test-guests"]
 fn a_component_of_go_and_the_published_adapter_plays_the_counters_scenario() {
     let directory = directory();
-    let project = project(directory.path(), "go");
+    let project = new_project(directory.path(), "go", "stored");
     let target = [("GOOS", "wasip1"), ("GOARCH", "wasm")];
     run(&project, "go", &["build", "-buildmode=c-shared", "-o", "core.wasm", "."], &target);
     let mut core = std::fs::read(project.join("core.wasm")).unwrap();
@@ -48,27 +42,18 @@ fn a_component_of_go_and_the_published_adapter_plays_the_counters_scenario() {
     let (package, _) = resolve.push_path(project.join("wit")).unwrap();
     let world = resolve.select_world(&[package], Some("stored")).unwrap();
     embed_component_metadata(&mut core, &resolve, world, StringEncoding::UTF8).unwrap();
-    let component = directory.path().join("adapted.wasm");
-    std::fs::write(&component, adapted(&core)).unwrap();
-    plays("counter", &component.display().to_string(), "40");
+    plays("counter", &write_file(directory.path(), "adapted.wasm", adapted(&core)), "40");
 }
 
 #[test]
 #[ignore = "needs componentize-js: make test-guests"]
 fn a_component_of_componentize_js_with_clocks_randomness_and_streams_plays_the_counters_scenario() {
     let directory = directory();
-    let project = project(directory.path(), "js");
+    let project = new_project(directory.path(), "js", "stored");
     let arguments =
         ["machine.js", "-w", "wit", "-n", "stored", "-d", "http", "fetch-event", "-o", "full.wasm"];
     run(&project, "componentize-js", &arguments, &[]);
     plays("counter", &project.join("full.wasm").display().to_string(), "40");
-}
-
-/// Inserts lines into a file of a template, after the text `behind`.
-fn insert(file: &Path, behind: &str, lines: &str) {
-    let source = std::fs::read_to_string(file).unwrap();
-    let (before, after) = source.split_once(behind).expect("the template has the text before the lines");
-    std::fs::write(file, format!("{before}{behind}{lines}{after}")).unwrap();
 }
 
 /// Code that Python's machine also runs for each input. Checks that its clock is the log's, and stores random
@@ -82,7 +67,7 @@ const CLOCK_AND_CHANCE_IN_PYTHON: &str = "        import os, time
 #[ignore = "needs componentize-py: make test-guests"]
 fn a_component_of_componentize_py_with_all_of_wasi_plays_the_counters_scenario() {
     let directory = directory();
-    let project = project(directory.path(), "python");
+    let project = new_project(directory.path(), "python", "stored");
     let apply = "def apply(self, context: Context, input: Input) -> bytes:\n";
     insert(&project.join("machine.py"), apply, CLOCK_AND_CHANCE_IN_PYTHON);
     let arguments = ["-d", "wit", "-w", "stored", "componentize", "machine", "-o", "full.wasm"];
@@ -131,9 +116,7 @@ fn rust_for_wasi(project: &Path) -> Vec<u8> {
 #[ignore = "needs Rust's standard library for WASI: make test-guests"]
 fn a_component_of_rust_with_its_standard_library_plays_the_counters_scenario() {
     let directory = directory();
-    let project = project(directory.path(), "rust");
+    let project = new_project(directory.path(), "rust", "stored");
     insert(&project.join("src/lib.rs"), "counter::command(command)?;\n", CLOCK_AND_CHANCE_IN_RUST);
-    let component = directory.path().join("wasi.wasm");
-    std::fs::write(&component, rust_for_wasi(&project)).unwrap();
-    plays("counter", &component.display().to_string(), "40");
+    plays("counter", &write_file(directory.path(), "wasi.wasm", rust_for_wasi(&project)), "40");
 }

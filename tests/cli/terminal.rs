@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use super::text::slow_component;
-use crate::harness::process::{Node, component, directory, program, run_with, wait};
+use crate::harness::process::{Node, component, program, run_with, wait, write_file};
 
 /// Time limit for each wait. Generous, because modules are compiled.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -175,12 +175,9 @@ fn progress_is_shown_on_a_terminal_and_to_nobody_else() {
 
 #[test]
 fn a_push_shows_on_a_terminal_that_the_node_compiles() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    let file = directory.path().join("slow.wasm");
-    std::fs::write(&file, slow_component(1, 20_000)).expect("written");
-    let push = ["module", "push", file.to_str().expect("text")];
-    let mut terminal = Terminal::start(&mut node.command(push));
+    let node = Node::temporary(&[]);
+    let file = write_file(node.directory(), "slow.wasm", slow_component(1, 20_000));
+    let mut terminal = Terminal::start(&mut node.command(["module", "push", &file]));
     let message = "the node checks and compiles it";
     let before = terminal.wait_for(message);
     assert!(before.contains("slow.wasm"), "the file is named first: {before:?}");
@@ -195,8 +192,7 @@ fn a_push_shows_on_a_terminal_that_the_node_compiles() {
 
 #[test]
 fn deleting_a_machine_asks_only_on_a_terminal() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     for name in ["asked", "forced", "scripted"] {
         node.run(["machine", "create", name, "--module", &component("notes")]).ok();
     }

@@ -9,18 +9,16 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::authorities::Authority;
-use crate::harness::process::{Done, Node, directory, program, run_with};
+use crate::harness::process::{Done, Node, directory, program, run_with, serve_command, write_file};
 use crate::harness::wait::Wait;
+use crate::operations;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(100);
 
 /// The command that serves the node `name` from a directory of that name in `root`.
 fn serving(root: &Path, name: &str) -> Command {
-    let mut command = program();
-    command.args(["serve", "--json", "--no-machine", "--name", name, "--data-dir"]).arg(root.join(name));
-    command.args(["--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
-    command
+    operations::serve(root, name, &["--no-machine"])
 }
 
 /// Runs a command of the program against the address with these options.
@@ -43,20 +41,8 @@ fn every_port_has_tls_and_says_so_to_plaintext_clients() {
     let users = Authority::new(directory.path(), "users");
     let (cert, key) = nodes.issue("node", &["localhost", "127.0.0.1"]);
     let (user, user_key) = users.issue("user", &["ann"]);
-    let data = directory.path().join("data");
-    let node = Node::serve(
-        &data,
-        &[
-            "--cert",
-            text(&cert),
-            "--key",
-            text(&key),
-            "--client-ca",
-            text(&users.file),
-            "--etcd",
-            "127.0.0.1:0",
-        ],
-    );
+    let own = ["--cert", text(&cert), "--key", text(&key), "--client-ca", text(&users.file)];
+    let node = Node::temporary(&[&own[..], &["--etcd", "127.0.0.1:0"]].concat());
     let (client, http, etcd) = (&node.client, &node.http, &node.etcd[0]);
     let known = ["--ca", text(&nodes.file), "--client-cert", text(&user), "--client-key", text(&user_key)];
     run_at(&format!("https://{client}"), &known, &["kv", "put", "colour", "green"]).ok();
@@ -82,8 +68,7 @@ fn every_port_has_tls_and_says_so_to_plaintext_clients() {
     for address in [client, http, etcd] {
         assert_eq!(curl(&[&format!("http://{address}/")]).ok(), "this port needs TLS: use https://");
     }
-    let plain = Node::serve(&directory.path().join("plain"), &[]);
-    plain.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let plain = Node::temporary(&[]).with_kv();
     let import = |more: &[&str]| {
         run_with(&mut plain.command([&["import-etcd", &secure(etcd, "")], more].concat()), b"")
     };
@@ -103,11 +88,7 @@ fn certificates_that_cannot_be_used_end_the_start_with_the_reason() {
     let nodes = Authority::new(directory.path(), "nodes");
     let [(cert, key), (_, other_key)] = ["one", "other"].map(|name| nodes.issue(name, &["localhost"]));
     let data = directory.path().join("data");
-    let start = |arguments: &[&str]| {
-        let common =
-            ["serve", "--bootstrap", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data-dir"];
-        run_with(program().args(common).arg(&data).args(arguments), b"")
-    };
+    let start = |arguments: &[&str]| run_with(serve_command(&data).args(arguments), b"");
     let (cert, key, other_key) = (text(&cert), text(&key), text(&other_key));
     start(&["--cert", cert, "--key", other_key]).failed(1, &["other-key.pem does not belong to", "one.pem"]);
     start(&["--cert", cert]).failed(1, &["one.pem needs its private key"]);
@@ -137,12 +118,7 @@ fn a_cluster_makes_its_own_certificates() {
     assert!(std::fs::read(&authority).unwrap() == made, "another authority was made");
     std::fs::rename(elsewhere, key).unwrap();
 
-    let join = || {
-        let mut command = program();
-        command.args(["serve", "--json", "--name", "b", "--auto-tls", "--join", &first.client]);
-        command.args(["--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data-dir"]).arg(&data[1]);
-        command
-    };
+    let join = || operations::serve(directory.path(), "b", &["--auto-tls", "--join", &first.client]);
     run_with(&mut join(), b"").failed(1, &["copy `tls/ca.pem` and `tls/ca-key.pem`", "b/tls"]);
     for name in ["ca.pem", "ca-key.pem"] {
         std::fs::copy(data[0].join("tls").join(name), data[1].join("tls").join(name)).unwrap();
@@ -154,13 +130,9 @@ fn a_cluster_makes_its_own_certificates() {
     assert_eq!(members["members"].as_array().map(Vec::len), Some(2), "{members}");
 
     // A node outside the cluster's authority cannot join, whatever it knows.
-    let stranger = directory.path().join("c");
-    let mut command = program();
-    command
-        .args(["serve", "--json", "--name", "c", "--join", &format!("https://{}", first.client)])
-        .args(trust);
-    command.args(["--client", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--data-dir"]).arg(&stranger);
-    run_with(&mut command, b"").failed(1, &["TLS for nodes"]);
+    let mut stranger =
+        operations::serve(directory.path(), "c", &["--join", &format!("https://{}", first.client)]);
+    run_with(stranger.args(trust), b"").failed(1, &["TLS for nodes"]);
     let members = run_at(&first.client, &trust, &["member", "list", "--json"]).json();
     assert_eq!(members["members"].as_array().map(Vec::len), Some(2), "{members}");
 }
@@ -170,8 +142,7 @@ fn certificates_are_replaced_under_load_without_a_failed_request() {
     let directory = directory();
     let nodes = Authority::new(directory.path(), "nodes");
     let (cert, key) = nodes.issue("node", &["127.0.0.1"]);
-    let data = directory.path().join("data");
-    let node = Node::serve(&data, &["--cert", text(&cert), "--key", text(&key)]);
+    let node = Node::temporary(&["--cert", text(&cert), "--key", text(&key)]);
     let trust = ["--ca", text(&nodes.file)];
     run_at(&node.client, &trust, &["machine", "create", "kv", "--module", "builtin:kv"]).ok();
     let serial = || {
@@ -185,19 +156,17 @@ fn certificates_are_replaced_under_load_without_a_failed_request() {
     let client = format!("https://{}", node.client);
     std::thread::scope(|scope| {
         let until = Instant::now() + Duration::from_secs(6);
-        let writers: Vec<_> = (0..4)
-            .map(|writer| {
-                let (client, trust) = (&client, &trust);
-                scope.spawn(move || {
-                    let mut count = 0;
-                    // Each command is a new connection.
-                    while Instant::now() < until || count < 6 {
-                        run_at(client, trust, &["kv", "put", &format!("key-{writer}"), "value"]).ok();
-                        count += 1;
-                    }
-                })
-            })
-            .collect();
+        for writer in 0..4 {
+            let (client, trust) = (&client, &trust);
+            scope.spawn(move || {
+                let mut count = 0;
+                // Each command is a new connection.
+                while Instant::now() < until || count < 6 {
+                    run_at(client, trust, &["kv", "put", &format!("key-{writer}"), "value"]).ok();
+                    count += 1;
+                }
+            });
+        }
         let mut seen = vec![serial()];
         for round in 0..3 {
             let (new, new_key) = nodes.issue(&format!("new-{round}"), &["127.0.0.1"]);
@@ -208,6 +177,5 @@ fn certificates_are_replaced_under_load_without_a_failed_request() {
         }
         seen.dedup();
         assert_eq!(seen.len(), 4, "each certificate was used");
-        writers.into_iter().for_each(|writer| writer.join().expect("no request failed"));
     });
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
@@ -15,8 +15,8 @@ use rustix::process::Signal;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-use crate::harness::cluster::{Ports, ports, serve, wait_for_replicas};
-use crate::harness::process::Node;
+use crate::harness::cluster::{ThreeNodes, wait_for_replicas};
+use crate::harness::wait::Wait;
 
 /// A span that a node exported.
 #[derive(Clone, Debug)]
@@ -64,42 +64,30 @@ impl TraceService for Collector {
 impl Collector {
     /// Waits until `count` spans of a trace have arrived, and returns them.
     async fn wait(&self, trace: &str, count: usize) -> Vec<ExportedSpan> {
-        let begun = Instant::now();
-        loop {
-            let of_trace = |span: &&ExportedSpan| span.trace == trace;
-            let span: Vec<ExportedSpan> =
-                self.spans.lock().unwrap().iter().filter(of_trace).cloned().collect();
-            if span.len() >= count {
-                return span;
-            }
-            assert!(begun.elapsed() < Duration::from_secs(60), "no {count} spans in time: {span:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let arrived = || -> Vec<ExportedSpan> {
+            self.spans.lock().unwrap().iter().filter(|span| span.trace == trace).cloned().collect()
+        };
+        let wait = Wait::up_to(Duration::from_secs(60));
+        wait.until_async(&format!("{count} spans arrive"), async || arrived().len() >= count).await;
+        arrived()
     }
 }
 
-fn start(root: &std::path::Path, ports: &[Ports], otlp: Option<&str>) -> Vec<Node> {
-    let mut nodes = Vec::new();
-    for number in 0..3 {
-        let mut command = serve(root, number, ports);
-        if let Some(otlp) = otlp {
-            command.args(["--otlp", otlp]);
-        }
-        nodes.push(Node::start(&mut command));
-    }
-    nodes[0].run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
-    wait_for_replicas(&nodes[0], "kv");
-    nodes
+fn start(arguments: &[&str]) -> ThreeNodes {
+    let three = ThreeNodes::start_empty(arguments);
+    three.node(0).run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    wait_for_replicas(three.node(0), "kv");
+    three
 }
 
 /// Sends a traced command to a follower. Returns the trace id.
-fn put_traced(nodes: &[Node]) -> String {
-    let shown = nodes[0].run(["machine", "show", "kv", "--json"]).json();
+fn put_traced(three: &ThreeNodes) -> String {
+    let shown = three.node(0).run(["machine", "show", "kv", "--json"]).json();
     let leads = |replica: &&serde_json::Value| replica["role"] == "leader";
     let logs = shown["replica_logs"].as_array().expect("replicas");
     let leader = logs.iter().find(leads).expect("a leader")["name"].clone();
     let other = (0..3).find(|number| leader != format!("n{number}")).expect("a follower");
-    let done = nodes[other].run(["kv", "put", "a", "1", "--trace"]);
+    let done = three.node(other).run(["kv", "put", "a", "1", "--trace"]);
     assert_eq!(done.code, 0, "{done:?}");
     let trace = done.stderr.lines().find_map(|line| line.strip_prefix("trace "));
     trace.expect("the trace id").to_owned()
@@ -113,12 +101,8 @@ async fn a_traced_command_leaves_a_span_of_every_stage_on_every_node() {
     let server = tonic::transport::Server::builder().add_service(TraceServiceServer::new(collector.clone()));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
 
-    let directory = tempfile::tempdir().unwrap();
-    let (nodes, trace) = tokio::task::block_in_place(|| {
-        let nodes = start(directory.path(), &[ports(), ports(), ports()], Some(&otlp));
-        let trace = put_traced(&nodes);
-        (nodes, trace)
-    });
+    let three = tokio::task::block_in_place(|| start(&["--otlp", &otlp]));
+    let trace = tokio::task::block_in_place(|| put_traced(&three));
     let span = collector.wait(&trace, 6).await;
     let named = |name: &str| span.iter().filter(|span| span.name == name).cloned().collect::<Vec<_>>();
     let (request, forward, commit) = (named("request"), named("forward"), named("commit"));
@@ -129,19 +113,18 @@ async fn a_traced_command_leaves_a_span_of_every_stage_on_every_node() {
     assert_eq!(commit[0].parent, forward[0].span);
     let applied: BTreeSet<String> = named("apply").into_iter().map(|span| span.node).collect();
     assert_eq!(applied.into_iter().collect::<Vec<_>>(), ["n0", "n1", "n2"]);
-    tokio::task::block_in_place(|| drop(nodes));
+    tokio::task::block_in_place(|| drop(three));
 }
 
 #[test]
 fn without_a_collector_a_traced_command_is_logged() {
-    let directory = tempfile::tempdir().unwrap();
-    let nodes = start(directory.path(), &[ports(), ports(), ports()], None);
-    let trace = put_traced(&nodes);
-    nodes[0].run(["kv", "put", "b", "2"]).ok();
+    let mut three = start(&[]);
+    let trace = put_traced(&three);
+    three.node(0).run(["kv", "put", "b", "2"]).ok();
     // A node that returns this value has applied the traced command as well.
-    nodes.iter().for_each(|node| assert_eq!(node.run(["kv", "get", "b"]).ok(), "2"));
+    three.running().for_each(|node| assert_eq!(node.run(["kv", "get", "b"]).ok(), "2"));
     let mut lines = Vec::new();
-    for node in nodes {
+    for node in [0, 1, 2].map(|number| three.take(number)) {
         node.signal(Signal::TERM);
         let log = node.end().1;
         lines.extend(log.lines().filter(|line| line.contains(&trace)).map(str::to_owned));

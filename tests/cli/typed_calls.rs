@@ -4,19 +4,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::{Value, json};
 
-use crate::harness::process::{Node, component, directory, program, run_with};
+use crate::harness::process::{Node, component, directory, offline, program, run_with, write_file};
 use crate::harness::wait::SOON;
+use crate::operations::start;
 
-fn node_with_bank(directory: &tempfile::TempDir) -> Node {
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    node.run(["machine", "create", "bank", "--module", &component("bank")]).ok();
-    node
+fn node_with_bank() -> Node {
+    Node::temporary(&[]).with_machine("bank", &component("bank"))
 }
 
 #[test]
 fn calls_print_typed_answers_and_errors() {
-    let directory = directory();
-    let node = node_with_bank(&directory);
+    let node = node_with_bank();
     assert_eq!(node.run(["call", "bank", "deposit", "A", "100"]).ok(), "100");
     assert_eq!(node.run(["call", "bank", "transfer", "amount=30", "A", "B b"]).ok(), "70");
     assert_eq!(node.run(["call", "bank", "balance", "B b", "--consistency", "local"]).ok(), "30");
@@ -38,8 +36,7 @@ fn calls_print_typed_answers_and_errors() {
 
 #[test]
 fn bad_calls_are_refused_before_they_are_sent() {
-    let directory = directory();
-    let node = node_with_bank(&directory);
+    let node = node_with_bank();
     let index = || node.run(["call", "bank", "balance", "A", "--json"]).json()["index"].clone();
     let before = index();
     for (words, parts) in [
@@ -63,22 +60,9 @@ fn each_call_is_applied_once_while_the_leader_is_killed() {
     const CALLERS: u64 = 3;
     const CALLS: u64 = 10;
     let directory = directory();
-    let mut nodes = vec![node_with_bank(&directory)];
+    let mut nodes = vec![node_with_bank()];
     for name in ["b", "c"] {
-        let mut serve = program();
-        serve.args([
-            "serve",
-            "--json",
-            "--name",
-            name,
-            "--join",
-            &nodes[0].client,
-            "--client",
-            "127.0.0.1:0",
-        ]);
-        nodes.push(Node::start(
-            serve.args(["--peer", "127.0.0.1:0", "--data-dir"]).arg(directory.path().join(name)),
-        ));
+        nodes.push(start(directory.path(), name, &["--join", &nodes[0].client]));
     }
     SOON.until("all nodes vote", || {
         let logs = nodes[0].run(["machine", "show", "bank", "--json"]).json()["replica_logs"].clone();
@@ -131,12 +115,9 @@ fn scripts_call_functions_and_expect_typed_results() {
 #[test]
 fn a_check_generates_calls_that_the_machine_accepts() {
     let directory = directory();
-    let examples = directory.path().join("examples.txt");
     let check = |lines: &str| {
-        std::fs::write(&examples, lines).unwrap();
-        let mut check = program();
-        check.args(["module", "check", &component("bank"), "--json", "--count", "300", "--commands"]);
-        run_with(check.arg(&examples), b"")
+        let examples = write_file(directory.path(), "examples.txt", lines);
+        offline(&["module", "check", &component("bank"), "--json", "--count", "300", "--commands", &examples])
     };
     let report = check("call deposit A 5\ncall balance A\n").json();
     assert_eq!(report["deterministic"], true);

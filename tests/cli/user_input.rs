@@ -6,20 +6,7 @@ mod node_settings;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::harness::process::{Node, component, directory, program, run_with};
-
-/// A node with an empty key-value machine.
-fn node_with_kv(directory: &tempfile::TempDir) -> Node {
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv", "--timeout", "5m"]).ok();
-    node
-}
-
-fn file(directory: &tempfile::TempDir, name: &str, bytes: &[u8]) -> String {
-    let path = directory.path().join(name);
-    std::fs::write(&path, bytes).expect("written");
-    path.to_str().expect("text").to_owned()
-}
+use crate::harness::process::{Node, component, directory, offline, program, run_with, write_file};
 
 fn utf16(text: &str) -> Vec<u8> {
     std::iter::once(0xfeff).chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect()
@@ -27,11 +14,10 @@ fn utf16(text: &str) -> Vec<u8> {
 
 #[test]
 fn values_come_from_files_and_pipes_and_go_back_byte_for_byte() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let every_byte: Vec<u8> = (0..=255).chain(*b"\n").collect();
     for bytes in [&b"a line\n"[..], b"no line end", b"", b"\n", b"\r\n", b"\xef\xbb\xbf{}\r\n", &every_byte] {
-        let path = file(&directory, "value", bytes);
+        let path = write_file(node.directory(), "value", bytes);
         node.run(["kv", "put", "from-file", &format!("@{path}")]).ok();
         run_with(&mut node.command(["kv", "put", "from-pipe", "-"]), bytes).ok();
         for key in ["from-file", "from-pipe"] {
@@ -50,21 +36,22 @@ fn values_come_from_files_and_pipes_and_go_back_byte_for_byte() {
 
 #[test]
 fn a_line_from_a_pipe_or_a_file_is_a_command() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    let start = file(&directory, "start.conf", b"\xef\xbb\xbf40\r\n");
-    let create = ["machine", "create", "tally", "--module", &component("counter"), "--init"];
-    let [a, b, c, d, e, f] = create;
-    node.run([a, b, c, d, e, f, &format!("@{start}")]).ok();
+    let node = Node::temporary(&[]);
+    let start = write_file(node.directory(), "start.conf", b"\xef\xbb\xbf40\r\n");
+    let counter = component("counter");
+    let create = |name: &str, file: &str| {
+        node.run(["machine", "create", name, "--module", &counter, "--init", &format!("@{file}")])
+    };
+    create("tally", &start).ok();
     let added = run_with(&mut node.command(["apply", "tally", "-"]), b"5\n");
     assert_eq!((added.code, added.text()), (0, "45"), "the program adds no line end: {added:?}");
-    let step = file(&directory, "step", b"7\r\n");
+    let step = write_file(node.directory(), "step", b"7\r\n");
     assert_eq!(node.run(["apply", "tally", &format!("@{step}")]).text(), "52");
     assert_eq!(run_with(&mut node.command(["query", "tally", "-"]), b"").text(), "52");
     let hex = run_with(&mut node.command(["apply", "tally", "-", "--hex"]), b"35\n");
     assert_eq!(hex.ok(), "3537");
-    let wide = file(&directory, "wide.conf", &utf16("40\n"));
-    node.run([a, b, "other", d, e, f, &format!("@{wide}")]).failed(2, &["wide.conf is UTF-16", "UTF-8"]);
+    let wide = write_file(node.directory(), "wide.conf", utf16("40\n"));
+    create("other", &wide).failed(2, &["wide.conf is UTF-16", "UTF-8"]);
 
     node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
     let binary = b"\x01=\xff\n";
@@ -74,14 +61,13 @@ fn a_line_from_a_pipe_or_a_file_is_a_command() {
 
 #[test]
 fn a_transaction_is_read_as_it_was_saved_and_never_in_part() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let text = "{\r\n  \"success\": [{\"put\": {\"key\": \"a\", \"value\": \"1\"}}]\r\n}\r\n";
-    let marked = file(&directory, "marked.json", format!("\u{feff}{text}").as_bytes());
+    let marked = write_file(node.directory(), "marked.json", format!("\u{feff}{text}"));
     assert_eq!(node.run(["kv", "txn", &format!("@{marked}")]).json()["succeeded"], true);
     let piped = run_with(&mut node.command(["kv", "txn", "-"]), text.as_bytes());
     assert_eq!(piped.json()["succeeded"], true);
-    let wide = file(&directory, "wide.json", &utf16(text));
+    let wide = write_file(node.directory(), "wide.json", utf16(text));
     node.run(["kv", "txn", &format!("@{wide}")]).failed(2, &["wide.json is UTF-16", "iconv"]);
 
     let revision = || node.run(["kv", "get", "a", "--json"]).json()["revision"].clone();
@@ -100,7 +86,7 @@ fn a_script_is_read_as_it_was_saved() {
     assert_eq!(run(b"\xef\xbb\xbfapply 2\r\napply 3\r\n= 5\r\nquery").ok(), "2\n5\n5");
     run(&utf16("apply 2\n")).failed(2, &["standard input is UTF-16", "UTF-8"]);
     let directory = directory();
-    let commands = file(&directory, "commands", b"\xef\xbb\xbf1\r\n2\r\n");
+    let commands = write_file(directory.path(), "commands", b"\xef\xbb\xbf1\r\n2\r\n");
     let check = ["module", "check", &component("counter"), "--commands", &commands];
     let checked = run_with(program().args(check), b"");
     assert!(
@@ -113,22 +99,21 @@ fn a_script_is_read_as_it_was_saved() {
 fn a_configuration_is_read_as_it_was_saved() {
     let directory = directory();
     let text = "name = \"windows\"\r\n[limits]\r\ncommand_bytes_max = 2000\r\n";
-    let marked = file(&directory, "marked.toml", format!("\u{feff}{text}").as_bytes());
+    let marked = write_file(directory.path(), "marked.toml", format!("\u{feff}{text}"));
     let node = Node::serve(&directory.path().join("data"), &["--config", &marked]);
     assert_eq!(node.run(["status", "--json"]).json()["name"], "windows");
     for (name, bytes, words) in [
         ("wide.toml", utf16(text), "wide.toml is UTF-16"),
         ("latin.toml", b"name = 'a'\n# k\xe4se\n".to_vec(), "latin.toml is not UTF-8: line 2"),
     ] {
-        let path = file(&directory, name, &bytes);
-        run_with(program().args(["serve", "--config", &path]), b"").failed(2, &[words]);
+        let path = write_file(directory.path(), name, bytes);
+        offline(&["serve", "--config", &path]).failed(2, &[words]);
     }
 }
 
 #[test]
 fn addresses_and_times_are_understood_in_each_usual_way() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--name", "there"]);
+    let node = Node::temporary(&["--name", "there"]);
     let port = node.client.rsplit_once(':').expect("a port").1;
     for endpoints in [format!("http://{}/", node.client), format!(" localhost:{port} , 127.0.0.1:1")] {
         for timeout in ["30", "30s", "1m30s"] {
@@ -142,7 +127,7 @@ fn addresses_and_times_are_understood_in_each_usual_way() {
         ("2001:db8::7", "[2001:db8::7]:7070"),
         ("a:1,b", "\"b\" is not an address"),
     ] {
-        run_with(program().args(["status", "--endpoints", endpoints]), b"").failed(2, &[words]);
+        offline(&["status", "--endpoints", endpoints]).failed(2, &[words]);
     }
     node.run(["kv", "put", "a", "1", "--ttl", "30"]).failed(2, &["\"30\" has no unit", "30s"]);
 }
@@ -192,8 +177,7 @@ fn an_advertised_address_that_leads_nowhere_is_refused_before_anything_is_begun(
 
 #[test]
 fn a_node_whose_address_leads_to_another_one_is_not_let_in() {
-    let directory = directory();
-    let node = node_with_kv(&directory);
+    let node = Node::temporary(&[]).with_kv();
     let members = || node.run(["member", "list", "--json"]).json()["members"].clone();
     let taken = members()[0]["peer_address"].as_str().expect("an address").to_owned();
     let port = taken.rsplit_once(':').expect("a port").1;
@@ -207,7 +191,7 @@ fn a_node_whose_address_leads_to_another_one_is_not_let_in() {
         "--peer",
         &format!("127.0.0.2:{port}"),
     ]);
-    second.arg("--data-dir").arg(directory.path().join("second"));
+    second.arg("--data-dir").arg(node.directory().join("second"));
     let Err((code, stderr)) = Node::attempt(&mut second, Stdio::piped(), |_| {}) else { panic!("it joined") };
     assert_eq!(code, Some(1), "{stderr}");
     assert!(stderr.contains(&taken) && stderr.contains("--advertise"), "{stderr}");
@@ -239,7 +223,7 @@ fn a_new_cluster_begins_with_the_machine_that_is_asked_for() {
     let node = begin(named.path(), &["--machine", "settings"]).expect("the node serves");
     node.run(["kv", "--machine", "settings", "put", "a", "1"]).ok();
     node.run(["machine", "show", "kv"]).failed(1, &["\"kv\""]);
-    let config = file(&without, "s.toml", b"first_machine = false\n");
+    let config = write_file(without.path(), "s.toml", b"first_machine = false\n");
     let node = begin(&without.path().join("data"), &["--config", &config]).expect("the node serves");
     assert_eq!(node.run(["machine", "list", "--json"]).json(), serde_json::json!([]));
 }

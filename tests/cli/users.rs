@@ -13,6 +13,7 @@ use futures_util::{StreamExt, stream};
 use prost_reflect::DescriptorPool;
 use statehouse::client::Client;
 use statehouse::error::Error;
+use statehouse::kv::Call;
 use statehouse::node::types::{Consistency, KeySpan, WatchSpec, Watched};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
@@ -21,9 +22,10 @@ use tonic_prost::ProstCodec;
 
 use crate::authorities::Authority;
 use crate::harness::process::{Done, Node, channel, component, directory, program, run_with};
+use crate::operations;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const PASSWORD: &str = "correct horse";
+pub const PASSWORD: &str = "correct horse";
 
 /// Runs a command as the user of a token.
 pub fn run_as(node: &Node, token: &str, arguments: &[&str]) -> Done {
@@ -58,16 +60,13 @@ pub fn join(first: &Node, data: &Path) -> Command {
     command
 }
 
-fn serve(directory: &tempfile::TempDir) -> Node {
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
-    node
+fn serve() -> Node {
+    Node::temporary(&["--etcd", "127.0.0.1:0"]).with_kv()
 }
 
 #[test]
 fn a_cluster_with_users_answers_only_them() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     node.run(["auth", "status"]).ok();
     run_with(&mut node.command(["login", "root"]), b"secret").failed(1, &["no users", "auth enable"]);
     run_with(&mut node.command(["auth", "enable"]), b"short\n").failed(1, &["at least 8", "has 5"]);
@@ -104,8 +103,7 @@ fn a_cluster_with_users_answers_only_them() {
     run_as(&node, &reader, &["kv", "get", "a"]).failed(1, &["revoked", "log in again"]);
 
     // The rules survive a restart, and the tokens with them.
-    drop(node);
-    let node = Node::serve(directory.path(), &[]);
+    let node = node.kill_and_restart(&[]);
     node.run(["kv", "get", "a"]).failed(1, &["statehouse login"]);
     assert_eq!(run_as(&node, &root, &["kv", "get", "a"]).ok(), "1");
     run_as(&node, &root, &["auth", "disable"]).ok();
@@ -118,8 +116,7 @@ fn a_cluster_with_users_answers_only_them() {
 
 #[test]
 fn rights_end_where_they_were_granted_to() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let root = enable(&node);
     let team = add(
         &node,
@@ -178,8 +175,7 @@ fn rights_end_where_they_were_granted_to() {
 
 #[test]
 fn guessing_a_password_slows_down_only_the_guesser() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let root = enable(&node);
     run_with(node.command(["user", "add", "ann"]).env("STATEHOUSE_TOKEN", &root), PASSWORD.as_bytes()).ok();
     let guess = || run_with(&mut node.command(["login", "ann"]), b"wrong horse");
@@ -236,8 +232,7 @@ const STREAMS: [&str; 5] = [
 
 #[tokio::test]
 async fn no_method_answers_a_user_without_rights() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let root = enable(&node);
     let stranger = add(&node, &root, "stranger", &[]);
     let ports = [
@@ -288,16 +283,14 @@ async fn no_method_answers_a_user_without_rights() {
 /// Cilium's client takes a server that refuses this call for unreachable.
 #[tokio::test]
 async fn every_user_can_ask_for_etcds_status() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let token = add(&node, &enable(&node), "remote", &[]);
     call(&channel(&node.etcd[0]).await, "/etcdserverpb.Maintenance/Status", Some(&token)).await.unwrap();
 }
 
 #[tokio::test]
 async fn open_streams_end_with_the_right_to_them() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let open = Client::connect([&node.client]).await.unwrap();
     let mut before = open.watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();
     let root = enable(&node);
@@ -310,10 +303,7 @@ async fn open_streams_end_with_the_right_to_them() {
     assert!(matches!(wider, Some(Error::Denied(_))), "{wider:?}");
     let mut watch = client.watch("kv", WatchSpec::of(KeySpan::prefix("a/").unwrap())).await.unwrap();
     let (queries, mut answers) = client.query_stream().await.unwrap();
-    let get = |key: &str| {
-        use statehouse::kv::{Call, messages::RangeRequest};
-        RangeRequest { key: key.into(), ..RangeRequest::default() }.to_envelope()
-    };
+    let get = |key: &str| crate::etcd::get(key).to_envelope();
     run_as(&node, &root, &["kv", "put", "a/b", "1"]).ok();
     let event = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();
     assert!(matches!(event, Watched::Events(_)), "{event:?}");
@@ -334,8 +324,7 @@ async fn open_streams_end_with_the_right_to_them() {
 fn a_change_is_in_force_on_all_nodes_when_it_returns() {
     let directory = directory();
     let data = ["a", "b"].map(|name| directory.path().join(name));
-    let first = Node::serve(&data[0], &["--name", "a"]);
-    first.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let first = Node::serve(&data[0], &["--name", "a"]).with_kv();
     let root = enable(&first);
     run_with(&mut join(&first, &data[1]), b"").failed(1, &["statehouse login"]);
     let second = Node::start(join(&first, &data[1]).env("STATEHOUSE_TOKEN", &root));
@@ -351,14 +340,8 @@ fn a_change_is_in_force_on_all_nodes_when_it_returns() {
 #[test]
 fn a_node_changes_nothing_before_it_knows_the_rules() {
     let directory = directory();
-    let data = ["a", "b"].map(|name| directory.path().join(name));
-    let first = Node::serve(&data[0], &["--name", "a"]);
-    let serve = |client: &str| {
-        let mut command = program();
-        command.args(["serve", "--json", "--name", "b", "--peer", "127.0.0.1:0", "--client", client]);
-        command.arg("--data-dir").arg(&data[1]);
-        command
-    };
+    let first = Node::temporary(&["--name", "a"]);
+    let serve = |client: &str| operations::serve(directory.path(), "b", &["--client", client]);
     drop(Node::start(serve("127.0.0.1:0").args(["--join", &first.client])));
     drop(first);
     // Alone, it cannot learn whether the cluster has users by now. It is not ready, so it prints no address.
@@ -377,8 +360,7 @@ fn a_node_changes_nothing_before_it_knows_the_rules() {
 
 #[tokio::test]
 async fn a_client_with_a_password_logs_in_again() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let root = enable(&node);
     let client = Client::new([&node.client]).unwrap().with_password("root", PASSWORD);
     assert_eq!(client.who_am_i().await.unwrap(), (true, Some("root".into())));
@@ -390,8 +372,7 @@ async fn a_client_with_a_password_logs_in_again() {
 
 #[test]
 fn the_gateway_of_etcds_api_checks_tokens() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     enable(&node);
     let post = |path: &str, body: &str, header: &str| {
         let url = format!("http://{}{path}", node.etcd[0]);

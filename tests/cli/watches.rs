@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use serde_json::{Value, json};
+use serde_json::json;
 use statehouse::client::{Client, ClientWatch};
 use statehouse::error::Error;
 use statehouse::id::Revision;
 use statehouse::kv::Call;
-use statehouse::kv::messages::{KeyValue, PutRequest, Request as KvRequest, RequestOp, TxnRequest};
+use statehouse::kv::messages::{KeyValue, PutRequest, RequestOp, TxnRequest};
 use statehouse::node::types::{KeySpan, WatchSpec, Watched};
 use statehouse::proto::v1;
 use statehouse::proto::v1::create_watch::Keys;
@@ -21,20 +21,14 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::harness::cluster::ThreeNodes;
-use crate::harness::process::{Node, channel, directory};
+use crate::harness::process::{Node, channel};
+use crate::sessions::reason;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn node_with_kv(directory: &tempfile::TempDir, arguments: &[&str]) -> Node {
-    let node = Node::serve(&directory.path().join("data"), arguments);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
-    node
-}
-
 #[test]
 fn the_command_shows_a_line_an_event() {
-    let directory = directory();
-    let node = node_with_kv(&directory, &[]);
+    let node = Node::temporary(&[]).with_kv();
     node.run(["kv", "put", "user/1", "ann"]).ok();
     node.run(["kv", "put", "colour", "green"]).ok();
     node.run(["kv", "put", "user/1", "bob"]).ok();
@@ -60,17 +54,14 @@ fn the_command_shows_a_line_an_event() {
 
 #[test]
 fn a_watch_from_before_a_compaction_is_refused_and_later_ones_go_on() {
-    let directory = directory();
-    let node = node_with_kv(&directory, &[]);
+    let node = Node::temporary(&[]).with_kv();
     for value in ["1", "2", "3"] {
         node.run(["kv", "put", "k", value]).ok();
     }
     assert_eq!(node.run(["watch", "kv", "--from", "2", "--limit", "1"]).ok(), "2\tput\tk\t1");
     node.run(["kv", "compact", "3"]).ok();
     node.run(["watch", "kv", "--from", "2"]).failed(1, &["revision 2", "first that is kept is 3"]);
-    let json = node.run(["watch", "kv", "--from", "2", "--json"]);
-    let json: Value = serde_json::from_str(&json.stderr).expect("an error as JSON");
-    assert_eq!(json["error"]["reason"], "COMPACTED", "{json}");
+    assert_eq!(reason(&node.run(["watch", "kv", "--from", "2", "--json"])), "COMPACTED");
     // Like a read, a watch may start at the compacted revision.
     assert_eq!(node.run(["watch", "kv", "--from", "3", "--limit", "2"]).ok(), "3\tput\tk\t2\n4\tput\tk\t3");
     // Previous values are known back to the compacted revision.
@@ -80,17 +71,14 @@ fn a_watch_from_before_a_compaction_is_refused_and_later_ones_go_on() {
 
 #[test]
 fn watches_that_make_no_sense_are_refused_with_the_reason() {
-    let directory = directory();
-    let node = node_with_kv(&directory, &[]);
+    let node = Node::temporary(&[]).with_kv();
     node.run(["watch", "kv", "--span", "b", "a"]).failed(1, &["inverted", "\"b\"", "\"a\""]);
     node.run(["watch", "kv", "--span", "a", "a"]).failed(1, &["empty"]);
     node.run(["watch", "kv", "--from", "9"]).failed(1, &["revision 9", "future", "at 1"]);
     node.run(["watch", "kv", "--no-puts", "--no-deletes"]).failed(1, &["see nothing"]);
     node.run(["watch", "nobody"]).failed(1, &["nobody"]);
     node.run(["watch", "kv", "--key", "a", "--prefix", "b"]).failed(2, &["--key"]);
-    let json: Value =
-        serde_json::from_str(&node.run(["watch", "kv", "--from", "9", "--json"]).stderr).unwrap();
-    assert_eq!(json["error"]["reason"], "INVALID", "{json}");
+    assert_eq!(reason(&node.run(["watch", "kv", "--from", "9", "--json"])), "INVALID");
 }
 
 /// A gRPC stream of watches.
@@ -129,14 +117,9 @@ impl Stream {
     }
 }
 
-fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest { key: key.into(), value: value.into(), ..Default::default() }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn many_watches_share_a_stream_and_end_one_by_one() {
-    let directory = directory();
-    let node = node_with_kv(&directory, &["--config", &limits(&directory, "stream_watches_max = 3")]);
+    let node = Node::configured("[limits]\nstream_watches_max = 3\n", &[]).with_kv();
     node.run(["machine", "create", "other", "--module", "builtin:kv"]).ok();
     let client = Client::connect([&node.client]).await.unwrap();
     let mut stream = Stream::open(&node).await;
@@ -157,11 +140,11 @@ async fn many_watches_share_a_stream_and_end_one_by_one() {
     stream.create(watch(4, "kv", None)).await;
     assert_eq!(stream.reason(4).await, "OVERLOADED");
 
-    client.apply("kv", put("b", "1").to_envelope()).await.unwrap();
+    client.apply("kv", PutRequest::new("b", "1").to_envelope()).await.unwrap();
     assert!(
         matches!(stream.next().await, (2, Response::Events(events)) if events.revision == 2 && !events.more)
     );
-    client.apply("other", put("x", "1").to_envelope()).await.unwrap();
+    client.apply("other", PutRequest::new("x", "1").to_envelope()).await.unwrap();
     assert!(matches!(stream.next().await, (3, Response::Events(events)) if events.events[0].key == "x"));
     stream.ask(Asked::Progress(v1::AskProgress { id: 1 })).await;
     assert!(matches!(stream.next().await, (1, Response::Progress(progress)) if progress.revision == 2));
@@ -170,8 +153,8 @@ async fn many_watches_share_a_stream_and_end_one_by_one() {
     assert!(matches!(stream.next().await, (2, Response::Canceled(canceled)) if canceled.failure.is_none()));
     stream.ask(Asked::Cancel(v1::CancelWatch { id: 2 })).await;
     assert_eq!(stream.reason(2).await, "NOT_FOUND");
-    client.apply("kv", put("b", "2").to_envelope()).await.unwrap();
-    client.apply("kv", put("a", "2").to_envelope()).await.unwrap();
+    client.apply("kv", PutRequest::new("b", "2").to_envelope()).await.unwrap();
+    client.apply("kv", PutRequest::new("a", "2").to_envelope()).await.unwrap();
     assert!(matches!(stream.next().await, (1, Response::Events(events)) if events.events[0].key == "a"));
 
     // A watch that starts in the past, with an id that the server chooses.
@@ -186,26 +169,16 @@ async fn many_watches_share_a_stream_and_end_one_by_one() {
     }
 }
 
-/// Writes a configuration file with limits. Returns its path.
-fn limits(directory: &tempfile::TempDir, text: &str) -> String {
-    let path = directory.path().join("config.toml");
-    std::fs::write(&path, format!("[limits]\n{text}\n")).unwrap();
-    path.to_str().expect("a path of text").to_owned()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_revision_comes_in_fragments_that_are_marked_and_the_client_puts_them_together() {
-    let directory = directory();
-    let node = node_with_kv(&directory, &[]);
+    let node = Node::temporary(&[]).with_kv();
     let client = Client::connect([&node.client]).await.unwrap();
     let mut stream = Stream::open(&node).await;
     stream.create(v1::CreateWatch { id: 7, machine: "kv".into(), ..Default::default() }).await;
     assert!(matches!(stream.next().await, (7, Response::Created(_))));
     let mut watch = client.watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();
-    let value = "x".repeat(600_000);
-    let step = |key| RequestOp { request: Some(KvRequest::RequestPut(put(key, &value))) };
-    let success = ["a", "b", "c"].map(step).into();
-    let large = TxnRequest { success, ..Default::default() };
+    let large =
+        TxnRequest::default().then(["a", "b", "c"].map(|key| RequestOp::put(key, "x".repeat(600_000))));
     client.apply("kv", large.to_envelope()).await.unwrap();
     let mut sizes = Vec::new();
     loop {
@@ -244,7 +217,7 @@ async fn follow_to(mut watch: ClientWatch, last: u64) -> (Vec<Revision>, Vec<u64
 /// Writes a number, and repeats the write until a node acknowledges it.
 async fn write(client: &Client, number: u64) {
     loop {
-        match client.apply("kv", put("k", &number.to_string()).to_envelope()).await {
+        match client.apply("kv", PutRequest::new("k", number.to_string()).to_envelope()).await {
             Ok(_) => return,
             // The write may have been applied: the next one then writes the same value again.
             Err(Error::Unavailable(_) | Error::Unknown(_) | Error::DeadlineExceeded(_)) => {

@@ -112,6 +112,25 @@ impl ThreeNodes {
         three
     }
 
+    /// Starts all three without a machine, each with more `arguments`.
+    pub fn start_empty(arguments: &[&str]) -> ThreeNodes {
+        let ports = [ports(), ports(), ports()];
+        let arguments: Vec<String> = arguments.iter().copied().map(String::from).collect();
+        ThreeNodes::start_with(move |root, number| {
+            let mut command = serve(root, number, &ports);
+            command.args(&arguments);
+            command
+        })
+    }
+
+    /// Creates a machine that the first node leads, and waits until each replica has a vote.
+    pub fn create(&self, machine: &str, module: &str) {
+        let first = self.node(0);
+        first.run(["machine", "create", machine, "--module", module, "--timeout", "600"]).ok();
+        wait_for_replicas(first, machine);
+        ["n1", "n2", "n0"].into_iter().for_each(|to| lead(first, machine, to));
+    }
+
     /// Starts all three with the machine `kv`, and waits until each replica has a vote: any one of them may
     /// then be killed.
     pub fn start() -> ThreeNodes {

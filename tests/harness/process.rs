@@ -32,6 +32,11 @@ pub fn program() -> Command {
     command
 }
 
+/// Runs a command that needs no node, or that names its endpoints.
+pub fn offline(arguments: &[&str]) -> Done {
+    run_with(program().args(arguments), b"")
+}
+
 /// The result of a finished command.
 #[derive(Debug)]
 pub struct Done {
@@ -85,6 +90,27 @@ pub fn run_with(command: &mut Command, input: &[u8]) -> Done {
     }
 }
 
+/// Runs a command to its end, without a time limit.
+#[track_caller]
+pub fn finish(command: &mut Command) -> Done {
+    let output = command.output().unwrap_or_else(|why| panic!("{command:?} does not start: {why}"));
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    Done { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr }
+}
+
+/// Checks that a text contains all of `parts`.
+#[track_caller]
+pub fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in: {text}");
+    }
+}
+
+/// Parses a text that has a JSON value on each line.
+pub fn json_lines(text: &str) -> Vec<Value> {
+    text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect()
+}
+
 fn read_all(from: Option<impl Read + Send + 'static>) -> thread::JoinHandle<Vec<u8>> {
     let mut from = from.expect("piped");
     thread::spawn(move || {
@@ -136,6 +162,13 @@ pub fn serve_arguments(command: &mut Command, data: &Path) {
         "127.0.0.1:0",
     ]);
     command.arg("--data-dir").arg(data);
+}
+
+/// The program with [`serve_arguments`].
+pub fn serve_command(data: &Path) -> Command {
+    let mut command = program();
+    serve_arguments(&mut command, data);
+    command
 }
 
 /// Finds ports of 127.0.0.1 that are free now. All are bound at the same time, so that they differ.
@@ -234,6 +267,8 @@ pub struct Node {
     pub etcd: Vec<String>,
     /// Dropped after the process, whose end completes it.
     stderr: NodeLog,
+    /// The directory of a [`Node::temporary`], deleted after the process has ended.
+    directory: Option<TempDir>,
 }
 
 /// Collects the standard error of a node, and prints its last lines if the test fails.
@@ -264,6 +299,58 @@ impl Node {
         serve_arguments(&mut command, data_dir);
         command.args(arguments);
         Node::start(&mut command)
+    }
+
+    /// Like [`Node::serve`], in a temporary directory that is deleted with the node.
+    pub fn temporary(arguments: &[&str]) -> Node {
+        Node::serve_owning(directory(), arguments)
+    }
+
+    /// Like [`Node::temporary`], with a configuration file that contains `settings`.
+    pub fn configured(settings: &str, arguments: &[&str]) -> Node {
+        let directory = directory();
+        let config = write_file(directory.path(), "node.toml", settings);
+        Node::serve_owning(directory, &[&["--config", config.as_str()], arguments].concat())
+    }
+
+    /// Like [`Node::temporary`], with an audit log.
+    pub fn audited(arguments: &[&str]) -> Node {
+        let directory = directory();
+        let log = directory.path().join("audit.log");
+        Node::serve_owning(directory, &[&["--audit-log", log.to_str().expect("text")], arguments].concat())
+    }
+
+    fn serve_owning(directory: TempDir, arguments: &[&str]) -> Node {
+        let node = Node::serve(&directory.path().join("data"), arguments);
+        Node { directory: Some(directory), ..node }
+    }
+
+    /// Kills a temporary node, and starts it again with only these `arguments`.
+    pub fn kill_and_restart(mut self, arguments: &[&str]) -> Node {
+        let directory = self.directory.take().expect("a temporary node");
+        self.kill();
+        Node::serve_owning(directory, arguments)
+    }
+
+    /// The directory of a temporary node, in which a test may keep files. The node's data is in `data`.
+    pub fn directory(&self) -> &Path {
+        self.directory.as_ref().expect("a temporary node").path()
+    }
+
+    /// The audit log so far of a [`Node::audited`].
+    pub fn audit_log(&self) -> String {
+        fs::read_to_string(self.directory().join("audit.log")).expect("an audit log")
+    }
+
+    /// Creates a machine. Its module is compiled first, which may take long.
+    pub fn with_machine(self, name: &str, module: &str) -> Node {
+        self.run(["machine", "create", name, "--module", module, "--timeout", "300"]).ok();
+        self
+    }
+
+    /// Creates the key-value machine `kv`.
+    pub fn with_kv(self) -> Node {
+        self.with_machine("kv", "builtin:kv")
     }
 
     /// Starts a command that serves and prints its addresses as JSON, and waits until it is ready.
@@ -333,6 +420,7 @@ impl Node {
             etcd,
             process: Process(child),
             stderr: NodeLog(Some(stderr)),
+            directory: None,
         })
     }
 
@@ -407,6 +495,14 @@ pub fn page(address: &str, path: &str) -> (u16, String) {
 /// A temporary directory, deleted when it is dropped.
 pub fn directory() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
+}
+
+/// Writes a file below `directory`, creating its folders if necessary. Returns its path.
+pub fn write_file(directory: &Path, name: &str, content: impl AsRef<[u8]>) -> String {
+    let path = directory.join(name);
+    fs::create_dir_all(path.parent().expect("a folder")).expect("writable");
+    fs::write(&path, content).expect("writable");
+    path.to_str().expect("paths of tests are text").to_owned()
 }
 
 /// The path of an example guest's component.

@@ -28,9 +28,7 @@ fn payments_are_applied_once_while_both_leaders_are_killed() {
 
 #[test]
 fn every_outcome_reaches_the_sender_or_the_operator() {
-    let data = directory();
-    let node = Node::serve(data.path(), &[]);
-    ["a", "b"].into_iter().for_each(|name| create(&node, name));
+    let node = one_node(&["a", "b"]);
     apply(&node, "b", "break");
     assert_eq!(node.run(["apply", "a", "refuse send b note undone"]).code, 1);
     assert!(node.run(["apply", "a", "send Stock x"]).stderr.contains("bad-name"));
@@ -67,9 +65,8 @@ fn every_outcome_reaches_the_sender_or_the_operator() {
 
 #[test]
 fn a_restored_sender_repeats_nothing_and_its_new_messages_arrive() {
-    let (data, backups) = (directory(), directory());
-    let (node, location) = (Node::serve(data.path(), &[]), backups.path().to_str().unwrap());
-    ["a", "b"].into_iter().for_each(|name| create(&node, name));
+    let (node, backups) = (one_node(&["a", "b"]), directory());
+    let location = backups.path().to_str().unwrap();
     node.run(["outbox", "pause", "a"]).ok();
     apply(&node, "a", "ask b add 1");
     node.run(["backup", location]).ok();
@@ -89,9 +86,7 @@ fn a_restored_sender_repeats_nothing_and_its_new_messages_arrive() {
 
 #[test]
 fn a_sender_needs_the_rights_of_a_user() {
-    let data = directory();
-    let node = Node::serve(data.path(), &[]);
-    ["a", "b", "c"].into_iter().for_each(|name| create(&node, name));
+    let node = one_node(&["a", "b", "c"]);
     let root = enable(&node);
     let rows = |machine| run_as(&node, &root, &["query", machine, "log"]).ok().to_owned();
     let outcome = |sender, receiver: &str| {
@@ -114,9 +109,7 @@ fn a_sender_needs_the_rights_of_a_user() {
 
 #[test]
 fn a_long_chain_of_messages_slows_down_and_other_messages_still_arrive() {
-    let data = directory();
-    let node = Node::serve(data.path(), &[]);
-    ["a", "b", "quiet"].into_iter().for_each(|name| create(&node, name));
+    let node = one_node(&["a", "b", "quiet"]);
     let count = || ask(&node, "a", "count").parse::<u128>().unwrap();
     apply(&node, "a", "echo b");
     WAIT.until("the chain is long", || count() > 60);
@@ -131,9 +124,7 @@ fn a_long_chain_of_messages_slows_down_and_other_messages_still_arrive() {
 
 #[test]
 fn machines_that_message_each_other_for_ever_can_be_stopped() {
-    let data = directory();
-    let node = Node::serve(data.path(), &[]);
-    ["a", "b", "quiet"].into_iter().for_each(|name| create(&node, name));
+    let node = one_node(&["a", "b", "quiet"]);
     apply(&node, "a", "times 20 echo b");
     WAIT.until("they loop", || ask(&node, "a", "count").parse::<u64>().unwrap() > 200);
     apply(&node, "quiet", "after 10 ask quiet add 1");

@@ -9,31 +9,26 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::cluster::{ThreeNodes, lead, ports, serve, wait_for_replicas};
-use crate::harness::process::{Node, component, directory};
+use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
+use crate::harness::process::{Node, component, directory, run_with, serve_command, write_file};
 use crate::harness::wait::Wait;
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
 
 fn create(node: &Node, name: &str) {
-    node.run([
-        "machine",
-        "create",
-        name,
-        "--module",
-        &component("courier"),
-        "--init",
-        name,
-        "--timeout",
-        "600",
-    ])
-    .ok();
+    let courier = component("courier");
+    node.run(["machine", "create", name, "--module", &courier, "--init", name, "--timeout", "600"]).ok();
+}
+
+fn one_node(machines: &[&str]) -> Node {
+    let node = Node::temporary(&[]);
+    machines.iter().for_each(|name| create(&node, name));
+    node
 }
 
 /// Three nodes with couriers. The first node leads the first machine, the second the next, and so on.
 fn three_nodes(machines: &[&str]) -> ThreeNodes {
-    let ports = [ports(), ports(), ports()];
-    let three = ThreeNodes::start_with(move |root, number| serve(root, number, &ports));
+    let three = ThreeNodes::start_empty(&[]);
     let node = three.node(0);
     for (number, name) in machines.iter().enumerate() {
         create(node, name);

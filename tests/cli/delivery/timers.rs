@@ -58,9 +58,8 @@ fn crashes_that_no_client_sees_are_reported_and_their_timers_kept() {
 
 #[test]
 fn a_restored_copy_does_nothing_until_it_is_resumed() {
-    let (data, backups) = (directory(), directory());
-    let (node, location) = (Node::serve(data.path(), &[]), backups.path().to_str().unwrap());
-    ["a", "b"].into_iter().for_each(|name| create(&node, name));
+    let (node, backups) = (one_node(&["a", "b"]), directory());
+    let location = backups.path().to_str().unwrap();
     let timer = apply(&node, "a", "every 50 send b add 1");
     wait_outbox(&node, "a", &[("timers", 1)]);
     node.run(["backup", location]).ok();

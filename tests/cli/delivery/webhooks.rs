@@ -6,7 +6,6 @@ use standardwebhooks::Webhook;
 
 use super::receiver::{Receiver, response};
 use super::*;
-use crate::harness::process::{program, run_with, serve_arguments};
 
 /// Sets a destination for the machine `a`, and returns the verifier of its signatures.
 fn set_destination(node: &Node, name: &str, url: &str, options: &[&str]) -> Webhook {
@@ -30,9 +29,7 @@ fn unreliable(body: &str, earlier: usize) -> Option<String> {
 
 #[test]
 fn each_webhook_ends_once_whatever_its_receiver_does() {
-    let (data, receiver) = (directory(), Receiver::start(unreliable));
-    let node = Node::serve(data.path(), &[]);
-    ["a", "stranger"].into_iter().for_each(|name| create(&node, name));
+    let (node, receiver) = (one_node(&["a", "stranger"]), Receiver::start(unreliable));
     let options = ["--timeout", "3s", "--header", "Authorization: Bearer key"];
     let verifier = set_destination(&node, "pay", &receiver.url, &options);
     let large = format!("answered 200 {}", "x".repeat(64 << 10));
@@ -73,14 +70,11 @@ fn each_webhook_ends_once_whatever_its_receiver_does() {
 
 #[test]
 fn a_webhook_goes_over_https_only_to_a_trusted_certificate() {
-    let (data, files) = (directory(), directory());
+    let root = directory();
     let identity = |_| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let [known, unknown] = std::array::from_fn(identity);
-    let authorities = files.path().join("authorities.pem");
-    std::fs::write(&authorities, known.cert.pem()).unwrap();
-    let mut command = program();
-    serve_arguments(&mut command, data.path());
-    let node = Node::start(command.env("SSL_CERT_FILE", &authorities));
+    let authorities = write_file(root.path(), "authorities.pem", known.cert.pem());
+    let node = Node::start(serve_command(&root.path().join("data")).env("SSL_CERT_FILE", authorities));
     create(&node, "a");
     node.run(["machine", "set", "a", "delivery_attempts=1"]).ok();
     let [trusted, impostor] = [known, unknown].map(|identity| Receiver::start_secure(unreliable, &identity));
@@ -98,8 +92,7 @@ fn a_webhook_goes_over_https_only_to_a_trusted_certificate() {
 #[test]
 fn a_webhook_goes_through_the_proxy_unless_its_destination_is_local() {
     let (data, proxy, receiver) = (directory(), Receiver::start(unreliable), Receiver::start(unreliable));
-    let mut command = program();
-    serve_arguments(&mut command, data.path());
+    let mut command = serve_command(data.path());
     command.env("HTTP_PROXY", proxy.url.trim_end_matches("/hook")).env("NO_PROXY", "other.invalid");
     let node = Node::start(&mut command);
     create(&node, "a");
@@ -131,9 +124,8 @@ fn a_webhook_is_sent_again_with_its_key_when_its_leader_is_killed() {
 
 #[test]
 fn a_destination_that_hangs_delays_no_other_and_failures_wait_for_the_operator() {
-    let (data, silent) = (directory(), Receiver::start(|_, _| None));
-    let (node, receiver) = (Node::serve(data.path(), &[]), Receiver::start(unreliable));
-    create(&node, "a");
+    let (silent, receiver) = (Receiver::start(|_, _| None), Receiver::start(unreliable));
+    let node = one_node(&["a"]);
     node.run(["machine", "set", "a", "delivery_attempts=1"]).ok();
     set_destination(&node, "silent", &silent.url, &["--timeout", "5m"]);
     set_destination(&node, "pay", &format!("{}?token=hidden", receiver.url), &[]);
@@ -158,8 +150,7 @@ fn the_example_of_the_manual_takes_orders() {
     let page = include_str!("../../../docs/messages.md");
     assert!(page.contains(include_str!("../../../guests/checkout/src/lib.rs")));
     let respond = |body: &str, _| Some(response(if body.contains("order-1") { 200 } else { 402 }, "", ""));
-    let (data, service) = (directory(), Receiver::start(respond));
-    let node = Node::serve(data.path(), &[]);
+    let (node, service) = (Node::temporary(&[]), Receiver::start(respond));
     let (_, session) = page.split_once("```console\n$ ").unwrap();
     let session =
         session.split_once("\n```").unwrap().0.replace("https://pay.example.com/hook", &service.url);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::wire::{Events, send};
 use super::{BANK, DEPOSIT, get, post, with_bank};
-use crate::harness::process::{directory, run_with};
+use crate::harness::process::{Node, component, json_lines, run_with};
 use crate::users::{add, enable, run_as};
 
 const EVENTS: &str = "/v1/machines/bank/-/events";
@@ -15,10 +15,8 @@ fn bearer(token: &str) -> String {
 
 #[test]
 fn without_users_only_the_own_computer_and_configured_pages_are_served() {
-    let directory = directory();
-    let log = directory.path().join("audit.log");
-    let arguments = ["--http-origins", "https://app.example", "--audit-log", log.to_str().unwrap()];
-    let node = with_bank(directory.path(), &arguments, "");
+    let node =
+        Node::audited(&["--http-origins", "https://app.example"]).with_machine("bank", &component("bank"));
     for (header, part) in [
         ("origin: https://other.example", "--http-origins"),
         ("origin: null", "--http-origins"),
@@ -35,7 +33,7 @@ fn without_users_only_the_own_computer_and_configured_pages_are_served() {
         }
     }
     let line = r#""method":"v1/machines/bank/deposit","outcome":"PermissionDenied""#;
-    assert!(std::fs::read_to_string(log).unwrap().contains(line));
+    assert!(node.audit_log().contains(line));
 
     let page = ["origin: https://app.example", "sec-fetch-site: cross-site"];
     let preflight = send(&node.http, &format!("OPTIONS {BANK}/deposit"), &page, "");
@@ -61,8 +59,8 @@ fn without_users_only_the_own_computer_and_configured_pages_are_served() {
 
 #[test]
 fn a_public_api_serves_other_computers_under_its_own_names() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &["--http-public", "--http-hosts", "api.example"], "");
+    let node = Node::temporary(&["--http-public", "--http-hosts", "api.example"])
+        .with_machine("bank", &component("bank"));
     for header in ["x-forwarded-for: 192.0.2.7", "host: 192.0.2.1:7072", "host: api.example"] {
         post(&node, "deposit", &[header], DEPOSIT).ok();
     }
@@ -82,9 +80,7 @@ fn a_public_api_serves_other_computers_under_its_own_names() {
 
 #[test]
 fn rights_come_first_and_every_change_is_in_the_audit_log() {
-    let directory = directory();
-    let log = directory.path().join("audit.log");
-    let node = with_bank(directory.path(), &["--audit-log", log.to_str().unwrap()], "");
+    let node = Node::audited(&[]).with_machine("bank", &component("bank"));
     let root = enable(&node);
     let [ann, bob, eve] = [("ann", "command", "bank"), ("bob", "query", "bank"), ("eve", "command", "other")]
         .map(|(user, right, machine)| bearer(&add(&node, &root, user, &[&[right, "--machine", machine]])));
@@ -108,8 +104,8 @@ fn rights_come_first_and_every_change_is_in_the_audit_log() {
     get(&node, "balance?account=A", &[&ann]).problem(403, "PERMISSION_DENIED", &["query"]);
     assert_eq!(post(&node, "balance", &[&bob], r#"{"account": "A"}"#).ok(), "\"10\"");
 
-    let text = std::fs::read_to_string(log).unwrap();
-    let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let text = node.audit_log();
+    let lines = json_lines(&text);
     let of = |user: &str| -> Vec<String> {
         let own = lines.iter().filter(|line| line["user"] == user && line["machine"] == "bank");
         let words = |line: &Value| {
@@ -129,8 +125,7 @@ fn rights_come_first_and_every_change_is_in_the_audit_log() {
 
 #[test]
 fn keys_sessions_and_limits_belong_to_their_user() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "");
+    let node = with_bank("");
     let root = enable(&node);
     let [ann, bob] =
         ["ann", "bob"].map(|user| bearer(&add(&node, &root, user, &[&["command", "--machine", "bank"]])));
@@ -154,8 +149,7 @@ fn keys_sessions_and_limits_belong_to_their_user() {
 
 #[test]
 fn a_login_gives_a_token_and_a_stream_ends_with_its_token_or_its_right() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "");
+    let node = with_bank("");
     let login = |password: &str| {
         send(&node.http, "POST /v1/login", &[], json!({ "user": "root", "password": password }).to_string())
     };

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::wire::{Connection, Reply};
 use super::{BANK, DEPOSIT, get, post, with_bank};
-use crate::harness::process::{Node, directory};
+use crate::harness::process::{Node, component, json_lines};
 use crate::users::{add, enable};
 
 /// A call of a batch. `line` has the fields besides the path and the length.
@@ -41,8 +41,7 @@ fn send<const N: usize>(node: &Node, headers: &[&str], calls: &[String; N]) -> [
 
 #[test]
 fn each_call_has_its_own_outcome_and_is_applied_once() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "command_bytes_max = 4096");
+    let node = with_bank("command_bytes_max = 4096");
     let session = post(&node, "-/sessions", &[], r#"{"ttl-ms": 600000}"#).json()["id"].take();
     let calls = [
         call("deposit", json!({ "Idempotency-Key": "ä 1" }), DEPOSIT),
@@ -65,8 +64,7 @@ fn each_call_has_its_own_outcome_and_is_applied_once() {
 
 #[test]
 fn a_waiting_call_holds_back_no_other() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "");
+    let node = with_bank("");
     let index: u64 = post(&node, "deposit", &[], DEPOSIT).headers["statehouse-index"].parse().unwrap();
     let later = format!("balance?_consistency=local&_min_index={}", index + 10);
     let calls = [call(&later, json!({}), r#"{"account": "A"}"#), call("deposit", json!({}), DEPOSIT)];
@@ -80,8 +78,7 @@ fn a_waiting_call_holds_back_no_other() {
 
 #[test]
 fn a_refused_batch_starts_no_call() {
-    let directory = directory();
-    let node = with_bank(directory.path(), &[], "");
+    let node = with_bank("");
     let deposit = call("deposit", json!({}), DEPOSIT);
     post(&node, "-/batch", &[], &format!("{deposit}{DEPOSIT}\n")).problem(400, "INVALID", &["call 1"]);
     post(&node, "-/batch", &[], &deposit.repeat(257)).problem(413, "TOO_LARGE", &["256"]);
@@ -97,9 +94,7 @@ fn a_refused_batch_starts_no_call() {
 
 #[test]
 fn each_call_needs_its_right_and_has_its_line_in_the_audit_log() {
-    let directory = directory();
-    let log = directory.path().join("audit.log");
-    let node = with_bank(directory.path(), &["--audit-log", log.to_str().unwrap()], "");
+    let node = Node::audited(&[]).with_machine("bank", &component("bank"));
     let root = enable(&node);
     let [ann, bob, eve] = [("ann", "command", "bank"), ("bob", "query", "bank"), ("eve", "command", "other")]
         .map(|(user, right, machine)| add(&node, &root, user, &[&[right, "--machine", machine]]))
@@ -112,8 +107,7 @@ fn each_call_needs_its_right_and_has_its_line_in_the_audit_log() {
     denied.problem(403, "PERMISSION_DENIED", &["bob"]);
     assert_eq!(balance.ok(), "\"10\"");
 
-    let text = std::fs::read_to_string(log).unwrap();
-    let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let lines = json_lines(&node.audit_log()).into_iter();
     let words =
         |line: Value| ["user", "method", "outcome"].map(|name| line[name].as_str().unwrap()).join(" ");
     let mut written: Vec<String> =

@@ -1,23 +1,13 @@
 //! The HTTP API of several nodes: idempotency keys and event streams through failover and restart.
 
-use std::path::Path;
-
 use serde_json::json;
 
 use super::wire::{Events, Reply, send};
 use super::{BANK, DEPOSIT, WAIT, get, post};
 use crate::harness::process::{Node, component, directory, program};
+use crate::operations::start;
 
 const TRANSFER: &str = r#"{"source": "A", "target": "B", "amount": 3}"#;
-
-fn start(root: &Path, name: &str, arguments: &[&str]) -> Node {
-    let mut command = program();
-    command.args(["serve", "--json", "--name", name, "--data-dir"]).arg(root.join(name)).args(arguments);
-    for port in ["--client", "--peer", "--http"] {
-        command.args([port, "127.0.0.1:0"]);
-    }
-    Node::start(&mut command)
-}
 
 /// Repeats a request while its problem says so.
 #[track_caller]
@@ -33,10 +23,10 @@ fn keys_and_streams_continue_at_other_nodes_and_after_a_restart() {
     let a = start(root.path(), "a", &["--bootstrap", "--no-machine"]);
     let [b, c] = ["b", "c"].map(|name| start(root.path(), name, &["--join", &a.client]));
     a.run(["machine", "create", "bank", "--module", &component("bank")]).ok();
-    WAIT.until_some("the first node leads three replicas", || {
+    WAIT.until("the first node leads three replicas", || {
         let is_led = a.run(["member", "transfer-leader", "--machine", "bank", "--to", "a"]).code == 0;
         let followers = a.run(["machine", "show", "bank", "--json"]).text().matches("\"follower\"").count();
-        (is_led && followers == 2).then_some(())
+        is_led && followers == 2
     });
     let transfer =
         |node: &Node, body: &str| retried(|| post(node, "transfer", &["idempotency-key: 4711"], body));

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::harness::process::assert_has;
+
 /// Time limit for each read.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -104,9 +106,7 @@ impl Reply {
         assert!(
             problem["title"].is_string() && problem["applied"].is_string() && problem["retry"].is_boolean()
         );
-        for part in parts {
-            assert!(problem["detail"].as_str().unwrap().contains(part), "{part:?} is not in {problem}");
-        }
+        assert_has(problem["detail"].as_str().unwrap(), parts);
         problem
     }
 }

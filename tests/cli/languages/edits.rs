@@ -5,17 +5,14 @@
 
 use std::time::Instant;
 
-use super::{in_project, lock_target, path};
-use crate::harness::process::{directory, program, run_with};
-use crate::module_dev::{Dev, edit};
+use super::{in_project, lock_target, new_typed_project, path};
+use crate::harness::process::{directory, program};
+use crate::module_dev::{Dev, insert};
 
 /// Makes `deposit` add 1 more, twice, by inserting `addition` after the text `place` in `file`.
 fn edit_twice(language: &str, file: &str, place: &str, addition: &str) {
     let (parent, _target) = (directory(), lock_target(language));
-    let mut new = program();
-    new.args(["module", "new", "tally", "--typed", "--lang", language]).current_dir(parent.path());
-    run_with(&mut new, b"").ok();
-    let (project, mut command) = (parent.path().join("tally"), program());
+    let (project, mut command) = (new_typed_project(parent.path(), language), program());
     let mut dev = Dev::start(in_project(command.args(["module", "dev"]), &project, path()));
     println!("{language}: {} ms for the first build", dev.next("created")["took_ms"]);
     assert_eq!(dev.run(&["call", "tally", "deposit", "ann", "100"]).ok(), "100");
@@ -25,7 +22,7 @@ fn edit_twice(language: &str, file: &str, place: &str, addition: &str) {
     let mut balance = 100;
     for bonus in 1..=2 {
         let saved = Instant::now();
-        edit(&project.join(file), place, &format!("{place}{addition}"));
+        insert(&project.join(file), place, addition);
         dev.next("upgraded");
         balance += 10 + bonus;
         assert_eq!(dev.run(&["call", "tally", "deposit", "ann", "10"]).ok(), balance.to_string());

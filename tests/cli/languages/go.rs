@@ -2,23 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{append, build, copy_fixture, new, plays_its_scenario, try_build};
-use crate::harness::process::{Node, directory, program, run_with};
+use super::{
+    append, build, copy_fixture, new_project, new_typed_project, plays_its_scenario, serve, try_build,
+};
+use crate::harness::process::{Node, directory, offline, run_with, write_file};
 
 /// Creates a project with the files of a fixture.
 fn project(parent: &Path, world: &str, fixture: &str) -> PathBuf {
-    new(parent, "go", world).ok();
-    let project = parent.join("tally");
+    let project = new_project(parent, "go", world);
     copy_fixture(fixture, &project);
     project
-}
-
-/// Starts a node with the machine `tally`.
-fn serve(parent: &Path, component: &str, world: &str) -> Node {
-    let settings = super::write_slow_compile_settings(parent);
-    let node = Node::serve(&parent.join("data"), &["--config", &settings]);
-    super::create(&node, component, world);
-    node
 }
 
 /// Go's garbage collector reads the clock. When a large command started it, in the function that allocates
@@ -43,7 +36,7 @@ fn popular_packages_and_time_zones_work() {
 fn a_stored_project_of_release_0_2_takes_large_commands() {
     let directory = directory();
     let project = project(directory.path(), "stored", "go/released");
-    let node = serve(directory.path(), &build(&project), "stored");
+    let node = serve(&build(&project), "stored");
     apply_large_commands(&node, |_, done| done["refused"]["code"] == 1);
 }
 
@@ -52,7 +45,7 @@ fn a_stored_project_of_release_0_2_takes_large_commands() {
 fn the_runtime_gives_the_same_results_everywhere_or_fails_by_name() {
     let directory = directory();
     let component = build(&project(directory.path(), "resident", "go/rules"));
-    let node = serve(directory.path(), &component, "resident");
+    let node = serve(&component, "resident");
     apply_large_commands(&node, |bytes, done| done["ok"] == bytes.to_string().as_str());
     for (command, answer) in [
         ("histories", "true"),
@@ -76,9 +69,8 @@ fn the_runtime_gives_the_same_results_everywhere_or_fails_by_name() {
         let first = done.stderr.lines().next().unwrap_or_default();
         assert!(parts.iter().all(|part| first.contains(part)), "{command}: {done:?}");
     }
-    let commands = directory.path().join("commands.txt");
-    std::fs::write(&commands, "choices\nworkers\n".repeat(10)).unwrap();
-    let checked = run_with(program().args(["module", "check", &component, "--commands"]).arg(commands), b"");
+    let commands = write_file(directory.path(), "commands.txt", "choices\nworkers\n".repeat(10));
+    let checked = offline(&["module", "check", &component, "--commands", &commands]);
     assert!(checked.ok().contains("deterministic: no difference"), "{checked:?}");
 }
 
@@ -86,9 +78,7 @@ fn the_runtime_gives_the_same_results_everywhere_or_fails_by_name() {
 #[ignore = "needs Go: make test-guests"]
 fn time_and_random_numbers_in_an_initializer_are_refused_unless_allowed() {
     let directory = directory();
-    let arguments = ["module", "new", "tally", "--lang", "go", "--typed"];
-    run_with(program().args(arguments).current_dir(directory.path()), b"").ok();
-    let project = directory.path().join("tally");
+    let project = new_typed_project(directory.path(), "go");
     append(&project, "early.v1/early.go", "package early\n\nimport \"time\"\n\nvar Start = time.Now()\n");
     let seed = "package machine\n\nimport _ \"example.com/tally/early.v1\"\nimport \"math/rand/v2\"\n\n\
                 var Seed = rand.Int()\n";

@@ -1,7 +1,7 @@
 //! Machines in all languages can ask for the user of a request.
 
-use super::{build, lock_target, new, program, run_with};
-use crate::harness::process::directory;
+use super::{build, lock_target, new_project};
+use crate::harness::process::{directory, program, run_with};
 
 /// The changes to a counter after which its queries return the user, if there is one.
 fn changes(language: &str) -> (&'static str, &'static [(&'static str, &'static str)]) {
@@ -75,8 +75,7 @@ fn changes(language: &str) -> (&'static str, &'static [(&'static str, &'static s
 fn the_user_is_known(language: &str) {
     let directory = directory();
     let _target = lock_target(language);
-    new(directory.path(), language, "stored").ok();
-    let project = directory.path().join("tally");
+    let project = new_project(directory.path(), language, "stored");
     let (file, changes) = changes(language);
     let file = project.join(file);
     let mut text = std::fs::read_to_string(&file).expect("a source file");

@@ -7,8 +7,8 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{build, in_project, new, path};
-use crate::harness::process::{Done, directory, program, run_with};
+use super::{build, in_project, new_project, new_typed_project, path};
+use crate::harness::process::{Done, assert_has, directory, finish, program, write_file};
 
 /// A project of `module new`.
 struct Project {
@@ -19,15 +19,12 @@ struct Project {
 impl Project {
     fn new(language: &str, world: &str) -> Project {
         let parent = directory();
-        new(parent.path(), language, world).ok();
-        Project { folder: parent.path().join("tally"), _parent: parent }
+        Project { folder: new_project(parent.path(), language, world), _parent: parent }
     }
 
     fn typed(language: &str) -> Project {
         let parent = directory();
-        let arguments = ["module", "new", "tally", "--lang", language, "--typed"];
-        run_with(program().args(arguments).current_dir(parent.path()), b"").ok();
-        Project { folder: parent.path().join("tally"), _parent: parent }
+        Project { folder: new_typed_project(parent.path(), language), _parent: parent }
     }
 
     /// Replaces files of the project with those of a machine in the folder `javascript`.
@@ -41,9 +38,7 @@ impl Project {
     }
 
     fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
-        let file = self.folder.join(name);
-        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-        std::fs::write(file, contents).unwrap();
+        write_file(&self.folder, name, contents);
     }
 
     fn read(&self, name: &str) -> String {
@@ -58,9 +53,7 @@ impl Project {
     }
 
     fn run(&self, command: &mut Command) -> Done {
-        let output = in_project(command, &self.folder, path()).output().unwrap();
-        let stderr = String::from_utf8(output.stderr).unwrap();
-        Done { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr }
+        finish(in_project(command, &self.folder, path()))
     }
 
     /// Checks that the build fails with one line that has all `parts`.
@@ -230,13 +223,12 @@ fn a_typed_machine_in_typescript_imports_a_package_and_has_its_types_checked() {
 /// Plays the machine `messages`, which shows the values that the engine passes to it.
 fn uses_messages(project: &Project) {
     let log = project.plays("", &[("wrong", "the host takes bytes")]);
-    for line in [
+    let lines = [
         "bigint:1 undefined:undefined undefined:undefined",
         "undefined:undefined undefined:undefined bigint:3 string:refused number:4294967295 string:sold out",
         "bigint:4 string:unknown-receiver number:0 string:gone",
-    ] {
-        assert!(log.contains(line), "{line:?} is not in {log}");
-    }
+    ];
+    assert_has(&log, &lines);
     assert_eq!(project.optional_imports(), ["messages"]);
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::{build, new};
-use crate::harness::cluster::{ThreeNodes, lead, ports, serve, wait_for_replicas};
+use super::{build, new_project};
+use crate::harness::cluster::{ThreeNodes, wait_for_replicas};
 use crate::harness::process::{Node, component, directory};
 use crate::harness::wait::Wait;
 
@@ -76,8 +76,8 @@ fn wait_sums(node: &Node, sums: [&str; 2]) {
 
 fn timers_and_messages_survive_snapshots_and_kills(language: &str) {
     let parent = directory();
-    new(parent.path(), language, "resident").ok();
-    let (project, (file, changes)) = (parent.path().join("tally"), changes(language));
+    let project = new_project(parent.path(), language, "resident");
+    let (file, changes) = changes(language);
     let mut source = std::fs::read_to_string(project.join(file)).unwrap();
     for (old, new) in changes {
         assert_eq!(source.matches(old).count(), 1, "{old}");
@@ -86,13 +86,8 @@ fn timers_and_messages_survive_snapshots_and_kills(language: &str) {
     std::fs::write(project.join(file), source).unwrap();
     let modules = [("tally", build(&project)), ("sink", component("counter"))];
 
-    let ports = [ports(), ports(), ports()];
-    let mut three = ThreeNodes::start_with(move |root, number| serve(root, number, &ports));
-    for (name, module) in &modules {
-        three.node(0).run(["machine", "create", name, "--module", module, "--timeout", "600"]).ok();
-        wait_for_replicas(three.node(0), name);
-        ["n1", "n2", "n0"].into_iter().for_each(|leader| lead(three.node(0), name, leader));
-    }
+    let mut three = ThreeNodes::start_empty(&[]);
+    modules.iter().for_each(|(name, module)| three.create(name, module));
     let set_timers = |node: &Node| {
         (0..3).for_each(|_| _ = node.run(["apply", "tally", "7"]).ok());
         // It saves a snapshot with the waiting timers.

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use super::{append, in_project, path_with_program, try_build};
-use crate::harness::process::{Node, directory};
+use crate::harness::process::{assert_has, directory, finish};
 
 const PAGE: &str = include_str!("../../../docs/guests/other-languages.md");
 
@@ -28,17 +28,10 @@ fn the_documented_counter_in_cpp_answers_like_all_others() {
     let directory = directory();
     let mut shell = Command::new("sh");
     shell.args(["-e", "-c", &script_of_page()]);
-    let output = in_project(&mut shell, directory.path(), path_with_program()).output().unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{printed}{}", String::from_utf8_lossy(&output.stderr));
-    assert!(printed.contains("deterministic: no difference"), "{printed}");
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    super::create(
-        &node,
-        &directory.path().join("tally/tally.component.wasm").display().to_string(),
-        "stored",
-    );
-    super::follow(&node);
+    let done = finish(in_project(&mut shell, directory.path(), path_with_program()));
+    assert_has(done.ok(), &["deterministic: no difference"]);
+    let built = directory.path().join("tally/tally.component.wasm");
+    super::follow(&super::serve(built.to_str().unwrap(), "stored"));
 }
 
 #[test]

@@ -2,40 +2,23 @@
 //!
 //! A build takes half a minute, so each project in `python/` has many cases.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{in_project, new, path};
-use crate::harness::process::{Done, Node, directory, program};
+use super::{copy_fixture, in_project, new_project, path, write_script};
+use crate::harness::process::{assert_has, directory, finish, program, write_file};
 
-/// Creates a project in `parent`, with the files of a folder of `python/` if `fixture` names one.
-fn project(parent: &Path, fixture: Option<&str>) -> PathBuf {
-    new(parent, "python", "stored").ok();
-    let project = parent.join("tally");
-    if let Some(fixture) = fixture {
-        let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/languages/python").join(fixture);
-        finish(Command::new("cp").arg("-R").arg(files.join(".")).arg(&project)).ok();
-    }
+/// Creates a project in `parent`, with the files of a fixture.
+fn project(parent: &Path, fixture: &str) -> PathBuf {
+    let project = new_project(parent, "python", "stored");
+    copy_fixture(fixture, &project);
     project
-}
-
-/// Runs a command without a time limit.
-fn finish(command: &mut Command) -> Done {
-    let output = command.output().expect("the program starts");
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    Done { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr }
 }
 
 fn build(project: &Path) -> Command {
     let mut command = program();
     in_project(command.args(["module", "build"]), project, path()).env_remove("VIRTUAL_ENV");
     command
-}
-
-fn write(file: &Path, text: &str) {
-    std::fs::create_dir_all(file.parent().expect("a folder")).expect("writable");
-    std::fs::write(file, text).expect("writable");
 }
 
 /// The functions of `impossible.py`, each with a part of the reason of its crash.
@@ -59,21 +42,19 @@ const IMPOSSIBLE: &[(&str, &str)] = &[
 #[ignore = "needs componentize-py and PyPI: make test-guests"]
 fn packages_and_the_standard_library_answer_as_in_an_ordinary_python() {
     let directory = directory();
-    let project = project(directory.path(), Some("libraries"));
+    let project = project(directory.path(), "python/libraries");
     // The project's environment has another version than the declared one, and so has the active environment.
     let python = project.join(".venv/bin/python");
     finish(in_project(Command::new("python3").args(["-m", "venv", ".venv"]), &project, path())).ok();
     finish(Command::new(&python).args(["-m", "pip", "install", "sortedcontainers==2.3.0"])).ok();
     let active = directory.path().join("active");
-    write(&active.join("lib/python3.11/site-packages/sortedcontainers.py"), "raise SystemExit");
+    write_file(&active, "lib/python3.11/site-packages/sortedcontainers.py", "raise SystemExit");
     let built = finish(build(&project).env("VIRTUAL_ENV", &active));
     built.ok();
     assert!(built.stderr.contains("warning: dateutil/parser/_parser.py:"), "{}", built.stderr);
 
     let component = project.join("tally.component.wasm").display().to_string();
-    let settings = super::write_slow_compile_settings(directory.path());
-    let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
-    super::create(&node, &component, "stored");
+    let node = super::serve(&component, "stored");
     let apply = |command: &str| node.run(["apply", "tally", "--json", command]).json();
     let expected = finish(Command::new(&python).arg("portable.py").current_dir(&project));
     assert!(expected.ok().contains("versions ('2.4.0', '26.1.0')"), "{expected:?}");
@@ -95,11 +76,10 @@ fn packages_and_the_standard_library_answer_as_in_an_ordinary_python() {
     assert_ne!(apply("inputs.draw")["ok"], apply("inputs.draw")["ok"]);
 
     // An input's result does not depend on the imports and random numbers of earlier inputs in its instance.
-    let commands = directory.path().join("commands.txt");
-    write(&commands, &"inputs.draw\ninputs.seeded\ninputs.draw\nportable.codecs\n".repeat(3));
-    let mut check = program();
+    let commands = "inputs.draw\ninputs.seeded\ninputs.draw\nportable.codecs\n".repeat(3);
+    let commands = write_file(directory.path(), "commands.txt", commands);
     let checked =
-        finish(check.args(["module", "check", &component, "--count", "12", "--commands"]).arg(commands));
+        finish(program().args(["module", "check", &component, "--count", "12", "--commands", &commands]));
     assert!(checked.ok().contains("deterministic: no difference"), "{checked:?}");
 }
 
@@ -107,7 +87,7 @@ fn packages_and_the_standard_library_answer_as_in_an_ordinary_python() {
 #[ignore = "needs componentize-py and PyPI: make test-guests"]
 fn the_build_refuses_each_impossible_line_with_its_cause_and_remedy() {
     let directory = directory();
-    let project = project(directory.path(), Some("refused"));
+    let project = project(directory.path(), "python/refused");
     let expected = [
         "machine.py:13: `pydantic_core._pydantic_core` is a native extension, which a machine cannot load",
         "machine.py:14: there is no module `absent` in the project or its .venv; add the package to `depend",
@@ -135,9 +115,9 @@ fn the_build_refuses_each_impossible_line_with_its_cause_and_remedy() {
 #[ignore = "needs componentize-py: make test-guests"]
 fn a_package_of_the_system_is_not_taken() {
     let directory = directory();
-    let project = project(directory.path(), None);
+    let project = new_project(directory.path(), "python", "stored");
     // The tools' own environment, which is first in `PATH`, has pip.
-    write(&project.join("machine.py"), "\u{feff}import json\r\nimport pip\r\n");
+    write_file(&project, "machine.py", "\u{feff}import json\r\nimport pip\r\n");
     let refused = finish(&mut build(&project));
     let line = "machine.py:2: there is no module `pip` in the project or its .venv; add the package to \
                 requirements.txt";
@@ -153,20 +133,18 @@ struct Mocked {
 impl Mocked {
     fn new() -> Mocked {
         let directory = directory();
-        let mocked = Mocked { project: project(directory.path(), None), directory };
+        let mocked = Mocked { project: new_project(directory.path(), "python", "stored"), directory };
         mocked.tool("componentize-py", "echo \"in $VIRTUAL_ENV: $*\"; exit 1");
         mocked.tool("uv", "echo \"ran uv $*\"");
         mocked
     }
 
     fn tool(&self, name: &str, script: &str) {
-        let file = self.directory.path().join(name);
-        write(&file, &format!("#!/bin/sh\n{script}\n"));
-        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).expect("ours");
+        write_script(self.directory.path(), name, script);
     }
 
     fn write(&self, name: &str, text: &str) {
-        write(&self.project.join(name), text);
+        write_file(&self.project, name, text);
     }
 
     /// Returns the messages of a build.
@@ -177,11 +155,6 @@ impl Mocked {
     }
 }
 
-#[track_caller]
-fn assert_has(text: &str, part: &str) {
-    assert!(text.contains(part), "{part:?} is not in: {text}");
-}
-
 #[test]
 fn packages_are_installed_whenever_their_declaration_or_the_environment_changes() {
     let mocked = Mocked::new();
@@ -190,51 +163,51 @@ fn packages_are_installed_whenever_their_declaration_or_the_environment_changes(
     mocked.write("requirements.txt", "\u{feff}-r more/base.txt # shared\r\n");
     mocked.write("more/base.txt", "a==1");
     let install = "ran uv pip install --python .venv/bin/python -r requirements.txt";
-    assert_has(&mocked.build(None), install);
+    assert_has(&mocked.build(None), &[install]);
     assert!(!mocked.build(None).contains("ran uv"), "nothing has changed");
     mocked.write("more/base.txt", "a==2");
-    assert_has(&mocked.build(None), install);
+    assert_has(&mocked.build(None), &[install]);
     std::fs::remove_dir_all(mocked.project.join(site).join("a-1.dist-info")).unwrap();
-    assert_has(&mocked.build(None), install);
+    assert_has(&mocked.build(None), &[install]);
 
     mocked.write("pyproject.toml", "[project]\ndependencies = [\"b>=2\"]");
-    assert_has(&mocked.build(None), &format!("{install} b>=2"));
+    assert_has(&mocked.build(None), &[&format!("{install} b>=2")]);
     mocked.write("uv.lock", "version = 1");
-    assert_has(&mocked.build(None), "ran uv sync --inexact");
+    assert_has(&mocked.build(None), &["ran uv sync --inexact"]);
 
     std::fs::remove_file(mocked.project.join("uv.lock")).unwrap();
     mocked.tool("uv", "exit 1");
     for _ in 0..2 {
         assert_has(
             &mocked.build(None),
-            "uv pip install --python .venv/bin/python -r requirements.txt 'b>=2'`",
+            &["uv pip install --python .venv/bin/python -r requirements.txt 'b>=2'`"],
         );
     }
     mocked.write("pyproject.toml", "[project]\ndependencies = \"b\"");
-    assert_has(&mocked.build(None), "`dependencies` in pyproject.toml must be a list of strings");
+    assert_has(&mocked.build(None), &["`dependencies` in pyproject.toml must be a list of strings"]);
 }
 
 #[test]
 fn another_environment_is_used_only_without_a_venv_and_never_in_silence() {
     let mocked = Mocked::new();
     let active = mocked.directory.path().join("active");
-    write(&active.join("lib/python3.12/site-packages/a.py"), "");
+    write_file(&active, "lib/python3.12/site-packages/a.py", "");
     let alone = mocked.build(None);
-    assert_has(&alone, "empty-environment: -d ");
+    assert_has(&alone, &["empty-environment: -d "]);
     assert_eq!(alone.matches(" -p ").count(), 2, "{alone}");
 
     let borrowed = mocked.build(Some(&active));
-    assert_has(&borrowed, "warning: the project has no .venv, so its packages are those of the active");
-    assert_has(&borrowed, "active/lib/python3.12/site-packages");
+    assert_has(&borrowed, &["warning: the project has no .venv, so its packages are those of the active"]);
+    assert_has(&borrowed, &["active/lib/python3.12/site-packages"]);
     mocked.write("poetry.lock", "");
-    assert_has(&mocked.build(None), "run `POETRY_VIRTUALENVS_IN_PROJECT=true poetry install`");
+    assert_has(&mocked.build(None), &["run `POETRY_VIRTUALENVS_IN_PROJECT=true poetry install`"]);
 
     mocked.write(".venv/pyvenv.cfg", "version = 3.9.18");
-    assert_has(&mocked.build(None), "has no lib/python*/site-packages: remove it");
+    assert_has(&mocked.build(None), &["has no lib/python*/site-packages: remove it"]);
     mocked.write(".venv/lib/python3.10/site-packages/stale.py", "");
     mocked.write("src/shop/__init__.py", "");
     mocked.write(".venv/lib/python3.9/site-packages/shop.pth", &mocked.project.join("src").to_string_lossy());
     let own = mocked.build(Some(&active));
-    assert_has(&own, ".venv/lib/python3.9/site-packages -p ");
+    assert_has(&own, &[".venv/lib/python3.9/site-packages -p "]);
     assert!(own.trim_end().ends_with("tally/src") && !own.contains("active"), "{own}");
 }

@@ -1,11 +1,10 @@
 //! The quick builds of `module dev` for Python: they give the answers and errors of a full build, without
 //! running componentize-py again.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use super::{in_project, new, path, tools};
-use crate::harness::process::{Done, directory, program, run_with};
+use super::{in_project, new_project, path, tools, write_script};
+use crate::harness::process::{Done, assert_has, directory, finish, program, run_with, write_file};
 
 /// A resident machine that reads a file and prints at import, and imports a module at run time.
 const MACHINE: &str = r#"
@@ -48,21 +47,17 @@ struct Project(PathBuf);
 
 impl Project {
     fn new(parent: &Path) -> Project {
-        new(parent, "python", "resident").ok();
-        let project = Project(parent.join("tally"));
+        let project = Project(new_project(parent, "python", "resident"));
         project.write("machine.py", MACHINE);
         project.write("rate.txt", "3");
         let tool = tools().join("py/bin/componentize-py");
         let counting = "[ \"$1\" = --version ] || echo >>../builds";
-        std::fs::create_dir(parent.join("bin")).expect("writable");
-        project.write("../bin/componentize-py", &format!("#!/bin/sh\n{counting}\nexec {tool:?} \"$@\"\n"));
-        let executable = std::fs::Permissions::from_mode(0o755);
-        std::fs::set_permissions(parent.join("bin/componentize-py"), executable).expect("our file");
+        write_script(parent, "bin/componentize-py", &format!("{counting}\nexec {tool:?} \"$@\""));
         project
     }
 
     fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.0.join(name), text).expect("writable");
+        write_file(&self.0, name, text);
     }
 
     fn tool_runs(&self) -> usize {
@@ -75,9 +70,7 @@ impl Project {
         path_with_tool.push(path());
         let mut command = program();
         command.args(["module", "build", "--quick", "--out", "../quick.wasm"]).env_remove("VIRTUAL_ENV");
-        let output = in_project(&mut command, &self.0, path_with_tool).output().expect("the program starts");
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        Done { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr }
+        finish(in_project(&mut command, &self.0, path_with_tool))
     }
 
     /// Returns the answers and the log of the last build's component.
@@ -95,9 +88,7 @@ fn a_quick_build_of_python_behaves_like_a_full_build() {
     let project = Project::new(directory.path());
     project.build().ok();
     let answers = project.run();
-    for part in ["adding b'5'", "121", "Fraction(53, 4)"] {
-        assert!(answers.contains(part), "{part} is not in {answers}");
-    }
+    assert_has(&answers, &["adding b'5'", "121", "Fraction(53, 4)"]);
 
     // Each edit follows the last one at once, and keeps the size of the file.
     project.write("rate.txt", "4");
@@ -120,7 +111,6 @@ fn a_quick_build_of_python_behaves_like_a_full_build() {
     // A package with settings for componentize-py needs the tool itself.
     project.write("rate.txt", "3");
     project.write("machine.py", MACHINE);
-    std::fs::create_dir(project.0.join("bound")).expect("writable");
     project.write("bound/__init__.py", "");
     project.write("bound/componentize-py.toml", "");
     let built = project.build();

@@ -8,8 +8,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::{build, lock_target, new};
-use crate::harness::process::{Node, directory, program, run_with};
+use super::{build, lock_target, new_project};
+use crate::harness::process::{Node, assert_has, directory, finish, program, run_with, write_file};
+use crate::module_dev::insert;
 
 /// Lines to insert into the machine's project.
 struct Lines {
@@ -187,12 +188,9 @@ const ZIG: &[Lines] = &[Lines {
 /// Builds a counter with more lines. Returns the path of its component.
 fn built(parent: &std::path::Path, language: &str, lines: &[Lines]) -> String {
     let _target = lock_target(language);
-    new(parent, language, "stored").ok();
-    let project = parent.join("tally");
+    let project = new_project(parent, language, "stored");
     for Lines { file, behind, text } in lines {
-        let source = std::fs::read_to_string(project.join(file)).expect("a file of the template");
-        let (before, after) = source.split_once(behind).unwrap_or_else(|| panic!("{file} lacks {behind}"));
-        std::fs::write(project.join(file), format!("{before}{behind}{text}{after}")).expect("writable");
+        insert(&project.join(file), behind, text);
     }
     build(&project)
 }
@@ -220,17 +218,11 @@ fn check(language: &str, lines: &[Lines], crash: &[&str], wrong: &[(&str, &str)]
     let component = built(directory.path(), language, lines);
 
     // The results are the same in one batch and in many, from snapshots, and on another replica.
-    let commands = directory.path().join("commands.txt");
-    std::fs::write(&commands, "draw\n".repeat(20)).expect("writable");
-    let mut check = program();
-    check.args(["module", "check", &component, "--commands"]).arg(&commands);
-    let output = check.output().expect("the program starts");
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && stdout.contains("deterministic: no difference"), "{stdout}");
+    let commands = write_file(directory.path(), "commands.txt", "draw\n".repeat(20));
+    let checked = finish(program().args(["module", "check", &component, "--commands", &commands]));
+    assert_has(checked.ok(), &["deterministic: no difference"]);
 
-    let settings = super::write_slow_compile_settings(directory.path());
-    let node = Node::serve(&directory.path().join("data"), &["--config", &settings]);
-    super::create(&node, &component, "stored");
+    let node = super::serve(&component, "stored");
     let (first, second) = (draw(&node), draw(&node));
     for (at, drawn) in first.iter().enumerate().skip(1) {
         assert_ne!(*drawn, second[at], "generator {at} repeats: {first:?}, {second:?}");
@@ -247,8 +239,7 @@ fn check(language: &str, lines: &[Lines], crash: &[&str], wrong: &[(&str, &str)]
     }
     assert_eq!(node.run(["query", "tally", ""]).ok(), "40", "a crash changed the state");
 
-    node.signal(rustix::process::Signal::TERM);
-    let (_, log) = node.end();
+    let log = node.stop();
     let crashes =
         log.lines().filter(|line| line.contains("tally") && line.contains("the host ended an input"));
     assert!(crashes.count() >= 2, "the log does not have both crashes with the machine's name: {log}");

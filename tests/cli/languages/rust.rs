@@ -3,10 +3,9 @@
 
 use std::path::Path;
 
-use super::{
-    append, build_command, copy_fixture, lock_target, new, plays_its_scenario, run_build, try_build,
-};
-use crate::harness::process::{Done, directory};
+use super::{append, build_command, copy_fixture, lock_target, new_project, plays_its_scenario, try_build};
+use crate::harness::process::{Done, directory, finish, write_file};
+use crate::module_dev::insert;
 
 /// Flags that the fixture `rust/crates` requires.
 const FLAGS: &str = "--cfg=users_flag";
@@ -16,27 +15,22 @@ const FLAGS: &str = "--cfg=users_flag";
 fn popular_crates_work_wherever_the_user_has_set_flags() {
     let directory = directory();
     let _target = lock_target("rust");
-    new(directory.path(), "rust", "stored").ok();
-    let project = directory.path().join("tally");
+    let project = new_project(directory.path(), "rust", "stored");
     copy_fixture("rust/crates", &project);
-    run_build(build_command(&project).env("RUSTFLAGS", FLAGS)).ok();
+    finish(build_command(&project).env("RUSTFLAGS", FLAGS)).ok();
     plays_its_scenario(&project, &project.join("tally.component.wasm").display().to_string());
     // The flags are the same each time, so cargo compiles the crates again only if the build adds to them.
-    run_build(build_command(&project).env("CARGO_ENCODED_RUSTFLAGS", FLAGS)).ok();
+    finish(build_command(&project).env("CARGO_ENCODED_RUSTFLAGS", FLAGS)).ok();
     for table in ["build", "target.wasm32-unknown-unknown"] {
-        std::fs::write(project.join(".cargo/config.toml"), format!("[{table}]\nrustflags = \"{FLAGS}\"\n"))
-            .unwrap();
+        write_file(&project, ".cargo/config.toml", format!("[{table}]\nrustflags = \"{FLAGS}\"\n"));
         try_build(&project).ok();
     }
 }
 
 /// Builds a counter with one more dependency, and an exported function that evaluates `expression`.
 fn build_with(parent: &Path, dependency: &str, expression: &str) -> Done {
-    new(parent, "rust", "stored").ok();
-    let project = parent.join("tally");
-    let manifest = std::fs::read_to_string(project.join("Cargo.toml")).unwrap();
-    let manifest = manifest.replace("[dependencies]\n", &format!("[dependencies]\n{dependency}\n"));
-    std::fs::write(project.join("Cargo.toml"), manifest).unwrap();
+    let project = new_project(parent, "rust", "stored");
+    insert(&project.join("Cargo.toml"), "[dependencies]\n", &format!("{dependency}\n"));
     let call = format!("let _ = std::hint::black_box({expression});");
     let function = format!("#[unsafe(no_mangle)]\nextern \"C\" fn call() {{\n    {call}\n}}\n");
     append(&project, "src/lib.rs", &function);
@@ -90,7 +84,7 @@ fn a_quick_build_works_and_leaves_the_full_build_as_it_was() {
     let _target = lock_target("rust");
     let component = super::built(directory.path(), "rust", "stored");
     let (project, full) = (directory.path().join("tally"), std::fs::read(&component).unwrap());
-    let quick = run_build(build_command(&project).args(["--quick", "--out", &component]));
+    let quick = finish(build_command(&project).args(["--quick", "--out", &component]));
     quick.ok();
     assert!(!quick.stderr.contains("Compiling wit-parser"), "the macros were compiled again: {quick:?}");
     assert!(std::fs::read(&component).unwrap() != full);

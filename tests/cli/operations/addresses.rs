@@ -3,17 +3,11 @@
 use std::thread;
 
 use super::*;
-use crate::harness::process::directory;
 
 fn member(node: &Node, name: &str) -> serde_json::Value {
     let listed = node.run(["member", "list", "--json"]).json();
-    listed["members"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|member| member["name"] == name)
-        .cloned()
-        .unwrap_or_default()
+    let members = listed["members"].as_array().unwrap();
+    members.iter().find(|member| member["name"] == name).cloned().unwrap_or_default()
 }
 
 #[test]

@@ -5,7 +5,6 @@ use std::fs;
 use statehouse::backup::timestamp;
 
 use super::*;
-use crate::harness::process::directory;
 
 /// A moment between the commands before and after this call, on a clock that is ahead by `shift_s`.
 fn shifted_moment(shift_s: u64) -> String {
@@ -181,15 +180,10 @@ fn an_archiver_that_is_ahead_makes_no_gap_for_another() {
     let node = with_counter(root.path(), "a", &[]);
     let [near, far] = ["near", "far"].map(|name| path(root.path(), name));
     let (_fast, slow) = (archiver(&node, &near), archiver(&node, &far));
-    slow.signal(Signal::STOP);
-    node.run(["apply", "sum", "1"]).ok();
-    let between = moment();
-    node.run(["apply", "sum", "10"]).ok();
-    wait_covered(&near, &moment());
-    truncate_log(&node);
-    slow.signal(Signal::CONT);
-    wait_covered(&far, &moment());
-    assert_eq!(restored_sum(&node, &far, &["--to", &between]), "1");
+    check_no_gap(&slow, &far, &node, || {
+        wait_covered(&near, &moment());
+        truncate_log(&node);
+    });
 }
 
 #[test]
@@ -217,11 +211,7 @@ fn a_node_that_stands_by_takes_over_without_a_gap() {
     b.run(["apply", "sum", "10"]).ok();
     truncate_log(&b);
     drop(a);
-    // Instead of a minute's wait.
-    let long_ago = std::time::SystemTime::now() - Duration::from_secs(61);
-    for lock in files(&format!("{location}/locks")).iter().flat_map(fs::File::open) {
-        lock.set_modified(long_ago).unwrap();
-    }
+    expire_locks(&location);
     wait_covered(&location, &moment());
     assert_eq!(metric(&b, "backup_archive_gaps_total"), 0);
     assert_eq!(restored_sum(&b, &location, &["--to", &between]), "1");

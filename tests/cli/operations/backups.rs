@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use super::*;
 use crate::faults::value;
-use crate::harness::process::{component, directory};
 use crate::users;
 
 /// Puts a value of 1.2 MB that does not compress.
@@ -39,32 +38,11 @@ fn back_up_under_load(writer: &Node, node: &Node, location: &str) -> (Value, usi
 fn restore_drill() {
     let (old, new) = (directory(), directory());
     let (location, [a, b, c]) = (path(new.path(), "backups"), three_nodes(old.path()));
-    a.run([
-        "machine",
-        "create",
-        "sum",
-        "--module",
-        &component("counter"),
-        "--init",
-        "40",
-        "--set",
-        "leases_max=77",
-    ])
-    .ok();
+    let (counter, notes) = (component("counter"), component("notes"));
+    a.run(["machine", "create", "sum", "--module", &counter, "--init", "40", "--set", "leases_max=77"]).ok();
     // At least one of them has no replica on the node that takes the backup.
     for name in ["notes-1", "notes-2"] {
-        a.run([
-            "machine",
-            "create",
-            name,
-            "--module",
-            &component("notes"),
-            "--replicas",
-            "1",
-            "--init",
-            "milk=2",
-        ])
-        .ok();
+        a.run(["machine", "create", name, "--module", &notes, "--replicas", "1", "--init", "milk=2"]).ok();
     }
     let session = a.run(["session", "open", "--machine", "sum", "--ttl", "1h"]).ok().to_owned();
     let add_two = ["apply", "sum", "2", "--session", &session, "--number", "1"];
@@ -157,13 +135,8 @@ fn the_rows_of_a_stored_machine_move_as_json_lines() {
     import(&lines.replace("milk", "tea")).failed(2, &["line 3", "sort the rows"]);
     import(&format!("\u{feff}{}\r\n", lines.replace('\n', "\r\n"))).ok();
     import(&lines).failed(1, &["there is a machine \"copy\" already"]);
-    assert!(
-        node.run(["machine", "export", "copy", "--no-trailer"])
-            .ok()
-            .lines()
-            .skip(1)
-            .eq(lines.lines().skip(1))
-    );
+    let copied = node.run(["machine", "export", "copy", "--no-trailer"]);
+    assert!(copied.ok().lines().skip(1).eq(lines.lines().skip(1)));
     node.run(["apply", "copy", "tea=1"]).ok();
     assert_eq!(node.run(["query", "copy", "milk"]).ok(), "2");
 }
@@ -269,11 +242,7 @@ fn another_node_takes_over_the_backups_of_one_that_was_killed() {
     drop(a);
     WAIT.until("another node leads", || others[0].run(["kv", "put", "late", "yes"]).code == 0);
     let before = manifests(&location).len();
-    // Instead of a minute's wait. The files of the contenders come and go.
-    let long_ago = std::time::SystemTime::now() - Duration::from_secs(61);
-    for lock in files(&format!("{location}/locks")).iter().flat_map(fs::File::open) {
-        lock.set_modified(long_ago).unwrap();
-    }
+    expire_locks(&location);
     WAIT.until("backups continue", || manifests(&location).len() > before + 1);
     assert_eq!(others.iter().filter(|node| takes_backups(node)).count(), 1);
     others[0].run(["restore", &location, "--machine", "kv", "--as", "copy"]).ok();
@@ -362,14 +331,8 @@ fn backups_go_to_s3_and_come_back() {
         ("MINIO_BROWSER", "off"),
         ("MINIO_UPDATE", "off"),
     ]);
-    minio.env("HOME", root.path()).args([
-        "server",
-        "--quiet",
-        "--address",
-        &address,
-        &path(root.path(), "s3"),
-    ]);
-    let _server = Background::start(&mut minio);
+    minio.args(["server", "--quiet", "--address", &address, &path(root.path(), "s3")]);
+    let _server = Background::start(minio.env("HOME", root.path()));
     let node = start(root.path(), "a", &["--bootstrap"]);
     let run = |secret: &str, arguments: &[&str]| {
         let (mut command, url) = (node.command(arguments), format!("http://{address}"));

@@ -3,7 +3,6 @@
 use std::fs;
 
 use super::*;
-use crate::harness::process::directory;
 
 fn damage(file: &str) {
     let mut bytes = fs::read(file).unwrap();

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::harness::cluster::lead;
-use crate::harness::process::directory;
 
 #[test]
 fn a_node_without_a_replica_remembers_the_leader_and_follows_a_change() {

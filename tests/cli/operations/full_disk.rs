@@ -4,24 +4,16 @@ use std::io::Write;
 
 use statehouse::Client;
 use statehouse::error::Error;
-use statehouse::kv::Call;
-use statehouse::kv::messages::PutRequest;
 
 use super::*;
-use crate::faults::{SmallDisk, value};
-use crate::harness::process::{component, directory};
+use crate::faults::{SmallDisk, put, value};
 
 /// Puts keys at about 30 MB a second until they are refused, and returns the reason.
 fn fill(node: &Node, machine: &str) -> String {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = Client::new([&node.client]).unwrap();
         for number in 0..100_000 {
-            let put = PutRequest {
-                key: format!("k{number}").into(),
-                value: value(number),
-                ..PutRequest::default()
-            };
-            match client.apply(machine, put.to_envelope()).await {
+            match client.apply(machine, put(number)).await {
                 Ok(_) => tokio::time::sleep(Duration::from_millis(1)).await,
                 // A compaction may fill the disk for a moment.
                 Err(Error::LimitReached(_)) if number < 3_000 => {

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::authorities::Authority;
-use crate::harness::process::{component, directory};
 
 #[test]
 fn a_certificate_that_expires_soon_causes_a_warning_until_it_is_replaced() {

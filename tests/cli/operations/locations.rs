@@ -6,7 +6,6 @@ use std::net::TcpListener;
 use std::os::unix::fs::chown;
 
 use super::*;
-use crate::harness::process::directory;
 
 #[test]
 fn mistyped_locations_are_refused_and_others_are_printed_as_absolute_paths() {

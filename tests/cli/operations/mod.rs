@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::harness::process::{Done, Node, Process, component, program, run_with, wait};
+use crate::harness::process::{Node, Process, component, directory, offline, program, run_with, wait};
 use crate::harness::wait::Wait;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,7 +26,7 @@ const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(100);
 
 /// The command that serves the node `name` from a directory of that name in `root`. The system chooses the
 /// ports that `arguments` do not give, so each start has other addresses.
-fn serve(root: &Path, name: &str, arguments: &[&str]) -> Command {
+pub fn serve(root: &Path, name: &str, arguments: &[&str]) -> Command {
     let mut command = program();
     command.args(["serve", "--json", "--name", name, "--data-dir"]).arg(root.join(name)).args(arguments);
     for port in ["--client", "--peer", "--http"].into_iter().filter(|port| !arguments.contains(port)) {
@@ -35,7 +35,7 @@ fn serve(root: &Path, name: &str, arguments: &[&str]) -> Command {
     command
 }
 
-fn start(root: &Path, name: &str, arguments: &[&str]) -> Node {
+pub fn start(root: &Path, name: &str, arguments: &[&str]) -> Node {
     Node::start(&mut serve(root, name, arguments))
 }
 
@@ -57,11 +57,6 @@ fn wait_replicated(node: &Node, machine: &str, replicas: usize) {
     });
 }
 
-/// Runs a command that needs no node.
-fn offline(arguments: &[&str]) -> Done {
-    run_with(program().args(arguments), b"")
-}
-
 fn path(root: &Path, name: &str) -> String {
     root.join(name).to_str().unwrap().to_owned()
 }
@@ -76,7 +71,7 @@ fn free_address() -> String {
 
 /// The value of a metric, given with its labels.
 #[track_caller]
-fn metric(node: &Node, name: &str) -> u64 {
+pub fn metric(node: &Node, name: &str) -> u64 {
     let (page, prefix) = (node.page("/metrics").1, format!("statehouse_{name} "));
     let value = page.lines().find_map(|line| line.strip_prefix(&prefix));
     value.unwrap_or_else(|| panic!("there is no metric {name}")).parse().unwrap()
@@ -97,9 +92,8 @@ fn manifests(location: &str) -> Vec<String> {
 
 /// Starts a new cluster whose only machine is the counter `sum`.
 fn with_counter(root: &Path, name: &str, arguments: &[&str]) -> Node {
-    let node = start(root, name, &[&["--bootstrap", "--no-machine"], arguments].concat());
-    node.run(["machine", "create", "sum", "--module", &component("counter")]).ok();
-    node
+    start(root, name, &[&["--bootstrap", "--no-machine"], arguments].concat())
+        .with_machine("sum", &component("counter"))
 }
 
 /// Restores `sum` beside itself with these options, and returns its value.
@@ -110,6 +104,14 @@ fn restored_sum(node: &Node, location: &str, options: &[&str]) -> String {
     let value = node.run(["apply", "copy", "0"]).ok().to_owned();
     node.run(["machine", "delete", "copy", "--yes"]).ok();
     value
+}
+
+/// Makes the locks of a location a minute old, instead of waiting for that. Contenders' files come and go.
+fn expire_locks(location: &str) {
+    let long_ago = std::time::SystemTime::now() - Duration::from_secs(61);
+    for lock in files(&format!("{location}/locks")).iter().flat_map(std::fs::File::open) {
+        lock.set_modified(long_ago).unwrap();
+    }
 }
 
 /// What `backup --list` shows.

@@ -1,10 +1,8 @@
 //! Two of three nodes are lost for good.
 
 use std::io::{BufRead, BufReader};
-use std::process::Stdio;
 
 use super::*;
-use crate::harness::process::{component, directory, wait};
 
 #[test]
 fn one_survivor_reports_the_loss_and_becomes_a_new_cluster() {
@@ -72,10 +70,7 @@ fn assert_turned_away(root: &Path, name: &str) {
 #[test]
 fn a_directory_of_no_node_is_not_recovered() {
     let root = directory();
-    offline(&["recover", "--data-dir", &path(root.path(), "typo"), "--yes"]).failed(
-        1,
-        &["not the data \
-        directory"],
-    );
+    offline(&["recover", "--data-dir", &path(root.path(), "typo"), "--yes"])
+        .failed(1, &["not the data directory"]);
     assert!(!root.path().join("typo").exists());
 }

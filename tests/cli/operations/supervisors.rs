@@ -2,10 +2,8 @@
 
 use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
-use std::process::Stdio;
 
 use super::*;
-use crate::harness::process::{directory, wait};
 
 #[test]
 fn a_node_announces_its_state_and_survives_a_hangup() {
@@ -31,11 +29,11 @@ fn sigterm_ends_a_node_that_waits_to_join() {
     let (root, silent) = (directory(), TcpListener::bind("127.0.0.1:0").unwrap());
     silent.set_nonblocking(true).unwrap();
     let address = silent.local_addr().unwrap().to_string();
-    let mut node = serve(root.path(), "b", &["--join", &address]).stderr(Stdio::null()).spawn().unwrap();
+    let node = Background::start(serve(root.path(), "b", &["--join", &address]).stderr(Stdio::null()));
     let mut connection = None;
     WAIT.until("the node tries to join", || connection.insert(silent.accept()).is_ok());
-    rustix::process::kill_process(rustix::process::Pid::from_child(&node), Signal::TERM).unwrap();
-    assert!(wait(&mut node).success());
+    node.signal(Signal::TERM);
+    node.succeeds();
 }
 
 #[test]

@@ -34,8 +34,7 @@ fn lost_revisions_are_compacted_and_never_used_again() {
     let root = directory();
     let [original, first, second, backups] = ["a", "b", "c", "backups"].map(|name| root.path().join(name));
     let backups = backups.to_str().unwrap();
-    let node = Node::serve(&original, &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let node = Node::serve(&original, &[]).with_kv();
     put(&node, "saved");
     node.run(["backup", backups]).ok();
     let lost = put(&node, "lost");
@@ -54,8 +53,7 @@ fn lost_revisions_are_compacted_and_never_used_again() {
 fn a_new_leader_gives_a_lease_its_full_time_to_live() {
     const TTL_MS: u64 = 3_600_000;
     let data = directory();
-    let node = Node::serve(data.path(), &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let node = Node::serve(data.path(), &[]).with_kv();
     let lease = node.run(["lease", "grant", "--ttl", "1h"]).ok().to_owned();
     let used_ms = |node: &Node| {
         TTL_MS - node.run(["lease", "show", &lease, "--json"]).json()["remaining_ms"].as_u64().unwrap()

@@ -37,14 +37,9 @@ async fn add_ones(client: Client, count: u64) -> Vec<Outcome> {
 async fn a_command_is_applied_once_through_a_killed_leader_a_restart_a_reseed_and_a_restore() {
     const COUNT: u64 = 400;
     let mut three = ThreeNodes::start();
-    three
-        .node(0)
-        .run(["machine", "create", "sum", "--module", &component("counter"), "--timeout", "120"])
-        .ok();
-    wait_for_replicas(three.node(0), "sum");
-    ["n1", "n2", "n0"].into_iter().for_each(|to| lead(three.node(0), "sum", to));
+    three.create("sum", &component("counter"));
     // `sum` is a resident machine, `kv` a stored one.
-    let put = PutRequest { key: b"k".into(), value: b"v".into(), ..PutRequest::default() }.to_envelope();
+    let put = PutRequest::new("k", "v").to_envelope();
     let put = ["apply", "kv", &hex::encode(put), "--hex", "--idempotency-key", "first", "--json"];
     let repeat =
         |node: &Node| -> [Value; 2] { [send(node, "sum", "1000", "first").json(), node.run(put).json()] };
@@ -92,8 +87,7 @@ async fn a_command_is_applied_once_through_a_killed_leader_a_restart_a_reseed_an
 
 #[test]
 fn users_have_separate_keys_and_limits() {
-    let directory = directory();
-    let node = node_with_counter(&directory);
+    let node = node_with_counter();
     node.run(["machine", "set", "sum", "idempotency_bytes=100"]).ok();
     let root = enable(&node);
     let [ann, bob] = ["ann", "bob"].map(|name| add(&node, &root, name, &[&["command", "--machine", "sum"]]));
@@ -111,8 +105,7 @@ fn users_have_separate_keys_and_limits() {
 
 #[test]
 fn an_idle_machine_deletes_its_expired_keys() {
-    let directory = directory();
-    let node = node_with_counter(&directory);
+    let node = node_with_counter();
     assert_eq!(send(&node, "sum", "1", "a").json()["ok"], "1");
     let index = || node.run(["query", "sum", "", "--json"]).json()["index"].as_u64().unwrap();
     let before = index();
@@ -125,8 +118,7 @@ fn an_idle_machine_deletes_its_expired_keys() {
 
 #[tokio::test]
 async fn a_stream_takes_keys_and_refuses_wrong_ones() {
-    let directory = directory();
-    let node = node_with_counter(&directory);
+    let node = node_with_counter();
     let numbered = Some(v1::Numbered { session: 1, number: 1, acknowledged: 0 });
     let longest = "k".repeat(255);
     let cases = [

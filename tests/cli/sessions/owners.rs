@@ -3,14 +3,13 @@
 use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
 
-use crate::harness::process::{Done, Node, component, directory};
+use crate::harness::process::{Done, Node, component};
 use crate::users::{add, enable, run_as};
 
 /// A node with `kv`, and the tokens of `root`, of `ann` and of `bob`. Each of the two may write a prefix, and
 /// `bob` may also query.
-fn node_with_users(directory: &tempfile::TempDir) -> (Node, [String; 3]) {
-    let node = Node::serve(directory.path(), &[]);
-    node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+fn node_with_users() -> (Node, [String; 3]) {
+    let node = Node::temporary(&[]).with_kv();
     let root = enable(&node);
     let ann = add(&node, &root, "ann", &[&["read", "write", "--prefix", "ann/"]]);
     let bob = add(&node, &root, "bob", &[&["write", "--prefix", "bob/"], &["query", "--machine", "kv"]]);
@@ -24,21 +23,19 @@ fn send(node: &Node, token: &str, command: &[u8], session: &str, number: &str) -
 
 #[test]
 fn a_session_belongs_to_its_user_also_after_a_restart() {
-    let directory = directory();
-    let (node, [root, ann, bob]) = node_with_users(&directory);
+    let (node, [root, ann, bob]) = node_with_users();
     let reader = add(&node, &root, "reader", &[&["query", "--machine", "kv"]]);
     let session = run_as(&node, &ann, &["session", "open", "--ttl", "1h"]).ok().to_owned();
     assert_eq!(run_as(&node, &bob, &["lease", "list", "--json"]).json()[0]["owner"], "ann");
     let harmless = RangeRequest { key: b"x".into(), ..RangeRequest::default() }.to_envelope();
-    let put = PutRequest { key: b"ann/a".into(), value: b"1".into(), ..PutRequest::default() }.to_envelope();
+    let put = PutRequest::new("ann/a", "1").to_envelope();
 
     send(&node, &reader, &harmless, &session, "1").failed(1, &["\"reader\"", "sessions"]);
     send(&node, &bob, &harmless, &session, "1").failed(1, &["belongs to another user"]);
     let first = send(&node, &ann, &put, &session, "1").ok().to_owned();
     assert_eq!(run_as(&node, &ann, &["kv", "get", "ann/a"]).ok(), "1");
 
-    node.kill();
-    let node = Node::serve(directory.path(), &[]);
+    let node = node.kill_and_restart(&[]);
     for stranger in [&bob, &root] {
         send(&node, stranger, &harmless, &session, "1").failed(1, &["belongs to another user"]);
     }
@@ -47,8 +44,7 @@ fn a_session_belongs_to_its_user_also_after_a_restart() {
 
 #[test]
 fn only_its_user_or_the_right_lease_changes_a_session() {
-    let directory = directory();
-    let (node, [root, ann, bob]) = node_with_users(&directory);
+    let (node, [root, ann, bob]) = node_with_users();
     let commander = add(&node, &root, "commander", &[&["command", "--machine", "kv"]]);
     let operator = add(&node, &root, "operator", &[&["lease", "--machine", "kv"]]);
     let open = || run_as(&node, &ann, &["session", "open", "--ttl", "1h"]).ok().to_owned();
@@ -76,8 +72,7 @@ fn only_its_user_or_the_right_lease_changes_a_session() {
 
 #[test]
 fn closing_a_session_ends_no_other_lease() {
-    let directory = directory();
-    let (node, [_, ann, bob]) = node_with_users(&directory);
+    let (node, [_, ann, bob]) = node_with_users();
     let lease = run_as(&node, &ann, &["lease", "grant", "--ttl", "1h"]).ok().to_owned();
     run_as(&node, &ann, &["kv", "put", "ann/a", "1", "--lease", &lease]).ok();
     run_as(&node, &bob, &["session", "close", &lease]).failed(1, &["write these keys"]);
@@ -87,8 +82,7 @@ fn closing_a_session_ends_no_other_lease() {
 
 #[test]
 fn a_lease_without_keys_is_not_open_to_every_user() {
-    let directory = directory();
-    let (node, [root, ann, _]) = node_with_users(&directory);
+    let (node, [root, ann, _]) = node_with_users();
     let reader = add(&node, &root, "reader", &[&["query", "--machine", "kv"]]);
     let outsider = add(&node, &root, "outsider", &[&["command", "--machine", "other"]]);
     let lease = run_as(&node, &ann, &["lease", "grant", "--ttl", "1h"]).ok().to_owned();
@@ -102,10 +96,9 @@ fn a_lease_without_keys_is_not_open_to_every_user() {
 
 #[test]
 fn a_label_does_not_decide_whether_rights_on_keys_apply() {
-    let (directory, files) = (directory(), directory());
-    let forged = files.path().join("builtin:kv");
+    let node = Node::temporary(&[]);
+    let forged = node.directory().join("builtin:kv");
     std::fs::copy(component("notes"), &forged).unwrap();
-    let node = Node::serve(directory.path(), &[]);
     node.run(["module", "push", forged.to_str().unwrap()]).failed(1, &["\"builtin:kv\"", "reserved"]);
 
     // The first upload of the real component has another label.

@@ -87,12 +87,7 @@ fn no_error_shows_a_secret() {
         command.arg("--bootstrap").args(arguments);
         command
     };
-    let write = |name: &str, contents: &str| {
-        let path = directory.path().join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, contents).unwrap();
-        text(&path).to_owned()
-    };
+    let write = |name: &str, contents: &str| write_file(directory.path(), name, contents);
     let cut = pem.replace('\n', " ").trim_end().trim_end_matches('-').to_owned();
     let cut_file = write("cut.pem", &cut);
     check(&mut serve(&["--cert", cert, "--key", &cut_file]), "cut.pem is damaged");

@@ -11,7 +11,7 @@ use std::path::Path;
 use crate::harness::process::{Done, Node, component, run_with};
 
 /// Runs a command line whose arguments have no spaces.
-fn run(node: &Node, line: &str) -> Done {
+pub fn run(node: &Node, line: &str) -> Done {
     run_with(&mut node.command(line.split(' ')), b"")
 }
 
@@ -21,11 +21,4 @@ fn push_copy(node: &Node, directory: &Path, guest: &str) -> String {
     // An empty custom section.
     std::fs::write(&path, [&bytes[..], b"\0\x05\x04copy"].concat()).unwrap();
     run(node, &format!("module push {}", path.display())).ok().to_owned()
-}
-
-#[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "{part:?} is not in: {text}");
-    }
 }

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::cluster::{ThreeNodes, lead, ports, serve};
-use crate::harness::process::{Done, Node, component, directory, run_with};
+use crate::compile_cache::variant;
+use crate::harness::cluster::{ThreeNodes, lead};
+use crate::harness::process::{Done, Node, component, directory, json_lines, write_file};
 use crate::harness::wait::Wait;
+use crate::users::{add, enable, run_as};
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(100);
 
 /// Pushes a guest with a custom section that makes it another module, and returns its digest.
 fn push(node: &Node, root: &Path, guest: &str, version: u8) -> String {
-    let path = root.join(format!("{guest}-{version}.wasm"));
-    fs::write(&path, [fs::read(component(guest)).unwrap(), vec![0, 3, 1, b'v', version]].concat()).unwrap();
-    node.run(["module", "push", path.to_str().unwrap()]).ok().to_owned()
+    let bytes = variant(&fs::read(component(guest)).unwrap(), version);
+    node.run(["module", "push", &write_file(root, &format!("{guest}-{version}.wasm"), bytes)]).ok().to_owned()
 }
 
 /// Creates a machine, upgrades it three times, and returns its four modules. Only the first can be deleted.
@@ -85,28 +86,19 @@ fn only_modules_that_nothing_needs_are_deleted_and_a_crash_afterwards_loses_noth
 
 #[test]
 fn only_administrators_delete_modules_and_the_audit_log_names_them() {
-    let root = directory();
-    let log = root.path().join("audit.log");
-    let node = Node::serve(&root.path().join("data"), &["--audit-log", log.to_str().unwrap()]);
-    let module = push(&node, root.path(), "counter", 0);
+    let node = Node::audited(&[]);
+    let module = push(&node, node.directory(), "counter", 0);
     node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
     let kv = node.run(["machine", "show", "kv", "--json"]).json()["module"].as_str().unwrap().to_owned();
     node.run(["machine", "delete", "kv"]).ok();
     node.run(["module", "delete", &kv]).failed(1, &["it is built in"]);
 
-    let password = b"correct horse battery";
-    run_with(&mut node.command(["auth", "enable"]), password).ok();
-    let root_token = run_with(&mut node.command(["login", "root"]), password).ok().to_owned();
-    let run = |token: &str, words: &[&str]| run_with(node.command(words).env("STATEHOUSE_TOKEN", token), b"");
-    run(&root_token, &["role", "add", "developers"]).ok();
-    run(&root_token, &["role", "grant", "developers", "upload"]).ok();
-    run(&root_token, &["user", "add", "ann", "--role", "developers", "--no-password"]).ok();
-    let ann = run(&root_token, &["token", "create", "ann"]).ok().to_owned();
-    run(&ann, &["module", "delete", &module]).failed(1, &["administer"]);
-    run(&root_token, &["module", "delete", &module]).ok();
+    let root = enable(&node);
+    let ann = add(&node, &root, "ann", &[&["upload"]]);
+    run_as(&node, &ann, &["module", "delete", &module]).failed(1, &["administer"]);
+    run_as(&node, &root, &["module", "delete", &module]).ok();
 
-    let text = fs::read_to_string(log).unwrap();
-    let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+    let last = json_lines(&node.audit_log()).pop().unwrap();
     assert_eq!((&last["user"], &last["method"]), (&json!("root"), &json!("statehouse.v1.Modules/Delete")));
     assert_eq!(last["details"], format!("deleted 1: {module}"));
 }
@@ -133,8 +125,7 @@ fn replicas(node: &Node) -> [usize; 2] {
 
 #[test]
 fn a_cluster_deletes_a_module_on_all_nodes_and_leaves_no_replica_without_one() {
-    let ports = [ports(), ports(), ports()];
-    let mut three = ThreeNodes::start_with(move |root, number| serve(root, number, &ports));
+    let mut three = ThreeNodes::start_empty(&[]);
     let root = three.directory.path().to_owned();
     let bytes = |number: usize, module: &str| file_bytes(&root.join(format!("n{number}")), module);
     WAIT.until("all nodes vote", || {

@@ -6,8 +6,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::variants::{self, Variant};
-use super::{assert_has, push_copy, run};
-use crate::harness::process::{LoggedProcess, Node, component, directory, wait};
+use super::{push_copy, run};
+use crate::harness::process::{LoggedProcess, Node, assert_has, component, directory, wait};
 use crate::harness::wait::Wait;
 use crate::users::{add, enable, join, run_as};
 
@@ -41,16 +41,15 @@ fn wait_for_output(rehearsal: &mut LoggedProcess, text: &str) {
 
 #[test]
 fn planted_faults_are_caught_a_good_version_passes_and_the_machine_does_not_change() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
+    let node = Node::temporary(&[]);
     create_tariff(&node);
     let position = || {
         let replica = run(&node, "machine show t --json").json()["replica"].take();
         (replica["applied_index"].as_u64().unwrap(), replica["state_hash"].as_str().unwrap().to_owned())
     };
     let rehearse = |variant| {
-        let module = variants::write(directory.path(), variant);
-        run(&node, &format!("machine rehearse t --module {}", module.display()))
+        let module = variants::write(node.directory(), variant);
+        run(&node, &format!("machine rehearse t --module {module}"))
     };
     let before = position();
 
@@ -78,11 +77,10 @@ fn planted_faults_are_caught_a_good_version_passes_and_the_machine_does_not_chan
 
 #[test]
 fn a_rehearsal_follows_commands_and_timers_until_it_is_stopped_or_the_machine_is_upgraded() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
+    let node = Node::temporary(&[]);
     run(&node, &format!("machine create t --module {}", component("tariff"))).ok();
-    let [rounding, good] = [Variant::Rounding, Variant::Good]
-        .map(|variant| variants::write(directory.path(), variant).display().to_string());
+    let [rounding, good] =
+        [Variant::Rounding, Variant::Good].map(|variant| variants::write(node.directory(), variant));
     let (mut faulty, mut passing) = (follow(&node, &rounding), follow(&node, &good));
     run(&node, &format!("machine rehearse t --module {good}")).failed(1, &["2 rehearsals", "the limit"]);
 

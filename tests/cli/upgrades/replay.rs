@@ -6,14 +6,11 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::assert_has;
 use super::variants::{self, Variant};
-use crate::harness::process::{Done, Node, component, directory, program, run_with};
+use crate::harness::process::{
+    Done, Node, assert_has, component, directory, finish, program, run_with, write_file,
+};
 use crate::users::{add, enable, join, run_as};
-
-fn variant(directory: &Path, variant: Variant) -> String {
-    path(directory, variants::write(directory, variant))
-}
 
 fn path(directory: &Path, name: impl AsRef<Path>) -> String {
     directory.join(name).to_str().expect("text").to_owned()
@@ -39,8 +36,8 @@ fn assert_fails(done: &Done, parts: &[&str]) {
 #[test]
 fn a_crash_in_production_fails_until_the_module_is_mended() {
     let directory = directory();
-    let [crashing, mended, rounding] =
-        [Variant::RareCrash, Variant::First, Variant::Rounding].map(|each| variant(directory.path(), each));
+    let [crashing, mended, rounding] = [Variant::RareCrash, Variant::First, Variant::Rounding]
+        .map(|each| variants::write(directory.path(), each));
     let file = path(directory.path(), "crash.jsonl");
     let node = Node::serve(&directory.path().join("data"), &[]);
     node.run(["machine", "create", "shop", "--module", &crashing]).ok();
@@ -93,14 +90,14 @@ fn check_saved_files(file: &str, module: &str) {
 fn another_module_adds_its_rows_and_a_resident_machine_its_saved_state() {
     let directory = directory();
     let file = path(directory.path(), "replay.jsonl");
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    node.run(["machine", "create", "shop", "--module", &component("tariff")]).ok();
+    let node = Node::serve(&directory.path().join("data"), &[]).with_machine("shop", &component("tariff"));
     call(&node, "open ann ann@example.com");
-    node.run(["machine", "upgrade", "shop", "--module", &variant(directory.path(), Variant::Rounding)]).ok();
+    let rounding = variants::write(directory.path(), Variant::Rounding);
+    node.run(["machine", "upgrade", "shop", "--module", &rounding]).ok();
     let history = node.run(["machine", "history", "shop", "--json"]).json();
     let entries = history["history"].as_array().expect("a list");
     let upgrade = entries.iter().filter_map(|entry| entry["index"].as_u64()).max().expect("one").to_string();
-    let migrating = variant(directory.path(), Variant::Good);
+    let migrating = variants::write(directory.path(), Variant::Good);
     node.run(["machine", "replay", "shop", "--from", &upgrade, "-o", &file]).ok();
     run(&[&migrating, "--replay", &file], "").failed(1, &["lacks the keys from", "--module"]);
     node.run(["machine", "replay", "shop", "--from", &upgrade, "--module", &migrating, "-o", &file]).ok();
@@ -118,8 +115,7 @@ fn another_module_adds_its_rows_and_a_resident_machine_its_saved_state() {
 fn a_replay_needs_rights_is_audited_and_comes_from_a_replica_that_has_it() {
     let directory = directory();
     let [log, file] = ["audit.log", "replay.jsonl"].map(|name| path(directory.path(), name));
-    let first = Node::serve(&directory.path().join("a"), &["--name", "a"]);
-    first.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
+    let first = Node::serve(&directory.path().join("a"), &["--name", "a"]).with_kv();
     first.run(["machine", "create", "notes", "--module", &component("notes"), "--replicas", "1"]).ok();
     first.run(["apply", "notes", "a=1"]).ok();
     let root = enable(&first);
@@ -162,13 +158,10 @@ fn a_script_upgrades_to_modules_beside_it() {
         restore
         call email ann\n= ann@example.com
         call close ann\n= 0";
-    let file = directory.path().join("script.txt");
-    std::fs::write(&file, script).expect("writable");
-    let mut command = program();
-    command.args(["module", "run", &component("tariff")]).stdin(File::open(file).expect("readable"));
-    let output = command.output().expect("the program runs");
-    let notices = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && notices.contains("would break the machine's clients"), "{notices}");
+    let file = write_file(directory.path(), "script.txt", script);
+    let input = File::open(file).expect("readable");
+    let done = finish(program().args(["module", "run", &component("tariff")]).stdin(input));
+    assert!(done.code == 0 && done.stderr.contains("would break the machine's clients"), "{done:?}");
 
     let counter = component("counter");
     let script =

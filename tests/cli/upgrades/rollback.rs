@@ -9,9 +9,9 @@ use statehouse::{Client, Error, KeySpan, Outcome, SessionOptions, WatchSpec};
 use tokio::runtime::Runtime;
 
 use super::variants::{self, Variant};
-use super::{assert_has, push_copy, run};
-use crate::harness::cluster::{ThreeNodes, lead, ports, serve, wait_for_replicas};
-use crate::harness::process::{Done, Node, component, directory, run_with};
+use super::{push_copy, run};
+use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
+use crate::harness::process::{Done, Node, assert_has, component, directory, json_lines, run_with};
 use crate::harness::wait::Wait;
 use crate::users::{add, enable, join, run_as};
 
@@ -39,16 +39,15 @@ fn wait_alarm(node: &Node, machine: &str) -> Value {
 
 #[test]
 fn a_guard_returns_to_the_previous_code_and_raises_an_alarm_until_it_is_confirmed() {
-    let directory = directory();
-    let node = Node::serve(&directory.path().join("data"), &[]);
-    let faulty = variants::write(directory.path(), Variant::RareCrash);
+    let node = Node::temporary(&[]);
+    let faulty = variants::write(node.directory(), Variant::RareCrash);
     run(&node, &format!("machine create t --module {}", component("tariff"))).ok();
     run(&node, "call t open account=ann email=a@b").ok();
     run(&node, "call t open account=bob email=b@b").ok();
     run(&node, "machine rollback t").failed(1, &["no previous module"]);
     run(&node, "machine rollback t --state --yes").failed(1, &["no kept state"]);
 
-    let upgrade = format!("machine upgrade t --module {}", faulty.display());
+    let upgrade = format!("machine upgrade t --module {faulty}");
     run(&node, &format!("{upgrade} --keep 31d")).failed(2, &["31d", "0 to 30d"]);
     run(&node, &format!("{upgrade} --guard 0s")).failed(2, &["1ms to 30d"]);
     run(&node, &format!("{upgrade} --guard-crashes 2")).failed(2, &["--guard"]);
@@ -88,13 +87,13 @@ fn a_rollback_of_the_code_keeps_the_state_and_can_be_repeated_through_a_node_wit
     let directory = directory();
     let first = Node::serve(&directory.path().join("a"), &[]);
     let smaller = variants::write(directory.path(), Variant::RemovedFunction);
-    run(&first, &format!("machine create t --module {} --replicas 1", smaller.display())).ok();
+    run(&first, &format!("machine create t --module {smaller} --replicas 1")).ok();
     let node = Node::start(&mut join(&first, &directory.path().join("b")));
     let second = run(&node, &format!("module push {}", component("tariff"))).ok().to_owned();
     let third = variants::write(directory.path(), Variant::Rounding);
     run(&node, &format!("machine upgrade t --module {second} --keep 0")).ok();
     run(&node, "machine rollback t --state --yes").failed(1, &["no kept state"]);
-    let upgraded = run(&node, &format!("machine upgrade t --module {} --json", third.display())).json();
+    let upgraded = run(&node, &format!("machine upgrade t --module {third} --json")).json();
     assert_eq!(upgraded["versions"]["previous_module"], *second);
     run(&node, "call t open account=ann email=a@b").ok();
     run(&node, "call t deposit account=ann amount=1000").ok();
@@ -212,10 +211,7 @@ fn a_kept_state_outlasts_a_restart_and_a_restore_and_brings_its_timers_back_unti
 
 #[test]
 fn rollbacks_need_the_right_to_manage_and_keys_the_right_to_query_and_both_are_audited() {
-    let directory = directory();
-    let log = directory.path().join("audit.log");
-    let node = Node::serve(&directory.path().join("data"), &["--audit-log", log.to_str().unwrap()]);
-    run(&node, "machine create kv --module builtin:kv").ok();
+    let node = Node::audited(&[]).with_kv();
     let root = enable(&node);
     let ann = add(&node, &root, "ann", &[&["manage", "query", "--machine", "kv"]]);
     let eve = add(&node, &root, "eve", &[&["manage", "--machine", "kv"]]);
@@ -238,8 +234,8 @@ fn rollbacks_need_the_right_to_manage_and_keys_the_right_to_query_and_both_are_a
     let history = run(&bob, "machine history kv --json").json();
     assert_eq!([1, 2].map(|number| &history["history"][number]["user"]), ["root", "eve"]);
 
-    let text = std::fs::read_to_string(&log).unwrap();
-    let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let text = node.audit_log();
+    let lines = json_lines(&text);
     let methods = |user: &str, outcome: &str| -> Vec<&str> {
         let lines = lines.iter().filter(|line| line["user"] == user && line["outcome"] == outcome);
         lines.filter_map(|line| line["method"].as_str()?.strip_prefix("statehouse.v1.Machines/")).collect()
@@ -298,8 +294,7 @@ impl Writers {
 
 #[test]
 fn guards_and_rollbacks_keep_stored_and_resident_replicas_equal_when_the_leader_is_killed() {
-    let (runtime, ports) = (Runtime::new().unwrap(), [ports(), ports(), ports()]);
-    let mut three = ThreeNodes::start_with(move |root, number| serve(root, number, &ports));
+    let (runtime, mut three) = (Runtime::new().unwrap(), ThreeNodes::start_empty(&[]));
     let (machines, first) = (["stored", "resident"], three.node(0));
     for (machine, guest) in machines.into_iter().zip(["courier", "counter"]) {
         run(first, &format!("machine create {machine} --module {} --timeout 300", component(guest))).ok();

@@ -3,9 +3,9 @@
 //! Its commands are `open account= email=`, `deposit account= amount=`, `charge account= amount=` (answers
 //! the fee), `postpone account= amount= ms=` and `close account=`. Its queries are `balance` and `email`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crate::harness::process::component;
+use crate::harness::process::{component, write_file};
 
 const MARKER: &[u8] = b"tariff-variant:0";
 
@@ -30,7 +30,7 @@ pub enum Variant {
 }
 
 /// Writes the component of a variant into a directory, and returns its path.
-pub fn write(directory: &Path, variant: Variant) -> PathBuf {
+pub fn write(directory: &Path, variant: Variant) -> String {
     let mut bytes = std::fs::read(component("tariff")).unwrap();
     let marker = find(&bytes, MARKER);
     bytes[marker + MARKER.len() - 1] += variant as u8;
@@ -40,9 +40,7 @@ pub fn write(directory: &Path, variant: Variant) -> PathBuf {
         let function = section + find(&bytes[section..], b"  close: func");
         bytes[function..function + 2].copy_from_slice(b"//");
     }
-    let path = directory.join(format!("tariff-{variant:?}.wasm").to_lowercase());
-    std::fs::write(&path, bytes).unwrap();
-    path
+    write_file(directory, &format!("tariff-{variant:?}.wasm").to_lowercase(), bytes)
 }
 
 fn find(bytes: &[u8], part: &[u8]) -> usize {

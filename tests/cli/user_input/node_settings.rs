@@ -1,14 +1,13 @@
 //! The name, the paths and the log filter of a node, as people give them.
 
-use crate::harness::process::{Node, directory, program, run_with, serve_arguments};
+use crate::harness::process::{Node, directory, program, run_with, serve_command, write_file};
 
 #[test]
 fn a_node_that_was_refused_for_its_name_joins_under_another_one() {
     let directory = directory();
     let first = Node::serve(&directory.path().join("a"), &["--name", "a"]);
     let data = directory.path().join("b");
-    std::fs::create_dir(&data).unwrap();
-    std::fs::write(data.join(".gitkeep"), "").unwrap();
+    write_file(&data, ".gitkeep", "");
     let join = |name: &str| {
         let mut command = program();
         command.args(["serve", "--json", "--name", name, "--join", &first.client]);
@@ -42,12 +41,9 @@ fn a_path_that_only_a_shell_would_expand_creates_nothing() {
     }
     assert_eq!(directory.path().read_dir().unwrap().count(), 1);
 
-    let mut literal = program();
-    serve_arguments(&mut literal, "./~/data".as_ref());
-    let node = Node::start(literal.current_dir(directory.path()));
-    node.signal(rustix::process::Signal::TERM);
+    let node = Node::start(serve_command("./~/data".as_ref()).current_dir(directory.path()));
     let absolute = directory.path().canonicalize().unwrap().join("~/data");
-    assert!(node.end().1.contains(&format!("data {}", absolute.display())));
+    assert!(node.stop().contains(&format!("data {}", absolute.display())));
     run("recover --data-dir=~/data").failed(2, &["\"./~/data\" for the folder of that name"]);
 }
 
@@ -57,15 +53,13 @@ fn no_filter_of_the_log_hides_warnings_by_accident() {
     let directory = directory();
     Node::serve(directory.path(), &[]).kill();
     let serve = |filter: &str| {
-        let mut command = program();
-        serve_arguments(command.env("STATEHOUSE_LOG", filter), directory.path());
+        let mut command = serve_command(directory.path());
+        command.env("STATEHOUSE_LOG", filter);
         command
     };
     for filter in ["warning", "statehouse::raft=debug"] {
         std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755)).unwrap();
-        let node = Node::start(&mut serve(filter));
-        node.signal(rustix::process::Signal::TERM);
-        let (_, log) = node.end();
+        let log = Node::start(&mut serve(filter)).stop();
         assert!(log.contains("other users had access"), "{filter}: {log}");
     }
     run_with(&mut serve("verbose"), b"").failed(2, &["STATEHOUSE_LOG", "verbose", "error, warn, info"]);

@@ -16,8 +16,7 @@ use crate::harness::process::{Node, directory, run_with};
 
 #[tokio::test]
 async fn no_token_of_the_old_password_outlives_its_change() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let root = enable(&node);
     run_with(node.command(["user", "add", "ann"]).env("STATEHOUSE_TOKEN", &root), PASSWORD.as_bytes()).ok();
     let client = Client::new([&node.client]).unwrap();
@@ -39,8 +38,7 @@ async fn no_token_of_the_old_password_outlives_its_change() {
 
 #[tokio::test]
 async fn all_clients_of_a_node_can_log_in_at_once() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     enable(&node);
     let client = AuthClient::new(channel(&node.etcd[0]).await);
     let authenticate = async |password: &str| {
@@ -60,8 +58,7 @@ async fn all_clients_of_a_node_can_log_in_at_once() {
 
 #[tokio::test]
 async fn delays_do_not_show_which_users_exist() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     enable(&node);
     let client = Client::new([&node.client]).unwrap();
     for name in ["nobody", "root", "nobody else"] {
@@ -73,8 +70,7 @@ async fn delays_do_not_show_which_users_exist() {
 
 #[test]
 fn the_variable_has_the_password_for_the_login() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::temporary(&[]);
     let run = |arguments: &[&str], input: &str| {
         let mut command = node.command(arguments);
         run_with(command.env("STATEHOUSE_PASSWORD", format!("{PASSWORD}\r\n")), input.as_bytes())

@@ -21,8 +21,7 @@ fn curl(address: &str, path: &str, options: &[&str]) -> String {
 
 #[test]
 fn the_gateway_refuses_foreign_origins_and_hosts() {
-    let directory = directory();
-    let node = Node::serve(directory.path(), &["--etcd", "127.0.0.1:0"]);
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let post = |path: &str, header: &str| curl(&node.etcd[0], path, &["-d", PUT, "-H", header]);
     for (path, header, remedy) in [
         ("/v3/kv/put", "origin: https://other.example", "--etcd-origins"),
@@ -68,16 +67,13 @@ fn the_gateway_serves_configured_origins_and_hosts() {
 
 #[tokio::test]
 async fn strangers_cannot_fill_the_audit_log() {
-    let directory = directory();
-    let log = directory.path().join("audit.log");
-    let options = ["--etcd", "127.0.0.1:0", "--audit-log", log.to_str().unwrap()];
-    let node = Node::serve(&directory.path().join("data"), &options);
+    let node = Node::audited(&["--etcd", "127.0.0.1:0"]);
     let root = enable(&node);
     run_as(&node, &root, &["user", "add", "former", "--no-password"]).ok();
     let former = run_as(&node, &root, &["token", "create", "former"]).ok().to_owned();
     run_as(&node, &root, &["user", "remove", "former"]).ok();
     let (client, etcd) = (channel(&node.client).await, channel(&node.etcd[0]).await);
-    let lines = || std::fs::read_to_string(&log).unwrap().lines().count();
+    let lines = || node.audit_log().lines().count();
     let (before, began) = (lines(), Instant::now());
     for _ in 0..100 {
         for (channel, path) in
@@ -95,15 +91,12 @@ async fn strangers_cannot_fill_the_audit_log() {
     let (written, allowed) = (lines() - before, 10 * (began.elapsed().as_secs() as usize + 2));
     assert!((1..=allowed).contains(&written), "{written} lines, of at most {allowed}");
     run_as(&node, &root, &["role", "add", "noted"]).ok();
-    assert!(std::fs::read_to_string(&log).unwrap().contains("noted"));
+    assert!(node.audit_log().contains("noted"));
 }
 
 #[test]
 fn idle_connections_do_not_block_health_checks() {
-    let directory = directory();
-    let config = directory.path().join("statehouse.toml");
-    std::fs::write(&config, "[limits]\nhttp_connections_max = 100\n").unwrap();
-    let node = Node::serve(&directory.path().join("data"), &["--config", config.to_str().unwrap()]);
+    let node = Node::configured("[limits]\nhttp_connections_max = 100\n", &[]);
     let mut idle: Vec<TcpStream> = (0..150).map(|_| TcpStream::connect(&node.http).unwrap()).collect();
     for unfinished in &mut idle[100..] {
         unfinished.write_all(b"GET /healthz HTTP/1.1\r\n").unwrap();

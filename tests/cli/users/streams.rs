@@ -2,40 +2,32 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use statehouse::client::Client;
 use statehouse::error::Error;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
 use statehouse::node::types::{KeySpan, WatchSpec, Watched};
+use statehouse::proto::etcd::etcdserverpb::WatchResponse;
 use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;
-use statehouse::proto::etcd::etcdserverpb::watch_request::RequestUnion;
-use statehouse::proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use statehouse::proto::etcd::v3lockpb::lock_client::LockClient;
 use statehouse::proto::etcd::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::time::timeout;
 use tonic::{Code, Request, Streaming};
 
 use super::{PASSWORD, TIMEOUT, add, channel, enable, run_as, serve};
-use crate::harness::process::{Node, directory, run_with};
+use crate::etcd::{watch_of, with_metadata};
+use crate::harness::process::{Node, run_with};
 
 fn put() -> Vec<u8> {
     PutRequest { key: "a".into(), ..PutRequest::default() }.to_envelope()
 }
 
-fn with_token<M>(message: M, token: Option<&str>) -> Request<M> {
-    let mut request = Request::new(message);
-    if let Some(token) = token {
-        request.metadata_mut().insert("token", token.parse().unwrap());
-    }
-    request
-}
-
 /// Watches the key `b` through etcd's API, and waits until the watch has begun.
 async fn etcd_watch(node: &Node, token: Option<&str>) -> Streaming<WatchResponse> {
-    let create = WatchCreateRequest { key: "b".into(), ..WatchCreateRequest::default() };
-    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let request = with_token(stream::iter([create]).chain(stream::pending()), token);
+    let request = match token {
+        Some(token) => with_metadata(watch_of("b"), "token", token),
+        None => Request::new(watch_of("b")),
+    };
     let opened = WatchClient::new(channel(&node.etcd[0]).await).watch(request).await;
     let mut responses = opened.unwrap().into_inner();
     let created = responses.message().await.unwrap().unwrap();
@@ -52,8 +44,7 @@ async fn assert_resumable(mut responses: Streaming<WatchResponse>, reason: &str)
 
 #[tokio::test]
 async fn open_streams_stop_when_their_token_expires() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let root = Client::new([&node.client]).unwrap().with_token(&enable(&node)).unwrap();
     let lease = root.grant_lease("kv", Duration::from_hours(1), None).await.unwrap();
     let token = root.issue_token("root", Some(Duration::from_secs(5))).await.unwrap().token;
@@ -74,8 +65,7 @@ async fn open_streams_stop_when_their_token_expires() {
 
 #[tokio::test]
 async fn etcd_watches_can_resume_after_a_new_login_but_not_without_the_right() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let anonymous = etcd_watch(&node, None).await;
     let root = enable(&node);
     assert_resumable(anonymous, "log in").await;
@@ -94,8 +84,7 @@ async fn etcd_watches_can_resume_after_a_new_login_but_not_without_the_right() {
 
 #[tokio::test]
 async fn a_client_with_a_password_works_before_and_after_users_are_enabled() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let client = || Client::new([&node.client]).unwrap().with_password("root", PASSWORD);
     let (writer, streamer) = (client(), client());
     let mut watch = client().watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();
@@ -120,15 +109,14 @@ async fn a_client_with_a_password_works_before_and_after_users_are_enabled() {
 
 #[tokio::test]
 async fn a_waiter_whose_token_has_ended_leaves_the_queue_of_a_lock() {
-    let directory = directory();
-    let node = serve(&directory);
+    let node = serve();
     let root = enable(&node);
     let ann = add(&node, &root, "ann", &[&["read", "write", "--prefix", "l/"]]);
     let client = Client::new([&node.client]).unwrap().with_token(&root).unwrap();
     let mut locks = LockClient::new(channel(&node.etcd[0]).await);
     let lock = async |token: &str| {
         let lease = client.grant_lease("kv", Duration::from_hours(1), None).await.unwrap() as i64;
-        with_token(LockRequest { name: "l".into(), lease }, Some(token))
+        with_metadata(LockRequest { name: "l".into(), lease }, "token", token)
     };
     let key = locks.lock(lock(&root).await).await.unwrap().into_inner().key;
     let mut queue = client.watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();
@@ -136,7 +124,7 @@ async fn a_waiter_whose_token_has_ended_leaves_the_queue_of_a_lock() {
     let waiting = tokio::spawn(async move { waiter.lock(request).await });
     timeout(TIMEOUT, queue.next()).await.expect("the waiter enters the queue").unwrap();
     run_as(&node, &root, &["token", "revoke", "ann"]).ok();
-    locks.unlock(with_token(UnlockRequest { key }, Some(&root))).await.unwrap();
+    locks.unlock(with_metadata(UnlockRequest { key }, "token", &root)).await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap_err().code(), Code::Unauthenticated);
     timeout(TIMEOUT, locks.lock(lock(&root).await)).await.expect("the lock is free").unwrap();
 }
