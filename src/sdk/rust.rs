@@ -255,16 +255,8 @@ impl<'a> RustClient<'a> {
         for Case { name, docs, ty } in cases {
             let ident = scope.take(name.to_upper_camel_case());
             let value = ty.as_ref().map(|ty| format!("({})", self.type_of(ty))).unwrap_or_default();
-            text += &format!(
-                "{}{}    {ident}{value},\n",
-                comment(docs, "    ///"),
-                rename(
-                    name,
-                    &ident,
-                    "   \
-                 "
-                )
-            );
+            text +=
+                &format!("{}{}    {ident}{value},\n", comment(docs, "    ///"), rename(name, &ident, "    "));
         }
         let unknown = scope.take("Unknown".into());
         text + "    /// A case that a newer version of the machine has added.\n    #[wit(unknown)]\n"

@@ -241,7 +241,7 @@ impl<'a> Generator<'a> {
         }
         format!(
             "\n{}  {}({parameters}) {{\n    return this.send{kind}({signatures}{access}, {args}, options);\n \
-              }}\n",
+               }}\n",
             comment("  ", &function.docs, &tags),
             property(key),
         )
