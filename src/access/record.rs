@@ -111,7 +111,7 @@ pub enum Right {
     Query = 6,
     /// Watch all keys of the machine.
     Watch = 7,
-    /// RoleGrant, renew, revoke and list all leases of the machine.
+    /// Grant, renew, revoke and list all leases of the machine.
     Lease = 8,
     /// Read and watch these keys of a machine of `builtin:kv`.
     Read = 9,

@@ -188,14 +188,14 @@ impl ReplicaRecord {
         NodeId(self.node)
     }
 
-    /// The node's id.
+    /// The replica's id.
     pub fn replica(&self) -> ReplicaId {
         ReplicaId(self.replica)
     }
 }
 
 impl NodeRecord {
-    /// The replica's id.
+    /// The node's id.
     pub fn node(&self) -> NodeId {
         NodeId(self.node)
     }
