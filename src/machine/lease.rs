@@ -375,4 +375,27 @@ mod tests {
         assert_eq!(tally, LeaseCounts::default());
         assert_eq!(view_of(overlay).rows().count(), 0);
     }
+
+    #[test]
+    fn ids_pass_over_those_that_clients_chose() {
+        let (mut overlay, mut tally) = empty();
+        insert_as(&mut overlay, &mut tally, 1, Lease::granted(0, 5));
+        insert_as(&mut overlay, &mut tally, 2, Lease::granted(0, 5));
+        assert_eq!(insert(&mut overlay, &mut tally, Lease::granted(0, 5)).unwrap(), 3);
+        assert_eq!(tally, LeaseCounts { last: 3, live: 3, sessions: 0 });
+    }
+
+    #[test]
+    fn attaching_moves_a_key() {
+        let (mut overlay, mut tally) = empty();
+        let lease = Lease::granted(0, 5);
+        let (one, two) = (
+            insert(&mut overlay, &mut tally, lease).unwrap(),
+            insert(&mut overlay, &mut tally, lease).unwrap(),
+        );
+        attach(&mut overlay, one, b"k").unwrap();
+        attach(&mut overlay, two, b"k").unwrap();
+        assert_eq!(remove(&mut overlay, &mut tally, one, &lease).unwrap(), [] as [Vec<u8>; 0]);
+        assert_eq!(remove(&mut overlay, &mut tally, two, &lease).unwrap(), [b"k".to_vec()]);
+    }
 }

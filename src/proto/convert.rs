@@ -52,8 +52,27 @@ impl From<HostCode> for v1::HostCode {
 }
 
 fn host_code(code: i32) -> Result<HostCode, Error> {
-    let found = (1..).map_while(HostCode::read).find(|known| v1::HostCode::from(*known) as i32 == code);
-    found.ok_or_else(|| unexpected_response(format_args!("host code {code}")))
+    match v1::HostCode::try_from(code) {
+        Ok(v1::HostCode::Trapped) => Ok(HostCode::Trapped),
+        Ok(v1::HostCode::Exhausted) => Ok(HostCode::Exhausted),
+        Ok(v1::HostCode::NotCreated) => Ok(HostCode::NotCreated),
+        Ok(v1::HostCode::UnknownLease) => Ok(HostCode::UnknownLease),
+        Ok(v1::HostCode::Invalid) => Ok(HostCode::Invalid),
+        Ok(v1::HostCode::LeaseInUse) => Ok(HostCode::LeaseInUse),
+        Ok(v1::HostCode::TooManyLeases) => Ok(HostCode::TooManyLeases),
+        Ok(v1::HostCode::UnknownSession) => Ok(HostCode::UnknownSession),
+        Ok(v1::HostCode::TooManySessions) => Ok(HostCode::TooManySessions),
+        Ok(v1::HostCode::NumberPassed) => Ok(HostCode::NumberPassed),
+        Ok(v1::HostCode::NumberAhead) => Ok(HostCode::NumberAhead),
+        Ok(v1::HostCode::StateFull) => Ok(HostCode::StateFull),
+        Ok(v1::HostCode::TooManyUserLeases) => Ok(HostCode::TooManyUserLeases),
+        Ok(v1::HostCode::UserStateFull) => Ok(HostCode::UserStateFull),
+        Ok(v1::HostCode::ForeignSession) => Ok(HostCode::ForeignSession),
+        Ok(v1::HostCode::KeyReused) => Ok(HostCode::KeyReused),
+        Ok(v1::HostCode::TooManyKeys) => Ok(HostCode::TooManyKeys),
+        Ok(v1::HostCode::RollingBack) => Ok(HostCode::RollingBack),
+        Ok(v1::HostCode::Unspecified) | Err(_) => Err(unexpected_response(format_args!("host code {code}"))),
+    }
 }
 
 impl From<Refusal> for v1::Refusal {

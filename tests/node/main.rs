@@ -142,7 +142,7 @@ async fn a_data_directory_that_cannot_be_used_is_named() {
 
     let other = NodeConfig { name: "other".into(), ..config(&directory) };
     let error = error_text(Node::open(other).await.map(drop));
-    assert!(error.contains("\"other\"") || error.contains("other"), "{error}");
+    assert!(error.contains("other"), "{error}");
 
     let module = directory.path().join("modules").join(format!("{kv}.wasm"));
     let mut bytes = std::fs::read(&module).unwrap();
