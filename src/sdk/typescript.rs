@@ -240,8 +240,8 @@ impl<'a> Generator<'a> {
             tags.push(format!("@throws A `Refusal` of `{}`.", self.or_none(function.error.as_ref())));
         }
         format!(
-            "\n{}  {}({parameters}) {{\n    return this.send{kind}({signatures}{access}, {args}, options);\n \
-               }}\n",
+            "\n{}  {}({parameters}) {{\n    return this.send{kind}({signatures}{access}, {args}, \
+             options);\n  }}\n",
             comment("  ", &function.docs, &tags),
             property(key),
         )
