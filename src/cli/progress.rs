@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 
 use super::output;
 
@@ -29,8 +29,7 @@ pub fn disable_lines() {
 /// Shows the progress of one step until it is dropped.
 #[must_use]
 pub struct Progress {
-    /// Dropping it clears its line.
-    _spinner: Option<ProgressBar>,
+    spinner: Option<ProgressBar>,
     /// Dropping it ends the thread that prints lines.
     _running: Option<Sender<()>>,
 }
@@ -42,9 +41,9 @@ impl Progress {
         if std::io::stderr().is_terminal() {
             let style = ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}");
             let spinner = ProgressBar::new_spinner().with_style(style.expect("the template is valid"));
-            let spinner = spinner.with_message(step).with_finish(ProgressFinish::AndClear);
+            spinner.set_message(step);
             spinner.enable_steady_tick(TICK_INTERVAL);
-            return Progress { _spinner: Some(spinner), _running: None };
+            return Progress { spinner: Some(spinner), _running: None };
         }
         let running = LINES_ENABLED.load(Ordering::Relaxed).then(|| {
             let (running, ended) = mpsc::channel();
@@ -54,7 +53,15 @@ impl Progress {
             );
             running
         });
-        Progress { _spinner: None, _running: running }
+        Progress { spinner: None, _running: running }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if let Some(spinner) = &self.spinner {
+            spinner.finish_and_clear();
+        }
     }
 }
 
