@@ -105,13 +105,14 @@ impl Modules {
 
     /// Stores a module that was pushed to another node, and begins to compile it.
     pub async fn take_module(self: &Arc<Self>, from: NodeId, digest: Digest) -> Result<RpcResult, Error> {
+        // Before any wait: once a majority has stored the module, the push asks this node to compile it.
+        self.module_cache.try_again(digest);
         if self.module_cache.has(digest) && self.catalog.load().version() >= RemoveModule::VERSION {
             // The file may be that of a deleted module, and about to be removed.
             self.router.confirm_catalog().await?;
             self.remove_deleted_files().await?;
         }
         self.fetch_module(digest, &[from]).await?;
-        self.module_cache.try_again(digest);
         let (modules, urgency) = (self.clone(), self.urgency());
         drop(self.lifecycle.spawn(async move { drop(modules.compile_ahead(digest, urgency).await) }));
         Ok(RpcResult::Done(()))
