@@ -127,7 +127,7 @@ mod tests {
         let mut waiting = Box::pin(numbers.next());
         assert!((&mut waiting).now_or_never().is_none());
         numbers.end();
-        assert!(waiting.now_or_never().expect("it is told").is_none());
+        assert!(waiting.now_or_never().expect("the end wakes the waiting call").is_none());
         drop(first);
         assert!(numbers.next().await.is_none() && numbers.has_ended());
     }
