@@ -20,11 +20,10 @@ fn run(project: &Path, tool: &str, arguments: &[&str], environment: &[(&str, &st
     finish(&mut command).ok();
 }
 
-/// Turns a core module that names its world into a component, like `wasm-tools component new
-/// --realloc-via-memory-grow` with the published adapter, which allocates memory before the guest is
-/// initialised.
+/// Turns a core module that names its world into a component, like `wasm-tools component new` with the
+/// published adapter.
 fn adapted(core: &[u8]) -> Vec<u8> {
-    let encoder = ComponentEncoder::default().realloc_via_memory_grow(true).module(core).unwrap();
+    let encoder = ComponentEncoder::default().module(core).unwrap();
     let (name, bytes) =
         (adapter::WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME, adapter::WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER);
     encoder.adapter(name, bytes).unwrap().encode().unwrap()

@@ -9,6 +9,20 @@ import (
 // arguments keeps what the host was given, until the call has taken it over.
 var arguments runtime.Pinner
 
+// early is the memory for allocations before the runtime has started. Only the published adapter for WASI makes them:
+// 64 KiB each for its stack and its state. Go's heap covers all memory after the data, so the adapter must not grow it.
+var early struct {
+	words [2 << 16 / 8]uint64
+	used  uintptr
+}
+
+// started is set when the runtime can allocate.
+var started bool
+
+func init() {
+	started = true
+}
+
 // Allocate gives memory that stays where it is until the pinner lets go: aligned to 8 bytes, which is the most that
 // the contract's types ask for.
 func Allocate(pinner *runtime.Pinner, size, align uintptr) unsafe.Pointer {
@@ -34,6 +48,11 @@ func Unpin() {
 func realloc(old unsafe.Pointer, oldSize, align, size uintptr) unsafe.Pointer {
 	if old != nil || oldSize != 0 {
 		panic("the host does not resize what it was given")
+	}
+	if !started {
+		begin := early.used
+		early.used += (size + 7) / 8
+		return unsafe.Pointer(unsafe.SliceData(early.words[begin:early.used]))
 	}
 	// An allocation can start the garbage collector, which reads the clock, and calling the host from here would trap.
 	pauseClock(true)
