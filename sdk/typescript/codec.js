@@ -382,7 +382,7 @@ function plain(kind, accepts) {
  * @param {unknown} value
  * @returns {value is string}
  */
-function isText(value) {
+export function isText(value) {
   return typeof value === "string" && /** @type {any} */ (value).isWellFormed();
 }
 

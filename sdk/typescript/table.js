@@ -1,7 +1,7 @@
 // Ordered tables in the host's store. Keys and rows have the same bytes in the libraries of all languages.
 
 import { reading, writing } from "./call.js";
-import { checkType, t } from "./codec.js";
+import { checkType, isText, t } from "./codec.js";
 import { CodecError, RowError, within } from "./errors.js";
 import { fromBinary, fromUtf8, show, textToBinary, toBinary, toUtf8 } from "./json.js";
 
@@ -183,14 +183,14 @@ export class Table {
    * @returns {V | undefined}
    */
   get(key) {
-    const stored = this.#encode(key);
-    const row = reading(this.#label).host.store.get(fromBinary(stored));
+    const stored = this.#bytesOf(key);
+    const row = reading(this.#label).host.store.get(stored);
     return row === undefined ? undefined : this.#decodeRow(stored, row);
   }
 
   /** @param {K} key */
   has(key) {
-    return reading(this.#label).host.store.get(fromBinary(this.#encode(key))) !== undefined;
+    return reading(this.#label).host.store.get(this.#bytesOf(key)) !== undefined;
   }
 
   /**
@@ -199,12 +199,12 @@ export class Table {
    */
   set(key, value) {
     const row = toUtf8(this.#tag + this.#values.encode(value, `${this.#label}: value`));
-    this.#writable().set(fromBinary(this.#encode(key)), row);
+    this.#writable().set(this.#bytesOf(key), row);
   }
 
   /** @param {K} key */
   delete(key) {
-    this.#writable().delete(fromBinary(this.#encode(key)));
+    this.#writable().delete(this.#bytesOf(key));
   }
 
   /**
@@ -314,6 +314,17 @@ export class Table {
     return this.#prefix + encodeKey(type, key);
   }
 
+  /**
+   * Returns the stored bytes of a key.
+   * @param {any} key
+   */
+  #bytesOf(key) {
+    // Such a text needs no escapes, and one conversion instead of four.
+    const isPlain =
+      this.#keys.kind === "string" && typeof key === "string" && !key.includes("\0") && isText(key);
+    return isPlain ? toUtf8(`${this.name}\0${key}\0\x01`) : fromBinary(this.#encode(key));
+  }
+
   /** @param {string} key */
   #decodeKey(key) {
     const input = { rest: key.slice(this.#prefix.length) };
@@ -327,7 +338,7 @@ export class Table {
   }
 
   /**
-   * @param {string} key
+   * @param {string | Uint8Array} key
    * @param {Uint8Array} row
    * @returns {V}
    */
@@ -342,7 +353,7 @@ export class Table {
 
   /**
    * Returns the JSON of a row in the present version.
-   * @param {string} key
+   * @param {string | Uint8Array} key
    * @param {Uint8Array} row
    */
   #convert(key, row) {
@@ -378,11 +389,12 @@ export class Table {
   }
 
   /**
-   * @param {string} key
+   * @param {string | Uint8Array} stored
    * @param {string} reason
    * @param {unknown} [cause]
    */
-  #rowError(key, reason, cause) {
+  #rowError(stored, reason, cause) {
+    const key = typeof stored === "string" ? stored : toBinary(stored);
     let shown;
     try {
       shown = this.#keys.encode(this.#decodeKey(key)).replace(/^"|"$/g, "");
