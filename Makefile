@@ -38,8 +38,13 @@ demo: prepare ## start three nodes, upload a typed machine, kill and restart the
 test: prepare ## run the tests that need no other servers, clients or languages than Rust and C
 	tests/guests/install rust c
 	$(CARGO_TEST) --workspace
-	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --release --locked --manifest-path guests/Cargo.toml
+	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --locked --manifest-path guests/Cargo.toml \
+		--workspace --exclude componentize
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh --check
+
+.PHONY: build-tests
+build-tests: prepare
+	$(CARGO_TEST) --workspace --no-run
 
 .PHONY: test-all
 test-all: lint doc test ## run every check: lint, doc, test, and the suites below (as root; hours the first time)
@@ -67,6 +72,12 @@ test-guests: prepare ## build machines in Rust, Go, JavaScript, TypeScript, Pyth
 	files=$$($(GO_PATH) gofmt -l src guests/templates tests/cli) && [ -z "$$files" ] || \
 		{ echo "run gofmt -w on: $$files"; exit 1; }
 	$(CARGO_TEST) --test cli -- --include-ignored languages:: gallery::the_counter stock_toolchains::
+
+.PHONY: test-javascript
+test-javascript: prepare ## the part of test-guests for JavaScript and TypeScript, and a check of the committed engine
+	tests/guests/install js
+	guests/quickjs/build --check
+	$(CARGO_TEST) --test cli -- --ignored javascript typescript
 
 .PHONY: test-bindings
 test-bindings: ## check that the C and Go bindings in guests/templates are current
@@ -165,7 +176,7 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 	cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TOOLS)/bin/cargo-deny --locked check --hide-inclusion-graph bans licenses sources
 	shellcheck .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/released/build \
-		src/cli/module/build/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
+		guests/quickjs/build src/cli/module/build/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
 	shellcheck --external-sources benches/versus_peers/run
 	$(TOOLS)/ruff/bin/ruff check --no-cache tests/released/make tests/released/upgrade tests/typed/*.py \
 		tests/typed/run tests/typed/rust/run

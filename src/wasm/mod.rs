@@ -14,7 +14,8 @@
 //! - [`module`]: a loaded module, which is a compiled component; [`instance`]: one instance of it; [`query`]:
 //!   warm instances for queries
 //! - `shared`: compiles a component in parts, for development; `preinit`: runs a component's initialization
-//!   during a build; `link`: links its shared libraries; `binary`: the sections that these rewrite
+//!   during a build; `link`: links its shared libraries; `traps`: removes unused imports; `binary`: the
+//!   sections that these rewrite
 //! - `epoch`: advances wasmtime's epochs, which enforce time limits
 //! - `bindings`: the types of the contract; `host`: its functions; `wasi`: the small deterministic part of
 //!   WASI; `store_data`: the data in an instance's wasmtime store
@@ -31,6 +32,7 @@ pub mod validate;
 
 pub(crate) mod link;
 pub(crate) mod preinit;
+pub(crate) mod traps;
 
 mod binary;
 mod bindings;

@@ -134,6 +134,15 @@ pub fn built(parent: &Path, language: &str, world: &str) -> String {
     build(&new_project(parent, language, world))
 }
 
+/// The optional interfaces that a component imports.
+fn optional_imports(component: &[u8]) -> Vec<&'static str> {
+    let decoded = wit_component::decode(component).expect("a component");
+    let wit_component::DecodedWasm::Component(resolve, world) = decoded else { panic!("it is only WIT") };
+    let imports = Vec::from_iter(resolve.worlds[world].imports.keys().map(|key| resolve.name_world_key(key)));
+    let is_imported = |name: &&str| imports.contains(&format!("statehouse:machine/{name}@0.1.0"));
+    ["identity", "messages"].into_iter().filter(is_imported).collect()
+}
+
 /// Runs a project's own tests, as its README says: the lines of its first code block, except those that
 /// install the tools and build the component, which exists already.
 fn run_tests(project: &Path) {
@@ -167,9 +176,7 @@ fn the_counter_answers(language: &str) {
         let target = lock_target(language);
         let component = built(directory.path(), language, world);
         let bytes = std::fs::read(&component).expect("a component");
-        let name = b"statehouse:machine/identity";
-        let has_identity = bytes.windows(name.len()).any(|part| part == name);
-        assert!(!has_identity, "clusters of earlier releases could not run it");
+        assert_eq!(optional_imports(&bytes), [""; 0], "clusters of earlier releases could not run it");
         let libraries = bytes.windows(9).filter(|part| part == b"\x08dylink.0").count();
         assert!(libraries <= 1, "{libraries} shared libraries are not linked into one module");
         run_tests(&directory.path().join("tally"));

@@ -170,6 +170,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "wasm::describe",
             "wasm::link",
             "wasm::preinit",
+            "wasm::traps",
             "trial",
             "sdk",
             "interface",

@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{build, in_project, new_project, new_typed_project, path};
+use super::{build, in_project, new_project, new_typed_project, optional_imports, path};
 use crate::harness::process::{Done, assert_has, directory, finish, program, write_file};
 
 /// A project of `module new`.
@@ -66,10 +66,7 @@ impl Project {
 
     /// The optional interfaces that the built component imports.
     fn optional_imports(&self) -> Vec<&'static str> {
-        let component = std::fs::read(self.folder.join("tally.component.wasm")).unwrap();
-        let text = String::from_utf8_lossy(&component);
-        let is_imported = |name: &&str| text.contains(&format!("statehouse:machine/{name}@"));
-        ["identity", "messages"].into_iter().filter(is_imported).collect()
+        optional_imports(&std::fs::read(self.folder.join("tally.component.wasm")).unwrap())
     }
 
     /// Builds the project and plays its scenario, then `more`, then commands that must crash, each with a
@@ -174,6 +171,11 @@ fn imports_and_calls_that_cannot_work_are_refused_in_one_line() {
         ("export const f = () => crypto.subtle.digest();", ["machine.js:2: crypto.subtle", "@noble/hashes"]),
         ("await 1;", ["machine.js:2: `await` outside a function", "move it into a command"]),
         ("const = 1;", ["machine.js:2", "Expected identifier"]),
+        ("export const pattern = /(/;", ["a regular expression is invalid", "SyntaxError"]),
+        ("import { fetch } from 'statehouse:machine/store@0.1.0'; fetch();", ["'fetch'", "machine/store"]),
+        ("null.length;", ["machine.js:2: TypeError", "'length' of null"]),
+        ("throw 7;", ["uncaught", "7"]),
+        ("export const behavior = {};", ["must export `behavior`", "the function `apply`"]),
     ] {
         project.write("machine.js", format!("\u{feff}// With a byte order mark.\r\n{source}"));
         project.is_refused(&parts);
@@ -220,6 +222,22 @@ fn a_typed_machine_in_typescript_imports_a_package_and_has_its_types_checked() {
     project.run(program().args(["module", "build"])).failed(1, &["`tsc` failed", "machine.ts(", "TS2322"]);
 }
 
+#[test]
+#[ignore = "needs Node.js: make test-guests"]
+fn the_engine_converts_the_values_of_the_host_and_hides_its_garbage_collection() {
+    let project = Project::new("js", "stored").with("host");
+    let crashes = [
+        ("wrong key", "the host takes bytes, such as a Uint8Array, and was given a string"),
+        ("wrong keys", "the host takes bytes, such as a Uint8Array, and was given number"),
+        ("wrong kind", "the host takes one of put, delete, and was given set"),
+        ("wrong limit", "from 0 to 2^32-1, and was given 4294967296"),
+        ("wrong answer", "apply returned number"),
+        ("job", "Error: in a job"),
+    ];
+    project.plays("", &crashes);
+    assert_eq!(project.optional_imports(), [""; 0]);
+}
+
 /// Plays the machine `messages`, which shows the values that the engine passes to it.
 fn uses_messages(project: &Project) {
     let log = project.plays("", &[("wrong", "the host takes bytes")]);
@@ -234,20 +252,19 @@ fn uses_messages(project: &Project) {
 
 #[test]
 #[ignore = "needs Node.js: make test-guests"]
-fn a_machine_on_bytes_uses_messages_unless_its_contract_is_too_old() {
-    let project = Project::new("js", "stored").with("messages");
-    uses_messages(&project);
-    let contract = project.read("wit/machine.wit");
-    project.write("wit/machine.wit", contract.replace("messages", "other"));
-    project.is_refused(&["wit/machine.wit", "lacks the interface `messages`", "module new"]);
+fn a_machine_on_bytes_uses_messages() {
+    uses_messages(&Project::new("js", "stored").with("messages"));
 }
 
 #[test]
 #[ignore = "needs componentize-js: make test-guests"]
-fn a_machine_uses_messages_with_the_engine_of_release_0_2() {
+fn a_machine_uses_messages_with_the_engine_of_release_0_2_unless_its_contract_is_too_old() {
     let project = Project::new("js", "stored").with("former").with("messages");
     std::fs::remove_file(project.folder.join("package-lock.json")).unwrap();
     uses_messages(&project);
+    let contract = project.read("wit/machine.wit");
+    project.write("wit/machine.wit", contract.replace("messages", "other"));
+    project.is_refused(&["wit/machine.wit", "lacks the interface `messages`", "module new"]);
 }
 
 #[test]

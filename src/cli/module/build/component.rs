@@ -40,11 +40,22 @@ pub fn of(core: &[u8], project: &Project, origin: impl Fn(Import) -> String) -> 
     }
     let mut encoder = ComponentEncoder::default().validate(true).module(&core).map_err(unfit)?;
     if is_answered(project) {
-        let mut preview1 = PREVIEW1.to_vec();
-        embed(&mut preview1, PREVIEW1_WORLD, "asked")?;
-        encoder = encoder.adapter(PREVIEW1_NAME, &preview1).map_err(unfit)?;
+        encoder = with_preview1(encoder)?;
     }
     encoder.encode().map_err(unfit)
+}
+
+/// Turns the core module of an engine into a component. `adapter` is a module that it imports, with its name.
+pub fn of_engine(mut core: Vec<u8>, world: World, adapter: (&str, &[u8])) -> anyhow::Result<Vec<u8>> {
+    embed(&mut core, CONTRACT, world.extended_name())?;
+    let encoder = ComponentEncoder::default().module(&core).map_err(unfit)?;
+    with_preview1(encoder.adapter(adapter.0, adapter.1).map_err(unfit)?)?.encode().map_err(unfit)
+}
+
+fn with_preview1(encoder: ComponentEncoder) -> anyhow::Result<ComponentEncoder> {
+    let mut preview1 = PREVIEW1.to_vec();
+    embed(&mut preview1, PREVIEW1_WORLD, "asked")?;
+    encoder.adapter(PREVIEW1_NAME, &preview1).map_err(unfit)
 }
 
 /// Whether the adapter for WASI preview 1 is added. The tools of other languages do not need it, or include

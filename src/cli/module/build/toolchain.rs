@@ -32,7 +32,7 @@ pub fn run(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<B
     match project.language {
         Language::Rust => tools.rust(),
         Language::Go => tools.go(),
-        Language::Js | Language::Ts => tools.link(tools.javascript(project.language.name())?),
+        Language::Js | Language::Ts => tools.javascript(project.language.name()),
         Language::Python => tools.link(tools.python()?),
         Language::C => tools.c(),
         Language::Zig => tools.zig(),

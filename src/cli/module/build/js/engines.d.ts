@@ -1,14 +1,16 @@
 // The types of what the engines provide and TypeScript does not know. Only the type checker reads this file.
 
-declare module "wasi:random/random@0.2.12" {
-  export function getRandomBytes(length: bigint): Uint8Array;
+/** The native functions of `guests/quickjs` that are not the host's. */
+declare module "statehouse:engine" {
+  export function encode(text: string): Uint8Array<ArrayBuffer>;
+  export function decode(bytes: unknown, isFatal: boolean, ignoresMark: boolean): string;
+  export function fillRandomly(bytes: Uint8Array): void;
+  /** Returns the number of lines that the current call has logged. */
+  export function loggedLines(): number;
+  export function runJobs(): void;
+  export function setHooks(hooks: object): void;
 }
 
 interface Uint8Array {
-  toBase64(): string;
   toHex(): string;
-}
-
-interface Uint8ArrayConstructor {
-  fromBase64(text: string): Uint8Array<ArrayBuffer>;
 }

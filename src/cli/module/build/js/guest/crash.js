@@ -50,6 +50,16 @@ export function described(error) {
 }
 
 /**
+ * Describes an exception at the top level of a module, in one line.
+ * @param {any} error
+ */
+export function describedAtImport(error) {
+  if (!(error instanceof Error) || error instanceof Unsupported) return described(error);
+  const [frame] = framesOf(String(error.stack), JSON.parse(ORIGINS));
+  return `${frame ? `${frame.position}: ` : ""}${error.name}: ${error.message}`;
+}
+
+/**
  * Converts any value to text, and never throws.
  * @param {unknown} value
  */

@@ -1,7 +1,7 @@
 // Wraps the machine's exports for the host: converts answers to bytes, and exceptions to refusals or crashes.
 
 import { described } from "./crash.js";
-import { cleanup, stage } from "./stage.js";
+import { stage } from "./stage.js";
 
 /**
  * The parts that differ between the engines.
@@ -10,6 +10,8 @@ import { cleanup, stage } from "./stage.js";
  * @property {(value: any) => unknown} toBytes Converts an answer to the form that the bindings take.
  * @property {<T>(outcome: T) => T} complete Runs the promise jobs of a call that has returned `outcome`.
  *   If the engine cannot return a promise to the host, it returns the promise's value or throws its reason.
+ * @property {(owner: any, name: string, finish: (outcome: unknown) => unknown) => unknown} exported Returns the
+ *   export that calls `owner[name]`. `finish` takes its outcome, or a rejected promise if it has thrown.
  */
 
 /** Leaves room for the host's limit of 4 KiB, at up to three bytes for each character. */
@@ -26,8 +28,7 @@ function refusal(error) {
   const thrown = Object.hasOwn(Object(error), "payload") ? error.payload : error;
   const code = thrown instanceof DOMException ? 0 : thrown?.code;
   if (Number.isInteger(code) && code > 0 && code < 2 ** 32 && typeof thrown.message === "string") {
-    // QuickJS takes 32 bits as a signed number.
-    return { code: code | 0, message: thrown.message.toWellFormed() };
+    return { code, message: thrown.message.toWellFormed() };
   }
   return { code: 0, message: described(error).slice(0, CRASH_CHARS_MAX).toWellFormed() };
 }
@@ -60,29 +61,22 @@ function answering(name, { isBuffer, toBytes }) {
  * @param {(value: unknown) => unknown} convert
  * @param {(error: unknown) => unknown} convertError
  */
-function wrapped(owner, name, { complete }, convert, convertError) {
+function wrapped(owner, name, { complete, exported }, convert, convertError) {
   /** @param {unknown} error */
   const fail = (error) => {
     throw convertError(error);
   };
-  /** @type {(first: unknown, second: unknown) => unknown} */
-  return (first, second) => {
+  return exported(owner, name, (returned) => {
+    /** @type {any} */
     let outcome;
     try {
-      outcome = owner[name](first, second);
-      if (outcome instanceof Uint8Array && !cleanup.isDue) return outcome;
-    } catch (error) {
-      // The jobs of a failed call must not be left for the next.
-      outcome = Promise.reject(error);
-    }
-    try {
-      outcome = complete(outcome);
+      outcome = complete(returned);
       if (typeof outcome?.then !== "function") return convert(outcome);
     } catch (error) {
       fail(error);
     }
     return Promise.resolve(outcome).then(convert).catch(fail);
-  };
+  });
 }
 
 /**

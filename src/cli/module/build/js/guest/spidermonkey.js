@@ -30,4 +30,22 @@ bindings.Uint8Array = CheckedBytes;
  * The bindings themselves convert bytes and wait for promises.
  * @type {import("./exports.js").Engine}
  */
-export const engine = { isBuffer, toBytes: (value) => value, complete: (outcome) => outcome };
+export const engine = {
+  isBuffer,
+  toBytes: (value) => value,
+  complete: (outcome) => outcome,
+  exported(owner, name, finish) {
+    /** @type {(first: unknown, second: unknown) => unknown} */
+    return (first, second) => {
+      let outcome;
+      try {
+        outcome = owner[name](first, second);
+        if (outcome instanceof Uint8Array) return outcome;
+      } catch (error) {
+        // The jobs of a failed call must not be left for the next.
+        outcome = Promise.reject(error);
+      }
+      return finish(outcome);
+    };
+  },
+};

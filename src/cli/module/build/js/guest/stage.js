@@ -7,9 +7,6 @@
  */
 export const stage = { name: "setup" };
 
-/** Whether the current call has used promises or the log, so that the engine has work to do at its end. */
-export const cleanup = { isDue: false };
-
 /** A feature that machines lack. The message has the cause and the remedy. */
 export class Unsupported extends Error {}
 Unsupported.prototype.name = "Unsupported";

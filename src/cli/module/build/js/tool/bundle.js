@@ -6,7 +6,7 @@ import { join, resolve } from "node:path";
 import { REFUSED } from "../guest/refused.js";
 import { explain, unresolved } from "./diagnose.js";
 import { Failure } from "./failure.js";
-import { FOLDER, locator, originsOf } from "./origins.js";
+import { BUNDLE, FOLDER, locator, originsOf } from "./origins.js";
 import { provide } from "./packages.js";
 
 /** @import { BuildOptions, Message, Plugin } from "esbuild" */
@@ -24,20 +24,19 @@ const SUBTLE =
   "crypto.subtle is not available: use the packages @noble/hashes, @noble/ciphers or @noble/curves";
 
 /**
- * Leaves the host's interfaces as imports. For QuickJS, the machine gets the wrappers of `guest/quickjs/host`.
+ * Leaves the host's interfaces as imports. For QuickJS, it also refuses those that the world lacks.
  * @param {Project} project
  * @returns {Plugin}
  */
 function hostInterfaces({ world, optionalImports, isQuickJs }) {
   const known = [...INTERFACES, ...optionalImports, world === "stored" ? "store" : "snapshot-stream"];
-  const wrappers = resolve(FOLDER, "guest/quickjs");
+  const added = resolve(FOLDER, "guest");
   return {
     name: "host",
     setup(build) {
       build.onResolve({ filter: /^(statehouse|wasi):/ }, ({ path, importer }) => {
-        if (!isQuickJs || importer.startsWith(wrappers)) return { path, external: true };
-        const name = known.find((each) => path === `statehouse:machine/${each}@0.1.0`);
-        if (name) return { path: join(wrappers, "host", `${name}.js`) };
+        const isKnown = known.some((name) => path === `statehouse:machine/${name}@0.1.0`);
+        if (isKnown || !isQuickJs || importer.startsWith(added)) return { path, external: true };
         const text = `the world ${world} has no "${path}": import statehouse:machine/NAME@0.1.0, where NAME is one of`;
         return { errors: [{ text: `${text} ${known.join(", ")}` }] };
       });
@@ -58,16 +57,15 @@ async function loadEsbuild() {
  */
 async function bundled(project, entry, more = {}) {
   const esbuild = await loadEsbuild();
-  // `guest/quickjs/promise.js` explains why QuickJS cannot run its own `async` functions.
-  const lowered = project.isQuickJs ? ["async-await", "async-generator", "for-await"] : [];
   /** @satisfies {BuildOptions} */
   const options = {
     entryPoints: [`./${entry}`],
-    outfile: join(FOLDER, "bundle.js"),
+    outfile: BUNDLE,
     bundle: true,
     format: "esm",
     target: "es2024",
-    supported: Object.fromEntries([...lowered, "dynamic-import"].map((feature) => [feature, false])),
+    // The engine of `guests/quickjs` takes the exports as soon as the top level has run.
+    supported: { "dynamic-import": false, "top-level-await": !project.isQuickJs },
     // Packages offer their code without modules of Node.js and without the DOM under these conditions.
     platform: "browser",
     conditions: ["worker", "module"],

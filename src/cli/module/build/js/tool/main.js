@@ -1,9 +1,10 @@
-// Builds the component of the project in the current folder:
+// Bundles the machine of the project in the current folder:
 //
 //     node main.js js|ts stored|resident COMPONENT OPTIONAL_IMPORT...
 //
 // `statehouse module build` copies this folder and `../guest` into the project's build/statehouse, and runs this
-// file. If the build fails, the reason is the standard output.
+// file. It then stores build/statehouse/bundle.js in QuickJS, unless the project keeps SpiderMonkey: for that
+// engine, this program writes COMPONENT. If the build fails, the reason is the standard output.
 
 import * as fs from "node:fs";
 import { join, relative } from "node:path";
@@ -12,8 +13,8 @@ import { POLYFILLS, bundle, survey } from "./bundle.js";
 import { componentize } from "./componentize.js";
 import { Failure } from "./failure.js";
 import { LIBRARY, libraryImports } from "./library.js";
-import { FOLDER } from "./origins.js";
-import { QUICKJS, dependenciesOf, findProgram, install, readJson } from "./packages.js";
+import { BUNDLE, FOLDER } from "./origins.js";
+import { SPIDERMONKEY, dependenciesOf, findProgram, install, readJson } from "./packages.js";
 import { WEB_GLOBALS, polyfillsOf } from "./polyfills.js";
 import { run } from "./run.js";
 
@@ -24,7 +25,7 @@ import { run } from "./run.js";
  * @property {string} world
  * @property {string[]} optionalImports The interfaces that only the extended worlds have.
  * @property {boolean} isQuickJs Otherwise the engine is SpiderMonkey, as in projects of releases up to 0.2.
- * @property {string} component The file to write.
+ * @property {string} component The file to write for SpiderMonkey.
  */
 
 /**
@@ -81,7 +82,9 @@ async function build(project) {
   const surveyed = await survey(project, [...WEB_GLOBALS.keys()]);
   const { files, locales } = await polyfillsOf(project, surveyed);
   const entry = writeEntry(project, locales, libraryImports(surveyed));
-  await componentize(project, await bundle(project, entry, files));
+  const bundled = await bundle(project, entry, files);
+  fs.writeFileSync(BUNDLE, bundled.code);
+  if (!project.isQuickJs) await componentize(project, bundled);
 }
 
 /**
@@ -124,7 +127,7 @@ try {
   const [language, world = "", component = "", ...optionalImports] = process.argv.slice(2);
   const manifest = readJson("package.json");
   await install(manifest);
-  const isQuickJs = QUICKJS in dependenciesOf(manifest);
+  const isQuickJs = !(SPIDERMONKEY in dependenciesOf(manifest));
   const project = { manifest, world, optionalImports, component, isQuickJs };
   await (language === "ts" ? buildTypeScript(project) : build({ ...project, machine: "machine.js" }));
 } catch (error) {

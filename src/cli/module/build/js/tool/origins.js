@@ -7,6 +7,7 @@ import { relative, resolve } from "node:path";
 
 /** The folder of the bundle and of the code that the build adds, in the project. */
 export const FOLDER = "build/statehouse";
+export const BUNDLE = `${FOLDER}/bundle.js`;
 
 /**
  * Returns the function that finds the source of a position in the bundle. Lines count from 1.

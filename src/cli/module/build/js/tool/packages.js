@@ -9,12 +9,10 @@ import { fileURLToPath } from "node:url";
 import { Failure } from "./failure.js";
 import { run } from "./run.js";
 
-export const QUICKJS = "componentize-qjs";
 export const SPIDERMONKEY = "@bytecodealliance/componentize-js";
 
 /** The packages that may be in `PATH` instead of the project, each with the program that shows this. */
 const PROGRAMS = new Map([
-  [QUICKJS, "componentize-qjs"],
   [SPIDERMONKEY, "componentize-js"],
   ["@bytecodealliance/preview2-shim", "componentize-js"],
   ["esbuild", "esbuild"],

@@ -1,45 +1,70 @@
-// Checks and converts the arguments of host functions. The bindings would trap on a wrong type, without a hint
-// at the machine's code.
+// Checks and converts the arguments of the engine's native functions. `guests/quickjs/imports.c` names a
+// converter for each parameter, and takes only a Uint8Array, a BigInt or `undefined` from it.
+
+import { encode } from "statehouse:engine";
 
 import { shown } from "../crash.js";
 
 /** @param {unknown} value */
-export function bytes(value) {
-  if (value instanceof Uint8Array) return value;
+function viewOf(value) {
   if (value instanceof ArrayBuffer) return new Uint8Array(value);
   if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
+  return undefined;
+}
+
+/** @param {unknown} value */
+export function bytes(value) {
+  const view = viewOf(value);
+  if (view) return view;
   if (Array.isArray(value) && value.every((each) => each === (each & 0xff))) return Uint8Array.from(value);
   const found = typeof value === "string" ? "a string: encode it with new TextEncoder()" : typeof value;
   throw new TypeError(`the host takes bytes, such as a Uint8Array, and was given ${found}`);
 }
 
-/** @param {unknown} value */
-export function optionalBytes(value) {
-  return value === undefined || value === null ? undefined : bytes(value);
-}
-
-/** @param {unknown} value */
-export function text(value) {
-  if (typeof value === "string") return value.toWellFormed();
-  throw new TypeError(`the host takes a string, and was given ${shown(value)}`);
+/**
+ * Converts the input of a `TextDecoder`.
+ * @param {unknown} value
+ */
+export function buffer(value = new Uint8Array()) {
+  const view = viewOf(value);
+  if (view) return view;
+  throw new TypeError(`decode takes bytes, such as a Uint8Array, and was given ${typeof value}`);
 }
 
 /**
  * @param {any} value
  * @param {32 | 64} bits
  */
-export function unsigned(value, bits) {
+function unsigned(value, bits) {
   const number = Number.isInteger(value) ? BigInt(value) : value;
   if (typeof number === "bigint" && BigInt.asUintN(bits, number) === number) return number;
   throw new RangeError(`the host takes a whole number from 0 to 2^${bits}-1, and was given ${shown(value)}`);
 }
 
 /**
- * @template T
- * @param {T} value
- * @param {T[]} cases
+ * Returns the number of an enum's case.
+ * @param {any} value
+ * @param {string[]} cases
  */
-export function oneOf(value, cases) {
-  if (cases.includes(value)) return value;
+function oneOf(value, cases) {
+  if (cases.includes(value)) return BigInt(cases.indexOf(value));
   throw new TypeError(`the host takes one of ${cases.join(", ")}, and was given ${shown(value)}`);
 }
+
+/** @type {Record<string, (value: any) => unknown>} */
+export const converters = {
+  buffer,
+  bytes,
+  optionalBytes: (value) => (value === undefined || value === null ? undefined : bytes(value)),
+  bytesList: (values) => Array.from(values, (value) => (value instanceof Uint8Array ? value : bytes(value))),
+  text(value) {
+    if (typeof value === "string") return encode(value);
+    throw new TypeError(`the host takes a string, and was given ${shown(value)}`);
+  },
+  line: (value) => encode(String(value)),
+  u32: (value) => unsigned(value, 32),
+  u64: (value) => unsigned(value, 64),
+  limit: (value) => unsigned(value ?? 0, 32),
+  kind: (value) => oneOf(value, ["put", "delete"]),
+  level: (value) => oneOf(value, ["debug", "info", "warn", "error"]),
+};

@@ -1,17 +1,15 @@
 // `console`, which writes to the node's log.
 
+import { loggedLines } from "statehouse:engine";
 import { write } from "statehouse:machine/log@0.1.0";
 
 import { described, shown } from "../crash.js";
-import { cleanup, stage } from "../stage.js";
+import { stage } from "../stage.js";
 
 /** The host's limit for one call. Further lines are dropped, because printing must not crash a machine. */
 const LINES_MAX = 64;
 /** Longer lines are split, which keeps them below the host's limit of 4 KiB. */
 const LINE = /.{1,1000}/gu;
-
-/** The number of lines that the current call has logged. */
-export const printed = { lines: 0 };
 
 /** @param {unknown} value */
 function text(value) {
@@ -35,11 +33,10 @@ function printer(level) {
   /** @param {unknown[]} values */
   return (...values) => {
     // The build has no log.
-    if (stage.name !== "run" || values.length === 0 || printed.lines >= LINES_MAX) return;
-    cleanup.isDue = true;
+    if (stage.name !== "run" || values.length === 0 || loggedLines() >= LINES_MAX) return;
     for (const [line] of format(values).matchAll(LINE)) {
-      if (printed.lines++ >= LINES_MAX) return;
-      write(level, line.toWellFormed());
+      if (loggedLines() >= LINES_MAX) return;
+      write(level, line);
     }
   };
 }

@@ -1,6 +1,6 @@
 // The random numbers of `crypto`. The host derives them from each input.
 
-import { getRandomBytes } from "wasi:random/random@0.2.12";
+import { fillRandomly } from "statehouse:engine";
 
 /** The limit of the Web Cryptography API. */
 const BYTES_MAX = 65_536;
@@ -16,12 +16,14 @@ export const crypto = {
       const message = `getRandomValues was given ${byteLength} bytes, and the limit is ${BYTES_MAX}`;
       throw new DOMException(message, "QuotaExceededError");
     }
-    new Uint8Array(buffer, byteOffset, byteLength).set(getRandomBytes(BigInt(byteLength)));
+    fillRandomly(new Uint8Array(buffer, byteOffset, byteLength));
     return array;
   },
 
   randomUUID() {
-    const hex = getRandomBytes(16n).toHex();
+    const bytes = new Uint8Array(16);
+    fillRandomly(bytes);
+    const hex = bytes.toHex();
     const variant = "89ab"[Number.parseInt(hex.charAt(16), 16) & 3];
     const middle = `${hex.slice(8, 12)}-4${hex.slice(13, 16)}-${variant}${hex.slice(17, 20)}`;
     return `${hex.slice(0, 8)}-${middle}-${hex.slice(20)}`;
