@@ -20,6 +20,8 @@ STORED: Final = 1
 LENIENT: Final = 2
 """The mode for clients: unknown cases are accepted too."""
 
+_DIGITS_MAX: Final = 20
+
 
 class Codec:
     """Converts between the Python values and the JSON of one type. Raises `MismatchError`."""
@@ -97,9 +99,19 @@ class IntegerCodec(Codec):
         self.min: int = -(1 << bits - 1) if wit[0] == "s" else 0
         self.max: int = self.min + (1 << bits) - 1
         self.is_quoted = bits == 64
+        self._format = b'"%d"' if self.is_quoted else b"%d"
 
     def expected(self) -> str:
         return f"{self.wit} (an integer from {self.min} to {self.max})"
+
+    def decode(self, data: bytes, mode: int) -> Any:
+        # A row holds the text of `write`, which needs no parser.
+        digits = data.strip(b'"')
+        if len(digits) <= _DIGITS_MAX and digits.removeprefix(b"-").isdigit():
+            number = int(digits)
+            if self.min <= number <= self.max and self._format % number == data:
+                return number
+        return super().decode(data, mode)
 
     def read(self, found: Json, mode: int) -> int:
         if type(found) is bytes:

@@ -157,6 +157,9 @@ class Table(Generic[K, V]):
         return self._key, self._value
 
     def _store_key(self, key: object) -> bytes:
+        # Such a text needs no checks and no escapes.
+        if self._key_hint is str and type(key) is str and key.isascii() and "\0" not in key:
+            return self._prefix + key.encode() + b"\0\1"
         try:
             return self._prefix + encode_key(self._key, key)
         except MismatchError as error:

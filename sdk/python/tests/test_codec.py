@@ -55,6 +55,22 @@ def write(hint: object, value: object) -> str:
     return codec_of(hint, "test").write(value)
 
 
+@pytest.mark.parametrize("hint", [int, U8])
+def test_the_shortcut_for_integers_agrees_with_the_parser(hint: object) -> None:
+    def outcome(run: Any, *arguments: object) -> object:
+        try:
+            return run(*arguments)
+        except MismatchError as error:
+            return str(error)
+
+    codec, numbers = codec_of(hint, "test"), [0, 7, -7, 255, 256, 2**63 - 1, 2**63, -(2**63), 10**30]
+    for digits in [*map(str, numbers), "", "-", "-0", "07", "--7", "+7", "1_0", "7.0", "9" * 5000]:
+        for form in ["{}", '"{}"', '"{}', '""{}""', " {}", '"{} "']:
+            data = form.format(digits).encode()
+            parsed = outcome(lambda data: codec.read(parse(data), STORED), data)
+            assert outcome(codec.decode, data, STORED) == parsed, data
+
+
 def test_errors_name_the_path_the_type_and_the_value() -> None:
     with pytest.raises(MismatchError, match=r"^items\[1\]\.name: expected string, found 5$"):
         read(Order, '{"items":[{"name":"a","count":1},{"name":5}]}')

@@ -45,14 +45,15 @@ def transfer(ctx: Context, source: str, target: str, amount: int) -> int:
     """Moves money. Returns what is left in the source."""
     if amount <= 0:
         raise BadAmount(amount)
-    if source not in accounts:
+    available = accounts.get(source)
+    if available is None:
         raise UnknownAccount(source)
-    if accounts[source] < amount:
-        raise TooLittle(accounts[source])
-    accounts[source] -= amount
-    ctx.emit(Changed(Change(source, accounts[source])), key=source)
-    deposit(ctx, target, amount)  # If this refuses, the lines above are rolled back.
-    return accounts[source]
+    if available < amount:
+        raise TooLittle(available)
+    accounts[source] = left = available - amount
+    ctx.emit(Changed(Change(source, left)), key=source)
+    received = deposit(ctx, target, amount)  # If this refuses, the lines above are rolled back.
+    return received if source == target else left
 
 
 @query
