@@ -218,6 +218,10 @@ fn a_typed_machine_in_typescript_imports_a_package_and_has_its_types_checked() {
     project.write("machine.ts", &machine);
     project.plays("call valid ann@example.com\n= true\ncall valid ann\n= false\n", &[]);
 
+    project.write("machine.ts", format!("{machine}accounts.get(\"ann\");\n"));
+    let line = format!("machine.ts:{}: ", machine.lines().count() + 1);
+    project.is_refused(&[&line, "table accounts is used outside of a command"]);
+
     project.write("machine.ts", machine + "export const count: number = \"one\";\n");
     project.run(program().args(["module", "build"])).failed(1, &["`tsc` failed", "machine.ts(", "TS2322"]);
 }

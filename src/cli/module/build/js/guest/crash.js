@@ -55,7 +55,9 @@ export function described(error) {
  */
 export function describedAtImport(error) {
   if (!(error instanceof Error) || error instanceof Unsupported) return described(error);
-  const [frame] = framesOf(String(error.stack), JSON.parse(ORIGINS));
+  const frames = framesOf(String(error.stack), JSON.parse(ORIGINS));
+  // If the library of a typed machine throws, the mistake is in its caller.
+  const frame = frames.find(({ position }) => !position.startsWith("statehouse/"));
   return `${frame ? `${frame.position}: ` : ""}${error.name}: ${error.message}`;
 }
 
