@@ -22,6 +22,7 @@ mod commit_broadcast;
 mod faults;
 mod leases;
 mod membership;
+mod parking;
 mod sleep;
 mod snapshots;
 mod transfers;
@@ -72,6 +73,16 @@ impl Cluster {
 
     /// A cluster with other settings.
     fn with(size: u64, voters: u64, config: fn(u64) -> MultiRaftConfig) -> Cluster {
+        let mut cluster = Cluster::unopened(size, voters, config);
+        (1..=size).for_each(|node| cluster.open(node));
+        cluster.give(1, Input::Campaign { group: G });
+        cluster.settle();
+        assert_eq!(cluster.status(1).standing.role, Role::Leader);
+        cluster
+    }
+
+    /// Nodes that have not opened the group yet.
+    fn unopened(size: u64, voters: u64, config: fn(u64) -> MultiRaftConfig) -> Cluster {
         let membership =
             Membership { voters: (1..=voters).map(|n| replica(n).0).collect(), ..Membership::default() };
         let log = GroupLog { membership: (Index(0), membership), ..GroupLog::default() };
@@ -80,10 +91,6 @@ impl Cluster {
             let (multi_raft, disk) = (MultiRaft::new(config(node)), Disk::new(&[G], &log));
             cluster.members.insert(node, Member { multi_raft, disk, state: State::default() });
         }
-        (1..=size).for_each(|node| cluster.open(node));
-        cluster.give(1, Input::Campaign { group: G });
-        cluster.settle();
-        assert_eq!(cluster.status(1).standing.role, Role::Leader);
         cluster
     }
 

@@ -64,6 +64,8 @@ pub struct MultiRaftConfig {
     /// While more groups than this are awake, an idle one sleeps at its next tick. Their heartbeats would
     /// cost more than their commands.
     pub crowded_groups: usize,
+    /// While more groups than this are open, idle ones are parked, so that they take less memory.
+    pub unparked_groups_max: usize,
     /// The cluster version when the node starts. Batches record the present one.
     pub version: ClusterVersion,
     /// A bug to inject, to check that the simulation finds it.
@@ -97,6 +99,7 @@ impl MultiRaftConfig {
             lag_bytes_max: 64 << 20,
             sleep_after_ticks: 0,
             crowded_groups: 64,
+            unparked_groups_max: 1_000,
             version: ClusterVersion::FIRST,
             #[cfg(test)]
             bug: None,

@@ -34,6 +34,11 @@ impl EntrySizes {
         }
     }
 
+    /// Frees unused memory.
+    pub(super) fn shrink(&mut self) {
+        self.pieces.shrink_to_fit();
+    }
+
     /// Removes the last entry.
     pub(super) fn pop(&mut self, index: u64, bytes: u64) {
         let Some(piece) = self.pieces.back_mut().filter(|piece| piece.last == index) else { return };

@@ -36,11 +36,13 @@ use crate::time::{Now, WallOffset};
 mod commit_broadcast;
 mod election;
 pub(in crate::raft) mod membership;
+mod parked;
 mod quiesce;
 pub(in crate::raft) mod read;
 mod snapshot;
 mod transfer;
 
+pub(super) use self::parked::ParkedGroup;
 pub(super) use self::snapshot::ReceivedSnapshot;
 use crate::raft::group::commit_broadcast::CommitBroadcast;
 
@@ -92,6 +94,20 @@ pub(super) struct Group {
     pub(super) touched: bool,
     /// Whether the group is in the set of groups that get ticks.
     pub(super) awake: bool,
+    /// Whether the group is in the queue of groups to park.
+    pub(super) is_parking: bool,
+}
+
+/// Starts the engine as a follower.
+fn start_engine(
+    replica: ReplicaId,
+    applied: Index,
+    log: LogCache,
+    config: &MultiRaftConfig,
+) -> Result<RawNode<LogCache>, String> {
+    let quiet = slog::Logger::root(slog::Discard, slog::o!());
+    RawNode::new(&engine_config(replica, applied, config), log, &quiet)
+        .map_err(|e| format!("the engine refuses the group: {e}"))
 }
 
 fn engine_config(replica: ReplicaId, applied: Index, config: &MultiRaftConfig) -> Config {
@@ -132,12 +148,9 @@ impl Group {
         let vote_promise =
             if config.bug == Some(Bug::VoteAfterRestart) { VotePromise::none() } else { vote_promise };
         let seed = [config.seed, group.0, replica.0];
-        let engine = engine_config(replica, applied, config);
         let mut cache = LogCache::new(initial, log.start, time_floor, log.entries);
         cache.set_applied(applied);
-        let quiet = slog::Logger::root(slog::Discard, slog::o!());
-        let node =
-            RawNode::new(&engine, cache, &quiet).map_err(|e| format!("the engine refuses the group: {e}"))?;
+        let node = start_engine(replica, applied, cache, config)?;
         let mut group = Group {
             id: group,
             replica,
@@ -168,6 +181,7 @@ impl Group {
             missing_entries: Vec::new(),
             touched: false,
             awake: false,
+            is_parking: false,
         };
         let mut is_changed = false;
         for change in late_changes {
@@ -236,7 +250,9 @@ impl Group {
             self.sleep_with(message.from, message.term, last, step_context.now);
             return;
         }
-        if self.asleep && self.wakes(&message) {
+        if self.leads() && matches!(message.body, PeerBody::RequestVote { trial: true, .. }) {
+            self.wake_and_announce();
+        } else if self.asleep && self.wakes(&message) {
             self.wake();
         }
         // A replica never moves: its first known node, from the catalog or from a message, stays right.
@@ -301,6 +317,7 @@ impl Group {
         {
             self.node.tick();
             self.set_election_timeout();
+            self.look_for_leader(context);
         }
         let wait_ms = context.config.wait_ms;
         let leading = self.leads().then_some(Term(self.node.raft.term));

@@ -6,7 +6,7 @@
 //! the log is truncated. The terms of *all* entries are kept, because the engine asks for them at any index;
 //! they are stored as runs, one pair of numbers for each change of leader.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
 use raft::eraftpb;
@@ -32,8 +32,8 @@ pub(super) struct MissingEntries {
 
 /// The engine's view of the log.
 pub(super) struct LogCache {
-    /// What the engine reads once, when it starts.
-    initial: RaftState,
+    /// The state that the engine takes when it starts.
+    initial: Cell<Option<Box<RaftState>>>,
     /// Index and term of the entry before the first one of the log.
     start: (u64, u64),
     /// The timestamp of the last batch up to `evicted`.
@@ -65,7 +65,7 @@ impl LogCache {
         entries: Vec<Entry>,
     ) -> LogCache {
         let mut cache = LogCache {
-            initial,
+            initial: Cell::new(Some(Box::new(initial))),
             start: (start.0.0, start.1.0),
             start_stamp,
             evicted: start.0.0,
@@ -116,7 +116,8 @@ impl LogCache {
         self.entries.push_back(entry);
     }
 
-    fn last(&self) -> u64 {
+    /// The index of the last entry.
+    pub(super) fn last(&self) -> u64 {
         self.evicted + self.entries.len() as u64
     }
 
@@ -171,9 +172,27 @@ impl LogCache {
 
     /// Replaces everything with a snapshot that ends at `start`. `stamp` is the timestamp of its last batch.
     pub(super) fn restart(&mut self, start: (Index, Term), stamp: LogTime) {
-        let initial = std::mem::take(&mut self.initial);
-        let applied = self.applied;
-        *self = LogCache { applied, ..LogCache::new(initial, start, stamp, Vec::new()) };
+        let (initial, applied) = (Cell::default(), self.applied);
+        *self =
+            LogCache { initial, applied, ..LogCache::new(RaftState::default(), start, stamp, Vec::new()) };
+    }
+
+    /// The same log, for another engine.
+    pub(super) fn with_initial(self, initial: RaftState) -> LogCache {
+        LogCache { initial: Cell::new(Some(Box::new(initial))), ..self }
+    }
+
+    /// Evicts all applied entries, which must be synced, and frees unused memory.
+    pub(super) fn shrink(&mut self) {
+        self.evict(Index(self.applied), 0);
+        self.entries.shrink_to_fit();
+        self.runs.shrink_to_fit();
+        self.sizes.shrink();
+    }
+
+    /// The term of an entry that is applied; `None` if it is not, or if the log begins after it.
+    pub(super) fn applied_term(&self, index: Index) -> Option<Term> {
+        (self.start.0..=self.applied).contains(&index.0).then(|| Term(self.run_term(index.0)))
     }
 
     /// Sets the last index that the state includes.
@@ -231,7 +250,7 @@ fn bounded<'a>(entries: impl Iterator<Item = &'a eraftpb::Entry>, bytes_max: usi
 
 impl raft::Storage for LogCache {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(self.initial.clone())
+        self.initial.take().map(|initial| *initial).ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn entries(

@@ -26,8 +26,10 @@
 //! - [`input`], [`output`]: everything that goes in and comes out
 //! - [`multi_raft`]: runs many groups, visits those with work, and isolates a group that fails
 //! - `group`: one group around the engine's node: what is written, sent and applied, and when; in its folder
-//!   elections, membership changes, read indexes, snapshots, transfers, idle groups and commit broadcasts
+//!   elections, membership changes, read indexes, snapshots, transfers, idle and parked groups, and commit
+//!   broadcasts
 //! - `wake_queue`: wakes many sleeping groups in turn
+//! - `early_messages`: the first messages of groups that are about to open
 //! - `unsynced`: messages that wait for the log thread
 //! - `proposals`: commands from their arrival to their outcome
 //! - `leader_lease`: the leader lease for reads without a round trip, and the voters' promise behind it
@@ -47,6 +49,7 @@ pub mod output;
 
 #[cfg(test)]
 mod cluster_tests;
+mod early_messages;
 mod entry_sizes;
 mod group;
 mod leader_lease;

@@ -5,24 +5,30 @@
 //! not affected.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::id::{GroupId, Index, LogTime, NodeId};
 use crate::machine::batch::Operation;
 use crate::raft::config::{MultiRaftConfig, StepContext};
-use crate::raft::group::{Group, ReceivedSnapshot};
+use crate::raft::early_messages::EarlyMessages;
+use crate::raft::group::{Group, ParkedGroup, ReceivedSnapshot};
 use crate::raft::input::{GroupStart, Input, ProposalId, ReadId};
 use crate::raft::output::{GroupStatus, Output, ProposeError, ReadError, ReadReady, SnapshotHead};
 use crate::raft::wake_queue::{self, WakeQueue};
 use crate::storage::entry::LogWrite;
 use crate::time::Now;
 
+/// An idle group is parked after this many ticks.
+const PARK_AFTER_TICKS: u64 = 10;
+
 /// A group that is open, or was until it failed.
 enum Slot {
     Open(Box<Group>),
-    Quarantined(String),
+    /// Open, but idle: the next input resumes it.
+    Parked(Box<ParkedGroup>),
+    Quarantined(Box<str>),
 }
 
 /// Hashes without a random key, so that runs are reproducible.
@@ -37,6 +43,10 @@ pub struct MultiRaft {
     /// Groups that need ticks.
     awake: BTreeSet<GroupId>,
     wake_queue: WakeQueue,
+    /// Groups that have become idle, each with the tick at which it is parked if it still is.
+    parking: VecDeque<(u64, GroupId)>,
+    ticks: u64,
+    early_messages: EarlyMessages,
     /// When groups want to be visited, by the monotonic clock.
     deadlines: BTreeSet<(u64, GroupId)>,
     last_write: u64,
@@ -53,6 +63,9 @@ impl MultiRaft {
             groups: Groups::default(),
             touched: Vec::new(),
             awake: BTreeSet::new(),
+            parking: VecDeque::new(),
+            ticks: 0,
+            early_messages: EarlyMessages::default(),
             deadlines: BTreeSet::new(),
             last_write: 0,
             held_bytes: 0,
@@ -76,6 +89,8 @@ impl MultiRaft {
         match input {
             Input::Propose { group, id, operation, bytes } => self.propose(group, id, operation, bytes, out),
             Input::Read { group, id, lease } => self.read(now, group, (id, lease), out),
+            // A parked group waits for no write.
+            Input::Persisted { group, .. } if self.is_parked(group) => {}
             Input::Persisted { group, number } => {
                 self.touch(now, group, out, |group, context| group.persisted(number, context));
             }
@@ -85,12 +100,13 @@ impl MultiRaft {
             Input::Discard { group, to } => {
                 self.touch(now, group, out, |group, context| group.discard(to, context))
             }
-            Input::Truncate { group, to } => {
-                self.touch(now, group, out, |group, context| group.truncate(to, context))
-            }
+            Input::Truncate { group, to } => self.truncate(now, group, to, out),
             Input::Message { from, group, message } => {
                 self.wake_queue.heard(from);
-                self.touch(now, group, out, |group, context| group.step(from, message, context));
+                match self.groups.contains_key(&group) {
+                    true => self.touch(now, group, out, |group, context| group.step(from, message, context)),
+                    false => self.early_messages.keep(group, from, message),
+                }
             }
             Input::ChangeMembership { group, id, steps } => {
                 self.ask(now, group, id, out, |group, context| group.change(id, &steps, context));
@@ -143,7 +159,8 @@ impl MultiRaft {
         out: &mut Output,
         work: impl FnOnce(&mut Group, &mut StepContext),
     ) {
-        let Some(Slot::Open(group)) = self.groups.get_mut(&id) else { return };
+        let has_many = self.groups.len() > self.config.unparked_groups_max;
+        let Ok(group) = resumed(&mut self.groups, id, &self.config, out) else { return };
         let held_before = group.held_bytes();
         let mark = Mark::of(out);
         let (last_write, deadlines) = (&mut self.last_write, &mut self.deadlines);
@@ -160,6 +177,9 @@ impl MultiRaft {
                     group.awake = !group.awake;
                     let changed = if group.awake { self.awake.insert(id) } else { self.awake.remove(&id) };
                     debug_assert!(changed, "the set of awake groups matches the group");
+                }
+                if has_many && !group.awake && !std::mem::replace(&mut group.is_parking, true) {
+                    self.parking.push_back((self.ticks + PARK_AFTER_TICKS, id));
                 }
             }
             Err(panic) => {
@@ -178,10 +198,38 @@ impl MultiRaft {
         out: &mut Output,
         work: impl FnOnce(&mut Group, &mut StepContext),
     ) {
-        if let Some(Slot::Open(group)) = self.groups.get_mut(&id) {
+        if let Ok(group) = resumed(&mut self.groups, id, &self.config, out) {
             note(&mut self.touched, group, id);
             self.with(now, id, out, work);
         }
+    }
+
+    pub(super) fn is_parked(&self, id: GroupId) -> bool {
+        matches!(self.groups.get(&id), Some(Slot::Parked(_)))
+    }
+
+    /// Parks the groups whose time has come. One that has work in progress is queued again when that ends.
+    fn park_due(&mut self) {
+        while let Some((_, id)) = self.parking.pop_front_if(|(due, _)| *due <= self.ticks) {
+            let Some(slot) = self.groups.get_mut(&id) else { continue };
+            let Slot::Open(group) = slot else { continue };
+            group.is_parking = false;
+            if group.can_park()
+                && let Slot::Open(group) = std::mem::replace(slot, Slot::Quarantined(Box::default()))
+            {
+                *slot = Slot::Parked(Box::new(group.park(&self.config)));
+            }
+        }
+    }
+
+    fn truncate(&mut self, now: Now, id: GroupId, to: Index, out: &mut Output) {
+        let MultiRaft { config, groups, wake_queue, last_write, deadlines, .. } = self;
+        let Some(Slot::Parked(parked)) = groups.get_mut(&id) else {
+            return self.touch(now, id, out, |group, context| group.truncate(to, context));
+        };
+        let mut context =
+            StepContext { config, now, is_crowded: false, wake_queue, out, last_write, deadlines };
+        parked.truncate(to, &mut context);
     }
 
     fn propose(
@@ -193,18 +241,17 @@ impl MultiRaft {
         out: &mut Output,
     ) {
         let free_bytes = self.config.held_bytes_max.saturating_sub(self.held_bytes);
-        let refusal = match self.groups.get_mut(&id) {
-            None => Err(ProposeError::UnknownGroup),
-            Some(Slot::Quarantined(reason)) => Err(ProposeError::Quarantined(reason.clone())),
-            Some(Slot::Open(_)) if bytes > free_bytes && !operation.unblocks_machine() => {
+        let refusal = match resumed(&mut self.groups, id, &self.config, out) {
+            Err(reason) => Err(reason.map_or(ProposeError::UnknownGroup, ProposeError::Quarantined)),
+            Ok(_) if bytes > free_bytes && !operation.unblocks_machine() => {
                 let bytes_max = self.config.held_bytes_max;
                 Err(ProposeError::Overloaded { held_bytes: self.held_bytes, bytes_max })
             }
             // No group may hold more than is free. So groups that flood get equal shares, and leave one more.
-            Some(Slot::Open(group)) if group.held_bytes() > free_bytes && !operation.unblocks_machine() => {
+            Ok(group) if group.held_bytes() > free_bytes && !operation.unblocks_machine() => {
                 Err(ProposeError::Overloaded { held_bytes: group.held_bytes(), bytes_max: free_bytes })
             }
-            Some(Slot::Open(group)) => {
+            Ok(group) => {
                 let before = group.held_bytes();
                 note(&mut self.touched, group, id);
                 let taken = group.propose(proposal, operation, bytes, &self.config);
@@ -226,16 +273,15 @@ impl MultiRaft {
         out: &mut Output,
         work: impl FnOnce(&mut Group, &mut StepContext),
     ) {
-        let refusal = match self.groups.get(&id) {
-            None => ProposeError::UnknownGroup,
-            Some(Slot::Quarantined(reason)) => ProposeError::Quarantined(reason.clone()),
-            Some(Slot::Open(_)) => return self.touch(now, id, out, work),
+        let refusal = match resumed(&mut self.groups, id, &self.config, out) {
+            Err(reason) => reason.map_or(ProposeError::UnknownGroup, ProposeError::Quarantined),
+            Ok(_) => return self.touch(now, id, out, work),
         };
         out.refused.push((proposal, refusal));
     }
 
     fn snapshot_received(&mut self, now: Now, id: GroupId, received: ReceivedSnapshot, out: &mut Output) {
-        if matches!(self.groups.get(&id), Some(Slot::Open(_))) {
+        if resumed(&mut self.groups, id, &self.config, out).is_ok() {
             self.touch(now, id, out, |group, context| group.snapshot_received(received, context));
         } else {
             out.unwanted.push((id, received.head.index));
@@ -243,13 +289,12 @@ impl MultiRaft {
     }
 
     fn read(&mut self, now: Now, id: GroupId, (read, lease): (ReadId, bool), out: &mut Output) {
-        let refusal = match self.groups.get_mut(&id) {
-            None => ReadError::UnknownGroup,
-            Some(Slot::Quarantined(reason)) => ReadError::Quarantined(reason.clone()),
-            Some(Slot::Open(group)) if group.reads_waiting() >= self.config.group_reads_max => {
+        let refusal = match resumed(&mut self.groups, id, &self.config, out) {
+            Err(reason) => reason.map_or(ReadError::UnknownGroup, ReadError::Quarantined),
+            Ok(group) if group.reads_waiting() >= self.config.group_reads_max => {
                 ReadError::Overloaded { held: group.reads_waiting() }
             }
-            Some(Slot::Open(group)) => {
+            Ok(group) => {
                 note(&mut self.touched, group, id);
                 group.read(read, lease, now);
                 return;
@@ -259,8 +304,11 @@ impl MultiRaft {
     }
 
     fn tick(&mut self, now: Now, out: &mut Output) {
+        self.ticks += 1;
+        self.park_due();
+        self.early_messages.tick();
         for group in self.wake_queue.tick(self.awake.len()) {
-            self.with(now, group, out, |group, _| group.wake_if_asleep());
+            self.touch(now, group, out, |group, _| group.wake_if_asleep());
         }
         // A copy, because a tick can put a group to sleep and so change the set.
         let awake: Vec<GroupId> = self.awake.iter().copied().collect();
@@ -293,6 +341,9 @@ impl MultiRaft {
             Slot::Open(group) if !group.awake && group.has_replica_on(node) => {
                 Some((Reverse(group.slept_at_ms()), *id, group.is_led_from(node)))
             }
+            Slot::Parked(parked) if parked.has_replica_on(node) => {
+                Some((Reverse(parked.slept_at_ms()), *id, parked.is_led_from(node)))
+            }
             _ => None,
         });
         let mut concerned = Vec::from_iter(concerned);
@@ -304,7 +355,10 @@ impl MultiRaft {
             if position < wake_queue::TICK_GROUPS_MAX {
                 self.with(now, id, out, |group, _| group.wake());
             } else {
-                self.with(now, id, out, |group, _| group.doubt_leader());
+                match self.groups.get_mut(&id) {
+                    Some(Slot::Parked(parked)) => parked.doubt_leader(&self.config),
+                    _ => self.with(now, id, out, |group, _| group.doubt_leader()),
+                }
                 self.wake_queue.push(id);
             }
         }
@@ -328,7 +382,10 @@ impl MultiRaft {
                     self.wake_queue.push(id);
                 }
                 self.groups.insert(id, Slot::Open(Box::new(group)));
-                self.touch(now, id, out, |_, _| {});
+                let early = self.early_messages.take(id);
+                self.touch(now, id, out, |group, context| {
+                    early.into_iter().for_each(|(from, message)| group.step(from, message, context));
+                });
             }
             Err(reason) => {
                 mark.restore(out);
@@ -350,7 +407,7 @@ impl MultiRaft {
 
     fn quarantine(&mut self, id: GroupId, reason: String, out: &mut Output) {
         self.awake.remove(&id);
-        let broken = self.groups.insert(id, Slot::Quarantined(reason.clone()));
+        let broken = self.groups.insert(id, Slot::Quarantined(reason.as_str().into()));
         if let Some(Slot::Open(mut group)) = broken {
             let (never, perhaps) = group.give_up();
             let refuse = |id| (id, ProposeError::Quarantined(reason.clone()));
@@ -367,13 +424,14 @@ impl MultiRaft {
 
     /// The status of a group; none if it is not open.
     pub fn group_status(&self, group: GroupId) -> Option<GroupStatus> {
-        self.group(group).map(Group::status)
+        self.inspect(group, Group::status, ParkedGroup::status)
     }
 
     /// The status of all groups that are not quarantined.
     pub fn survey(&self) -> Vec<(GroupId, GroupStatus)> {
         let open = |(id, slot): (&GroupId, &Slot)| match slot {
             Slot::Open(group) => Some((*id, group.status())),
+            Slot::Parked(parked) => Some((*id, parked.status())),
             Slot::Quarantined(_) => None,
         };
         self.groups.iter().filter_map(open).collect()
@@ -381,19 +439,19 @@ impl MultiRaft {
 
     /// The log time of a group that this node leads: the timestamp that a batch would get now.
     pub fn log_time(&self, now: Now, group: GroupId) -> Option<LogTime> {
-        self.group(group)?.log_time(now)
+        self.inspect(group, |group| group.log_time(now), |parked| parked.log_time(now))?
     }
 
     /// The last index of a group reported as applied.
     pub fn applied(&self, group: GroupId) -> Option<Index> {
-        self.group(group).map(Group::applied)
+        self.inspect(group, Group::applied, ParkedGroup::applied)
     }
 
     /// The metadata for a snapshot of a group's state at this index. None if the index is not applied here,
     /// or the log begins after it. Fix the state first: the membership may be newer than the state, not
     /// older.
     pub fn snapshot_head(&self, group: GroupId, index: Index) -> Option<SnapshotHead> {
-        self.group(group)?.snapshot_head(index)
+        self.inspect(group, |group| group.snapshot_head(index), |parked| parked.snapshot_head(index))?
     }
 
     /// Bytes of commands that are not applied yet, of all groups.
@@ -401,11 +459,45 @@ impl MultiRaft {
         self.held_bytes
     }
 
-    fn group(&self, id: GroupId) -> Option<&Group> {
+    /// Reads an open group, and leaves it parked if it is.
+    fn inspect<T>(
+        &self,
+        id: GroupId,
+        of_running: impl FnOnce(&Group) -> T,
+        of_parked: impl FnOnce(&ParkedGroup) -> T,
+    ) -> Option<T> {
         match self.groups.get(&id)? {
-            Slot::Open(group) => Some(group),
+            Slot::Open(group) => Some(of_running(group)),
+            Slot::Parked(parked) => Some(of_parked(parked)),
             Slot::Quarantined(_) => None,
         }
+    }
+}
+
+/// An open group, which is resumed if it was parked. Otherwise the reason of its quarantine, if it has one.
+fn resumed<'a>(
+    groups: &'a mut Groups,
+    id: GroupId,
+    config: &MultiRaftConfig,
+    out: &mut Output,
+) -> Result<&'a mut Group, Option<String>> {
+    let slot = groups.get_mut(&id).ok_or(None)?;
+    if matches!(slot, Slot::Parked(_))
+        && let Slot::Parked(parked) = std::mem::replace(slot, Slot::Quarantined(Box::default()))
+    {
+        match catch_unwind(AssertUnwindSafe(|| Box::new(parked.resume(config)))) {
+            Ok(group) => *slot = Slot::Open(group),
+            Err(panic) => {
+                let reason = reason_of(panic.as_ref());
+                *slot = Slot::Quarantined(reason.as_str().into());
+                out.quarantined.push((id, reason));
+            }
+        }
+    }
+    match slot {
+        Slot::Open(group) => Ok(group),
+        Slot::Parked(_) => unreachable!("the group was just resumed"),
+        Slot::Quarantined(reason) => Err(Some(reason.to_string())),
     }
 }
 

@@ -74,6 +74,11 @@ impl PendingBatch {
 }
 
 impl Proposals {
+    /// Whether no command and no membership change is pending.
+    pub(super) fn is_empty(&self) -> bool {
+        self.gathered.is_empty() && self.in_flight.is_empty() && self.committed.is_empty()
+    }
+
     /// The bytes of all commands that are held.
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes

@@ -56,6 +56,11 @@ impl<M> Unsynced<M> {
         self.writes.is_empty()
     }
 
+    /// Frees unused memory.
+    pub(super) fn shrink(&mut self) {
+        self.writes.shrink_to_fit();
+    }
+
     /// How many batches are not synced.
     pub(super) fn batches(&self) -> usize {
         self.writes.iter().map(|write| write.batches).sum::<usize>() + self.batches_unwritten

@@ -4,6 +4,9 @@
 //! The engine would draw its timeouts from the operating system's randomness, and two runs of one seed would
 //! differ. These depend only on the seed, the replica and its history, and are spread as well.
 
+use raft::StateRole;
+
+use crate::id::{Index, Term};
 use crate::raft::config::StepContext;
 use crate::raft::group::Group;
 use crate::raft::message::{PeerBody, PeerMessage};
@@ -60,8 +63,11 @@ impl Group {
             && self.node.raft.promotable()
             && !self.vote_promise.binds(context.now.monotonic_ms)
         {
+            // A pre-vote protects a leader from a higher term, and no leader has a term below the first.
+            self.node.raft.pre_vote = self.node.raft.term > 0;
             // Refused while a committed membership change is not applied; the next timeout tries again.
             let _ = self.node.campaign();
+            self.node.raft.pre_vote = true;
             self.set_election_timeout();
         }
     }
@@ -74,6 +80,24 @@ impl Group {
             let _ = self.node.campaign();
             self.set_election_timeout();
         }
+    }
+
+    /// Has a voter that knows no leader ask the others at some ticks: after its start, they may be asleep. It
+    /// sends the request of a pre-vote, which a leader answers with a heartbeat, but does not campaign.
+    pub(super) fn look_for_leader(&self, context: &mut StepContext) {
+        const INTERVAL_TICKS: usize = 3;
+        let raft = &self.node.raft;
+        let is_unled =
+            raft.state == StateRole::Follower && raft.leader_id == raft::INVALID_ID && raft.term > 0;
+        let is_due = raft.election_elapsed % INTERVAL_TICKS == 1 && self.unsynced.is_empty();
+        if !(is_unled && is_due && raft.promotable()) {
+            return;
+        }
+        let (log, (commit, commit_term)) = (&raft.raft_log, raft.raft_log.commit_info());
+        let last = (Index(log.last_index()), Term(log.last_term()));
+        let commit = (Index(commit), Term(commit_term));
+        let body = PeerBody::RequestVote { trial: true, last, commit, transfer: false };
+        self.send_to_others(Term(raft.term + 1), &body, context);
     }
 
     /// Whether the message asks for a vote that this replica has promised not to give. An election that the

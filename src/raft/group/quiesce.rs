@@ -33,8 +33,15 @@ impl Group {
     /// Wakes the replica when its turn has come. One that has woken since stays as it is.
     pub(in crate::raft) fn wake_if_asleep(&mut self) {
         if self.asleep {
-            self.wake();
+            self.wake_and_announce();
         }
+    }
+
+    /// Wakes the replica. A leader sends its heartbeats at once, because it may sleep again before they are
+    /// due.
+    pub(super) fn wake_and_announce(&mut self) {
+        self.wake();
+        self.node.ping();
     }
 
     /// Has a replica that was just opened sleep until its turn comes, or something happens.
@@ -76,7 +83,11 @@ impl Group {
         for node in self.lagging().filter_map(|replica| self.nodes.get(&replica)) {
             context.wake_queue.leave_behind(*node, self.id);
         }
-        let (term, body) = (Term(self.node.raft.term), PeerBody::Sleep { last: self.last() });
+        self.send_to_others(Term(self.node.raft.term), &PeerBody::Sleep { last: self.last() }, context);
+    }
+
+    /// Sends all other replicas a message that does not come from the engine.
+    pub(super) fn send_to_others(&self, term: Term, body: &PeerBody, context: &mut StepContext) {
         for (&to, _) in self.node.raft.prs().iter().filter(|(id, _)| **id != self.replica.0) {
             let to = ReplicaId(to);
             let message = PeerMessage { from: self.replica, to, term, body: body.clone() };
@@ -119,7 +130,7 @@ impl Group {
             && self.lagging().all(can_wait)
     }
 
-    fn own_work_is_done(&self) -> bool {
+    pub(super) fn own_work_is_done(&self) -> bool {
         self.reads.is_empty()
             && !self.proposals.is_uncertain()
             && self.unsynced.is_empty()

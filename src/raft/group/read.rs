@@ -77,6 +77,12 @@ impl Reads {
         self.arrived.is_empty() && self.rounds.is_empty()
     }
 
+    /// Frees unused memory.
+    pub(in crate::raft) fn shrink(&mut self) {
+        self.arrived.shrink_to_fit();
+        self.rounds.shrink_to_fit();
+    }
+
     /// Whether reads wait for a new round.
     pub(in crate::raft) fn waiting(&self) -> bool {
         !self.arrived.is_empty()

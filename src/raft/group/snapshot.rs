@@ -15,9 +15,10 @@ use raft::eraftpb::{self, MessageType};
 use raft::{ProgressState, SnapshotStatus, StateRole};
 
 use super::Group;
-use crate::id::{Index, LogTime, ReplicaId, Term};
+use crate::id::{GroupId, Index, LogTime, ReplicaId, Term};
 use crate::raft::config::{MultiRaftConfig, StepContext};
 use crate::raft::group::membership;
+use crate::raft::log_cache::LogCache;
 use crate::raft::output::{ApplyJob, SnapshotHead, SnapshotWanted};
 #[cfg(test)]
 use crate::raft::simulation::Bug;
@@ -45,6 +46,15 @@ pub(in crate::raft) struct ReceivedSnapshot {
     pub(in crate::raft) reseed: bool,
 }
 
+/// Truncates a log up to an applied entry, in memory and on disk.
+pub(super) fn truncate_log(group: GroupId, log: &mut LogCache, to: Index, context: &mut StepContext) {
+    if to > log.start() {
+        *context.last_write += 1;
+        let (number, truncate) = (*context.last_write, Some((to, log.truncate(to))));
+        context.out.log.push(LogWrite { group, number, truncate, ..LogWrite::default() });
+    }
+}
+
 impl Group {
     /// Truncates the log up to `to`, except for entries that are not applied or that other replicas need.
     pub(in crate::raft) fn truncate(&mut self, to: Index, context: &mut StepContext) {
@@ -53,24 +63,12 @@ impl Group {
 
     /// Truncates the log up to `to`, except for entries that are not applied.
     pub(in crate::raft) fn discard(&mut self, to: Index, context: &mut StepContext) {
-        let to = to.min(self.applied);
-        if to <= self.node.store().start() {
-            return;
-        }
-        let term = self.node.mut_store().truncate(to);
-        *context.last_write += 1;
-        let number = *context.last_write;
-        context.out.log.push(LogWrite {
-            group: self.id,
-            number,
-            truncate: Some((to, term)),
-            ..LogWrite::default()
-        });
+        truncate_log(self.id, self.node.mut_store(), to.min(self.applied), context);
     }
 
     /// The last entry that the log need not keep for other replicas. A replica that lags beyond the limits
     /// will need a snapshot. While it is sent one, the entries after that snapshot are kept.
-    fn needed_by_others(&self, config: &MultiRaftConfig) -> Index {
+    pub(super) fn needed_by_others(&self, config: &MultiRaftConfig) -> Index {
         if !self.has_peers() {
             return Index(u64::MAX);
         }
@@ -111,9 +109,8 @@ impl Group {
 
     /// The metadata for a snapshot of the state at an index that is applied here.
     pub(in crate::raft) fn snapshot_head(&self, index: Index) -> Option<SnapshotHead> {
-        let known = self.node.store().start()..=self.applied;
-        let term = known.contains(&index).then(|| self.node.raft.raft_log.term(index.0).ok())??;
-        Some(SnapshotHead { index, term: Term(term), membership: self.membership.clone() })
+        let term = self.node.store().applied_term(index)?;
+        Some(SnapshotHead { index, term, membership: self.membership.clone() })
     }
 
     /// Handles a snapshot that is staged on this node's disk: accepts it, or reports it as unwanted.
