@@ -26,6 +26,10 @@ use crate::time::Clock;
 /// Syncs after which the watermark is raised at the latest.
 const UNMARKED_MAX: u32 = 16;
 
+/// Up to this many truncated entries are deleted one by one. With a deleted range for each of thousands of
+/// groups, every read and every start would have to sort the ranges.
+const SINGLE_DELETIONS_MAX: u64 = 16;
+
 /// How long the thread waits when nothing is queued. Any request wakes it earlier.
 const LONG: Duration = Duration::from_secs(3_600);
 
@@ -376,7 +380,13 @@ fn take_start(tail: &mut GroupLogIndex, group: GroupId, start: (Index, Term), ch
     }
     let first = row::entry_key(group, Index(1));
     if tail.term(start.0) == Some(start.1) {
-        changes.delete_range(FamilyName::DEFAULT, &first, &row::entry_key(group, start.0.next()));
+        let dropped = tail.start.0.0 + 1..=start.0.0;
+        if start.0.0 - tail.start.0.0 <= SINGLE_DELETIONS_MAX {
+            dropped
+                .for_each(|index| changes.delete(FamilyName::DEFAULT, &row::entry_key(group, Index(index))));
+        } else {
+            changes.delete_range(FamilyName::DEFAULT, &first, &row::entry_key(group, start.0.next()));
+        }
         tail.begin_after(start);
     } else {
         changes.delete_range(FamilyName::DEFAULT, &first, &row::group_end(group));

@@ -50,6 +50,8 @@ struct Buffers {
     bytes: usize,
     /// The buffers that are being drained.
     frozen: BTreeMap<GroupId, MachineBuffer>,
+    /// The last snapshot of RocksDB, and its sequence number. All machines share it until the next drain.
+    stored: (u64, Weak<DbSnapshot>),
 }
 
 struct MachineBuffer {
@@ -149,8 +151,7 @@ impl WriteBehind {
     /// Takes a snapshot of a machine's rows.
     pub fn snapshot(&self, group: GroupId) -> Arc<SharedLayers> {
         let mut buffers = self.buffers.lock();
-        let layers =
-            Layers { buffered: buffers.of(group), stored: Arc::new(DbSnapshot::new(self.db.clone())) };
+        let layers = Layers { buffered: buffers.of(group), stored: buffers.stored(&self.db) };
         let shared = Arc::new(Mutex::new(Arc::new(layers)));
         let Buffers { active, frozen, .. } = &mut *buffers;
         if let Some(newest) = active.get_mut(&group).or(frozen.get_mut(&group)) {
@@ -214,6 +215,17 @@ impl WriteBehind {
 }
 
 impl Buffers {
+    /// A snapshot of RocksDB's latest rows.
+    fn stored(&mut self, db: &Arc<Db>) -> Arc<DbSnapshot> {
+        // Read first: a snapshot that is newer than its number is never shared.
+        let sequence = db.sequence();
+        self.stored.1.upgrade().filter(|_| self.stored.0 == sequence).unwrap_or_else(|| {
+            let stored = Arc::new(DbSnapshot::new(db.clone()));
+            self.stored = (sequence, Arc::downgrade(&stored));
+            stored
+        })
+    }
+
     fn of(&self, group: GroupId) -> Buffered {
         [&self.active, &self.frozen].map(|buffers| buffers.get(&group).map(|buffer| buffer.rows.snapshot()))
     }
