@@ -24,6 +24,11 @@ use crate::wakeup::Wakeup;
 
 /// No call is polled later than this in a turn.
 const TURN_NS: u64 = 1_000_000;
+/// After this much work without a pause, a connection lets its thread look for requests on other sockets.
+/// Tokio would do so only after 61 polls.
+const BUSY_NS_MAX: u64 = 250_000;
+/// A shorter time between two polls of a connection is no pause.
+const PAUSE_NS_MIN: u64 = 20_000;
 /// Calls are worth tasks of their own if fewer than this many polls use up a turn.
 const CHEAP_POLLS_MIN: u64 = 10;
 /// A call with one response ends within this many polls: for its request, a read index, and the apply.
@@ -73,29 +78,43 @@ impl CallExecutor {
         let mut connection = pin!(connection);
         let mut calls = FuturesUnordered::new();
         let (of_connection, of_calls) = (Wakeup::of_task(), Wakeup::of_task());
-        poll_fn(|context| {
+        let (mut busy_since_ns, mut polled_ns) = (0, 0);
+        // Is ready with true if the connection has ended, and with false if it must give way.
+        let mut poll = |context: &mut Context| {
             of_connection.suspend();
             of_calls.suspend();
+            let begun_ns = self.0.clock.elapsed_ns();
+            if begun_ns >= polled_ns + PAUSE_NS_MIN {
+                busy_since_ns = begun_ns;
+            }
             let mut poll_connection =
                 || of_connection.take() && connection.as_mut().poll(&mut of_connection.context()).is_ready();
             if poll_connection() {
-                return Poll::Ready(());
+                return Poll::Ready(true);
             }
             if self.admit(&calls) | of_calls.take() {
                 let _guard = guard();
                 self.turn(&mut calls, &of_calls);
             }
             if poll_connection() {
-                return Poll::Ready(());
+                return Poll::Ready(true);
             }
             if self.admit(&calls) {
                 of_calls.waker().wake_by_ref();
             }
+            polled_ns = self.0.clock.elapsed_ns();
+            if polled_ns >= busy_since_ns + BUSY_NS_MAX {
+                busy_since_ns = polled_ns;
+                return Poll::Ready(false);
+            }
             of_connection.resume(context);
             of_calls.resume(context);
             Poll::Pending
-        })
-        .await;
+        };
+        while !poll_fn(&mut poll).await {
+            // Continues only after the thread has polled the sockets.
+            tokio::task::yield_now().await;
+        }
         // The remaining calls end when they notice that the connection is gone.
         self.admit(&calls);
         calls.into_iter().for_each(Call::spawn);
@@ -265,6 +284,30 @@ mod tests {
         }
         // A second try, because this thread may be preempted during the turn.
         assert!(turns().await <= 2 || turns().await <= 2);
+    }
+
+    #[tokio::test]
+    async fn a_busy_connection_lets_its_thread_read_other_sockets_after_each_turn() {
+        let (mut writer, reader) = std::os::unix::net::UnixStream::pair().unwrap();
+        reader.set_nonblocking(true).unwrap();
+        let reader = tokio::net::UnixStream::from_std(reader).unwrap();
+        let other = tokio::spawn(async move { reader.readable().await.unwrap() });
+        let busy = tokio::spawn(async move {
+            let mut turns = 0;
+            let connection = poll_fn(|context| {
+                turns += 1;
+                if turns == 2 {
+                    std::io::Write::write_all(&mut writer, b"request").unwrap();
+                }
+                use_up_the_turn();
+                context.waker().wake_by_ref();
+                if other.is_finished() { Poll::Ready(()) } else { Poll::Pending }
+            });
+            CallExecutor::new().run(connection, || ()).await;
+            turns
+        });
+        let turns = busy.await.unwrap();
+        assert!(turns < 10, "{turns}");
     }
 
     #[tokio::test]
