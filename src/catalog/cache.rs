@@ -195,6 +195,11 @@ impl Catalog {
         self.groups.get(&group).map(AsRef::as_ref)
     }
 
+    /// The same, for a caller that keeps the record.
+    pub(crate) fn shared_machine_of(&self, group: GroupId) -> Option<&Arc<MachineRecord>> {
+        self.groups.get(&group)
+    }
+
     /// The node of this name.
     pub fn node_named(&self, name: &str) -> Option<&NodeRecord> {
         self.nodes.values().find(|record| record.name == name)

@@ -85,6 +85,11 @@ impl Stored {
         }
     }
 
+    /// Drops the component with its instances. The next batch loads it again.
+    pub(crate) fn unload(&mut self) {
+        self.present = None;
+    }
+
     fn component(&mut self, module: Digest) -> Result<&mut dyn Guest, Halt> {
         if self.present.as_ref().is_none_or(|(present, _)| *present != module) {
             self.present = Some((module, self.components.component(module)?));

@@ -129,6 +129,6 @@ impl Lifecycle {
     pub fn refuse_requests(&self) {
         self.request_tracker.close();
         // Wakes requests that wait for a leader, so that they end now.
-        self.context.leader_wait.call();
+        self.context.leader_wait.call_all();
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
     let mut found = StartupState::of(logs, opened, &state, &snapshots)?;
 
     let (clock, raft_loop, registry) = (Clock::start(), RaftHandle::default(), Arc::new(Registry::default()));
-    let ((ready, ready_receiver), (heavy, heavy_receiver)) = (channel::new(), channel::new());
+    let [(ready, ready_queue), (bulk, bulk_queue), (long, long_queue)] = [(); 3].map(|()| channel::new());
     let (background_tasks, queued_tasks) = BackgroundTasks::new();
     let (failure, log_reader, metrics) = (watch::Sender::new(None), log_db.reader(), Metrics::default());
     let log = start_log(log_db, metrics.stages.clone(), raft_loop.clone(), failure.clone())?;
@@ -84,7 +84,7 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
         roles: watch::Sender::new(0),
         unchecked: Mutex::default(),
         activity: Activity::default(),
-        fairness: Fairness::new(heavy),
+        fairness: Fairness::new([bulk, long]),
         leader_wait: Arc::new(LeaderWaitQueue::new(config.leader_wait_bytes_max, metrics.routed.clone())),
         watch_budget: Budget::new(config.watch_queue_bytes_max),
         incoming: Mutex::default(),
@@ -98,7 +98,7 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
         interrupted: AtomicBool::new(false),
     });
     let (threads, removal) =
-        start_threads(&config, &directory, &context, &registry, [ready_receiver, heavy_receiver], log)?;
+        start_threads(&config, &directory, &context, &registry, [ready_queue, bulk_queue, long_queue], log)?;
     let (catalog, foreseen) = local_catalog::open(&context, &directory, &mut found)?;
     registry.set_catalog_replica(&catalog.replica);
     let catalog = Arc::new(catalog);
@@ -123,13 +123,14 @@ fn start_threads(
     directory: &Directory,
     context: &Arc<NodeContext>,
     registry: &Arc<Registry>,
-    [ready, heavy]: [channel::Receiver<Option<Arc<Replica>>>; 2],
+    [ready, bulk, long]: [channel::Receiver<Option<Arc<Replica>>>; 3],
     log: LogThread,
 ) -> Result<(Threads, Arc<Removal>), Fault> {
     let raft_thread =
         context.raft_loop.start(raft_config(config, directory), context.clock, context.clone())?;
-    let workers = Workers::start(config.apply_workers, Pool::Normal, ready, context.clone())?;
-    let heavy_workers = Workers::start(config.apply_workers, Pool::LowPriority, heavy, context.clone())?;
+    let start = |pool, ready| Workers::start(config.apply_workers, pool, ready, context.clone());
+    let (workers, heavy_workers) =
+        (start(Pool::Normal, ready)?, [start(Pool::Bulk, bulk)?, start(Pool::Long, long)?]);
     let checkpointer = checkpoint::start(config, context.clone(), registry.clone())?;
     let snapshotter =
         resident_snapshots::start(config.resident_snapshot_entries, context.clone(), registry.clone())?;

@@ -15,7 +15,7 @@ pub struct Threads {
     pub checkpointer: PeriodicThread,
     pub raft_thread: JoinHandle<()>,
     pub context: Arc<NodeContext>,
-    pub heavy_workers: Workers,
+    pub heavy_workers: [Workers; 2],
     pub workers: Workers,
     pub removal: PeriodicThread,
     pub reclaimer: PeriodicThread,
@@ -34,7 +34,7 @@ impl Threads {
             tracing::error!(name = "raft", "a thread of the node panicked");
         }
         self.context.fairness.end();
-        self.heavy_workers.stop();
+        self.heavy_workers.into_iter().for_each(Workers::stop);
         self.workers.stop();
         self.removal.stop();
         // The reclaimer may be waiting for compactions.

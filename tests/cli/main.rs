@@ -37,6 +37,7 @@ mod leader_hints;
 mod leases;
 mod locks;
 mod machine_interfaces;
+mod many_machines;
 mod memory;
 mod module_check;
 mod module_dev;

@@ -186,8 +186,8 @@ impl Reconciler {
     /// The groups of all machines of the catalog and the registry.
     fn all_groups(&self, catalog: &Catalog) -> BTreeSet<GroupId> {
         let known = self.registry.all();
-        let records = catalog.machines.values().map(AsRef::as_ref).chain(known.iter().map(|it| &it.record));
-        records.map(MachineRecord::group).collect()
+        let records = catalog.machines.values().chain(known.iter().map(|it| &it.record));
+        records.map(|record| record.group()).collect()
     }
 
     /// Opens those of the groups that are new in the catalog, and closes those that it no longer has. Blocks.
@@ -197,7 +197,7 @@ impl Reconciler {
             self.registry.remove(&machine.record.name);
             self.close(&machine, "it was deleted");
         }
-        let mut records = Vec::from_iter(groups.iter().filter_map(|group| catalog.machine_of(*group)));
+        let mut records = Vec::from_iter(groups.iter().filter_map(|group| catalog.shared_machine_of(*group)));
         // A start waits for the first machines by name.
         records.sort_unstable_by_key(|record| &record.name);
         for record in records {
@@ -205,13 +205,15 @@ impl Reconciler {
                 Some(machine) => self.follow(&machine, record)?,
                 None => self.registry.insert(Arc::new(self.open_machine(record)?)),
             }
+            if let Some(replica) = self.registry.replica_of(record.group()) {
+                self.context.activity.note_registered(&replica);
+            }
             let own = catalog.leftovers(record.group()).iter().filter(|it| it.node() == self.id);
             self.dropped.lock().extend(own.map(|leftover| (record.group(), leftover.replica)));
         }
         // A group with one voter may elect it before its machine is in the registry, where the replication
         // controller looks for it.
-        self.context.check_later(groups);
-        self.context.roles_changed();
+        self.context.roles_changed(groups.iter().copied());
         self.context.metrics.machines.set(catalog.machines.len() as i64);
         if let Err(why) = self.modules.sweep(&BTreeSet::new()) {
             tracing::error!(%why, "cannot remove the files of a deleted module");
@@ -220,7 +222,7 @@ impl Reconciler {
     }
 
     /// Follows a change in the record of a known machine, which may add or remove its replica here.
-    fn follow(&self, machine: &Arc<Machine>, record: &MachineRecord) -> Result<(), Fault> {
+    fn follow(&self, machine: &Arc<Machine>, record: &Arc<MachineRecord>) -> Result<(), Fault> {
         let own = self.id;
         let (had, has) = (machine.record.replica_on(own), record.replica_on(own));
         if had.is_some() && has.is_none() {
@@ -240,7 +242,7 @@ impl Reconciler {
         Ok(())
     }
 
-    fn open_machine(&self, record: &MachineRecord) -> Result<Machine, Fault> {
+    fn open_machine(&self, record: &Arc<MachineRecord>) -> Result<Machine, Fault> {
         let module = record.module()?;
         let world = self.world_of(module);
         let open = match record.replica_on(self.id) {

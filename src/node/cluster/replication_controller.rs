@@ -75,9 +75,17 @@ impl ReplicationController {
         let mut catalog = self.catalog.changes.subscribe();
         let mut roles = self.context.roles.subscribe();
         let mut stopping = self.lifecycle.stopping.subscribe();
-        let mut unsettled = BTreeSet::new();
+        let (mut unsettled, mut creating) = (BTreeSet::new(), BTreeSet::new());
+        let mut next_look_ms = 0;
         loop {
             unsettled.append(&mut self.context.unchecked.lock());
+            // Machines that are being created need no step at each change of the many others.
+            creating.extend(unsettled.extract_if(.., |group| self.is_unready(*group)));
+            let now_ms = self.context.clock.now().monotonic_ms;
+            if now_ms >= next_look_ms {
+                unsettled.append(&mut creating);
+                next_look_ms = now_ms + LOOK_INTERVAL.as_millis() as u64;
+            }
             unsettled.insert(GroupId::CATALOG);
             let replicas = unsettled.iter().filter_map(|group| self.registry.replica_of(*group));
             let led = Vec::from_iter(replicas.filter(|replica| replica.is_leader()));
@@ -90,10 +98,14 @@ impl ReplicationController {
                 // The senders live as long as the node does.
                 _ = catalog.changed() => {}
                 _ = roles.changed() => {}
-                () = tokio::time::sleep(LOOK_INTERVAL), if !unsettled.is_empty() => {}
+                () = tokio::time::sleep(LOOK_INTERVAL), if !unsettled.is_empty() || !creating.is_empty() => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
         }
+    }
+
+    fn is_unready(&self, group: GroupId) -> bool {
+        self.catalog.load().machine_of(group).is_some_and(|record| !record.ready)
     }
 
     /// Takes the next step towards what the catalog wants. Returns true if there is none.

@@ -5,6 +5,7 @@
 //! That holds after a restart too, which finds the old state with the record, or the snapshot with the mark
 //! of rows that are being replaced. Entries that were skipped meanwhile are then applied from the log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -51,7 +52,7 @@ impl ConsistencyChecker {
         &self,
         name: &str,
         node: &str,
-    ) -> Result<(MachineRecord, NodeId), Error> {
+    ) -> Result<(Arc<MachineRecord>, NodeId), Error> {
         let record = self.router.find(name).await?.record.clone();
         let target = self.catalog.member(node)?.node();
         if record.replica_on(target).is_none() {

@@ -59,11 +59,11 @@ struct Due {
 impl Leases {
     /// Expires leases until the node stops.
     pub async fn end_leases(self: Arc<Self>) {
-        let (known, mut sweep) = (Known::default(), Sweep::new(Sweeper::Leases));
+        let (known, sweep) = (Known::default(), Sweep::new(Sweeper::Leases));
         let mut leasing: BTreeMap<GroupId, Arc<Machine>> = BTreeMap::new();
         loop {
             let former = leasing.keys().filter_map(|group| self.registry.by_group(*group));
-            let machines = former.chain(sweep.next(&self.registry, &self.context).machines);
+            let machines = former.chain(sweep.active(&self.registry, &self.context));
             leasing = machines.filter(|it| has_leases(it)).map(|it| (it.record.group(), it)).collect();
             known.lock().retain(|group, looked| looked.busy || leasing.contains_key(group));
             for _ in 0..SEARCH_LOOKS {

@@ -7,6 +7,7 @@ mod settings;
 mod upgrade;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -30,6 +31,9 @@ use crate::machine::batch::Operation;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::settings::Settings;
 use crate::wasm::rules;
+
+/// How long a creation waits for the first election before it asks the nodes about the module.
+const ELECTION_TIME: Duration = Duration::from_millis(500);
 
 /// Manages machines, from their creation to their deletion.
 pub(in crate::node) struct Machines {
@@ -112,10 +116,13 @@ impl Machines {
         record: MachineRecord,
     ) -> Result<MachineInfo, Error> {
         let group = record.group();
-        self.registry.wait(|registry| registry.by_group(group)).await;
-        match self.modules.wait_replicas_compiled(record.module()?, &record, Quorum::Majority).await {
-            Err(unfit @ Error::Invalid(_)) => return self.remove(requester, group).await.and(Err(unfit)),
-            waited => waited?,
+        self.registry.wait_for(group, |machine| machine.is_some()).await;
+        // Usually the module is compiled already, and an election shows that without a question to the nodes.
+        if !self.router.is_led_within(group, ELECTION_TIME).await {
+            match self.modules.wait_replicas_compiled(record.module()?, &record, Quorum::Majority).await {
+                Err(unfit @ Error::Invalid(_)) => return self.remove(requester, group).await.and(Err(unfit)),
+                waited => waited?,
+            }
         }
         let known = self.registry.by_group(group);
         let known = known.ok_or_else(|| Error::NotFound("the machine was deleted".into()))?;
@@ -153,11 +160,7 @@ impl Machines {
             Ok((Outcome::Ok(_), _)) => {
                 self.router.change_catalog(requester, Change::MachineReady(record.group)).await?;
                 // Wait until this node serves it. If it was deleted meanwhile, the look-up below says so.
-                let settled = |registry: &Registry| match registry.by_group(group) {
-                    Some(machine) => machine.record.ready.then_some(()),
-                    None => Some(()),
-                };
-                self.registry.wait(settled).await;
+                self.registry.wait_for(group, |machine| machine.is_none_or(|it| it.record.ready)).await;
                 // The replica here may lag, or be on another node.
                 let settings = Settings::default().with(&record.settings.unwrap_or_default());
                 return Ok(self.router.find_local(&record.name)?.info_with(Some(settings)));
@@ -236,8 +239,7 @@ impl Machines {
     /// Removes a machine from the catalog and waits until it is closed here.
     pub async fn remove(&self, requester: &Requester, group: GroupId) -> Result<(), Error> {
         self.router.change_catalog(requester, Change::RemoveMachine(group.0)).await?;
-        let gone = |registry: &Registry| registry.by_group(group).is_none().then_some(());
-        self.registry.wait(gone).await;
+        self.registry.wait_for(group, |machine| machine.is_none()).await;
         Ok(())
     }
 }

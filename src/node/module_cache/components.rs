@@ -46,7 +46,7 @@ impl MachineComponents {
 
 impl Components for MachineComponents {
     fn component(&mut self, module: Digest) -> Result<Box<dyn Guest>, Unready> {
-        if !self.module_cache.has(module) {
+        if !self.module_cache.is_loaded(module) && !self.module_cache.has(module) {
             return Err(Unready::Absent(module));
         }
         match self.module_cache.load(module, self.world) {

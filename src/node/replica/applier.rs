@@ -321,8 +321,11 @@ impl Applier {
         &self.effect_history
     }
 
-    /// Frees the memory that only helps to explain a divergence.
+    /// Frees the memory that only helps to explain a divergence, or to begin the next batch sooner.
     pub fn shrink(&mut self) {
+        if let Executor::Stored(stored) = &mut self.executor {
+            stored.unload();
+        }
         self.effect_history.shrink();
         self.stalled.shrink_to_fit();
     }

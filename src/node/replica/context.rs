@@ -86,10 +86,12 @@ thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, ra
     effect_budget, disks, clock, metrics, unflushed_bytes, ready, failure, interrupted);
 
 impl NodeContext {
-    /// Notifies those that wait for a leader that a replica's role has changed.
-    pub fn roles_changed(&self) {
+    /// Notifies the replication controller, and the requests that wait for a leader, that the roles of these
+    /// groups may have changed.
+    pub fn roles_changed(&self, groups: impl IntoIterator<Item = GroupId> + Clone) {
+        self.check_later(groups.clone());
         self.roles.send_modify(|changes| *changes += 1);
-        self.leader_wait.call();
+        groups.into_iter().for_each(|group| self.leader_wait.call(group));
     }
 
     /// Has the replication controller check these groups when it next wakes.

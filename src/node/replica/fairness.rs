@@ -1,11 +1,15 @@
 //! Keeps heavy machines from delaying light ones.
 //!
 //! A replica is *heavy* for a while after it has used much fuel in one pass of a worker, or applied many
-//! bytes for some time. As long as a light machine is active too, heavy replicas are applied by workers of
-//! low priority, which the system interrupts for the light one. A machine that is alone keeps the normal
-//! priority.
+//! bytes or commands for some time. As long as a light machine is active too, heavy replicas are applied by
+//! workers of low priority, which the system interrupts for the light one. A machine that is alone keeps the
+//! normal priority.
 //!
-//! Fuel and bytes decide, because on a busy computer a light pass can take long too. Only the thread and the
+//! These workers are few, and leave a core free: with several threads ready on its core, a waking thread
+//! waits for milliseconds on Linux, whatever their priority. So replicas with long commands have workers of
+//! their own, and those with many short ones do not wait behind them.
+//!
+//! Counts decide, because on a busy computer a light pass can take long too. Only the thread and the
 //! time of a batch depend on this, never its result.
 
 use std::sync::Arc;
@@ -22,13 +26,34 @@ const HEAVY_FUEL_MIN: u64 = 3_000_000;
 /// So do entries at more than this rate, once they are [`MEMORY_MS`] ahead of it: bytes cost little fuel.
 const LIGHT_BYTES_A_MS: usize = 2 << 10;
 
+/// A command counts as this many further bytes.
+const COMMAND_BYTES: usize = 1 << 10;
+
+/// A command with this much fuel is long.
+const LONG_FUEL_MIN: u64 = 1_000_000;
+
 /// How long a replica stays heavy, and how long a light one counts as active.
 const MEMORY_MS: u64 = 2_000;
 
+/// The work in one pass of a worker over a replica.
+pub(super) struct Pass {
+    pub fuel: u64,
+    pub commands: u64,
+    /// The size of the entries.
+    pub bytes: usize,
+}
+
+impl Pass {
+    fn has_long_commands(&self) -> bool {
+        self.fuel / self.commands.max(1) >= LONG_FUEL_MIN
+    }
+}
+
 /// Chooses the workers for replicas. Its times are milliseconds since the node's start.
 pub struct Fairness {
-    /// Replicas for the workers of low priority; `None` stops one worker.
-    pub(super) heavy: Sender<Option<Arc<Replica>>>,
+    /// Replicas for the two pools of low priority; `None` stops one worker.
+    pub(super) bulk: Sender<Option<Arc<Replica>>>,
+    pub(super) long: Sender<Option<Arc<Replica>>>,
     /// The last light machine that was active, and until when it counts.
     light_group: AtomicU64,
     light_until_ms: AtomicU64,
@@ -36,16 +61,18 @@ pub struct Fairness {
 }
 
 impl Fairness {
-    pub fn new(heavy: Sender<Option<Arc<Replica>>>) -> Fairness {
+    pub fn new([bulk, long]: [Sender<Option<Arc<Replica>>>; 2]) -> Fairness {
         let (light_group, light_until_ms, has_ended) = Default::default();
-        Fairness { heavy, light_group, light_until_ms, has_ended }
+        Fairness { bulk, long, light_group, light_until_ms, has_ended }
     }
 
-    /// Records the fuel of a worker's pass over a replica, and the size of its entries.
-    pub(super) fn note_pass(&self, replica: &Replica, fuel: u64, bytes: usize, now_ms: u64) {
+    /// Records a worker's pass over a replica.
+    pub(super) fn note_pass(&self, replica: &Replica, pass: Pass, now_ms: u64) {
+        let bytes = pass.bytes + pass.commands as usize * COMMAND_BYTES;
         let bytes_until_ms = charge(replica.bytes_until_ms.load(Ordering::Relaxed), bytes, now_ms);
         replica.bytes_until_ms.store(bytes_until_ms, Ordering::Relaxed);
-        match fuel >= HEAVY_FUEL_MIN || bytes_until_ms > now_ms + MEMORY_MS {
+        replica.has_long_commands.store(pass.has_long_commands(), Ordering::Relaxed);
+        match pass.fuel >= HEAVY_FUEL_MIN || bytes_until_ms > now_ms + MEMORY_MS {
             true => replica.heavy_until_ms.store(now_ms + MEMORY_MS, Ordering::Relaxed),
             false => self.note_light(replica, now_ms),
         }
@@ -80,7 +107,8 @@ impl Fairness {
         if now_ms >= heavy_until_ms || !self.has_light_neighbour(replica.group, now_ms) {
             return Some(replica);
         }
-        self.heavy.send(Some(replica)).err().and_then(|closed| closed.0)
+        let pool = if replica.has_long_commands.load(Ordering::Relaxed) { &self.long } else { &self.bulk };
+        pool.send(Some(replica)).err().and_then(|closed| closed.0)
     }
 
     /// Diverts no more replicas, so that the workers of low priority can stop first.

@@ -10,24 +10,29 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::error::Error;
+use crate::id::GroupId;
 use crate::limit::{Limit, Permit};
 use crate::node::metrics::LeaderWaitCounts;
 
 /// How often waiting requests try again without a notification: perhaps only another node knows the leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
+const QUEUES: u64 = 1_024;
+
 /// Requests that wait for a leader.
 pub struct LeaderWaitQueue {
     bytes: Limit,
-    /// Waiting requests, in the order in which they arrived.
-    called: Mutex<VecDeque<oneshot::Sender<()>>>,
+    /// Waiting requests, in the order in which they arrived. The groups are spread over the queues, so that a
+    /// change in one wakes few requests of others.
+    queues: Box<[Mutex<VecDeque<oneshot::Sender<()>>>]>,
     counts: LeaderWaitCounts,
 }
 
 impl LeaderWaitQueue {
     /// A queue for requests of at most `bytes_max` bytes together.
     pub fn new(bytes_max: usize, counts: LeaderWaitCounts) -> LeaderWaitQueue {
-        LeaderWaitQueue { bytes: Limit::new(bytes_max), called: Mutex::default(), counts }
+        let queues = (0..QUEUES).map(|_| Mutex::default()).collect();
+        LeaderWaitQueue { bytes: Limit::new(bytes_max), queues, counts }
     }
 
     /// Reserves room for a request of this size.
@@ -47,21 +52,33 @@ impl LeaderWaitQueue {
         Ok(permit)
     }
 
-    /// Waits until the leader may have changed, at most for `timeout`.
-    pub async fn wait(&self, timeout: Duration) {
+    /// Waits until a group's leader may have changed, at most for `timeout`. Changes count from this call on,
+    /// not from the first poll.
+    pub fn wait(&self, group: GroupId, timeout: Duration) -> impl Future<Output = ()> + use<> {
         let (call, called) = oneshot::channel();
-        self.called.lock().push_back(call);
+        let mut queue = self.queue(group).lock();
+        while queue.pop_front_if(|call| call.is_closed()).is_some() {}
+        queue.push_back(call);
         // After a notification and after the timeout alike, the caller tries again.
-        let _ = tokio::time::timeout(timeout.min(LOOK_INTERVAL), called).await;
+        async move { drop(tokio::time::timeout(timeout.min(LOOK_INTERVAL), called).await) }
     }
 
-    /// Wakes all waiting requests after a change of roles, in the order in which they arrived.
-    pub fn call(&self) {
-        let called = std::mem::take(&mut *self.called.lock());
+    /// Wakes the requests of a group after a change of roles, in the order in which they arrived.
+    pub fn call(&self, group: GroupId) {
+        let called = std::mem::take(&mut *self.queue(group).lock());
         for call in called {
             // Fails if the request is gone.
             let _ = call.send(());
         }
+    }
+
+    /// Wakes the requests of all groups.
+    pub fn call_all(&self) {
+        (0..QUEUES).for_each(|group| self.call(GroupId(group)));
+    }
+
+    fn queue(&self, group: GroupId) -> &Mutex<VecDeque<oneshot::Sender<()>>> {
+        &self.queues[(group.0 % QUEUES) as usize]
     }
 
     /// Counts a request that is forwarded.
@@ -98,15 +115,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_ends_the_wait_and_so_does_the_time() {
-        let room = std::sync::Arc::new(LeaderWaitQueue::new(100, LeaderWaitCounts::default()));
-        let waiting = room.clone();
-        let long = tokio::spawn(async move { waiting.wait(Duration::from_secs(60)).await });
-        while room.called.lock().is_empty() {
-            tokio::task::yield_now().await;
-        }
-        room.call();
-        long.await.unwrap();
-        room.wait(Duration::from_millis(1)).await;
+    async fn a_call_ends_the_waits_of_its_group_only_and_the_time_ends_the_others() {
+        use futures_util::FutureExt;
+        let room = LeaderWaitQueue::new(100, LeaderWaitCounts::default());
+        let [mut called, mut other] = [1, 2].map(|group| Box::pin(room.wait(GroupId(group), LOOK_INTERVAL)));
+        room.call(GroupId(1));
+        assert!((&mut called).now_or_never().is_some() && (&mut other).now_or_never().is_none());
+        other.await;
+        // A request that has left takes no room.
+        drop(room.wait(GroupId(2), LOOK_INTERVAL));
+        assert_eq!(room.queue(GroupId(2)).lock().len(), 1);
     }
 }

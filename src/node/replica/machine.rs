@@ -51,7 +51,7 @@ pub enum QueryExecutor {
 /// A machine of the catalog, with its replica if this node has one.
 pub struct Machine {
     /// Its catalog record.
-    pub record: MachineRecord,
+    pub record: Arc<MachineRecord>,
     /// The module that it runs, according to the catalog.
     pub module: Digest,
     /// Its world.

@@ -37,12 +37,12 @@ pub(in crate::node) mod sweep;
 pub(in crate::node) mod workers;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::metrics::seconds;
 use crate::error::Error;
@@ -52,6 +52,7 @@ use crate::machine::view::View;
 use crate::node::metrics::MachineUsage;
 use crate::node::replica::applier::Applier;
 use crate::node::replica::context::NodeContext;
+use crate::node::replica::fairness::Pass;
 use crate::node::replica::outbox_signal::OutboxSignal;
 use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
@@ -124,10 +125,15 @@ pub struct Replica {
     heavy_until_ms: AtomicU64,
     /// When a light replica would have applied as many bytes as this one.
     bytes_until_ms: AtomicU64,
+    /// Whether the commands of its last pass were long.
+    has_long_commands: AtomicBool,
     applier: Mutex<Applier>,
     read_state: ArcSwap<ReadState>,
-    applied: watch::Sender<Index>,
-    role: ArcSwap<Option<RoleChange>>,
+    /// Wakes the tasks that wait for an index, after a new state or a halt.
+    applied: Notify,
+    /// Whether a task has begun to wait since the last batch.
+    is_awaited: AtomicBool,
+    role: Mutex<Option<RoleChange>>,
     time: ReadClock,
     /// The highest term of any applied entry.
     applied_term: AtomicU64,
@@ -136,9 +142,9 @@ pub struct Replica {
     /// monotonic clock; 0 if never.
     left_leadership_ms: AtomicU64,
     /// The missing module that the next entry needs.
-    missing_module: ArcSwapOption<Digest>,
-    /// How many snapshots have replaced the state.
-    installs: watch::Sender<u64>,
+    missing_module: Mutex<Option<Digest>>,
+    /// How many snapshots have replaced the state. Most replicas never need it.
+    installs: OnceLock<watch::Sender<u64>>,
     /// How many forks it has applied since the node started.
     forks: AtomicU64,
     recent: Window,
@@ -150,9 +156,9 @@ pub struct Replica {
     pub(in crate::node) outbox: OutboxSignal,
 }
 
-thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_ms, applier, read_state,
-    applied, role, time, applied_term, halted, left_leadership_ms, missing_module, installs, forks, recent,
-    hub, usage, outbox);
+thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_ms, has_long_commands, applier,
+    read_state, applied, is_awaited, role, time, applied_term, halted, left_leadership_ms, missing_module,
+    installs, forks, recent, hub, usage, outbox);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -175,7 +181,6 @@ pub enum HaltEnd {
 impl Replica {
     /// A replica whose state is `read_state`.
     pub fn new(group: GroupId, applier: Applier, read_state: ReadState, hub: Arc<Hub>) -> Replica {
-        let applied = watch::Sender::new(read_state.applied.index);
         Replica {
             group,
             queue: Mutex::default(),
@@ -183,16 +188,18 @@ impl Replica {
             sweeps: AtomicU8::new(0),
             heavy_until_ms: AtomicU64::new(0),
             bytes_until_ms: AtomicU64::new(0),
+            has_long_commands: AtomicBool::new(false),
             applier: Mutex::new(applier),
             read_state: ArcSwap::from_pointee(read_state),
-            applied,
-            role: ArcSwap::from_pointee(None),
+            applied: Notify::new(),
+            is_awaited: AtomicBool::new(false),
+            role: Mutex::new(None),
             time: ReadClock::default(),
             applied_term: AtomicU64::new(0),
             halted: ArcSwap::from_pointee(None),
             left_leadership_ms: AtomicU64::new(0),
-            missing_module: ArcSwapOption::empty(),
-            installs: watch::Sender::new(0),
+            missing_module: Mutex::new(None),
+            installs: OnceLock::new(),
             forks: AtomicU64::new(0),
             recent: Window::default(),
             hub,
@@ -214,10 +221,11 @@ impl Replica {
         let jobs = std::mem::take(&mut *self.queue.lock());
         let has_clients =
             jobs.iter().flat_map(|job| &job.entries).any(|committed| !committed.waiters.is_empty());
-        let has_clients = has_clients || self.hub.present() > 0 || self.applied.receiver_count() > 0;
+        let has_clients =
+            self.is_awaited.swap(false, Ordering::Relaxed) || has_clients || self.hub.present() > 0;
         let bytes =
             jobs.iter().flat_map(|job| &job.entries).map(|committed| committed.entry.data.len()).sum();
-        let fuel_before = self.usage.lock().fuel;
+        let before = *self.usage.lock();
         for job in jobs {
             let waited_ns = context.clock.elapsed_ns() - job.since_ns;
             context.metrics.stages.apply_wait.observe(seconds(waited_ns));
@@ -230,8 +238,9 @@ impl Replica {
             }
             job.entries.into_iter().for_each(|committed| applier.apply_next(self, committed, context));
         }
-        let fuel = self.usage.lock().fuel - fuel_before;
-        context.fairness.note_pass(self, fuel, bytes, context.clock.elapsed_ns() / 1_000_000);
+        let usage = *self.usage.lock();
+        let pass = Pass { fuel: usage.fuel - before.fuel, commands: usage.commands - before.commands, bytes };
+        context.fairness.note_pass(self, pass, context.clock.elapsed_ns() / 1_000_000);
         context.activity.note(self);
         let is_time = !others_wait();
         if has_clients && is_time {
@@ -262,10 +271,10 @@ impl Replica {
 
     /// Publishes the state after a batch to queries.
     pub(super) fn publish(&self, read_state: ReadState) {
-        let (index, term) = (read_state.applied.index, read_state.term);
+        let term = read_state.term;
         self.read_state.store(Arc::new(read_state));
         self.applied_term.fetch_max(term.0, Ordering::Release);
-        self.applied.send_replace(index);
+        self.applied.notify_waiters();
     }
 
     /// Gives an idle replica a new view of the same rows. A view is a snapshot of the whole database, so an
@@ -314,7 +323,7 @@ impl Replica {
 
     /// This replica's role in its Raft group.
     pub fn role(&self) -> Option<RoleChange> {
-        **self.role.load()
+        *self.role.lock()
     }
 
     /// Whether this replica leads its group, as far as it knows.
@@ -340,7 +349,7 @@ impl Replica {
     /// Sets the role. `time` is what the log's clock shows `now`, if this replica leads.
     pub(super) fn set_role(&self, role: RoleChange, time: Option<LogTime>, now: Now) {
         self.time.set_leading(time, now);
-        self.role.store(Arc::new(Some(role)));
+        *self.role.lock() = Some(role);
         self.outbox.wake();
     }
 
@@ -348,8 +357,7 @@ impl Replica {
     /// and has applied an entry of its own term, hence all before it. Acknowledgements are sent after their
     /// state is published.
     pub fn can_read_locally(&self) -> bool {
-        let role = self.role.load();
-        role.as_ref().is_some_and(|role| {
+        self.role().is_some_and(|role| {
             role.sole_voter
                 && role.role == Role::Leader
                 && self.applied_term.load(Ordering::Acquire) >= role.term.0
@@ -358,11 +366,11 @@ impl Replica {
 
     /// The missing module that the next entry needs.
     pub fn missing_module(&self) -> Option<Digest> {
-        self.missing_module.load().as_deref().copied()
+        *self.missing_module.lock()
     }
 
     pub(super) fn set_lacks(&self, module: Option<Digest>) {
-        self.missing_module.store(module.map(Arc::new));
+        *self.missing_module.lock() = module;
     }
 
     /// The machine's watchers on this node.
@@ -375,26 +383,19 @@ impl Replica {
     /// # Errors
     /// `FailedPrecondition` if the machine is halted here, because it will not reach the index.
     pub async fn wait_applied(&self, index: Index) -> Result<(), Error> {
-        if self.read_state.load().applied.index >= index {
-            return Ok(());
-        }
-        let mut applied = self.applied.subscribe();
         loop {
-            let waited = applied.wait_for(|applied| *applied >= index || self.halted.load().is_some()).await;
-            match waited.map(|applied| *applied >= index) {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
-                Err(_) => {
-                    let text = "the machine was closed on this node: try again";
-                    return Err(Error::Unavailable(text.into()));
-                }
+            // Receives every notification from here on.
+            let changed = self.applied.notified();
+            if self.read_state.load().applied.index >= index {
+                return Ok(());
             }
-            // A snapshot may have replaced the state since.
             if let Some(why) = self.halted() {
                 return Err(Error::FailedPrecondition(format!(
                     "the machine is halted on this node, before index {index}: {why}"
                 )));
             }
+            self.is_awaited.store(true, Ordering::Relaxed);
+            changed.await;
         }
     }
 
@@ -431,7 +432,7 @@ impl Replica {
     /// Resumes service after a snapshot has replaced the state.
     pub(super) fn installed(&self) {
         self.serve_again();
-        self.installs.send_modify(|count| *count += 1);
+        self.installs.get_or_init(watch::Sender::default).send_modify(|count| *count += 1);
     }
 
     /// Sets or clears the halt, unless the machine was closed.
@@ -447,14 +448,13 @@ impl Replica {
             Some(Halted { end: HaltEnd::Never, .. }) => now.clone(),
             _ => halted.clone(),
         });
-        // Wakes the tasks that wait for an index.
-        self.applied.send_modify(|_| {});
+        self.applied.notify_waiters();
         self.outbox.wake();
     }
 
     /// How many snapshots have replaced the state, for tasks that wait for one or must drop what they cached.
     pub fn installs(&self) -> watch::Receiver<u64> {
-        self.installs.subscribe()
+        self.installs.get_or_init(watch::Sender::default).subscribe()
     }
 
     /// Why the machine is not served here, if it is not.

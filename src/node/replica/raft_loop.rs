@@ -34,7 +34,7 @@ use crate::node::rpc::OutcomeWithReason;
 use crate::priority;
 use crate::raft::{
     ApplyJob, GroupStatus, Input, LogLoad, MembershipStep, MultiRaft, MultiRaftConfig, Output, ProposalId,
-    ProposeError, Proposed, ReadError, ReadId, ReadPoint, ReadReady, RoleChange, SnapshotHead,
+    ProposeError, Proposed, ReadError, ReadId, ReadPoint, ReadReady, Role, RoleChange, SnapshotHead,
 };
 use crate::storage::entry::Entry;
 use crate::time::Clock;
@@ -505,8 +505,10 @@ impl RaftLoop {
         if let Some(replica) = self.replicas.get(&role.group) {
             let now = self.context.clock.now();
             replica.set_role(role, self.multi_raft.log_time(now, role.group), now);
-            self.context.check_later([role.group]);
-            self.context.roles_changed();
+            match role.role {
+                Role::Leader => self.context.roles_changed([role.group]),
+                _ => self.context.leader_wait.call(role.group),
+            }
         }
     }
 

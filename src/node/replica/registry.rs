@@ -5,12 +5,15 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{RwLock, RwLockUpgradableReadGuard};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::Replica;
 use super::machine::Machine;
 use crate::id::GroupId;
 use crate::node::types::World;
+
+/// The groups are spread over this many signals, so that a change wakes few tasks that wait for others.
+const SIGNALS: u64 = 1_024;
 
 /// The machines that this node knows. Looked up on every request; changes are rare and quick, so readers
 /// hardly wait.
@@ -19,31 +22,38 @@ pub struct Registry {
     open: RwLock<Machines>,
     /// Counts changes, to wake those that wait for one.
     changes: watch::Sender<u64>,
+    group_changes: Box<[Notify]>,
 }
 
 #[derive(Default)]
 struct Machines {
-    by_name: HashMap<String, Arc<Machine>>,
+    by_name: HashMap<Arc<str>, Arc<Machine>>,
     by_group: HashMap<GroupId, Arc<Machine>>,
-    sorted: BTreeMap<String, Arc<Machine>>,
+    sorted: BTreeMap<Arc<str>, Arc<Machine>>,
     resident: BTreeMap<GroupId, Arc<Machine>>,
     /// All machines, sorted by name. `None` from a change until the next scan.
     all: Option<Arc<Vec<Arc<Machine>>>>,
 }
 
 impl Machines {
-    fn remove(&mut self, name: &str) {
-        if let Some(machine) = self.by_name.remove(name) {
-            self.sorted.remove(name);
-            self.by_group.remove(&machine.record.group());
-            self.resident.remove(&machine.record.group());
-        }
+    /// Returns the group of the removed machine.
+    fn remove(&mut self, name: &str) -> Option<GroupId> {
+        let group = self.by_name.remove(name)?.record.group();
+        self.sorted.remove(name);
+        self.by_group.remove(&group);
+        self.resident.remove(&group);
+        Some(group)
     }
 }
 
 impl Default for Registry {
     fn default() -> Registry {
-        Registry { catalog_replica: OnceLock::new(), open: RwLock::default(), changes: watch::Sender::new(0) }
+        Registry {
+            catalog_replica: OnceLock::new(),
+            open: RwLock::default(),
+            changes: watch::Sender::new(0),
+            group_changes: (0..SIGNALS).map(|_| Notify::new()).collect(),
+        }
     }
 }
 
@@ -103,30 +113,49 @@ impl Registry {
 
     /// Adds a machine, or replaces the one of its name.
     pub(in crate::node) fn insert(&self, machine: Arc<Machine>) {
-        let (name, group) = (&machine.record.name, machine.record.group());
+        let (name, group) = (Arc::<str>::from(machine.record.name.as_str()), machine.record.group());
         self.change(|open| {
-            open.remove(name);
+            let replaced = open.remove(&name);
             open.by_name.insert(name.clone(), machine.clone());
             open.sorted.insert(name.clone(), machine.clone());
             open.by_group.insert(group, machine.clone());
             if machine.world == World::Resident {
                 open.resident.insert(group, machine.clone());
             }
+            [replaced, Some(group)]
         });
     }
 
     /// Removes a machine.
     pub(in crate::node) fn remove(&self, name: &str) {
-        self.change(|open| open.remove(name));
+        self.change(|open| [open.remove(name), None]);
     }
 
-    fn change(&self, change: impl FnOnce(&mut Machines)) {
+    /// Makes a change, which returns the groups that it concerns.
+    fn change(&self, change: impl FnOnce(&mut Machines) -> [Option<GroupId>; 2]) {
         let mut open = self.open.write();
-        change(&mut open);
+        let groups = change(&mut open);
         let outdated = open.all.take();
         drop(open);
         drop(outdated);
         self.changes.send_modify(|count| *count += 1);
+        groups.into_iter().flatten().for_each(|group| self.signal(group).notify_waiters());
+    }
+
+    fn signal(&self, group: GroupId) -> &Notify {
+        &self.group_changes[(group.0 % SIGNALS) as usize]
+    }
+
+    /// Waits until a condition holds for the machine of a group, or for its absence.
+    pub(in crate::node) async fn wait_for(&self, group: GroupId, holds: impl Fn(Option<&Machine>) -> bool) {
+        loop {
+            // Receives every notification from here on.
+            let changed = self.signal(group).notified();
+            if holds(self.by_group(group).as_deref()) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Waits until `found` returns something.

@@ -2,7 +2,8 @@
 //! of idle machines.
 //!
 //! A round has every machine whose replica has applied something since the last round, and the next
-//! [`TURN_MACHINES`] of all. So work that only time makes due can be one cycle late.
+//! [`TURN_MACHINES`] of all. So work that only time makes due can be one cycle late. The search for
+//! leases needs only the active machines.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -38,6 +39,14 @@ impl Activity {
             active.lock().push(replica.group);
         }
     }
+
+    /// Records that a replica has entered the registry. Sweeps could not find it before, although it may have
+    /// been active, or have leases from before the start.
+    pub(in crate::node) fn note_registered(&self, replica: &Replica) {
+        if replica.sweeps.swap(0, Ordering::AcqRel) != 0 || replica.read_state().applied.leases.live > 0 {
+            self.note(replica);
+        }
+    }
 }
 
 /// The position of a periodic job among the machines.
@@ -64,16 +73,22 @@ impl Sweep {
         let mut machines = registry.page(&self.after, TURN_MACHINES);
         let is_whole = self.after.is_empty() && machines.len() < TURN_MACHINES;
         self.after = machines.get(TURN_MACHINES - 1).map(|it| it.record.name.clone()).unwrap_or_default();
-        let bit = self.sweeper as usize;
-        let active = std::mem::take(&mut *context.activity.0[bit].lock());
-        for machine in active.into_iter().filter_map(|group| registry.by_group(group)) {
-            let Some(replica) = machine.replica() else { continue };
-            replica.sweeps.fetch_and(!(1 << bit), Ordering::AcqRel);
-            if !is_whole {
-                machines.push(machine);
-            }
+        let active = self.active(registry, context);
+        if !is_whole {
+            machines.extend(active);
         }
         Visit { machines, cycle_end: self.after.is_empty().then_some(registry) }
+    }
+
+    /// Only the machines that have been active since the last round.
+    pub fn active(&self, registry: &Registry, context: &NodeContext) -> Vec<Arc<Machine>> {
+        let bit = self.sweeper as usize;
+        let groups = std::mem::take(&mut *context.activity.0[bit].lock());
+        let machines = Vec::from_iter(groups.into_iter().filter_map(|group| registry.by_group(group)));
+        for replica in machines.iter().filter_map(|machine| machine.replica()) {
+            replica.sweeps.fetch_and(!(1 << bit), Ordering::AcqRel);
+        }
+        machines
     }
 }
 

@@ -4,7 +4,7 @@
 //! If a worker is still busy with the same replica at the supervisor's next check, and other replicas wait, a
 //! new worker takes its place, and the old one ends after its replica. So guests that loop until their fuel
 //! is used up delay the others by a few checks only, and there are no more additional threads than slow
-//! replicas.
+//! replicas. The pools of low priority wait for more checks, to keep their threads few.
 //!
 //! Promises: as many workers as configured are free for replicas that are not slow, as long as fewer than
 //! [`REPLACED_MAX`] replicas are. The result of a batch never depends on which thread applies it, or when.
@@ -30,12 +30,39 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of replaced workers that are still busy. Each has a stack and one guest's memory.
 const REPLACED_MAX: usize = 64;
 
-/// The two sets of workers.
+/// The sets of workers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Pool {
     Normal,
-    /// For heavy replicas, while light ones are active: see `fairness`.
-    LowPriority,
+    /// For heavy replicas with short commands, while light ones are active: see `fairness`.
+    Bulk,
+    /// The same for those with long commands.
+    Long,
+}
+
+impl Pool {
+    /// The number of workers. Those of low priority leave a core to the light machines.
+    fn size(self, configured: usize) -> usize {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        if self == Pool::Normal { configured } else { configured.min(cores - 1).max(1) }
+    }
+
+    /// A worker is slow after this many checks with the same replica.
+    fn slow_looks(self) -> u32 {
+        match self {
+            Pool::Normal => 1,
+            Pool::Bulk => 10,
+            Pool::Long => 100,
+        }
+    }
+
+    fn thread_name(self) -> &'static str {
+        match self {
+            Pool::Normal => "apply",
+            Pool::Bulk => "bulk",
+            Pool::Long => "long",
+        }
+    }
 }
 
 /// The apply threads of a pool, and their supervisor.
@@ -45,7 +72,7 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// Starts `count` workers and their supervisor.
+    /// Starts up to `count` workers, and their supervisor.
     pub fn start(
         count: usize,
         pool: Pool,
@@ -61,7 +88,7 @@ impl Workers {
             started: 0,
             short: false,
         };
-        for _ in 0..count {
+        for _ in 0..pool.size(count) {
             let worker =
                 supervisor.spawn().map_err(|e| Fault::new(format!("cannot start an apply worker: {e}")))?;
             supervisor.workers.push(worker);
@@ -103,8 +130,9 @@ struct Supervisor {
 struct WorkerHandle {
     state: Arc<WorkerState>,
     thread: JoinHandle<()>,
-    /// Its `passes` at the last check.
+    /// Its `passes` at the last check, and the checks since they changed.
     seen: u64,
+    unchanged_looks: u32,
 }
 
 /// State that a worker and the supervisor share.
@@ -140,7 +168,9 @@ impl Supervisor {
         for at in 0..self.workers.len() {
             let worker = &mut self.workers[at];
             let passes = worker.state.passes.load(Ordering::Relaxed);
-            let slow = passes % 2 == 1 && passes == worker.seen;
+            worker.unchanged_looks =
+                if passes == worker.seen { worker.unchanged_looks.saturating_add(1) } else { 0 };
+            let slow = passes % 2 == 1 && worker.unchanged_looks >= self.pool.slow_looks();
             busy |= passes % 2 == 1 || passes != worker.seen;
             worker.seen = passes;
             if slow && waiting > 0 && self.replaced.len() < REPLACED_MAX {
@@ -174,8 +204,8 @@ impl Supervisor {
     fn spawn(&mut self) -> std::io::Result<WorkerHandle> {
         let state = Arc::new(WorkerState::default());
         let (ready, context, own) = (self.ready.clone(), self.context.clone(), state.clone());
-        let is_low = self.pool == Pool::LowPriority;
-        let name = format!("{}-{}", if is_low { "heavy" } else { "apply" }, self.started);
+        let is_low = self.pool != Pool::Normal;
+        let name = format!("{}-{}", self.pool.thread_name(), self.started);
         let thread = std::thread::Builder::new().name(name).spawn(move || {
             if is_low {
                 lower_priority();
@@ -183,15 +213,18 @@ impl Supervisor {
             work(&ready, &context, &own);
         })?;
         self.started += 1;
-        Ok(WorkerHandle { state, thread, seen: 0 })
+        Ok(WorkerHandle { state, thread, seen: 0, unchanged_looks: 0 })
     }
 
     /// Stops all workers.
     fn stop_all(self) {
         let threads =
             self.workers.into_iter().map(|worker| worker.thread).chain(self.replaced).collect::<Vec<_>>();
-        let queue =
-            if self.pool == Pool::Normal { &self.context.ready } else { &self.context.fairness.heavy };
+        let queue = match self.pool {
+            Pool::Normal => &self.context.ready,
+            Pool::Bulk => &self.context.fairness.bulk,
+            Pool::Long => &self.context.fairness.long,
+        };
         for _ in &threads {
             // Replaced workers get a message too: one may have checked its flag just before it was replaced.
             // Surplus messages are dropped with the queue.

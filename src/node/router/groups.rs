@@ -59,8 +59,9 @@ impl Router {
     /// Campaigns in a new group until it has a leader. The other founders open the group at about the same
     /// time, and the client that creates the machine would wait long for an election timeout.
     pub async fn campaign_until_led(&self, replica: Arc<Replica>) {
-        const TRIES: u32 = 40;
-        const INTERVAL: Duration = Duration::from_millis(50);
+        const TRIES: u32 = 5;
+        // Longer than an election on a busy node, which the next campaign would end.
+        const INTERVAL: Duration = Duration::from_millis(400);
         for _ in 0..TRIES {
             if replica.role().is_some_and(|role| role.leader.is_some()) || replica.halted().is_some() {
                 return;

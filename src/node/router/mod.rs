@@ -208,7 +208,7 @@ impl Router {
                     place = Some(self.context.leader_wait.enter(operation.size())?);
                 }
                 self.wake_if_orphaned(group);
-                Box::pin(self.context.leader_wait.wait(timeout - used)).await;
+                Box::pin(self.wait_for_other_leader(group, leader, timeout - used)).await;
                 self.lifecycle.check_alive()?;
             }
         }
@@ -306,8 +306,39 @@ impl Router {
             if used >= timeout {
                 return Err(Error::NotLeader { leader: None });
             }
-            self.context.leader_wait.wait(timeout - used).await;
+            self.wait_for_other_leader(group, leader, timeout - used).await;
         }
+    }
+
+    /// Waits until a group's leader may be another than `known`, at most for `timeout`.
+    async fn wait_for_other_leader(&self, group: GroupId, known: Leader, timeout: Duration) {
+        let changed = self.context.leader_wait.wait(group, timeout);
+        // The replica here may have learned of a leader since the caller looked.
+        let is_known =
+            || self.local_leader(group).is_some() && self.leader_of(group, None) != Leader::Unknown;
+        if known != Leader::Unknown || !is_known() {
+            changed.await;
+        }
+    }
+
+    /// The leader that this node's replica of a group knows.
+    fn local_leader(&self, group: GroupId) -> Option<NodeId> {
+        self.registry.replica_of(group)?.role()?.leader
+    }
+
+    /// Whether this node's replica of a group learns of a leader within `timeout`.
+    pub async fn is_led_within(&self, group: GroupId, timeout: Duration) -> bool {
+        let led = async {
+            while self.registry.replica_of(group).is_some() {
+                let changed = self.context.leader_wait.wait(group, timeout);
+                if self.local_leader(group).is_some() {
+                    return true;
+                }
+                changed.await;
+            }
+            false
+        };
+        tokio::time::timeout(timeout, led).await.unwrap_or(false)
     }
 
     /// Finds the leader of a group. `hint`, which another node has just given, precedes what this node

@@ -54,8 +54,7 @@ impl Applier {
     /// Tells the Raft group whether this replica is halted, and has the node check who should lead.
     fn report_halted(&self, halted: bool, context: &NodeContext) {
         context.raft_loop.send(RaftRequest::Input(Input::Halted { group: self.group, halted }));
-        context.check_later([self.group]);
-        context.roles_changed();
+        context.roles_changed([self.group]);
     }
 
     /// Halts the machine at an entry that it cannot apply. The next start tries again, if `end` does not

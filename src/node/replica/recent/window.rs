@@ -48,7 +48,7 @@ pub(in crate::node::replica) struct Window {
 struct Kept {
     /// Oldest first.
     closed: VecDeque<Arc<Segment>>,
-    open: Option<Segment>,
+    open: Option<Box<Segment>>,
     /// The operations in `closed`, and its memory.
     operations: usize,
     bytes: usize,
@@ -128,7 +128,7 @@ impl Window {
             kept.crash = Some(Arc::new(CrashedBatch { index, before, data, at_ms: now_ms, rows }));
             kept.crash_index = Some(index);
         }
-        let open = kept.open.get_or_insert_with(|| Segment::new(before(), now_ms));
+        let open = kept.open.get_or_insert_with(|| Box::new(Segment::new(before(), now_ms)));
         open.push(index, data, &applied.writes);
         let is_upkeep = |act: &Option<Act>| matches!(act, Some(Act::Beacon(_) | Act::Renew(_)));
         open.operations += batch.operations.iter().filter(|operation| !is_upkeep(&operation.act)).count();
@@ -157,7 +157,7 @@ impl Window {
     pub fn forget_module(&self, module: Digest) {
         let kept = &mut *self.kept.lock();
         let needs = |segment: &Segment| [segment.start.module, segment.next_module].contains(&Some(module));
-        if kept.open.as_ref().is_some_and(needs) {
+        if kept.open.as_deref().is_some_and(needs) {
             kept.close();
         }
         let count = kept.closed.iter().rposition(|segment| needs(segment)).map_or(0, |last| last + 1);
@@ -250,7 +250,7 @@ impl Window {
     /// first.
     fn segments(&self, from: Index, published: impl FnOnce() -> StateAt) -> (Vec<Arc<Segment>>, StateAt) {
         let kept = self.kept.lock();
-        let open = kept.open.clone().map(Arc::new);
+        let open = kept.open.clone().map(Arc::from);
         let (mut segments, present) = (Vec::from_iter(kept.closed.iter().cloned().chain(open)), published());
         drop(kept);
         segments.drain(..segments.partition_point(|segment| segment.start.index < from).saturating_sub(1));
@@ -290,7 +290,7 @@ impl Window {
             return Ok(None);
         }
         let first = kept.closed.partition_point(|segment| segment.start.index <= after).saturating_sub(1);
-        let segments = kept.closed.range(first..).map(|segment| &**segment).chain(&kept.open);
+        let segments = kept.closed.range(first..).map(|segment| &**segment).chain(kept.open.as_deref());
         let entries = segments.flat_map(|segment| segment.entries_after(after));
         let (mut copies, mut bytes, mut end) = (Vec::new(), 0, last);
         for (index, data) in entries.take_while(|(index, _)| *index <= last) {
@@ -330,17 +330,17 @@ impl Window {
 
 impl Kept {
     fn start(&self) -> Option<Index> {
-        self.closed.front().map(|oldest| &**oldest).or(self.open.as_ref()).map(|oldest| oldest.start.index)
+        self.closed.front().map(|oldest| &**oldest).or(self.open.as_deref()).map(|oldest| oldest.start.index)
     }
 
     fn size_bytes(&self) -> usize {
         let crash = self.crash.as_ref().map_or(0, |crash| crash.size_bytes());
-        self.bytes + self.open.as_ref().map_or(0, Segment::size_bytes) + crash
+        self.bytes + self.open.as_deref().map_or(0, Segment::size_bytes) + crash
     }
 
     fn close(&mut self) {
         if let Some(segment) = self.open.take() {
-            self.insert(self.closed.len(), segment);
+            self.insert(self.closed.len(), *segment);
         }
     }
 
