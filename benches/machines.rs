@@ -1,7 +1,8 @@
 //! Measures a cluster of three nodes with synced disks and many machines of the guest `courier`.
 //!
-//! `cargo bench --profile release --bench machines -- many [MACHINES]` creates 100,000 machines by default.
-//! It reports the rate of creation, the cost of idle machines, and the time to fail over and to restart.
+//! `cargo bench --profile release --bench machines -- many [MACHINES] [CREATORS]` creates 100,000 machines
+//! with 100 concurrent requests by default. It reports the rate of creation, the cost of idle machines, and
+//! the time to fail over and to restart.
 //!
 //! `cargo bench --profile release --bench machines -- neighbours [SECONDS] [ROUNDS]` sends 100 commands a
 //! second to a quiet machine on one node: alone, and in turn beside eight machines that burn fuel, flood, or
@@ -12,14 +13,16 @@ mod process;
 
 use std::cell::Cell;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use process::{Cluster, Node, report};
+use statehouse::tls::TlsFiles;
 use statehouse::{Client, Error, Outcome};
 
 const COURIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/courier/courier.component.wasm");
-const CREATORS: usize = 100;
 const NEIGHBOURS: usize = 8;
 /// The machines that are used after a pause, and after a failure.
 const SAMPLES: usize = 200;
@@ -49,17 +52,17 @@ fn percentiles(mut values: Vec<f64>) -> [f64; 2] {
     [50, 99].map(|percent| values[values.len() * percent / 100])
 }
 
-async fn create(client: &Client, module: &str, count: usize) {
+async fn create(client: &Client, module: &str, count: usize, creators: usize) {
     let tenth = count / 10;
     let mut rates = Vec::new();
     for first in (0..count).step_by(tenth) {
         let begun = Instant::now();
         let create = async |creator| {
-            for number in (first + creator..first + tenth).step_by(CREATORS) {
+            for number in (first + creator..first + tenth).step_by(creators) {
                 client.create_machine(&format!("m{number}"), module, "").await.expect("created");
             }
         };
-        join_all((0..CREATORS).map(create)).await;
+        join_all((0..creators).map(create)).await;
         rates.push((tenth as f64 / begun.elapsed().as_secs_f64()).round());
     }
     println!("created a second, by tenths: {rates:?}");
@@ -68,21 +71,24 @@ async fn create(client: &Client, module: &str, count: usize) {
 async fn report_idle(nodes: &[Node]) {
     let cpu_us = || nodes.iter().map(Node::cpu_us).sum::<u64>();
     let mut percents = Vec::new();
-    for _ in 0..5 {
+    for _ in 0..6 {
         let before = cpu_us();
         tokio::time::sleep(Duration::from_secs(10)).await;
         percents.push((cpu_us() - before) as f64 / 100_000.0);
     }
-    report("all idle nodes, % of a core", percents);
+    // The balancer's rounds are rare, so the median would miss them.
+    println!("all idle nodes, mean % of a core: {:.1}", percents.iter().sum::<f64>() / percents.len() as f64);
+    report("the same in periods of 10 s", percents);
     report("memory of a node, MiB", nodes.iter().map(|node| (node.memory_bytes() >> 20) as f64).collect());
 }
 
-async fn many(directory: &Path, count: usize) {
+async fn many(directory: &Path, count: usize, creators: usize) {
     let mut nodes = Cluster::start(directory).await.nodes;
     let client = nodes[0].client().with_timeout(Duration::from_secs(300));
     let module = run(&nodes[0], &["module", "push", COURIER]).0;
-    create(&client, &module, count).await;
-    tokio::time::sleep(Duration::from_secs(15)).await;
+    create(&client, &module, count, creators).await;
+    // The nodes tidy up after a machine's last command: a minute later, and 1,000 machines a second.
+    tokio::time::sleep(Duration::from_secs(60 + count as u64 / 1_000)).await;
     report_idle(&nodes).await;
     let samples = |first| (first..count).step_by(count / SAMPLES).map(|number| format!("m{number}"));
     let mut first_answers = Vec::new();
@@ -111,25 +117,33 @@ async fn many(directory: &Path, count: usize) {
 /// The quiet machine's median and 99th percentile in milliseconds, while each neighbour has `clients` that
 /// send `command`. The third figure is the neighbours' commands a second.
 async fn measure_quiet(node: &Node, (clients, command): (usize, &str), time: Duration) -> [f64; 3] {
-    let (quiet, noisy, is_over, count) = (node.client(), node.client(), Cell::new(false), Cell::new(0.0));
-    let neighbour = async |number: usize| {
-        while !is_over.get() {
-            apply(&noisy, &format!("n{}", number % NEIGHBOURS), command).await;
-            count.set(count.get() + 1.0);
-        }
-    };
-    let measure = tokio::spawn(async move {
-        let (begun, mut latencies) = (Instant::now(), Vec::new());
-        while begun.elapsed() < time {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            latencies.push(apply(&quiet, "quiet", "add 1").await);
-        }
-        // Without the start of the neighbours.
-        percentiles(latencies.split_off(latencies.len() / 5))
+    let (is_over, count) = (Arc::new(AtomicBool::new(false)), Cell::new(0.0));
+    let (address, command, ended) = (node.address().to_owned(), command.to_owned(), is_over.clone());
+    // The neighbours' clients stand for other computers, so they must not delay the quiet client.
+    let noise = std::thread::spawn(move || {
+        rustix::process::nice(19).expect("a lower priority");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.expect("a runtime").block_on(async {
+            let noisy = Client::secure([address], TlsFiles::default()).expect("an address");
+            let neighbour = async |number: usize| {
+                while !ended.load(Ordering::Relaxed) {
+                    apply(&noisy, &format!("n{}", number % NEIGHBOURS), &command).await;
+                    count.set(count.get() + 1.0);
+                }
+            };
+            join_all((0..clients * NEIGHBOURS).map(neighbour)).await;
+        });
+        count.get()
     });
-    let measured = async { (measure.await.expect("no panic"), is_over.set(true)).0 };
-    let ([median, p99], _) = tokio::join!(measured, join_all((0..clients * NEIGHBOURS).map(neighbour)));
-    [median, p99, count.get() / time.as_secs_f64()]
+    let (quiet, begun, mut latencies) = (node.client(), Instant::now(), Vec::new());
+    while begun.elapsed() < time {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        latencies.push(apply(&quiet, "quiet", "add 1").await);
+    }
+    is_over.store(true, Ordering::Relaxed);
+    // Without the start of the neighbours.
+    let [median, p99] = percentiles(latencies.split_off(latencies.len() / 5));
+    [median, p99, noise.join().expect("no panic") / time.as_secs_f64()]
 }
 
 async fn neighbours(directory: &Path, time: Duration, rounds: usize) {
@@ -168,6 +182,7 @@ async fn main() {
         neighbours(directory.path(), Duration::from_secs(seconds as u64), number(1).unwrap_or(5)).await;
     }
     if lacks("neighbours") {
-        many(tempfile::tempdir().expect("a directory").path(), number(0).unwrap_or(100_000)).await;
+        let directory = tempfile::tempdir().expect("a directory");
+        many(directory.path(), number(0).unwrap_or(100_000), number(1).unwrap_or(100)).await;
     }
 }
