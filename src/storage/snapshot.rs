@@ -16,6 +16,7 @@
 //!
 //! Nothing follows. While a snapshot is sent between nodes, its file has another extension; see `staged`.
 
+mod install;
 mod read;
 mod staged;
 mod write;
@@ -24,6 +25,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 
+pub use self::install::install;
 pub use self::read::{GuestSource, SnapshotReader};
 pub use self::staged::Staging;
 pub use self::write::{GuestSink, SnapshotWriter};
@@ -31,7 +33,7 @@ use super::atomic_file::{io_fault, make_directory, remove_leftovers, sync_direct
 use super::entry::Membership;
 use super::gradual_delete;
 use super::log::MembershipRow;
-use super::state::{StateDb, StateSnapshot};
+use super::state::StateSnapshot;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, Term};
 use crate::machine::batch::AppliedState;
@@ -286,18 +288,6 @@ impl Snapshots {
 /// of a resident machine writes its part afterwards.
 pub fn write_rows(writer: &mut SnapshotWriter, state: &StateSnapshot) -> Result<(), Fault> {
     state.rows(&mut |table, key, value| writer.put(table, key, value))
-}
-
-/// Replaces a machine's rows with those of a snapshot. They become the machine's only when every byte of the
-/// snapshot was checked. When this returns, the rows and the applied state are durable. After a crash during
-/// the replacement, [`StateDb::open`] may list the group as interrupted.
-pub fn install(state: &StateDb, mut snapshot: SnapshotReader) -> Result<Header, Error> {
-    let header = snapshot.header().clone();
-    let mut replacement = state.replace(header.group, header.head.index)?;
-    snapshot.rows(&mut |table, key, value| replacement.put(table, key, value))?;
-    snapshot.verify()?;
-    replacement.finish(&header.head)?;
-    Ok(header)
 }
 
 #[cfg(test)]

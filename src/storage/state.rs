@@ -23,7 +23,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::generation::{Generation, KeyPrefix, KeyPrefixes};
 pub(crate) use self::packed::PackedRows;
@@ -100,8 +100,8 @@ pub struct StateDb {
 /// The applied index of each machine.
 #[derive(Default)]
 struct Progress {
-    /// As written to memory.
-    written: BTreeMap<GroupId, Index>,
+    /// As written to memory, of the machines with writes that no flush has reported.
+    unflushed: BTreeMap<GroupId, Index>,
     /// As known to be in files.
     durable: BTreeMap<GroupId, Index>,
 }
@@ -148,7 +148,7 @@ impl StateDb {
             buffers,
             _drain_thread,
             cache: Arc::new(RowCache::new(block_cache_bytes / 2, crate::time::seed())),
-            progress: Mutex::new(Progress { written: durable.clone(), durable }),
+            progress: Mutex::new(Progress { unflushed: BTreeMap::new(), durable }),
             places: Mutex::new(places),
             flushing: Mutex::new(()),
             dropping: Mutex::new(()),
@@ -214,7 +214,7 @@ impl StateDb {
             self.cache.update(RowAt { table, key: &key, version: *version }, value);
         }
         self.buffers.push(generation, [rows, Arc::new(head_row)]);
-        self.progress.lock().written.insert(group, applied_state.index);
+        self.progress.lock().unflushed.insert(group, applied_state.index);
         Ok(())
     }
 
@@ -231,16 +231,43 @@ impl StateDb {
     /// Flushes everything written before the call, and returns the index up to which each machine is now
     /// durable. The log may be truncated up to there and no further.
     pub fn flush(&self) -> Result<BTreeMap<GroupId, Index>, Fault> {
-        let _flushing = self.flushing.lock();
+        self.flush_changed()?;
+        Ok(self.progress.lock().durable.clone())
+    }
+
+    /// The same, but returns only the machines that were written since the last flush.
+    pub(crate) fn flush_changed(&self) -> Result<BTreeMap<GroupId, Index>, Fault> {
+        self.flush_locked(&self.flushing.lock())
+    }
+
+    fn flush_locked(&self, _flushing: &MutexGuard<()>) -> Result<BTreeMap<GroupId, Index>, Fault> {
         // Read before the flush begins, which may or may not include later writes.
-        let written = self.progress.lock().written.clone();
+        let mut flushed = self.progress.lock().unflushed.clone();
         self.buffers.drain()?;
         self.db.flush(&FAMILIES)?;
-        let mut progress = self.progress.lock();
-        let Progress { written: now, durable } = &mut *progress;
+        let Progress { unflushed, durable } = &mut *self.progress.lock();
         // Without machines that were dropped or replaced during the flush.
-        durable.extend(written.into_iter().filter(|(group, index)| now.get(group) >= Some(index)));
-        Ok(durable.clone())
+        flushed.retain(|group, index| unflushed.get(group) >= Some(index));
+        unflushed.retain(|group, index| flushed.get(group) != Some(index));
+        durable.extend(&flushed);
+        Ok(flushed)
+    }
+
+    /// Makes a machine's writes durable. Callers that wait for each other share a flush.
+    pub(super) fn flush_group(&self, group: GroupId) -> Result<(), Fault> {
+        let flushing = self.flushing.lock();
+        let is_unflushed = self.progress.lock().unflushed.contains_key(&group);
+        if is_unflushed { self.flush_locked(&flushing).map(drop) } else { self.db.check() }
+    }
+
+    /// Whether the database has any row of a machine. Each write includes one in [`Table::Head`].
+    pub(super) fn has_rows(&self, group: GroupId) -> Result<bool, Fault> {
+        let (all, mut is_found) = (Span { start: &[], end: None }, false);
+        self.view(group).scan(Table::Head, all, Direction::Forward, &mut |_, _| {
+            is_found = true;
+            ControlFlow::Break(())
+        })?;
+        Ok(is_found)
     }
 
     /// The index up to which `group` is known to be durable. Log entries after it must be kept.
@@ -336,7 +363,7 @@ impl StateDb {
         let mut changes = self.db.changes(&FAMILIES)?;
         changes.put(family(Table::Head), &generation.key(HALTED_KEY), note);
         self.write_unbuffered(changes)?;
-        self.flush().map(drop)
+        self.flush_changed().map(drop)
     }
 
     /// The note of [`note_halted`](Self::note_halted), if the machine's state is not trustworthy.
@@ -379,7 +406,7 @@ impl StateDb {
         // Held until the flush is done, so that the former rows are not dropped before: a crash could still
         // make them current again.
         self.places.lock().add_former(former.clone());
-        self.flush()?;
+        self.flush_changed()?;
         drop(former);
         Ok(())
     }
@@ -392,7 +419,7 @@ impl StateDb {
 
     fn forget_progress(&self, group: GroupId) {
         let mut progress = self.progress.lock();
-        progress.written.remove(&group);
+        progress.unflushed.remove(&group);
         progress.durable.remove(&group);
     }
 }
@@ -432,8 +459,8 @@ impl Replacement<'_> {
         changes.delete(family(Table::Head), &self.generation.key(REPLACING_KEY));
         changes.put(family(Table::Head), &self.generation.key(AppliedState::KEY), &applied_state.encode());
         self.state.write_unbuffered(changes)?;
-        self.state.progress.lock().written.insert(self.generation.group(), applied_state.index);
-        self.state.flush().map(|_| ())
+        self.state.progress.lock().unflushed.insert(self.generation.group(), applied_state.index);
+        self.state.flush_changed().map(drop)
     }
 
     /// Leaves what a crash during [`finish`](Replacement::finish) can leave. For tests.

@@ -389,7 +389,10 @@ fn take_start(tail: &mut GroupLogIndex, group: GroupId, start: (Index, Term), ch
         }
         tail.begin_after(start);
     } else {
-        changes.delete_range(FamilyName::DEFAULT, &first, &row::group_end(group));
+        // Each range that is deleted slows the reads of all groups, and a new replica has no entries.
+        if tail.last > tail.start.0 {
+            changes.delete_range(FamilyName::DEFAULT, &first, &row::group_end(group));
+        }
         *tail = GroupLogIndex { start, last: start.0, promise: tail.promise, terms: Vec::new() };
     }
     let key = row::own_key(group, Own::Start);

@@ -8,7 +8,7 @@ use crate::machine::lease::LeaseCounts;
 use crate::machine::settings::Settings;
 use crate::machine::view::Table;
 use crate::storage::corruption::{cuts, flips};
-use crate::storage::state::{Opened, StateSizes};
+use crate::storage::state::{Opened, StateDb, StateSizes};
 
 type Row = (Table, Vec<u8>, Vec<u8>);
 
@@ -295,6 +295,27 @@ fn a_stored_machine_moves_by_its_snapshot_as_it_was_when_it_was_taken() {
     let (to, opened) = open_state(&place.path().join("to"));
     assert_eq!(opened.heads.into_iter().collect::<Vec<_>>(), [(GroupId(7), applied_at(40))]);
     assert!(state_rows(&to) == before);
+}
+
+#[test]
+fn installed_rows_of_any_number_are_durable_and_leave_no_former_ones() {
+    let ((directory, snapshots), many) = (snapshots(), many_rows());
+    let many =
+        Vec::from_iter(many.into_iter().map(|(table, key, value)| (table, key, value[..30_000].to_vec())));
+    for (count, has_former) in [(0, false), (2, false), (2, true), (many.len(), false)] {
+        let path = directory.path().join(format!("state-{count}-{has_former}"));
+        let (state, _) = open_state(&path);
+        if has_former {
+            state.write(GroupId(7), [(Table::Store, "former", Some(""))], &applied_at(5)).unwrap();
+        }
+        write(&snapshots, &header(Kind::Stored, 40), &many[..count], b"");
+        install(&state, snapshots.read(GroupId(7), Index(40)).unwrap()).unwrap();
+        assert_eq!(state.durable(GroupId(7)), Index(40));
+        assert_eq!(state.drop_replaced().unwrap(), has_former || count > 2, "a replacement was needed");
+        drop(state);
+        let (state, opened) = open_state(&path);
+        assert!(state_rows(&state) == many[..count] && opened.heads[&GroupId(7)] == applied_at(40));
+    }
 }
 
 #[test]

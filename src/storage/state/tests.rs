@@ -117,6 +117,19 @@ fn a_snapshot_view_stays_while_the_machine_goes_on_and_is_dropped() {
 }
 
 #[test]
+fn a_flush_can_report_only_the_machines_that_have_changed() {
+    let (_place, state) = new_state();
+    (1..=3).for_each(|group| state.write(GroupId(group), NONE, &applied_at(7)).unwrap());
+    assert_eq!(state.flush_changed().unwrap().len(), 3);
+    state.write(GroupId(2), NONE, &applied_at(8)).unwrap();
+    state.flush_group(GroupId(1)).unwrap();
+    assert_eq!(state.durable(GroupId(2)), Index(7), "the first machine needed no flush");
+    assert_eq!(state.flush_changed().unwrap(), BTreeMap::from([(GroupId(2), Index(8))]));
+    assert_eq!(state.flush_changed().unwrap(), BTreeMap::new());
+    assert_eq!(Vec::from_iter(state.flush().unwrap().into_values()), [Index(7), Index(8), Index(7)]);
+}
+
+#[test]
 fn a_flush_makes_earlier_writes_durable_and_reports_them() {
     let place = tempfile::tempdir().unwrap();
     let (state, opened) = open(place.path());
