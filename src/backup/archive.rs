@@ -1,15 +1,17 @@
 //! Copies the logs of machines to the repository, and records until when they continue the newest backup.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::time::Duration;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
-use super::messages::{Coverage, Manifest, ReadLog};
-use super::repository::{Inventory, Repository, SegmentName, coverage_object};
+use super::messages::{Coverage, HoldLogs, LogPosition, Manifest, ReadLog, SavedMachine};
+use super::repository::{Inventory, REQUESTS_MAX, Repository, SegmentName, coverage_object};
 use super::save::{SaveOptions, wanted};
 use super::schedule::{OnEvent, ScheduleEvent};
-use super::{BackupEndpoint, ExportStep, PIECE_BYTES};
+use super::{BackupEndpoint, ExportStep, HELD_LOGS_MAX, PIECE_BYTES};
 use crate::error::Error;
 
 /// Pause between two reads of the log.
@@ -20,6 +22,8 @@ const LOG_BYTES_MAX: u64 = 1 << 30;
 const CLOCK_STEP_MS: u64 = 1_000;
 /// A program that stands by holds the log for an archive that is at most this far behind.
 const STANDBY_LAG_MS_MAX: u64 = 300_000;
+/// Up to this many logs are read in each round. Of more, the cluster is first asked which have new entries.
+const POLLED_LOGS_MAX: usize = 16;
 
 /// A cluster, and the repository for its backups.
 pub(super) struct Route<'a, C> {
@@ -41,12 +45,31 @@ impl<C: BackupEndpoint> Route<'_, C> {
         let Some((backup, coverage)) = newest.filter(|(_, coverage)| is_recent(coverage)) else {
             return Ok(());
         };
+        let mut logs = Vec::new();
         for machine in &backup.machines {
             let saved = machine.head()?.index.0;
             let after = coverage.last_indexes.get(&machine.group).copied().unwrap_or(saved);
-            self.move_hold(machine.group, after, true).await;
+            logs.push(LogPosition { group: machine.group, after });
+        }
+        if has_many_logs(backup) {
+            return self.hold_logs(&logs, true).await.map(drop);
+        }
+        for LogPosition { group, after } in logs {
+            self.move_hold(group, after, true).await;
         }
         Ok(())
+    }
+
+    /// Moves the holds on logs. Returns the applied index of each, or 0 where it is unknown.
+    async fn hold_logs(&self, logs: &[LogPosition], standby: bool) -> Result<Vec<u64>, Error> {
+        let mut applied = Vec::new();
+        for part in logs.chunks(HELD_LOGS_MAX) {
+            let request = HoldLogs { logs: part.to_vec(), archiver: self.holder, standby };
+            let mut indexes = self.cluster.export(ExportStep::HoldLogs(request)).await?.applied_indexes;
+            indexes.resize(part.len(), 0);
+            applied.append(&mut indexes);
+        }
+        Ok(applied)
     }
 
     async fn move_hold(&self, group: u64, after: u64, standby: bool) {
@@ -56,6 +79,11 @@ impl<C: BackupEndpoint> Route<'_, C> {
             tracing::debug!(group, %why, "cannot move the hold on a log");
         }
     }
+}
+
+/// Whether the logs of a backup's machines are held together.
+fn has_many_logs(backup: &Manifest) -> bool {
+    backup.machines.len() > POLLED_LOGS_MAX && backup.has_bulk_steps()
 }
 
 /// Archives the logs of the machines of the newest backup.
@@ -70,6 +98,8 @@ pub(super) struct Archiver<'a, C> {
 
 #[derive(Clone, Copy)]
 struct ArchivedLog {
+    /// The machine's position in the newest backup.
+    machine: usize,
     /// The index of the machine's newest saved state.
     saved: u64,
     /// The last index that can be restored.
@@ -101,14 +131,16 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
     /// Follows the machines of a new backup.
     pub fn follow(&mut self, backup: Manifest) -> Result<(), Error> {
         let before = std::mem::take(&mut self.logs);
-        for machine in &backup.machines {
-            let saved = machine.head()?.index.0;
-            let log = match before.get(&machine.group) {
-                Some(log) if log.saved == saved => *log,
-                Some(log) => ArchivedLog { saved, bytes: 0, ..*log },
-                None => ArchivedLog { saved, last: saved, bytes: 0, is_expected: backup.archives_log },
+        for (machine, state) in backup.machines.iter().enumerate() {
+            let saved = state.head()?.index.0;
+            let log = match before.get(&state.group) {
+                Some(log) if log.saved == saved => ArchivedLog { machine, ..*log },
+                Some(log) => ArchivedLog { machine, saved, bytes: 0, ..*log },
+                None => {
+                    ArchivedLog { machine, saved, last: saved, bytes: 0, is_expected: backup.archives_log }
+                }
             };
-            self.logs.insert(machine.group, log);
+            self.logs.insert(state.group, log);
         }
         (self.wall_ms, self.newest) = (backup.moment_ms(), backup);
         Ok(())
@@ -162,25 +194,41 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
 
     /// Archives the new entries of all machines. Returns the groups whose state must be saved again.
     pub async fn copy_logs(&mut self) -> Result<BTreeSet<u64>, Error> {
-        let mut outdated = BTreeSet::new();
-        for machine in &self.newest.machines {
-            let Some(log) = self.logs.get_mut(&machine.group) else { continue };
-            let names = (self.newest.cluster, machine.group, machine.name.as_str());
-            if !log.copy(self.route, names).await? {
-                outdated.insert(machine.group);
+        let (route, newest) = (self.route, &self.newest);
+        let mut applied = Vec::new();
+        if has_many_logs(newest) {
+            let position = |(&group, log): (&u64, &ArchivedLog)| LogPosition { group, after: log.last };
+            match route.hold_logs(&Vec::from_iter(self.logs.iter().map(position)), false).await {
+                Ok(indexes) => applied = indexes,
+                // The attempt to save the machines reports an error that lasts.
+                Err(_) => return Ok(self.logs.keys().copied().collect()),
             }
         }
-        Ok(outdated)
+        let (mut applied, mut due) = (applied.into_iter(), Vec::new());
+        for log in self.logs.values_mut() {
+            match applied.next() {
+                Some(index) if (1..=log.last).contains(&index) && log.bytes <= LOG_BYTES_MAX => {
+                    log.is_expected = true
+                }
+                _ => due.push(log),
+            }
+        }
+        let copies = stream::iter(due).map(|log| log.copy(route, newest));
+        let outdated = copies.buffer_unordered(REQUESTS_MAX).try_filter_map(|group| ready(Ok(group)));
+        outdated.boxed().try_collect().await
     }
 }
 
 impl ArchivedLog {
-    /// Archives the new entries of a machine. Returns false if its state must be saved again.
+    /// Archives the new entries of a machine. Returns its group if its state must be saved again.
     async fn copy<C: BackupEndpoint>(
         &mut self,
         route: &Route<'_, C>,
-        (cluster, group, machine): (u64, u64, &str),
-    ) -> Result<bool, Error> {
+        newest: &Manifest,
+    ) -> Result<Option<u64>, Error> {
+        let (cluster, SavedMachine { name: machine, group, .. }) =
+            (newest.cluster, &newest.machines[self.machine]);
+        let group = *group;
         // A busy machine always has a few more entries: the first answer says how far to go.
         let mut applied = None;
         loop {
@@ -195,12 +243,12 @@ impl ArchivedLog {
                     continue;
                 }
                 // The attempt to save the machine reports an error that lasts.
-                Err(_) => return Ok(false),
+                Err(_) => return Ok(Some(group)),
             };
             self.is_expected = true;
             let (segment, applied) = (read.log.unwrap_or_default(), *applied.get_or_insert(read.applied));
             let Some(last) = segment.entries.last().map(|entry| entry.index) else {
-                return Ok(self.bytes <= LOG_BYTES_MAX);
+                return Ok((self.bytes > LOG_BYTES_MAX).then_some(group));
             };
             let name = SegmentName { cluster, group, first: self.last + 1, last };
             route.repository.objects.put(&name.object(), segment.encode_to_vec().into()).await?;
@@ -210,7 +258,7 @@ impl ArchivedLog {
             if is_done || self.bytes > LOG_BYTES_MAX {
                 // A deletion of the machine waits for this.
                 route.move_hold(group, last, false).await;
-                return Ok(self.bytes <= LOG_BYTES_MAX);
+                return Ok((self.bytes > LOG_BYTES_MAX).then_some(group));
             }
         }
     }

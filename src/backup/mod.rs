@@ -8,11 +8,14 @@
 //! - `location`: where backups are; `store`: checksummed objects; `lock`: keeps programs apart
 //! - `repository`: the objects of backups; `rows`: the format of a machine's state
 //! - `coverage`: the times that can be restored; `verify`: finds damage; `prune`: deletes backups
-//! - `save`: takes a backup; `archive`: copies the log; `schedule`: repeats both
-//! - `selection`: chooses the backup for a restore; `restore`: brings it back
+//! - `save`: takes a backup; `chunks`: stores its data; `archive`: copies the log; `schedule`: repeats both
+//! - `selection`: chooses the backup for a restore; `restore`: brings it back; `known_indexes`: shows whether
+//!   it has reached the requested time
 
 mod archive;
+mod chunks;
 mod coverage;
+mod known_indexes;
 mod location;
 mod lock;
 pub mod messages;
@@ -37,6 +40,7 @@ pub use self::selection::{RestoreOptions, RestorePoint};
 
 use self::messages::{Manifest, SavedMachine, StepResponse, export_request, import_request};
 use crate::error::Error;
+use crate::id::ClusterVersion;
 use crate::machine::batch::AppliedState;
 use crate::time::Clock;
 
@@ -49,6 +53,10 @@ pub type ImportStep = import_request::Step;
 pub const PIECE_BYTES: usize = 1 << 20;
 /// The largest request or response of a step, which bounds the users and roles in a backup.
 pub const STEP_BYTES_MAX: usize = 256 << 20;
+/// The most logs in one step that holds them.
+pub(crate) const HELD_LOGS_MAX: usize = 10_000;
+/// A state of up to this size is small: many such machines are saved or restored at a time.
+pub(crate) const SMALL_STATE_BYTES_MAX: usize = 64 << 10;
 
 /// Receives the name of a machine or module, and a number of its bytes that were just copied.
 pub type OnProgress<'a> = &'a (dyn Fn(&str, u64) + Sync);
@@ -108,6 +116,11 @@ impl Manifest {
     fn keeps_log(&self) -> bool {
         let is_unknown = self.wall_ms == 0;
         self.only.is_empty() || self.archives_log || is_unknown
+    }
+
+    /// Whether all nodes know the steps for many machines, which release 0.2.0 lacks.
+    fn has_bulk_steps(&self) -> bool {
+        ClusterVersion(self.cluster_version) > ClusterVersion::BACKUPS
     }
 
     /// Whether both have the same machines, modules, destinations, users and roles.

@@ -4,24 +4,36 @@
 //! times that the backups cover.
 
 use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
+use tokio::sync::{Mutex, Semaphore};
 
 use super::coverage::SegmentIndex;
+use super::known_indexes::KnownIndexes;
 use super::messages::{
     Content, Cursor, LogSegment, Manifest, Piece, RestoreMachine, SavedMachine, SavedRules, StepResponse,
 };
 use super::repository::{Inventory, Repository};
 use super::selection::{RestoreOptions, RestorePoint};
-use super::{BackupEndpoint, ImportStep, OnProgress, PIECE_BYTES, describe, lock, timestamp};
+use super::{
+    BackupEndpoint, ImportStep, OnProgress, PIECE_BYTES, SMALL_STATE_BYTES_MAX, describe, lock, timestamp,
+};
 use crate::error::Error;
 use crate::machine::batch::Batch;
 use crate::time::WallOffset;
 
 /// A message names at most this many machines.
 const NAMES_MAX: usize = 5;
+
+/// The machines that are restored at the same time. Small ones then share the flushes of the node.
+const MACHINES_AT_A_TIME: usize = 64;
+/// The machines whose data is sent at the same time: half of a node's transfers. A large one is alone.
+const SENDERS_MAX: u32 = 8;
+/// A machine with more segments of archived log counts as large.
+const SMALL_SEGMENTS_MAX: usize = 2;
 
 /// The result of a restore.
 #[derive(Clone, Debug)]
@@ -83,8 +95,7 @@ async fn restore_protected(
              --machine NAME --as NEW. Nothing was restored"
         )));
     }
-    let modules = present.modules.into_iter().map(|module| module.digest).collect();
-    let mut restorer = Restorer {
+    let restorer = Restorer {
         cluster,
         version,
         repository,
@@ -93,23 +104,23 @@ async fn restore_protected(
         inventory,
         backup,
         segments,
-        modules,
-        uncertain: Vec::new(),
+        known: KnownIndexes::new(inventory, backup, limits(&options.point).1),
+        modules: Mutex::new(present.modules.into_iter().map(|module| module.digest).collect()),
+        senders: Semaphore::new(SENDERS_MAX as usize),
+        has_failed: AtomicBool::new(false),
     };
     let errors = inventory.errors().cloned().chain(backup.check_complete().err());
     let warnings = errors.map(|why| why.to_string()).collect();
+    let (machines, uncertain) = restorer.machines(machines).await?;
     let mut restored = Restored {
         backup: backup.id(),
         cluster: backup.cluster,
-        machines: Vec::new(),
+        machines,
         users: 0,
         destinations: 0,
         warnings,
     };
-    for machine in machines {
-        restored.machines.push(restorer.machine(machine).await?);
-    }
-    restored.warnings.extend(restorer.shortfall());
+    restored.warnings.extend(restorer.shortfall(&uncertain));
     if options.machine.is_some() {
         return Ok(restored);
     }
@@ -153,15 +164,55 @@ struct Restorer<'a, C> {
     inventory: &'a Inventory,
     backup: &'a Manifest,
     segments: &'a SegmentIndex,
-    /// The digests of the modules that the cluster has.
-    modules: HashSet<Bytes>,
-    /// The restored machines that may have changed between their last archived entry and the requested time.
-    uncertain: Vec<String>,
+    known: KnownIndexes,
+    /// The digests of the modules that the cluster has. Locked while one is sent.
+    modules: Mutex<HashSet<Bytes>>,
+    senders: Semaphore,
+    /// Whether a machine could not be restored. No further one begins then.
+    has_failed: AtomicBool,
+}
+
+/// The last index and the latest time that a restore to this point includes.
+fn limits(point: &RestorePoint) -> (u64, u64) {
+    match *point {
+        RestorePoint::Time(time_ms) => (u64::MAX, time_ms),
+        RestorePoint::Index(index) => (index, u64::MAX),
+        RestorePoint::Latest | RestorePoint::Backup(_) => (u64::MAX, u64::MAX),
+    }
 }
 
 impl<C: BackupEndpoint> Restorer<'_, C> {
-    async fn machine(&mut self, machine: SavedMachine) -> Result<RestoredMachine, Error> {
-        let applied_state = machine.head()?;
+    /// Restores machines. Also returns the names of those that may have changed between their last archived
+    /// entry and the requested time.
+    async fn machines(&self, saved: Vec<SavedMachine>) -> Result<(Vec<RestoredMachine>, Vec<String>), Error> {
+        let restore = |machine| async move {
+            self.machine(machine).await.inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
+        };
+        // Runs to its end after a failure too: an abandoned transfer would keep its machine's name for
+        // minutes.
+        let results: Vec<_> =
+            stream::iter(saved).map(restore).buffered(MACHINES_AT_A_TIME).boxed().collect().await;
+        let (mut machines, mut uncertain) = (Vec::new(), Vec::new());
+        for result in results {
+            let Some((machine, is_certain)) = result? else { continue };
+            uncertain.extend((!is_certain).then(|| machine.name.clone()));
+            machines.push(machine);
+        }
+        Ok((machines, uncertain))
+    }
+
+    /// Restores a machine unless another has failed. Also returns whether it certainly reached the restore
+    /// point.
+    async fn machine(&self, machine: SavedMachine) -> Result<Option<(RestoredMachine, bool)>, Error> {
+        let segments = self.segments.of(self.backup.cluster, machine.group);
+        let (state, applied_state) = (machine.state.clone().unwrap_or_default(), machine.head()?);
+        let later = segments.iter().filter(|name| name.last > applied_state.index.0);
+        // A node holds the archived log in memory until the machine is restored.
+        let is_small = state.bytes <= SMALL_STATE_BYTES_MAX as u64 && later.count() <= SMALL_SEGMENTS_MAX;
+        let sender = self.senders.acquire_many(if is_small { 1 } else { SENDERS_MAX }).await;
+        if self.has_failed.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
         if let Some(module) = applied_state.module {
             self.module(&module.0).await?;
         }
@@ -175,11 +226,14 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
             outbox_paused: false,
         };
         let sent = async {
-            self.send_content(&mut cursor, &restored.name, &machine.state.unwrap_or_default()).await?;
+            self.send_content(&mut cursor, &restored.name, &state).await?;
             self.send_log(&mut cursor, machine.group, &mut restored).await
         };
         let sent = sent.await;
-        Ok(RestoredMachine { outbox_paused: self.end(cursor, sent).await?.outbox_paused, ..restored })
+        // A node does not count a transfer that is finishing.
+        let _large = (!is_small).then_some(sender);
+        let (end, is_certain) = self.end(cursor, sent).await?;
+        Ok(Some((RestoredMachine { outbox_paused: end.outbox_paused, ..restored }, is_certain)))
     }
 
     /// Sends the destinations, with a warning for each that the cluster has already.
@@ -195,8 +249,9 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
     }
 
     /// Sends a module unless the cluster has it. One that only the archived log names is in a later backup.
-    async fn module(&mut self, digest: &[u8]) -> Result<(), Error> {
-        if !self.modules.insert(Bytes::copy_from_slice(digest)) {
+    async fn module(&self, digest: &[u8]) -> Result<(), Error> {
+        let mut modules = self.modules.lock().await;
+        if modules.contains(digest) {
             return Ok(());
         }
         let backups = &self.inventory.backups;
@@ -213,22 +268,22 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
         let sent = self
             .send_content(&mut cursor, &module.label, &module.component.clone().unwrap_or_default())
             .await;
-        self.end(cursor, sent).await.map(drop)
+        self.end(cursor, sent).await?;
+        modules.insert(Bytes::copy_from_slice(digest));
+        Ok(())
     }
 
-    /// Sends the archived entries up to the restore point.
+    /// Sends the archived entries up to the restore point. Returns whether they certainly reach it.
     async fn send_log(
-        &mut self,
+        &self,
         cursor: &mut Cursor,
         group: u64,
         at: &mut RestoredMachine,
-    ) -> Result<(), Error> {
-        let (index_max, time_ms_max) = match self.options.point {
-            RestorePoint::Latest => (u64::MAX, u64::MAX),
-            RestorePoint::Backup(_) => return Ok(()),
-            RestorePoint::Time(time_ms) => (u64::MAX, time_ms),
-            RestorePoint::Index(index) => (index, u64::MAX),
-        };
+    ) -> Result<bool, Error> {
+        if matches!(self.options.point, RestorePoint::Backup(_)) {
+            return Ok(true);
+        }
+        let (index_max, time_ms_max) = limits(&self.options.point);
         let names = self.segments.of(self.backup.cluster, group);
         let mut is_reached = at.index == index_max;
         for &name in names {
@@ -259,7 +314,7 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
             self.send(cursor, &at.name, framed.into()).await?;
         }
         if is_reached || self.was_last_at(group, at.index, time_ms_max) {
-            return Ok(());
+            return Ok(true);
         }
         if index_max < u64::MAX || self.has_entries_after(group, at.index) {
             return Err(Error::NotFound(format!(
@@ -271,36 +326,22 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
                 self.covered_around(time_ms_max)
             )));
         }
-        self.uncertain.push(at.name.clone());
-        Ok(())
-    }
-
-    /// For each coverage that includes the machine, its end and the machine's last index at that time.
-    fn covered_indexes(&self, group: u64) -> impl Iterator<Item = (u64, u64)> {
-        let covered = self.inventory.covered().filter(|(backup, _)| backup.cluster == self.backup.cluster);
-        covered.filter_map(move |(backup, coverage)| {
-            let saved = backup.machines.iter().find(|machine| machine.group == group)?.head().ok()?.index.0;
-            Some((coverage.until_ms, coverage.last_indexes.get(&group).copied().unwrap_or(saved)))
-        })
+        Ok(false)
     }
 
     /// Whether it is known that the machine had no entry after `index` at this time.
     fn was_last_at(&self, group: u64, index: u64, time_ms: u64) -> bool {
-        (time_ms == self.backup.moment_ms() && !self.backup.interim)
-            || self.covered_indexes(group).any(|(until_ms, last)| until_ms >= time_ms && last <= index)
+        (time_ms == self.backup.moment_ms() && !self.backup.interim) || self.known.ends_by(group, index)
     }
 
     /// Whether the repository proves that the machine had entries after `index`.
     fn has_entries_after(&self, group: u64, index: u64) -> bool {
-        let series = self.inventory.backups.iter().filter(|other| other.is_in_series_with(self.backup));
-        let mut states = series.flat_map(|backup| &backup.machines).filter(|machine| machine.group == group);
-        states.any(|machine| machine.head().is_ok_and(|applied_state| applied_state.index.0 > index))
+        self.known.goes_beyond(group, index)
             || self.segments.of(self.backup.cluster, group).iter().any(|name| name.last > index)
-            || self.covered_indexes(group).any(|(_, last)| last > index)
     }
 
     /// The warning for a restore that may differ from what the cluster had at the requested point.
-    fn shortfall(&self) -> Option<String> {
+    fn shortfall(&self, uncertain: &[String]) -> Option<String> {
         let time_ms = match self.options.point {
             RestorePoint::Time(time_ms) => time_ms,
             RestorePoint::Backup(_) if self.backup.interim => {
@@ -314,8 +355,8 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
             _ => return None,
         };
         let mut doubts = Vec::from_iter(self.catalog_doubt(time_ms));
-        if !self.uncertain.is_empty() {
-            doubts.push(format!("later changes of {} may be missing", listed(&self.uncertain)));
+        if !uncertain.is_empty() {
+            doubts.push(format!("later changes of {} may be missing", listed(uncertain)));
         }
         let (time, doubts) = (timestamp(time_ms), Some(doubts.join("; ")).filter(|text| !text.is_empty())?);
         Some(format!("the backups do not cover {time}: {doubts}. {}", self.covered_around(time_ms)))
@@ -333,8 +374,8 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
         let Some(next) = later.find(|other| other.is_in_series_with(self.backup)) else {
             return Some("later machines and users may be missing".into());
         };
-        let is_new = |group: u64| !self.backup.machines.iter().any(|known| known.group == group);
-        let new = next.machines.iter().filter(|machine| is_new(machine.group));
+        let known: HashSet<u64> = self.backup.machines.iter().map(|machine| machine.group).collect();
+        let new = next.machines.iter().filter(|machine| !known.contains(&machine.group));
         let new = Vec::from_iter(new.map(|machine| machine.name.clone()));
         match new.is_empty() {
             true if next.has_catalog_of(self.backup) => None,
@@ -381,9 +422,10 @@ impl<C: BackupEndpoint> Restorer<'_, C> {
     }
 
     /// Finishes a transfer, or cancels it after an error.
-    async fn end(&self, cursor: Cursor, sent: Result<(), Error>) -> Result<StepResponse, Error> {
+    async fn end<T>(&self, cursor: Cursor, sent: Result<T, Error>) -> Result<(StepResponse, T), Error> {
         let step = if sent.is_ok() { ImportStep::Finish(cursor) } else { ImportStep::Cancel(cursor) };
-        sent.and(self.cluster.import(step).await)
+        let ended = self.cluster.import(step).await;
+        sent.and_then(|sent| Ok((ended?, sent)))
     }
 }
 

@@ -1,26 +1,21 @@
-//! Takes a backup: reads machines and modules, cuts them into chunks, and stores the chunks that are new.
-//!
-//! A chunk that exists is read before a backup relies on it, and written again if it is damaged. Only a
-//! schedule relies unread on the chunks of its last backup, because it verifies a share of them each time.
+//! Takes a backup: reads the machines and modules that have changed, and writes a manifest.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::{Bytes, BytesMut};
-use fastcdc::v2020::FastCDC;
-use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use prost::Message;
 
+use super::chunks::{ChunkWriter, PENDING_BYTES_MAX};
 use super::lock::{self, locked};
-use super::messages::{Content, Cursor, Manifest, ReadMachine, SavedMachine, SavedModule};
-use super::repository::{REQUESTS_MAX, Repository, chunk_object, chunks_of, manifest_object};
+use super::messages::{Content, Cursor, Manifest, ReadMachine, SavedMachine, SavedModule, StepResponse};
+use super::repository::{Repository, chunks_of, manifest_object};
 use super::{BackupEndpoint, ExportStep, OnProgress, describe};
 use crate::error::Error;
 use crate::time::{self, Clock};
 
-/// The usual size of a chunk. Chunks end where the content says so, so an insertion changes only one or two.
-const CHUNK_BYTES: usize = 512 << 10;
-const CHUNK_BYTES_MAX: usize = 4 * CHUNK_BYTES;
+/// The machines that are asked for at the same time. Large ones are then copied one after another.
+const MACHINES_AT_A_TIME: usize = 32;
 
 /// What to back up.
 #[derive(Clone, Debug, Default)]
@@ -94,13 +89,16 @@ pub(super) async fn save_for(
             intact = chunks_of(std::slice::from_ref(&before));
             intact.retain(|hash| listed.contains(hash) && !damaged.contains(hash));
         }
-        let mut saver = Saver { cluster, repository, holder, log, progress, listed, intact, added_bytes: 0 };
+        let (chunks, has_bulk_steps) =
+            (ChunkWriter::new(repository, progress, listed, intact), manifest.has_bulk_steps());
+        let saver =
+            Saver { cluster, holder, log, progress, chunks, has_bulk_steps, large: Default::default() };
         saver.machines(&mut manifest, &before).await?;
         saver.modules(&mut manifest, &before).await?;
         manifest.interim = matches!(log, LogUse::Interim(_));
         manifest.archives_log = !matches!(log, LogUse::None);
         if manifest.interim && adds_nothing(&manifest, &before) {
-            return Ok(Summary { manifest: before, added_bytes: saver.added_bytes, warnings });
+            return Ok(Summary { manifest: before, added_bytes: saver.chunks.added_bytes(), warnings });
         }
         // Later than its states and than all other backups, even if this computer's clock is behind.
         manifest.time_ms = manifest.time_ms.max(newest_ms + 1).max(Clock::start().now().wall_ms);
@@ -108,7 +106,7 @@ pub(super) async fn save_for(
         if let Some(keep) = options.keep.filter(|_| !manifest.interim) {
             warnings.extend(repository.prune(&manifest, keep).await?);
         }
-        Ok(Summary { manifest, added_bytes: saver.added_bytes, warnings })
+        Ok(Summary { manifest, added_bytes: saver.chunks.added_bytes(), warnings })
     };
     locked(&repository.objects, (lock::WRITE, holder), Box::pin(work)).await
 }
@@ -132,15 +130,13 @@ pub(super) async fn wanted(cluster: &impl BackupEndpoint, options: &SaveOptions)
 
 struct Saver<'a, C> {
     cluster: &'a C,
-    repository: &'a Repository,
     holder: u64,
     log: LogUse<'a>,
     progress: OnProgress<'a>,
-    /// The hashes of the chunks in the repository, except those that were found damaged.
-    listed: HashSet<Bytes>,
-    /// The hashes of the chunks on which the backup can rely.
-    intact: HashSet<Bytes>,
-    added_bytes: u64,
+    chunks: ChunkWriter<'a>,
+    has_bulk_steps: bool,
+    /// Held for work on a large machine, which takes megabytes here and a transfer on a node.
+    large: tokio::sync::Mutex<()>,
 }
 
 /// Why a machine or a module was not saved.
@@ -150,35 +146,47 @@ enum SaveError {
 }
 
 impl<C: BackupEndpoint> Saver<'_, C> {
-    async fn machines(&mut self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
-        let former: HashMap<_, _> = before.machines.iter().map(|machine| (machine.group, machine)).collect();
-        for machine in std::mem::take(&mut manifest.machines) {
+    async fn machines(&self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
+        let former: &HashMap<_, _> =
+            &before.machines.iter().map(|machine| (machine.group, machine)).collect();
+        let save = |machine: SavedMachine| async move {
             let former = match former.get(&machine.group).copied() {
                 Some(former) if self.has(&former.state).await => Some(former),
                 _ => None,
             };
-            match self.machine(machine.clone(), former).await {
+            (self.machine(&machine, former).await, machine, former)
+        };
+        let saves = stream::iter(std::mem::take(&mut manifest.machines)).map(save);
+        let (mut saves, mut failures) = (saves.buffered(MACHINES_AT_A_TIME).boxed(), HashMap::new());
+        while let Some((result, machine, former)) = saves.next().await {
+            match result {
                 Ok(saved) => {
                     manifest.time_ms = manifest.time_ms.max(saved.head()?.time.0);
                     manifest.machines.push(saved);
                 }
                 Err(SaveError::Write(why)) => return Err(why),
-                // It may have been deleted meanwhile. If the whole cluster is gone, the backup ends here.
                 Err(SaveError::Read(why)) => {
-                    if describe(self.cluster).await?.machines.iter().any(|known| known.group == machine.group)
-                    {
-                        manifest.failures.insert(machine.name, why.to_string());
-                        manifest.machines.extend(former.cloned());
+                    failures.insert(machine.group, (machine.name, why.to_string()));
+                    manifest.machines.extend(former.cloned());
+                    // If the whole cluster is gone, the backup ends here. A description can be large.
+                    if failures.len().is_power_of_two() {
+                        describe(self.cluster).await?;
                     }
                 }
             }
+        }
+        if !failures.is_empty() {
+            // The others were deleted meanwhile.
+            let present = describe(self.cluster).await?.machines;
+            manifest.failures.extend(present.iter().filter_map(|machine| failures.remove(&machine.group)));
+            manifest.machines.retain(|machine| !failures.contains_key(&machine.group));
         }
         Ok(())
     }
 
     async fn machine(
-        &mut self,
-        machine: SavedMachine,
+        &self,
+        machine: &SavedMachine,
         former: Option<&SavedMachine>,
     ) -> Result<SavedMachine, SaveError> {
         if let (LogUse::Interim(groups), Some(former)) = (self.log, former)
@@ -186,18 +194,34 @@ impl<C: BackupEndpoint> Saver<'_, C> {
         {
             return Ok(former.clone());
         }
-        let unless_head = former.map(|former| former.head.clone()).unwrap_or_default();
-        let hold_log = !matches!(self.log, LogUse::None);
-        let request = ReadMachine { group: machine.group, unless_head, hold_log, archiver: self.holder };
-        let opened = self.cluster.export(ExportStep::Machine(request)).await.map_err(SaveError::Read)?;
+        let open = |only_small| {
+            self.cluster.export(ExportStep::Machine(ReadMachine {
+                group: machine.group,
+                unless_head: former.map(|former| former.head.clone()).unwrap_or_default(),
+                hold_log: !matches!(self.log, LogUse::None),
+                archiver: self.holder,
+                only_small,
+            }))
+        };
+        let mut opened = StepResponse::default();
+        if self.has_bulk_steps {
+            opened = open(true).await.map_err(SaveError::Read)?;
+        }
+        let mut _large = None;
+        if opened.head.is_empty() {
+            _large = Some(self.large.lock().await);
+            opened = open(false).await.map_err(SaveError::Read)?;
+        }
         let state = match opened.cursor {
             Some(cursor) => Some(self.copy(&machine.name, cursor).await?),
-            None => former.and_then(|former| former.state.clone()),
+            None if opened.checksum.is_empty() => former.and_then(|former| former.state.clone()),
+            None => Some(self.store_small(&machine.name, &opened).await?),
         };
-        Ok(SavedMachine { head: opened.head, state, ..machine })
+        // A copy, because the response may share a large network buffer.
+        Ok(SavedMachine { head: Bytes::copy_from_slice(&opened.head), state, ..machine.clone() })
     }
 
-    async fn modules(&mut self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
+    async fn modules(&self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
         // Listed again, because a machine may have been upgraded before it was read.
         let present = describe(self.cluster).await?;
         (manifest.modules, manifest.wall_ms) = (present.modules, present.wall_ms);
@@ -223,37 +247,23 @@ impl<C: BackupEndpoint> Saver<'_, C> {
     }
 
     /// Whether the repository still has all chunks of a content, undamaged.
-    async fn has(&mut self, content: &Option<Content>) -> bool {
-        let Some(content) = content else { return false };
-        self.verify(&content.chunks).await;
-        content.chunks.iter().all(|hash| self.intact.contains(hash))
+    async fn has(&self, content: &Option<Content>) -> bool {
+        let Some(Content { chunks, .. }) = content else { return false };
+        let _large = if chunks.len() > 1 { Some(self.large.lock().await) } else { None };
+        self.chunks.are_intact(chunks).await
     }
 
-    /// Reads those of the chunks that exist and are not yet known to be intact.
-    async fn verify(&mut self, hashes: &[Bytes]) {
-        let is_unread = |hash: &&Bytes| self.listed.contains(*hash) && !self.intact.contains(*hash);
-        let unread: HashSet<Bytes> = hashes.iter().filter(is_unread).cloned().collect();
-        let repository = self.repository;
-        let reads =
-            stream::iter(unread).map(|hash| async move { (hash.clone(), repository.chunk(hash).await) });
-        let mut reads = reads.buffered(REQUESTS_MAX).boxed();
-        while let Some((hash, read)) = reads.next().await {
-            match read {
-                Ok(chunk) => {
-                    (self.progress)("verifying", chunk.len() as u64);
-                    self.intact.insert(hash);
-                }
-                Err(_) => {
-                    let chunk = format!("{}/{}", repository.location(), chunk_object(&hash));
-                    tracing::warn!("{chunk} is damaged or unreadable: the new backup does not rely on it");
-                    self.listed.remove(&hash);
-                }
-            }
-        }
+    /// Stores a state that came whole in a response.
+    async fn store_small(&self, name: &str, response: &StepResponse) -> Result<Content, SaveError> {
+        let (bytes, checksum) = (response.data.len() as u64, check(blake3::hash(&response.data), response)?);
+        (self.progress)(name, bytes);
+        let chunks =
+            self.chunks.store(&mut response.data[..].into(), true).await.map_err(SaveError::Write)?;
+        Ok(Content { bytes, checksum, chunks })
     }
 
     /// Stores the data of a transfer.
-    async fn copy(&mut self, name: &str, mut cursor: Cursor) -> Result<Content, SaveError> {
+    async fn copy(&self, name: &str, mut cursor: Cursor) -> Result<Content, SaveError> {
         let (mut pending, mut sum, mut chunks) = (BytesMut::new(), blake3::Hasher::new(), Vec::new());
         loop {
             let piece = self.cluster.export(ExportStep::Read(cursor)).await.map_err(SaveError::Read)?;
@@ -262,41 +272,24 @@ impl<C: BackupEndpoint> Saver<'_, C> {
             pending.extend_from_slice(&piece.data);
             (self.progress)(name, piece.data.len() as u64);
             let is_last = piece.data.is_empty();
-            if is_last || pending.len() >= REQUESTS_MAX * CHUNK_BYTES + CHUNK_BYTES_MAX {
-                chunks.extend(self.store(cut(&mut pending, is_last)).await.map_err(SaveError::Write)?);
+            if is_last || pending.len() >= PENDING_BYTES_MAX {
+                chunks.extend(self.chunks.store(&mut pending, is_last).await.map_err(SaveError::Write)?);
             }
-            if is_last && sum.finalize() != *piece.checksum {
-                return Err(SaveError::Read(Error::Damaged("its bytes were changed on the network".into())));
-            } else if is_last {
-                return Ok(Content { bytes: cursor.offset, checksum: piece.checksum, chunks });
-            }
-        }
-    }
-
-    /// Stores the chunks that are new or damaged, and returns the hashes of all.
-    async fn store(&mut self, chunks: Vec<Bytes>) -> Result<Vec<Bytes>, Error> {
-        let hashes: Vec<Bytes> =
-            chunks.iter().map(|chunk| Bytes::copy_from_slice(blake3::hash(chunk).as_bytes())).collect();
-        self.verify(&hashes).await;
-        let (objects, mut writes) = (&self.repository.objects, Vec::new());
-        for (chunk, hash) in chunks.into_iter().zip(&hashes) {
-            if self.intact.insert(hash.clone()) {
-                let name = chunk_object(hash);
-                writes.push(async move { objects.put(&name, chunk).await });
+            if is_last {
+                return Ok(Content {
+                    bytes: cursor.offset,
+                    checksum: check(sum.finalize(), &piece)?,
+                    chunks,
+                });
             }
         }
-        self.added_bytes += try_join_all(writes).await?.iter().sum::<u64>();
-        Ok(hashes)
     }
 }
 
-/// Takes the chunks from `pending` whose end does not depend on later bytes.
-fn cut(pending: &mut BytesMut, is_last: bool) -> Vec<Bytes> {
-    let mut chunks = Vec::new();
-    while pending.len() >= CHUNK_BYTES_MAX || (is_last && !pending.is_empty()) {
-        let (_, end) =
-            FastCDC::new(pending, CHUNK_BYTES / 4, CHUNK_BYTES, CHUNK_BYTES_MAX).cut(0, pending.len());
-        chunks.push(pending.split_to(end).freeze());
+/// Compares the hash of the received data with the node's checksum, and returns it.
+fn check(hash: blake3::Hash, last: &StepResponse) -> Result<Bytes, SaveError> {
+    match hash == *last.checksum {
+        true => Ok(Bytes::copy_from_slice(hash.as_bytes())),
+        false => Err(SaveError::Read(Error::Damaged("its bytes were changed on the network".into()))),
     }
-    chunks
 }

@@ -16,7 +16,7 @@ use crate::backup::messages::{
     StepResponse,
 };
 use crate::backup::rows::{self, END_OF_ROWS};
-use crate::backup::{ExportStep, PIECE_BYTES};
+use crate::backup::{ExportStep, PIECE_BYTES, SMALL_STATE_BYTES_MAX};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
@@ -24,7 +24,7 @@ use crate::machine::view::Table;
 use crate::node::background;
 use crate::node::replica::machine::{Machine, QueryExecutor};
 use crate::node::rpc::digest_of;
-use crate::node::types::Consistency;
+use crate::node::types::{Consistency, World};
 use crate::node::upkeep::resident_snapshots;
 
 /// The most bytes of entries in a segment of the log, unless it has only one.
@@ -45,6 +45,7 @@ impl Backups {
             ExportStep::Module(digest) => self.export_module(&digest).await,
             ExportStep::Read(cursor) => self.next_piece(cursor).await,
             ExportStep::Log(request) => self.export_log(request).await,
+            ExportStep::HoldLogs(request) => Ok(self.hold_logs_here(&request)),
             ExportStep::AwaitArchive(group) => self.await_archive_here(GroupId(group)).await,
         }
     }
@@ -104,9 +105,29 @@ impl Backups {
             return Ok(StepResponse { head: request.unless_head, ..StepResponse::default() });
         }
         let backups = self.clone();
+        if request.only_small {
+            return background::run("backup", move || backups.small_state(&machine)).await?;
+        }
         let (applied_state, producer) =
             background::run("backup", move || backups.pin_state(&machine)).await??;
         Ok(StepResponse { head: applied_state.encode().into(), ..self.begin_export(producer, archiver)? })
+    }
+
+    /// The whole state of a small stored machine, and an empty response for any other. Blocks.
+    fn small_state(&self, machine: &Machine) -> Result<StepResponse, Error> {
+        if machine.world == World::Resident {
+            return Ok(StepResponse::default());
+        }
+        let ((applied_state, producer), mut buffer) =
+            (self.pin_state(machine)?, vec![0; SMALL_STATE_BYTES_MAX]);
+        let mut free = &mut buffer[..];
+        let written = producer(&mut free).map(|()| SMALL_STATE_BYTES_MAX - free.len());
+        if written.is_err() && free.is_empty() {
+            return Ok(StepResponse::default());
+        }
+        let data = Bytes::copy_from_slice(&buffer[..written?]);
+        let checksum = Bytes::copy_from_slice(blake3::hash(&data).as_bytes());
+        Ok(StepResponse { head: applied_state.encode().into(), data, checksum, ..StepResponse::default() })
     }
 
     /// Takes a snapshot of a machine. Blocks while a resident guest saves its state.

@@ -232,13 +232,22 @@ impl Backups {
         let upgrades = log.entries.iter().filter_map(|entry| Batch::read(batch_of(entry)).ok()?.upgrade());
         for module in header.head.module.into_iter().chain(upgrades) {
             // The module of an upgrade that failed may be gone.
-            if self.module_cache.has(module)
-                && validate::imports(&self.module_cache.bytes(module)?, "messages")
-            {
+            if self.module_cache.has(module) && self.imports_messages(module)? {
                 return Ok(true);
             }
         }
         Ok(outbox::summary(&*self.context.state.view(header.group))?.is_some())
+    }
+
+    /// Whether a module can use an outbox. Blocks the first time.
+    fn imports_messages(&self, module: Digest) -> Result<bool, Error> {
+        let mut known = self.message_importers.lock();
+        if let Some(imports) = known.get(&module) {
+            return Ok(*imports);
+        }
+        let imports = validate::imports(&self.module_cache.bytes(module)?, "messages");
+        known.insert(module, imports);
+        Ok(imports)
     }
 
     /// Writes a received state to a snapshot file. Blocks.

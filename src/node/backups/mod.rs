@@ -5,20 +5,24 @@
 //! - `scheduled`: records the events of the node's schedule
 //! - `deletion`: lets archivers finish with a machine that is deleted
 //! - `other_replicas`: lets archivers go on with the log of another replica
+//! - `many_logs`: tells archivers which of many logs have new entries
 //! - `recover`: makes a cluster of one node from a data directory
 
 mod deletion;
 mod export;
 mod import;
+mod many_logs;
 mod other_replicas;
 pub mod recover;
 mod scheduled;
 mod transfers;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 
 use self::transfers::Transfers;
@@ -41,7 +45,7 @@ use super::users::Users;
 use crate::backup::messages::{ExportRequest, ImportRequest, Piece, StepResponse};
 use crate::backup::{ExportStep, ImportStep};
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, GroupId, Index, NodeId, ReplicaId, Term};
+use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, ReplicaId, Term};
 use crate::machine::batch::Batch;
 use crate::storage::directory::Directory;
 use crate::storage::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
@@ -67,6 +71,8 @@ pub(in crate::node) struct Backups {
     users: Arc<Users>,
     reconciler: Arc<Reconciler>,
     pub transfers: Transfers,
+    /// For each module of a restored machine, whether it imports `messages`.
+    message_importers: Mutex<HashMap<Digest, bool>>,
 }
 
 impl Backups {
@@ -96,6 +102,7 @@ impl Backups {
             users: users.clone(),
             reconciler: reconciler.clone(),
             transfers: Transfers::default(),
+            message_importers: Mutex::default(),
         }
     }
 
@@ -110,6 +117,7 @@ impl Backups {
             }
             ExportStep::Machine(request) => request.group,
             ExportStep::Log(request) => request.group,
+            ExportStep::HoldLogs(request) => return self.hold_logs(request).await,
             _ => return Box::pin(self.export_here(step)).await,
         };
         let serves = self

@@ -4,6 +4,7 @@
 //! a gap when that replica fails or moves.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -17,6 +18,8 @@ const RUNNING_MS: u64 = 30_000;
 /// The least time after which a hold is shared again: if it has moved, and if it has not.
 const SHARE_MOVED_MS: u64 = 10_000;
 const SHARE_UNMOVED_MS: u64 = HOLD_MS / 3;
+/// The least time between two renewals of all holds of an archiver.
+const RENEW_MS: u64 = 10_000;
 /// The most holds on one log. Another one replaces the hold that would end first.
 const HOLDS_MAX: usize = 32;
 
@@ -38,22 +41,23 @@ type Holds = HashMap<GroupId, Vec<Hold>>;
 pub struct LogHolds {
     clock: Clock,
     holds: Mutex<Holds>,
+    /// The archivers whose holds were renewed lately, and when.
+    renewals: Mutex<HashMap<u64, u64>>,
 }
 
 impl LogHolds {
     pub fn new(clock: Clock) -> LogHolds {
-        LogHolds { clock, holds: Mutex::default() }
+        LogHolds { clock, holds: Mutex::default(), renewals: Mutex::default() }
     }
 
     /// Holds the entries after `index`, unless the archiver holds earlier ones already.
     pub fn begin(&self, group: GroupId, archiver: u64, index: Index) {
-        let mut all = self.live();
+        self.renew(archiver);
+        let (mut all, now_ms) = (self.holds.lock(), self.now_ms());
         let holds = all.entry(group).or_default();
+        holds.retain(|hold| hold.end_ms > now_ms);
         if !holds.iter().any(|hold| hold.archiver == archiver) {
-            add(
-                holds,
-                Hold { archiver, index, end_ms: self.now_ms() + HOLD_MS, running_ms: 0, shared: None },
-            );
+            add(holds, Hold { archiver, index, end_ms: now_ms + HOLD_MS, running_ms: 0, shared: None });
         }
     }
 
@@ -78,8 +82,13 @@ impl LogHolds {
     }
 
     /// Renews the holds of an archiver: its first backup must end before its log is archived.
+    /// Most calls do nothing, because a renewal visits all holds.
     pub fn renew(&self, archiver: u64) {
-        let (mut all, end_ms) = (self.live(), self.now_ms() + HOLD_MS);
+        let (mut renewals, now_ms) = (self.renewals.lock(), self.now_ms());
+        renewals.retain(|_, at_ms| now_ms < *at_ms + RENEW_MS);
+        let Entry::Vacant(renewal) = renewals.entry(archiver) else { return };
+        renewal.insert(now_ms);
+        let (mut all, end_ms) = (self.live(), now_ms + HOLD_MS);
         let own = all.values_mut().flatten().filter(|hold| hold.archiver == archiver);
         own.for_each(|hold| hold.end_ms = end_ms);
     }
@@ -115,6 +124,8 @@ impl LogHolds {
 fn add(holds: &mut Vec<Hold>, hold: Hold) {
     holds.sort_by_key(|hold| std::cmp::Reverse(hold.end_ms));
     holds.truncate(HOLDS_MAX - 1);
+    // Most logs have one hold.
+    holds.reserve_exact(1);
     holds.push(hold);
 }
 

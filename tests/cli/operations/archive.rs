@@ -262,3 +262,90 @@ fn a_failure_of_the_node_that_an_archiver_reads_makes_no_gap() {
         a.kill();
     });
 }
+
+/// More than an archiver reads in each round without asking which have changed.
+const MANY: usize = 40;
+
+/// Creates the machines `m0` and so on, each with its number as its count. `m1` is too large for one
+/// response.
+fn create_many(node: &Node, replicas: &str) {
+    let module = node.run(["module", "push", &component("courier")]).ok().to_owned();
+    for number in 0..MANY {
+        let name = format!("m{number}");
+        node.run(["machine", "create", &name, "--module", &module, "--replicas", replicas]).ok();
+        node.run(["apply", &name, &format!("add {number}")]).ok();
+    }
+    node.run(["apply", "m1", &format!("note {}", "x".repeat(100_000))]).ok();
+}
+
+#[test]
+fn many_machines_are_archived_through_a_failure_and_a_deletion_and_restored() {
+    let root = directory();
+    let (location, a) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));
+    a.run(["balance", "pause"]).ok();
+    let config = path(root.path(), "config.toml");
+    fs::write(&config, "[storage]\nlog_keep_entries = 1\n").unwrap();
+    let [b, c, d] =
+        ["b", "c", "d"].map(|name| start(root.path(), name, &["--join", &a.client, "--config", &config]));
+    wait_replicated(&a, "sum", 3);
+    create_many(&a, "3");
+    let mut command = program();
+    command.args(["--endpoints", &format!("{},{}", a.client, b.client)]);
+    let archiver = Background::start(command.args(["backup", &location, "--every", "1h", "--archive-log"]));
+    wait_covered(&location, &moment());
+    let add = |node: &Node, step| {
+        for number in (0..MANY).step_by(step) {
+            node.run(["apply", &format!("m{number}"), "add 100"]).ok();
+        }
+    };
+    add(&a, 2);
+    let before_deletion = moment();
+    a.run(["machine", "delete", "m2", "--yes"]).ok();
+    wait_covered(&location, &moment());
+    assert_eq!([&a, &b, &c, &d].map(|node| metric(node, "backup_archive_gaps_total")), [0; 4]);
+    check_no_gap(&archiver, &location, &b, || {
+        drop(a);
+        truncate_log(&b);
+    });
+    add(&b, 3);
+    wait_covered(&location, &moment());
+
+    let latest = |number| number + 100 * (usize::from(number % 2 == 0) + usize::from(number % 3 == 0));
+    let earlier = |number| number + 100 * usize::from(number % 2 == 0);
+    let cases: [(_, &[&str], fn(usize) -> usize); 2] =
+        [("e", &[], latest), ("f", &["--to", &before_deletion], earlier)];
+    for (name, options, count) in cases {
+        let data_dir = path(root.path(), name);
+        let restore =
+            offline(&[&["restore", &location, "--data-dir", &data_dir, "--name", name], options].concat());
+        assert!(restore.code == 0 && !restore.stderr.contains("warning"), "{}", restore.stderr);
+        let node = start(root.path(), name, &[]);
+        for number in (0..MANY).filter(|number| *number != 2 || name == "f") {
+            let found = node.run(["apply", &format!("m{number}"), "add 0"]);
+            assert_eq!(found.ok(), count(number).to_string(), "m{number} on {name}");
+        }
+    }
+}
+
+#[test]
+fn a_restore_of_many_machines_that_fails_leaves_none_half_done() {
+    let root = directory();
+    let (location, a) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));
+    create_many(&a, "1");
+    a.run(["backup", &location]).ok();
+    let (chunk, aside) =
+        (files(&format!("{location}/chunks")).swap_remove(MANY / 2), path(root.path(), "aside"));
+    fs::rename(&chunk, &aside).unwrap();
+    let b = start(root.path(), "b", &["--bootstrap", "--no-machine"]);
+    let failed = b.run(["restore", &location]);
+    assert!(failed.code == 1 && failed.stderr.contains(&format!("{chunk} is missing")), "{}", failed.stderr);
+
+    fs::rename(&aside, &chunk).unwrap();
+    for number in 0..MANY {
+        let name = format!("m{number}");
+        if b.run(["machine", "show", &name]).code != 0 {
+            b.run(["restore", &location, "--machine", &name]).ok();
+        }
+        assert_eq!(b.run(["apply", &name, "add 0"]).ok(), number.to_string());
+    }
+}
