@@ -127,6 +127,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn commands_are_long_by_their_own_fuel_and_not_by_that_of_their_pass() {
+        let is_long = |fuel, commands| Pass { fuel, commands, bytes: 0 }.has_long_commands();
+        assert!(is_long(HEAVY_FUEL_MIN, 1) && is_long(HEAVY_FUEL_MIN, 0));
+        assert!(!is_long(100 * HEAVY_FUEL_MIN, 10_000));
+    }
+
+    #[test]
     fn only_lasting_large_writes_are_heavy_and_they_are_soon_forgotten() {
         let ahead_ms = |bytes, pause_ms: u64, passes: u64| {
             (1..=passes).fold(0, |until_ms, pass| charge(until_ms, bytes, pass * pause_ms))

@@ -23,10 +23,6 @@ use crate::priority::lower_priority;
 /// Pause between two checks by the supervisor. A replica waits for slow ones about twice as long at most.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Pause between two checks while the workers are idle. The first replicas after that may wait this much
-/// longer.
-const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-
 /// Maximum number of replaced workers that are still busy. Each has a stack and one guest's memory.
 const REPLACED_MAX: usize = 64;
 
@@ -54,6 +50,12 @@ impl Pool {
             Pool::Bulk => 10,
             Pool::Long => 100,
         }
+    }
+
+    /// Pause between two checks while the workers are idle. The first replicas after that may wait this much
+    /// longer.
+    fn idle_interval(self) -> Duration {
+        Duration::from_millis(if self == Pool::Normal { 100 } else { 1_000 })
     }
 
     fn thread_name(self) -> &'static str {
@@ -151,7 +153,7 @@ impl Supervisor {
         let mut interval = LOOK_INTERVAL;
         loop {
             stopped.take(&mut signals, 1, interval);
-            interval = if self.look() { LOOK_INTERVAL } else { IDLE_INTERVAL };
+            interval = if self.look() { LOOK_INTERVAL } else { self.pool.idle_interval() };
             if !signals.is_empty() && self.ready.is_empty() {
                 return self;
             }
