@@ -144,6 +144,9 @@ impl Health {
 
     fn machines_without_majority(&self) -> Vec<String> {
         let reachable = self.reachable_nodes();
+        if self.catalog.load().nodes.keys().all(|node| reachable.contains(node)) {
+            return Vec::new();
+        }
         self.machines_where(|machine| {
             let replicas = &machine.record.replicas;
             let reached = replicas.iter().filter(|replica| reachable.contains(&replica.node())).count();

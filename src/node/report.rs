@@ -4,12 +4,13 @@
 //! Promises: a node that does not answer in time is listed with an error, and delays the result only until
 //! its timeout.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::background;
@@ -21,6 +22,7 @@ use super::peers::Peers;
 use super::replica::context::NodeContext;
 use super::replica::raft_loop::RaftRequest;
 use super::replica::registry::Registry;
+use super::replica::sizes::Sizes;
 use super::router::Router;
 use super::rpc::{RpcMethod, RpcResult};
 use super::types::{Behind, DiskUse, HealthCheck, NodeOverview, NodeReport, ReplicaLog, ReplicaReport};
@@ -28,7 +30,7 @@ use crate::catalog::Catalog;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, NodeId, ReplicaId};
 use crate::machine::versions::Safeguards;
-use crate::raft::{GroupStatus, Role};
+use crate::raft::{GroupStatus, Role, Survey};
 use crate::storage::directory::Directory;
 
 /// Timeout for the report of another node.
@@ -52,6 +54,7 @@ pub(in crate::node) struct Reports {
     peers: Arc<Peers>,
     router: Arc<Router>,
     health: Arc<Health>,
+    sizes: Mutex<Sizes>,
 }
 
 impl Reports {
@@ -65,6 +68,7 @@ impl Reports {
             peers: base.peers.clone(),
             router: router.clone(),
             health: health.clone(),
+            sizes: Mutex::default(),
         }
     }
 
@@ -173,16 +177,16 @@ impl Reports {
         let (waiter, reply) = oneshot::channel();
         self.context.raft_loop.send(RaftRequest::Survey { waiter });
         // Empty if the node has failed: its raft loop has stopped, and it leads nothing.
-        let groups = reply.await.unwrap_or_default();
+        let Survey { groups, omitted, omitted_leaders } = reply.await.unwrap_or_default();
         let leading = groups.iter().filter(|(_, status)| status.standing.role == Role::Leader);
         let unapplied = groups.iter().map(|(_, status)| status.committed.0.saturating_sub(status.applied.0));
         let machines = self.registry.all();
         let replicas = machines.iter().filter_map(|machine| machine.replica());
         NodeReport {
             uptime_ms: self.context.clock.elapsed_ns() / 1_000_000,
-            groups: groups.len() as u64,
-            leading: leading.count() as u64,
-            asleep: groups.iter().filter(|(_, status)| !status.awake).count() as u64,
+            groups: groups.len() as u64 + omitted,
+            leading: leading.count() as u64 + omitted_leaders,
+            asleep: groups.iter().filter(|(_, status)| !status.awake).count() as u64 + omitted,
             halted: replicas.filter(|replica| replica.halted().is_some()).count() as u64,
             unapplied: unapplied.max().unwrap_or(0),
             behind: behind(&self.catalog.load(), &groups),
@@ -214,28 +218,38 @@ impl Reports {
     }
 
     /// The figures of each replica on this node, by the name of its machine, the oldest machine first.
+    /// Blocks.
     fn machine_usage(&self) -> Vec<MachineFigures> {
-        let context = &self.context;
-        let mut usage = BTreeMap::new();
-        for machine in self.registry.all().iter() {
-            let Ok(open) = &machine.open else { continue };
-            let group = open.replica.group;
-            let (state_bytes, watches) = (open.file_bytes(context), open.watches.used() as u64);
-            // A view that cannot be read shows elsewhere.
+        let (context, machines, mut sizes) = (&self.context, self.registry.all(), self.sizes.lock());
+        let open = machines
+            .iter()
+            .filter_map(|it| Some((it.record.group(), &it.record.name, it.open.as_ref().ok()?)));
+        let mut open = Vec::from_iter(open);
+        open.sort_unstable_by_key(|(group, ..)| *group);
+        sizes.begin();
+        let figures = open.into_iter().map(|(group, name, open)| {
             let state = open.replica.read_state();
-            let outbox = open.outbox_status(&state).ok().flatten();
-            let safeguards = Safeguards::read(&*state.view).unwrap_or_default();
-            let kept = safeguards.kept_at(open.replica.time_ms(&state, &context.clock));
-            let figures = MachineUsage {
+            let state_bytes = sizes.of(group, state.applied.index, || open.file_bytes(context));
+            let usage = MachineUsage {
                 state_bytes,
-                watches,
-                kept_bytes: kept.map_or(0, |kept| kept.bytes),
-                has_guard_alarm: safeguards.alarm.is_some(),
+                watches: open.watches.used() as u64,
                 ..*open.replica.usage.lock()
             };
-            usage.insert(group, (machine.record.name.clone(), figures, outbox));
-        }
-        usage.into_values().collect()
+            if open.is_plain() {
+                return (name.clone(), usage, None);
+            }
+            // A view that cannot be read shows elsewhere.
+            let safeguards = Safeguards::read(&*state.view).unwrap_or_default();
+            let kept = safeguards.kept_at(open.replica.time_ms(&state, &context.clock));
+            let (kept_bytes, has_guard_alarm) =
+                (kept.map_or(0, |kept| kept.bytes), safeguards.alarm.is_some());
+            (
+                name.clone(),
+                MachineUsage { kept_bytes, has_guard_alarm, ..usage },
+                open.outbox_status(&state).ok().flatten(),
+            )
+        });
+        figures.collect()
     }
 
     async fn disk_use(&self) -> DiskUse {
@@ -257,13 +271,16 @@ impl Reports {
     }
 
     /// The node's metrics in the Prometheus text format.
-    pub async fn metrics(&self) -> String {
-        let report = self.report().await;
+    pub async fn metrics(self: &Arc<Self>) -> String {
+        let reports = self.clone();
+        let usage = background::blocking("measuring the machines", move || reports.machine_usage());
+        let (report, usage) = tokio::join!(self.report(), usage);
+        let usage = usage.inspect_err(|why| tracing::error!(%why, "the metrics lack those of machines"));
         let queued = self.context.watch_budget.bytes();
         self.context.metrics.watch_queue_bytes.set(queued as i64);
         let peers = self.context.net.as_ref().map(|net| net.counters()).unwrap_or_default();
         self.health.update_health_metrics();
-        self.context.metrics.text(&report, &peers, self.machine_usage())
+        self.context.metrics.text(&report, &peers, usage.unwrap_or_default())
     }
 }
 
@@ -282,10 +299,11 @@ fn role(status: &GroupStatus) -> &'static str {
 
 /// For each other node, the largest number of entries that one of its replicas lacks, of the groups led here.
 fn behind(catalog: &Catalog, groups: &[(GroupId, GroupStatus)]) -> Vec<Behind> {
-    let records: HashMap<GroupId, _> = catalog.machines.values().map(|r| (r.group(), r)).collect();
     let node_of = |group: GroupId, replica: ReplicaId| match group {
         GroupId::CATALOG => catalog.nodes.values().find(|n| n.replica() == replica).map(|n| n.node()),
-        group => records.get(&group)?.replicas.iter().find(|r| r.replica() == replica).map(|r| r.node()),
+        group => {
+            catalog.machine_of(group)?.replicas.iter().find(|r| r.replica() == replica).map(|r| r.node())
+        }
     };
     let mut most: BTreeMap<NodeId, u64> = BTreeMap::new();
     for (group, status) in groups {

@@ -10,6 +10,9 @@ use crate::raft::simulation::Bug;
 use crate::raft::wake_queue::WakeQueue;
 use crate::time::Now;
 
+/// While more groups than this are open, idle ones are parked, so that they take less memory.
+const UNPARKED_GROUPS_MAX: usize = 1_000;
+
 /// Settings of a [`MultiRaft`](super::MultiRaft). The same on all nodes of a cluster, except `node` and
 /// `seed`.
 #[derive(Clone, Debug)]
@@ -64,13 +67,14 @@ pub struct MultiRaftConfig {
     /// While more groups than this are awake, an idle one sleeps at its next tick. Their heartbeats would
     /// cost more than their commands.
     pub crowded_groups: usize,
-    /// While more groups than this are open, idle ones are parked, so that they take less memory.
-    pub unparked_groups_max: usize,
     /// The cluster version when the node starts. Batches record the present one.
     pub version: ClusterVersion,
     /// A bug to inject, to check that the simulation finds it.
     #[cfg(test)]
     pub(super) bug: Option<Bug>,
+    /// Whether idle groups are parked however few there are.
+    #[cfg(test)]
+    pub(super) always_parks: bool,
 }
 
 impl MultiRaftConfig {
@@ -99,11 +103,21 @@ impl MultiRaftConfig {
             lag_bytes_max: 64 << 20,
             sleep_after_ticks: 0,
             crowded_groups: 64,
-            unparked_groups_max: 1_000,
             version: ClusterVersion::FIRST,
             #[cfg(test)]
             bug: None,
+            #[cfg(test)]
+            always_parks: false,
         }
+    }
+
+    /// Whether idle groups are parked while this many are open.
+    pub(super) fn parks_among(&self, groups: usize) -> bool {
+        #[cfg(test)]
+        if self.always_parks {
+            return true;
+        }
+        groups > UNPARKED_GROUPS_MAX
     }
 
     // Injected bugs: always false, except in tests that show why `group` prevents them.

@@ -72,6 +72,7 @@ pub use config::MultiRaftConfig;
 pub use input::{GroupStart, Input, MembershipStep, ProposalId, ReadId};
 pub use message::PeerMessage;
 pub use multi_raft::MultiRaft;
+pub(crate) use multi_raft::Survey;
 pub use output::{
     ApplyJob, GroupStatus, LogLoad, Output, PeerOut, ProposeError, Proposed, ReadError, ReadPoint, ReadReady,
     Role, RoleChange, SnapshotHead, SnapshotWanted,

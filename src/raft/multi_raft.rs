@@ -23,6 +23,18 @@ use crate::time::Now;
 /// An idle group is parked after this many ticks.
 const PARK_AFTER_TICKS: u64 = 10;
 
+/// A brief survey has the status of at least this many groups.
+const SURVEYED_GROUPS: usize = 1_000;
+
+/// The status of a node's groups.
+#[derive(Default)]
+pub(crate) struct Survey {
+    pub groups: Vec<(GroupId, GroupStatus)>,
+    /// The number of further groups, which sleep and have applied everything, and of those that are led here.
+    pub omitted: u64,
+    pub omitted_leaders: u64,
+}
+
 /// A group that is open, or was until it failed.
 enum Slot {
     Open(Box<Group>),
@@ -159,7 +171,7 @@ impl MultiRaft {
         out: &mut Output,
         work: impl FnOnce(&mut Group, &mut StepContext),
     ) {
-        let has_many = self.groups.len() > self.config.unparked_groups_max;
+        let has_many = self.config.parks_among(self.groups.len());
         let Ok(group) = resumed(&mut self.groups, id, &self.config, out) else { return };
         let held_before = group.held_bytes();
         let mark = Mark::of(out);
@@ -209,7 +221,7 @@ impl MultiRaft {
     }
 
     /// Parks the groups whose time has come. One that has work in progress is queued again when that ends.
-    fn park_due(&mut self) {
+    fn park_due(&mut self, out: &mut Output) {
         while let Some((_, id)) = self.parking.pop_front_if(|(due, _)| *due <= self.ticks) {
             let Some(slot) = self.groups.get_mut(&id) else { continue };
             let Slot::Open(group) = slot else { continue };
@@ -217,7 +229,10 @@ impl MultiRaft {
             if group.can_park()
                 && let Slot::Open(group) = std::mem::replace(slot, Slot::Quarantined(Box::default()))
             {
-                *slot = Slot::Parked(Box::new(group.park(&self.config)));
+                match catch_unwind(AssertUnwindSafe(|| Box::new(group.park(&self.config)))) {
+                    Ok(parked) => *slot = Slot::Parked(parked),
+                    Err(panic) => self.quarantine(id, reason_of(panic.as_ref()), out),
+                }
             }
         }
     }
@@ -229,7 +244,10 @@ impl MultiRaft {
         };
         let mut context =
             StepContext { config, now, is_crowded: false, wake_queue, out, last_write, deadlines };
-        parked.truncate(to, &mut context);
+        // Its only output comes last, so a panic leaves none.
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| parked.truncate(to, &mut context))) {
+            self.quarantine(id, reason_of(panic.as_ref()), out);
+        }
     }
 
     fn propose(
@@ -305,7 +323,7 @@ impl MultiRaft {
 
     fn tick(&mut self, now: Now, out: &mut Output) {
         self.ticks += 1;
-        self.park_due();
+        self.park_due(out);
         self.early_messages.tick();
         for group in self.wake_queue.tick(self.awake.len()) {
             self.touch(now, group, out, |group, _| group.wake_if_asleep());
@@ -435,6 +453,23 @@ impl MultiRaft {
             Slot::Quarantined(_) => None,
         };
         self.groups.iter().filter_map(open).collect()
+    }
+
+    /// The same, but only counts most of the parked groups in which no replica is known to lag.
+    pub(crate) fn brief_survey(&self) -> Survey {
+        let mut survey = Survey::default();
+        for (id, slot) in &self.groups {
+            match slot {
+                Slot::Parked(parked) if survey.groups.len() >= SURVEYED_GROUPS && !parked.has_lag() => {
+                    survey.omitted += 1;
+                    survey.omitted_leaders += u64::from(parked.leads());
+                }
+                Slot::Parked(parked) => survey.groups.push((*id, parked.status())),
+                Slot::Open(group) => survey.groups.push((*id, group.status())),
+                Slot::Quarantined(_) => {}
+            }
+        }
+        survey
     }
 
     /// The log time of a group that this node leads: the timestamp that a batch would get now.

@@ -1,14 +1,14 @@
 //! Measures the work and the size of the machines that a node leads, and turns the measurements into figures
 //! that are steady enough to plan with.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::planner::{BUSY_LOAD_MIN, LARGE_BYTES_MIN};
-use crate::id::{GroupId, Index, NodeId};
+use crate::id::NodeId;
 use crate::node::disk::DiskLevel;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, NotOpen};
+use crate::node::replica::sizes::Sizes;
 use crate::node::rpc::LoadReport;
 
 /// The work of a command besides its fuel, and the fuel of a microsecond. Unlike measured times, these
@@ -19,28 +19,20 @@ const FUEL_PER_US: u64 = 1_000;
 /// A replica with this many watchers does not move for balance: a node serves few watches without a replica.
 const WATCHERS_MIN: usize = 100;
 
-/// The sizes of about this many unchanged machines are measured again for each report: flushes and
-/// compactions change them.
-const RENEWED_SIZES: u64 = 500;
-
 /// The time over which loads are averaged.
 const AVERAGE_MS: u64 = 30_000;
 
 /// Makes the reports of a node.
 #[derive(Default)]
 pub struct Meter {
-    reports: u64,
-    /// The size of each machine of the last report, and the index at which it was measured.
-    sizes: HashMap<GroupId, (Index, u64)>,
+    sizes: Sizes,
 }
 
 impl Meter {
     pub fn report(&mut self, machines: &[Arc<Machine>], context: &NodeContext) -> LoadReport {
-        self.reports += 1;
+        self.sizes.begin();
         let mut report =
             LoadReport { is_disk_low: context.disks.own() >= DiskLevel::Low, ..LoadReport::default() };
-        let known = std::mem::take(&mut self.sizes);
-        let cycle = 1 + known.len() as u64 / RENEWED_SIZES;
         for machine in machines.iter().filter(|it| !matches!(it.open, Err(NotOpen::Elsewhere))) {
             let group = machine.record.group();
             let Ok(open) = machine.serving() else {
@@ -52,14 +44,11 @@ impl Meter {
             }
             if open.replica.is_leader() {
                 let index = open.replica.read_state().applied.index;
-                let is_renewed = (report.groups.len() as u64 + self.reports).is_multiple_of(cycle);
-                let size = known.get(&group).copied().filter(|(at, _)| *at == index && !is_renewed);
-                let size = size.unwrap_or_else(|| (index, open.file_bytes(context)));
-                self.sizes.insert(group, size);
+                let bytes = self.sizes.of(group, index, || open.file_bytes(context));
                 let usage = *open.replica.usage.lock();
                 report.groups.push(group.0);
                 report.work_us.push(usage.commands * COMMAND_US + usage.fuel / FUEL_PER_US);
-                report.bytes.push(size.1);
+                report.bytes.push(bytes);
             }
         }
         report

@@ -157,7 +157,7 @@ impl Reconciler {
     async fn report(&self, deleted: &[(GroupId, u64)]) -> Result<(), Error> {
         // A shutdown waits for the flush, which holds the database open.
         let (inside, state) = (self.lifecycle.enter()?, self.context.state.clone());
-        background::blocking("flushing the state", move || state.flush()).await??;
+        background::blocking("flushing the state", move || state.flush_changed()).await??;
         drop(inside);
         let change = |gone| BalanceChange::Deleted(DeletedReplicas(gone));
         // The log is written in order. Once this node has applied a new entry, their logs are gone for good.
@@ -333,6 +333,7 @@ impl Reconciler {
             long_queries: Arc::new(Semaphore::new(at_a_time)),
             commands: Rate::default(),
             watches: Limit::new(usize::MAX),
+            plain_at: 0.into(),
         })
     }
 

@@ -9,8 +9,7 @@ use crate::node::types::HealthCheck;
 
 impl Health {
     /// A warning for guards that have rolled back, and a failure for those that could not. They are no part
-    /// of [`checks`](Health::checks), because they say nothing about this node. Blocks for a read of each
-    /// machine.
+    /// of [`checks`](Health::checks), because they say nothing about this node. Blocks.
     pub fn guard_problems(&self) -> Vec<HealthCheck> {
         let machines = self.registry.all();
         let alarms: Vec<(&String, GuardAlarm)> =
@@ -28,7 +27,8 @@ impl Health {
 }
 
 fn alarm(machine: &Machine) -> Option<GuardAlarm> {
-    let replica = machine.replica().filter(|replica| replica.is_leader())?;
+    let replica =
+        &machine.open.as_ref().ok().filter(|open| open.replica.is_leader() && !open.is_plain())?.replica;
     // A view that cannot be read shows elsewhere.
     Safeguards::read(&*replica.read_state().view).ok()?.alarm
 }

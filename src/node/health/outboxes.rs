@@ -36,7 +36,7 @@ const RULES: [Rule; 5] = [
 
 impl Health {
     /// The checks of outboxes that find a problem. They are no part of [`checks`](Health::checks), because
-    /// they say nothing about this node. Blocks for two reads of each machine.
+    /// they say nothing about this node. Blocks.
     pub fn outbox_problems(&self) -> Vec<HealthCheck> {
         let machines = self.registry.all();
         let examined: Vec<Examined> = machines.iter().filter_map(|machine| self.examine(machine)).collect();
@@ -52,7 +52,7 @@ impl Health {
     }
 
     fn examine(&self, machine: &Machine) -> Option<Examined> {
-        let open = machine.open.as_ref().ok().filter(|open| open.replica.is_leader())?;
+        let open = machine.open.as_ref().ok().filter(|open| open.replica.is_leader() && !open.is_plain())?;
         let state = open.replica.read_state();
         let is_current = |crash: &UnattendedCrashes| {
             let age_ms = open.replica.time_ms(&state, &self.context.clock).saturating_sub(crash.time_ms);

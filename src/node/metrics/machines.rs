@@ -116,17 +116,26 @@ impl MachineMetrics {
     pub fn set(&self, machines: Vec<MachineFigures>) {
         self.counters.iter().for_each(Family::clear);
         self.gauges.iter().chain(&self.outbox_gauges).for_each(Family::clear);
-        for (number, (name, usage, outbox)) in machines.into_iter().enumerate() {
-            let label = [("machine", if number < LABELS_MAX { name } else { OTHERS.to_owned() })];
-            for (family, (_, _, value)) in self.counters.iter().zip(COUNTERS) {
-                family.get_or_create(&label).inc_by(value(&usage));
-            }
-            for (family, (_, _, value)) in self.gauges.iter().zip(GAUGES) {
-                family.get_or_create(&label).inc_by(value(&usage) as i64);
-            }
-            let Some(outbox) = outbox else { continue };
+        let (labelled, others) = machines.split_at(machines.len().min(LABELS_MAX));
+        labelled.chunks(1).for_each(|machine| self.set_sums(&machine[0].0, machine));
+        if !others.is_empty() {
+            self.set_sums(OTHERS, others);
+        }
+    }
+
+    fn set_sums(&self, name: &str, machines: &[MachineFigures]) {
+        let label = [("machine", name.to_owned())];
+        let sum =
+            |value: fn(&MachineUsage) -> u64| machines.iter().map(|(_, usage, _)| value(usage)).sum::<u64>();
+        for (family, (_, _, value)) in self.counters.iter().zip(COUNTERS) {
+            family.get_or_create(&label).inc_by(sum(value));
+        }
+        for (family, (_, _, value)) in self.gauges.iter().zip(GAUGES) {
+            family.get_or_create(&label).inc_by(sum(value) as i64);
+        }
+        for outbox in machines.iter().filter_map(|(_, _, outbox)| outbox.as_ref()) {
             for (family, (_, _, value)) in self.outbox_gauges.iter().zip(OUTBOX_GAUGES) {
-                family.get_or_create(&label).inc_by(value(&outbox) as i64);
+                family.get_or_create(&label).inc_by(value(outbox) as i64);
             }
         }
     }

@@ -21,6 +21,7 @@ use crate::machine::outbox::{self, Kind as EntryKind, Lane};
 use crate::machine::resident::{Halt, Reader, Sink};
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
+use crate::machine::versions::Safeguards;
 use crate::machine::view::MemoryView;
 use crate::node::module_cache::components::MachineComponents;
 use crate::node::replica::context::NodeContext;
@@ -89,9 +90,26 @@ pub struct OpenMachine {
     pub commands: Rate,
     /// The open watches of the replica.
     pub watches: Limit,
+    /// The last index at which it was found to be [plain](Self::is_plain).
+    pub plain_at: AtomicU64,
 }
 
 impl OpenMachine {
+    /// Whether it has no outbox, crash, kept state or alarm to report. Such a machine is read again only
+    /// after it has changed, so that reports are quick among many idle ones.
+    pub(in crate::node) fn is_plain(&self) -> bool {
+        let state = self.replica.read_state();
+        let (view, index) = (&*state.view, state.applied.index.0);
+        let is_plain = self.plain_at.load(Ordering::Relaxed) == index
+            || matches!((outbox::summary(view), Crashes::read(view)), (Ok(None), Ok(None)))
+                && Safeguards::read(view)
+                    .is_ok_and(|found| found.alarm.is_none() && found.kept_at(0).is_none());
+        if is_plain {
+            self.plain_at.store(index, Ordering::Relaxed);
+        }
+        is_plain
+    }
+
     /// The counters of the outbox in `state`, with its present obstacles; `None` if it was never used.
     pub fn outbox_status(&self, state: &ReadState) -> Result<Option<OutboxStatus>, Fault> {
         let Some(summary) = outbox::summary(&*state.view)? else { return Ok(None) };

@@ -4,7 +4,7 @@
 //! # Layout
 //! - `raft_loop`: steps all Raft groups, and queues committed entries
 //! - `applier`, `workers`: apply them; `fairness`: at which priority; `read_time`: the time that queries see
-//! - `sweep`: selects the machines that periodic work visits
+//! - `sweep`: selects the machines that periodic work visits; `sizes`: measures many machines again and again
 //! - `context`: state that these threads share; `background_tasks`: what they leave to others
 //! - `open`: opens a replica; `machine`, `registry`: the open machines; `stored_queries`: queries of stored
 //!   ones
@@ -32,6 +32,7 @@ pub(in crate::node) mod recent;
 pub(in crate::node) mod recovery;
 pub(in crate::node) mod registry;
 pub(in crate::node) mod replay_source;
+pub(in crate::node) mod sizes;
 pub(in crate::node) mod stored_queries;
 pub(in crate::node) mod sweep;
 pub(in crate::node) mod workers;

@@ -34,7 +34,7 @@ use crate::node::rpc::OutcomeWithReason;
 use crate::priority;
 use crate::raft::{
     ApplyJob, GroupStatus, Input, LogLoad, MembershipStep, MultiRaft, MultiRaftConfig, Output, ProposalId,
-    ProposeError, Proposed, ReadError, ReadId, ReadPoint, ReadReady, Role, RoleChange, SnapshotHead,
+    ProposeError, Proposed, ReadError, ReadId, ReadPoint, ReadReady, Role, RoleChange, SnapshotHead, Survey,
 };
 use crate::storage::entry::Entry;
 use crate::time::Clock;
@@ -94,8 +94,8 @@ pub enum RaftRequest {
     },
     /// Get the status of all groups on this node.
     Survey {
-        /// Receives each group with its status.
-        waiter: oneshot::Sender<Vec<(GroupId, GroupStatus)>>,
+        /// Receives it.
+        waiter: oneshot::Sender<Survey>,
     },
     /// Get the metadata for a snapshot of a group's state.
     SnapshotHead {
@@ -283,7 +283,7 @@ impl RaftHandle {
 /// A query about the status of groups.
 enum StatusQuery {
     Status(GroupId, oneshot::Sender<Option<GroupStatus>>),
-    Survey(oneshot::Sender<Vec<(GroupId, GroupStatus)>>),
+    Survey(oneshot::Sender<Survey>),
     SnapshotHead(GroupId, Index, oneshot::Sender<Option<SnapshotHead>>),
 }
 
@@ -493,7 +493,7 @@ impl RaftLoop {
         for question in self.asking.drain(..) {
             match question {
                 StatusQuery::Status(group, waiter) => drop(waiter.send(self.multi_raft.group_status(group))),
-                StatusQuery::Survey(waiter) => drop(waiter.send(self.multi_raft.survey())),
+                StatusQuery::Survey(waiter) => drop(waiter.send(self.multi_raft.brief_survey())),
                 StatusQuery::SnapshotHead(group, index, waiter) => {
                     drop(waiter.send(self.multi_raft.snapshot_head(group, index)));
                 }

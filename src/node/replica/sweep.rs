@@ -60,6 +60,8 @@ pub struct Sweep {
 pub struct Visit<'a> {
     /// Some may occur twice.
     pub machines: Vec<Arc<Machine>>,
+    /// The first this many are those whose turn it is.
+    turn: usize,
     /// The registry, if the round ends a cycle.
     cycle_end: Option<&'a Registry>,
 }
@@ -71,13 +73,14 @@ impl Sweep {
 
     pub fn next<'a>(&mut self, registry: &'a Registry, context: &NodeContext) -> Visit<'a> {
         let mut machines = registry.page(&self.after, TURN_MACHINES);
-        let is_whole = self.after.is_empty() && machines.len() < TURN_MACHINES;
+        let turn = machines.len();
+        let is_whole = self.after.is_empty() && turn < TURN_MACHINES;
         self.after = machines.get(TURN_MACHINES - 1).map(|it| it.record.name.clone()).unwrap_or_default();
         let active = self.active(registry, context);
         if !is_whole {
             machines.extend(active);
         }
-        Visit { machines, cycle_end: self.after.is_empty().then_some(registry) }
+        Visit { machines, turn, cycle_end: self.after.is_empty().then_some(registry) }
     }
 
     /// Only the machines that have been active since the last round.
@@ -93,6 +96,11 @@ impl Sweep {
 }
 
 impl Visit<'_> {
+    /// The machines whose turn it is.
+    pub fn in_turn(&self) -> &[Arc<Machine>] {
+        &self.machines[..self.turn]
+    }
+
     /// At the end of a cycle, removes the entries of the groups that have no replica here any more.
     pub fn forget_closed<T>(&self, entries: &mut HashMap<GroupId, T>) {
         if let Some(registry) = self.cycle_end {

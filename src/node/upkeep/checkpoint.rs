@@ -1,6 +1,9 @@
 //! Checkpoints: flushes the state and truncates the log behind it. The same thread deletes replaced rows,
 //! releases old views, and proposes trims of event history and the deletion of expired idempotency keys.
 //!
+//! Among many machines, a checkpoint truncates only the logs of those that have changed. The others have
+//! their views renewed and their logs truncated in turn afterwards: all at once would stall the raft loop.
+//!
 //! Promises: the log is never truncated beyond what `state` has flushed, nor, for a resident machine, beyond
 //! its last snapshot. Must never wait for a guest, because it serves all machines.
 
@@ -11,9 +14,10 @@ use super::deadlines::Deadlines;
 use super::periodic::PeriodicThread;
 use super::retention::Retention;
 use crate::error::Fault;
-use crate::id::Index;
+use crate::id::{GroupId, Index};
 use crate::node::config::NodeConfig;
 use crate::node::disk::DiskLevel;
+use crate::node::replica::Replica;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, QueryExecutor};
 use crate::node::replica::recent::RecentUpkeep;
@@ -29,9 +33,11 @@ const RETENTION_ROUNDS: u32 = 5;
 /// Time between two checkpoints while the disk is full.
 const FULL_INTERVAL_MS: u64 = 1_000;
 
-/// With more machines, those that are idle for [`IDLE_MS`] drop their histories of hashes and effects. Each
+/// A node with more machines has many.
+const FEW_MACHINES_MAX: usize = 1_000;
+
+/// Among many machines, those that are idle for this long drop their histories of hashes and effects. Each
 /// may have over 100 KiB.
-const UNSHRUNK_MACHINES_MAX: usize = 1_000;
 const IDLE_MS: u64 = 30_000;
 
 /// Starts the checkpoint thread. It makes a last checkpoint when it is stopped.
@@ -48,6 +54,7 @@ pub fn start(
         flushed_ms: 0,
         laid_out: false,
         rounds: 0,
+        turns_left: 0,
         sweep: Sweep::new(Sweeper::Upkeep),
         retention: Retention::default(),
         deadlines: Deadlines::default(),
@@ -65,6 +72,8 @@ struct Checkpointer {
     flushed_ms: u64,
     laid_out: bool,
     rounds: u32,
+    /// The machines that have not had their turn since the last checkpoint.
+    turns_left: usize,
     sweep: Sweep,
     retention: Retention,
     deadlines: Deadlines,
@@ -78,7 +87,11 @@ impl Checkpointer {
             self.retention.round(&visit, &self.context)?;
             self.deadlines.round(&visit, &self.context)?;
             self.recent.round(&visit, &self.context)?;
-            self.shrink_idle(&visit);
+            self.tidy_idle(&visit);
+            if self.turns_left > 0 {
+                self.turns_left = self.turns_left.saturating_sub(visit.in_turn().len());
+                self.follow_checkpoint(visit.in_turn().iter().filter_map(|machine| machine.replica()));
+            }
         }
         self.rounds = self.rounds.wrapping_add(1);
         self.context.state.drop_replaced()?;
@@ -94,19 +107,38 @@ impl Checkpointer {
             self.context.disks.own() >= DiskLevel::Full && now_ms >= self.flushed_ms + FULL_INTERVAL_MS;
         if is_full || bytes >= self.flush_bytes || (bytes > 0 && (old || stopping)) {
             self.flushed_ms = now_ms;
-            self.registry.replicas().iter().for_each(|replica| replica.renew_view(&self.context));
-            checkpoint(&self.context, &self.registry)?;
+            if is_full || self.context.machines() <= FEW_MACHINES_MAX {
+                self.registry.replicas().iter().for_each(|replica| replica.renew_view(&self.context));
+                return checkpoint(&self.context, &self.registry);
+            }
+            self.turns_left = self.context.machines();
+            checkpoint_changed(&self.context, &self.registry)?;
+            self.follow_checkpoint(self.registry.replica_of(GroupId::CATALOG).iter());
         }
         Ok(())
     }
 
-    /// Among many machines, frees the memory that idle ones keep of their last batches.
-    fn shrink_idle(&self, visit: &Visit) {
+    /// Does the rest of the last checkpoint for replicas that may have been idle.
+    fn follow_checkpoint<'a>(&self, replicas: impl Iterator<Item = &'a Arc<Replica>>) {
+        for replica in replicas {
+            replica.renew_view(&self.context);
+            truncate(
+                &self.context,
+                &self.registry,
+                [(replica.group, self.context.state.durable(replica.group))],
+            );
+        }
+    }
+
+    /// Among many machines, frees the memory that idle ones keep of their last batches, and examines them for
+    /// the next report.
+    fn tidy_idle(&self, visit: &Visit) {
         let idle_since_ms = self.context.clock.now().monotonic_ms.checked_sub(IDLE_MS);
-        if let Some(idle_since_ms) = idle_since_ms.filter(|_| self.context.machines() > UNSHRUNK_MACHINES_MAX)
-        {
-            let replicas = visit.machines.iter().filter_map(|machine| machine.replica());
-            replicas.for_each(|replica| replica.shrink_if_idle(idle_since_ms));
+        if let Some(idle_since_ms) = idle_since_ms.filter(|_| self.context.machines() > FEW_MACHINES_MAX) {
+            for open in visit.in_turn().iter().filter_map(|machine| machine.open.as_ref().ok()) {
+                open.replica.shrink_if_idle(idle_since_ms);
+                open.is_plain();
+            }
         }
     }
 }
@@ -115,8 +147,24 @@ impl Checkpointer {
 /// never moves the start of the log back.
 pub(in crate::node) fn checkpoint(context: &NodeContext, registry: &Registry) -> Result<(), Fault> {
     context.unflushed_bytes.store(0, Ordering::Relaxed);
-    let durable = context.state.flush()?;
+    truncate(context, registry, context.state.flush()?);
     context.metrics.checkpoints.inc();
+    Ok(())
+}
+
+/// The same, but among many machines only for the logs of those that have changed since the last flush.
+pub(super) fn checkpoint_changed(context: &NodeContext, registry: &Registry) -> Result<(), Fault> {
+    if context.machines() <= FEW_MACHINES_MAX {
+        return checkpoint(context, registry);
+    }
+    context.unflushed_bytes.store(0, Ordering::Relaxed);
+    truncate(context, registry, context.state.flush_changed()?);
+    context.metrics.checkpoints.inc();
+    Ok(())
+}
+
+/// Truncates the logs of groups whose states are durable up to these indexes.
+fn truncate(context: &NodeContext, registry: &Registry, durable: impl IntoIterator<Item = (GroupId, Index)>) {
     for (group, index) in durable {
         let to = match registry.by_group(group).and_then(|machine| saved_index(&machine)) {
             Some(saved) => index.min(saved),
@@ -126,7 +174,6 @@ pub(in crate::node) fn checkpoint(context: &NodeContext, registry: &Registry) ->
             context.truncate_log(group, to);
         }
     }
-    Ok(())
 }
 
 /// The index of a resident machine's last snapshot; `None` for a stored machine.
@@ -134,5 +181,56 @@ fn saved_index(machine: &Machine) -> Option<Index> {
     match machine.open.as_ref().map(|parts| &parts.queries) {
         Ok(QueryExecutor::Resident(resident)) => Some(resident.saved()),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use futures_util::{StreamExt, stream};
+
+    use super::*;
+    use crate::kv::Call;
+    use crate::kv::messages::PutRequest;
+    use crate::node::Node;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn among_many_machines_an_idle_one_still_gets_a_new_view_and_a_shorter_log() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = NodeConfig {
+            bootstrap: true,
+            flush_interval_ms: 500,
+            ..NodeConfig::new(directory.path(), "test")
+        };
+        let node = Node::open(config).await.unwrap();
+        let (kv, base) = (node.builtin("kv").await.unwrap(), &node.parts.base);
+        let create =
+            async |number| drop(node.create_machine(&format!("m{number}"), kv, Bytes::new()).await.unwrap());
+        stream::iter(0..=FEW_MACHINES_MAX).for_each_concurrent(64, create).await;
+        let put = async |machine| {
+            let put = PutRequest { key: b"k".into(), ..Default::default() };
+            node.apply(machine, put.to_envelope().into()).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        };
+        let (context, idle) = (&base.context, base.registry.get("m999").unwrap().replica().unwrap().clone());
+        context.log_holds.advance(idle.group, 1, Index(0), false);
+        put("m999").await;
+        let (last, done) = (idle.read_state().applied.index, context.metrics.checkpoints.get());
+        let is_in_log = || !context.log_reader.entries(idle.group, last, last.next(), 0).unwrap().is_empty();
+        let checks = async {
+            while context.metrics.checkpoints.get() < done + 2 {
+                put("m0").await;
+            }
+            assert!(is_in_log());
+            let former = idle.read_state();
+            context.log_holds.advance(idle.group, 1, last, false);
+            while is_in_log() || Arc::ptr_eq(&former.view, &idle.read_state().view) {
+                put("m0").await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), checks).await.expect("the idle machine has its turn");
+        node.shutdown().await;
     }
 }

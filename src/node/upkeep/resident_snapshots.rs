@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::checkpoint::checkpoint;
+use super::checkpoint::checkpoint_changed;
 use super::periodic::PeriodicThread;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
@@ -85,7 +85,7 @@ pub(in crate::node) fn save(
     }
     let pending = resident.save(&parts.replica, context, &read_state)?;
     // The state is flushed first, so that a restart that finds the snapshot finds no older rows.
-    checkpoint(context, registry)?;
+    checkpoint_changed(context, registry)?;
     pending.finish()?;
     // A deleted machine leaves the registry before its data is deleted. So either this check notices that, or
     // the deletion that follows finds the new snapshot too.

@@ -1,10 +1,11 @@
 //! Parked groups, the first messages of a new group, and the search for a leader after a start.
 
 use super::*;
+use crate::raft::simulation::Bug;
 
 /// The settings of a node with very many groups.
 fn crowded(node: u64) -> MultiRaftConfig {
-    MultiRaftConfig { crowded_groups: 0, unparked_groups_max: 0, ..config(node) }
+    MultiRaftConfig { crowded_groups: 0, always_parks: true, ..config(node) }
 }
 
 fn is_parked(cluster: &Cluster, node: u64) -> bool {
@@ -65,6 +66,23 @@ fn a_log_is_truncated_while_its_group_stays_parked() {
     }
     cluster.propose(1, 9);
     assert_eq!(cluster.applied(4), last.next());
+}
+
+#[test]
+fn a_panic_in_parking_or_in_a_parked_group_quarantines_the_group() {
+    let configs: [fn(u64) -> MultiRaftConfig; 2] = [
+        |node| MultiRaftConfig { bug: Some(Bug::PanicInParking), ..crowded(node) },
+        |node| MultiRaftConfig { bug: Some(Bug::PanicWhileParked), ..crowded(node) },
+    ];
+    for config in configs {
+        let mut cluster = Cluster::with(3, 3, config);
+        cluster.tick(5);
+        let (multi_raft, mut out) = (&mut cluster.members.get_mut(&1).unwrap().multi_raft, Output::default());
+        (0..15).for_each(|_| multi_raft.handle(cluster.now, [Input::Tick], &mut out));
+        multi_raft.handle(cluster.now, [Input::Truncate { group: G, to: Index(1) }], &mut out);
+        assert!(matches!(&out.quarantined[..], [(G, why)] if why.contains("Panic")), "{:?}", out.quarantined);
+        assert_eq!(multi_raft.group_status(G), None);
+    }
 }
 
 #[test]

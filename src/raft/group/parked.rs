@@ -16,6 +16,8 @@ use crate::raft::log_cache::LogCache;
 use crate::raft::log_clock::LogClock;
 use crate::raft::output::{GroupStatus, Role, RoleChange, SnapshotHead};
 use crate::raft::proposals::Proposals;
+#[cfg(test)]
+use crate::raft::simulation::Bug;
 use crate::raft::startup_check;
 use crate::raft::unsynced::Unsynced;
 use crate::storage::entry::{HardState, Membership};
@@ -103,6 +105,8 @@ impl Group {
 
     /// Parks a group that [can be parked](Self::can_park).
     pub(in crate::raft) fn park(mut self, config: &MultiRaftConfig) -> ParkedGroup {
+        #[cfg(test)]
+        assert_ne!(config.bug, Some(Bug::PanicInParking));
         let (standing, unneeded, progress) =
             (self.standing(), self.needed_by_others(config), self.progress());
         self.reads.shrink();
@@ -236,6 +240,8 @@ impl ParkedGroup {
 /// with the same names.
 impl ParkedGroup {
     pub(in crate::raft) fn truncate(&mut self, to: Index, context: &mut StepContext) {
+        #[cfg(test)]
+        assert_ne!(context.config.bug, Some(Bug::PanicWhileParked));
         let to = to.min(self.unneeded).min(self.applied);
         snapshot::truncate_log(self.id(), &mut self.log, to, context);
     }
@@ -295,7 +301,12 @@ impl ParkedGroup {
         self.standing.group
     }
 
-    fn leads(&self) -> bool {
+    /// Whether it leads, and a replica lacks entries.
+    pub(in crate::raft) fn has_lag(&self) -> bool {
+        self.progress.iter().any(|known| known.matched < self.applied.0)
+    }
+
+    pub(in crate::raft) fn leads(&self) -> bool {
         self.standing.role == Role::Leader
     }
 }

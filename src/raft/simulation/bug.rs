@@ -46,6 +46,9 @@ pub(in crate::raft) enum Bug {
     HoldVerdictsBack,
     /// Each replica decides alone that a command has run out of its budget.
     DecideAlone,
+    /// A group panics when it is parked, or afterwards. Only `cluster_tests` use these two.
+    PanicInParking,
+    PanicWhileParked,
     /// A guest learns that its node has no memory.
     DenyMemoryAlone,
     /// A membership change found in the log at startup is not written as the group's membership.

@@ -102,7 +102,7 @@ impl World {
         let mut config = settings(&mut rng, bug);
         // By the seed itself, so that the kept seeds draw the same numbers.
         if bug.is_none() && seed.is_multiple_of(4) {
-            (config.crowded_groups, config.unparked_groups_max) = (0, 0);
+            (config.crowded_groups, config.always_parks) = (0, true);
         }
         let targets_leaders = size > 2 && rng.one_in(3);
         let steps_per_fault = [8, 25, 100][rng.below(3) as usize];

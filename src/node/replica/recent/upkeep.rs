@@ -31,6 +31,8 @@ pub(in crate::node) struct RecentUpkeep {
     pinned_ms: u64,
     /// The size of each window when it was last visited.
     sizes: HashMap<GroupId, usize>,
+    /// Their sum.
+    bytes: usize,
     /// The machine with which the next round begins to seal.
     next: usize,
     /// The thread that runs crashed batches again.
@@ -43,16 +45,21 @@ impl RecentUpkeep {
         RecentUpkeep {
             pinned_ms: flush_interval_ms.min(PINNED_MS_MAX),
             sizes: HashMap::new(),
+            bytes: 0,
             next: 0,
             rerun: None,
         }
     }
 
     pub fn round(&mut self, visit: &Visit, context: &NodeContext) -> Result<(), Fault> {
+        let known = self.sizes.len();
         visit.forget_closed(&mut self.sizes);
+        if self.sizes.len() < known {
+            self.bytes = self.sizes.values().sum();
+        }
         let mut open = Vec::from_iter(visit.machines.iter().filter_map(|machine| machine.open.as_ref().ok()));
         open.retain(|open| self.measure(open) > 0);
-        if self.sizes.values().sum::<usize>() > NODE_BYTES_MAX
+        if self.bytes > NODE_BYTES_MAX
             && let Some(share) = fair_share(self.sizes.values().copied().collect(), NODE_BYTES_MAX)
         {
             for open in &open {
@@ -70,7 +77,7 @@ impl RecentUpkeep {
     /// Records and returns the size of a machine's window.
     fn measure(&mut self, open: &OpenMachine) -> usize {
         let bytes = open.replica.recent.size_bytes();
-        self.sizes.insert(open.replica.group, bytes);
+        self.bytes = self.bytes + bytes - self.sizes.insert(open.replica.group, bytes).unwrap_or(0);
         bytes
     }
 
