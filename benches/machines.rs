@@ -2,11 +2,11 @@
 //!
 //! `cargo bench --profile release --bench machines -- many [MACHINES] [CREATORS]` creates 100,000 machines
 //! with 100 concurrent requests by default. It reports the rate of creation, the cost of idle machines, and
-//! the time to fail over and to restart.
+//! the time to fail over, to restart, to back up and to restore.
 //!
 //! `cargo bench --profile release --bench machines -- neighbours [SECONDS] [ROUNDS]` sends 100 commands a
-//! second to a quiet machine on one node: alone, and in turn beside eight machines that burn fuel, flood, or
-//! write large values.
+//! second to a quiet machine on one node: alone, and in turn beside eight machines that burn fuel, flood, do
+//! both, or write large values.
 
 #[path = "process/mod.rs"]
 mod process;
@@ -24,7 +24,7 @@ use statehouse::{Client, Error, Outcome};
 
 const COURIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/courier/courier.component.wasm");
 const NEIGHBOURS: usize = 8;
-/// The machines that are used after a pause, and after a failure.
+/// The machines that are used after a failure. After a pause, ten times as many are.
 const SAMPLES: usize = 200;
 
 /// Runs a command, and returns its output and its seconds.
@@ -68,6 +68,23 @@ async fn create(client: &Client, module: &str, count: usize, creators: usize) {
     println!("created a second, by tenths: {rates:?}");
 }
 
+/// Sends a command to each machine in turn, and returns the milliseconds of each.
+async fn apply_in_turn(client: &Client, machines: impl Iterator<Item = String>) -> Vec<f64> {
+    let mut answers = Vec::new();
+    for machine in machines {
+        answers.push(apply(client, &machine, "add 1").await);
+    }
+    answers
+}
+
+fn report_backups(node: &Node, directory: &Path) {
+    let [location, restored] = ["backups", "restored"].map(|name| directory.join(name).display().to_string());
+    for name in ["first backup", "second backup"] {
+        println!("{name}: {:.0} s", run(node, &["backup", &location]).1);
+    }
+    println!("restore: {:.0} s", run(node, &["restore", &location, "--data-dir", &restored]).1);
+}
+
 async fn report_idle(nodes: &[Node]) {
     let cpu_us = || nodes.iter().map(Node::cpu_us).sum::<u64>();
     let mut percents = Vec::new();
@@ -91,10 +108,7 @@ async fn many(directory: &Path, count: usize, creators: usize) {
     tokio::time::sleep(Duration::from_secs(60 + count as u64 / 1_000)).await;
     report_idle(&nodes).await;
     let samples = |first| (first..count).step_by(count / SAMPLES).map(|number| format!("m{number}"));
-    let mut first_answers = Vec::new();
-    for machine in samples(0) {
-        first_answers.push(apply(&client, &machine, "add 1").await);
-    }
+    let first_answers = apply_in_turn(&client, (3..13).flat_map(samples)).await;
     println!("first answer of an idle machine, ms: {:.1?} (median, p99)", percentiles(first_answers));
     for command in ["status", "doctor"] {
         let (text, seconds) = run(&nodes[0], &[command]);
@@ -112,26 +126,38 @@ async fn many(directory: &Path, count: usize, creators: usize) {
     let restarted = nodes[2].client();
     let answers = join_all(samples(2).map(async |machine| apply(&restarted, &machine, "add 1").await)).await;
     println!("answer through it, ms: {:.0?} (median, p99)", percentiles(answers));
+    // Equal states would share their chunk.
+    let change = async |creator| {
+        for number in (creator..count).step_by(creators) {
+            apply(&client, &format!("m{number}"), &format!("add {number}")).await;
+        }
+    };
+    join_all((0..creators).map(change)).await;
+    report_backups(&nodes[0], directory);
 }
 
-/// The quiet machine's median and 99th percentile in milliseconds, while each neighbour has `clients` that
-/// send `command`. The third figure is the neighbours' commands a second.
-async fn measure_quiet(node: &Node, (clients, command): (usize, &str), time: Duration) -> [f64; 3] {
+/// The quiet machine's median and 99th percentile in milliseconds, while the neighbours get these loads in
+/// turn: a number of clients, and their command. The third figure is the neighbours' commands a second.
+async fn measure_quiet(node: &Node, loads: &[(usize, &str)], time: Duration) -> [f64; 3] {
     let (is_over, count) = (Arc::new(AtomicBool::new(false)), Cell::new(0.0));
-    let (address, command, ended) = (node.address().to_owned(), command.to_owned(), is_over.clone());
+    let (address, ended) = (node.address().to_owned(), is_over.clone());
+    let clients = (0..NEIGHBOURS).zip(loads.iter().cycle()).flat_map(|(number, (clients, command))| {
+        std::iter::repeat_n((format!("n{number}"), command.to_string()), *clients)
+    });
+    let clients = Vec::from_iter(clients);
     // The neighbours' clients stand for other computers, so they must not delay the quiet client.
     let noise = std::thread::spawn(move || {
         rustix::process::nice(19).expect("a lower priority");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(async {
             let noisy = Client::secure([address], TlsFiles::default()).expect("an address");
-            let neighbour = async |number: usize| {
+            let neighbour = async |(machine, command): (String, String)| {
                 while !ended.load(Ordering::Relaxed) {
-                    apply(&noisy, &format!("n{}", number % NEIGHBOURS), &command).await;
+                    apply(&noisy, &machine, &command).await;
                     count.set(count.get() + 1.0);
                 }
             };
-            join_all((0..clients * NEIGHBOURS).map(neighbour)).await;
+            join_all(clients.into_iter().map(neighbour)).await;
         });
         count.get()
     });
@@ -153,16 +179,18 @@ async fn neighbours(directory: &Path, time: Duration, rounds: usize) {
         node.client().create_machine(&name, &module, "").await.expect("created");
     }
     let large = format!("note {}", "x".repeat(100_000));
-    let loads = [
-        ("alone", (0, "")),
-        ("beside fuel", (1, "times 20000 add 0")),
-        ("beside floods", (100, "add 1")),
-        ("beside values of 100 kB", (1, large.as_str())),
+    let (fuel, flood) = ((1, "times 20000 add 0"), (100, "add 1"));
+    let loads: [(_, &[_]); _] = [
+        ("alone", &[]),
+        ("beside fuel", &[fuel]),
+        ("beside floods", &[flood]),
+        ("beside both", &[fuel, flood]),
+        ("beside values of 100 kB", &[(1, large.as_str())]),
     ];
     let mut results = loads.map(|_| Vec::new());
     for _ in 0..rounds {
         for ((_, load), results) in loads.iter().zip(&mut results) {
-            results.push(measure_quiet(&node, *load, time).await);
+            results.push(measure_quiet(&node, load, time).await);
         }
     }
     for ((name, _), results) in loads.iter().zip(results) {
