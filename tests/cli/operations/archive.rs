@@ -310,11 +310,9 @@ fn many_machines_are_archived_through_a_failure_and_a_deletion_and_restored() {
     add(&b, 3);
     wait_covered(&location, &moment());
 
-    let latest = |number| number + 100 * (usize::from(number % 2 == 0) + usize::from(number % 3 == 0));
-    let earlier = |number| number + 100 * usize::from(number % 2 == 0);
-    let cases: [(_, &[&str], fn(usize) -> usize); 2] =
-        [("e", &[], latest), ("f", &["--to", &before_deletion], earlier)];
-    for (name, options, count) in cases {
+    for (name, options, steps) in [("e", &[][..], &[2, 3][..]), ("f", &["--to", &before_deletion], &[2])] {
+        let count =
+            |number: usize| number + 100 * steps.iter().filter(|step| number.is_multiple_of(**step)).count();
         let data_dir = path(root.path(), name);
         let restore =
             offline(&[&["restore", &location, "--data-dir", &data_dir, "--name", name], options].concat());
