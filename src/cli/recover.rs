@@ -69,12 +69,9 @@ fn print(recovery: &Recovery) -> std::io::Result<()> {
          applied.",
     )?;
     output::line("Sessions will end, and watches will have to start again.")?;
-    for SurvivingMachine { name, .. } in recovery.machines.iter().filter(|machine| machine.may_have_outbox) {
-        output::line(format_args!(
-            "The outbox of {name}, if in use, will be paused: no timer fires and nothing is delivered \
-             until\n  statehouse outbox resume {name}"
-        ))?;
-    }
+    let paused = recovery.machines.iter().filter(|it| it.may_have_outbox).map(|machine| &machine.name);
+    let notices = super::outbox::paused_notices(&Vec::from_iter(paused), ", if in use, will be paused");
+    notices.into_iter().try_for_each(output::line)?;
     for (name, why) in &recovery.lost_machines {
         output::line(format_args!("The machine {name} will be deleted: {why}."))?;
     }

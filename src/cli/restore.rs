@@ -118,7 +118,7 @@ async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
 
 fn print(global: &Global, repository: &Repository, restored: &Restored) -> anyhow::Result<()> {
     let Restored { backup, cluster, machines, users, destinations, warnings } = restored;
-    let paused = machines.iter().filter(|machine| machine.outbox_paused).map(|machine| &machine.name);
+    let paused = Vec::from_iter(machines.iter().filter(|it| it.outbox_paused).map(|machine| &machine.name));
     let (cluster, location) = (format!("{cluster:016x}"), repository.location());
     let machines =
         machines.iter().map(|machine| (&machine.name, machine.index, backup::timestamp(machine.time_ms)));
@@ -134,7 +134,7 @@ fn print(global: &Global, repository: &Repository, restored: &Restored) -> anyho
             "machines": machines,
             "users": users,
             "destinations": destinations,
-            "paused_outboxes": paused.collect::<Vec<_>>(),
+            "paused_outboxes": paused,
             "warnings": warnings,
         }))?);
     }
@@ -150,12 +150,7 @@ fn print(global: &Global, repository: &Repository, restored: &Restored) -> anyho
     if *destinations > 0 {
         output::line(format_args!("destinations: {destinations}, with their secrets"))?;
     }
-    for name in paused {
-        output::line(format_args!(
-            "The outbox of {name} is paused: no timer fires and nothing is delivered until\n  statehouse \
-             outbox resume {name}"
-        ))?;
-    }
+    super::outbox::paused_notices(&paused, " is paused").into_iter().try_for_each(output::line)?;
     warn(warnings);
     Ok(())
 }

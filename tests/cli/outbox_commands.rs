@@ -341,3 +341,43 @@ fn a_restore_brings_destinations_back_and_names_paused_outboxes_as_a_recovery_do
         if listed.code == 0 && listed.json()["paused"] == true { Ok(()) } else { Err(format!("{listed:?}")) }
     });
 }
+
+#[test]
+fn the_outboxes_of_many_restored_machines_are_resumed_at_once_as_far_as_the_user_may() {
+    let node = Node::audited(&[]);
+    run(&node, "machine create kv --module builtin:kv").ok();
+    let names = Vec::from_iter((0..12).map(|number| format!("m{number}")));
+    for name in &names {
+        node.run(["machine", "create", name, "--module", &component("courier")]).ok();
+        node.run(["apply", name, "after 3600000 note x"]).ok();
+    }
+    let location = node.directory().join("backups").to_str().expect("text").to_owned();
+    node.run(["backup", &location]).ok();
+    for name in names.iter().map(String::as_str).chain(["kv"]) {
+        node.run(["machine", "delete", name]).ok();
+    }
+    let restored = node.run(["restore", &location]);
+    assert_has(restored.ok(), &["each of 12 machines is paused", "statehouse outbox resume --all"]);
+
+    let root = enable(&node);
+    let rights: [&[&str]; 2] = [&["manage", "query", "--machine", "m1"], &["query", "--machine", "m0"]];
+    let ann = add(&node, &root, "ann", &rights);
+    let run = |token: &str, line: &str| run_as(&node, token, &line.split(' ').collect::<Vec<_>>());
+    let paused = || {
+        let is_paused =
+            |name: &&String| run(&root, &format!("outbox list {name} --json")).json()["paused"] == true;
+        Vec::from_iter(names.iter().filter(is_paused).cloned()).join(" ")
+    };
+    run(&ann, "outbox resume --all")
+        .failed(1, &["changed 1 outboxes", "1 of 2", "manage the machine \"m0\""]);
+    assert_eq!(paused(), "m0 m2 m3 m4 m5 m6 m7 m8 m9 m10 m11");
+    assert_eq!(run(&root, "outbox resume --all").ok(), "resumed 11");
+    assert_eq!(run(&root, "outbox resume --all --json").json(), json!({ "paused": false, "resumed": 0 }));
+
+    run(&root, "outbox pause m2 nobody m3 m4").failed(1, &["changed 3 outboxes", "\"nobody\""]);
+    assert_eq!(run(&root, "outbox resume m2 m4 --json").json(), json!({ "paused": false }));
+    assert_eq!(paused(), "m3");
+    for line in ["outbox pause", "outbox resume", "outbox resume m3 --all"] {
+        run(&root, line).failed(2, &[]);
+    }
+}

@@ -1,6 +1,8 @@
 //! `statehouse outbox`: lists, retries and drops the timers, messages and webhooks of a machine, and pauses
 //! them.
 
+mod pausing;
+
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
@@ -9,6 +11,7 @@ use clap::{ArgGroup, Subcommand};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
+pub use self::pausing::paused_notices;
 use super::input::confirmation::confirm;
 use super::{Global, duration, output};
 use crate::client::Client;
@@ -90,16 +93,25 @@ pub enum OutboxCommand {
         yes: bool,
     },
     /// Stop timers and deliveries; the machine still takes commands and messages
-    #[command(after_help = "Examples:\n  statehouse outbox pause orders")]
+    #[command(after_help = "Examples:\n  statehouse outbox pause orders stock")]
     Pause {
-        /// Name of the machine
-        machine: String,
+        /// Names of the machines
+        #[arg(value_name = "MACHINE", required = true)]
+        machines: Vec<String>,
     },
     /// Let timers fire and deliveries continue, after a pause or a restore
-    #[command(after_help = "Examples:\n  statehouse outbox resume orders")]
+    #[command(group = ArgGroup::new("outboxes").required(true))]
+    #[command(
+        after_help = "Exits with 1 if an outbox was not resumed; the others are resumed all the same.\n\n\
+            Examples:\n  statehouse outbox resume orders stock\n  statehouse outbox resume --all"
+    )]
     Resume {
-        /// Name of the machine
-        machine: String,
+        /// Names of the machines
+        #[arg(value_name = "MACHINE", group = "outboxes")]
+        machines: Vec<String>,
+        /// Resume every paused outbox, also those that an operator has paused; also needs the right `query`
+        #[arg(long, group = "outboxes")]
+        all: bool,
     },
 }
 
@@ -122,14 +134,9 @@ impl OutboxCommand {
                 let repairer = Repairer { global, client, machine, repair: Repair::Drop };
                 if all || failed { repairer.sweep(failed).await } else { repairer.named(ids).await }
             }
-            OutboxCommand::Pause { machine } => {
-                client.pause_outbox(&machine).await?;
-                global.print_if_json(json!({ "paused": true }))
-            }
-            OutboxCommand::Resume { machine } => {
-                client.resume_outbox(&machine).await?;
-                global.print_if_json(json!({ "paused": false }))
-            }
+            OutboxCommand::Pause { machines } => pausing::set(global, &client, machines, true).await,
+            OutboxCommand::Resume { all: true, .. } => pausing::resume_all(global, &client).await,
+            OutboxCommand::Resume { machines, .. } => pausing::set(global, &client, machines, false).await,
         }
     }
 }
