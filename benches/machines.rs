@@ -59,7 +59,14 @@ async fn create(client: &Client, module: &str, count: usize, creators: usize) {
         let begun = Instant::now();
         let create = async |creator| {
             for number in (first + creator..first + tenth).step_by(creators) {
-                client.create_machine(&format!("m{number}"), module, "").await.expect("created");
+                let name = format!("m{number}");
+                // A node that is silent for a second leaves the outcome of a forwarded request unknown.
+                let mut created = client.create_machine(&name, module, "").await;
+                if let Err(why @ Error::Unknown(_)) = &created {
+                    println!("creating {name} again: {why}");
+                    created = client.create_machine(&name, module, "").await;
+                }
+                assert!(matches!(created, Ok(_) | Err(Error::AlreadyExists(_))), "{created:?}");
             }
         };
         join_all((0..creators).map(create)).await;
@@ -88,7 +95,8 @@ fn report_backups(node: &Node, directory: &Path) {
 async fn report_idle(nodes: &[Node]) {
     let cpu_us = || nodes.iter().map(Node::cpu_us).sum::<u64>();
     let mut percents = Vec::new();
-    for _ in 0..6 {
+    // With 100,000 machines, each has one turn in this time.
+    for _ in 0..10 {
         let before = cpu_us();
         tokio::time::sleep(Duration::from_secs(10)).await;
         percents.push((cpu_us() - before) as f64 / 100_000.0);

@@ -142,6 +142,11 @@ impl Registry {
         groups.into_iter().flatten().for_each(|group| self.signal(group).notify_waiters());
     }
 
+    /// The number of changes so far.
+    pub(in crate::node) fn changes(&self) -> u64 {
+        *self.changes.borrow()
+    }
+
     fn signal(&self, group: GroupId) -> &Notify {
         &self.group_changes[(group.0 % SIGNALS) as usize]
     }

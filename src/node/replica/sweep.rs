@@ -54,6 +54,8 @@ pub struct Sweep {
     sweeper: Sweeper,
     /// The name of the last machine that had its turn; empty at the start of a cycle.
     after: String,
+    /// The registry's count of changes at the end of the last cycle.
+    changes: u64,
 }
 
 /// The machines of one round.
@@ -62,25 +64,33 @@ pub struct Visit<'a> {
     pub machines: Vec<Arc<Machine>>,
     /// The first this many are those whose turn it is.
     turn: usize,
-    /// The registry, if the round ends a cycle.
+    /// The registry, if the round ends a cycle in which it has changed.
     cycle_end: Option<&'a Registry>,
 }
 
 impl Sweep {
     pub fn new(sweeper: Sweeper) -> Sweep {
-        Sweep { sweeper, after: String::new() }
+        Sweep { sweeper, after: String::new(), changes: 0 }
     }
 
     pub fn next<'a>(&mut self, registry: &'a Registry, context: &NodeContext) -> Visit<'a> {
-        let mut machines = registry.page(&self.after, TURN_MACHINES);
-        let turn = machines.len();
-        let is_whole = self.after.is_empty() && turn < TURN_MACHINES;
-        self.after = machines.get(TURN_MACHINES - 1).map(|it| it.record.name.clone()).unwrap_or_default();
+        let is_first = self.after.is_empty();
+        let mut visit = self.next_turn(registry);
         let active = self.active(registry, context);
-        if !is_whole {
-            machines.extend(active);
+        let has_all = is_first && visit.turn < TURN_MACHINES;
+        if !has_all {
+            visit.machines.extend(active);
         }
-        Visit { machines, turn, cycle_end: self.after.is_empty().then_some(registry) }
+        visit
+    }
+
+    fn next_turn<'a>(&mut self, registry: &'a Registry) -> Visit<'a> {
+        // Counted first, so that the next cycle sees the removal of any machine of this round.
+        let changes = registry.changes();
+        let machines = registry.page(&self.after, TURN_MACHINES);
+        self.after = machines.get(TURN_MACHINES - 1).map(|it| it.record.name.clone()).unwrap_or_default();
+        let has_changed = self.after.is_empty() && std::mem::replace(&mut self.changes, changes) != changes;
+        Visit { turn: machines.len(), machines, cycle_end: has_changed.then_some(registry) }
     }
 
     /// Only the machines that have been active since the last round.
@@ -105,6 +115,26 @@ impl Visit<'_> {
     pub fn forget_closed<T>(&self, entries: &mut HashMap<GroupId, T>) {
         if let Some(registry) = self.cycle_end {
             entries.retain(|group, _| registry.replica_of(*group).is_some());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_searched_for_closed_groups_once_after_each_change() {
+        let (registry, mut sweep) = (Registry::default(), Sweep::new(Sweeper::Upkeep));
+        let mut is_searched = || {
+            let mut entries = HashMap::from([(GroupId(7), ())]);
+            sweep.next_turn(&registry).forget_closed(&mut entries);
+            entries.is_empty()
+        };
+        for _ in 0..2 {
+            assert!(!is_searched());
+            registry.remove("a");
+            assert!(is_searched());
         }
     }
 }
