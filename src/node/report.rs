@@ -164,7 +164,7 @@ impl Reports {
             let problem = format!("the guards and outboxes were not examined ({why}): try again");
             vec![HealthCheck { name: "outboxes".into(), problem, fails: false }]
         };
-        let problems = problems.map_err(|_| unexamined("the disk is too slow".into()));
+        let problems = problems.map_err(|_| unexamined("the node is busy, or its disk is slow".into()));
         report.checks.extend(match problems {
             Ok(Ok(problems)) | Err(problems) => problems,
             Ok(Err(fault)) => unexamined(fault.to_string()),
@@ -235,7 +235,7 @@ impl Reports {
                 watches: open.watches.used() as u64,
                 ..*open.replica.usage.lock()
             };
-            if open.is_plain() {
+            if open.has_nothing_to_report() {
                 return (name.clone(), usage, None);
             }
             // A view that cannot be read shows elsewhere.

@@ -40,7 +40,8 @@ fn idle_machines_keep_their_state_and_end_their_leases_through_a_failover_and_re
         let reports =
             Vec::from_iter(runtime.block_on(client.survey()).unwrap().into_iter().flat_map(|it| it.report));
         let groups = MACHINES as u64 + 1;
-        reports.iter().map(|report| report.leading).sum::<u64>() == groups
+        reports.len() == 3
+            && reports.iter().map(|report| report.leading).sum::<u64>() == groups
             && reports.iter().all(|report| report.groups == groups && report.asleep >= groups - 1)
     });
 

@@ -333,7 +333,7 @@ impl Reconciler {
             long_queries: Arc::new(Semaphore::new(at_a_time)),
             commands: Rate::default(),
             watches: Limit::new(usize::MAX),
-            plain_at: 0.into(),
+            nothing_to_report_at: 0.into(),
         })
     }
 

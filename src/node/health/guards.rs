@@ -27,10 +27,10 @@ impl Health {
 }
 
 fn alarm(machine: &Machine) -> Option<GuardAlarm> {
-    let replica =
-        &machine.open.as_ref().ok().filter(|open| open.replica.is_leader() && !open.is_plain())?.replica;
+    let open =
+        machine.open.as_ref().ok().filter(|it| it.replica.is_leader() && !it.has_nothing_to_report())?;
     // A view that cannot be read shows elsewhere.
-    Safeguards::read(&*replica.read_state().view).ok()?.alarm
+    Safeguards::read(&*open.replica.read_state().view).ok()?.alarm
 }
 
 fn describe(name: &str, alarm: &GuardAlarm) -> String {

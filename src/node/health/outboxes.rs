@@ -52,7 +52,10 @@ impl Health {
     }
 
     fn examine(&self, machine: &Machine) -> Option<Examined> {
-        let open = machine.open.as_ref().ok().filter(|open| open.replica.is_leader() && !open.is_plain())?;
+        let open = machine.open.as_ref().ok()?;
+        if !open.replica.is_leader() || open.has_nothing_to_report() {
+            return None;
+        }
         let state = open.replica.read_state();
         let is_current = |crash: &UnattendedCrashes| {
             let age_ms = open.replica.time_ms(&state, &self.context.clock).saturating_sub(crash.time_ms);

@@ -90,24 +90,24 @@ pub struct OpenMachine {
     pub commands: Rate,
     /// The open watches of the replica.
     pub watches: Limit,
-    /// The last index at which it was found to be [plain](Self::is_plain).
-    pub plain_at: AtomicU64,
+    /// The last index at which it had [nothing to report](Self::has_nothing_to_report).
+    pub nothing_to_report_at: AtomicU64,
 }
 
 impl OpenMachine {
-    /// Whether it has no outbox, crash, kept state or alarm to report. Such a machine is read again only
-    /// after it has changed, so that reports are quick among many idle ones.
-    pub(in crate::node) fn is_plain(&self) -> bool {
+    /// Whether it has no outbox, crash, kept state or alarm. Such a machine is read again only after it has
+    /// changed, so that reports are quick among many idle ones.
+    pub(in crate::node) fn has_nothing_to_report(&self) -> bool {
         let state = self.replica.read_state();
         let (view, index) = (&*state.view, state.applied.index.0);
-        let is_plain = self.plain_at.load(Ordering::Relaxed) == index
+        let has_nothing = self.nothing_to_report_at.load(Ordering::Relaxed) == index
             || matches!((outbox::summary(view), Crashes::read(view)), (Ok(None), Ok(None)))
                 && Safeguards::read(view)
                     .is_ok_and(|found| found.alarm.is_none() && found.kept_at(0).is_none());
-        if is_plain {
-            self.plain_at.store(index, Ordering::Relaxed);
+        if has_nothing {
+            self.nothing_to_report_at.store(index, Ordering::Relaxed);
         }
-        is_plain
+        has_nothing
     }
 
     /// The counters of the outbox in `state`, with its present obstacles; `None` if it was never used.

@@ -137,7 +137,8 @@ impl Checkpointer {
         if let Some(idle_since_ms) = idle_since_ms.filter(|_| self.context.machines() > FEW_MACHINES_MAX) {
             for open in visit.in_turn().iter().filter_map(|machine| machine.open.as_ref().ok()) {
                 open.replica.shrink_if_idle(idle_since_ms);
-                open.is_plain();
+                // The machine remembers the answer.
+                open.has_nothing_to_report();
             }
         }
     }
