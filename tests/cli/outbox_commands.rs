@@ -368,13 +368,12 @@ fn the_outboxes_of_many_restored_machines_are_resumed_at_once_as_far_as_the_user
             |name: &&String| run(&root, &format!("outbox list {name} --json")).json()["paused"] == true;
         Vec::from_iter(names.iter().filter(is_paused).cloned()).join(" ")
     };
-    run(&ann, "outbox resume --all")
-        .failed(1, &["changed 1 outboxes", "1 of 2", "manage the machine \"m0\""]);
+    run(&ann, "outbox resume --all").failed(1, &["changed: 1", "1 of 2", "manage the machine \"m0\""]);
     assert_eq!(paused(), "m0 m2 m3 m4 m5 m6 m7 m8 m9 m10 m11");
     assert_eq!(run(&root, "outbox resume --all").ok(), "resumed 11");
     assert_eq!(run(&root, "outbox resume --all --json").json(), json!({ "paused": false, "resumed": 0 }));
 
-    run(&root, "outbox pause m2 nobody m3 m4").failed(1, &["changed 3 outboxes", "\"nobody\""]);
+    run(&root, "outbox pause m2 nobody m3 m4").failed(1, &["changed: 3", "\"nobody\""]);
     assert_eq!(run(&root, "outbox resume m2 m4 --json").json(), json!({ "paused": false }));
     assert_eq!(paused(), "m3");
     for line in ["outbox pause", "outbox resume", "outbox resume m3 --all"] {

@@ -103,7 +103,7 @@ async fn change_each(
     }
     let (left, count) = (machines.len() - done, machines.len());
     let summary = format!(
-        "changed {changed} outboxes, but {left} of {count} machines are left, among them {}; the first error",
+        "{left} of {count} machines are left, among them {} (outboxes changed: {changed}); the first error",
         named.join(", ")
     );
     Err(anyhow::Error::from(why).context(summary))
@@ -123,7 +123,7 @@ mod tests {
             _ => Ok(true),
         };
         let text = format!("{:#}", change_each(&machines, refuse_even).await.unwrap_err());
-        assert!(text.starts_with("changed 500 outboxes, but 500 of 1000 machines are left"), "{text}");
+        assert!(text.starts_with("500 of 1000 machines are left") && text.contains("changed: 500"), "{text}");
 
         let asked = Cell::new(0);
         let silent = async |_: &str| {
