@@ -38,8 +38,9 @@ const SHARED: [&str; 22] = [
 ];
 
 /// Messages that were released with `Eq` and `Hash`. prost no longer derives those, because the messages have
-/// gained a list of other messages.
-const HASHABLE: [&str; 2] = ["Machine", "UpgradeMachineResponse"];
+/// gained a list of other messages. `HoldLogs` is such a part of `ExportRequest`.
+const HASHABLE: [&str; 4] =
+    ["v1.Machine", "v1.UpgradeMachineResponse", "backup.v1.ExportRequest", "backup.v1.HoldLogs"];
 
 /// Messages that the module `access` stores as they are sent, with its names for them.
 const OF_ACCESS: [(&str, &str); 3] =
@@ -104,7 +105,7 @@ fn statehouse(out: &Path) -> Done {
         generator = generator.extern_path(wire, own);
     }
     for message in HASHABLE {
-        generator = generator.message_attribute(format!(".statehouse.v1.{message}"), "#[derive(Eq, Hash)]");
+        generator = generator.type_attribute(format!(".statehouse.{message}"), "#[derive(Eq, Hash)]");
     }
     for (message, own) in OF_ACCESS {
         generator =
