@@ -165,7 +165,7 @@ impl Listing {
         parts: impl Iterator<Item = bool>,
         limit: u32,
     ) -> Result<Listing, Error> {
-        let mut listing = Listing::default();
+        let (mut listing, mut first_status) = (Listing::default(), None);
         for failed in parts {
             let mut after = 0;
             // One more than the limit shows whether the list goes on.
@@ -173,12 +173,14 @@ impl Listing {
                 let request = ListOutboxRequest { machine: machine.into(), failed, after, limit: wanted };
                 let page = client.outbox_page(request).await?;
                 let next = page.entries.last().map(|entry| entry.id).filter(|_| page.more);
-                listing.status = page.status.unwrap_or_default();
+                // Later counts could include an entry that has failed since the failed ones were read.
+                first_status.get_or_insert(page.status.unwrap_or_default());
                 listing.entries.extend(page.entries);
                 let Some(next) = next else { break };
                 after = next;
             }
         }
+        listing.status = first_status.unwrap_or_default();
         listing.more = listing.entries.len() > limit as usize;
         listing.entries.truncate(limit as usize);
         Ok(listing)
