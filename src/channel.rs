@@ -14,7 +14,7 @@ use parking_lot::{Condvar, Mutex};
 /// Creates a channel.
 pub fn new<T>() -> (Sender<T>, Receiver<T>) {
     let queue = Arc::new(Queue {
-        contents: Mutex::new(Contents { items: VecDeque::new(), sleepers: 0, receivers: 1 }),
+        contents: Mutex::new(Contents { items: VecDeque::new(), receivers: 1 }),
         filled: Condvar::new(),
     });
     (Sender { queue: queue.clone() }, Receiver { queue })
@@ -41,8 +41,6 @@ struct Queue<T> {
 
 struct Contents<T> {
     items: VecDeque<T>,
-    /// Sleeping receivers that were not woken yet.
-    sleepers: usize,
     receivers: usize,
 }
 
@@ -54,10 +52,8 @@ impl<T> Sender<T> {
             return Err(Closed(item));
         }
         contents.items.push_back(item);
-        if contents.sleepers > 0 {
-            contents.sleepers -= 1;
-            self.queue.filled.notify_one();
-        }
+        // Costs one atomic load if no receiver sleeps.
+        self.queue.filled.notify_one();
         Ok(())
     }
 }
@@ -77,10 +73,7 @@ impl<T> Receiver<T> {
     pub fn take(&self, taken: &mut Vec<T>, count_max: usize, timeout: Duration) {
         let mut contents = self.queue.contents.lock();
         if contents.items.is_empty() {
-            contents.sleepers += 1;
-            if self.queue.filled.wait_for(&mut contents, timeout).timed_out() {
-                contents.sleepers -= 1;
-            }
+            self.queue.filled.wait_for(&mut contents, timeout);
         }
         let count = contents.items.len().min(count_max);
         taken.extend(contents.items.drain(..count));
@@ -93,7 +86,6 @@ impl<T> Receiver<T> {
             if let Some(item) = contents.items.pop_front() {
                 return item;
             }
-            contents.sleepers += 1;
             self.queue.filled.wait(&mut contents);
         }
     }
@@ -178,16 +170,24 @@ mod tests {
     }
 
     #[test]
-    fn sleepers_that_gave_up_do_not_swallow_a_wake() {
+    fn a_send_at_the_moment_of_a_timeout_does_not_cost_the_next_send_its_wake_up() {
+        const ROUNDS: usize = 500;
         let (sender, receiver) = new();
-        let mut taken = Vec::new();
-        (0..3).for_each(|_| receiver.take(&mut taken, 9, SHORT));
-        assert_eq!(receiver.queue.contents.lock().sleepers, 0);
-        let waiting = receiver.clone();
-        let thread = std::thread::spawn(move || waiting.next());
-        std::thread::sleep(SHORT);
-        sender.send(7).unwrap();
-        assert_eq!(thread.join().unwrap(), 7);
+        let (acknowledge, acknowledged) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            for timeout in [Duration::ZERO, 2 * LONG].repeat(ROUNDS) {
+                let mut taken = Vec::new();
+                while taken.is_empty() {
+                    receiver.take(&mut taken, 9, timeout);
+                }
+                acknowledge.send(()).unwrap();
+            }
+        });
+        for item in 0..2 * ROUNDS {
+            std::thread::sleep(Duration::from_micros(100));
+            sender.send(item).unwrap();
+            acknowledged.recv_timeout(LONG).expect("the receiver wakes");
+        }
     }
 
     #[test]
