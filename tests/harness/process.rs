@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 use tempfile::TempDir;
 use tonic::transport::Channel;
@@ -187,8 +187,15 @@ impl Process {
         Process(command.spawn().unwrap_or_else(|why| panic!("{command:?} does not start: {why}")))
     }
 
+    /// Sends a signal. After SIGSTOP it waits until all threads have stopped: on a busy computer, some still
+    /// answer requests for a while.
     pub fn signal(&self, signal: Signal) {
-        rustix::process::kill_process(Pid::from_child(&self.0), signal).expect("our own child");
+        let process = Pid::from_child(&self.0);
+        kill_process(process, signal).expect("our own child");
+        if signal == Signal::STOP {
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            rustix::io::retry_on_intr(|| waitid(WaitId::Pid(process), options)).expect("our own child");
+        }
     }
 
     /// The processor time that it has used so far, in microseconds.
