@@ -101,10 +101,9 @@ pub enum OutboxCommand {
     },
     /// Let timers fire and deliveries continue, after a pause or a restore
     #[command(group = ArgGroup::new("outboxes").required(true))]
-    #[command(
-        after_help = "Exits with 1 if an outbox was not resumed; the others are resumed all the same.\n\n\
-            Examples:\n  statehouse outbox resume orders stock\n  statehouse outbox resume --all"
-    )]
+    #[command(after_help = "Exits with 1 if an outbox was not resumed. Goes on after an error, unless many \
+            machines do not answer.\n\nExamples:\n  statehouse outbox resume orders stock\n  statehouse \
+            outbox resume --all")]
     Resume {
         /// Names of the machines
         #[arg(value_name = "MACHINE", group = "outboxes")]
@@ -134,9 +133,11 @@ impl OutboxCommand {
                 let repairer = Repairer { global, client, machine, repair: Repair::Drop };
                 if all || failed { repairer.sweep(failed).await } else { repairer.named(ids).await }
             }
-            OutboxCommand::Pause { machines } => pausing::set(global, &client, machines, true).await,
+            OutboxCommand::Pause { machines } => pausing::set_paused(global, &client, machines, true).await,
             OutboxCommand::Resume { all: true, .. } => pausing::resume_all(global, &client).await,
-            OutboxCommand::Resume { machines, .. } => pausing::set(global, &client, machines, false).await,
+            OutboxCommand::Resume { machines, .. } => {
+                pausing::set_paused(global, &client, machines, false).await
+            }
         }
     }
 }

@@ -30,7 +30,7 @@ pub fn paused_notices(machines: &[&String], state: &str) -> Vec<String> {
 }
 
 /// Pauses or resumes the outboxes of these machines.
-pub async fn set(
+pub async fn set_paused(
     global: &Global,
     client: &Client,
     machines: Vec<String>,
