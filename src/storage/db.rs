@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
     Env, ErrorKind, FlushOptions, LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
@@ -203,7 +204,7 @@ impl Db {
 
     /// Applies `changes`, all or none, and returns when they are as durable as requested.
     pub fn write(&self, changes: Changes, durability: Durability) -> Result<(), Fault> {
-        self.check()?;
+        self.begin_call()?;
         let mut options = WriteOptions::default();
         options.disable_wal(durability == Durability::Memory);
         options.set_sync(durability == Durability::Synced);
@@ -273,13 +274,13 @@ impl Db {
         key: &[u8],
         options: &ReadOptions,
     ) -> Result<Option<Vec<u8>>, Fault> {
-        self.check()?;
+        self.begin_call()?;
         let found = self.db.get_pinned_cf_opt(self.family(family)?, key, options);
         found.map(|row| row.map(|value| value.to_vec())).map_err(|e| self.stop("reading", &e))
     }
 
     fn scan_with(&self, scan: Scan, mut options: ReadOptions, visit: &mut Visitor) -> Result<(), Fault> {
-        self.check()?;
+        self.begin_call()?;
         if scan.start >= scan.end {
             return Ok(());
         }
@@ -314,6 +315,13 @@ impl Db {
     /// Fails if the database has stopped.
     pub fn check(&self) -> Result<(), Fault> {
         self.failure().map_or(Ok(()), Err)
+    }
+
+    /// Like [`Db::check`], before a read or write. Turns off RocksDB's counters for the calling thread, which
+    /// nothing reads. By default they count each comparison of keys.
+    fn begin_call(&self) -> Result<(), Fault> {
+        set_perf_stats(PerfStatsLevel::Disable);
+        self.check()
     }
 
     /// Stops the database after `error`.

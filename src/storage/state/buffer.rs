@@ -8,7 +8,6 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -71,7 +70,17 @@ struct HashIndex {
 struct SortedIndex {
     /// The number of writes that it covers.
     writes: usize,
-    rows: Vec<RowId>,
+    rows: Vec<SortedRow>,
+    /// Copies of the keys, side by side. Reading a key from its write takes three cache misses.
+    keys: Vec<u8>,
+}
+
+/// A row, with the position of its key in [`SortedIndex::keys`].
+#[derive(Clone, Copy)]
+struct SortedRow {
+    id: RowId,
+    key_start: u32,
+    key_end: u32,
 }
 
 impl WriteBuffer {
@@ -127,49 +136,51 @@ impl BufferSnapshot {
 
     /// The rows of `span` that were written or deleted, in `direction`.
     pub fn scan(&self, table: Table, span: Span, direction: Direction) -> impl Iterator<Item = Row> {
-        let mut start = Bound::Included(span.start.to_vec());
-        let mut end = span.end.map(<[u8]>::to_vec);
-        let mut keys_max = PAGE_KEYS_MIN;
+        let (mut keys_max, mut after, mut has_ended) = (PAGE_KEYS_MIN, None, false);
         let pages = std::iter::from_fn(move || {
-            let rest = (start.as_ref().map(Vec::as_slice), end.as_deref());
-            let (rows, last) = self.page(table, rest, direction, keys_max)?;
-            match direction {
-                Direction::Forward => start = Bound::Excluded(last),
-                Direction::Backward => end = Some(last),
+            if has_ended {
+                return None;
             }
-            keys_max = PAGE_KEYS_MAX.min(2 * keys_max);
+            let rows;
+            (rows, after) = self.page(table, span, direction, after.as_deref(), keys_max);
+            (keys_max, has_ended) = (PAGE_KEYS_MAX.min(2 * keys_max), after.is_none());
             Some(rows)
         });
         pages.flatten()
     }
 
-    /// Reads the next keys between `start` and `end`. Returns the rows that this snapshot has of them, and
-    /// the last of the keys; `None` if there are no keys.
+    /// Reads up to `keys_max` keys of `span` that follow `after` in `direction`. Returns the rows that this
+    /// snapshot has of them, and the last of the keys if the span has more.
     fn page(
         &self,
         table: Table,
-        (start, end): (Bound<&[u8]>, Option<&[u8]>),
+        span: Span,
         direction: Direction,
+        after: Option<&[u8]>,
         keys_max: usize,
-    ) -> Option<(Vec<Row>, Vec<u8>)> {
+    ) -> (Vec<Row>, Option<Vec<u8>>) {
         let BufferIndex { writes, sorted, .. } = &mut *self.index();
         let sorted = &mut sorted[table as usize];
         sorted.catch_up(writes, table);
-        let is_before = |id: &RowId| match start {
-            Bound::Included(start) => id.key(writes) < start,
-            Bound::Excluded(start) => id.key(writes) <= start,
-            Bound::Unbounded => false,
+        let is_before_end = |key: &[u8]| span.end.is_none_or(|end| key < end);
+        // Only the near end of the span is searched for: most scans end after a few keys.
+        let mut rest = match (direction, after) {
+            (Direction::Forward, None) => sorted.split(|key| key < span.start).1,
+            (Direction::Forward, Some(after)) => sorted.split(|key| key <= after).1,
+            (Direction::Backward, None) => sorted.split(is_before_end).0,
+            (Direction::Backward, Some(after)) => sorted.split(|key| key < after).0,
         };
-        let mut rest = &sorted.rows[sorted.rows.partition_point(is_before)..];
-        rest = &rest[..rest.partition_point(|id| end.is_none_or(|end| id.key(writes) < end))];
+        let mut inside = std::iter::from_fn(|| take_key(&mut rest, &sorted.keys, direction))
+            .map(|versions| (versions[0].key(&sorted.keys), versions))
+            .take_while(|(key, _)| *key >= span.start && is_before_end(key))
+            .fuse();
         let (mut rows, mut last) = (Vec::new(), None);
-        for versions in std::iter::from_fn(|| take_key(&mut rest, writes, direction)).take(keys_max) {
-            let key = versions[0].key(writes);
-            let shown = &versions[..versions.partition_point(|id| self.shows(*id))];
-            rows.extend(shown.last().map(|id| (key.to_vec(), id.value(writes))));
+        for (key, versions) in inside.by_ref().take(keys_max) {
+            let shown = &versions[..versions.partition_point(|row| self.shows(row.id))];
+            rows.extend(shown.last().map(|row| (key.to_vec(), row.id.value(writes))));
             last = Some(key);
         }
-        Some((rows, last?.to_vec()))
+        (rows, inside.next().and(last).map(<[u8]>::to_vec))
     }
 
     fn shows(&self, id: RowId) -> bool {
@@ -188,23 +199,25 @@ impl BufferSnapshot {
 }
 
 /// Removes the versions of the next key from `sorted`, and returns them.
-fn take_key<'s>(
-    sorted: &mut &'s [RowId],
-    writes: &[Arc<PackedRows>],
-    direction: Direction,
-) -> Option<&'s [RowId]> {
+fn take_key<'s>(sorted: &mut &'s [SortedRow], keys: &[u8], direction: Direction) -> Option<&'s [SortedRow]> {
     let rows = *sorted;
     // Most keys have one version. A few, such as counters, have thousands.
     match (direction, rows) {
         (_, []) => None,
-        (Direction::Forward, [first, second, ..]) if first.key(writes) == second.key(writes) => {
-            sorted.split_off(..rows.partition_point(|id| id.key(writes) == first.key(writes)))
+        (Direction::Forward, [first, second, ..]) if first.key(keys) == second.key(keys) => {
+            sorted.split_off(..rows.partition_point(|row| row.key(keys) == first.key(keys)))
         }
-        (Direction::Backward, [.., second, first]) if first.key(writes) == second.key(writes) => {
-            sorted.split_off(rows.partition_point(|id| id.key(writes) != first.key(writes))..)
+        (Direction::Backward, [.., second, first]) if first.key(keys) == second.key(keys) => {
+            sorted.split_off(rows.partition_point(|row| row.key(keys) != first.key(keys))..)
         }
         (Direction::Forward, _) => sorted.split_off(..1),
         (Direction::Backward, _) => sorted.split_off(rows.len() - 1..),
+    }
+}
+
+impl SortedRow {
+    fn key(self, keys: &[u8]) -> &[u8] {
+        &keys[self.key_start as usize..self.key_end as usize]
     }
 }
 
@@ -240,17 +253,28 @@ impl HashIndex {
 impl SortedIndex {
     /// Sorts the new rows, and merges them in from the last on, so that each old row moves once.
     fn catch_up(&mut self, writes: &[Arc<PackedRows>], table: Table) {
-        let mut new = Vec::from_iter(rows_from(writes, self.writes, table));
-        new.sort_by_key(|(key, _)| *key);
-        let mut old = self.rows.len();
-        self.rows.extend(new.iter().map(|(_, id)| id));
-        for (before, (key, id)) in new.into_iter().enumerate().rev() {
-            let at = self.rows[..old].partition_point(|other| other.key(writes) <= key);
-            self.rows.copy_within(at..old, at + before + 1);
-            self.rows[at + before] = id;
+        let SortedIndex { rows, keys, .. } = self;
+        let end_of = |keys: &[u8]| u32::try_from(keys.len()).expect("a buffer is drained long before 4 GiB");
+        let mut new = Vec::from_iter(rows_from(writes, self.writes, table).map(|(key, id)| {
+            let key_start = end_of(keys);
+            keys.extend_from_slice(key);
+            SortedRow { id, key_start, key_end: end_of(keys) }
+        }));
+        new.sort_by_key(|row| row.key(keys));
+        let mut old = rows.len();
+        rows.extend(&new);
+        for (before, row) in new.into_iter().enumerate().rev() {
+            let at = rows[..old].partition_point(|other| other.key(keys) <= row.key(keys));
+            rows.copy_within(at..old, at + before + 1);
+            rows[at + before] = row;
             old = at;
         }
         self.writes = writes.len();
+    }
+
+    /// Splits the rows at the first key for which `is_before` is false.
+    fn split(&self, is_before: impl Fn(&[u8]) -> bool) -> (&[SortedRow], &[SortedRow]) {
+        self.rows.split_at(self.rows.partition_point(|row| is_before(row.key(&self.keys))))
     }
 }
 
