@@ -10,6 +10,7 @@ use super::keys;
 use super::record::{MachineRecord, NodeRecord, RefusalCode};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, NodeId};
+use crate::machine::call::limits::SCAN_BYTES;
 use crate::machine::call::{CallError, CallState};
 use crate::machine::view::Direction;
 
@@ -214,10 +215,15 @@ impl Store<'_> {
         let (mut records, mut start) = (Vec::new(), vec![prefix]);
         loop {
             let pairs = self.call_state.scan(&start, Some(&[prefix + 1]), 0, Direction::Forward)?;
-            let Some((last, _)) = pairs.last() else { return Ok(records) };
-            start = [last.as_slice(), &[0]].concat();
+            let is_full =
+                pairs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= SCAN_BYTES;
+            let next = pairs.last().filter(|_| is_full).map(|(last, _)| [last.as_slice(), &[0]].concat());
             for (_, bytes) in pairs {
                 records.push(decode(bytes.into())?);
+            }
+            match next {
+                Some(next) => start = next,
+                None => return Ok(records),
             }
         }
     }

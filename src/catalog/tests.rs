@@ -19,6 +19,7 @@ use crate::error::Fault;
 use crate::id::{GroupId, Index, NodeId};
 use crate::machine::apply::{self, Applied};
 use crate::machine::batch::{AppliedState, Batch, Operation};
+use crate::machine::call::limits::SCAN_BYTES;
 use crate::machine::outcome::Outcome;
 use crate::machine::view::{Direction, MemoryView, Span, Table, View, Visitor};
 
@@ -258,6 +259,19 @@ fn machines_grow_to_their_wanted_replica_count_as_nodes_join() {
     bench.add_node(4);
     assert_eq!(bench.places("a"), [(1, false), (2, false), (3, false)]);
     assert_eq!(bench.copy.machines["a"].founders.len(), 1, "the founders stay the same");
+}
+
+#[test]
+fn machines_beyond_the_first_page_of_a_scan_also_follow_the_nodes() {
+    let mut bench = Bench::of_nodes(1);
+    let names = Vec::from_iter((0..20).map(|number| format!("m{number}")));
+    for name in &names {
+        let Change::CreateMachine(record) = creation(name, 3) else { unreachable!() };
+        let configuration = vec![0; SCAN_BYTES / 16].into();
+        bench.change(Change::CreateMachine(MachineRecord { configuration, ..record }));
+    }
+    bench.add_node(2);
+    names.iter().for_each(|name| assert_eq!(bench.places(name), [(1, false), (2, false)]));
 }
 
 #[test]
