@@ -102,8 +102,8 @@ pub enum OutboxCommand {
     /// Let timers fire and deliveries continue, after a pause or a restore
     #[command(group = ArgGroup::new("outboxes").required(true))]
     #[command(after_help = "Exits with 1 if an outbox was not resumed. Goes on after an error, unless many \
-            machines do not answer.\n\nExamples:\n  statehouse outbox resume orders stock\n  statehouse \
-            outbox resume --all")]
+        machines do not answer.\n\n\
+        Examples:\n  statehouse outbox resume orders stock\n  statehouse outbox resume --all")]
     Resume {
         /// Names of the machines
         #[arg(value_name = "MACHINE", group = "outboxes")]
