@@ -196,7 +196,7 @@ mod tests {
         let mut change = eraftpb::ConfChangeV2::default();
         change.set_transition(ConfChangeTransition::Explicit);
         let kinds = [ConfChangeType::AddNode, ConfChangeType::RemoveNode, ConfChangeType::AddLearnerNode];
-        for (replica, kind) in (u64::MAX - 2..).zip(kinds) {
+        for (replica, kind) in (u64::MAX - 2..=u64::MAX).zip(kinds) {
             let mut step = eraftpb::ConfChangeSingle::default();
             step.set_change_type(kind);
             step.node_id = replica;
