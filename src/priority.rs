@@ -58,6 +58,14 @@ pub fn processor_time(process: u32) -> Option<Duration> {
     Some(Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second()))
 }
 
+/// The same for this process, more precisely and without reading a file.
+pub fn own_processor_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes to `time`. It fails only for an unknown clock, and Linux has this one.
+    unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 fn threads_called(name: &str) -> Vec<Pid> {
     let Ok(threads) = std::fs::read_dir("/proc/self/task") else { return Vec::new() };
     let named = threads.flatten().filter(|thread| {
@@ -90,6 +98,16 @@ mod tests {
             child.kill().and_then(|()| child.wait()).unwrap();
         }
         assert!(has_run && idle_time.unwrap() < enough, "{idle_time:?}");
+    }
+
+    #[test]
+    fn the_own_processor_time_includes_that_of_other_threads() {
+        let of_process = || processor_time(std::process::id()).unwrap();
+        let enough = of_process() + Duration::from_millis(100);
+        std::thread::spawn(move || while of_process() < enough {}).join().unwrap();
+        let own = own_processor_time();
+        // Both times in the file are rounded down to 10 ms.
+        assert!(enough <= own && own <= of_process() + Duration::from_millis(50), "{own:?}");
     }
 
     #[test]

@@ -3,11 +3,11 @@
 //! A replica is *heavy* for a while after it has used much fuel in one pass of a worker, or applied many
 //! bytes or commands for some time. As long as a light machine is active too, heavy replicas are applied by
 //! workers of low priority, which the system interrupts for the light one. A machine that is alone keeps the
-//! normal priority.
+//! normal priority, and so does the catalog, which all machines depend on.
 //!
 //! These workers are few, and leave a core free: with several threads ready on its core, a waking thread
 //! waits for milliseconds on Linux, whatever their priority. So replicas with long commands have workers of
-//! their own, and those with many short ones do not wait behind them.
+//! their own, and those with many short ones do not wait behind them. `headroom` pauses them.
 //!
 //! Counts decide, because on a busy computer a light pass can take long too. Only the thread and the
 //! time of a batch depend on this, never its result.
@@ -68,6 +68,9 @@ impl Fairness {
 
     /// Records a worker's pass over a replica.
     pub(super) fn note_pass(&self, replica: &Replica, pass: Pass, now_ms: u64) {
+        if replica.group == GroupId::CATALOG {
+            return;
+        }
         let bytes = pass.bytes + pass.commands as usize * COMMAND_BYTES;
         let bytes_until_ms = charge(replica.bytes_until_ms.load(Ordering::Relaxed), bytes, now_ms);
         replica.bytes_until_ms.store(bytes_until_ms, Ordering::Relaxed);

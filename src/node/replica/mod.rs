@@ -3,7 +3,8 @@
 //!
 //! # Layout
 //! - `raft_loop`: steps all Raft groups, and queues committed entries
-//! - `applier`, `workers`: apply them; `fairness`: at which priority; `read_time`: the time that queries see
+//! - `applier`, `workers`: apply them; `fairness`: at which priority; `headroom`: with which pauses
+//! - `read_time`: the time that queries see
 //! - `sweep`: selects the machines that periodic work visits; `sizes`: measures many machines again and again
 //! - `context`: state that these threads share; `background_tasks`: what they leave to others
 //! - `open`: opens a replica; `machine`, `registry`: the open machines; `stored_queries`: queries of stored
@@ -20,6 +21,7 @@ pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
 pub(in crate::node) mod fairness;
 pub(in crate::node) mod halt_record;
+mod headroom;
 pub(in crate::node) mod leader_wait;
 pub(in crate::node) mod log_holds;
 pub(in crate::node) mod machine;

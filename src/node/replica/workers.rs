@@ -15,10 +15,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::Replica;
+use super::headroom::{Headroom, ProcessTimes};
 use crate::channel::{self, Receiver, Sender};
 use crate::error::Fault;
 use crate::node::replica::context::NodeContext;
-use crate::priority::lower_priority;
+use crate::priority::{lower_priority, own_processor_time};
 
 /// Pause between two checks by the supervisor. A replica waits for slow ones about twice as long at most.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
@@ -39,8 +40,7 @@ pub enum Pool {
 impl Pool {
     /// The number of workers. Those of low priority leave a core to the light machines.
     fn size(self, configured: usize) -> usize {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        if self == Pool::Normal { configured } else { configured.min(cores - 1).max(1) }
+        if self == Pool::Normal { configured } else { configured.min(cores() - 1).max(1) }
     }
 
     /// A worker is slow after this many checks with the same replica.
@@ -209,10 +209,12 @@ impl Supervisor {
         let is_low = self.pool != Pool::Normal;
         let name = format!("{}-{}", self.pool.thread_name(), self.started);
         let thread = std::thread::Builder::new().name(name).spawn(move || {
+            let mut headroom = None;
             if is_low {
                 lower_priority();
+                headroom = Headroom::new(cores(), process_times(&context));
             }
-            work(&ready, &context, &own);
+            work(&ready, &context, &own, headroom);
         })?;
         self.started += 1;
         Ok(WorkerHandle { state, thread, seen: 0, unchanged_looks: 0 })
@@ -236,9 +238,15 @@ impl Supervisor {
     }
 }
 
-fn work(ready: &Receiver<Option<Arc<Replica>>>, context: &NodeContext, state: &WorkerState) {
+fn work(
+    ready: &Receiver<Option<Arc<Replica>>>,
+    context: &NodeContext,
+    state: &WorkerState,
+    mut headroom: Option<Headroom>,
+) {
     let _guard = context.metrics.health.dead_tasks.guard("apply worker");
     while let Some(replica) = ready.next() {
+        let begun = Duration::from_nanos(context.clock.elapsed_ns());
         state.passes.fetch_add(1, Ordering::Relaxed);
         let again = replica.work(context, || !ready.is_empty());
         state.passes.fetch_add(1, Ordering::Relaxed);
@@ -248,6 +256,21 @@ fn work(ready: &Receiver<Option<Arc<Replica>>>, context: &NodeContext, state: &W
         if state.replaced.load(Ordering::Relaxed) {
             return;
         }
+        if let Some(headroom) = &mut headroom {
+            let now = process_times(context);
+            std::thread::sleep(headroom.pause(now.elapsed - begun, now));
+        }
+    }
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+fn process_times(context: &NodeContext) -> ProcessTimes {
+    ProcessTimes {
+        elapsed: Duration::from_nanos(context.clock.elapsed_ns()),
+        processor: own_processor_time(),
     }
 }
 
