@@ -350,7 +350,7 @@ impl Replica {
     }
 
     /// Sets the role. `time` is what the log's clock shows `now`, if this replica leads.
-    pub(super) fn set_role(&self, role: RoleChange, time: Option<LogTime>, now: Now) {
+    pub(in crate::node) fn set_role(&self, role: RoleChange, time: Option<LogTime>, now: Now) {
         self.time.set_leading(time, now);
         *self.role.lock() = Some(role);
         self.outbox.wake();

@@ -40,10 +40,11 @@ impl Retention {
     fn look(&mut self, machine: &Machine, context: &NodeContext) -> Result<(), Fault> {
         let Ok(parts) = machine.serving() else { return Ok(()) };
         let replica = &parts.replica;
-        if !replica.is_leader() {
+        let (group, read_state) = (replica.group, replica.read_state());
+        // Until a leader has applied an entry of its own term, its state may lack settings that keep more.
+        if replica.leading_term() != Some(read_state.term) {
             return Ok(());
         }
-        let (group, read_state) = (replica.group, replica.read_state());
         let (applied_state, now_ms) = (&read_state.applied, replica.time_ms(&read_state, &context.clock));
         let at = (applied_state.revision, applied_state.history_first, applied_state.settings);
         if self.looked.get(&group).is_some_and(|last| last.at == at && now_ms < last.until_ms) {
@@ -74,11 +75,13 @@ mod tests {
 
     use super::*;
     use crate::error::Error;
+    use crate::id::Term;
     use crate::machine::event;
     use crate::node::Node;
     use crate::node::config::NodeConfig;
     use crate::node::requester::Requester;
     use crate::node::types::{KeySpan, WatchSpec, Watched};
+    use crate::raft::RoleChange;
 
     async fn put(node: &Node, number: u64) {
         let put = PutRequest { key: b"k".into(), value: number.to_string().into(), ..Default::default() };
@@ -101,6 +104,41 @@ mod tests {
     async fn refused(node: &Node, from: u64) -> Error {
         let spec = WatchSpec { from: Some(Revision(from)), ..WatchSpec::of(KeySpan::all()) };
         node.watch("kv", spec).await.err().expect("it is refused")
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_trims_nothing_before_it_has_applied_the_entries_of_earlier_terms() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "test") };
+        let node = Node::open(config).await.unwrap();
+        node.create_machine("kv", node.builtin("kv").await.unwrap(), Bytes::new()).await.unwrap();
+        put(&node, 0).await;
+        let replica = node.parts.base.registry.get("kv").unwrap().replica().unwrap().clone();
+        let (role, clock) = (replica.role().unwrap(), node.parts.base.context.clock);
+        // From here on, the entries look like those that a new leader still has to replay.
+        replica.set_role(RoleChange { term: Term(role.term.0 + 1), ..role }, None, clock.now());
+        let settings = Settings { history_revisions: Some(4), ..Settings::default() };
+        node.parts
+            .router
+            .propose(Requester::NONE, replica.group, Act::Configure(settings).into())
+            .await
+            .unwrap();
+        for number in 1..20 {
+            put(&node, number).await;
+        }
+        // The history is checked once a second.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert_eq!(kept(&node).1, Some(Revision(2)));
+
+        replica.set_role(role, None, clock.now());
+        let cutting = async {
+            while kept(&node).1 == Some(Revision(2)) {
+                put(&node, 0).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), cutting).await.expect("it is cut");
+        node.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
