@@ -6,7 +6,7 @@
 //!
 //! `cargo bench --profile release --bench machines -- neighbours [SECONDS] [ROUNDS]` sends 100 commands a
 //! second to a quiet machine on one node: alone, and in turn beside eight machines that burn fuel, flood, do
-//! both, or write large values.
+//! both, or write large values. The percentiles are those of all rounds together.
 
 #[path = "process/mod.rs"]
 mod process;
@@ -144,9 +144,9 @@ async fn many(directory: &Path, count: usize, creators: usize) {
     report_backups(&nodes[0], directory);
 }
 
-/// The quiet machine's median and 99th percentile in milliseconds, while the neighbours get these loads in
-/// turn: a number of clients, and their command. The third figure is the neighbours' commands a second.
-async fn measure_quiet(node: &Node, loads: &[(usize, &str)], time: Duration) -> [f64; 3] {
+/// The milliseconds of the quiet machine's commands, and the neighbours' commands a second. The neighbours
+/// get these loads in turn: a number of clients, and their command.
+async fn measure_quiet(node: &Node, loads: &[(usize, &str)], time: Duration) -> (Vec<f64>, f64) {
     let (is_over, count) = (Arc::new(AtomicBool::new(false)), Cell::new(0.0));
     let (address, ended) = (node.address().to_owned(), is_over.clone());
     let clients = (0..NEIGHBOURS).zip(loads.iter().cycle()).flat_map(|(number, (clients, command))| {
@@ -176,8 +176,7 @@ async fn measure_quiet(node: &Node, loads: &[(usize, &str)], time: Duration) -> 
     }
     is_over.store(true, Ordering::Relaxed);
     // Without the start of the neighbours.
-    let [median, p99] = percentiles(latencies.split_off(latencies.len() / 5));
-    [median, p99, noise.join().expect("no panic") / time.as_secs_f64()]
+    (latencies.split_off(latencies.len() / 5), noise.join().expect("no panic") / time.as_secs_f64())
 }
 
 async fn neighbours(directory: &Path, time: Duration, rounds: usize) {
@@ -202,9 +201,11 @@ async fn neighbours(directory: &Path, time: Duration, rounds: usize) {
         }
     }
     for ((name, _), results) in loads.iter().zip(results) {
-        for (at, figure) in ["median, ms", "p99, ms", "their commands a second"].iter().enumerate() {
-            report(&format!("{name}: {figure}"), results.iter().map(|result| result[at]).collect());
-        }
+        let (latencies, rates): (Vec<_>, Vec<_>) = results.into_iter().unzip();
+        let latencies = latencies.concat();
+        let (count, [median, p99]) = (latencies.len(), percentiles(latencies));
+        println!("{name}: median {median:.1} ms, p99 {p99:.1} ms of {count} commands");
+        report("  the neighbours' commands a second", rates);
     }
 }
 
@@ -214,8 +215,8 @@ async fn main() {
     let number = |at| arguments.iter().filter_map(|argument| argument.parse::<usize>().ok()).nth(at);
     let lacks = |word| !arguments.iter().any(|argument| argument == word);
     if lacks("many") {
-        let (directory, seconds) = (tempfile::tempdir().expect("a directory"), number(0).unwrap_or(5));
-        neighbours(directory.path(), Duration::from_secs(seconds as u64), number(1).unwrap_or(5)).await;
+        let (directory, seconds) = (tempfile::tempdir().expect("a directory"), number(0).unwrap_or(3));
+        neighbours(directory.path(), Duration::from_secs(seconds as u64), number(1).unwrap_or(15)).await;
     }
     if lacks("neighbours") {
         let directory = tempfile::tempdir().expect("a directory");

@@ -2,6 +2,9 @@
 //!
 //! On Linux each thread has its own priority, and inherits that of the thread that created it. Failures are
 //! only logged: the work is done at any priority.
+//!
+//! Background threads also ask for long time slices. These do not change their share of a core, but a thread
+//! that wakes with a shorter slice may interrupt them before the next tick. Linux ignores this before 6.12.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,6 +13,9 @@ use rustix::process::{Pid, getpriority_process, nice, setpriority_process};
 
 /// Niceness of background threads: they get about a tenth of a core that other threads want too.
 pub const NICENESS: i32 = 10;
+
+/// The time slice of background threads. The default is 3 ms at most.
+const LONG_SLICE_NS: u64 = 10_000_000;
 
 thread_local! {
     static IS_LOW: Cell<bool> = const { Cell::new(false) };
@@ -23,6 +29,7 @@ pub fn is_low() -> bool {
 /// Lowers the priority of the calling thread.
 pub fn lower_priority() {
     IS_LOW.set(true);
+    lengthen_slice();
     if let Err(why) = nice(NICENESS) {
         tracing::debug!(%why, "cannot lower the priority of a thread");
     }
@@ -30,12 +37,44 @@ pub fn lower_priority() {
 
 /// Lowers the priority of the threads of this process that are called `name`.
 pub fn threads_give_way(name: &str) {
+    lengthen_slices_of(name);
     for thread in threads_called(name) {
         let given = getpriority_process(Some(thread)).map(|now| now.max(NICENESS));
         if let Err(why) = given.and_then(|niceness| setpriority_process(Some(thread), niceness)) {
             tracing::debug!(%why, name, "cannot lower the priority of a thread");
         }
     }
+}
+
+/// Gives the calling thread long time slices, and keeps its priority.
+pub fn lengthen_slice() {
+    set_long_slice(0);
+}
+
+/// The same for the threads of this process that are called `name`.
+pub fn lengthen_slices_of(name: &str) {
+    threads_called(name).into_iter().for_each(|thread| set_long_slice(thread.as_raw_nonzero().get()));
+}
+
+/// Thread 0 is the calling one. Other policies than the usual one are the operator's choice, and stay as they
+/// are.
+fn set_long_slice(thread: libc::pid_t) {
+    let is_usual = |now: &libc::sched_attr| now.sched_policy == libc::SCHED_OTHER as u32;
+    let Some(now) = scheduling_of(thread).filter(is_usual) else { return };
+    let wanted = libc::sched_attr { sched_runtime: LONG_SLICE_NS, ..now };
+    // SAFETY: the call only reads `wanted`, which has its own size in its first field.
+    if unsafe { libc::syscall(libc::SYS_sched_setattr, thread, &raw const wanted, 0) } != 0 {
+        tracing::debug!(why = %std::io::Error::last_os_error(), "cannot set the time slice of a thread");
+    }
+}
+
+fn scheduling_of(thread: libc::pid_t) -> Option<libc::sched_attr> {
+    // SAFETY: all fields are integers.
+    let mut now: libc::sched_attr = unsafe { std::mem::zeroed() };
+    let size = size_of_val(&now) as libc::c_uint;
+    // SAFETY: the call writes at most `size` bytes to `now`.
+    let result = unsafe { libc::syscall(libc::SYS_sched_getattr, thread, &raw mut now, size, 0) };
+    (result == 0).then_some(now)
 }
 
 /// Has a process, and the threads that it starts later, run only on idle processors. Unlike with a high
@@ -108,6 +147,18 @@ mod tests {
         let own = own_processor_time();
         // Both times in the file are rounded down to 10 ms.
         assert!(enough <= own && own <= of_process() + Duration::from_millis(50), "{own:?}");
+    }
+
+    #[test]
+    fn a_long_slice_changes_neither_the_priority_nor_other_threads() {
+        let settings = || scheduling_of(0).map(|now| (now.sched_runtime, now.sched_nice)).unwrap();
+        let (slice_ns, niceness) = settings();
+        let after = |change: fn()| std::thread::spawn(move || (change(), settings()).1).join().unwrap();
+        // Older kernels report no slice.
+        let long_ns = if slice_ns == 0 { 0 } else { LONG_SLICE_NS };
+        assert_eq!(after(lengthen_slice), (long_ns, niceness));
+        assert_eq!(after(lower_priority), (long_ns, (niceness + NICENESS).min(19)));
+        assert_eq!(settings(), (slice_ns, niceness));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::manifest;
 use super::space::DiskSpace;
 use crate::error::{Error, Fault, REPAIR};
 use crate::machine::view::{Direction, Visitor};
-use crate::priority::threads_give_way;
+use crate::priority::{lengthen_slices_of, threads_give_way};
 pub use crate::storage::db::sst::{IncomingFile, SortedFile};
 
 mod compaction;
@@ -141,6 +141,7 @@ impl Db {
         sst::prepare(path).map_err(failed)?;
         // Reads and writes take precedence over compaction. If it cannot keep up, RocksDB delays writes.
         threads_give_way("rocksdb:low");
+        lengthen_slices_of("rocksdb:high");
         Ok(db)
     }
 

@@ -26,6 +26,11 @@ const HEAVY_FUEL_MIN: u64 = 3_000_000;
 /// So do entries at more than this rate, once they are [`MEMORY_MS`] ahead of it: bytes cost little fuel.
 const LIGHT_BYTES_A_MS: usize = 2 << 10;
 
+/// A pass with this many bytes needs only [`LARGE_AHEAD_MS`] of earlier ones. Otherwise several machines
+/// would flood for a second before they gave way.
+const LARGE_PASS_BYTES: usize = 64 << 10;
+const LARGE_AHEAD_MS: u64 = 125;
+
 /// A command counts as this many further bytes.
 const COMMAND_BYTES: usize = 1 << 10;
 
@@ -72,10 +77,11 @@ impl Fairness {
             return;
         }
         let bytes = pass.bytes + pass.commands as usize * COMMAND_BYTES;
-        let bytes_until_ms = charge(replica.bytes_until_ms.load(Ordering::Relaxed), bytes, now_ms);
+        let (bytes_until_ms, is_excess) =
+            charge(replica.bytes_until_ms.load(Ordering::Relaxed), bytes, now_ms);
         replica.bytes_until_ms.store(bytes_until_ms, Ordering::Relaxed);
         replica.has_long_commands.store(pass.has_long_commands(), Ordering::Relaxed);
-        match pass.fuel >= HEAVY_FUEL_MIN || bytes_until_ms > now_ms + MEMORY_MS {
+        match pass.fuel >= HEAVY_FUEL_MIN || is_excess {
             true => replica.heavy_until_ms.store(now_ms + MEMORY_MS, Ordering::Relaxed),
             false => self.note_light(replica, now_ms),
         }
@@ -120,9 +126,12 @@ impl Fairness {
     }
 }
 
-/// Adds bytes to those that the light rate allows until `until_ms`, and returns the new time.
-fn charge(until_ms: u64, bytes: usize, now_ms: u64) -> u64 {
-    (until_ms.max(now_ms) + (bytes / LIGHT_BYTES_A_MS) as u64).min(now_ms + 2 * MEMORY_MS)
+/// Adds bytes to those that the light rate allows until `until_ms`. Returns the new time, and whether the
+/// bytes make their replica heavy.
+fn charge(until_ms: u64, bytes: usize, now_ms: u64) -> (u64, bool) {
+    let before_ms = until_ms.saturating_sub(now_ms);
+    let ahead_ms = (before_ms + (bytes / LIGHT_BYTES_A_MS) as u64).min(2 * MEMORY_MS);
+    (now_ms + ahead_ms, ahead_ms > MEMORY_MS || bytes >= LARGE_PASS_BYTES && before_ms > LARGE_AHEAD_MS)
 }
 
 #[cfg(test)]
@@ -137,14 +146,20 @@ mod tests {
     }
 
     #[test]
-    fn only_lasting_large_writes_are_heavy_and_they_are_soon_forgotten() {
-        let ahead_ms = |bytes, pause_ms: u64, passes: u64| {
-            (1..=passes).fold(0, |until_ms, pass| charge(until_ms, bytes, pass * pause_ms))
-                - passes * pause_ms
+    fn only_repeated_large_writes_are_heavy_and_they_are_soon_forgotten() {
+        let first_heavy = |bytes, pause_ms: u64| {
+            let mut state = (0, false);
+            (1..=1_000).find(|pass| {
+                state = charge(state.0, bytes, pass * pause_ms);
+                state.1
+            })
         };
-        assert!(ahead_ms(2 << 20, 1, 1) < MEMORY_MS);
-        assert!(ahead_ms(100_000, 100, 1_000) < MEMORY_MS);
-        assert!(ahead_ms(100_000, 10, 100) > MEMORY_MS);
-        assert_eq!(ahead_ms(100_000, 10, 100_000), 2 * MEMORY_MS);
+        assert_eq!(first_heavy(2 << 20, 1), Some(2));
+        assert_eq!(first_heavy(2 << 20, 1_000), Some(7));
+        assert_eq!(first_heavy(100_000, 100), None);
+        assert_eq!(first_heavy(100_000, 10), Some(5));
+        assert_eq!(first_heavy(20 << 10, 1), Some(223));
+        assert!(!charge(charge(0, 2 << 20, 0).0, COMMAND_BYTES, 1).1, "a small command after a large one");
+        assert_eq!(charge(u64::from(u32::MAX), 100_000, 0).0, 2 * MEMORY_MS);
     }
 }

@@ -60,6 +60,7 @@ use crate::node::replica::outbox_signal::OutboxSignal;
 use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
 use crate::node::replica::recent::Window;
+use crate::priority;
 use crate::raft::{Role, RoleChange, SnapshotHead};
 use crate::storage::entry::Entry;
 use crate::thread_safe::thread_safe;
@@ -246,8 +247,9 @@ impl Replica {
         context.fairness.note_pass(self, pass, context.clock.elapsed_ns() / 1_000_000);
         context.activity.note(self);
         let is_time = !others_wait();
-        if has_clients && is_time {
-            // Lets the clients that were just answered run first, if they were woken on this core.
+        if has_clients && is_time && !priority::is_low() {
+            // Lets the clients that were just answered run first, if they were woken on this core. A worker
+            // of low priority would give up its whole, long time slice.
             std::thread::yield_now();
         }
         // The group may be open again, for another replica.

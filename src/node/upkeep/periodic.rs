@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::channel::{self, Receiver, Sender};
 use crate::error::Fault;
 use crate::node::replica::context::NodeContext;
+use crate::priority::lengthen_slice;
 
 /// Pause between two rounds.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,6 +30,7 @@ impl PeriodicThread {
         let (stop, stopped) = channel::new();
         let run = move || {
             let _guard = context.metrics.health.dead_tasks.guard(name);
+            lengthen_slice();
             run(&stopped, &context, round);
         };
         let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(run);

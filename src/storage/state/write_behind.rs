@@ -22,6 +22,7 @@ use super::{FAMILIES, family};
 use crate::channel::{self, Sender};
 use crate::error::Fault;
 use crate::id::GroupId;
+use crate::priority::lengthen_slice;
 use crate::storage::db::{Db, DbSnapshot, Durability};
 
 /// A writer waits once the buffers have this many times the size at which they are drained.
@@ -99,6 +100,7 @@ impl WriteBehind {
         let own = behind.clone();
         // A failed drain stops the database, which then returns the fault to every writer and reader.
         let run = move || {
+            lengthen_slice();
             while let DrainRequest::Drain = received.next() {
                 let _ = own.drain_above(drain_bytes);
             }
