@@ -19,7 +19,8 @@ resources:
 
 # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Encrypts the traffic of clients and
 # nodes. The certificate must be valid for servers and clients, and name the service and
-# *.RELEASE-nodes.NAMESPACE.svc.cluster.local.
+# *.RELEASE-nodes.NAMESPACE.svc.cluster.local. Every certificate from ca.crt passes as that of a node: use an
+# authority of their own, or set `tls.peer_names` in `config`.
 tlsSecret: ""
 # A Secret with environment variables, such as STATEHOUSE_TOKEN and AWS_SECRET_ACCESS_KEY.
 envSecret: ""
