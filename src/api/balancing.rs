@@ -8,7 +8,7 @@ use super::auth::Caller;
 use super::{GrpcResult, ServiceContext, audit, refused};
 use crate::access::Right;
 use crate::catalog::BalanceSettings;
-use crate::node::BalanceReport;
+use crate::node::{BalanceReport, MoveReport};
 use crate::proto::v1::balancing_server::Balancing;
 use crate::proto::v1::{self, BalanceOptions, BalanceStatus};
 
@@ -18,7 +18,7 @@ pub struct BalancingService(pub Arc<ServiceContext>);
 #[tonic::async_trait]
 impl Balancing for BalancingService {
     async fn get(&self, _request: Request<v1::GetBalanceRequest>) -> GrpcResult<BalanceStatus> {
-        Ok(Response::new(status(self.0.node.balance())))
+        Ok(Response::new(status(self.0.node.balance().await)))
     }
 
     async fn configure(&self, request: Request<BalanceOptions>) -> GrpcResult<BalanceStatus> {
@@ -36,7 +36,7 @@ impl Balancing for BalancingService {
         audit::note_details(changed.join(" "));
         let change = BalanceSettings { paused, moves_max, bytes_per_second, repair_after_ms, settle_ms };
         self.0.node.configure_balance(change).await.map_err(refused)?;
-        Ok(Response::new(status(self.0.node.balance())))
+        Ok(Response::new(status(self.0.node.balance().await)))
     }
 
     async fn unpin(&self, request: Request<v1::UnpinLeaderRequest>) -> GrpcResult<v1::UnpinLeaderResponse> {
@@ -60,7 +60,7 @@ impl Balancing for BalancingService {
 }
 
 fn status(report: BalanceReport) -> BalanceStatus {
-    let BalanceReport { settings, moving, moves, pinned, pins, lost_nodes } = report;
+    let settings = report.settings;
     let options = BalanceOptions {
         paused: Some(settings.paused()),
         moves_max: Some(settings.moves_max()),
@@ -68,19 +68,25 @@ fn status(report: BalanceReport) -> BalanceStatus {
         repair_after_ms: Some(settings.repair_after_ms()),
         settle_ms: Some(settings.settle_ms()),
     };
-    let moves = moves.into_iter().map(|it| v1::MovingReplica {
-        machine: it.machine,
-        from: it.from,
-        to: it.to,
-        reason: it.reason.name().into(),
+    let describe = |MoveReport { machine, from, to, reason }| v1::MovingReplica {
+        machine,
+        from,
+        to,
+        reason: reason.name().into(),
+    };
+    let leaders = (report.leaders_moved > 0).then(|| v1::MovedLeaders {
+        count: report.leaders_moved,
+        moves: report.leader_moves.into_iter().map(describe).collect(),
+        age_ms: report.leader_moves_age_ms,
     });
-    let pins = pins.into_iter().map(|(machine, node)| v1::PinnedLeader { machine, node });
+    let pins = report.pins.into_iter().map(|(machine, node)| v1::PinnedLeader { machine, node });
     BalanceStatus {
         options: Some(options),
-        moving,
-        moves: moves.collect(),
-        pinned,
+        moving: report.moving,
+        moves: report.moves.into_iter().map(describe).collect(),
+        pinned: report.pinned,
         pins: pins.collect(),
-        lost_nodes,
+        lost_nodes: report.lost_nodes,
+        leaders,
     }
 }

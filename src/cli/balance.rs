@@ -9,13 +9,13 @@ use super::{Global, duration, output, settings};
 use crate::catalog::REPLICAS_MAX;
 use crate::client::Client;
 use crate::machine::settings::Unit;
-use crate::proto::v1::{BalanceOptions, BalanceStatus, MovingReplica};
+use crate::proto::v1::{BalanceOptions, BalanceStatus, MovedLeaders, MovingReplica};
 
 /// Show, pause and tune the moves of leaders and replicas between nodes
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:\n  statehouse balance show\n  statehouse balance pause")]
 pub enum BalanceCommand {
-    /// Show the settings, the replicas that are moving, and the leaders that operators have placed
+    /// Show the settings, the moves of replicas and leaders, and the leaders that operators have placed
     #[command(
         after_help = "Examples:\n  statehouse balance show\n  statehouse balance show --json | jq .moving"
     )]
@@ -114,9 +114,15 @@ pub fn print_activity(status: &BalanceStatus) -> io::Result<()> {
         ))?;
     }
     for moving in &status.moves {
-        output::line(format_args!("moving    {}", describe(moving)))?;
+        output::line(format_args!("moving    {}", describe(moving, "replicas")))?;
     }
-    print_rest("moving", status.moving, status.moves.len())
+    print_rest("moving", status.moving, status.moves.len())?;
+    let Some(MovedLeaders { count, moves, age_ms }) = &status.leaders else { return Ok(()) };
+    output::line(format_args!("leaders   {count} began to move {} s ago", age_ms / 1_000))?;
+    for moved in moves {
+        output::line(format_args!("leader    {}", describe(moved, "leaders")))?;
+    }
+    print_rest("leader", *count, moves.len())
 }
 
 fn print_rest(label: &str, count: u64, listed: usize) -> io::Result<()> {
@@ -126,9 +132,10 @@ fn print_rest(label: &str, count: u64, listed: usize) -> io::Result<()> {
     }
 }
 
-fn describe(MovingReplica { machine, from, to, reason }: &MovingReplica) -> String {
+/// `counted` is "replicas" or "leaders".
+fn describe(MovingReplica { machine, from, to, reason }: &MovingReplica, counted: &str) -> String {
     let why = match reason.as_str() {
-        "count" => format!("{from} has more replicas"),
+        "count" => format!("{from} has more {counted}"),
         "size" => format!("{from} has more data"),
         "load" => format!("{from} has more load"),
         "zone" => format!("the zone of {from} has another replica"),
@@ -141,11 +148,17 @@ fn describe(MovingReplica { machine, from, to, reason }: &MovingReplica) -> Stri
     format!("{machine} from {from}{to}, because {why}")
 }
 
-pub fn status_json(status: &BalanceStatus) -> Value {
-    let options = status.options.unwrap_or_default();
-    let moves = status.moves.iter().map(|MovingReplica { machine, from, to, reason }| {
+fn moves_json(moves: &[MovingReplica]) -> Value {
+    Value::from_iter(moves.iter().map(|MovingReplica { machine, from, to, reason }| {
         let to = Some(to).filter(|to| !to.is_empty());
         json!({ "machine": machine, "from": from, "to": to, "reason": reason })
+    }))
+}
+
+pub fn status_json(status: &BalanceStatus) -> Value {
+    let options = status.options.unwrap_or_default();
+    let leaders = status.leaders.as_ref().map(|MovedLeaders { count, moves, age_ms }| {
+        json!({ "count": count, "moves": moves_json(moves), "age_ms": age_ms })
     });
     let pins = status.pins.iter().map(|pin| json!({ "machine": pin.machine, "node": pin.node }));
     json!({
@@ -155,7 +168,8 @@ pub fn status_json(status: &BalanceStatus) -> Value {
         "repair_after_ms": options.repair_after_ms(),
         "settle_ms": options.settle_ms(),
         "moving": status.moving,
-        "moves": Value::from_iter(moves),
+        "moves": moves_json(&status.moves),
+        "leaders": leaders,
         "pinned": status.pinned,
         "pins": Value::from_iter(pins),
         "lost_nodes": status.lost_nodes,

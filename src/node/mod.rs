@@ -89,7 +89,7 @@ pub use self::types as request;
 pub use self::leases::recent_renewals as renewed;
 
 pub use self::backups::recover::{Recovery, SurvivingMachine};
-pub(crate) use self::balancer::BalanceReport;
+pub(crate) use self::balancer::{BalanceReport, MoveReport};
 pub use self::facade::Node;
 pub(crate) use self::machines::UpgradeOptions;
 pub(crate) use self::modules::Deletion;

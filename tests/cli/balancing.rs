@@ -129,6 +129,37 @@ async fn read(client: &Client, machine: &str) -> String {
     String::from_utf8(RangeRequest::answer(&answer).unwrap().kvs[0].value.to_vec()).unwrap()
 }
 
+/// Whether a status has a move with this label and reason. On a busy computer the reason may be the load.
+fn has_move(status: &str, label: &str, reason: &str) -> bool {
+    let mut moves = status.lines().filter(|line| line.starts_with(label));
+    moves.any(|line| line.ends_with(reason) || line.ends_with("has more load"))
+}
+
+#[test]
+fn every_node_shows_the_leaders_that_have_just_moved() {
+    let mut site = Site::start("");
+    site.run("balance pause").ok();
+    for machine in ["a", "b", "c"] {
+        site.run(&format!("machine create {machine} --module builtin:kv --timeout 600")).ok();
+        lead(site.first(), machine, "n1");
+        site.run(&format!("balance unpin {machine}")).ok();
+    }
+    assert_eq!(site.run("balance show --json").json()["leaders"], Value::Null);
+    site.run("balance resume").ok();
+    for node in site.nodes.iter().flatten() {
+        WAIT.until_ok("the moves are shown", || {
+            let status = node.run(["status"]).ok().to_owned();
+            if has_move(&status, "leader    ", "has more leaders") { Ok(()) } else { Err(status) }
+        });
+    }
+    site.wait_even(3, 3);
+
+    // The report does not need the catalog's leader.
+    site.kill(0);
+    site.kill(1);
+    assert!(site.run("balance show").ok().contains("balance   on"));
+}
+
 #[test]
 fn three_nodes_grow_to_five_and_shrink_again_under_load_without_an_error() {
     let (mut site, runtime) = (Site::start(""), tokio::runtime::Runtime::new().unwrap());
@@ -155,11 +186,10 @@ fn three_nodes_grow_to_five_and_shrink_again_under_load_without_an_error() {
     let paused = site.run("status");
     assert!(paused.ok().contains("balance   paused") && !paused.text().contains("moving"), "{paused:?}");
     site.run("balance resume").ok();
-    // A move is over in a moment. On a busy computer its reason is the load, not the number of replicas.
+    // A move is over in a moment.
     WAIT.every_ms(10).until_ok("a move is shown with its reason", || {
         let status = site.run("status").ok().to_owned();
-        let is_shown = ["has more replicas", "has more load"].iter().any(|reason| status.contains(reason));
-        if is_shown { Ok(()) } else { Err(status) }
+        if has_move(&status, "moving ", "has more replicas") { Ok(()) } else { Err(status) }
     });
     site.wait_even(5, 30);
     assert_eq!(site.leader("m0").as_deref(), Some("n1"));

@@ -21,7 +21,7 @@ use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
 use self::loads::Meter;
-pub(crate) use self::operator::BalanceReport;
+pub(crate) use self::operator::{BalanceReport, MoveReport};
 use self::rounds::Rounds;
 use super::background;
 use super::base::Base;
@@ -34,7 +34,7 @@ use super::replica::context::NodeContext;
 use super::replica::registry::Registry;
 use super::requester::Requester;
 use super::router::Router;
-use super::rpc::{LoadReport, RpcResult, Transfer, Transfers};
+use super::rpc::{LeaderMoves, LoadReport, RpcResult, Transfer, Transfers};
 use crate::catalog::{BalanceChange, NodeUpdate};
 use crate::error::Error;
 use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
@@ -56,6 +56,8 @@ pub(in crate::node) struct Balancer {
     peers: Arc<Peers>,
     router: Arc<Router>,
     meter: Mutex<Meter>,
+    /// The last round on this node that moved leaders, and its time.
+    leader_moves: Mutex<(LeaderMoves, u64)>,
 }
 
 impl Balancer {
@@ -70,7 +72,12 @@ impl Balancer {
             peers: base.peers.clone(),
             router: router.clone(),
             meter: Mutex::default(),
+            leader_moves: Mutex::default(),
         }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.context.clock.elapsed_ns() / 1_000_000
     }
 
     /// Runs until it is dropped.

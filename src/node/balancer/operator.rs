@@ -1,44 +1,58 @@
 //! Lets operators see what moves, change the balancer's settings, and change the number of a machine's
 //! replicas.
 
+use std::time::Duration;
+
 use prost::Message;
 
 use super::Balancer;
 use crate::catalog::{
-    self, BalanceChange, BalanceSettings, LeaderPin, MachineRecord, MoveReason, ReplicaCount, ReplicaRecord,
+    self, BalanceChange, BalanceSettings, LeaderPin, MachineRecord, MoveReason, ReplicaCount, ReplicaMove,
+    ReplicaRecord,
 };
 use crate::error::{Error, Fault};
-use crate::id::NodeId;
+use crate::id::{GroupId, NodeId};
 use crate::node::requester::Requester;
+use crate::node::rpc::{LeaderMoves, RpcMethod, RpcResult};
 
 /// The most moves and pins that a report lists.
 const LISTED_MAX: usize = 20;
 
+/// A leader moves within milliseconds, so reports have the last round's for this long.
+const LEADER_MOVES_SHOWN_MS: u64 = 60_000;
+/// A report waits this long for the catalog's leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
 const DAY_MS: u64 = 86_400_000;
 
-/// The state of the balancing, as the catalog has it. Machines and nodes are named by their names.
+/// The state of the balancing. Machines and nodes are named by their names.
 pub(crate) struct BalanceReport {
     pub settings: BalanceSettings,
     /// The number of replicas that are leaving their nodes, and the first of them.
     pub moving: u64,
     pub moves: Vec<MoveReport>,
+    /// The number of leaders that the last such round began to move, the first of them, and the time since.
+    pub leaders_moved: u64,
+    pub leader_moves: Vec<MoveReport>,
+    pub leader_moves_age_ms: u64,
     /// The number of pinned leaders, and the first machines with their nodes.
     pub pinned: u64,
     pub pins: Vec<(String, String)>,
     pub lost_nodes: Vec<String>,
 }
 
-/// A replica that is leaving its node.
+/// A replica or a leadership that is leaving its node.
 pub(crate) struct MoveReport {
     pub machine: String,
     pub from: String,
-    /// The node of a newer replica; empty if there is none.
+    /// The node of the next leader or of a newer replica; empty if there is none.
     pub to: String,
     pub reason: MoveReason,
 }
 
 impl Balancer {
-    pub fn report(&self) -> BalanceReport {
+    pub async fn report(&self) -> BalanceReport {
+        let leaders = self.leader_moves().await;
         let catalog = self.catalog.load_full();
         let name = |node: NodeId| self.catalog.node_name(node);
         let describe = |(record, leaving): (&MachineRecord, &ReplicaRecord)| {
@@ -52,12 +66,20 @@ impl Balancer {
             record.replicas.iter().filter(|replica| replica.leaving).map(move |replica| (&**record, replica))
         });
         let moves = Vec::from_iter(leaving.by_ref().take(LISTED_MAX).map(describe));
+        let describe_leader = |it: &ReplicaMove| {
+            let machine = catalog.machine_of(GroupId(it.group))?.name.clone();
+            let (from, to) = (name(NodeId(it.from)), name(NodeId(it.to)));
+            Some(MoveReport { machine, from, to, reason: it.reason() })
+        };
         let pin = |group| Some((&catalog.machine_of(group)?.name, catalog.pinned(group)?));
         let pins = || catalog.placements.keys().copied().filter_map(pin);
         BalanceReport {
             settings: catalog.balance,
             moving: (moves.len() + leaving.count()) as u64,
             moves,
+            leaders_moved: leaders.count,
+            leader_moves: leaders.first.iter().filter_map(describe_leader).collect(),
+            leader_moves_age_ms: leaders.age_ms,
             pinned: pins().count() as u64,
             pins: pins().take(LISTED_MAX).map(|(machine, node)| (machine.clone(), name(node))).collect(),
             lost_nodes: catalog
@@ -67,6 +89,34 @@ impl Balancer {
                 .filter(|node| catalog.is_lost(*node))
                 .map(name)
                 .collect(),
+        }
+    }
+
+    /// Keeps the leaders that a round begins to move, if there are any, for reports.
+    pub(super) fn note_leader_moves(&self, moves: &[ReplicaMove]) {
+        if !moves.is_empty() {
+            let first = moves[..moves.len().min(LISTED_MAX)].to_vec();
+            *self.leader_moves.lock() =
+                (LeaderMoves { count: moves.len() as u64, first, age_ms: 0 }, self.now_ms());
+        }
+    }
+
+    /// The leaders that this node's balancer has just moved.
+    pub fn leader_moves_here(&self) -> LeaderMoves {
+        let (moves, at_ms) = self.leader_moves.lock().clone();
+        let age_ms = self.now_ms() - at_ms;
+        let is_shown = moves.count > 0 && age_ms < LEADER_MOVES_SHOWN_MS;
+        if is_shown { LeaderMoves { age_ms, ..moves } } else { LeaderMoves::default() }
+    }
+
+    /// The same of the catalog's leader; empty if that is silent, since a report must work without a
+    /// majority.
+    async fn leader_moves(&self) -> LeaderMoves {
+        let leader = self.catalog.replica.role().and_then(|role| role.leader);
+        let Some(node) = leader.filter(|node| *node != self.id) else { return self.leader_moves_here() };
+        match self.router.ask(node, RpcMethod::LeaderMoves(()), LEADER_TIMEOUT).await {
+            Ok(RpcResult::LeaderMoves(moves)) => moves,
+            Ok(_) | Err(_) => LeaderMoves::default(),
         }
     }
 

@@ -58,10 +58,6 @@ impl Rounds {
         Rounds { balancer, nodes, planned_with, next_round_ms, round, figures, credit }
     }
 
-    fn now_ms(&self) -> u64 {
-        self.balancer.context.clock.elapsed_ns() / 1_000_000
-    }
-
     /// Looks at the nodes, and runs a round if one is due.
     pub async fn look(&mut self) -> Result<(), Error> {
         self.watch_nodes();
@@ -74,7 +70,7 @@ impl Rounds {
             return Ok(());
         }
         self.mark_lost_nodes(&settings).await?;
-        let now_ms = self.now_ms();
+        let now_ms = self.balancer.now_ms();
         let is_settled = self.nodes.values().all(|(_, since_ms)| now_ms >= since_ms + settings.settle_ms());
         let is_new = self.planned_with.replace((settings, is_settled)) != Some((settings, is_settled));
         if self.nodes.len() < 2 || !is_new && now_ms < self.next_round_ms {
@@ -82,13 +78,13 @@ impl Rounds {
         }
         let is_active = self.run_round(&settings, is_settled).await?;
         let pause_ms = PAUSE_MS_MIN.max(self.balancer.context.machines() as u64 / MACHINES_PER_PAUSE_MS);
-        self.next_round_ms = self.now_ms() + if is_active { pause_ms } else { 10 * pause_ms };
+        self.next_round_ms = self.balancer.now_ms() + if is_active { pause_ms } else { 10 * pause_ms };
         Ok(())
     }
 
     /// Notes the nodes that have changed. A change makes the next round due.
     fn watch_nodes(&mut self) {
-        let (now_ms, former) = (self.now_ms(), std::mem::take(&mut self.nodes));
+        let (now_ms, former) = (self.balancer.now_ms(), std::mem::take(&mut self.nodes));
         for member in self.balancer.peers.members() {
             let sight = (member.reachable, member.leaving, member.zone);
             let since_ms =
@@ -102,7 +98,7 @@ impl Rounds {
 
     /// Records in the catalog which nodes have been silent for too long, and which have returned.
     async fn mark_lost_nodes(&mut self, settings: &BalanceSettings) -> Result<(), Error> {
-        let (balancer, now_ms) = (&self.balancer, self.now_ms());
+        let (balancer, now_ms) = (&self.balancer, self.balancer.now_ms());
         for (node, ((is_reachable, ..), since_ms)) in &self.nodes {
             let was_lost = balancer.catalog.load().is_lost(*node);
             let is_overdue = !settings.paused() && now_ms >= since_ms + settings.repair_after_ms();
@@ -125,7 +121,7 @@ impl Rounds {
     /// Returns whether anything is moving.
     async fn run_round(&mut self, settings: &BalanceSettings, is_settled: bool) -> Result<bool, Error> {
         let reports = if settings.paused() { BTreeMap::new() } else { self.collect_reports().await };
-        let (catalog, now_ms) = (self.balancer.catalog.load_full(), self.now_ms());
+        let (catalog, now_ms) = (self.balancer.catalog.load_full(), self.balancer.now_ms());
         let allowance = self.allowance(settings, is_settled, now_ms);
         let mut figures = std::mem::take(&mut self.figures);
         let plan = move || {
@@ -135,7 +131,7 @@ impl Rounds {
         let (steps, figures) = background::blocking("planning moves", plan).await?;
         self.figures = figures;
         self.credit.0 -= steps.bytes as i64;
-        let transfers: usize = steps.transfers.values().map(Vec::len).sum();
+        let transfers = steps.leader_moves.len();
         let is_planned = transfers + steps.moves.len() > 0;
         if is_planned {
             tracing::info!(leaders = transfers, replicas = steps.moves.len(), "moving leaders and replicas");
@@ -147,6 +143,7 @@ impl Rounds {
         for change in Vec::from_iter(commands.chain(continues.then_some(BalanceChange::Continue(())))) {
             balancer.router.change_balance(Requester::NONE, change).await?;
         }
+        balancer.note_leader_moves(&steps.leader_moves);
         let transfer = |(node, transfers)| async move {
             if node == balancer.id {
                 balancer.transfer_here(Transfers(transfers)).await;
@@ -213,6 +210,8 @@ fn add_samples(
 struct Steps {
     /// By the node that leads now.
     transfers: BTreeMap<NodeId, Vec<Transfer>>,
+    /// The same with their reasons.
+    leader_moves: Vec<ReplicaMove>,
     moves: Vec<ReplicaMove>,
     /// The size of the replicas in `moves`.
     bytes: u64,
@@ -251,11 +250,13 @@ impl Steps {
         {
             let (record, from, to) = (records[machine], picture.ids[from], picture.ids[to]);
             let group = record.group;
+            let planned = ReplicaMove { group, from: from.0, to: to.0, reason: reason as i32 };
             if duty == Duty::Replica {
-                steps.moves.push(ReplicaMove { group, from: from.0, to: to.0, reason: reason as i32 });
+                steps.moves.push(planned);
                 steps.bytes += machines[machine].bytes;
             } else if let Some(replica) = record.replica_on(to) {
                 steps.transfers.entry(from).or_default().push(Transfer { group, to: replica.0 });
+                steps.leader_moves.push(planned);
             }
         }
         steps

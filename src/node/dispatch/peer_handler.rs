@@ -213,6 +213,7 @@ impl NodeParts {
             }
             RpcMethod::Load(()) => Ok(RpcResult::Load(self.balancer.load_here().await?.into())),
             RpcMethod::Transfers(transfers) => Ok(Box::pin(self.balancer.transfer_here(transfers)).await),
+            RpcMethod::LeaderMoves(()) => Ok(RpcResult::LeaderMoves(self.balancer.leader_moves_here())),
             RpcMethod::DiskAlarm(level) => Ok(self.take_disk_alarm(from, level)),
             RpcMethod::Transfer(Transfer { group, to }) => {
                 self.router.transfer_here(GroupId(group), ReplicaId(to)).await.map(RpcResult::Done)

@@ -6,9 +6,9 @@ use crate::error::Error;
 use crate::node::balancer::BalanceReport;
 
 impl Node {
-    /// The balancer's settings, and the replicas that are moving.
-    pub(crate) fn balance(&self) -> BalanceReport {
-        self.parts.balancer.report()
+    /// The balancer's settings, and the replicas and leaders that are moving.
+    pub(crate) async fn balance(&self) -> BalanceReport {
+        self.parts.balancer.report().await
     }
 
     /// Changes the settings that `change` has.

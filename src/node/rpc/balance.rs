@@ -3,6 +3,7 @@
 use prost::Message;
 
 use super::Transfer;
+use crate::catalog::ReplicaMove;
 
 /// A node's report for the balancer. The first three lists have an element for each machine that it leads.
 #[derive(Clone, PartialEq, Message)]
@@ -27,3 +28,16 @@ pub struct LoadReport {
 /// Transfers of leaderships.
 #[derive(Clone, PartialEq, Message)]
 pub struct Transfers(#[prost(message, repeated, tag = "1")] pub Vec<Transfer>);
+
+/// The leaders that one round of the balancer began to move.
+#[derive(Clone, PartialEq, Message)]
+pub struct LeaderMoves {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    /// The first of them. The replicas themselves stay.
+    #[prost(message, repeated, tag = "2")]
+    pub first: Vec<ReplicaMove>,
+    /// The time since that round.
+    #[prost(uint64, tag = "3")]
+    pub age_ms: u64,
+}

@@ -11,7 +11,7 @@ mod watch;
 use bytes::Bytes;
 use prost::Message;
 
-pub use self::balance::{LoadReport, Transfers};
+pub use self::balance::{LeaderMoves, LoadReport, Transfers};
 pub use self::modules::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage};
 pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
 pub use self::rehearsal::{RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep};
@@ -49,7 +49,7 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27"
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -139,6 +139,9 @@ pub enum RpcMethod {
     /// Transfer those of these leaderships whose targets have caught up. From cluster version 8 on.
     #[prost(message, tag = "27")]
     Transfers(Transfers),
+    /// Report the leaders that the receiver's balancer has just moved. From cluster version 8 on.
+    #[prost(message, tag = "28")]
+    LeaderMoves(()),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -386,7 +389,7 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18")]
+    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19")]
     pub answer: Option<RpcResult>,
 }
 
@@ -447,6 +450,9 @@ pub enum RpcResult {
     /// The machines that a node leads.
     #[prost(message, tag = "18")]
     Load(Box<LoadReport>),
+    /// The leaders that the balancer has just moved.
+    #[prost(message, tag = "19")]
+    LeaderMoves(LeaderMoves),
 }
 
 /// An error that is sent to another node.
