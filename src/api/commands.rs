@@ -10,7 +10,7 @@ use tonic::{Code, Request, Response, Streaming};
 
 use super::audit::{self, StreamEntries, code_of_result};
 use super::auth::Caller;
-use super::in_flight::{InFlight, StreamLimits};
+use super::in_flight::{InFlight, StreamLimits, cutoff};
 use super::{GrpcResult, ServiceContext, refused};
 use crate::error::Error;
 use crate::node::Node;
@@ -166,8 +166,8 @@ impl Commands for CommandsService {
             let applying = apply(client.clone(), machine, command, numbered, idempotency_key, trace);
             (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied, leader_of)))
         };
-        let stopping = self.0.stopping();
-        let answers = InFlight::new(requests.into_inner(), bounds(&self.0), stopping, begin);
+        let cutoff = cutoff(&self.0, requests.extensions().get());
+        let answers = InFlight::new(requests.into_inner(), bounds(&self.0), cutoff, begin);
         let node = self.0.node.clone();
         let answer = move |(id, applied, leader_of)| apply_answer(&node, id, applied, leader_of);
         Ok(Response::new(Box::pin(answers.map_ok(answer))))
@@ -200,8 +200,8 @@ impl Commands for CommandsService {
             let asking = query(client.clone(), machine, asked.request, consistency, request_bytes_max, None);
             (bytes, entries.follow(asking, code_of_result).map(move |answer| (request.id, answer)))
         };
-        let stopping = self.0.stopping();
-        let answers = InFlight::new(requests.into_inner(), bounds(&self.0), stopping, begin);
+        let cutoff = cutoff(&self.0, requests.extensions().get());
+        let answers = InFlight::new(requests.into_inner(), bounds(&self.0), cutoff, begin);
         let node = self.0.node.clone();
         Ok(Response::new(Box::pin(answers.map_ok(move |(id, answer)| query_answer(&node, id, answer)))))
     }

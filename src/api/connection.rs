@@ -22,7 +22,7 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderName, Request, Response};
 use tonic::{Code, Status, TimeoutExpired};
 
-use super::socket::ClientSocket;
+use super::socket::{ClientSocket, EXPIRY_GRACE};
 use super::transport::call_executor::CallExecutor;
 use super::transport::write_coalescing::CoalescingStream;
 use super::{Port, ServiceContext, audit};
@@ -145,10 +145,15 @@ async fn serve_connection<S>(
     let executor = CallExecutor::new();
     let builder = builder(executor.clone(), protocols);
     let grace = tokio::time::sleep(FIRST_REQUEST_GRACE);
+    let certificate_expired = stream.get_ref().client().certificate_expired();
     let connection = async {
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), call));
         let ended = tokio::select! {
             ended = &mut connection => ended,
+            () = certificate_expired => {
+                connection.as_mut().graceful_shutdown();
+                tokio::time::timeout(EXPIRY_GRACE, connection).await.unwrap_or(Ok(()))
+            }
             () = port_closed.changed().then(|_| grace) => {
                 connection.as_mut().graceful_shutdown();
                 tokio::select! {

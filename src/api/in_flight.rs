@@ -7,10 +7,12 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{FuturesUnordered, Stream};
 use tonic::Status;
 
-use super::Stopping;
+use super::ServiceContext;
+use super::socket::ClientInfo;
 use crate::error::Error;
 use crate::proto::status;
 
@@ -21,6 +23,21 @@ pub struct StreamLimits {
     pub requests_max: usize,
     /// No further request begins once those in flight have this many bytes.
     pub bytes_max: usize,
+}
+
+/// Waits until a stream may begin no more requests, and returns the reason.
+pub type Cutoff = BoxFuture<'static, &'static str>;
+
+/// The [`Cutoff`] for a stream of this client.
+pub(super) fn cutoff(context: &ServiceContext, client: Option<&ClientInfo>) -> Cutoff {
+    let stopping = context.stopping();
+    let expired = OptionFuture::from(client.cloned().map(ClientInfo::certificate_expired));
+    Box::pin(async {
+        tokio::select! {
+            () = stopping => "the node is stopping",
+            Some(()) = expired => "the client's certificate has expired: connect again with a new one",
+        }
+    })
 }
 
 /// A request in flight, and its size.
@@ -46,7 +63,7 @@ pub struct InFlight<S, B, F> {
     running: FuturesUnordered<Running<F>>,
     bytes: usize,
     bounds: StreamLimits,
-    stopping: Stopping,
+    cutoff: Cutoff,
     /// Error with which the stream ends after all answers, if there is one.
     last: Option<Status>,
 }
@@ -57,15 +74,15 @@ where
     B: FnMut(Q) -> (usize, F),
     F: Future,
 {
-    /// Answers `requests` until they end or the server stops.
-    pub fn new(requests: S, bounds: StreamLimits, stopping: Stopping, begin: B) -> InFlight<S, B, F> {
+    /// Answers `requests` until they end, or until `cutoff`.
+    pub fn new(requests: S, bounds: StreamLimits, cutoff: Cutoff, begin: B) -> InFlight<S, B, F> {
         InFlight {
             requests: Some(requests),
             begin,
             running: FuturesUnordered::new(),
             bytes: 0,
             bounds,
-            stopping,
+            cutoff,
             last: None,
         }
     }
@@ -73,9 +90,11 @@ where
     /// Begins all requests that have arrived, up to the bounds. Returns whether it began any. Afterwards, the
     /// context is woken when another one can begin.
     fn read(&mut self, context: &mut Context<'_>) -> bool {
-        if self.requests.is_some() && self.stopping.as_mut().poll(context).is_ready() {
-            let text = "the node is stopping; commands without an answer were not applied";
-            self.end(Some(status::to_status(&Error::Unavailable(text.into()))));
+        if self.requests.is_some()
+            && let Poll::Ready(reason) = self.cutoff.as_mut().poll(context)
+        {
+            let text = format!("{reason}; commands without an answer were not applied");
+            self.end(Some(status::to_status(&Error::Unavailable(text))));
         }
         let mut any = false;
         while let Some(requests) = &mut self.requests {
@@ -156,10 +175,11 @@ mod tests {
         let (stop, stopped) = oneshot::channel::<()>();
         let begun = Begun::default();
         let log = begun.clone();
-        let stopping: Stopping = Box::pin(async move {
+        let stopping: Cutoff = Box::pin(async move {
             if stopped.await.is_err() {
                 std::future::pending::<()>().await;
             }
+            "the node is stopping"
         });
         let begin = move |id: u64| {
             let log = log.clone();

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Streaming};
 use super::audit::{StreamEntries, code_of_result};
 use super::auth::Caller;
 use super::commands::{StreamMachine, bounds, failure};
-use super::in_flight::InFlight;
+use super::in_flight::{InFlight, cutoff};
 use super::{GrpcResult, ServiceContext, refused};
 use crate::access::Right;
 use crate::error::Error;
@@ -60,8 +60,8 @@ impl Leases for LeasesService {
             let renewing = renew(client.clone(), addressee.follow(&machine), leases);
             (bytes, entries.follow(renewing, code_of_result).map(move |renewed| (request.id, renewed)))
         };
-        let stopping = self.0.stopping();
-        let answers = InFlight::new(requests.into_inner(), bounds(&self.0), stopping, begin);
+        let cutoff = cutoff(&self.0, requests.extensions().get());
+        let answers = InFlight::new(requests.into_inner(), bounds(&self.0), cutoff, begin);
         let node = self.0.node.clone();
         Ok(Response::new(Box::pin(answers.map_ok(move |(id, renewed)| answer(&node, id, renewed)))))
     }

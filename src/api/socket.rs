@@ -9,20 +9,23 @@
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::SetOnce;
 use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{FallibleAccept, TlsAcceptor};
 
-use crate::tls::{self, RevocationCheck, TlsServer};
+use crate::tls::{self, Expiry, RevocationCheck, TlsServer};
 
 /// Time limit of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the requests of a connection to end after its client's certificate has expired.
+pub const EXPIRY_GRACE: Duration = Duration::from_secs(5);
 /// The first byte of a connection with TLS: a record of the handshake.
 const HANDSHAKE_RECORD: u8 = 22;
 /// Why a request without TLS is refused.
@@ -42,8 +45,13 @@ pub struct ClientInfo {
     /// The client's address.
     pub address: Option<IpAddr>,
     wants_certificate: bool,
-    /// The common name in the client's certificate, or nothing if it has none.
-    certificate: Arc<OnceLock<Arc<str>>>,
+    certificate: Arc<SetOnce<VerifiedCertificate>>,
+}
+
+struct VerifiedCertificate {
+    /// Its common name.
+    user: Option<Arc<str>>,
+    expiry: Option<Expiry>,
 }
 
 impl ClientInfo {
@@ -54,7 +62,17 @@ impl ClientInfo {
 
     /// The user that the client's certificate names.
     pub fn user(&self) -> Option<Arc<str>> {
-        self.certificate.get().filter(|name| !name.is_empty()).cloned()
+        self.certificate.get()?.user.clone()
+    }
+
+    /// Waits until the client's certificate has expired; forever if it shows none.
+    pub async fn certificate_expired(self) {
+        if self.wants_certificate
+            && let Some(expiry) = self.certificate.wait().await.expiry
+        {
+            return expiry.reached().await;
+        }
+        std::future::pending().await
     }
 }
 
@@ -63,7 +81,7 @@ pub struct SecureSocket {
     phase: Phase,
     server: Arc<TlsServer>,
     client: Option<SocketAddr>,
-    certificate: Arc<OnceLock<Arc<str>>>,
+    certificate: Arc<SetOnce<VerifiedCertificate>>,
     timeout: Pin<Box<Sleep>>,
     revocation: Option<RevocationCheck>,
 }
@@ -125,8 +143,11 @@ impl SecureSocket {
                 Ok(stream) => {
                     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
                     if let Some(own) = certificates.first() {
+                        let user = tls::certificate_user(own).filter(|name| !name.is_empty()).map(Arc::from);
                         // Set only here, once for each connection.
-                        let _ = self.certificate.set(tls::certificate_user(own).unwrap_or_default().into());
+                        let _ = self
+                            .certificate
+                            .set(VerifiedCertificate { user, expiry: Expiry::of(certificates) });
                     }
                     self.revocation = self.server.revocation_check(stream.get_ref().1);
                     Phase::Open(stream)

@@ -1,9 +1,9 @@
 //! TLS: certificates, keys and authorities in PEM files, for clients, servers and peers.
 //!
 //! Promises: changed files are reloaded for the next connection, without a restart, and open connections
-//! continue unless their certificate is revoked; if the new files cannot be used, the former ones stay in use
-//! until they can. Every failure names the file or the other end, the reason and the remedy, and never shows
-//! the contents of a file.
+//! continue unless their certificate is revoked, or a client's expires; if the new files cannot be used, the
+//! former ones stay in use until they can. Every failure names the file or the other end, the reason and the
+//! remedy, and never shows the contents of a file.
 //!
 //! # Layout
 //! - `pem`, `files`: read the files; `contents`: what was read; `reload`: reloads files when they change
@@ -37,8 +37,8 @@ pub(crate) use self::files::{KEY_AS_PATH, is_key_text};
 pub use self::files::{certificate_user, first_expiry};
 pub use self::reason::{TlsError, of as reason_of};
 pub(crate) use self::reload::TlsStatus;
-pub(crate) use self::server::RevocationCheck;
 pub use self::server::{ClientCertificate, TlsServer, close_after};
+pub(crate) use self::server::{Expiry, RevocationCheck};
 
 /// Paths of the PEM files with which one end of a connection identifies itself and checks the other end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -26,6 +26,8 @@ use crate::time::Clock;
 const LOG_INTERVAL_MS: u64 = 1_000;
 /// How often an open connection in use is checked against the revocation lists.
 const REVOCATION_INTERVAL_MS: u64 = 500;
+/// How often the wall clock is compared with a certificate's expiry, because that clock may jump.
+const EXPIRY_INTERVAL_MS: u64 = 60_000;
 
 /// Whether clients must show a certificate, if the server has authorities to check it with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,6 +160,32 @@ impl RevocationCheck {
     }
 }
 
+/// The time from which the certificates of an open connection are no longer valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    wall_ms: u64,
+}
+
+impl Expiry {
+    /// The expiry of a chain that was just verified; `None` for an empty one. Intermediate certificates that
+    /// have expired already do not count, since the verification did without them.
+    pub fn of(chain: &[CertificateDer<'static>]) -> Option<Expiry> {
+        let now_ms = Clock::start().now().wall_ms;
+        // A certificate is still valid during its last second (RFC 5280, section 4.1.2.5).
+        let mut ends_ms = files::ends(chain).map(|last| u64::try_from(last + 1).unwrap_or(0) * 1_000);
+        let own_ms = ends_ms.next()?;
+        Some(Expiry { wall_ms: ends_ms.filter(|end_ms| *end_ms > now_ms).fold(own_ms, u64::min) })
+    }
+
+    /// Waits until that time.
+    pub async fn reached(self) {
+        let clock = Clock::start();
+        while let left_ms @ 1.. = self.wall_ms.saturating_sub(clock.now().wall_ms) {
+            tokio::time::sleep(Duration::from_millis(left_ms.min(EXPIRY_INTERVAL_MS))).await;
+        }
+    }
+}
+
 fn config(
     contents: &TlsContents,
     protocols: &[&str],
@@ -194,4 +222,30 @@ fn config(
     }
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::date_time_ymd;
+
+    use super::*;
+    use crate::tls::testing::Authority;
+
+    #[test]
+    fn a_chain_expires_with_the_first_certificate_that_it_may_need() {
+        let directory = tempfile::tempdir().unwrap();
+        let authority = Authority::new(directory.path(), "users");
+        let until = |year: &i32| {
+            let end = date_time_ymd(*year, 1, 1);
+            files::certificates(&authority.issue_with("ann", &[], |params| params.not_after = end).0).unwrap()
+        };
+        for (years, first) in
+            [([2200, 2300], 2200), ([2300, 2200], 2200), ([2200, 2020], 2200), ([2020, 2200], 2020)]
+        {
+            let wall_ms = date_time_ymd(first, 1, 1).unix_timestamp() as u64 * 1_000 + 1_000;
+            let chain = Vec::from_iter(years.iter().flat_map(until));
+            assert_eq!(Expiry::of(&chain), Some(Expiry { wall_ms }), "{years:?}");
+        }
+        assert_eq!(Expiry::of(&[]), None);
+    }
 }

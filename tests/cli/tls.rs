@@ -1,6 +1,7 @@
 //! TLS: nodes with certificates, clients that use them or not, and certificates that are replaced.
 
 mod example;
+mod expiry;
 mod files;
 mod peers;
 

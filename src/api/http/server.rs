@@ -24,7 +24,7 @@ use tower::ServiceExt;
 use super::connections::{Connections, HttpConnection};
 use super::v1::{self, ApiGuard, HttpApi};
 use crate::api::connection::{FIRST_REQUEST_GRACE, close_port};
-use crate::api::socket::ClientSocket;
+use crate::api::socket::{ClientSocket, EXPIRY_GRACE};
 use crate::api::transport::write_coalescing::CoalescingStream;
 use crate::api::{Port, ServiceContext};
 use crate::fd_limit;
@@ -65,12 +65,17 @@ pub async fn serve(mut port: Port, pages: Router, guard: ApiGuard, context: Arc<
 
 async fn serve_connection(socket: ClientSocket, handler: Arc<Handler>) {
     let stopping = handler.api.context.stopping();
+    let certificate_expired = socket.client().certificate_expired();
     let call = service_fn(move |request| handler.clone().answer(request));
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(HEAD_BYTES_MAX);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(CoalescingStream::new(socket)), call));
     let ended = tokio::select! {
         ended = &mut connection => ended,
+        () = certificate_expired => {
+            connection.as_mut().graceful_shutdown();
+            tokio::time::timeout(EXPIRY_GRACE, connection).await.unwrap_or(Ok(()))
+        }
         () = stopping.then(|()| tokio::time::sleep(FIRST_REQUEST_GRACE)) => {
             connection.as_mut().graceful_shutdown();
             connection.await
