@@ -25,6 +25,9 @@ CARGO_TEST := cargo test --locked $(TEST_FLAGS)
 # Builds the program with the dependencies' features that tests add, so that `make test` has done it already.
 TESTED_BUILD := $(CARGO_TEST) --test cli --no-run
 
+# The programs of the integration tests.
+TESTS := $(patsubst tests/%.rs,%,$(subst /main.rs,.rs,$(wildcard tests/*.rs tests/*/main.rs)))
+
 .PHONY: help
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -34,10 +37,15 @@ demo: prepare ## start three nodes, upload a typed machine, kill and restart the
 	cargo build --locked
 	@tests/demo.sh "$$CARGO_TARGET_DIR/debug/statehouse"
 
+# The tests in cli, cluster and lockstep mostly wait for timeouts and elections, so they run side by side. Some of the
+# others compare speeds.
 .PHONY: test
-test: prepare ## run the tests that need no other servers, clients or languages than Rust and C
+test: build-tests ## run the tests that need no other servers, clients or languages than Rust and C
 	tests/guests/install rust c
-	$(CARGO_TEST) --workspace
+	$(CARGO_TEST) --lib --bins $(addprefix --test ,$(filter-out cli cluster lockstep,$(TESTS)))
+	printf '%s\n' "--test cli -- --test-threads $${RUST_TEST_THREADS:-$$(($$(nproc) + 2))}" \
+		'--test cluster --test lockstep' | xargs -L 1 -P 2 $(CARGO_TEST)
+	$(CARGO_TEST) --doc
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --locked --manifest-path guests/Cargo.toml \
 		--workspace --exclude componentize
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh --check
