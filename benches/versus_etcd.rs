@@ -7,6 +7,8 @@
 //! share the processors with the load generator, so the ratios mean more than the figures.
 //!
 //! With `STATEHOUSE_BASELINE=PROGRAM`, another build of Statehouse takes the place of etcd.
+//! `STATEHOUSE_PROGRAM` replaces this build, and `STATEHOUSE_ROUNDS` the seven times. Small differences show
+//! best in many runs of a fraction of a second.
 
 #[path = "versus_etcd/disturbance.rs"]
 mod disturbance;
@@ -35,9 +37,12 @@ const ROUNDS: usize = 7;
 #[tokio::main]
 async fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
-    let seconds = arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or(2);
-    let words = arguments.into_iter().find(|argument| argument.parse::<u64>().is_err()).unwrap_or_default();
-    let time = Duration::from_secs(seconds);
+    let seconds = arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or(2.0);
+    let words = arguments.into_iter().find(|argument| argument.parse::<f64>().is_err()).unwrap_or_default();
+    let time = Duration::from_secs_f64(seconds);
+    let count = std::env::var("STATEHOUSE_ROUNDS")
+        .map_or(ROUNDS, |text| text.parse().expect("STATEHOUSE_ROUNDS is a whole number"));
+    let program = std::env::var("STATEHOUSE_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_statehouse").into());
     let mut disturbance = Disturbance::default();
     let baseline = std::env::var("STATEHOUSE_BASELINE").ok();
     let peer = baseline.as_deref().unwrap_or("etcd");
@@ -46,7 +51,7 @@ async fn main() {
             Some(program) => Servers::statehouse(program, nodes).await,
             None => Servers::etcd(nodes).await,
         };
-        let ours = Servers::statehouse(env!("CARGO_BIN_EXE_statehouse"), nodes).await;
+        let ours = Servers::statehouse(&program, nodes).await;
         for servers in [&etcd, &ours] {
             rows::requests(servers, Kind::Put, (1, 10), WARM_UP);
         }
@@ -57,7 +62,7 @@ async fn main() {
         for (name, row) in ROWS.into_iter().filter(|(name, _)| name.contains(&words)) {
             let mut rounds = Vec::new();
             disturbance.begin_row();
-            for _ in 0..ROUNDS {
+            for _ in 0..count {
                 disturbance.probe();
                 rounds.push([row.measure(&etcd, time).await, row.measure(&ours, time).await]);
             }

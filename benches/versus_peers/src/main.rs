@@ -14,7 +14,7 @@ mod valkey;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
 
 use crate::bank::{Bank, Operation};
@@ -85,9 +85,15 @@ struct Options {
     /// How many times each server runs each row
     #[arg(long, default_value = "5")]
     rounds: std::num::NonZeroUsize,
-    /// The length of a run
-    #[arg(long, default_value_t = 2)]
-    seconds: u64,
+    /// The length of a run. Many short runs, such as of 0.2, even out a computer whose speed changes
+    #[arg(long, default_value = "2", value_parser = seconds)]
+    seconds: Duration,
+}
+
+fn seconds(text: &str) -> Result<Duration> {
+    let seconds = text.parse()?;
+    ensure!((0.1..=86_400.0).contains(&seconds), "choose from 0.1 to 86400");
+    Ok(Duration::from_secs_f64(seconds))
 }
 
 /// A column of the table.
@@ -162,7 +168,7 @@ fn measure(options: &Options, nodes: usize, subjects: &mut [Subject]) -> Result<
         for _ in 0..options.rounds.get() {
             for (subject, runs) in subjects.iter_mut().zip(&mut runs) {
                 let shape = if subject.bank.is_statehouse() { ours } else { theirs };
-                let load = Load { operation, shape, time: Duration::from_secs(options.seconds) };
+                let load = Load { operation, shape, time: options.seconds };
                 runs.push(load.run(&mut subject.bank)?);
             }
         }
