@@ -7,16 +7,15 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::thread::{self, Thread};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Creates a channel.
 pub fn new<T>() -> (Sender<T>, Receiver<T>) {
-    let queue = Arc::new(Queue {
-        contents: Mutex::new(Contents { items: VecDeque::new(), receivers: 1 }),
-        filled: Condvar::new(),
-    });
+    let contents = Contents { items: VecDeque::new(), receivers: 1, sleepers: Vec::new() };
+    let queue = Arc::new(Queue { contents: Mutex::new(contents), filled: Condvar::new() });
     (Sender { queue: queue.clone() }, Receiver { queue })
 }
 
@@ -36,12 +35,15 @@ pub struct Closed<T>(pub T);
 
 struct Queue<T> {
     contents: Mutex<Contents<T>>,
+    /// Wakes the threads that wait in [`Receiver::take`].
     filled: Condvar,
 }
 
 struct Contents<T> {
     items: VecDeque<T>,
     receivers: usize,
+    /// The threads that wait in [`Receiver::next`], the latest last.
+    sleepers: Vec<Thread>,
 }
 
 impl<T> Sender<T> {
@@ -52,8 +54,13 @@ impl<T> Sender<T> {
             return Err(Closed(item));
         }
         contents.items.push_back(item);
-        // Costs one atomic load if no receiver sleeps.
-        self.queue.filled.notify_one();
+        if let Some(sleeper) = contents.sleepers.pop() {
+            drop(contents);
+            sleeper.unpark();
+        } else {
+            // Costs one atomic load if no receiver sleeps.
+            self.queue.filled.notify_one();
+        }
         Ok(())
     }
 }
@@ -79,14 +86,19 @@ impl<T> Receiver<T> {
         taken.extend(contents.items.drain(..count));
     }
 
-    /// Waits for an item and takes it.
+    /// Waits for an item and takes it. Of several threads, the last to wait wakes first: its stack and its
+    /// allocator's lists are still in the processor's caches.
     pub fn next(&self) -> T {
         let mut contents = self.queue.contents.lock();
         loop {
             if let Some(item) = contents.items.pop_front() {
                 return item;
             }
-            self.queue.filled.wait(&mut contents);
+            let own = thread::current();
+            contents.sleepers.push(own.clone());
+            MutexGuard::unlocked(&mut contents, thread::park);
+            // `park` may also return without a send.
+            contents.sleepers.retain(|sleeper| sleeper.id() != own.id());
         }
     }
 }
@@ -167,6 +179,24 @@ mod tests {
         let mut all: Vec<_> = threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
         all.sort_unstable();
         assert!(all.into_iter().eq(0..COUNT));
+    }
+
+    #[test]
+    fn the_last_receiver_to_wait_gets_the_next_item() {
+        let (sender, receiver) = new();
+        let threads = [1, 2, 3].map(|count| {
+            let receiver = receiver.clone();
+            let thread = thread::spawn(move || receiver.next());
+            while sender.queue.contents.lock().sleepers.len() < count {
+                thread::sleep(SHORT);
+            }
+            thread
+        });
+        for (item, thread) in threads.into_iter().rev().enumerate() {
+            sender.send(item).unwrap();
+            assert!(sender.queue.contents.lock().sleepers.iter().all(|it| it.id() != thread.thread().id()));
+            assert_eq!(thread.join().unwrap(), item);
+        }
     }
 
     #[test]
