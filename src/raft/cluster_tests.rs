@@ -25,6 +25,7 @@ mod membership;
 mod parking;
 mod sleep;
 mod snapshots;
+mod thrifty;
 mod transfers;
 
 const G: GroupId = GroupId(3);

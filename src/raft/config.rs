@@ -55,6 +55,7 @@ pub struct MultiRaftConfig {
     /// The most appends in flight to one follower.
     pub appends_in_flight_max: usize,
     /// How long a busy leader delays its commit-index broadcast, so that it can ride on the next append.
+    /// It holds messages for followers outside its quorum just as long.
     pub news_delay_ms: u64,
     /// Applied entries that the log keeps for lagging replicas. A replica that lags further gets a snapshot.
     pub lag_entries_max: u64,

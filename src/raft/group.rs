@@ -40,11 +40,13 @@ mod parked;
 mod quiesce;
 pub(in crate::raft) mod read;
 mod snapshot;
+mod thrifty;
 mod transfer;
 
 pub(super) use self::parked::ParkedGroup;
 pub(super) use self::snapshot::ReceivedSnapshot;
 use crate::raft::group::commit_broadcast::CommitBroadcast;
+use crate::raft::group::thrifty::Thrifty;
 
 /// One Raft group on this node.
 pub(super) struct Group {
@@ -62,6 +64,9 @@ pub(super) struct Group {
     clock: LogClock,
     unsynced: Unsynced<eraftpb::Message>,
     commit_broadcast: CommitBroadcast,
+    thrifty: Thrifty,
+    /// The deadline that the group has set for delayed messages.
+    visit_ms: Option<u64>,
     /// The membership as of the last change handed out to be applied, with the index of that change.
     membership: (Index, Membership),
     /// The last entry handed out to be applied.
@@ -164,6 +169,8 @@ impl Group {
             clock: LogClock::default(),
             unsynced: Unsynced::new(hard_state.term),
             commit_broadcast: CommitBroadcast::default(),
+            thrifty: Thrifty::default(),
+            visit_ms: None,
             membership: log.membership,
             delivered: applied,
             applied,
@@ -266,6 +273,7 @@ impl Group {
         if let PeerBody::ReadIndexReply { time, context, .. } = &message.body {
             self.reads.note_time(context, *time);
         }
+        self.note_response(&message);
         let leader = message.body.is_of_leader().then_some((message.term.0, message.from.0));
         // The engine refuses responses from replicas that have left the group: they need no answer.
         let _ = to_engine_message(message).map(|message| self.node.step(message));
@@ -329,6 +337,11 @@ impl Group {
         self.rest(context);
     }
 
+    /// Notes that the group's deadline has passed.
+    pub(super) fn visited(&mut self) {
+        self.visit_ms = None;
+    }
+
     // Processing.
 
     /// Does all the work that the inputs of a call made possible.
@@ -338,11 +351,22 @@ impl Group {
             self.campaign_alone();
         }
         self.take_readies(context);
+        self.release_held(context);
         self.end_transfer(context);
         self.fall_asleep(context);
         self.evict(context.config);
         self.ask_for_entries(context);
         self.announce(context);
+    }
+
+    /// Has the group processed again at `due_ms`, or earlier.
+    fn visit_by(&mut self, due_ms: u64, context: &mut StepContext) {
+        if self.visit_ms.is_none_or(|visit_ms| due_ms < visit_ms) {
+            if let Some(later_ms) = self.visit_ms.replace(due_ms) {
+                context.deadlines.remove(&(later_ms, self.id));
+            }
+            context.deadlines.insert((due_ms, self.id));
+        }
     }
 
     fn take_readies(&mut self, context: &mut StepContext) {
@@ -404,6 +428,7 @@ impl Group {
             WallOffset::append(&mut data, time_ms, context.now);
             if self.node.propose(Vec::new(), data).is_ok() {
                 self.unsynced.add_batch();
+                self.thrifty.begin_round(context);
                 let committed = self.committed();
                 self.commit_broadcast.appended(
                     committed,
@@ -483,7 +508,7 @@ impl Group {
         }
     }
 
-    fn send(&self, messages: Vec<eraftpb::Message>, context: &mut StepContext) {
+    fn send(&mut self, messages: Vec<eraftpb::Message>, context: &mut StepContext) {
         for message in messages {
             assert_eq!(message.from, self.replica.0, "a replica sends messages only in its own name");
             if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -498,7 +523,7 @@ impl Group {
                 if let PeerBody::ReadIndexReply { time, .. } = &mut message.body {
                     *time = self.log_time(context.now).unwrap_or_default();
                 }
-                context.out.messages.push(PeerOut { to, group: self.id, message });
+                self.send_or_hold(PeerOut { to, group: self.id, message }, context);
             }
         }
     }

@@ -26,8 +26,8 @@
 //! - [`input`], [`output`]: everything that goes in and comes out
 //! - [`multi_raft`]: runs many groups, visits those with work, and isolates a group that fails
 //! - `group`: one group around the engine's node: what is written, sent and applied, and when; in its folder
-//!   elections, membership changes, read indexes, snapshots, transfers, idle and parked groups, and commit
-//!   broadcasts
+//!   elections, membership changes, read indexes, snapshots, transfers, idle and parked groups, commit
+//!   broadcasts and thrifty replication
 //! - `wake_queue`: wakes many sleeping groups in turn
 //! - `early_messages`: the first messages of groups that are about to open
 //! - `unsynced`: messages that wait for the log thread

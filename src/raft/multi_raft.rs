@@ -220,6 +220,11 @@ impl MultiRaft {
         matches!(self.groups.get(&id), Some(Slot::Parked(_)))
     }
 
+    #[cfg(test)]
+    pub(super) fn holds_messages(&self) -> bool {
+        self.groups.values().any(|slot| matches!(slot, Slot::Open(group) if group.holds_messages()))
+    }
+
     /// Parks the groups whose time has come. One that has work in progress is queued again when that ends.
     fn park_due(&mut self, out: &mut Output) {
         while let Some((_, id)) = self.parking.pop_front_if(|(due, _)| *due <= self.ticks) {

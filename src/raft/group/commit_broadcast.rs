@@ -20,8 +20,6 @@ pub(super) struct CommitBroadcast {
     soon: u32,
     /// Since when a broadcast is delayed.
     kept_since_ms: Option<u64>,
-    /// Whether the group has set a deadline for it.
-    visit_due: bool,
 }
 
 /// A broadcast is delayed only after this many appends came soon after a commit.
@@ -69,9 +67,7 @@ impl Group {
             }
             _ => {
                 let since_ms = *self.commit_broadcast.kept_since_ms.get_or_insert(now_ms);
-                if !std::mem::replace(&mut self.commit_broadcast.visit_due, true) {
-                    context.deadlines.insert((since_ms + delay_ms, self.id));
-                }
+                self.visit_by(since_ms + delay_ms, context);
             }
         }
     }
@@ -79,11 +75,6 @@ impl Group {
     fn send_commit_index(&mut self, committed: Index) {
         self.node.raft.bcast_append();
         (self.commit_broadcast.announced, self.commit_broadcast.kept_since_ms) = (committed, None);
-    }
-
-    /// Notes that the deadline for a delayed broadcast has passed.
-    pub(in crate::raft) fn visited(&mut self) {
-        self.commit_broadcast.visit_due = false;
     }
 
     pub(super) fn committed(&self) -> Index {

@@ -8,6 +8,7 @@ use raft::{ProgressState, RaftState, StateRole};
 use super::commit_broadcast::CommitBroadcast;
 use super::election::ElectionTimeout;
 use super::read::Reads;
+use super::thrifty::Thrifty;
 use super::{Group, membership, snapshot, start_engine};
 use crate::id::{GroupId, Index, LogTime, NodeId, ReplicaId};
 use crate::raft::config::{MultiRaftConfig, StepContext};
@@ -131,6 +132,8 @@ impl Group {
             id: _,
             own_node: _,
             proposals: _,
+            thrifty: _,
+            visit_ms: _,
             delivered: _,
             staged: _,
             reseeding: _,
@@ -144,18 +147,16 @@ impl Group {
             awake: _,
             is_parking: _,
         } = self;
-        let raft = node.raft;
-        let (vote, leader, election_elapsed) = (raft.vote, raft.leader_id, raft.election_elapsed);
-        let mut log = raft.r.raft_log.store;
-        log.shrink();
+        let mut raft = node.raft.r;
+        raft.raft_log.store.shrink();
         ParkedGroup {
             standing,
             replica,
             nodes: nodes.into_iter().collect(),
-            log,
-            vote,
-            leader,
-            election_elapsed,
+            log: raft.raft_log.store,
+            vote: raft.vote,
+            leader: raft.leader_id,
+            election_elapsed: raft.election_elapsed,
             progress,
             unneeded,
             reads,
@@ -212,6 +213,8 @@ impl ParkedGroup {
             clock: self.clock,
             unsynced: self.unsynced,
             commit_broadcast: self.commit_broadcast,
+            thrifty: Thrifty::default(),
+            visit_ms: None,
             membership: self.membership,
             delivered: applied,
             applied,

@@ -134,6 +134,7 @@ impl Group {
         self.reads.is_empty()
             && !self.proposals.is_uncertain()
             && self.unsynced.is_empty()
+            && !self.holds_messages()
             && self.transferring.is_none()
     }
 

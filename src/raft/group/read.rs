@@ -193,6 +193,7 @@ impl Group {
         {
             let leads_in = if self.leads() { Term(self.node.raft.term) } else { Term(0) };
             let mark = self.reads.issue(leads_in, context.now.monotonic_ms);
+            self.thrifty.begin_round(context);
             self.node.read_index(mark);
         }
     }

@@ -18,7 +18,7 @@ pub(super) struct Faults {
 }
 
 /// Events that must all happen in a run over many seeds, in alphabetical order.
-const KINDS: [&str; 66] = [
+const KINDS: [&str; 67] = [
     "acknowledged",
     "all asleep",
     "asleep",
@@ -52,6 +52,7 @@ const KINDS: [&str; 66] = [
     "membership change",
     "membership refused",
     "message after a pause",
+    "message held",
     "news kept back",
     "out of memory",
     "overtaken message",

@@ -244,6 +244,9 @@ impl World {
         let mut out = Output::default();
         life.multi_raft.handle(now, inputs, &mut out);
         assert!(out.quarantined.is_empty(), "{:?}", out.quarantined);
+        if life.multi_raft.holds_messages() {
+            self.faults.count("message held");
+        }
         if after_pause {
             self.faults.count_times("message after a pause", out.messages.len() as u64);
         }
