@@ -41,7 +41,32 @@ impl Stored {
             Some(module) => self.component(module)?,
             None => &mut Nobody,
         };
-        apply::stored_agreed(applied_state, index, batch, view, guest, &plan).map_err(|error| match error {
+        let result = apply::stored_agreed(applied_state, index, batch, view, guest, &plan);
+        self.accept(index, result)
+    }
+
+    /// Runs a batch that may never be committed, and records nothing of it. Returns `None` if its component
+    /// is not loaded, or if it follows the rules of an older cluster version.
+    pub(crate) fn speculate(
+        &mut self,
+        applied_state: &AppliedState,
+        index: Index,
+        batch: &Batch,
+        view: Arc<dyn View>,
+    ) -> Option<Result<Applied, BatchError>> {
+        let (module, guest) = self.present.as_mut()?;
+        (batch.has_agreed_endings() && batch.component(applied_state) == Some(*module)).then(|| {
+            apply::stored_agreed(applied_state, index, batch, view, guest.as_mut(), &self.plans.of(index))
+        })
+    }
+
+    /// Takes the result of a run as that of the committed batch at `index`.
+    pub(crate) fn accept(
+        &mut self,
+        index: Index,
+        result: Result<Applied, BatchError>,
+    ) -> Result<Applied, Halt> {
+        result.map_err(|error| match error {
             BatchError::Fault(fault) => Halt::Fault(fault),
             BatchError::Overran { offset, overrun } => {
                 self.plans.overran(index, offset, overrun);

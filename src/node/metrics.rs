@@ -50,6 +50,8 @@ pub struct Metrics {
     /// The figures behind the health checks.
     pub health: HealthMetrics,
     of_machines: MachineMetrics,
+    /// Batches that ran before their commit.
+    pub(super) batches_speculated: Counter,
     operations_applied: Counter,
     batch_operations: Histogram,
     batch_seconds: Histogram,
@@ -319,6 +321,7 @@ impl Default for Metrics {
             client_errors: Family::default(),
             health: HealthMetrics::default(),
             of_machines: MachineMetrics::default(),
+            batches_speculated: Counter::default(),
             operations_applied: Counter::default(),
             batch_operations: Histogram::new(exponential_buckets(1.0, 2.0, 14)),
             batch_seconds: times(),
@@ -358,6 +361,8 @@ impl Metrics {
         );
         registry.register("operations_applied", "Operations applied", self.operations_applied.clone());
         registry.register("batch_operations", "Operations in a batch", self.batch_operations.clone());
+        let help = "Batches that a leader ran while it waited for their commit";
+        registry.register("batches_speculated", help, self.batches_speculated.clone());
         let help = "Time to apply a batch, including the state write and the new view";
         registry.register_with_unit("batch_apply", help, Unit::Seconds, self.batch_seconds.clone());
         registry.register("client_errors", "Requests of clients that failed", self.client_errors.clone());

@@ -20,12 +20,12 @@ use super::peers::Peers;
 use super::replica::Replica;
 use super::replica::background_tasks::{BackgroundTask, BackgroundTasks};
 use super::replica::consistency_check::EffectBudget;
-use super::replica::context::{NodeContext, record_failure};
+use super::replica::context::{NodeContext, SPECULATIONS_MAX, record_failure};
 use super::replica::fairness::Fairness;
 use super::replica::leader_wait::LeaderWaitQueue;
 use super::replica::log_holds::LogHolds;
 use super::replica::open::StartupState;
-use super::replica::raft_loop::{RaftHandle, RaftRequest};
+use super::replica::raft_loop::RaftHandle;
 use super::replica::registry::Registry;
 use super::replica::sweep::Activity;
 use super::replica::workers::{Pool, Workers};
@@ -36,6 +36,7 @@ use crate::catalog::Catalog;
 use crate::channel;
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
+use crate::limit::Limit;
 use crate::raft::{Input, MultiRaftConfig};
 use crate::storage::directory::Directory;
 use crate::storage::log::{LogDb, LogThread};
@@ -88,6 +89,7 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
         leader_wait: Arc::new(LeaderWaitQueue::new(config.leader_wait_bytes_max, metrics.routed.clone())),
         watch_budget: Budget::new(config.watch_queue_bytes_max),
         incoming: Mutex::default(),
+        speculations: Limit::new(SPECULATIONS_MAX),
         effect_budget: EffectBudget::default(),
         disks: DiskAlarms::default(),
         clock,
@@ -183,8 +185,8 @@ fn start_log(
     let log = log.observed_by(move |write| stages.log_written(write.bytes, write.took_ns));
     let stop = raft_loop.clone();
     let on_done = move |done: Vec<(GroupId, u64)>| {
-        let persisted = |(group, number)| RaftRequest::Input(Input::Persisted { group, number });
-        raft_loop.send_all(done.into_iter().map(persisted));
+        let persisted = |(group, number)| Input::Persisted { group, number };
+        raft_loop.send_and_finish(done.into_iter().map(persisted));
     };
     let on_failure = move |fault: Fault| record_failure(&failure, &stop, fault);
     LogThread::start(log, on_done, on_failure)

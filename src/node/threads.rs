@@ -30,6 +30,7 @@ impl Threads {
         self.snapshotter.stop();
         self.checkpointer.stop();
         self.context.raft_loop.end();
+        self.context.raft_loop.wait_finished();
         if self.raft_thread.join().is_err() {
             tracing::error!(name = "raft", "a thread of the node panicked");
         }

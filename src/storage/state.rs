@@ -194,6 +194,11 @@ impl StateDb {
         self.write_packed(group, Arc::new(PackedRows::new(rows)), applied_state)
     }
 
+    /// Whether a small write would not have to wait for RocksDB.
+    pub(crate) fn has_room(&self) -> bool {
+        self.buffers.has_room()
+    }
+
     /// The same as [`write`](Self::write), without a copy of the rows.
     pub(crate) fn write_packed(
         &self,

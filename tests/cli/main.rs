@@ -51,6 +51,7 @@ mod sessions;
 mod settings;
 mod shared_streams;
 mod soak;
+mod speculation;
 mod stock_toolchains;
 mod terminal;
 #[path = "../../src/wasm/testing/text.rs"]

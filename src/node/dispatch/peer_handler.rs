@@ -46,8 +46,8 @@ impl NodePeerHandler {
 impl PeerHandler for NodePeerHandler {
     fn messages(&self, from: NodeId, messages: Vec<(GroupId, PeerMessage)>) {
         let Some(node) = self.node() else { return };
-        let input = |(group, message)| RaftRequest::Input(Input::Message { from, group, message });
-        node.base.context.raft_loop.send_all(messages.into_iter().map(input));
+        let input = |(group, message)| Input::Message { from, group, message };
+        node.base.context.raft_loop.send_and_finish(messages.into_iter().map(input));
     }
 
     fn ask(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes> {

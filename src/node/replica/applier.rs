@@ -5,6 +5,7 @@
 //! apply an entry halts with the reason, and never skips ahead.
 
 mod halt;
+mod speculation;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,11 +13,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tracing::Span;
 
+use self::speculation::Speculation;
 use super::replay_source::ReplaySource;
 use super::{CommittedEntry, HaltEnd, ReadState, Replica};
 use crate::error::{Error, Fault};
 use crate::id::{Digest, GroupId, Index, Term};
-use crate::machine::apply::{Applied, Note};
+use crate::machine::apply::{Applied, BatchError, Note};
 use crate::machine::batch::{Act, AppliedState, Batch, ExhaustionDecision, Operation};
 use crate::machine::call::LogLevel;
 use crate::machine::event;
@@ -116,6 +118,8 @@ pub struct Applier {
     retries: u32,
     /// The last term in which this replica has applied an entry as its leader.
     led_term: Option<Term>,
+    /// The result of the next entry, if it has run before its commit.
+    speculation: Option<Box<Speculation>>,
 }
 
 /// Why an entry was not applied.
@@ -163,6 +167,7 @@ impl Applier {
             passed_over: Index(0),
             retries: 0,
             led_term: None,
+            speculation: None,
         }
     }
 
@@ -188,6 +193,7 @@ impl Applier {
 
     /// Refuses all waiting entries, because the machine was deleted.
     pub fn refuse_stalled(&mut self, replica: &Replica) {
+        self.speculation = None;
         for committed in self.stalled.drain(..) {
             refuse(committed.waiters, &halted_here(&replica.halted().unwrap_or_default()));
         }
@@ -326,6 +332,7 @@ impl Applier {
         if let Executor::Stored(stored) = &mut self.executor {
             stored.unload();
         }
+        self.speculation = None;
         self.effect_history.shrink();
         self.stalled.shrink_to_fit();
     }
@@ -338,6 +345,7 @@ impl Applier {
         entry: &Entry,
         context: &NodeContext,
     ) -> Result<Option<(Applied, Arc<PackedRows>)>, ApplyError> {
+        let speculation = self.take_speculation(replica, entry);
         if entry.kind != EntryKind::Batch || entry.data.is_empty() {
             self.applied_state.index = entry.index;
             context.state.write(self.group, no_rows(), &self.applied_state)?;
@@ -345,11 +353,14 @@ impl Applier {
             self.signal_outbox(replica, entry.term, (&[], &[]), context);
             return Ok(None);
         }
-        let begun_ns = context.clock.elapsed_ns();
-        let batch = Batch::read(entry.data.clone())?;
+        let now_ns = context.clock.elapsed_ns();
+        let (batch, speculated, begun_ns) = match speculation {
+            Some(Speculation { batch, result, took_ns, .. }) => (batch, Some(result), now_ns - took_ns),
+            None => (Batch::read(entry.data.clone())?, None, now_ns),
+        };
         self.effect_history.check(&batch).map_err(ApplyError::Differs)?;
         let spans = self.spans(entry.index, &batch, context);
-        let applied = self.run(entry.index, &batch, replica, context)?;
+        let applied = self.run(entry.index, &batch, speculated, replica, context)?;
         let rows = applied.writes.iter().map(|write| (write.table, &*write.key, write.value.as_deref()));
         let rows = Arc::new(PackedRows::new(rows));
         context.state.write_packed(self.group, rows.clone(), &applied.head)?;
@@ -434,16 +445,20 @@ impl Applier {
         contexts.map(|trace| trace.apply(&context.name, self.group, index)).collect()
     }
 
-    /// Runs a batch, if it may take effect.
+    /// Runs a batch unless it was `speculated`, and returns its effects if they may take place.
     fn run(
         &mut self,
         index: Index,
         batch: &Batch,
+        speculated: Option<Result<Applied, BatchError>>,
         replica: &Replica,
         context: &NodeContext,
     ) -> Result<Applied, ApplyError> {
         let (view, replay) = (self.view.clone(), ReplaySource::of(context, self.group));
-        let applied = self.executor.apply(&self.applied_state, index, batch, view, &replay);
+        let applied = match (&mut self.executor, speculated) {
+            (Executor::Stored(stored), Some(result)) => stored.accept(index, result),
+            (executor, _) => executor.apply(&self.applied_state, index, batch, view, &replay),
+        };
         replica.usage.lock().fuel += take_fuel_used();
         let mut applied = applied.map_err(|halt| match halt {
             Halt::Fault(fault) => fault.into(),

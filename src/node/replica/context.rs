@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use crate::channel::Sender;
 use crate::error::Fault;
 use crate::id::{GroupId, Index};
+use crate::limit::Limit;
 use crate::net::Net;
 use crate::node::disk::{DiskAlarms, DiskLevel};
 use crate::node::metrics::Metrics;
@@ -28,6 +29,9 @@ use crate::storage::state::StateDb;
 use crate::thread_safe::thread_safe;
 use crate::time::Clock;
 use crate::watch::Budget;
+
+/// A batch that has run keeps its writes and perhaps an instance, as long as its group has no quorum.
+pub(in crate::node) const SPECULATIONS_MAX: usize = 4;
 
 /// State that the threads of a node share.
 pub struct NodeContext {
@@ -65,6 +69,8 @@ pub struct NodeContext {
     pub incoming: Mutex<HashSet<GroupId>>,
     /// Bounds the memory for the remembered effects of recent batches.
     pub effect_budget: EffectBudget,
+    /// Counts the batches that have run and wait for their commit, up to [`SPECULATIONS_MAX`].
+    pub(in crate::node) speculations: Limit,
     /// How full the disks of the nodes are.
     pub disks: DiskAlarms,
     /// The node's clock.
@@ -83,7 +89,7 @@ pub struct NodeContext {
 
 thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net,
     background_tasks, roles, unchecked, activity, fairness, leader_wait, watch_budget, incoming,
-    effect_budget, disks, clock, metrics, unflushed_bytes, ready, failure, interrupted);
+    effect_budget, speculations, disks, clock, metrics, unflushed_bytes, ready, failure, interrupted);
 
 impl NodeContext {
     /// Notifies the replication controller, and the requests that wait for a leader, that the roles of these

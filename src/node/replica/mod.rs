@@ -39,7 +39,6 @@ pub(in crate::node) mod stored_queries;
 pub(in crate::node) mod sweep;
 pub(in crate::node) mod workers;
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -91,6 +90,14 @@ pub struct Job {
     pub since_ns: u64,
 }
 
+/// The work that waits for a worker.
+#[derive(Default)]
+struct Queue {
+    jobs: Vec<Job>,
+    /// An entry to run ahead of its commit, after the jobs.
+    uncommitted: Option<Box<Entry>>,
+}
+
 /// The state after an applied batch, as queries read it.
 pub struct ReadState {
     /// The machine's applied index, hash and counters.
@@ -120,7 +127,7 @@ impl ReadState {
 pub struct Replica {
     /// The group that orders the machine's inputs.
     pub group: GroupId,
-    queue: Mutex<VecDeque<Job>>,
+    queue: Mutex<Queue>,
     /// Whether a worker has this replica, or it is queued for one.
     taken: AtomicBool,
     /// A bit for each sweep that knows that the replica has been active.
@@ -214,7 +221,13 @@ impl Replica {
 
     /// Queues a job. Returns true if no worker has the replica, so that the caller must schedule it.
     pub(super) fn push(&self, job: Job) -> bool {
-        self.queue.lock().push_back(job);
+        self.queue.lock().jobs.push(job);
+        !self.taken.swap(true, Ordering::AcqRel)
+    }
+
+    /// The same for an entry to run ahead of its commit.
+    fn push_uncommitted(&self, entry: Entry) -> bool {
+        self.queue.lock().uncommitted = Some(Box::new(entry));
         !self.taken.swap(true, Ordering::AcqRel)
     }
 
@@ -222,11 +235,61 @@ impl Replica {
     /// replica again. `others_wait` tells whether other replicas wait for a worker.
     pub(super) fn work(&self, context: &NodeContext, others_wait: impl Fn() -> bool) -> bool {
         let mut applier = self.applier.lock();
-        let jobs = std::mem::take(&mut *self.queue.lock());
-        let has_clients =
-            jobs.iter().flat_map(|job| &job.entries).any(|committed| !committed.waiters.is_empty());
-        let has_clients =
-            self.is_awaited.swap(false, Ordering::Relaxed) || has_clients || self.hub.present() > 0;
+        let Queue { jobs, uncommitted } = std::mem::take(&mut *self.queue.lock());
+        if !jobs.is_empty() {
+            let has_clients =
+                jobs.iter().flat_map(|job| &job.entries).any(|committed| !committed.waiters.is_empty());
+            let has_clients =
+                self.is_awaited.swap(false, Ordering::Relaxed) || has_clients || self.hub.present() > 0;
+            self.apply(&mut applier, jobs, context);
+            let is_time = !others_wait();
+            if has_clients && is_time && !priority::is_low() {
+                // Lets the clients that were just answered run first, if they were woken on this core. A
+                // worker of low priority would give up its whole, long time slice.
+                std::thread::yield_now();
+            }
+            self.report_applied(&applier, context);
+            // Among many busy machines, a prepared instance would leave the processor's caches before its
+            // batch.
+            applier.recycle_instance(is_time);
+        }
+        if let Some(entry) = uncommitted.filter(|_| !others_wait()) {
+            applier.speculate(self, &entry, context);
+        }
+        drop(applier);
+        self.release()
+    }
+
+    /// Whether a job is only a small batch that has already run, and that no watcher needs.
+    fn is_quick_to_finish(&self, job: &Job) -> bool {
+        self.hub.present() == 0 && self.try_applier().is_some_and(|applier| applier.is_quick_to_finish(job))
+    }
+
+    /// Like [`work`](Self::work), for a thread that must not run a guest or wait for the disk. Leaves the job
+    /// in the queue unless it is quick to finish.
+    fn finish(&self, context: &NodeContext) -> bool {
+        if let Some(mut applier) = self.try_applier().filter(|_| context.state.has_room()) {
+            let mut queue = self.queue.lock();
+            if matches!(&queue.jobs[..], [job] if applier.is_quick_to_finish(job)) {
+                let jobs = std::mem::take(&mut queue.jobs);
+                drop(queue);
+                let _guard = context.metrics.health.dead_tasks.guard("thread that finishes a batch");
+                self.apply(&mut applier, jobs, context);
+                self.report_applied(&applier, context);
+            }
+        }
+        self.release()
+    }
+
+    /// Ends a thread's turn. Returns true if more work has arrived, and no other thread has taken it.
+    fn release(&self) -> bool {
+        self.taken.store(false, Ordering::Release);
+        // A thread that pushed a job before the store saw `taken` and did not schedule the replica.
+        let queue = self.queue.lock();
+        (!queue.jobs.is_empty() || queue.uncommitted.is_some()) && !self.taken.swap(true, Ordering::AcqRel)
+    }
+
+    fn apply(&self, applier: &mut Applier, jobs: Vec<Job>, context: &NodeContext) {
         let bytes =
             jobs.iter().flat_map(|job| &job.entries).map(|committed| committed.entry.data.len()).sum();
         let before = *self.usage.lock();
@@ -246,22 +309,13 @@ impl Replica {
         let pass = Pass { fuel: usage.fuel - before.fuel, commands: usage.commands - before.commands, bytes };
         context.fairness.note_pass(self, pass, context.clock.elapsed_ns() / 1_000_000);
         context.activity.note(self);
-        let is_time = !others_wait();
-        if has_clients && is_time && !priority::is_low() {
-            // Lets the clients that were just answered run first, if they were woken on this core. A worker
-            // of low priority would give up its whole, long time slice.
-            std::thread::yield_now();
-        }
+    }
+
+    fn report_applied(&self, applier: &Applier, context: &NodeContext) {
         // The group may be open again, for another replica.
         if !self.ended() {
             context.applied(self.group, applier.passed());
         }
-        // Among many busy machines, a prepared instance would leave the processor's caches before its batch.
-        applier.recycle_instance(is_time);
-        drop(applier);
-        self.taken.store(false, Ordering::Release);
-        // A thread that pushed a job before the store saw `taken` and did not schedule the replica.
-        !self.queue.lock().is_empty() && !self.taken.swap(true, Ordering::AcqRel)
     }
 
     /// Locks the applier, for snapshots. Waits for the batch that is being applied.

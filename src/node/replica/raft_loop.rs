@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use tracing::Span;
 
@@ -138,6 +138,8 @@ struct SharedLoop {
     raft_loop: Mutex<Option<RaftLoop>>,
     /// Reaches the loop's own thread, once that has started.
     tasks: OnceLock<Sender<Task>>,
+    /// Shared by the threads that may finish a batch.
+    finishing: RwLock<()>,
 }
 
 #[derive(Default)]
@@ -176,13 +178,7 @@ impl RaftHandle {
 
     /// Sends several requests at once.
     pub fn send_all(&self, requests: impl IntoIterator<Item = RaftRequest>) {
-        let mut queue = self.shared.queue.lock();
-        if queue.closed {
-            drop(queue);
-            return requests.into_iter().for_each(RaftRequest::refuse);
-        }
-        queue.requests.extend(requests);
-        drop(queue);
+        self.enqueue(requests);
         match DEFERRED.get() {
             Some((raft_loop, _)) if raft_loop == Arc::as_ptr(&self.shared) => {
                 DEFERRED.set(Some((raft_loop, true)))
@@ -193,6 +189,28 @@ impl RaftHandle {
                 None => self.work(),
             },
         }
+    }
+
+    /// Sends inputs that may commit a batch. If it is small and has already run, this thread also publishes
+    /// and answers it, which takes about as long as waking a worker. The caller must hold no lock.
+    pub fn send_and_finish(&self, inputs: impl IntoIterator<Item = Input>) {
+        self.enqueue(inputs.into_iter().map(RaftRequest::Input));
+        let finishing = self.shared.finishing.try_read();
+        self.run_rounds(finishing.is_some());
+    }
+
+    /// After the [`end`](RaftHandle::end), waits for the threads that finish a batch.
+    pub fn wait_finished(&self) {
+        drop(self.shared.finishing.write());
+    }
+
+    fn enqueue(&self, requests: impl IntoIterator<Item = RaftRequest>) {
+        let mut queue = self.shared.queue.lock();
+        if queue.closed {
+            drop(queue);
+            return requests.into_iter().for_each(RaftRequest::refuse);
+        }
+        queue.requests.extend(requests);
     }
 
     /// Has this thread only queue its requests, and handle them in one step when the guard is dropped. Its
@@ -233,11 +251,13 @@ impl RaftHandle {
             waiting: HashMap::new(),
             spans: HashMap::new(),
             in_log: HashMap::new(),
+            last_appended: (GroupId::CATALOG, Index(0)),
             reading: HashMap::new(),
             transferring: HashMap::new(),
             asking: Vec::new(),
             last_id: 0,
             will_call: false,
+            unfinished: None,
         });
         self.work();
         Ok(thread)
@@ -259,13 +279,23 @@ impl RaftHandle {
 
     /// Handles what is queued, unless another thread does.
     fn work(&self) {
+        self.run_rounds(false);
+    }
+
+    fn run_rounds(&self, may_finish: bool) {
         for _ in 0..ROUNDS_MAX {
             let Some(mut raft_loop) = self.shared.raft_loop.try_lock() else { return };
             let Some(at_work) = &mut *raft_loop else { return };
             std::mem::swap(&mut at_work.requests, &mut self.shared.queue.lock().requests);
-            let stepped = at_work.step();
+            let stepped = at_work.step(may_finish);
             let context = at_work.context.clone();
+            let unfinished = at_work.unfinished.take();
             drop(raft_loop);
+            if let Some(replica) = unfinished
+                && replica.finish(&context)
+            {
+                context.schedule(replica);
+            }
             if let Err(fault) = stepped {
                 return context.fail(fault);
             }
@@ -351,6 +381,8 @@ struct RaftLoop {
     spans: HashMap<ProposalId, Span>,
     /// Batches that this node has appended to a log, with their proposals.
     in_log: HashMap<(GroupId, Index), InLog>,
+    /// The latest of them, also after its commit.
+    last_appended: (GroupId, Index),
     /// Waiters of reads that have no read index yet.
     reading: HashMap<ReadId, oneshot::Sender<Result<ReadPoint, Error>>>,
     /// Waiters of leadership transfers in progress.
@@ -361,6 +393,8 @@ struct RaftLoop {
     last_id: u64,
     /// Whether the loop's own thread has a timer for the next deadline of the groups.
     will_call: bool,
+    /// A replica whose batch this thread finishes once it has unlocked the loop.
+    unfinished: Option<Arc<Replica>>,
 }
 
 /// A batch that this node has appended to a group's log.
@@ -374,13 +408,13 @@ struct InLog {
 
 impl RaftLoop {
     /// Handles the requests in `requests`.
-    fn step(&mut self) -> Result<(), Fault> {
+    fn step(&mut self, may_finish: bool) -> Result<(), Fault> {
         let stepped = catch_unwind(AssertUnwindSafe(|| {
             let mut requests = std::mem::take(&mut self.requests);
             requests.drain(..).for_each(|order| self.take(order));
             self.requests = requests;
             self.multi_raft.handle(self.clock.now(), self.inputs.drain(..), &mut self.out);
-            self.dispatch()?;
+            self.dispatch(may_finish)?;
             self.answer_questions();
             self.schedule_deadline();
             Ok(())
@@ -438,7 +472,7 @@ impl RaftLoop {
         }
     }
 
-    fn dispatch(&mut self) -> Result<(), Fault> {
+    fn dispatch(&mut self, may_finish: bool) -> Result<(), Fault> {
         let mut out = std::mem::take(&mut self.out);
         // This node gives up a role before other nodes can learn of it: reads rely on that.
         out.roles.drain(..).for_each(|role| self.role(role));
@@ -446,12 +480,24 @@ impl RaftLoop {
         if !out.messages.is_empty() {
             self.context.send(std::mem::take(&mut out.messages));
         }
+        let (previous, uncommitted) = (self.last_appended, only_proposed(&out));
         if !out.log.is_empty() {
             self.context.log.write(std::mem::take(&mut out.log))?;
         }
         out.proposed.drain(..).for_each(|proposed| self.place(proposed));
         out.refused.drain(..).for_each(|(id, why)| self.refuse(id, &why));
-        out.apply.drain(..).for_each(|job| self.apply(job));
+        // With a later batch in progress, this thread is needed for that one.
+        let is_last =
+            |job: &ApplyJob| job.entries.iter().any(|it| (job.group, it.index) == self.last_appended);
+        let may_finish = may_finish && matches!(&out.apply[..], [job] if is_last(job));
+        out.apply.drain(..).for_each(|job| self.apply(job, may_finish));
+        // Speculation costs a wake-up, which a node with several batches in progress cannot spare.
+        if let Some((group, entry)) = uncommitted.filter(|_| !self.in_log.contains_key(&previous))
+            && let Some(replica) = self.replicas.get(&group)
+            && replica.push_uncommitted(entry)
+        {
+            self.context.schedule(replica.clone());
+        }
         out.reads.drain(..).for_each(|ready| wakeup::batch(|| self.read(ready)));
         out.load.drain(..).for_each(|load| self.task(Task::Load(load)));
         for (group, why) in out.quarantined.drain(..) {
@@ -516,6 +562,7 @@ impl RaftLoop {
         let Proposed { group, index, term, ids } = proposed;
         let since_ns = self.context.clock.elapsed_ns();
         self.in_log.insert((group, index), InLog { term, ids, since_ns });
+        self.last_appended = (group, index);
     }
 
     fn refuse(&mut self, id: ProposalId, why: &ProposeError) {
@@ -528,14 +575,15 @@ impl RaftLoop {
         }
     }
 
-    fn apply(&mut self, job: ApplyJob) {
+    fn apply(&mut self, job: ApplyJob, may_finish: bool) {
         let group = job.group;
         let entries = job.entries.into_iter().map(|entry| self.with_waiters(group, entry)).collect();
+        let job = Job { snapshot: job.snapshot, entries, since_ns: self.context.clock.elapsed_ns() };
         match self.replicas.get(&group) {
-            Some(replica) => self.context.enqueue_apply(
-                replica,
-                Job { snapshot: job.snapshot, entries, since_ns: self.context.clock.elapsed_ns() },
-            ),
+            Some(replica) if may_finish && replica.is_quick_to_finish(&job) => {
+                self.unfinished = replica.push(job).then(|| replica.clone());
+            }
+            Some(replica) => self.context.enqueue_apply(replica, job),
             None => tracing::debug!(%group, "dropping committed entries of a closed group"),
         }
     }
@@ -566,6 +614,14 @@ impl RaftLoop {
             }
         }
     }
+}
+
+/// The batch that a step has appended to a log, if there is exactly one.
+fn only_proposed(out: &Output) -> Option<(GroupId, Entry)> {
+    let [Proposed { group, index, .. }] = out.proposed[..] else { return None };
+    let writes = out.log.iter().filter(|write| write.group == group);
+    let entry = writes.flat_map(|write| &write.entries).rfind(|entry| entry.index == index)?;
+    Some((group, entry.clone()))
 }
 
 fn propose_error(why: &ProposeError) -> Error {

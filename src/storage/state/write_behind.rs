@@ -125,6 +125,11 @@ impl WriteBehind {
         self.db.check()
     }
 
+    /// Whether the buffers are far from the size at which small writes wait.
+    pub fn has_room(&self) -> bool {
+        self.buffers.lock().bytes <= STALL_FACTOR * self.drain_bytes
+    }
+
     /// Appends the parts of a write to a machine's buffer. The caller holds the machine's version.
     pub fn push(&self, generation: Generation, parts: [Arc<PackedRows>; 2]) {
         let Buffers { active, bytes, .. } = &mut *self.buffers.lock();

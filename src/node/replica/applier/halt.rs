@@ -175,6 +175,7 @@ impl Applier {
             );
         }
         self.verdicts = Verdicts::default();
+        self.speculation = None;
         replica.recent.forget();
         context.snapshots.activate_staged(self.group, snapshot.index)?;
         let read = context.snapshots.read(self.group, snapshot.index)?;
