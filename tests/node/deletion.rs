@@ -111,6 +111,20 @@ async fn a_node_stops_and_starts_while_a_deleted_machine_loops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_answers_a_command_that_waits_behind_a_loop() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, _, first) = looping(fuel(&directory, FOR_EVER)).await;
+    let second = begin_loop(&node, "attacker");
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    must_put(&node, "k", "later").await;
+    node.shutdown_within(Duration::from_millis(100)).await;
+    for command in [first, second] {
+        let ended = tokio::time::timeout(Duration::from_secs(10), command).await;
+        assert!(ended.expect("the command is answered").unwrap().is_err());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_start_drops_rows_and_snapshots_of_groups_that_the_catalog_does_not_know() {
     let (directory, node) = node_with_kv().await;
     let kv = node.machine("kv").unwrap().group;

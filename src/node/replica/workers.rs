@@ -220,7 +220,7 @@ impl Supervisor {
         Ok(WorkerHandle { state, thread, seen: 0, unchanged_looks: 0 })
     }
 
-    /// Stops all workers.
+    /// Stops all workers, and applies the entries that they leave.
     fn stop_all(self) {
         let threads =
             self.workers.into_iter().map(|worker| worker.thread).chain(self.replaced).collect::<Vec<_>>();
@@ -235,6 +235,12 @@ impl Supervisor {
             let _ = queue.send(None);
         }
         threads.into_iter().for_each(join);
+        // A replica that got more entries during its last pass is queued behind those messages.
+        let mut left = Vec::new();
+        self.ready.take(&mut left, usize::MAX, Duration::ZERO);
+        for replica in left.into_iter().flatten() {
+            while replica.work(&self.context, || true) {}
+        }
     }
 }
 
