@@ -129,7 +129,7 @@ fn a_read_at_a_follower_outside_the_quorum_does_not_wait() {
 }
 
 #[test]
-fn nor_does_a_transfer_to_it() {
+fn a_transfer_to_a_follower_outside_the_quorum_does_not_wait() {
     let mut cluster = busy(3, 3);
     let (_, spare) = needed_and_spare(&mut cluster);
     receivers(&mut cluster, |cluster| transfer(cluster, 1, replica(spare)));
