@@ -12,14 +12,13 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::RevisionEvents;
 use super::budget::Budget;
 use super::matcher::Matcher;
+use super::shared::SharedRow;
 use super::subscription::{Subscription, SubscriptionQueue, SyncState};
 use crate::error::{Error, Fault};
 use crate::id::Revision;
-use crate::limit::Permit;
-use crate::machine::event::{self, Event};
+use crate::machine::event;
 use crate::watch::filter::Selection;
 
 /// The limits of a watcher.
@@ -186,33 +185,22 @@ impl Hub {
         let events = event::read_row(key, row.clone())?;
         // The sort is stable: each watcher's events stay in their order.
         hits.sort_by_key(|hit| hit.subscription.number);
-        let taken = self.budget.take_to_queue(row.len()).map(Arc::new);
-        let mut sent_away = Vec::new();
+        let numbers: Vec<usize> = hits.iter().map(|hit| hit.event).collect();
+        let mut shared = SharedRow::new(&events, row.len(), &self.budget);
+        let (mut sent_away, mut rest) = (Vec::new(), &numbers[..]);
         for hits in hits.chunk_by(|a, b| a.subscription.number == b.subscription.number) {
-            if !self.enqueue(hits, &events, taken.as_ref(), wakers) {
-                sent_away.push(hits[0].subscription.clone());
+            let (matched, later) = rest.split_at(hits.len());
+            rest = later;
+            let subscription = hits[0].subscription;
+            let mut place = subscription.place.lock();
+            // Revisions stay whole, because no revision is in two rows.
+            let mut revisions = matched.chunk_by(|&a, &b| events[a].revision == events[b].revision);
+            if !revisions.all(|it| place.enqueue(events[it[0]].revision, shared.select(it), &self.bounds)) {
+                sent_away.push(subscription.clone());
             }
+            wakers.extend(place.waker.take());
         }
         Ok(sent_away)
-    }
-
-    /// Queues the events of a row for one watcher; false if it has no room for them. Revisions stay whole,
-    /// because no revision is in two rows.
-    fn enqueue(
-        &self,
-        hits: &[Hit],
-        events: &[Event],
-        taken: Option<&Arc<Permit>>,
-        wakers: &mut Vec<Waker>,
-    ) -> bool {
-        let mut offered = Vec::with_capacity(1);
-        for hit in hits {
-            RevisionEvents::gather(&mut offered, events[hit.event].clone());
-        }
-        let mut place = hits[0].subscription.place.lock();
-        let kept = place.enqueue(offered, taken, &self.bounds);
-        wakers.extend(place.waker.take());
-        kept
     }
 
     /// Makes all watchers read from disk, after a snapshot replaced the state, which is at `revision` now.

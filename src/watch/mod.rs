@@ -19,7 +19,8 @@
 //! - [`selection`]: the filter of a watch
 //! - `matcher`: finds the watchers of a key; `interval_tree`: the interval tree for those that watch neither
 //!   a key nor a prefix
-//! - [`hub`]: the synced watchers of one machine; `subscription`: the event queue of one of them
+//! - [`hub`]: the synced watchers of one machine; `subscription`: the event queue of one of them;
+//!   `shared`: the events in those queues
 //! - [`watcher`]: one watcher, from its first revision on
 //! - `budget`: the memory limit for all watchers of a node
 
@@ -28,6 +29,7 @@ pub mod filter;
 pub mod hub;
 mod interval_tree;
 mod matcher;
+mod shared;
 mod subscription;
 pub mod watcher;
 

@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 
 use super::RevisionEvents;
 use super::hub::Bounds;
+use super::shared::SharedEvents;
 use crate::error::Error;
 use crate::id::Revision;
-use crate::limit::Permit;
 use crate::watch::filter::Selection;
 
 /// A watcher's subscription at a hub.
@@ -47,33 +47,26 @@ pub enum SyncState {
 /// The revisions that wait for a watcher.
 #[derive(Default)]
 pub struct SubscriptionQueue {
-    revisions: VecDeque<Queued>,
+    revisions: VecDeque<Arc<SharedEvents>>,
     bytes: usize,
-}
-
-struct Queued {
-    revised: RevisionEvents,
-    bytes: usize,
-    /// The memory permit of the events, which many queues share.
-    _taken: Arc<Permit>,
 }
 
 impl SubscriptionQueue {
     /// Adds a revision; false if there is no room.
-    fn push(&mut self, revised: RevisionEvents, taken: &Arc<Permit>, bounds: &Bounds) -> bool {
-        let bytes = revised.bytes();
-        if self.revisions.len() >= bounds.queue_revisions_max || self.bytes + bytes > bounds.queue_bytes_max {
+    fn push(&mut self, events: Arc<SharedEvents>, bounds: &Bounds) -> bool {
+        let bytes = self.bytes + events.bytes;
+        if self.revisions.len() >= bounds.queue_revisions_max || bytes > bounds.queue_bytes_max {
             return false;
         }
-        self.bytes += bytes;
-        self.revisions.push_back(Queued { revised, bytes, _taken: taken.clone() });
+        self.bytes = bytes;
+        self.revisions.push_back(events);
         true
     }
 
     pub fn pop(&mut self) -> Option<RevisionEvents> {
-        let Queued { revised, bytes, .. } = self.revisions.pop_front()?;
-        self.bytes -= bytes;
-        Some(revised)
+        let events = self.revisions.pop_front()?;
+        self.bytes -= events.bytes;
+        Some(Arc::try_unwrap(events).map_or_else(|shared| shared.events.clone(), |own| own.events))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -81,7 +74,7 @@ impl SubscriptionQueue {
     }
 
     fn first(&self) -> Option<Revision> {
-        self.revisions.front().map(|queued| queued.revised.revision)
+        self.revisions.front().map(|queued| queued.events.revision)
     }
 }
 
@@ -108,23 +101,20 @@ impl Subscription {
 }
 
 impl SubscriptionState {
-    /// Queues revisions. Returns false if there was no room, in the queue or (`taken` is `None`) in the
+    /// Queues a revision. Returns false if there was no room, in the queue or (`events` is `None`) in the
     /// budget: the watcher is then no longer synced.
     pub fn enqueue(
         &mut self,
-        offered: Vec<RevisionEvents>,
-        taken: Option<&Arc<Permit>>,
+        revision: Revision,
+        events: Option<Arc<SharedEvents>>,
         bounds: &Bounds,
     ) -> bool {
         let SyncState::Present(queue) = &mut self.standing else { return false };
-        for revised in offered {
-            let revision = revised.revision;
-            if !taken.is_some_and(|taken| queue.push(revised, taken, bounds)) {
-                self.mark_unsynced(revision);
-                return false;
-            }
+        let is_queued = events.is_some_and(|events| queue.push(events, bounds));
+        if !is_queued {
+            self.mark_unsynced(revision);
         }
-        true
+        is_queued
     }
 
     /// Drops the queue: the watcher must read its revisions from disk, and everything from `next` on.

@@ -252,7 +252,7 @@ proptest! {
     #[test]
     fn every_watcher_gets_exactly_its_events(
         acts in acts(),
-        budget_bytes in prop_oneof![Just(300), Just(1 << 20)],
+        budget_bytes in prop_oneof![Just(300), Just(1_000), Just(1 << 20)],
     ) {
         let mut world = World::new(budget_bytes);
         let mut all: Vec<Watching> = Vec::new();
@@ -321,6 +321,27 @@ fn watchers_that_stop_reading_hold_no_memory() {
         }
     }
     assert_eq!(last.received, world.events(&last.selection, Revision(2)));
+}
+
+#[test]
+fn watchers_share_the_same_events_and_the_budget_counts_other_selections() {
+    let queued = |spans: &[u8]| {
+        let mut world = World::new(64 << 10);
+        let mut all: Vec<Watching> =
+            spans.iter().map(|&span| world.watch(selection(span, true, true), Revision(2))).collect();
+        for watching in &mut all {
+            watching.step();
+            world.read(watching);
+            watching.step();
+        }
+        world.write(&[vec![(0, false), (1, false)]]);
+        world.publish();
+        assert_eq!(world.hub.present(), spans.len());
+        world.budget.bytes()
+    };
+    // Span 0 matches the first event, and spans 2 and 4 match both.
+    assert!(queued(&[0, 2]) >= queued(&[0]) + 2 * size_of::<Event>());
+    assert_eq!(queued(&[0, 2, 4].repeat(100)), queued(&[0, 2]));
 }
 
 #[test]
