@@ -63,8 +63,11 @@ async fn main() {
             let mut rounds = Vec::new();
             disturbance.begin_row();
             for _ in 0..count {
+                // A probe also lets the other server finish its background work, so each run needs one.
                 disturbance.probe();
-                rounds.push([row.measure(&etcd, time).await, row.measure(&ours, time).await]);
+                let first = row.measure(&etcd, time).await;
+                disturbance.probe();
+                rounds.push([first, row.measure(&ours, time).await]);
             }
             print(name, row, &rounds, disturbance.describe());
         }
