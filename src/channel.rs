@@ -63,6 +63,16 @@ impl<T> Sender<T> {
         }
         Ok(())
     }
+
+    /// Queues `item` without waking a receiver.
+    pub(crate) fn send_quietly(&self, item: T) -> Result<(), Closed<T>> {
+        let mut contents = self.queue.contents.lock();
+        if contents.receivers == 0 {
+            return Err(Closed(item));
+        }
+        contents.items.push_back(item);
+        Ok(())
+    }
 }
 
 impl<T> Receiver<T> {
@@ -84,6 +94,16 @@ impl<T> Receiver<T> {
         }
         let count = contents.items.len().min(count_max);
         taken.extend(contents.items.drain(..count));
+    }
+
+    /// Waits for items, at most for `timeout`, and leaves them queued.
+    pub(crate) fn wait(&self, timeout: Duration) {
+        self.take(&mut Vec::new(), 0, timeout);
+    }
+
+    /// Appends all queued items to `taken`, without waiting.
+    pub(crate) fn take_ready(&self, taken: &mut Vec<T>) {
+        taken.extend(self.queue.contents.lock().items.drain(..));
     }
 
     /// Waits for an item and takes it. Of several threads, the last to wait wakes first: its stack and its

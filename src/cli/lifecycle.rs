@@ -164,6 +164,7 @@ pub async fn start(
         StartError::Other(error) => error.into(),
     })?;
     let node = service.node().clone();
+    node.allow_inline_syncs();
     let addresses = Reached { client, http, etcd, peer: node.peer_address() };
     Ok(Daemon { node, addresses, service, signals })
 }

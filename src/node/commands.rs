@@ -172,6 +172,7 @@ impl Commands {
     ) -> Result<QueryResponse, Error> {
         let parts = found.serving()?;
         self.context.metrics.queries.inc();
+        self.context.inline_sync.interrupt();
         self.router.wait_consistent(&parts.replica, consistency).await?;
         if let QueryExecutor::Stored(queries) = &parts.queries {
             let short = self.config.short_query_budget();

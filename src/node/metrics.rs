@@ -52,6 +52,8 @@ pub struct Metrics {
     of_machines: MachineMetrics,
     /// Batches that ran before their commit.
     pub(super) batches_speculated: Counter,
+    /// Writes of the log by the thread of a client's connection.
+    pub(super) log_inline_writes: Counter,
     operations_applied: Counter,
     batch_operations: Histogram,
     batch_seconds: Histogram,
@@ -322,6 +324,7 @@ impl Default for Metrics {
             health: HealthMetrics::default(),
             of_machines: MachineMetrics::default(),
             batches_speculated: Counter::default(),
+            log_inline_writes: Counter::default(),
             operations_applied: Counter::default(),
             batch_operations: Histogram::new(exponential_buckets(1.0, 2.0, 14)),
             batch_seconds: times(),
@@ -363,6 +366,8 @@ impl Metrics {
         registry.register("batch_operations", "Operations in a batch", self.batch_operations.clone());
         let help = "Batches that a leader ran while it waited for their commit";
         registry.register("batches_speculated", help, self.batches_speculated.clone());
+        let help = "Writes of the log by the thread of a lone client's connection";
+        registry.register("log_inline_writes", help, self.log_inline_writes.clone());
         let help = "Time to apply a batch, including the state write and the new view";
         registry.register_with_unit("batch_apply", help, Unit::Seconds, self.batch_seconds.clone());
         registry.register("client_errors", "Requests of clients that failed", self.client_errors.clone());

@@ -22,6 +22,7 @@ use super::replica::background_tasks::{BackgroundTask, BackgroundTasks};
 use super::replica::consistency_check::EffectBudget;
 use super::replica::context::{NodeContext, SPECULATIONS_MAX, record_failure};
 use super::replica::fairness::Fairness;
+use super::replica::inline_sync::InlineSync;
 use super::replica::leader_wait::LeaderWaitQueue;
 use super::replica::log_holds::LogHolds;
 use super::replica::open::StartupState;
@@ -90,6 +91,7 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
         watch_budget: Budget::new(config.watch_queue_bytes_max),
         incoming: Mutex::default(),
         speculations: Limit::new(SPECULATIONS_MAX),
+        inline_sync: InlineSync::default(),
         effect_budget: EffectBudget::default(),
         disks: DiskAlarms::default(),
         clock,

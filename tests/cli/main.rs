@@ -27,6 +27,7 @@ mod grpc_leases_and_watches;
 mod harness;
 mod http;
 mod identity;
+mod inline_sync;
 mod input_limits;
 mod interfaces;
 mod killed_nodes;

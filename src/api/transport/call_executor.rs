@@ -73,8 +73,13 @@ impl CallExecutor {
         CallExecutor(Arc::new(Shared { arrived, clock: Clock::start(), turn_end_ns, turn_polls, now_ns }))
     }
 
-    /// Runs `connection` to its end, with the calls that it begins. Holds a `guard` while it polls calls.
-    pub async fn run<G>(&self, connection: impl Future<Output = ()>, guard: impl Fn() -> G) {
+    /// Runs `connection` to its end, with the calls that it begins. Calls `begin_batch` before a turn, and
+    /// its result after it. If that returns a guard, it has completed a call, which is answered at once.
+    pub async fn run<E: FnOnce() -> Option<G>, G>(
+        &self,
+        connection: impl Future<Output = ()>,
+        begin_batch: impl Fn() -> E,
+    ) {
         let mut connection = pin!(connection);
         let mut calls = FuturesUnordered::new();
         let (of_connection, of_calls) = (Wakeup::of_task(), Wakeup::of_task());
@@ -92,8 +97,14 @@ impl CallExecutor {
             if poll_connection() {
                 return Poll::Ready(true);
             }
+            let mut completed = None;
             if self.admit(&calls) | of_calls.take() {
-                let _guard = guard();
+                let end_batch = begin_batch();
+                self.turn(&mut calls, &of_calls);
+                completed = end_batch();
+            }
+            if completed.is_some() && of_calls.take() {
+                busy_since_ns = self.0.clock.elapsed_ns();
                 self.turn(&mut calls, &of_calls);
             }
             if poll_connection() {
@@ -229,7 +240,7 @@ mod tests {
                     stayed.push(id == task::id());
                 }
             };
-            executor.run(connection, || ()).await;
+            executor.run(connection, || || None::<()>).await;
             stayed
         });
         tokio::time::timeout(Duration::from_secs(60), served).await.expect("no wake-up is lost").unwrap()
@@ -279,7 +290,11 @@ mod tests {
                 }));
             }
             let connection = async { assert_eq!(all_done.recv().await, None) };
-            executor.run(connection, || turns.fetch_add(1, Ordering::Relaxed)).await;
+            let count_turn = || {
+                turns.fetch_add(1, Ordering::Relaxed);
+                || None::<()>
+            };
+            executor.run(connection, count_turn).await;
             turns.into_inner()
         }
         // A second try, because this thread may be preempted during the turn.
@@ -303,7 +318,7 @@ mod tests {
                 context.waker().wake_by_ref();
                 if other.is_finished() { Poll::Ready(()) } else { Poll::Pending }
             });
-            CallExecutor::new().run(connection, || ()).await;
+            CallExecutor::new().run(connection, || || None::<()>).await;
             turns
         });
         let turns = busy.await.unwrap();
@@ -328,7 +343,7 @@ mod tests {
     #[tokio::test]
     async fn calls_outlive_their_connection() {
         let (executor, (done, is_done)) = (CallExecutor::new(), oneshot::channel());
-        executor.run(async { executor.execute(async { done.send(()).unwrap() }) }, || ()).await;
+        executor.run(async { executor.execute(async { done.send(()).unwrap() }) }, || || None::<()>).await;
         assert_eq!(is_done.await, Ok(()));
     }
 }

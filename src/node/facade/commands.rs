@@ -9,6 +9,7 @@ use crate::error::Error;
 use crate::machine::batch::SequenceInfo;
 use crate::node::types::{Applied, Consistency, Opened, QueryResponse, WatchSpec};
 use crate::node::watches::Watch;
+use crate::storage::log::InlineWrite;
 use crate::trace::TraceContext;
 
 /// Commands, queries, sessions and watches.
@@ -189,8 +190,20 @@ impl Node {
         self.parts.leases.session_owner(machine, id).await
     }
 
-    /// Passes the requests that this thread makes to Raft together, when the guard is dropped.
-    pub(crate) fn batch_requests(&self) -> impl Sized {
-        self.parts.base.context.raft_loop.defer()
+    /// Passes the requests that this thread makes to Raft together, when the result is called. If that call
+    /// syncs a lone command, it returns a guard to keep until the answer is sent. Call it without a lock.
+    pub(crate) fn batch_requests<'a>(&'a self) -> impl FnOnce() -> Option<InlineWrite<'a>> {
+        let context = &self.parts.base.context;
+        let deferred = context.raft_loop.defer();
+        move || {
+            let written = deferred.end().then(|| context.inline_sync.write(&context.log))??;
+            context.metrics.log_inline_writes.inc();
+            Some(written)
+        }
+    }
+
+    /// Lets the threads of the current runtime sync the log for lone commands.
+    pub(crate) fn allow_inline_syncs(&self) {
+        self.parts.base.context.inline_sync.allow(tokio::runtime::Handle::current());
     }
 }

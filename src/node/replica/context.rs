@@ -17,6 +17,7 @@ use crate::node::metrics::Metrics;
 use crate::node::replica::background_tasks::BackgroundTasks;
 use crate::node::replica::consistency_check::EffectBudget;
 use crate::node::replica::fairness::Fairness;
+use crate::node::replica::inline_sync::InlineSync;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
 use crate::node::replica::log_holds::LogHolds;
 use crate::node::replica::raft_loop::{RaftHandle, RaftRequest};
@@ -71,6 +72,8 @@ pub struct NodeContext {
     pub effect_budget: EffectBudget,
     /// Counts the batches that have run and wait for their commit, up to [`SPECULATIONS_MAX`].
     pub(in crate::node) speculations: Limit,
+    /// Decides whether a connection's thread syncs the log.
+    pub(in crate::node) inline_sync: InlineSync,
     /// How full the disks of the nodes are.
     pub disks: DiskAlarms,
     /// The node's clock.
@@ -89,7 +92,8 @@ pub struct NodeContext {
 
 thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net,
     background_tasks, roles, unchecked, activity, fairness, leader_wait, watch_budget, incoming,
-    effect_budget, speculations, disks, clock, metrics, unflushed_bytes, ready, failure, interrupted);
+    effect_budget, speculations, inline_sync, disks, clock, metrics, unflushed_bytes, ready, failure,
+    interrupted);
 
 impl NodeContext {
     /// Notifies the replication controller, and the requests that wait for a leader, that the roles of these

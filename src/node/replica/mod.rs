@@ -10,6 +10,7 @@
 //! - `open`: opens a replica; `machine`, `registry`: the open machines; `stored_queries`: queries of stored
 //!   ones
 //! - `consistency_check`: compares hashes with the leader; `halt_record`: the stored reason of a halt
+//! - `inline_sync`: syncs the log for a lone command on its connection's thread
 //! - `leader_wait`: holds requests while their group has no leader
 //! - `outbox_signal`: wakes the task that delivers timers, messages and webhooks
 //! - `replay_source`: what resident machines are rebuilt from; `recent`: the last batches and states
@@ -22,6 +23,7 @@ pub(in crate::node) mod context;
 pub(in crate::node) mod fairness;
 pub(in crate::node) mod halt_record;
 mod headroom;
+pub(in crate::node) mod inline_sync;
 pub(in crate::node) mod leader_wait;
 pub(in crate::node) mod log_holds;
 pub(in crate::node) mod machine;

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use super::{CommittedEntry, Job, Replica};
+use super::{CommittedEntry, Job, Replica, inline_sync};
 use crate::channel::{self, Receiver, Sender};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, ReplicaId, Term};
@@ -161,6 +161,25 @@ pub struct DeferGuard<'a> {
     outer: Deferred,
 }
 
+impl DeferGuard<'_> {
+    /// Like a drop, but returns true if it has staged a lone command, which the caller must write inline.
+    pub fn end(self) -> bool {
+        let (handle, has_queued) = (self.handle, matches!(DEFERRED.take(), Some((_, true))));
+        drop(self);
+        has_queued && handle.run_rounds(Shortcut::Write)
+    }
+}
+
+/// Work of another thread that the thread which runs the loop may do itself, once it has unlocked the loop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shortcut {
+    None,
+    /// Write a lone command to the log.
+    Write,
+    /// Publish and answer a small batch that has run.
+    Finish,
+}
+
 impl Drop for DeferGuard<'_> {
     fn drop(&mut self) {
         if let Some((_, true)) = DEFERRED.replace(self.outer) {
@@ -196,7 +215,7 @@ impl RaftHandle {
     pub fn send_and_finish(&self, inputs: impl IntoIterator<Item = Input>) {
         self.enqueue(inputs.into_iter().map(RaftRequest::Input));
         let finishing = self.shared.finishing.try_read();
-        self.run_rounds(finishing.is_some());
+        self.run_rounds(if finishing.is_some() { Shortcut::Finish } else { Shortcut::None });
     }
 
     /// After the [`end`](RaftHandle::end), waits for the threads that finish a batch.
@@ -258,6 +277,7 @@ impl RaftHandle {
             last_id: 0,
             will_call: false,
             unfinished: None,
+            has_staged: false,
         });
         self.work();
         Ok(thread)
@@ -279,15 +299,18 @@ impl RaftHandle {
 
     /// Handles what is queued, unless another thread does.
     fn work(&self) {
-        self.run_rounds(false);
+        self.run_rounds(Shortcut::None);
     }
 
-    fn run_rounds(&self, may_finish: bool) {
+    /// Returns whether a write to the log was staged.
+    fn run_rounds(&self, shortcut: Shortcut) -> bool {
+        let mut has_staged = false;
         for _ in 0..ROUNDS_MAX {
-            let Some(mut raft_loop) = self.shared.raft_loop.try_lock() else { return };
-            let Some(at_work) = &mut *raft_loop else { return };
+            let Some(mut raft_loop) = self.shared.raft_loop.try_lock() else { return has_staged };
+            let Some(at_work) = &mut *raft_loop else { return has_staged };
             std::mem::swap(&mut at_work.requests, &mut self.shared.queue.lock().requests);
-            let stepped = at_work.step(may_finish);
+            let stepped = at_work.step(shortcut);
+            has_staged |= std::mem::take(&mut at_work.has_staged);
             let context = at_work.context.clone();
             let unfinished = at_work.unfinished.take();
             drop(raft_loop);
@@ -297,16 +320,18 @@ impl RaftHandle {
                 context.schedule(replica);
             }
             if let Err(fault) = stepped {
-                return context.fail(fault);
+                context.fail(fault);
+                return has_staged;
             }
             // A thread that sent a request meanwhile found the loop locked, and left the request to this one.
             if self.shared.queue.lock().requests.is_empty() {
-                return;
+                return has_staged;
             }
         }
         if let Some(raft_loop) = self.shared.raft_loop.try_lock().as_deref().and_then(Option::as_ref) {
             raft_loop.task(Task::Work);
         }
+        has_staged
     }
 }
 
@@ -354,6 +379,7 @@ fn run(raft_loop: &RaftHandle, tasks: &Receiver<Task>, context: &NodeContext, ti
         }
         if now_ms >= next_tick_ms {
             raft_loop.send(RaftRequest::Input(Input::Tick));
+            context.inline_sync.tick();
             next_tick_ms = now_ms + tick_ms;
         }
     }
@@ -395,6 +421,8 @@ struct RaftLoop {
     will_call: bool,
     /// A replica whose batch this thread finishes once it has unlocked the loop.
     unfinished: Option<Arc<Replica>>,
+    /// Whether this thread has to write the log then.
+    has_staged: bool,
 }
 
 /// A batch that this node has appended to a group's log.
@@ -408,13 +436,13 @@ struct InLog {
 
 impl RaftLoop {
     /// Handles the requests in `requests`.
-    fn step(&mut self, may_finish: bool) -> Result<(), Fault> {
+    fn step(&mut self, shortcut: Shortcut) -> Result<(), Fault> {
         let stepped = catch_unwind(AssertUnwindSafe(|| {
             let mut requests = std::mem::take(&mut self.requests);
             requests.drain(..).for_each(|order| self.take(order));
             self.requests = requests;
             self.multi_raft.handle(self.clock.now(), self.inputs.drain(..), &mut self.out);
-            self.dispatch(may_finish)?;
+            self.dispatch(shortcut)?;
             self.answer_questions();
             self.schedule_deadline();
             Ok(())
@@ -472,16 +500,23 @@ impl RaftLoop {
         }
     }
 
-    fn dispatch(&mut self, may_finish: bool) -> Result<(), Fault> {
+    fn dispatch(&mut self, shortcut: Shortcut) -> Result<(), Fault> {
         let mut out = std::mem::take(&mut self.out);
+        let (previous, uncommitted) = (self.last_appended, only_proposed(&out));
+        if uncommitted.as_ref().is_some_and(|(group, entry)| self.is_lone(*group, entry, &out)) {
+            self.has_staged = shortcut == Shortcut::Write && self.context.inline_sync.admit();
+        } else if !out.proposed.is_empty() || self.waiting.len() > 1 {
+            self.context.inline_sync.interrupt();
+        }
         // This node gives up a role before other nodes can learn of it: reads rely on that.
         out.roles.drain(..).for_each(|role| self.role(role));
         // A leader sends its messages before it writes its log, so that the followers write at the same time.
         if !out.messages.is_empty() {
             self.context.send(std::mem::take(&mut out.messages));
         }
-        let (previous, uncommitted) = (self.last_appended, only_proposed(&out));
-        if !out.log.is_empty() {
+        if self.has_staged {
+            self.context.log.stage(std::mem::take(&mut out.log))?;
+        } else if !out.log.is_empty() {
             self.context.log.write(std::mem::take(&mut out.log))?;
         }
         out.proposed.drain(..).for_each(|proposed| self.place(proposed));
@@ -489,7 +524,7 @@ impl RaftLoop {
         // With a later batch in progress, this thread is needed for that one.
         let is_last =
             |job: &ApplyJob| job.entries.iter().any(|it| (job.group, it.index) == self.last_appended);
-        let may_finish = may_finish && matches!(&out.apply[..], [job] if is_last(job));
+        let may_finish = shortcut == Shortcut::Finish && matches!(&out.apply[..], [job] if is_last(job));
         out.apply.drain(..).for_each(|job| self.apply(job, may_finish));
         // Speculation costs a wake-up, which a node with several batches in progress cannot spare.
         if let Some((group, entry)) = uncommitted.filter(|_| !self.in_log.contains_key(&previous))
@@ -563,6 +598,14 @@ impl RaftLoop {
         let since_ns = self.context.clock.elapsed_ns();
         self.in_log.insert((group, index), InLog { term, ids, since_ns });
         self.last_appended = (group, index);
+    }
+
+    /// Whether the only batch of a step is a lone command: see [`inline_sync`].
+    fn is_lone(&self, group: GroupId, entry: &Entry, out: &Output) -> bool {
+        self.waiting.len() == 1
+            && out.messages.is_empty()
+            && entry.data.len() <= inline_sync::ENTRY_BYTES_MAX
+            && self.replicas.get(&group).is_some_and(|replica| replica.hub().present() == 0)
     }
 
     fn refuse(&mut self, id: ProposalId, why: &ProposeError) {

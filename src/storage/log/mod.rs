@@ -8,7 +8,8 @@
 //! # Layout
 //! - `row`: keys, and values with checksums
 //! - `watermark`: the watermark, which records how far the log was acknowledged
-//! - `thread`: the single writer; `backlog`: which of its queued writes go into the next sync
+//! - `thread`: the queue of writes, and the thread that waits for them
+//! - `writer`: the single writer; `backlog`: which of its queued writes go into the next sync
 
 mod backlog;
 mod row;
@@ -20,6 +21,7 @@ pub type LogSizes = LogDbOptions;
 mod tests;
 mod thread;
 mod watermark;
+mod writer;
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
@@ -37,6 +39,7 @@ use crate::id::{GroupId, Index, Term};
 use crate::machine::view::Direction;
 
 pub use self::row::MembershipRow;
+pub(crate) use self::thread::InlineWrite;
 pub use self::thread::{LogQueue, LogThread};
 
 /// The open log database, with what its writer must know about each group.
@@ -132,7 +135,7 @@ impl LogDb {
         self.db.hold(hold);
     }
 
-    /// Calls `observer` after each synced write, on the log thread: it must be quick.
+    /// Calls `observer` after each synced write, on the writing thread: it must be quick.
     pub fn observed_by(mut self, observer: impl FnMut(SyncedWrite) + Send + 'static) -> LogDb {
         self.observer = Box::new(observer);
         self

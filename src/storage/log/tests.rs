@@ -173,6 +173,40 @@ fn many_writers_share_syncs_and_all_are_reported() {
 }
 
 #[test]
+fn inline_writes_keep_their_order_among_those_of_the_thread() {
+    let place = tempfile::tempdir().unwrap();
+    let (thread, reports) = start(LogDb::open(place.path()).unwrap().0);
+    std::thread::scope(|scope| {
+        for group in 1..=3 {
+            let queue = thread.queue();
+            scope.spawn(move || {
+                for index in 1..=200 {
+                    let writes = vec![append(group, index, index..=index, 1)];
+                    if index % 7 == group {
+                        queue.write(writes).unwrap();
+                    } else {
+                        queue.stage(writes).unwrap();
+                        queue.write_inline();
+                        std::thread::sleep(Duration::from_micros(500 * group));
+                    }
+                }
+            });
+        }
+    });
+    let mut last = BTreeMap::<GroupId, u64>::new();
+    while last.values().sum::<u64>() < 600 {
+        for (group, number) in reports.recv_timeout(DEADLINE).unwrap() {
+            assert_eq!(last.insert(group, number).unwrap_or(0) + 1, number);
+        }
+    }
+    let queue = thread.queue();
+    thread.stop().unwrap();
+    assert!(queue.stage(Vec::new()).is_err() && queue.write_inline().is_none());
+    drop(queue);
+    assert!(read_all(place.path()).values().all(|log| log.entries.len() == 200));
+}
+
+#[test]
 fn old_entries_are_read_in_portions() {
     let place = tempfile::tempdir().unwrap();
     write_all(place.path(), vec![append(1, 1, 1..=9, 1), append(2, 2, 1..=9, 1), truncation(1, 3, 2, 1)]);

@@ -1,46 +1,29 @@
-//! The single writer of the log: everything queued since the last sync becomes one synced write (group
-//! commit), except for large writes that `backlog` holds back.
+//! The log's queue, and the thread that writes it. While that thread is idle, another may write inline.
 //!
 //! Promises: writes of a group are applied in the order in which they were queued; a number is reported only
 //! when its write is as durable as Raft needs; after a failure nothing more is reported, the node is notified
 //! once, and every later call returns the fault. Must never report a number whose sync failed, or continue
 //! after a failed sync.
 
-use std::collections::HashMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::backlog::Backlog;
-use super::row::{self, Own};
-use super::watermark::Watermark;
-use super::{GroupLogIndex, LogDb, Observer, SyncedWrite};
+use parking_lot::Mutex;
+
+use super::LogDb;
+use super::writer::{LogCommand, LogWriter};
 use crate::channel::{self, Receiver, Sender};
 use crate::error::Fault;
-use crate::id::{GroupId, Index, Term};
-use crate::storage::db::{Changes, Db, Durability, FamilyName};
+use crate::id::GroupId;
+use crate::storage::db::{Db, FamilyName};
 use crate::storage::entry::LogWrite;
-use crate::time::Clock;
-
-/// Syncs after which the watermark is raised at the latest.
-const UNMARKED_MAX: u32 = 16;
-
-/// Up to this many truncated entries are deleted one by one. With a deleted range for each of thousands of
-/// groups, every read and every start would have to sort the ranges.
-const SINGLE_DELETIONS_MAX: u64 = 16;
 
 /// How long the thread waits when nothing is queued. Any request wakes it earlier.
 const LONG: Duration = Duration::from_secs(3_600);
 
-/// Files of the write-ahead log that are preallocated: the one in use and the next.
-const LAID_OUT_FILES: usize = 2;
-/// Free disk space that preallocation requires, as a multiple of what it writes: it only saves time later.
-const FREE_TIMES_MIN: u64 = 16;
 /// Smaller table files are not worth a flush on a full disk: it may allocate a file of the write-ahead log.
 const COMPACTION_BYTES_MIN: u64 = 64 << 20;
-/// Preallocation writes portions of this size, so that a write never waits long for one.
-const PORTION_BYTES: usize = 1 << 20;
 
 /// The thread that writes the log. Dropping it writes what is queued, and stops it.
 pub struct LogThread {
@@ -53,12 +36,7 @@ pub struct LogThread {
 pub struct LogQueue {
     sender: Sender<LogCommand>,
     db: Arc<Db>,
-}
-
-enum LogCommand {
-    Write(Vec<LogWrite>),
-    LayOut,
-    Stop,
+    writer: Weak<Mutex<LogWriter>>,
 }
 
 impl LogThread {
@@ -71,27 +49,11 @@ impl LogThread {
         on_failure: impl FnOnce(Fault) + Send + 'static,
     ) -> Result<LogThread, Fault> {
         let (sender, receiver) = channel::new();
-        let queue = LogQueue { sender, db: log.db.clone() };
-        let LogDb { db, mark, tails, file_bytes, observer } = log;
-        let file_portions = file_bytes.div_ceil(PORTION_BYTES);
-        let writer = LogWriter {
-            db,
-            mark,
-            tails,
-            backlog: Backlog::default(),
-            value: Vec::new(),
-            file_portions,
-            portions_left: 0,
-            synced: 0,
-            unmarked: 0,
-            observer,
-            clock: Clock::start(),
-        };
+        let db = log.db.clone();
+        let writer = Arc::new(Mutex::new(LogWriter::new(log, receiver.clone(), Box::new(on_done))));
+        let queue = LogQueue { sender, db, writer: Arc::downgrade(&writer) };
         let run = move || {
-            let ended =
-                catch_unwind(AssertUnwindSafe(|| writer.run(receiver, on_done))).unwrap_or_else(|_| {
-                    Err(Fault::new("internal error: the log thread panicked; please report this bug"))
-                });
+            let ended = run(writer, receiver);
             if let Err(fault) = &ended {
                 on_failure(fault.clone());
             }
@@ -141,9 +103,37 @@ impl LogQueue {
     /// flight.
     pub fn write(&self, writes: Vec<LogWrite>) -> Result<(), Fault> {
         self.db.check()?;
-        self.sender.send(LogCommand::Write(writes)).map_err(|_| {
-            self.db.failure().unwrap_or_else(|| Fault::new("the log is closed: the node is stopping"))
-        })
+        self.sender.send(LogCommand::Write(writes)).map_err(|_| self.closed())
+    }
+
+    /// Queues `writes` without waking the thread. The caller must then call
+    /// [`write_inline`](Self::write_inline).
+    pub(crate) fn stage(&self, writes: Vec<LogWrite>) -> Result<(), Fault> {
+        self.db.check()?;
+        self.sender.send_quietly(LogCommand::Write(writes)).map_err(|_| self.closed())
+    }
+
+    /// Writes, syncs and reports the queued writes on the calling thread. If the log is busy or its disk is
+    /// slow, leaves them to the log thread and returns `None`.
+    pub(crate) fn write_inline(&self) -> Option<InlineWrite<'_>> {
+        self.run_inline(LogWriter::write_queued).then(|| InlineWrite(self))
+    }
+
+    /// Returns whether `step` has run and succeeded. The log thread gets all remaining work, and reports a
+    /// failure.
+    fn run_inline(&self, step: fn(&mut LogWriter) -> Result<(), Fault>) -> bool {
+        let Some(writer) = self.writer.upgrade() else { return false };
+        let mut writer = writer.try_lock().filter(|writer| writer.is_idle() && writer.is_disk_fast());
+        let has_run = writer.as_mut().is_some_and(|writer| writer.attempt(step).is_ok());
+        if !writer.is_some_and(|writer| writer.is_idle()) {
+            // Fails only if the thread has ended.
+            let _ = self.sender.send(LogCommand::Wake);
+        }
+        has_run
+    }
+
+    fn closed(&self) -> Fault {
+        self.db.failure().unwrap_or_else(|| Fault::new("the log is closed: the node is stopping"))
     }
 
     /// Preallocates files of the write-ahead log while nothing is queued: fills them with zeros and retires
@@ -162,239 +152,26 @@ impl LogQueue {
     }
 }
 
-struct LogWriter {
-    db: Arc<Db>,
-    mark: Watermark,
-    tails: HashMap<GroupId, GroupLogIndex>,
-    backlog: Backlog,
-    /// Buffer for encoding the values of rows.
-    value: Vec<u8>,
-    /// Portions in one file of the write-ahead log.
-    file_portions: usize,
-    /// Portions that preallocation still has to write.
-    portions_left: usize,
-    /// The number of changes in the log at its last sync. Later ones may be lost in a power failure.
-    synced: u64,
-    /// Syncs since the watermark was raised.
-    unmarked: u32,
-    /// Called after each synced write.
-    observer: Observer,
-    clock: Clock,
-}
-
-/// Requests that become one write.
-struct Gathered<'a> {
-    changes: Changes<'a>,
-    durability: Durability,
-    done: Vec<(GroupId, u64)>,
-}
-
-impl LogWriter {
-    fn run(
-        mut self,
-        queue: Receiver<LogCommand>,
-        mut on_done: impl FnMut(Vec<(GroupId, u64)>),
-    ) -> Result<(), Fault> {
-        let db = self.db.clone();
-        let mut open = true;
-        let mut requests = Vec::new();
-        while open || !self.backlog.is_empty() {
-            let has_work = self.portions_left > 0 || !self.backlog.is_empty();
-            queue.take(&mut requests, usize::MAX, if has_work { Duration::ZERO } else { LONG });
-            let now_ns = self.clock.elapsed_ns();
-            for request in requests.drain(..) {
-                match request {
-                    _ if !open => {}
-                    LogCommand::Write(writes) => {
-                        writes.into_iter().for_each(|write| self.backlog.push(write, now_ns));
-                    }
-                    LogCommand::LayOut => self.begin_laying_out(),
-                    LogCommand::Stop => open = false,
-                }
-            }
-            if !self.backlog.is_empty() {
-                let changes = db.changes(&[FamilyName::DEFAULT])?;
-                let mut gathered = Gathered { changes, durability: Durability::Buffered, done: Vec::new() };
-                let writes = self.backlog.take(now_ns);
-                self.gather(writes, &mut gathered)?;
-                self.write(gathered, &mut on_done)?;
-            } else if open && self.portions_left > 0 {
-                self.lay_out_portion()?;
-            }
-            // After `on_done`, and not between syncs in quick succession, which it would delay.
-            let is_idle = || self.backlog.is_empty() && queue.is_empty();
-            if self.unmarked >= UNMARKED_MAX || (self.unmarked > 0 && is_idle()) {
-                self.raise_mark()?;
-            }
+fn run(writer: Arc<Mutex<LogWriter>>, queue: Receiver<LogCommand>) -> Result<(), Fault> {
+    loop {
+        let mut writer = writer.lock();
+        writer.attempt(LogWriter::write_queued)?;
+        writer.attempt(LogWriter::raise_mark_if_due)?;
+        if writer.has_ended() {
+            return writer.attempt(LogWriter::close);
         }
-        self.close()
-    }
-
-    fn begin_laying_out(&mut self) {
-        let portions = LAID_OUT_FILES * self.file_portions;
-        let free_bytes_min = (portions * PORTION_BYTES) as u64 * FREE_TIMES_MIN;
-        if self.db.free_bytes().is_some_and(|free_bytes| free_bytes >= free_bytes_min) {
-            self.portions_left = portions;
-        } else {
-            tracing::info!(free_bytes_min, "the disk is nearly full: files of the log are not preallocated");
+        if writer.is_idle() {
+            drop(writer);
+            queue.wait(LONG);
         }
-    }
-
-    /// Writes one more portion, and switches to the next file when one is full.
-    fn lay_out_portion(&mut self) -> Result<(), Fault> {
-        self.db.pad_log(PORTION_BYTES)?;
-        self.portions_left -= 1;
-        if self.portions_left.is_multiple_of(self.file_portions) {
-            self.db.flush(&[FamilyName::DEFAULT])?;
-        }
-        Ok(())
-    }
-
-    fn gather(&mut self, writes: Vec<LogWrite>, gathered: &mut Gathered) -> Result<(), Fault> {
-        for write in writes {
-            if let Err(problem) = self.take(&write, gathered) {
-                return Err(self.db.fail(Fault::new(format!(
-                    "internal error: the log of group {} was given {problem}; please report this bug. \
-                     Nothing of it was written",
-                    write.group
-                ))));
-            }
-            gathered.done.push((write.group, write.number));
-        }
-        Ok(())
-    }
-
-    fn write(
-        &mut self,
-        gathered: Gathered,
-        on_done: &mut impl FnMut(Vec<(GroupId, u64)>),
-    ) -> Result<(), Fault> {
-        let synced = gathered.durability == Durability::Synced && !gathered.changes.is_empty();
-        if !gathered.changes.is_empty() {
-            let (bytes, begun_ns) = (gathered.changes.size_bytes(), self.clock.elapsed_ns());
-            self.db.write(gathered.changes, gathered.durability)?;
-            if synced {
-                let took_ns = self.clock.elapsed_ns() - begun_ns;
-                self.backlog.synced(took_ns);
-                (self.observer)(SyncedWrite { bytes, took_ns });
-            }
-        }
-        if !gathered.done.is_empty() {
-            on_done(gathered.done);
-        }
-        if synced {
-            self.synced = self.db.sequence();
-            self.unmarked += 1;
-        }
-        Ok(())
-    }
-
-    fn raise_mark(&mut self) -> Result<(), Fault> {
-        self.unmarked = 0;
-        self.mark.raise(self.synced).map_err(|e| self.mark_failed(&e))
-    }
-
-    fn mark_failed(&self, error: &std::io::Error) -> Fault {
-        self.db.fail(super::mark_fault(self.mark.path(), error))
-    }
-
-    fn close(mut self) -> Result<(), Fault> {
-        self.db.flush(&[FamilyName::DEFAULT])?;
-        self.synced = self.db.sequence();
-        self.raise_mark()?;
-        self.mark.sync().map_err(|e| self.mark_failed(&e))
-    }
-
-    /// Adds one group's write, or returns what is wrong with it.
-    fn take(&mut self, write: &LogWrite, gathered: &mut Gathered) -> Result<(), String> {
-        let group = write.group;
-        if write.forget {
-            gathered.changes.delete_range(
-                FamilyName::DEFAULT,
-                &row::entry_key(group, Index(0)),
-                &row::group_end(group),
-            );
-            gathered.durability = Durability::Synced;
-            self.tails.remove(&group);
-            return Ok(());
-        }
-        let tail = self.tails.entry(group).or_default();
-        if let Some(start) = write.truncate {
-            take_start(tail, group, start, &mut gathered.changes);
-        }
-        if !write.entries.is_empty() {
-            take_entries(tail, write, &mut gathered.changes, &mut self.value)?;
-            gathered.durability = Durability::Synced;
-        }
-        if let Some(state) = write.hard_state {
-            let key = row::own_key(group, Own::HardState);
-            gathered.changes.put(FamilyName::DEFAULT, &key, &row::write_hard_state(&key, state));
-            // The commit index may lag; term and vote may not.
-            if tail.promise != (state.term, state.vote) {
-                tail.promise = (state.term, state.vote);
-                gathered.durability = Durability::Synced;
-            }
-        }
-        if let Some((index, members)) = &write.membership {
-            let key = row::own_key(group, Own::Membership);
-            gathered.changes.put(FamilyName::DEFAULT, &key, &row::write_membership(&key, *index, members));
-            gathered.durability = Durability::Synced;
-        }
-        Ok(())
     }
 }
 
-fn take_entries(
-    tail: &mut GroupLogIndex,
-    write: &LogWrite,
-    changes: &mut Changes,
-    value: &mut Vec<u8>,
-) -> Result<(), String> {
-    let first = write.entries[0].index;
-    if first <= tail.start.0 {
-        return Err(format!("entry {first}, but its log begins after {}", tail.start.0));
-    }
-    if first <= tail.last {
-        let (from, past) = (row::entry_key(write.group, first), row::group_end(write.group));
-        changes.delete_range(FamilyName::DEFAULT, &from, &past);
-        tail.last = Index(first.0 - 1);
-        tail.terms.retain(|&(run, _)| run < first);
-    }
-    for entry in &write.entries {
-        if entry.index != tail.last.next() {
-            return Err(format!("entry {} where {} was due", entry.index, tail.last.next()));
-        }
-        let key = row::entry_key(write.group, entry.index);
-        row::write_entry(&key, entry, value);
-        changes.put(FamilyName::DEFAULT, &key, value);
-        tail.push(entry.index, entry.term);
-    }
-    Ok(())
-}
+/// Raises the watermark when it is dropped, so that a client can get its answer first.
+pub(crate) struct InlineWrite<'a>(&'a LogQueue);
 
-/// Drops everything up to `start`. If the log does not contain that very entry, a snapshot has replaced its
-/// history. The entries after `start` are then invalid, too, and the whole log is dropped (Raft, section 7).
-fn take_start(tail: &mut GroupLogIndex, group: GroupId, start: (Index, Term), changes: &mut Changes) {
-    if start.0 <= tail.start.0 {
-        return;
+impl Drop for InlineWrite<'_> {
+    fn drop(&mut self) {
+        self.0.run_inline(LogWriter::raise_mark_if_due);
     }
-    let first = row::entry_key(group, Index(1));
-    if tail.term(start.0) == Some(start.1) {
-        let dropped = tail.start.0.0 + 1..=start.0.0;
-        if start.0.0 - tail.start.0.0 <= SINGLE_DELETIONS_MAX {
-            dropped
-                .for_each(|index| changes.delete(FamilyName::DEFAULT, &row::entry_key(group, Index(index))));
-        } else {
-            changes.delete_range(FamilyName::DEFAULT, &first, &row::entry_key(group, start.0.next()));
-        }
-        tail.begin_after(start);
-    } else {
-        // Each range that is deleted slows the reads of all groups, and a new replica has no entries.
-        if tail.last > tail.start.0 {
-            changes.delete_range(FamilyName::DEFAULT, &first, &row::group_end(group));
-        }
-        *tail = GroupLogIndex { start, last: start.0, promise: tail.promise, terms: Vec::new() };
-    }
-    let key = row::own_key(group, Own::Start);
-    changes.put(FamilyName::DEFAULT, &key, &row::write_start(&key, start));
 }
