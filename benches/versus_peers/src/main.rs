@@ -85,7 +85,8 @@ struct Options {
     /// How many times each server runs each row
     #[arg(long, default_value = "5")]
     rounds: std::num::NonZeroUsize,
-    /// The length of a run. Many short runs, such as of 0.2, even out a computer whose speed changes
+    /// The length of a run. Many short runs, such as of 0.2, even out a computer whose speed changes. They
+    /// understate the rates of 100 clients, because each run opens new connections
     #[arg(long, default_value = "2", value_parser = seconds)]
     seconds: Duration,
 }
