@@ -31,6 +31,7 @@ const FILES: &[(&str, &str)] = files![
     "guest/quickjs/arguments.js",
     "guest/quickjs/console.js",
     "guest/quickjs/crypto.js",
+    "guest/quickjs/date.js",
     "guest/quickjs/encoding.js",
     "guest/quickjs/engine.js",
     "guest/refused.js",
@@ -48,6 +49,8 @@ const FILES: &[(&str, &str)] = files![
     "tool/packages.js",
     "tool/polyfills.js",
     "tool/run.js",
+    "tool/typescript.js",
+    "tool/workspace.js",
 ];
 
 impl Tools<'_> {

@@ -7,6 +7,7 @@ import { Unsupported, define } from "../stage.js";
 import { bytes, converters } from "./arguments.js";
 import { console } from "./console.js";
 import { crypto } from "./crypto.js";
+import { PortableDate } from "./date.js";
 import { TextDecoder, TextEncoder } from "./encoding.js";
 
 /**
@@ -54,7 +55,7 @@ class SilentRegistry {
 }
 
 define(globalThis, { console, crypto, self: globalThis, TextDecoder, TextEncoder });
-define(globalThis, { FinalizationRegistry: SilentRegistry, WeakRef: StrongRef });
+define(globalThis, { Date: PortableDate, FinalizationRegistry: SilentRegistry, WeakRef: StrongRef });
 
 /** @type {import("../exports.js").Engine} */
 export const engine = {
