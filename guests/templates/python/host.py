@@ -1,10 +1,16 @@
-"""Stands in for the host in tests: the modules that componentize-py would provide. Import it before the machine."""
+"""Stands in for the host in tests: the modules that componentize-py would provide.
 
+Call the machine with `apply` and `query`, which treat globals and refusals as a node does.
+"""
+
+import copy
 import enum
-import itertools
+import os
 import sys
 import types
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 
 @dataclass(frozen=True)
@@ -125,8 +131,12 @@ store: dict[bytes, bytes] = {}
 stream = bytearray()
 # The timers, messages and webhooks, by id. Nothing fires or is delivered by itself.
 outbox: dict[int, Timer | Message | Webhook] = {}
-entry_ids = itertools.count(1)
+last_entry = 0
 origin = Origin()
+
+# A stored machine is imported again for each call, since a node forgets its globals. Turn this off to patch it.
+fresh_globals = True
+behavior: Any = None
 
 
 def grant(ttl_ms: int) -> int:
@@ -142,9 +152,10 @@ def read(limit: int) -> bytes:
 
 
 def enqueue(entry: Timer | Message | Webhook) -> int:
-    entry_id = next(entry_ids)
-    outbox[entry_id] = entry
-    return entry_id
+    global last_entry
+    last_entry += 1
+    outbox[last_entry] = entry
+    return last_entry
 
 
 def cancel(timer: int) -> bool:
@@ -155,10 +166,61 @@ def cancel(timer: int) -> bool:
 
 
 def reset() -> None:
-    global entry_ids, origin
-    entry_ids, origin = itertools.count(1), Origin()
+    global behavior, last_entry, origin
+    behavior, last_entry, origin = None, 0, Origin()
     for kept in (events, attached, store, stream, outbox):
         kept.clear()
+
+
+def apply(input: object, context: Context | None = None) -> bytes:
+    """Applies an input. A refusal or crash undoes its rows, events, leases and entries."""
+    return run(lambda: instance().apply(context or Context(), input), may_write=True)
+
+
+def query(request: bytes, view: View | None = None) -> bytes:
+    return run(lambda: instance().query(view or View(), request), may_write=False)
+
+
+def run(call: Callable[[], bytes | str], may_write: bool) -> bytes:
+    global last_entry
+    state: tuple[dict[Any, Any], ...] = (store, outbox, attached)
+    before: tuple[dict[Any, Any], ...] = (dict(store), dict(outbox), copy.deepcopy(attached))
+    event_count, entry_count = len(events), last_entry
+    try:
+        answer = call()
+        if not may_write and (state != before or len(events) != event_count):
+            raise RuntimeError("a query may not change the state: make it a command")
+        return answer.encode() if isinstance(answer, str) else answer
+    except BaseException:
+        for entries, former in zip(state, before, strict=True):
+            entries.clear()
+            entries.update(former)
+        del events[event_count:]
+        last_entry = entry_count
+        raise
+
+
+def instance() -> Any:
+    """Returns the machine's `Behavior`. A resident machine keeps its memory until `reset`."""
+    global behavior
+    if fresh_globals and (behavior is None or not hasattr(sys.modules.get("machine"), "Snapshot")):
+        behavior = None
+        forget_modules()
+    if behavior is None:
+        behavior = __import__("machine").Behavior()
+    return behavior
+
+
+def forget_modules() -> None:
+    """Makes the next import of each module of the project run it again."""
+    folder = os.path.dirname(__file__) + os.sep
+    # A package without `__init__.py` has only a path, which needs its parent to be there still.
+    for name, loaded in sorted(sys.modules.items(), reverse=True):
+        members = getattr(loaded, "__dict__", {})
+        file = members.get("__file__") or next(iter(members.get("__path__") or ()), "")
+        is_test = name in (__name__, "__main__", "conftest") or name.startswith(("test_", "tests"))
+        if file.startswith(folder) and "site-packages" not in file and not is_test:
+            del sys.modules[name]
 
 
 def module(name: str, **names: object) -> types.ModuleType:

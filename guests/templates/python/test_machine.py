@@ -3,11 +3,7 @@
 import unittest
 
 import host
-import machine
-
-
-def apply(input: object) -> bytes:
-    return machine.Behavior().apply(host.Context(), input)
+from host import apply
 
 
 def command(text: bytes) -> bytes:
@@ -15,7 +11,7 @@ def command(text: bytes) -> bytes:
 
 
 def query() -> bytes:
-    return machine.Behavior().query(host.View(), b"")
+    return host.query(b"")
 
 
 class Counter(unittest.TestCase):
