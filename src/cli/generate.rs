@@ -57,7 +57,8 @@ impl ClientCommand {
         let interface = generate.read_interface(global).await?;
         let package = interface.package.split([':', '@']).nth(1).unwrap_or(&interface.package);
         let name = generate.machine.as_deref().unwrap_or(package);
-        let files: BTreeMap<String, String> = generate.lang.client(&interface, name).into_iter().collect();
+        let mut files = BTreeMap::from_iter(generate.lang.client(&interface, name));
+        generate.lang.keep_compatible(&mut files, &generate.out);
         write(&generate.out, &files)?;
         if global.json {
             let paths: Vec<&String> = files.keys().collect();

@@ -5,6 +5,7 @@
 //! are valid and lead back to WIT's.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use heck::ToUpperCamelCase;
 
@@ -15,11 +16,12 @@ use crate::interface::{Case, Definition, DefinitionKind, Field, Function, Interf
 macro_rules! with_library {
     ($($own:expr),*) => {
         with_library!(@ $($own),*;
-            "README.md", "py.typed", "__init__.py", "calls.py", "codec.py", "component.py", "context.py",
-            "describe.py", "hints.py", "machine.py", "migration.py", "outbox.py", "replay.py", "syntax.py",
-            "table.py", "testing.py", "values.py", "client/__init__.py", "client/batch.py",
-            "client/calls.py", "client/lease.py", "client/session.py", "client/transport.py",
-            "client/watch.py")
+            "README.md", "py.typed", "__init__.py", "atomic.py", "calls.py", "classes.py", "clock.py",
+            "codec.py", "component.py", "context.py", "copies.py", "cursor.py", "describe.py", "hints.py",
+            "instance.py", "machine.py", "migration.py", "order.py", "outbox.py", "replay.py", "sources.py",
+            "syntax.py", "table.py", "testing.py", "values.py", "client/__init__.py", "client/ambiguity.py",
+            "client/batch.py", "client/calls.py", "client/lease.py", "client/session.py",
+            "client/transport.py", "client/watch.py")
     };
     (@ $($own:expr),*; $readme:literal, $($file:literal),*) => {
         &[
@@ -50,6 +52,8 @@ const RESERVED: &str = "and as assert async await break class continue def del e
 const CLIENT_MEMBERS: &str = "apply close last_index last_revision lease machine query watch";
 /// The parameters that every command or query has.
 const CALL_OPTIONS: &str = "consistency idempotency_key min_index timeout";
+/// Makes a call fail that could mean such a member or option, or the machine's function or parameter.
+const REFUSES_AMBIGUOUS_CALLS: &str = "    _refuses_ambiguous_calls = True\n";
 /// Keywords that look like the names of classes.
 const CONSTANTS: &str = "False None True";
 
@@ -68,6 +72,15 @@ pub(super) fn client(interface: &Interface, name: &str) -> Vec<(String, String)>
     let library = CLIENT_FILES.iter().map(|(path, text)| (path.to_string(), text.to_string()));
     let package = ("__init__.py".to_string(), Generator::new(interface, name).package());
     [package].into_iter().chain(library).collect()
+}
+
+/// Lets a client only warn of ambiguous calls if it replaces one in `directory` that accepted them.
+pub(super) fn keep_compatible(files: &mut BTreeMap<String, String>, directory: &Path) {
+    let former = std::fs::read_to_string(directory.join("__init__.py"));
+    if former.is_ok_and(|text| !text.contains(REFUSES_AMBIGUOUS_CALLS.trim())) {
+        let package = files.entry("__init__.py".to_string());
+        package.and_modify(|text| *text = text.replace(REFUSES_AMBIGUOUS_CALLS, ""));
+    }
 }
 
 fn has_word(words: &str, word: &str) -> bool {
@@ -304,6 +317,7 @@ impl<'a> Generator<'a> {
         if let Some(event) = &event {
             body += &format!("    _event_type = {event}\n");
         }
+        body += REFUSES_AMBIGUOUS_CALLS;
         for function in &interface.commands {
             body += &self.method(function, "_command", &["idempotency_key: str | None = None"]);
         }
@@ -418,8 +432,6 @@ fn docstring(docs: &str, indent: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     fn generated(wit: &str, machine: &str) -> String {
@@ -450,6 +462,22 @@ mod tests {
             "def close_(\n        self,\n        class_: None_,\n        timeout_: U8 | None = None,",
         ] {
             assert!(text.contains(expected), "{expected} is not in {text}");
+        }
+    }
+
+    #[test]
+    fn a_client_refuses_ambiguous_calls_unless_it_replaces_one_that_did_not() {
+        let strict = generated("package a:b; interface commands { close: func(); }", "doors");
+        let lenient = strict.replace(REFUSES_AMBIGUOUS_CALLS, "");
+        assert_ne!(strict, lenient);
+        for (former, expected) in [(None, &strict), (Some(&strict), &strict), (Some(&lenient), &lenient)] {
+            let directory = tempfile::tempdir().unwrap();
+            if let Some(text) = former {
+                std::fs::write(directory.path().join("__init__.py"), text.replace('\n', "\r\n")).unwrap();
+            }
+            let mut files = BTreeMap::from([("__init__.py".to_string(), strict.clone())]);
+            keep_compatible(&mut files, directory.path());
+            assert_eq!(&files["__init__.py"], expected);
         }
     }
 

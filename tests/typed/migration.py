@@ -16,7 +16,7 @@ NOTES = Path(__file__).resolve().parents[2] / "guests/notes/notes.component.wasm
 FAILURES = {
     "rust-ledger": ('"eve"', "from version 1 to 2"),
     "go-ledger": ('"eve"', "from version 1 to 2"),
-    "python-ledger": ("eve", "the conversion to version 2 failed: ValueError"),
+    "python-ledger": ('"eve"', "the conversion to version 2 failed: ValueError"),
     "ts-ledger": ("eve", "the conversion to version 2 failed"),
 }
 

@@ -3,8 +3,10 @@
 `statehouse.testing` runs a machine in a test, and `statehouse.client` calls one in a cluster.
 """
 
+from .atomic import UndoError
 from .calls import Remote, call, remote
 from .context import Context, TooManyLeasesError, UnknownLeaseError
+from .copies import LostChangeError
 from .machine import command, on_create, on_lease_end, on_upgrade, query, task
 from .outbox import (
     BadNameError,
@@ -58,6 +60,7 @@ __all__ = [
     "DeclarationError",
     "Err",
     "Event",
+    "LostChangeError",
     "MismatchError",
     "Ok",
     "OutboxError",
@@ -73,6 +76,7 @@ __all__ = [
     "TooFarError",
     "TooLargeError",
     "TooManyLeasesError",
+    "UndoError",
     "UnknownCase",
     "UnknownLeaseError",
     "Variant",

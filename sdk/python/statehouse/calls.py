@@ -29,7 +29,11 @@ def call(function: Callable[..., object], /, *args: Any, **kwargs: Any) -> Call:
     if declaration is None or declaration.kind not in ("task", "command"):
         raise TypeError(f"call takes a function with @task or @command, not {function!r:.60}")
     name = member_name(function.__name__, function.__name__)
-    return Call(signature_of(function).request(name, args, kwargs))
+    signature = signature_of(function)
+    request = signature.request(name, args, kwargs)
+    if declaration.kind == "command":
+        signature.check_stable(request)
+    return Call(request)
 
 
 class Remote(Generic[P, T, E]):

@@ -4,21 +4,29 @@ import binascii
 import enum
 import functools
 import math
+import operator
 import reprlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from json.encoder import encode_basestring
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
+from .classes import Layout
 from .syntax import Json, format_float, parse, parse_f32, round_f32, shorten, show
 from .values import Err, MismatchError, Ok, UnknownCase
 
 STRICT: Final = 0
-"""The mode for arguments: everything unknown is refused."""
+"""The mode for arguments: everything unknown is refused. Only this mode runs `__post_init__`."""
 STORED: Final = 1
 """The mode for table rows: unknown fields and flags are ignored, and missing fields take their defaults."""
 LENIENT: Final = 2
 """The mode for clients: unknown cases are accepted too."""
+OWN: Final = -1
+"""As strict as `STRICT`, for values that the machine or its test has already initialized."""
+
+Snapshot: TypeAlias = Callable[[Any], object]
+"""Captures a value, much faster than encoding it. Two results are equal unless the value has changed."""
+Children: TypeAlias = Iterable[tuple[object, "Codec", Any]]
 
 _DIGITS_MAX: Final = 20
 
@@ -30,6 +38,32 @@ class Codec:
     """The type in WIT, with `%` before the name of every named type."""
     parts: Sequence["Codec"] = ()
     """The types that this one contains."""
+    snapshot: Snapshot | None = None
+    """`None` if values cannot change in place."""
+
+    @functools.cached_property
+    def has_map(self) -> bool:
+        """Whether a value may be or contain a dict."""
+        return isinstance(self, MapCodec) or any(part.has_map for part in self.parts)
+
+    @functools.cached_property
+    def has_initializer(self) -> bool:
+        """Whether `STRICT` runs code of the program."""
+        return any(each.has_initializer for each in self.layouts()) or any(
+            part.has_initializer for part in self.parts
+        )
+
+    def layouts(self) -> Iterable[Layout]:
+        """The dataclasses of this type's values."""
+        return ()
+
+    def children(self, value: Any) -> Children:
+        """The name or position, the codec and the value of each part of a value."""
+        return ()
+
+    def snapshot_children(self, value: Any) -> object:
+        """A `Snapshot` for any type."""
+        return [part.snapshot(item) if part.snapshot else item for _, part, item in self.children(value)]
 
     def read(self, found: Json, mode: int) -> Any:
         """Converts parsed JSON to a value."""
@@ -66,7 +100,7 @@ class NothingCodec(Codec):
         return "no value"
 
     def read(self, found: Json, mode: int) -> None:
-        if found is not None and mode == STRICT:
+        if found is not None and mode <= STRICT:
             raise self.bad_json(found)
 
     def write(self, value: Any) -> str:
@@ -236,6 +270,11 @@ class OptionCodec(Codec):
         self.wit = f"option<{some.wit}>"
         self.parts = (some,)
         self.some = some
+        if inner := some.snapshot:
+            self.snapshot = lambda value: None if value is None else inner(value)
+
+    def children(self, value: Any) -> Children:
+        return () if value is None else [(None, self.some, value)]
 
     def read(self, found: Json, mode: int) -> Any:
         return None if found is None else self.some.read(found, mode)
@@ -260,6 +299,12 @@ class ListCodec(Codec):
         self.wit = f"list<{item.wit}>"
         self.parts = (item,)
         self.item = item
+        self.snapshot = list
+        if inner := item.snapshot:
+            self.snapshot = lambda value: list(map(inner, value))
+
+    def children(self, value: Any) -> Children:
+        return ((at, self.item, item) for at, item in enumerate(value))
 
     def read(self, found: Json, mode: int) -> list[Any]:
         if type(found) is not list:
@@ -277,6 +322,11 @@ class TupleCodec(Codec):
     def __init__(self, parts: Sequence[Codec]) -> None:
         self.wit = f"tuple<{', '.join(part.wit for part in parts)}>"
         self.parts = parts
+        if any(part.snapshot for part in parts):
+            self.snapshot = self.snapshot_children
+
+    def children(self, value: Any) -> Children:
+        return [(at, part, value[at]) for at, part in enumerate(self.parts)]
 
     def read(self, found: Json, mode: int) -> tuple[Any, ...]:
         if type(found) is not list or len(found) != len(self.parts):
@@ -296,6 +346,12 @@ class MapCodec(Codec):
         self.parts = (key, value)
         self.key = key
         self.value = value
+        self.snapshot = lambda entries: (list(entries), list(entries.values()))
+        if inner := value.snapshot:
+            self.snapshot = lambda entries: (list(entries), list(map(inner, entries.values())))
+
+    def children(self, value: Any) -> Children:
+        return ((rank, self.value, value[key]) for rank, key in enumerate(sorted(value)))
 
     def read(self, found: Json, mode: int) -> dict[Any, Any]:
         if type(found) is not tuple:
@@ -309,7 +365,8 @@ class MapCodec(Codec):
                 entries[key] = self.value.read(item, mode)
             except MismatchError as error:
                 raise error.inside(f"[{show(text)}]") from None
-        return entries
+        # The JSON has 10 before 9.
+        return dict(sorted(entries.items())) if isinstance(codec, IntegerCodec) else entries
 
     def write(self, value: Any) -> str:
         if not isinstance(value, Mapping):
@@ -330,6 +387,11 @@ class ResultCodec(Codec):
     def __init__(self, ok: Codec, err: Codec) -> None:
         self.wit = result_wit(ok, err)
         self.parts = (ok, err)
+        if ok.snapshot or err.snapshot:
+            self.snapshot = lambda value: (type(value), self.snapshot_children(value))
+
+    def children(self, value: Any) -> Children:
+        return [(None, self.parts[isinstance(value, Err)], value.value)]
 
     def read(self, found: Json, mode: int) -> Ok[Any] | Err[Any]:
         if type(found) is not tuple or len(found) != 1 or found[0][0] not in ("ok", "err"):
@@ -383,7 +445,7 @@ class Fields:
         for name, item in found:
             field = self.by_name.get(name)
             if field is None:
-                if mode == STRICT:
+                if mode <= STRICT:
                     known = ", ".join(self.by_name) or "none"
                     raise MismatchError(f"unknown {self.noun} {show(name)}; the {self.noun}s are: {known}")
             elif field.attribute in values:
@@ -403,7 +465,7 @@ class Fields:
                 continue
             if isinstance(field.codec, OptionCodec):
                 values[field.attribute] = None
-            elif mode == STRICT or not field.has_default:
+            elif mode <= STRICT or not field.has_default:
                 problem = f"expected {field.codec.expected()}, but the {self.noun} is missing"
                 raise MismatchError(problem).inside(f".{field.name}")
 
@@ -440,6 +502,23 @@ class NamedCodec(Codec):
         raise MismatchError(f"expected one case of {self.name}, found {show(found)}")
 
 
+def _snapshot_of(layout: Layout, fields: Mapping[str, Codec]) -> Snapshot | None:
+    mutable = [(attribute, codec.snapshot) for attribute, codec in fields.items() if codec.snapshot]
+    if not fields or (layout.is_frozen and not mutable):
+        return None
+    if not layout.has_plain_dict:
+        shallow = operator.attrgetter(*fields)
+        return lambda value: (shallow(value), [inner(getattr(value, name)) for name, inner in mutable])
+
+    def snapshot(value: Any) -> object:
+        attributes = value.__dict__.copy()
+        for name, inner in mutable:
+            attributes[name] = inner(attributes[name])
+        return attributes
+
+    return snapshot
+
+
 class RecordCodec(NamedCodec):
     cls: type
 
@@ -447,15 +526,25 @@ class RecordCodec(NamedCodec):
         super().__init__(name, cls)
         self.parts = [field.codec for field in fields]
         self.fields = Fields(fields, "field")
+        self.layout = Layout(cls)
+        self.snapshot = _snapshot_of(self.layout, {field.attribute: field.codec for field in fields})
+
+    def layouts(self) -> Iterable[Layout]:
+        return [self.layout]
+
+    def children(self, value: Any) -> Children:
+        return [(field.name, field.codec, getattr(value, field.attribute)) for field in self.fields.fields]
 
     def read(self, found: Json, mode: int) -> Any:
         if type(found) is not tuple:
             raise self.bad_json(found)
-        return self.cls(**self.fields.read(found, mode))
+        values = self.fields.read(found, mode)
+        return self.cls(**values) if mode == STRICT else self.layout.restore(values)
 
     def write(self, value: Any) -> str:
         if not isinstance(value, self.cls):
             raise self.bad_value(value)
+        self.layout.check(value)
         return self.fields.write(value.__getattribute__)
 
 
@@ -468,12 +557,39 @@ class CaseCodec:
     codec: Codec
     attribute: str | None
     """The only field of the class. With several, `codec` is the record of the class itself."""
+    layout: Layout
 
     def read(self, found: Json, mode: int) -> Any:
         value = self.codec.read(found, mode)
+        if self.codec is not NOTHING and not self.attribute:
+            return value
+        values = {self.attribute: value} if self.attribute else {}
+        return self.cls(**values) if mode == STRICT else self.layout.restore(values)
+
+    def value_of(self, case: object) -> object:
+        """Returns the value that `codec` writes."""
         if self.codec is NOTHING:
-            return self.cls()
-        return self.cls(**{self.attribute: value}) if self.attribute else value
+            return None
+        return getattr(case, self.attribute) if self.attribute else case
+
+
+@functools.cache
+def _unknown_class(variant: type) -> type:
+    members = {"__reduce__": lambda case: (_unknown_case, (variant, case.name))}
+    return type("UnknownCase", (UnknownCase, variant), members)
+
+
+def _unknown_case(variant: type | None, name: str) -> object:
+    """Makes a case that a client does not know."""
+    return _unknown_class(variant)(name) if variant else UnknownCase(name)
+
+
+def _unknown_member(cls: type[enum.Enum], name: str) -> enum.Enum:
+    """Makes a member that a client does not know."""
+    unknown = object.__new__(cls)
+    unknown._name_, unknown._value_ = "UNKNOWN", name
+    vars(unknown)["__reduce_ex__"] = lambda _: (_unknown_member, (cls, name))
+    return unknown
 
 
 class VariantCodec(NamedCodec):
@@ -482,22 +598,25 @@ class VariantCodec(NamedCodec):
         self.parts = [case.codec for case in cases]
         self.by_name = {case.name: case for case in cases}
         self.by_class = {case.cls: case for case in cases}
+        self.snapshot = lambda value: (type(value), self.snapshot_children(value))
 
-    @functools.cached_property
-    def unknown_case(self) -> type:
-        """The class of the cases that a client does not know."""
-        return type("UnknownCase", (UnknownCase, self.cls), {}) if self.cls else UnknownCase
+    def layouts(self) -> Iterable[Layout]:
+        return [case.layout for case in self.by_name.values()]
+
+    def children(self, value: Any) -> Children:
+        case = self.by_class[type(value)]
+        return [(None, case.codec, case.value_of(value))]
 
     def read(self, found: Json, mode: int) -> Any:
         name, item = self.split_case(found)
         case = self.by_name.get(name)
         if case is None:
             if mode == LENIENT:
-                return self.unknown_case(name)
+                return _unknown_case(self.cls, name)
             raise self.unknown("case", name, self.by_name)
         if type(found) is str and case.codec is not NOTHING:
             raise MismatchError(f'the case "{name}" of {self.name} needs a value: {case.codec.expected()}')
-        if type(found) is not str and case.codec is NOTHING and mode == STRICT:
+        if type(found) is not str and case.codec is NOTHING and mode <= STRICT:
             raise MismatchError(f'the case "{name}" of {self.name} has no value: write "{name}"')
         try:
             return case.read(item, mode)
@@ -508,6 +627,7 @@ class VariantCodec(NamedCodec):
         case = self.by_class.get(type(value))
         if case is None:
             raise self.bad_value(value)
+        case.layout.check(value)
         if case.codec is NOTHING:
             return f'"{case.name}"'
         try:
@@ -527,15 +647,13 @@ class EnumCodec(NamedCodec):
 
     def read(self, found: Json, mode: int) -> enum.Enum:
         name, _ = self.split_case(found)
-        if type(found) is not str and mode == STRICT:
+        if type(found) is not str and mode <= STRICT:
             raise self.bad_json(found)
         if name in self.members:
             return self.members[name]
         if mode != LENIENT:
             raise self.unknown("case", name, self.members)
-        unknown = object.__new__(self.cls)
-        unknown._name_, unknown._value_ = "UNKNOWN", name
-        return unknown
+        return _unknown_member(self.cls, name)
 
     def write(self, value: Any) -> str:
         if type(value) is not self.cls or value not in self.texts:
@@ -558,9 +676,9 @@ class FlagsCodec(NamedCodec):
         bits = 0
         for name in _collect(STRING.read(item, mode) for item in found):
             bit = self.bits.get(name, 0)
-            if mode == STRICT and not bit:
+            if mode <= STRICT and not bit:
                 raise self.unknown("flag", name, self.members)
-            if mode == STRICT and bits & bit:
+            if mode <= STRICT and bits & bit:
                 raise MismatchError(f"duplicate flag {show(name)}")
             bits |= bit
         return self.cls(bits)

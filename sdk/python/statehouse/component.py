@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
-from . import calls, context, table
+from . import calls, context, sources, table
 from .context import Context, TooManyLeasesError, UnknownLeaseError
 from .describe import describe
 from .machine import DESCRIBE, Machine, RefusedError
@@ -126,6 +126,7 @@ def behavior_of(module: ModuleType) -> type:
     """
     machine = Machine(module)
     machine.check_complete()
+    sources.check_portable(module, list(sys.modules.values()))
     for each in table.declared:
         each.prepare()
     for remote in calls.declared:

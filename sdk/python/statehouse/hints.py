@@ -8,6 +8,7 @@ import typing
 from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, Any, Union
 
+from .classes import Layout
 from .codec import (
     NOTHING,
     STRING,
@@ -164,7 +165,17 @@ def _class(cls: type, place: str, enclosing: tuple[type, ...]) -> Codec:
         return variant_of(class_name(cls), cls, leaves(cls), enclosing)
     if issubclass(cls, Case):
         raise DeclarationError(f"{place}: {cls.__name__} is a case, not a type: use a Variant or a dataclass")
-    return RecordCodec(class_name(cls), cls, _fields(cls, enclosing))
+    return _record(cls, _fields(cls, enclosing))
+
+
+def _record(cls: Any, fields: Sequence[Field]) -> RecordCodec:
+    for field, declared in zip(fields, dataclasses.fields(cls), strict=True):
+        if isinstance(field.codec, OptionCodec) and field.has_default and declared.default is not None:
+            raise DeclarationError(
+                f"{cls.__name__}.{field.attribute}: None and a missing field are the same, so this default "
+                "would be ignored: make None the default, or remove `| None`"
+            )
+    return RecordCodec(class_name(cls), cls, fields)
 
 
 def _enum(cls: type[enum.Enum]) -> Codec:
@@ -190,6 +201,13 @@ def _fields(cls: Any, enclosing: tuple[type, ...]) -> list[Field]:
     hints, fields = hints_of(cls), []
     if any(isinstance(hint, dataclasses.InitVar) for hint in hints.values()):
         raise DeclarationError(f"{cls.__name__}: an InitVar cannot be encoded: make it a field")
+    for name, hint in hints.items():
+        is_marker = hint is dataclasses.KW_ONLY or (typing.get_origin(hint) or hint) is typing.ClassVar
+        if name not in cls.__dataclass_fields__ and not is_marker:
+            raise DeclarationError(
+                f"{cls.__name__}.{name} has a type hint but is no field: "
+                "add @dataclass to the class that declares it, or make it a ClassVar"
+            )
     for field in dataclasses.fields(cls):
         place = f"{cls.__name__}.{field.name}"
         if not field.init:
@@ -216,8 +234,8 @@ def case_of(cls: type, enclosing: tuple[type, ...] = ()) -> CaseCodec:
     """The codec of a case. Its value is its only field, or a record of its fields."""
     name, fields = class_name(cls), _fields(cls, enclosing)
     if len(fields) == 1:
-        return CaseCodec(name, cls, fields[0].codec, fields[0].attribute)
-    return CaseCodec(name, cls, RecordCodec(name, cls, fields) if fields else NOTHING, None)
+        return CaseCodec(name, cls, fields[0].codec, fields[0].attribute, Layout(cls))
+    return CaseCodec(name, cls, _record(cls, fields) if fields else NOTHING, None, Layout(cls))
 
 
 def variant_of(

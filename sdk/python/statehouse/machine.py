@@ -8,14 +8,15 @@ from dataclasses import dataclass
 from types import ModuleType
 from typing import Any, Final, TypeVar, overload
 
-from . import migration
-from .codec import NOTHING, STRICT, Field, Fields, OptionCodec, ResultCodec, VariantCodec
+from . import atomic, migration
+from .codec import NOTHING, OWN, STRICT, Field, Fields, OptionCodec, ResultCodec, VariantCodec
 from .context import Context
+from .copies import copies
 from .hints import check_unique, codec_of, hints_of, leaves, member_name, optional_codec_of, variant_of
 from .syntax import DEPTH_MAX, Json, parse, show
-from .table import Table
+from .table import Table, check_names
 from .table import declared as declared_tables
-from .values import DeclarationError, Event, MismatchError, Refusal
+from .values import DeclarationError, Event, MismatchError, PicklableError, Refusal
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -28,7 +29,7 @@ _NAMED_KINDS = ("command", "query", "task")
 _PACKAGE = re.compile(r"[a-z][a-z0-9]*(-[a-z0-9]+)*:[a-z][a-z0-9]*(-[a-z0-9]+)*(@[0-9]+\.[0-9]+\.[0-9]+)?")
 
 
-class RefusedError(Exception):
+class RefusedError(PicklableError):
     """A refusal as the host receives it."""
 
     def __init__(self, code: int, message: str) -> None:
@@ -44,6 +45,8 @@ class Declaration:
     kind: str
     refuses: bool | None
     place: str
+    function: Callable[..., Any]
+    """The function as it was written."""
 
 
 declared: list[Declaration] = []
@@ -55,7 +58,7 @@ def declaration_of(value: object) -> Declaration | None:
 
 
 class Decorator:
-    """Declares a function of the machine. The function remains callable from other functions."""
+    """Declares a function of the machine. If another one calls it, an exception undoes only this call."""
 
     def __init__(self, kind: str) -> None:
         self._kind = kind
@@ -76,9 +79,10 @@ class Decorator:
         place = f"{function.__module__}.{function.__qualname__}"
         if other := declaration_of(function):
             raise DeclarationError(f"{place} has both @{other.kind} and @{self._kind}: choose one")
-        declared.append(Declaration(self._kind, refuses, place))
-        vars(function)["__statehouse__"] = declared[-1]
-        return function
+        declared.append(Declaration(self._kind, refuses, place, function))
+        marked = function if self._kind == "query" else atomic.atomic(function)
+        vars(marked)["__statehouse__"] = declared[-1]
+        return marked
 
 
 command: Final = Decorator("command")
@@ -108,6 +112,7 @@ class Signature:
         fields = [_parameter(place, parameter, hints) for parameter in self.callable.parameters.values()]
         check_unique((field.name for field in fields), place)
         self.parameters = Fields(fields, "argument")
+        self._has_initializer = any(field.codec.has_initializer for field in fields)
 
         if "return" not in hints:
             raise DeclarationError(f"{place} has no type hint for its answer: add one, or `-> None`")
@@ -123,6 +128,16 @@ class Signature:
         """Encodes a call of the function with this WIT name."""
         return f'{{"{name}":{self.arguments(args, kwargs)}}}'.encode()
 
+    def check_stable(self, request: bytes) -> None:
+        """Refuses a call whose arguments would change when the command initializes them again."""
+        if self._has_initializer:
+            [(name, arguments)] = parse(request, DEPTH_MAX + 1)
+            if self.request(name, (), self.parameters.read(arguments, STRICT)) != request:
+                raise MismatchError(
+                    f"`__post_init__` would change an argument of {name} a second time: "
+                    "call a @task instead, or move the computation out of the class"
+                )
+
 
 signature_of: Final[Callable[[Callable[..., Any]], Signature]] = functools.cache(Signature)
 
@@ -135,6 +150,9 @@ class Function:
     ) -> None:
         place = body.__name__
         self.body = body
+        # The host undoes a whole input, so that needs no wrapper. The program's own decorators stay.
+        is_wrapper = declaration.kind != "query" and vars(body).get("__wrapped__") is declaration.function
+        self._entry = declaration.function if is_wrapper else body
         self.kind = declaration.kind
         self.name = member_name(place, place) if self.kind in _NAMED_KINDS else place
         inner = inspect.unwrap(body)
@@ -156,10 +174,10 @@ class Function:
             article = "a" if self.kind == "task" else "an"
             raise DeclarationError(f"{place}: {article} @{self.kind} function has no answer: write `-> None`")
 
-    def call(self, context: Context, arguments: Json) -> bytes:
+    def call(self, context: Context, arguments: Json, mode: int = STRICT) -> bytes:
         """Decodes the arguments, runs the function and encodes its answer."""
         try:
-            values = self.parameters.read(arguments, STRICT)
+            values = self.parameters.read(arguments, mode)
         except MismatchError as error:
             raise _bad_request(f"{self.name}: {error}") from None
         for attribute in self._defaulted:
@@ -169,10 +187,20 @@ class Function:
 
     def run(self, context: Context, values: Mapping[str, object]) -> bytes:
         """Runs the function and encodes its answer."""
+        copies.is_tracking = self.kind != "query"
         try:
-            answer = self.body(context, **values) if self.takes_context else self.body(**values)
+            answer = self._entry(context, **values) if self.takes_context else self._entry(**values)
+            if atomic.failures:
+                raise atomic.UndoError(atomic.failures[0])
+            if copies.size:
+                copies.check()
         except Refusal as refusal:
             raise self._refused(refusal) from refusal
+        finally:
+            copies.is_tracking = False
+            atomic.failures.clear()
+            if copies.size:
+                copies.reset()
         try:
             return self.answer.write(answer).encode()
         except MismatchError as error:
@@ -268,6 +296,7 @@ class Machine:
         tables = [member for member in members if isinstance(member, Table)]
         for table in tables:
             table.prepare()
+        check_names(tables)
         tables.sort(key=lambda table: (table.name, table.version))
         self.versioned = {table.name: table for table in tables if table.version > 1}
         """The last version of each table that has several."""
@@ -280,6 +309,7 @@ class Machine:
 
     def check_complete(self) -> None:
         """Refuses declarations of this process that the module does not name, as they would be lost."""
+        check_names(declared_tables)
         members = list(vars(self.module).values())
         named = {*map(declaration_of, members), *(member for member in members if isinstance(member, type))}
         lost = [declaration.place for declaration in declared if declaration not in named]
@@ -296,15 +326,17 @@ class Machine:
                 "and give nothing else there the same name"
             )
 
-    def apply(self, context: Context, request: bytes) -> bytes:
+    def apply(self, context: Context, request: bytes, mode: int = STRICT) -> bytes:
         """Runs a command, or a task if a timer or reply names it."""
-        return self._dispatch(context, request, self.commands, "command")
+        return self._dispatch(context, request, self.commands, "command", mode)
 
-    def query(self, context: Context, request: bytes) -> bytes:
+    def query(self, context: Context, request: bytes, mode: int = STRICT) -> bytes:
         """Runs a query."""
-        return self._dispatch(context, request, self.queries, "query")
+        return self._dispatch(context, request, self.queries, "query", mode)
 
-    def _dispatch(self, context: Context, request: bytes, functions: dict[str, Function], kind: str) -> bytes:
+    def _dispatch(
+        self, context: Context, request: bytes, functions: dict[str, Function], kind: str, mode: int
+    ) -> bytes:
         found = _parse(request, DEPTH_MAX + 1)
         if type(found) is not tuple or len(found) != 1:
             raise _bad_request(f'expected {{"FUNCTION":{{ARGUMENTS}}}}, found {show(found)}')
@@ -318,20 +350,20 @@ class Machine:
                 return b"null"
             is_task = kind == "command" and name in self.tasks
             if is_task and (context.timer is not None or context.outcome is not None):
-                return self.tasks[name].call(context, arguments)
+                return self.tasks[name].call(context, arguments, OWN)
             commands, queries = (", ".join(names) or "none" for names in (self.commands, self.queries))
             raise _bad_request(f"unknown {kind} {show(name)}; commands: {commands}; queries: {queries}")
-        return functions[name].call(context, arguments)
+        return functions[name].call(context, arguments, mode)
 
-    def created(self, context: Context, configuration: bytes) -> bytes:
+    def created(self, context: Context, configuration: bytes, mode: int = STRICT) -> bytes:
         """Runs the `@on_create` function."""
         migration.record_creation(self.versioned, context.time_ms)
-        return _call_hook(self.on_create, "on_create", context, configuration)
+        return _call_hook(self.on_create, "on_create", context, configuration, mode)
 
-    def upgraded(self, context: Context, previous: str, argument: bytes) -> bytes:
+    def upgraded(self, context: Context, previous: str, argument: bytes, mode: int = STRICT) -> bytes:
         """Runs the `@on_upgrade` function, and starts the conversion of rows."""
         context.previous_module = previous
-        answer = _call_hook(self.on_upgrade, "on_upgrade", context, argument)
+        answer = _call_hook(self.on_upgrade, "on_upgrade", context, argument, mode)
         migration.start(self.versioned, context.time_ms)
         return answer
 
@@ -345,10 +377,10 @@ class Machine:
         return self.on_lease_end.run(context, {first.attribute: lease, second.attribute: texts})
 
 
-def _call_hook(hook: Function | None, kind: str, context: Context, data: bytes) -> bytes:
+def _call_hook(hook: Function | None, kind: str, context: Context, data: bytes, mode: int) -> bytes:
     arguments = _parse(data or b"{}", DEPTH_MAX)
     if hook:
-        return hook.call(context, arguments)
+        return hook.call(context, arguments, mode)
     if arguments != ():
         raise _bad_request(f"the machine has no @{kind} function to take arguments, found {show(arguments)}")
     return b"null"

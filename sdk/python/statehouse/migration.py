@@ -3,6 +3,7 @@
 `docs/encoding.md` defines the reserved calls and the row of progress.
 """
 
+import contextlib
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -17,7 +18,9 @@ from .values import U32, U64, MismatchError
 STEP: Final = "$migrate"
 STEP_COMMAND: Final = b'{"$migrate":{}}'
 STATUS: Final = "$migrations"
-PROGRESS_KEY: Final = b"\0$migrations"
+PROGRESS_KEY: Final = b"\0migrations"
+FORMER_PROGRESS_KEY: Final = b"\0$migrations"
+"""Written by the libraries for Python and JavaScript of release 0.3.0."""
 
 # A step stays well within the default fuel, also if its rows consist of many small values.
 STEP_ROWS_MAX: Final = 100
@@ -35,7 +38,7 @@ class FailedRow:
     """A row that the background conversion has left unchanged."""
 
     key: str
-    """The key's JSON, without the quotes if that is a string."""
+    """The key's JSON."""
     reason: str
 
 
@@ -62,16 +65,16 @@ class TableProgress:
 
 @dataclass
 class Progress:
-    """The reserved row."""
+    """The progress of all tables. The row `FORMER_PROGRESS_KEY` has this type."""
 
     timer: U64 | None
     """The timer of the next step."""
     tables: list[TableProgress]
 
     def of(self, table: Table[Any, Any]) -> TableProgress:
-        """Returns a table's progress, which is new unless this version or a later one is recorded."""
+        """Returns a table's progress, which is new unless this version is recorded."""
         known = next((each for each in self.tables if each.migration.table == table.name), None)
-        if known and known.migration.version >= table.version:
+        if known and known.migration.version == table.version:
             return known
         self.tables = [each for each in self.tables if each is not known]
         self.tables.append(TableProgress(Migration(table.name, table.version)))
@@ -79,31 +82,72 @@ class Progress:
 
     def pending(self, tables: Tables) -> Table[Any, Any] | None:
         """Returns the first table that this module has to convert."""
-        for table in tables.values():
-            migration = self.of(table).migration
-            if migration.version == table.version and not migration.done:
-                return table
-        return None
+        return next((table for table in tables.values() if not self.of(table).migration.done), None)
 
 
-_PROGRESS: Final = codec_of(Progress, STEP)
+@dataclass
+class _StoredTable:
+    table: str
+    version: U32
+    done: bool
+    converted: U32
+    failed: U32
+    failures: list[FailedRow]
+    cursor: bytes | None
+
+    @staticmethod
+    def of(progress: TableProgress) -> "_StoredTable":
+        each = progress.migration
+        converted, failed = min(each.converted, _COUNT_MAX), min(each.failed, _COUNT_MAX)
+        return _StoredTable(
+            each.table, each.version, each.done, converted, failed, each.failures, progress.cursor
+        )
+
+    def progress(self) -> TableProgress:
+        migration = Migration(self.table, self.version, self.done, self.converted, self.failed, self.failures)
+        return TableProgress(migration, self.cursor)
+
+
+@dataclass
+class _StoredProgress:
+    """The reserved row."""
+
+    timer: U64 | None
+    tables: list[_StoredTable]
+
+
+_COUNT_MAX: Final = (1 << 32) - 1
+_PROGRESS: Final = codec_of(_StoredProgress, STEP)
+_FORMER_PROGRESS: Final = codec_of(Progress, STEP)
 _MIGRATIONS: Final = codec_of(list[Migration], STATUS)
 
 
+def _recorded() -> list[Progress]:
+    """Reads the former reserved row and the present one. Saving deletes the former, so it is the newer."""
+    found = []
+    with contextlib.suppress(MismatchError):
+        if row := imports().get(FORMER_PROGRESS_KEY):
+            found.append(_FORMER_PROGRESS.decode(row, STORED))
+    with contextlib.suppress(MismatchError):
+        if row := imports().get(PROGRESS_KEY):
+            stored = _PROGRESS.decode(row, STORED)
+            found.append(Progress(stored.timer, [table.progress() for table in stored.tables]))
+    return found
+
+
 def _load() -> Progress:
-    """Reads the reserved row. If it cannot be read, the conversion starts again, which is harmless."""
-    try:
-        progress: Progress = _PROGRESS.decode(imports().get(PROGRESS_KEY) or b"", STORED)
-    except MismatchError:
-        return Progress(None, [])
-    return progress
+    """Reads the progress. If it cannot be read, the conversion starts again, which is harmless."""
+    return next(iter(_recorded()), Progress(None, []))
 
 
 def _save(progress: Progress, tables: Tables, time_ms: int) -> None:
     """Sets the next timer if rows remain, and writes the reserved row."""
     is_done = progress.pending(tables) is None
-    progress.timer = None if is_done else imports().messages().schedule(STEP_COMMAND, time_ms, 0)
-    imports().set(PROGRESS_KEY, _PROGRESS.write(progress).encode())
+    timer = None if is_done else imports().messages().schedule(STEP_COMMAND, time_ms, 0)
+    stored = sorted(map(_StoredTable.of, progress.tables), key=lambda each: each.table)
+    imports().set(PROGRESS_KEY, _PROGRESS.write(_StoredProgress(timer, stored)).encode())
+    if imports().get(FORMER_PROGRESS_KEY) is not None:
+        imports().delete(FORMER_PROGRESS_KEY)
 
 
 def record_creation(tables: Tables, time_ms: int) -> None:
@@ -119,13 +163,14 @@ def start(tables: Tables, time_ms: int) -> None:
         return
     progress = _load()
     # The timer is replaced, not kept: it may have failed under a module that does not know the step.
-    if progress.timer is not None:
-        imports().messages().cancel(progress.timer)
+    for recorded in _recorded():
+        if recorded.timer is not None:
+            imports().messages().cancel(recorded.timer)
     for table in tables.values():
         # This module may convert rows that failed, and a rollback may have left old rows before the cursor.
         known = progress.of(table)
         former = known.migration
-        if former.version == table.version and (not former.done or former.failed):
+        if not former.done or former.failed:
             known.migration = Migration(table.name, table.version, converted=former.converted)
             known.cursor = None
     _save(progress, tables, time_ms)
@@ -162,7 +207,7 @@ def _convert(table: Table[Any, Any], progress: TableProgress) -> None:
 def _record_failure(migration: Migration, error: RowError) -> None:
     migration.failed += 1
     if len(migration.failures) < FAILURES_MAX:
-        key, reason = _shorten(error.key), _shorten(error.reason)
+        key, reason = _shorten(error.key_json), _shorten(error.reason)
         migration.failures.append(FailedRow(key, reason))
         print(f"cannot convert the row {key} of the table `{migration.table}`: {reason}", file=sys.stderr)
 

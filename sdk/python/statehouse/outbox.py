@@ -4,8 +4,10 @@ import enum
 from dataclasses import dataclass
 from typing import Protocol
 
+from .values import PicklableError
 
-class OutboxError(Exception):
+
+class OutboxError(PicklableError):
     """A timer, message or webhook was not made. The machine may catch it and continue."""
 
 

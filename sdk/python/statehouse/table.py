@@ -1,34 +1,37 @@
 """Typed, ordered tables in the machine's store."""
 
+import contextlib
+import operator
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
 from weakref import WeakSet
 
+from . import cursor, order
 from .codec import STORED, BoolCodec, BytesCodec, Codec, IntegerCodec, StringCodec, TupleCodec
 from .context import imports
+from .copies import Copy, copies
 from .hints import codec_of
-from .values import DeclarationError, MismatchError
+from .values import DeclarationError, MismatchError, PicklableError
 
 K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
 W = TypeVar("W")
 
-# A loop that ends early reads little, and a long one makes few calls.
-_FIRST_SCAN_ROWS = 16
-_SCAN_ROWS_MAX = 1024
 _VALUE_BYTES_MAX = 4 << 20
 _VERSION_TAG = re.compile(rb"v([2-9]|[1-9][0-9]{1,9}):")
 
 declared: "WeakSet[Table[Any, Any]]" = WeakSet()
 
 
-class RowError(MismatchError):
+class RowError(MismatchError, PicklableError):
     """A stored row cannot be read or converted, or is of a later version than its table."""
 
     def __init__(self, table: str, key: str, reason: str) -> None:
+        self.key_json = key
+        key = key.removeprefix('"').removesuffix('"')
         super().__init__(f"cannot read the row {key:.100} of the table `{table}`: {reason}")
         self.table = table
         self.key = key
@@ -98,7 +101,7 @@ class Span(TypedDict, Generic[K], total=False):
 class Table(Generic[K, V]):
     """A persistent dictionary, sorted by key.
 
-    Reading returns a copy: after changing a value, assign it to its key again.
+    Reading returns a copy: after changing a value, assign it to its key again, or the command crashes.
     """
 
     def __init__(self, name: str, *, key: type[K], value: type[V]) -> None:
@@ -150,10 +153,15 @@ class Table(Generic[K, V]):
     def _value(self) -> Codec:
         return codec_of(self._value_hint, f"the value of the table `{self.name}`")
 
+    @cached_property
+    def _has_order(self) -> bool:
+        return self._value.has_map or any(former._has_order for former, _ in self._former)
+
     def prepare(self) -> tuple[Codec, Codec]:
         """Checks the table's types. The build calls this, so that no command has to."""
         for former, _ in self._former:
             former.prepare()
+        _ = self._has_order
         return self._key, self._value
 
     def _store_key(self, key: object) -> bytes:
@@ -165,20 +173,28 @@ class Table(Generic[K, V]):
         except MismatchError as error:
             raise error.inside(f"a key of the table `{self.name}`") from None
 
-    def _read(self, key: object, row: bytes) -> V:
+    def _read(self, key: object, stored: bytes, row: bytes, is_scratch: bool = False) -> V:
+        codec = self._value
+        ranks = order.load(stored, row) if self._has_order else None
         if not self.is_present_version(row):
-            row = self._convert(key, row)
+            row, ranks = self._convert(key, row, ranks or {}, is_final=False)
         try:
-            value: V = self._value.decode(row[len(self._tag) :], STORED)
+            value: V = codec.decode(row[len(self._tag) :], STORED)
         except MismatchError as error:
             raise self._row_error(key, str(error)) from None
+        if ranks:
+            order.apply(ranks, codec, value)
+        if codec.snapshot and copies.is_tracking and not is_scratch:
+            copies.note_read(Copy(key, stored, value, codec.snapshot, len(row)))
         return value
 
     def _row_error(self, key: object, reason: str) -> RowError:
-        return RowError(self.name, self._key.write(key).removeprefix('"').removesuffix('"'), reason)
+        return RowError(self.name, self._key.write(key), reason)
 
-    def _convert(self, key: object, row: bytes) -> bytes:
-        """Returns the row in the present version."""
+    def _convert(
+        self, key: object, row: bytes, ranks: order.Order, is_final: bool
+    ) -> tuple[bytes, order.Order]:
+        """Returns the row in the present version. Unless that is stored, the next read must get the same."""
         tag = _VERSION_TAG.match(row)
         version, data = (int(tag[1]), row[tag.end() :]) if tag else (1, row)
         if version > self.version:
@@ -189,18 +205,29 @@ class Table(Generic[K, V]):
             )
         # Each step passes through JSON, so that a value does not depend on when its row was converted.
         for at in range(version, self.version):
-            former, convert = self._former[at - 1]
-            following = self._former[at][0] if at < len(self._former) else self
-            try:
-                value = former._value.decode(data, STORED)
-            except Exception as error:
-                raise self._row_error(key, f"it does not fit version {at}: {error}") from error
-            try:
-                data = following._value.write(convert(value)).encode()
-            except Exception as error:
-                reason = f"the conversion to version {at + 1} failed: {type(error).__name__}: {error}"
-                raise self._row_error(key, reason) from error
-        return self._tag + data
+            converted = self._convert_from(at, key, data, ranks)
+            if not is_final and converted != self._convert_from(at, key, data, ranks):
+                reason = f"the conversion to version {at + 1} gives another value at each read"
+                raise self._row_error(key, f"{reason}: derive the value from the former one alone")
+            data, ranks = converted
+        return self._tag + data, ranks
+
+    def _convert_from(
+        self, at: int, key: object, data: bytes, ranks: order.Order
+    ) -> tuple[bytes, order.Order]:
+        former, convert = self._former[at - 1]
+        codec = (self._former[at][0] if at < len(self._former) else self)._value
+        try:
+            value = former._value.decode(data, STORED)
+        except Exception as error:
+            raise self._row_error(key, f"it does not fit version {at}: {error}") from error
+        order.apply(ranks, former._value, value)
+        try:
+            value = convert(value)
+            return codec.write(value).encode(), order.of(codec, value) if codec.has_map else {}
+        except Exception as error:
+            reason = f"the conversion to version {at + 1} failed: {type(error).__name__}: {error}"
+            raise self._row_error(key, reason) from error
 
     def is_present_version(self, row: bytes) -> bool:
         """Whether a stored row needs no conversion. For the library's own use."""
@@ -219,10 +246,13 @@ class Table(Generic[K, V]):
         except MismatchError:
             reason = f"the key is no {self._key.expected()}"
             raise RowError(self.name, f"0x{stored[len(self._prefix) :].hex()}", reason) from None
-        row = self._convert(key, row)
+        ranks = order.load(stored, row) if self._has_order else {}
+        row, ranks = self._convert(key, row, ranks, is_final=True)
         if len(row) > _VALUE_BYTES_MAX:
             raise self._row_error(key, f"it grows to {len(row)} bytes, and the limit is {_VALUE_BYTES_MAX}")
         imports().set(stored, row)
+        if self._has_order:
+            order.save(stored, row, ranks)
 
     def _read_key(self, stored: bytes) -> K:
         try:
@@ -242,21 +272,44 @@ class Table(Generic[K, V]):
     def get(self, key: K, default: D) -> V | D: ...
     def get(self, key: K, default: object = None) -> object:
         """Returns the value of a key, or the default if there is none."""
-        row = imports().get(self._store_key(key))
-        return default if row is None else self._read(key, row)
+        stored = self._store_key(key)
+        row = imports().get(stored)
+        if row is not None:
+            return self._read(key, stored, row)
+        if (snapshot := self._value.snapshot) and copies.is_tracking and _may_be_row(default):
+            # A default may have any type.
+            with contextlib.suppress(AttributeError, LookupError, TypeError):
+                copies.note_default(Copy(key, stored, default, snapshot, 0))
+        return default
 
     def __getitem__(self, key: K) -> V:
-        row = imports().get(self._store_key(key))
+        stored = self._store_key(key)
+        row = imports().get(stored)
         if row is None:
             raise KeyError(key)
-        return self._read(key, row)
+        return self._read(key, stored, row)
+
+    def copy_of(self, key: K) -> V:
+        """Returns a scratch copy, which a command may change without storing it. Raises `KeyError`."""
+        stored = self._store_key(key)
+        row = imports().get(stored)
+        if row is None:
+            raise KeyError(key)
+        return self._read(key, stored, row, is_scratch=True)
 
     def __setitem__(self, key: K, value: V) -> None:
+        codec, stored = self._value, self._store_key(key)
         try:
-            row = self._tag + self._value.write(value).encode()
+            row = self._tag + codec.write(value).encode()
         except MismatchError as error:
             raise error.inside(f"{self.name}[{key!r:.60}]") from None
-        imports().set(self._store_key(key), row)
+        if codec.snapshot and copies.is_tracking:
+            copies.note_store(Copy(key, stored, value, codec.snapshot, len(row)))
+        imports().set(stored, row)
+        if self._has_order:
+            order.save(stored, row, order.of(codec, value))
+        if cursor.pages:
+            cursor.note_write(stored, row)
 
     def __contains__(self, key: K) -> bool:
         return imports().get(self._store_key(key)) is not None
@@ -274,17 +327,26 @@ class Table(Generic[K, V]):
 
     def delete(self, key: K) -> None:
         """Deletes a key, if it exists."""
-        imports().delete(self._store_key(key))
+        stored = self._store_key(key)
+        imports().delete(stored)
+        if self._has_order:
+            order.save(stored, b"", {})
+        copies.note_delete(stored)
+        cursor.note_write(stored, None)
 
     def clear(self) -> None:
         """Deletes all rows. Their keys count towards the limit on a command's writes."""
         imports().delete_span(self._prefix, _end_of(self._prefix))
+        if self._has_order:
+            imports().delete_span(order.PREFIX + self._prefix, order.PREFIX + _end_of(self._prefix))
+        copies.note_delete(self._prefix)
+        cursor.note_clear(self._prefix)
 
     def items(self, **span: Unpack[Span[K]]) -> Iterator[tuple[K, V]]:
-        """Iterates over rows in the order of their keys. Changes to rows ahead may or may not be seen."""
+        """Iterates over rows in the order of their keys. Each step sees the table as it is then."""
         for stored, row in self._scan(span):
             key = self._read_key(stored)
-            yield key, self._read(key, row)
+            yield key, self._read(key, stored, row)
 
     def keys(self, **span: Unpack[Span[K]]) -> Iterator[K]:
         """Iterates over the keys of `items`."""
@@ -320,22 +382,23 @@ class Table(Generic[K, V]):
 
     def _scan(self, span: Span[K]) -> Iterator[tuple[bytes, bytes]]:
         low, high = self._bounds(span)
-        reverse, left = bool(span.get("reverse")), span.get("limit")
-        if left is not None and left < 0:
-            raise ValueError(f"the limit {left} is negative")
-        count = _FIRST_SCAN_ROWS if left is None else left
-        while low < high and left != 0:
-            count = min(count, _SCAN_ROWS_MAX)
-            # A short scan is not the last: the host also limits its bytes.
-            rows = imports().scan(low, high, count, reverse)
-            if not rows:
-                return
-            yield from rows
-            if reverse:
-                high = rows[-1][0]
-            else:
-                low = rows[-1][0] + b"\0"
-            if left is None:
-                count *= 4
-            else:
-                count = left = left - len(rows)
+        limit = span.get("limit")
+        if limit is not None and operator.index(limit) < 0:
+            raise ValueError(f"the limit {limit} is negative")
+        return cursor.scan(low, high, bool(span.get("reverse")), limit)
+
+
+def _may_be_row(default: object) -> bool:
+    return isinstance(default, (list, dict, tuple)) or hasattr(default, "__dataclass_fields__")
+
+
+def check_names(tables: Iterable[Table[Any, Any]]) -> None:
+    """Refuses tables that would share their rows, unless they are versions of one table."""
+    latest: dict[str, Table[Any, Any]] = {}
+    for table in sorted(tables, key=lambda table: (table.name, -table.version)):
+        last = latest.setdefault(table.name, table)
+        if table is not last and all(table is not former for former, _ in last._former):
+            raise DeclarationError(
+                f"two tables are named `{table.name}`, and would share their rows: "
+                "rename one, or declare the table once and import it"
+            )

@@ -1,7 +1,7 @@
 """A host for tests: runs a machine in memory, with a clock that the test advances.
 
 Arguments, answers, errors, events and rows pass through the codec, and the limits of `wit/machine.wit` apply.
-Fuel and memory are not limited, and globals are not reset between commands.
+Each call has fresh globals, the log's clock and the time zone UTC. Fuel and memory are not limited.
 """
 
 import bisect
@@ -13,16 +13,17 @@ from datetime import timedelta
 from types import ModuleType
 from typing import Any, Concatenate, Literal, NoReturn, ParamSpec, TypeVar, overload
 
-from . import context, migration
+from . import clock, context, migration, order, sources
 from .calls import Remote
-from .codec import STRICT
+from .codec import OWN, STRICT
 from .context import Context, TooManyLeasesError, UnknownLeaseError, milliseconds
 from .describe import describe
+from .instance import Globals
 from .machine import DESCRIBE, TYPED_ERROR, Function, Machine, RefusedError
 from .migration import FailedRow, Migration
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
 from .replay import Ending, Input, Recording, ReplayError, read_recording
-from .table import Table
+from .table import Table, check_names
 from .values import Event
 
 __all__ = ["CrashError", "Emitted", "Entry", "FailedRow", "Host", "Migration", "RefusedError", "ReplayError"]
@@ -198,8 +199,11 @@ class _Call:
         if entries is self.state.outbox:
             self.state.set_entry(key, value)
             return
-        if entries is self.state.rows and (value is None or key not in entries):
-            self.state.sorted_keys = None
+        if entries is self.state.rows and (keys := self.state.sorted_keys) is not None:
+            if value is None and key in entries:
+                del keys[bisect.bisect_left(keys, key)]
+            elif value is not None and key not in entries:
+                bisect.insort(keys, key)
         if value is None:
             entries.pop(key, None)
         else:
@@ -253,7 +257,9 @@ class _Call:
 
     def get(self, key: bytes) -> bytes | None:
         self._check_key(key)
-        if self.state.known_until(key, key + b"\0") == key:
+        # A module with an earlier library read none of these rows, and they may be absent.
+        is_optional = key.startswith((order.PREFIX, migration.PROGRESS_KEY, migration.FORMER_PROGRESS_KEY))
+        if self.state.known_until(key, key + b"\0") == key and not is_optional:
             self._fail_unknown(f"the key {key!r:.200}")
         return self.state.rows.get(key)
 
@@ -392,11 +398,25 @@ class _Call:
         return self.origin.outcome
 
 
+class _Program(Machine):
+    """A machine with the modules of its project, checked as by the build."""
+
+    def __init__(self, module: ModuleType) -> None:
+        super().__init__(module)
+        self.modules = sources.modules_of(module)
+        sources.check_portable(module, self.modules)
+        found = Globals(self.modules)
+        check_names(found.tables)
+        found.replace(clock.replacement_of)
+
+
 class Host:
     """Creates a machine from its module. `arguments` are those of its `@on_create` function."""
 
     user: str | None = None
     """The user of the following calls."""
+    fresh_globals = True
+    """Whether a call's changes to globals are undone after it, since a node forgets them."""
     leases_max = _LEASES_MAX
     outbox_bytes = _OUTBOX_BYTES
     delivery_attempts = _DELIVERY_ATTEMPTS
@@ -411,15 +431,17 @@ class Host:
         leases_max: int = _LEASES_MAX,
         outbox_bytes: int = _OUTBOX_BYTES,
         delivery_attempts: int = _DELIVERY_ATTEMPTS,
+        fresh_globals: bool = True,
     ) -> None:
         self._load(module, time_ms)
+        self.fresh_globals = fresh_globals
         self.user = user
         self.leases_max = leases_max
         self.outbox_bytes = outbox_bytes
         self.delivery_attempts = delivery_attempts
         machine, origin = self._machine, _Origin(user)
         data = _hook_arguments(machine.on_create, arguments)
-        _typed(machine, lambda: self._run(machine, lambda ctx: machine.created(ctx, data), origin, True))
+        _typed(machine, lambda: self._run(machine, lambda ctx: machine.created(ctx, data, OWN), origin, True))
 
     def _load(self, module: ModuleType, time_ms: int) -> None:
         """Sets up a host whose machine has had no input."""
@@ -431,20 +453,28 @@ class Host:
         self._index = 0
         self._revision = 1
         self._state = _State()
-        self._machine = machine = Machine(module)
+        self._machine = machine = _Program(module)
         self._interface = describe(machine)
         for member in vars(module).values():
             if isinstance(member, Remote):
                 member.prepare()
 
     @classmethod
-    def replay(cls, module: ModuleType, path: str | os.PathLike[str], *, compare: bool = True) -> "Host":
+    def replay(
+        cls,
+        module: ModuleType,
+        path: str | os.PathLike[str],
+        *,
+        compare: bool = True,
+        fresh_globals: bool = True,
+    ) -> "Host":
         """Plays a file of `statehouse machine replay`, and returns the host with the resulting state.
 
         Raises `ReplayError` if an input crashes, or with `compare` if it ends differently than in production.
         """
         recording, host = read_recording(path), cls.__new__(cls)
         host._load(module, recording.time_ms)
+        host.fresh_globals = fresh_globals
         host._restore(recording)
         for played in recording.inputs:
             if played.is_skipped:
@@ -520,25 +550,31 @@ class Host:
         if called is None:
             raise TypeError(f"{function!r} is not a command or query of {machine.module.__name__}")
         request = called.signature.request(called.name, args, kwargs)
-        send = self.apply if called.kind == "command" else self.query
-        return called.answer.decode(_typed(machine, lambda: send(request)), STRICT)
+        send = self._command if called.kind == "command" else self._query
+        return called.answer.decode(_typed(machine, lambda: send(request, OWN)), OWN)
 
     def apply(self, command: bytes) -> bytes:
         """Applies the bytes of a command. Raises `RefusedError` or `CrashError`."""
+        return self._command(command, STRICT)
+
+    def _command(self, command: bytes, mode: int) -> bytes:
         if len(command) > COMMAND_BYTES_MAX:
             raise ValueError(f"the command has {len(command)} bytes; a node accepts {COMMAND_BYTES_MAX}")
         user = f"machine:{self.sender}" if self.sender and self.user else self.user
-        return self._apply(command, _Origin(user, self.sender))
+        return self._apply(command, _Origin(user, self.sender), mode)
 
-    def _apply(self, command: bytes, origin: _Origin) -> bytes:
-        return self._run(self._machine, lambda ctx: self._machine.apply(ctx, command), origin, True)
+    def _apply(self, command: bytes, origin: _Origin, mode: int = STRICT) -> bytes:
+        return self._run(self._machine, lambda ctx: self._machine.apply(ctx, command, mode), origin, True)
 
     def query(self, request: bytes) -> bytes:
         """Answers the bytes of a query. Raises `RefusedError` or `CrashError`."""
+        return self._query(request, STRICT)
+
+    def _query(self, request: bytes, mode: int) -> bytes:
         if request == DESCRIBE:
             return self._interface.encode()
         return self._run(
-            self._machine, lambda ctx: self._machine.query(ctx, request), _Origin(self.user), False
+            self._machine, lambda ctx: self._machine.query(ctx, request, mode), _Origin(self.user), False
         )
 
     def rows(self, table: Table[K, T]) -> dict[K, T]:
@@ -548,7 +584,7 @@ class Host:
     def _read(self, read: Callable[[], T]) -> T:
         outer, context.current = context.current, _Call(self, self._state, _Origin(), may_write=False)
         try:
-            return read()
+            return self._as_on_node(self._machine, read)
         except _Trap as trap:
             raise CrashError(str(trap)) from None
         finally:
@@ -556,10 +592,10 @@ class Host:
 
     def upgrade(self, module: ModuleType, arguments: Mapping[str, object] | None = None) -> None:
         """Replaces the machine's module and keeps its state. After an exception the old module stays."""
-        new = Machine(module)
+        new = _Program(module)
         interface, data = describe(new), _hook_arguments(new.on_upgrade, arguments)
         origin = _Origin(self.user)
-        _typed(new, lambda: self._run(new, lambda ctx: new.upgraded(ctx, "0" * 64, data), origin, True))
+        _typed(new, lambda: self._run(new, lambda ctx: new.upgraded(ctx, "0" * 64, data, OWN), origin, True))
         self._machine, self._interface = new, interface
 
     @property
@@ -720,14 +756,19 @@ class Host:
             lambda: self._run(machine, lambda ctx: machine.lease_ended(ctx, lease, keys), _Origin(), True),
         )
 
+    def _as_on_node(self, machine: _Program, run: Callable[[], T]) -> T:
+        with clock.set_to(self._time_ms):
+            return Globals(machine.modules).restore_after(run) if self.fresh_globals else run()
+
     def _run(
-        self, machine: Machine, step: Callable[[Context], bytes], origin: _Origin, may_write: bool
+        self, machine: _Program, step: Callable[[Context], bytes], origin: _Origin, may_write: bool
     ) -> bytes:
         call = _Call(self, self._state, origin, may_write)
         self._index += may_write
         outer, context.current = context.current, call
         try:
-            answer = step(Context(machine.event, self._index, self._time_ms, self._revision + may_write))
+            ctx = Context(machine.event, self._index, self._time_ms, self._revision + may_write)
+            answer = self._as_on_node(machine, lambda: step(ctx))
             call.check("bytes of an answer", len(answer), VALUE_BYTES_MAX)
             if call.trap:  # On a node, the machine cannot catch it.
                 raise _Trap(call.trap)
@@ -741,7 +782,7 @@ class Host:
         if call.events and machine.event:
             self._revision += 1
             for key, value in call.events:
-                event = machine.event.decode(value, STRICT)
+                event = machine.event.decode(value, OWN)
                 self.events.append(Emitted(self._revision, self._time_ms, key.decode(), event))
         return answer
 
@@ -763,4 +804,4 @@ def _typed(machine: Machine, run: Callable[[], bytes]) -> bytes:
     except RefusedError as refused:
         if refused.code != TYPED_ERROR or machine.failure is None:
             raise
-        raise machine.failure.decode(refused.message.encode(), STRICT) from refused.__cause__
+        raise machine.failure.decode(refused.message.encode(), OWN) from refused.__cause__

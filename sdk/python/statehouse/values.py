@@ -2,11 +2,22 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Generic, TypeAlias, TypeVar, dataclass_transform
+from typing import TYPE_CHECKING, Annotated, Any, Generic, TypeAlias, TypeVar, dataclass_transform
 
 T_co = TypeVar("T_co", covariant=True)
 E_co = TypeVar("E_co", covariant=True)
 Class = TypeVar("Class", bound=type)
+
+
+class PicklableError(Exception):
+    """An exception that reaches another process although its constructor does not take its `args`."""
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        return _new_error, (type(self), self.args), vars(self)
+
+
+def _new_error(cls: type[Exception], args: tuple[object, ...]) -> Exception:
+    return cls.__new__(cls, *args)
 
 
 class DeclarationError(TypeError):
@@ -96,7 +107,7 @@ class Event(Case):
     """Each subclass is an event that the machine can emit: a case of the variant `event`."""
 
 
-class Refusal(Case, Exception):
+class Refusal(Case, PicklableError):
     """Each subclass is a typed error: a case of the variant `failure`. Raising it rolls the command back."""
 
     def __str__(self) -> str:
@@ -113,6 +124,10 @@ def wit_name(name: str, /, **members: str) -> Callable[[Class], Class]:
     """Sets the WIT name of a class, and of members of an enum, where Python's name does not give it."""
 
     def rename(cls: Class) -> Class:
+        if unknown := [member for member in members if member not in getattr(cls, "__members__", ())]:
+            raise DeclarationError(
+                f"{cls.__name__}: `{unknown[0]}` is no member of an enum: remove it from @wit_name"
+            )
         type.__setattr__(cls, "__wit_names__", {"": name, **members})
         return cls
 

@@ -44,11 +44,15 @@ class Handler(BaseHTTPRequestHandler):
             self.reply(*self.answer(body))
 
     def answer(self, body: bytes) -> tuple[int, bytes]:
+        if body.startswith(b"deny"):
+            return 403, REFUSED.replace(b"REFUSED", b"PERMISSION_DENIED")
         return (422, REFUSED) if body.startswith(b"refuse") else (200, body)
 
     def reply(self, status: int, body: bytes) -> None:
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
+        if not body.startswith(b"<html>"):
+            self.send_header("Statehouse-Index", "1")
         self.end_headers()
         self.wfile.write(body)
 
@@ -123,6 +127,20 @@ def test_calls_without_an_answer_are_sent_again(node: Node, client: Client, faul
 
     node.fault = fault
     until_batches(node, 5, call)
+
+
+def test_a_proxys_page_leaves_the_calls_of_a_batch_in_doubt(node: Node, client: Client) -> None:
+    in_doubt = set()
+
+    def call(body: bytes) -> None:
+        with pytest.raises(CallError, match="PERMISSION_DENIED") as error:
+            client.apply(b"deny" + body, idempotency_key="k")
+        if error.value.may_have_applied:
+            in_doubt.add(b"deny" + body)
+
+    node.fault = "404"
+    until_batches(node, 3, call)
+    assert in_doubt == {call["body"] for batch in node.batches for call in batch}
 
 
 def test_a_slow_call_holds_back_no_other_and_ends_in_doubt(node: Node, client: Client) -> None:

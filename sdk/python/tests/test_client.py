@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import socket
 import ssl
 import subprocess
@@ -19,6 +20,7 @@ from statehouse import U32, MismatchError, Refusal, UnknownCase, Variant
 from statehouse.client import CallError, Client, TypedClient
 
 Fault = Callable[["Handler"], None]
+RENEWED = {"ttl-ms": "1000"}
 
 
 class Failure(Variant, Refusal):
@@ -117,7 +119,11 @@ class Handler(BaseHTTPRequestHandler):
                 cluster.leases.add(cluster.last_lease)
                 return 200, {"id": str(cluster.last_lease), "window": str(cluster.window)}
             if self.name == "renew":
-                return (200, {}) if int(self.path.split("/")[-2]) in cluster.leases else problem("NOT_FOUND")
+                return (
+                    (200, RENEWED)
+                    if int(self.path.split("/")[-2]) in cluster.leases
+                    else problem("NOT_FOUND")
+                )
             if self.command == "DELETE":
                 cluster.leases.discard(int(self.name))
                 return 204, None
@@ -144,6 +150,7 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
         self.send_header("Statehouse-Index", str(len(self.cluster.outcomes)))
+        self.send_header("X-Content-Type-Options", "nosniff")
         self.end_headers()
         self.wfile.write(body)
 
@@ -176,9 +183,35 @@ def proxy_error(handler: Handler) -> None:
     handler.reply(502, "<html>")
 
 
-def stream(*blocks: str, hangs: bool = False) -> Fault:
+def raw(response: bytes) -> Fault:
     def send(handler: Handler) -> None:
-        head = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
+        handler.wfile.write(response)
+        handler.close_connection = True
+
+    return send
+
+
+def page(status: int, body: bytes = b"<html>") -> Fault:
+    """A proxy's own response."""
+    head = b"HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+    return raw(head % (status, len(body)) + body)
+
+
+def in_child(run: Callable[[], object]) -> None:
+    if (child := os.fork()) == 0:
+        try:
+            signal.alarm(60)
+            run()
+            os._exit(0)
+        finally:
+            os._exit(1)
+    assert os.waitpid(child, 0)[1] == 0
+
+
+def stream(*blocks: str, hangs: bool = False, machine: str | None = None) -> Fault:
+    def send(handler: Handler) -> None:
+        head = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n"
+        head += f"Statehouse-Machine: {machine}\r\n\r\n" if machine else "\r\n"
         chunks = "".join(f"{len(block):x}\r\n{block}\r\n" for block in blocks)
         handler.wfile.write((head + chunks).encode())
         handler.close_connection = True
@@ -376,7 +409,7 @@ def test_tls_needs_a_trusted_certificate(cluster: Cluster, tmp_path: Path) -> No
 def test_a_lease_is_renewed_and_reports_its_end(cluster: Cluster, counter: Counter) -> None:
     errors: list[CallError] = []
     reported = threading.Event()
-    cluster.faults["renew"] = [lose_answer, lambda handler: handler.reply(200, {}), fail("NOT_FOUND")]
+    cluster.faults["renew"] = [lose_answer, lambda handler: handler.reply(200, RENEWED), fail("NOT_FOUND")]
     lease = counter.lease(0.9, on_lost=lambda error: (errors.append(error), reported.set()))  # type: ignore[func-returns-value]
     assert reported.wait(10)
     assert lease.lost.is_set()
@@ -433,3 +466,115 @@ def test_events_of_other_modules_do_not_end_a_watch(cluster: Cluster, counter: C
         assert [vars(next(typed).event) for _ in range(2)] == [{"name": "newer"}, {"name": ""}]
     with Client(cluster.urls, "counter") as client, client.watch() as plain:
         assert [next(plain).event for _ in range(2)] == ["newer", b"\0\xff"]
+
+
+@pytest.mark.parametrize("key", [None, "4711"])
+@pytest.mark.parametrize(
+    "fault", [*map(page, (200, 302, 401, 404, 405, 500)), page(200, b"7"), page(204, b""), page(400, b"[]")]
+)
+def test_a_proxys_page_proves_nothing(
+    cluster: Cluster, counter: Counter, fault: Fault, key: str | None
+) -> None:
+    cluster.faults = {"add": [fault], "apply": [fault]}
+    with pytest.raises(CallError, match=r"BAD_RESPONSE.*may have been applied"):
+        counter.add(1, key=key)
+    with pytest.raises(CallError, match=r"BAD_RESPONSE.*may have been applied"):
+        counter.apply(b"", idempotency_key=key)
+
+
+def test_a_response_that_is_cut_anywhere_is_no_answer(cluster: Cluster, counter: Counter) -> None:
+    whole = b"HTTP/1.1 200 OK\r\nStatehouse-Index: 12\r\nContent-Length: 10\r\n\r\n0123456789"
+    for length in range(len(whole)):
+        cluster.faults["query"] = [raw(whole[:length])]
+        assert counter.query(b"") == b'"0"', whole[:length]
+
+
+def test_a_proxys_page_neither_grants_nor_revokes_a_lease(cluster: Cluster, counter: Counter) -> None:
+    cluster.faults = {"leases": [page(200, b'{"id":7}')], "1": [page(200)], "2": [page(204, b"")]}
+    with pytest.raises(CallError, match="BAD_RESPONSE"):
+        counter.lease(600)
+    for _ in range(2):
+        with pytest.raises(CallError, match="BAD_RESPONSE"):
+            counter.lease(600).revoke()
+
+
+def test_a_proxys_page_neither_renews_nor_ends_a_lease(cluster: Cluster, counter: Counter) -> None:
+    cluster.faults["renew"] = [page(200), page(405)]
+    counter.lease(600)._renew(time.monotonic() + 60, 60)
+    assert len(cluster.sent("renew")) == 3
+
+
+@pytest.mark.parametrize(("machine", "query"), [(None, ""), ("7 a", "?_machine=7%20a")])
+def test_a_watch_outlasts_a_proxys_pages_and_names_its_machine(
+    cluster: Cluster, counter: Counter, machine: str | None, query: str
+) -> None:
+    cluster.faults["events"] = [stream(ready(2), machine=machine), page(200), page(404), fail("NOT_FOUND")]
+    with pytest.raises(CallError, match="NOT_FOUND"):
+        next(counter.watch())
+    assert [path.partition("/events")[2] for path, _ in cluster.requests] == ["", query, query, query]
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_process_revokes_its_parents_lease_only_on_purpose(
+    cluster: Cluster, counter: Counter
+) -> None:
+    with counter.lease(600) as lease:
+        in_child(lease.__exit__)
+        assert cluster.leases == {lease.id}
+        in_child(lease.revoke)
+        assert (cluster.leases, len(cluster.connections)) == (set(), 2)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_process_leaves_the_stream_to_its_parent(cluster: Cluster, counter: Counter) -> None:
+    children_ended = threading.Event()
+
+    def delayed(handler: Handler) -> None:
+        stream(ready(2))(handler)
+        children_ended.wait(60)
+        handler.wfile.write(f"{len(event(2)):x}\r\n{event(2)}\r\n".encode())
+
+    cluster.faults["events"] = [delayed, stream(ready(2), event(2)), fail("NOT_FOUND")]
+    with counter.watch(silence=60) as watch:
+        in_child(watch.__next__)
+        in_child(watch.close)
+        children_ended.set()
+        assert next(watch).event == Added(2)
+
+
+class Doors(TypedClient[object]):
+    _default_machine = "doors"
+    _refuses_ambiguous_calls = True
+
+    def hold(self, timeout_: U32 | None = None, *, timeout: float | None = None) -> int:
+        return self._command(Doors.hold, [timeout_], None, None, timeout)
+
+    def close_(self, *, timeout: float | None = None) -> int:
+        return self._command(Doors.close_, [], None, None, timeout)
+
+    def query_(self, text: str) -> int:
+        return self._command(Doors.query_, [text], None, None, None)
+
+
+def test_a_call_that_may_mean_the_client_or_the_machine_is_refused(cluster: Cluster) -> None:
+    with Doors(cluster.urls) as doors:
+        with pytest.raises(TypeError, match="the argument of hold is `timeout_`"):
+            doors.hold(timeout=600)
+        with pytest.raises(TypeError, match=r"client\.close_"):
+            doors.close()
+        with pytest.raises(TypeError, match=r"client\.query_"):
+            doors.query("text")  # type: ignore[arg-type]
+        assert cluster.requests == []
+        assert [doors.hold(600, timeout=60), doors.hold(timeout_=None, timeout=60), doors.close_()] == [0] * 3
+        assert doors.query(b"bytes") == b'"0"'
+    assert cluster.leases == set()
+
+
+def test_a_regenerated_client_warns_of_such_a_call(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(Doors, "_refuses_ambiguous_calls")
+    doors = Doors(cluster.urls)
+    with pytest.warns(RuntimeWarning, match="`timeout_`"):
+        assert doors.hold(timeout=600) == 0
+    with pytest.warns(RuntimeWarning, match="close_"):
+        doors.close()
+    assert cluster.leases == set()

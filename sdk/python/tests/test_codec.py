@@ -2,6 +2,7 @@
 
 import enum
 import math
+import pickle
 import random
 import struct
 from dataclasses import dataclass
@@ -9,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from statehouse import F32, U8, U32, Char, MismatchError, UnknownCase, Variant
+from statehouse import F32, U8, U32, Char, MismatchError, Refusal, RowError, TooFarError, UnknownCase, Variant
+from statehouse.client import CallError
 from statehouse.codec import LENIENT, STORED, STRICT
 from statehouse.hints import codec_of
 from statehouse.syntax import parse, round_f32
@@ -166,3 +168,26 @@ def test_random_floats_survive() -> None:
             (number,) = struct.unpack(layout, draw(struct.calcsize(layout)))
             assert math.isnan(number) or read(hint, write(hint, number)) == number
     assert read(F32, write(F32, 0.1)) == round_f32(0.1)
+
+
+class Failure(Variant, Refusal):
+    pass
+
+
+class TooLittle(Failure):
+    value: int
+
+
+def test_errors_and_unknown_cases_can_be_passed_to_another_process() -> None:
+    for value in (
+        read(Failure, '{"too-little":"5"}', LENIENT),
+        read(Failure, '"newer"', LENIENT),
+        read(Shape, '"newer"', LENIENT),
+        read(Colour, '"newer"', LENIENT),
+        CallError("FATE_UNKNOWN", "cut", may_have_applied=True),
+        MismatchError("bad").inside(".a"),
+        RowError("t", "1", "bad"),
+        TooFarError(1, 2),
+    ):
+        passed = pickle.loads(pickle.dumps(value))
+        assert (type(passed), repr(passed), str(passed)) == (type(value), repr(value), str(value))

@@ -1,25 +1,20 @@
 """Declarations, dispatch, tables and the test host."""
 
-import importlib.util
-import itertools
 import random
 import re
 import subprocess
 import sys
-import textwrap
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
+from conftest import IMPORTS, Load
 
 from statehouse import DeclarationError, UnknownLeaseError
 from statehouse.testing import CrashError, Host, RefusedError
 
-Load = Callable[[str], Any]
 PACKAGE = Path(__file__).parent.parent
-IMPORTS = "import enum\nfrom dataclasses import dataclass\nfrom statehouse import *\n"
-NUMBERS = itertools.count()
 
 RUNNER = """
     rows = Table("rows", key=str, value=str)
@@ -46,21 +41,6 @@ RUNNER = """
         if "bad" in keys:
             raise KeyError("bad")
 """
-
-
-@pytest.fixture
-def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Load:
-    def load(source: str) -> Any:
-        file = tmp_path / f"machine{next(NUMBERS)}.py"
-        file.write_text(IMPORTS + textwrap.dedent(source))
-        spec = importlib.util.spec_from_file_location(file.stem, file)
-        assert spec and spec.loader
-        module = importlib.util.module_from_spec(spec)
-        monkeypatch.setitem(sys.modules, file.stem, module)
-        spec.loader.exec_module(module)
-        return module
-
-    return load
 
 
 class Runner:
@@ -115,6 +95,17 @@ def runner(load: Load) -> Runner:
         ("class No(Refusal):\n  args: str", "No.args: exceptions use this name"),
         ("t = Table('t', key=float, value=int)", "table `t`: f64 has no order"),
         ("t = Table('a\\0', key=int, value=int)", "not a name for a table"),
+        (
+            "a = Table('t', key=int, value=int)\nb = Table('t', key=int, value=int)",
+            "two tables are named `t`",
+        ),
+        ("ts = [Table('t', key=int, value=int) for _ in 'ab']", "two tables are named `t`"),
+        ("@dataclass\nclass A:\n  cap: int | None = 500\n@query\ndef f() -> A: ...", "A.cap: None and a"),
+        ("class E(Event):\n  a: int\n  b: int | None = field(default_factory=int)", "E.b: None and a"),
+        ("@dataclass\nclass A: ...\nclass B(A):\n  b: int = 0\n@query\ndef f() -> B: ...", "add @dataclass"),
+        ("@wit_name('a', b='c')\n@dataclass\nclass A:\n  b: int", "`b` is no member of an enum"),
+        ("import sys\ndef f(): return sys.maxsize", ".py:5: `sys.maxsize` is only 2147483647"),
+        ("from sys import maxsize as end", "`sys.maxsize` is only"),
         ("WIT_PACKAGE = 'bank'", "WIT_PACKAGE is 'bank'"),
         (
             "class No(Refusal): ...\n@dataclass\nclass Failure:\n  a: int\n@command\ndef f() -> Failure: ...",

@@ -1,6 +1,7 @@
 """Versions of tables, and the conversion of their rows."""
 
 import json
+import uuid
 from dataclasses import dataclass
 from types import ModuleType
 from typing import Any
@@ -93,9 +94,9 @@ def test_many_rows_are_converted_in_bounded_steps() -> None:
     host = filled(11_500)
     host.upgrade(machine(second))
     assert host.migrate(steps=2) == [Migration("accounts", 2, False, 200, 0, [])]
-    assert host._state.rows[b"\0$migrations"] == (
-        b'{"timer":"3","tables":[{"migration":{"table":"accounts","version":2,"done":false,"converted":"200",'
-        b'"failed":"0","failures":[]},"cursor":"YWNjb3VudHMAAAAAAAAAAMc="}]}'
+    assert host._state.rows[b"\0migrations"] == (
+        b'{"timer":"3","tables":[{"table":"accounts","version":2,"done":false,"converted":200,'
+        b'"failed":0,"failures":[],"cursor":"YWNjb3VudHMAAAAAAAAAAMc="}]}'
     )
     host.advance(0)
     assert json.loads(host.query(b'{"$migrations":{}}')) == [
@@ -106,13 +107,37 @@ def test_many_rows_are_converted_in_bounded_steps() -> None:
     assert host.outbox == []
 
 
+def test_the_progress_of_release_0_3_is_taken_over_with_its_timer() -> None:
+    host = filled(250)
+    host.upgrade(machine(second))
+    host.migrate(steps=2)
+    del host._state.rows[b"\0migrations"]
+    host._state.rows[b"\0$migrations"] = (
+        b'{"timer":"3","tables":[{"migration":{"table":"accounts","version":2,"done":false,"converted":"200",'
+        b'"failed":"0","failures":[]},"cursor":"YWNjb3VudHMAAAAAAAAAAMc="}]}'
+    )
+    host.upgrade(machine(second))
+    assert [timer.id for timer in host.outbox] == [4]
+    assert b"\0$migrations" not in host._state.rows
+    assert host.migrate() == [Migration("accounts", 2, True, 250, 0, [])]
+
+
+def test_a_random_conversion_is_read_only_after_it_has_been_stored() -> None:
+    host = filled(1)
+    host.upgrade(machine(first.with_version(2, str, lambda _: uuid.uuid4().hex)))
+    with pytest.raises(CrashError, match="gives another value at each read"):
+        show(host, 0)
+    host.migrate()
+    assert show(host, 0) == show(host, 0)
+
+
 def test_a_step_is_bounded_in_bytes_and_each_table_is_converted() -> None:
     host = filled(1)
     for key, size in [("a", 10_000), ("b", 100_000), ("c", 3 << 19)]:
         host.apply(json.dumps({"note": {"key": key, "text": "x" * size}}).encode())
     host.upgrade(machine(second, notes=notes.with_version(2, str, lambda text: text * 3)))
     assert [each.converted for each in host.migrate(steps=3)] == [1, 1]
-    too_large = FailedRow("c", "it grows to 4718597 bytes, and the limit is 4194304")
+    too_large = FailedRow('"c"', "it grows to 4718597 bytes, and the limit is 4194304")
     assert host.migrate()[1] == Migration("notes", 2, True, 2, 1, [too_large])
 
 

@@ -85,7 +85,7 @@ def do_later(ctx: Context, label: str) -> None:
 def host() -> Host:
     steps.clear()
     runs.clear()
-    return Host(sys.modules[__name__], time_ms=START_MS)
+    return Host(sys.modules[__name__], time_ms=START_MS, fresh_globals=False)
 
 
 def apply(host: Host, step: Step) -> None:

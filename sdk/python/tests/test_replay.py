@@ -106,7 +106,7 @@ def text_of(*lines: object) -> str:
 def play(folder: Path, content: str | bytes, compare: bool = True) -> Host:
     path = folder / "replay.jsonl"
     path.write_bytes(content.encode() if isinstance(content, str) else content)
-    return Host.replay(MACHINE, path, compare=compare)
+    return Host.replay(MACHINE, path, compare=compare, fresh_globals=False)
 
 
 NAME = "zoë\u2028"

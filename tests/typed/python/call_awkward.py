@@ -41,3 +41,8 @@ with pytest.raises(a.ImportAllRefusal):
 client.refusal = b'[1,"2"]'
 with pytest.raises(a.WatchRefusal, match=r"value=\(1, 2\)"):
     client.watch_()
+
+with pytest.raises(TypeError, match=r"client\.watch_"):
+    client.watch()
+with pytest.raises(TypeError, match="`consistency_`"):
+    client.watch_(consistency="local")

@@ -36,8 +36,9 @@ class _Member:
 
     encoded: bytes
     deadline: float
+    call: Call
     result: "queue.SimpleQueue[Response | Exception | None]" = field(default_factory=queue.SimpleQueue)
-    """`None` if the call was certainly not carried out."""
+    """`None` if the call is to be sent alone."""
 
 
 class Batches:
@@ -57,8 +58,10 @@ class Batches:
 
         def send(node: Node, token: str | None, deadline: float) -> Response:
             joins = is_busy and len(request.body or b"") <= BODY_BYTES_MAX
-            response = self._join((node, token), _Member(self._encode(request), deadline)) if joins else None
-            return response or node.send(request, token, deadline).checked().read()
+            response = (
+                self._join((node, token), _Member(self._encode(request), deadline, call)) if joins else None
+            )
+            return response or node.send(request, token, deadline).checked().answer()
 
         with self._lock:
             self._in_flight += 1
@@ -134,15 +137,18 @@ class Batches:
         request = Request("POST", f"{self._path}/-/batch", body, {"Content-Type": "application/octet-stream"})
         exchange = node.send(request, token, max(member.deadline for member in members))
         if 300 <= exchange.response.status < 500:
-            # The batch was refused, perhaps by a proxy that does not know its path.
-            exchange.read()
+            # A proxy may not know the path. But its error page may also follow a batch that was applied.
+            problem = problem_of(exchange.read().body, exchange.response.status, node.url)
+            for member in members:
+                member.call.in_doubt |= problem.may_have_applied
             return
         try:
             for line, answer in _answers(exchange.checked().chunks()):
                 status, response = line["status"], Response(line, answer, exchange.sent_at)
-                result = response if status == 200 else problem_of(answer, status, node.url)
+                is_answer = status == 200 and response.is_answer()
+                result = response if is_answer else problem_of(answer, status, node.url)
                 unanswered.pop(line["call"]).result.put(result)
-        except (ValueError, KeyError, TypeError):
+        except (ValueError, KeyError, TypeError, RecursionError):
             exchange.close()
             raise http.client.HTTPException("the response to a batch is malformed") from None
         if unanswered:

@@ -13,11 +13,13 @@ from typing import Any, ClassVar, Generic, Literal, Self, TypeAlias, TypeVar
 from urllib.parse import quote, urlencode
 from weakref import WeakSet
 
+from ..classes import sends_only_fields
 from ..codec import LENIENT, CaseCodec, Codec, Field, Fields
 from ..context import milliseconds
 from ..hints import case_of, codec_of, hints_of, member_name, optional_codec_of
 from ..syntax import DEPTH_MAX, parse
 from ..values import MismatchError, Refusal, Variant
+from . import ambiguity
 from .batch import Batches
 from .lease import Lease
 from .session import Commands
@@ -56,7 +58,11 @@ class _Signature:
             self.error = codec_of(error, place) if Variant in error.__bases__ else case_of(error)
 
     def call(self, values: Sequence[object], send: Callable[[str, bytes], bytes], is_command: bool) -> Any:
-        body = self.parameters.write(dict(zip(self.attributes, values, strict=True)).get).encode()
+        token = sends_only_fields.set(True)
+        try:
+            body = self.parameters.write(dict(zip(self.attributes, values, strict=True)).get).encode()
+        finally:
+            sends_only_fields.reset(token)
         try:
             answer = send(self.name, body)
         except CallError as error:
@@ -100,6 +106,13 @@ class TypedClient(Generic[E]):
 
     _default_machine: ClassVar[str | None] = None
     _event_type: ClassVar[type | None] = None
+    _refuses_ambiguous_calls: ClassVar[bool] = False
+    """Otherwise they cause a warning: programs for earlier releases may mean the client."""
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        if TypedClient in cls.__bases__:
+            ambiguity.guard(cls, TypedClient)
 
     def __init__(
         self,
@@ -140,7 +153,10 @@ class TypedClient(Generic[E]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        if hasattr(self.close, "guards_ambiguity"):
+            TypedClient.close(self)
+        else:
+            self.close()
 
     def close(self) -> None:
         """Ends the client's watches, leases, session and connections. Whatever no node confirms, expires."""
@@ -184,7 +200,7 @@ class TypedClient(Generic[E]):
         """Grants a lease with this time to live, and renews it in a thread, which also calls `on_lost`."""
         process, ttl_ms = self._process(), milliseconds(seconds)
         # A retry may grant a second lease, which expires by itself.
-        request = Request("POST", f"{self._path}/-/leases", b'{"ttl-ms":"%d"}' % ttl_ms)
+        request = Request("POST", f"{self._path}/-/leases", b'{"ttl-ms":"%d"}' % ttl_ms, numbers=("id",))
         granted = process.transport.request(request, self._call())
         lease = Lease(process.transport, self._path, granted, ttl_ms / 1000, self._call, on_lost)
         with process.lock:

@@ -41,17 +41,23 @@ class Lease:
         call = self._new_call()
         if timeout is not None:
             call = Call(timeout, call.attempt_seconds)
+        transport = self._transport.separate() if self._transport.is_inherited else self._transport
         try:
-            self._transport.request(Request("DELETE", self._path), call)
+            transport.request(Request("DELETE", self._path), call)
         except CallError as error:
             if error.reason != "NOT_FOUND":
                 raise
+        finally:
+            if transport is not self._transport:
+                transport.close()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.revoke()
+        # A forked process also leaves its parent's block.
+        if not self._transport.is_inherited:
+            self.revoke()
 
     def _keep(self, renewed_at: float) -> None:
         # Times count from before a request was sent, so the lease never ends earlier at the node than here.
@@ -66,9 +72,10 @@ class Lease:
                     self._on_lost(error)
 
     def _renew(self, deadline: float, interval: float) -> float:
-        call = Call(deadline - time.monotonic(), min(interval, self._new_call().attempt_seconds))
-        request = Request("POST", f"{self._path}/renew")
+        attempt_seconds = min(interval, self._new_call().attempt_seconds)
+        call = Call(deadline - time.monotonic(), attempt_seconds, is_background=True)
+        request = Request("POST", f"{self._path}/renew", numbers=("ttl-ms",))
         transport = self._transport
         return transport.retry(
-            call, lambda: transport.attempt(request, call, Exchange.read), self._stop
+            call, lambda: transport.attempt(request, call, Exchange.answer), self._stop
         ).sent_at

@@ -101,7 +101,7 @@ class Commands:
             if self._session is None or self._session.has_ended:
                 # A retry may open a second session, which expires by itself.
                 body = b'{"ttl-ms":"%d"}' % max(1, round(self._ttl_seconds * 1000))
-                request = Request("POST", f"{self._path}/-/sessions", body)
+                request = Request("POST", f"{self._path}/-/sessions", body, numbers=("id", "window"))
                 self._session = Session(self._transport.request(request, call))
             return self._session
 
@@ -139,8 +139,8 @@ class Commands:
         if not is_due or not session.renewal_lock.acquire(blocking=False):
             return
         try:
-            request = Request("POST", f"{self._path}/-/leases/{session.id}/renew")
-            session.renewed_at = self._transport.attempt(request, call, Exchange.read).sent_at
+            request = Request("POST", f"{self._path}/-/leases/{session.id}/renew", numbers=("ttl-ms",))
+            session.renewed_at = self._transport.attempt(request, call, Exchange.answer).sent_at
         except CallError as error:
             session.has_ended |= error.reason == "NOT_FOUND"
         finally:

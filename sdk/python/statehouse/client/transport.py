@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import os
 import random
 import selectors
 import socket
@@ -58,17 +59,25 @@ class CallError(Exception):
         )
 
 
+class ForeignResponseError(CallError):
+    """The response is a proxy's own, or that of another kind of server. It proves nothing."""
+
+
+def foreign(body: bytes, status: int, url: str) -> ForeignResponseError:
+    """Describes a response that is not a node's."""
+    detail = f"{url} answered {status} {body[:100]!r}: is it the HTTP address of a node?"
+    return ForeignResponseError("BAD_RESPONSE", detail, True, status in (408, 429, 502, 503, 504))
+
+
 def problem_of(body: bytes, status: int, url: str) -> CallError:
     """Converts the body of a failed response."""
-    with contextlib.suppress(ValueError, KeyError, TypeError, RecursionError):
-        problem = json.loads(body)
-        reason = str(problem["reason"])
-        # An expired session applies nothing. Whether earlier attempts did is known only to the caller.
-        is_certain = problem["applied"] == "no" or reason == "SESSION_EXPIRED"
-        return CallError(reason, str(problem["detail"]), not is_certain, problem.get("retry") is True, body)
-    # A proxy's own answer, or that of another kind of server.
-    detail = f"{url} answered {status} {body[:100]!r}: is it the HTTP address of a node?"
-    return CallError("BAD_RESPONSE", detail, status >= 500, status in (408, 429, 502, 503, 504))
+    with contextlib.suppress(ValueError, RecursionError):
+        match problem := json.loads(body):
+            case {"reason": str(reason), "detail": str(detail), "applied": "no" | "unknown" as applied}:
+                # An expired session applies nothing. Only the caller knows whether earlier attempts did.
+                is_certain = applied == "no" or reason == "SESSION_EXPIRED"
+                return CallError(reason, detail, not is_certain, problem.get("retry") is True, body)
+    return foreign(body, status, url)
 
 
 def check_seconds(name: str, seconds: float) -> float:
@@ -84,6 +93,8 @@ class Request:
     path: str
     body: bytes | None = None
     headers: Mapping[str, str | bytes] = field(default_factory=dict)
+    numbers: Sequence[str] = ()
+    """The members that a node's answer has, each with a number as text."""
 
 
 @dataclass(frozen=True)
@@ -92,20 +103,31 @@ class Response:
     body: bytes
     sent_at: float
 
+    def is_answer(self) -> bool:
+        """Whether it has the header of a node's answer to a command or query."""
+        return _is_number(self.headers.get("Statehouse-Index"))
+
     def member(self, name: str, convert: Callable[[Any], T]) -> T:
         """Returns a member of the body's object."""
         try:
             return convert(json.loads(self.body)[name])
-        except (ValueError, KeyError, TypeError):
-            raise CallError("BAD_RESPONSE", f"the node's response has no valid `{name}`") from None
+        except (ValueError, KeyError, TypeError, RecursionError):
+            detail = f"the response {self.body[:100]!r} has no valid `{name}`: is it from a node?"
+            raise ForeignResponseError("BAD_RESPONSE", detail, may_have_applied=True) from None
+
+
+def _is_number(text: object) -> bool:
+    return isinstance(text, str) and len(text) <= 20 and text.isascii() and text.isdigit()
 
 
 class Call:
     """The deadline of a call, and what its attempts have shown so far."""
 
-    def __init__(self, seconds: float, attempt_seconds: float) -> None:
+    def __init__(self, seconds: float, attempt_seconds: float, is_background: bool = False) -> None:
         self.deadline = time.monotonic() + seconds
         self.attempt_seconds = attempt_seconds
+        self.is_background = is_background
+        """Whether it keeps a lease or watch alive. Then the address is right, and a proxy's page passes."""
         self.in_doubt = False
         self.logins = 0
 
@@ -128,6 +150,7 @@ class Exchange:
     """A connection on which a response has begun."""
 
     node: "Node"
+    request: Request
     connection: http.client.HTTPConnection
     sock: socket.socket
     response: http.client.HTTPResponse
@@ -140,8 +163,25 @@ class Exchange:
             raise problem_of(self.read().body, self.response.status, self.node.url)
         return self
 
+    def answer(self) -> Response:
+        """Reads a successful response, and checks that it is a node's answer to the request."""
+        response, status = self.read(), self.response.status
+        if self.request.method == "DELETE":
+            is_own = status == 204 and "nosniff" in response.headers.get("X-Content-Type-Options", "")
+        elif self.request.numbers:
+            is_own = all(response.member(name, _is_number) for name in self.request.numbers)
+        else:
+            is_own = status == 200 and response.is_answer()
+        if not is_own:
+            raise foreign(response.body, status, self.node.url)
+        return response
+
     def read(self) -> Response:
         """Reads the whole body."""
+        # `http.client` takes the connection's end for that of the headers, and then for that of the body.
+        if self.response.length is None and not self.response.chunked:
+            self.close()
+            raise http.client.HTTPException("the response is cut off, or does not state its length")
         body = bytearray()
         for chunk in self.chunks():
             body += chunk
@@ -218,7 +258,7 @@ class Node:
             raise
         try:
             sock.settimeout(_until(deadline))
-            return Exchange(self, connection, sock, connection.getresponse(), sent_at, deadline)
+            return Exchange(self, request, connection, sock, connection.getresponse(), sent_at, deadline)
         except BaseException:
             connection.close()
             raise
@@ -288,6 +328,8 @@ class Transport:
     ) -> None:
         self._nodes = [Node(address, tls) for address in addresses]
         self._current = self._nodes[0]
+        self._tls = tls
+        self._process_id = os.getpid()
         self._credentials = credentials
         self._token = credentials.token
         self._login_lock = threading.Lock()
@@ -296,6 +338,15 @@ class Transport:
         for node in self._nodes:
             node.close()
 
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked process, which must leave the connections to its parent."""
+        return self._process_id != os.getpid()
+
+    def separate(self) -> "Transport":
+        """Returns a transport to the same nodes, with its own connections."""
+        return Transport([node.url for node in self._nodes], self._tls, self._credentials)
+
     def avoid(self, node: Node) -> None:
         """Moves on from a node that failed, unless another thread already has."""
         if self._current is node:
@@ -303,7 +354,17 @@ class Transport:
 
     def request(self, request: Request, call: Call) -> Response:
         """Sends a request that is safe to repeat, until it is answered."""
-        return self.retry(call, lambda: self.attempt(request, call, Exchange.read))
+        in_doubt = False
+
+        def attempt() -> Response:
+            nonlocal in_doubt
+            try:
+                return self.attempt(request, call, Exchange.answer)
+            except CallError as error:
+                in_doubt = error.may_have_applied = in_doubt or error.may_have_applied
+                raise
+
+        return self.retry(call, attempt)
 
     def retry(self, call: Call, attempt: Callable[[], T], stop: threading.Event | None = None) -> T:
         """Repeats an attempt until it succeeds, fails for good, the deadline passes, or `stop` is set."""
@@ -313,6 +374,7 @@ class Transport:
             try:
                 return attempt()
             except CallError as error:
+                error.retry |= call.is_background and isinstance(error, ForeignResponseError)
                 failures += 1
                 untrusted = untrusted + 1 if error.reason == "UNTRUSTED" else 0
                 if not error.retry or untrusted >= len(self._nodes):
@@ -372,6 +434,6 @@ class Transport:
                 detail = f"the connection to {node.url} failed: {error}"
                 raise CallError("FATE_UNKNOWN", detail, True, True) from error
         except CallError as error:
-            if error.retry:
+            if error.retry or isinstance(error, ForeignResponseError):
                 self.avoid(node)
             raise

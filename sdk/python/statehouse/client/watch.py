@@ -8,6 +8,7 @@ import socket
 import threading
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
+from urllib.parse import quote
 
 from ..codec import LENIENT, Codec
 from ..syntax import DEPTH_MAX, parse
@@ -19,6 +20,7 @@ from .transport import (
     Call,
     CallError,
     Exchange,
+    ForeignResponseError,
     Request,
     Transport,
     problem_of,
@@ -56,6 +58,8 @@ class Watch(Generic[E]):
         self._attempt_seconds = call.attempt_seconds
         self._silence = silence
         self._position: bytes | None = None
+        self._machine: str | None = None
+        """Tells the watched machine from a later one of the same name."""
         self._exchange: Exchange | None = None
         self._closed = threading.Event()
         self._reading = threading.Lock()
@@ -63,6 +67,7 @@ class Watch(Generic[E]):
 
     def close(self) -> None:
         """Ends the watch."""
+        self._leave_parent()
         self._closed.set()
         if exchange := self._exchange:
             # Wakes the thread that reads, which then closes the connection.
@@ -82,11 +87,12 @@ class Watch(Generic[E]):
         return self
 
     def __next__(self) -> Notification[E]:
+        self._leave_parent()
         with self._reading:
             while not self._closed.is_set():
                 try:
                     if self._exchange is None:
-                        self._connect(Call(math.inf, self._attempt_seconds))
+                        self._connect(Call(math.inf, self._attempt_seconds, is_background=True))
                     elif data := self._receive(self._exchange)[1]:
                         return self._notification(data)
                 except (CallError, *NETWORK_ERRORS) as error:
@@ -106,6 +112,13 @@ class Watch(Generic[E]):
             self._disconnect()
         raise StopIteration
 
+    def _leave_parent(self) -> None:
+        """In a forked process, continues on a new connection. Using the parent's would take its events."""
+        if self._transport.is_inherited:
+            self._transport, self._reading = self._transport.separate(), threading.Lock()
+            # Closing it could wait for a lock that a thread of the parent held.
+            self._inherited, self._exchange = self._exchange, None
+
     def _disconnect(self) -> None:
         exchange, self._exchange = self._exchange, None
         if exchange:
@@ -115,7 +128,10 @@ class Watch(Generic[E]):
         headers = {"Accept": b"text/event-stream"}
         if self._position is not None:
             headers["Last-Event-ID"] = self._position
-        request = Request("GET", self._path, headers=headers)
+        path = self._path
+        if self._machine is not None:
+            path += f"{'&' if '?' in path else '?'}_machine={quote(self._machine, safe='')}"
+        request = Request("GET", path, headers=headers)
         transport = self._transport
         try:
             self._exchange = transport.retry(
@@ -129,10 +145,13 @@ class Watch(Generic[E]):
         """Waits for the stream's first position, from which it can be resumed."""
         try:
             if exchange.response.headers.get_content_type() != "text/event-stream":
-                raise CallError("BAD_RESPONSE", f"{exchange.node.url} did not answer with an event stream")
+                raise ForeignResponseError(
+                    "BAD_RESPONSE", f"{exchange.node.url} did not answer with an event stream"
+                )
             while self._receive(exchange)[0] != b"ready":
                 pass
             exchange.sock.settimeout(self._silence)
+            self._machine = self._machine or exchange.response.headers.get("Statehouse-Machine")
         except BaseException:
             exchange.close()
             raise

@@ -1,0 +1,135 @@
+"""The machine of tests/typed/behaviour/cases.txt."""
+
+import functools
+from dataclasses import dataclass
+
+from statehouse import U32, U64, Context, Event, Refusal, Table, command, query
+
+WIT_PACKAGE = "tests:behaviour"
+
+
+@dataclass
+class Account:
+    balance: int
+    tags: list[str]
+
+
+class TooFew(Refusal):
+    left: int
+
+
+class Taken(Event):
+    count: int
+
+
+numbers = Table("numbers", key=U32, value=int)
+accounts = Table("accounts", key=str, value=Account)
+stock = Table("stock", key=str, value=int)
+
+
+@command(refuses=False)
+def fill(count: U32) -> None:
+    for key in range(count):
+        numbers[key] = 1
+
+
+@command(refuses=False)
+def carry(reverse: bool) -> None:
+    for key, value in numbers.items(reverse=reverse):
+        following = key - 1 if reverse else key + 1
+        if following >= 0 and following in numbers:
+            numbers[following] += value
+            numbers[key] = 0
+
+
+@command(refuses=False)
+def thin() -> U32:
+    visited = 0
+    for key in numbers:
+        numbers.delete(key + 1)
+        visited += 1
+    return visited
+
+
+@command(refuses=False)
+def extend(end: U32) -> U32:
+    visited = 0
+    for key in numbers:
+        if key + 1 < end:
+            numbers[key + 1] = 1
+        visited += 1
+    return visited
+
+
+@command(refuses=False)
+def open_(name: str) -> None:
+    accounts[name] = Account(100, ["new"])
+
+
+@command(refuses=False)
+def withdraw(name: str, amount: int) -> None:
+    account = accounts[name]
+    account.balance -= amount
+    accounts[name] = account
+
+
+@command(refuses=False)
+def retag_in_place(name: str, tag: str) -> None:
+    accounts[name].tags[0] = tag
+
+
+@command
+def take(ctx: Context, item: str, count: int) -> int:
+    stock[item] = left(item) - count
+    ctx.emit(Taken(count))
+    if stock[item] < 0:
+        raise TooFew(stock[item] + count)
+    return stock[item]
+
+
+@command(refuses=False)
+def take_each(ctx: Context, item: str, counts: list[int]) -> U32:
+    succeeded = 0
+    for count in counts:
+        try:
+            take(ctx, item, count)
+            succeeded += 1
+        except TooFew:
+            pass
+    return succeeded
+
+
+@command
+def take_twice(ctx: Context, item: str, count: int) -> int:
+    take(ctx, item, 1)
+    return take(ctx, item, count)
+
+
+@query
+def sum_() -> int:
+    return sum(numbers.values())
+
+
+@query
+def show(name: str) -> Account | None:
+    return accounts.get(name)
+
+
+@query
+def left(item: str) -> int:
+    return stock.get(item, 10)
+
+
+@functools.cache
+def cached(item: str) -> int:
+    return left(item)
+
+
+@query
+def cached_left(item: str) -> int:
+    return cached(item)
+
+
+@query
+def subtract(a: U64, b: U64) -> U64:
+    return a - b
