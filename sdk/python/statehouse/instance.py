@@ -56,7 +56,8 @@ class Globals:
         self._iterators: list[tuple[str, object, object]] = []
         self._dicts: list[dict[Any, Any]] = []
         self._cells: list[types.CellType] = []
-        seen: dict[int, object] = {}
+        # These belong to the process. A node seeds the generator behind `random` again for each call.
+        seen: dict[int, object] = {id(each): each for each in (sys.modules, vars(random)["_inst"])}
         pending = collections.deque[tuple[str, Any]]()
         for module in modules:
             seen[id(vars(module))] = module

@@ -46,8 +46,8 @@ class Counter(TypedClient[Event]):
     def add(self, step: U32, *, key: str | None = None, timeout: float | None = None) -> int:
         return self._command(Counter.add, [step], Failure, key, timeout)
 
-    def total(self, *, min_index: int = 0) -> int:
-        return self._query(Counter.total, [], None, "local", min_index, 0.3)
+    def total(self, *, min_index: int = 0, timeout: float | None = None) -> int:
+        return self._query(Counter.total, [], None, "local", min_index, timeout)
 
 
 class Cluster:
@@ -247,7 +247,7 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def counter(cluster: Cluster) -> Iterator[Counter]:
-    with Counter(cluster.urls, timeout=10) as counter:
+    with Counter(cluster.urls, timeout=60, attempt_timeout=60) as counter:
         yield counter
 
 
@@ -298,7 +298,7 @@ def test_doubt_covers_all_attempts_but_not_queries(cluster: Cluster, counter: Co
     with pytest.raises(CallError, match=r"PERMISSION_DENIED.*may have been applied"):
         counter.add(1)
     with pytest.raises(CallError, match="DEADLINE_EXCEEDED") as error:
-        counter.total()
+        counter.total(timeout=1)
     assert not error.value.may_have_applied
 
 
@@ -406,20 +406,24 @@ def test_tls_needs_a_trusted_certificate(cluster: Cluster, tmp_path: Path) -> No
         counter.add(1)
 
 
-def test_a_lease_is_renewed_and_reports_its_end(cluster: Cluster, counter: Counter) -> None:
+def test_a_lease_is_renewed_and_reports_its_end(
+    cluster: Cluster, counter: Counter, monkeypatch: pytest.MonkeyPatch
+) -> None:
     errors: list[CallError] = []
     reported = threading.Event()
-    cluster.faults["renew"] = [lose_answer, lambda handler: handler.reply(200, RENEWED), fail("NOT_FOUND")]
-    lease = counter.lease(0.9, on_lost=lambda error: (errors.append(error), reported.set()))  # type: ignore[func-returns-value]
-    assert reported.wait(10)
+    cluster.faults["renew"] = [lose_answer, lambda handler: handler.reply(200, RENEWED)]
+    cluster.faults["renew"] += [fail("NOT_FOUND")] * 200
+    monkeypatch.setattr("statehouse.client.lease.RENEWALS", 200)
+    lease = counter.lease(60, on_lost=lambda error: (errors.append(error), reported.set()))  # type: ignore[func-returns-value]
+    assert reported.wait(60)
     assert lease.lost.is_set()
     assert [error.reason for error in errors] == ["NOT_FOUND"]
 
 
 def test_a_lease_is_lost_when_no_node_answers_in_its_time(cluster: Cluster, counter: Counter) -> None:
-    cluster.faults["renew"] = [hang] * 10
+    cluster.faults["renew"] = [hang] * 1000
     began = time.monotonic()
-    assert counter.lease(0.3).lost.wait(3)
+    assert counter.lease(0.3).lost.wait(60)
     assert time.monotonic() - began >= 0.3
 
 

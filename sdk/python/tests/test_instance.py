@@ -68,6 +68,12 @@ def test_other_modules_are_reset_and_checked(
     del sys.modules["late"]
 
 
+def test_random_numbers_do_not_repeat(load: Load) -> None:
+    module = load(machine("from random import randrange", "return randrange(2**63)"))
+    host = Host(module)
+    assert host.call(module.f) != host.call(module.f)
+
+
 def test_patches_and_mocks_of_a_test_stay(load: Load) -> None:
     module = load(machine("", "return price()"))
     host = Host(module)
