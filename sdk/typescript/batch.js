@@ -2,6 +2,7 @@
 // the calls of one turn of the event loop, and each answer is passed on as it arrives.
 
 import { until } from "./abort.js";
+import { ForeignResponse, problemOf } from "./connection.js";
 
 /** @import { Signal } from "./abort.js" */
 /** @import { Answer, Request } from "./connection.js" */
@@ -25,12 +26,15 @@ const decoder = new TextDecoder();
  */
 
 /**
- * A call in a batch. It is resolved without an answer if it was certainly not carried out.
- * @typedef {object} Member
+ * @typedef {object} Attempt
  * @property {Request} request
  * @property {Signal} signal
- * @property {(answer?: Answer) => void} resolve
- * @property {(error: unknown) => void} reject
+ * @property {() => void} noteDoubt Records that the call may have been carried out, before it is sent again.
+ */
+
+/**
+ * A call in a batch. It is resolved without an answer if it is to be sent alone.
+ * @typedef {Attempt & {resolve(answer?: Answer): void, reject(error: unknown): void}} Member
  */
 
 /** The calls of one machine. */
@@ -50,15 +54,15 @@ export class Batches {
   /**
    * Makes one attempt at a call, in a batch or with `sendAlone`.
    * @param {Route} route
-   * @param {Request} request
-   * @param {Signal} signal
+   * @param {Attempt} attempt
    * @param {() => Promise<Answer>} sendAlone
    */
-  async send(route, request, signal, sendAlone) {
+  async send(route, attempt, sendAlone) {
+    const { request, signal } = attempt;
     const isBusy = ++this.#inFlight > ALONE_MAX || this.#wasShared;
     try {
       const joins = isBusy && (request.body?.length ?? 0) <= BODY_LENGTH_MAX;
-      return (joins && (await until(this.#join(route, request, signal), signal))) || (await sendAlone());
+      return (joins && (await until(this.#join(route, attempt), signal))) || (await sendAlone());
     } finally {
       this.#inFlight--;
     }
@@ -66,18 +70,17 @@ export class Batches {
 
   /**
    * @param {Route} route
-   * @param {Request} request
-   * @param {Signal} signal
+   * @param {Attempt} attempt
    * @returns {Promise<Answer | undefined>}
    */
-  #join(route, request, signal) {
+  #join(route, attempt) {
     const members = this.#gathering.get(route.key) ?? [];
     if (members.length === 0) {
       this.#gathering.set(route.key, members);
       inNextTurn(() => this.#flush(route, members));
     }
     if (members.length === CALLS_MAX - 1) this.#gathering.delete(route.key);
-    return new Promise((resolve, reject) => members.push({ request, signal, resolve, reject }));
+    return new Promise((resolve, reject) => members.push({ ...attempt, resolve, reject }));
   }
 
   /**
@@ -120,6 +123,9 @@ async function distribute(response, members) {
   const { status, body } = response;
   if (status !== 200 || !body) {
     const bytes = new Uint8Array(await response.arrayBuffer());
+    if (problemOf(decoder.decode(bytes), status) instanceof ForeignResponse) {
+      for (const { noteDoubt } of members) noteDoubt();
+    }
     // After a refusal, perhaps by a proxy that does not know the path, each call is sent alone.
     for (const { resolve } of members) resolve(response.ok || status >= 500 ? { status, bytes } : undefined);
     return;

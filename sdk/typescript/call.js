@@ -10,6 +10,7 @@
  * @property {HostLeases} leases
  * @property {{user(): string | undefined}} identity
  * @property {HostMessages} [messages] Absent in a component that does not use it.
+ * @property {<T>(run: () => T) => T} [later] Only in the test host: runs a function with a later clock.
  */
 
 /**
@@ -54,6 +55,10 @@
  * @property {Map<unknown, {signature: AnySignature}>} exported The functions, by their exported values.
  * @property {bigint} time
  * @property {boolean} isQuery
+ * @property {Map<string, object>} tables The first version of each table that the machine has used, by name.
+ * @property {import("./changes.js").Changes} [changes] From the first row whose value can be changed in place.
+ * @property {import("./journal.js").Journal | undefined} [journal] During an inner call.
+ * @property {Error} [notUndone] A change of a failed inner call remains, so the input must not succeed.
  */
 
 /** @type {Call | undefined} */
@@ -73,6 +78,10 @@ export function during(call, run) {
   } finally {
     current = outer;
   }
+}
+
+export function currentCall() {
+  return current;
 }
 
 /**

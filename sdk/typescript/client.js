@@ -2,10 +2,11 @@
 
 import { Batches } from "./batch.js";
 import { Signature, t as types } from "./codec.js";
-import { Connection, Problem, checkMs, jsonOf } from "./connection.js";
+import { Connection, DIGITS, Problem, checkMs, jsonOf } from "./connection.js";
 import { CodecError, Refusal, StatehouseError, TYPED_ERROR } from "./errors.js";
 import { fromUtf8, isJsonObject, parse, show } from "./json.js";
 import { Lease, remove } from "./lease.js";
+import { checkOptions, surplus, unknownOptions } from "./options.js";
 import { Sessions } from "./session.js";
 import { watch } from "./watch.js";
 
@@ -60,6 +61,19 @@ export { CodecError, Lease, Refusal, Signature, StatehouseError };
 
 /** How long `close` tries to end the session and the leases, which otherwise expire. */
 const CLOSE_TIMEOUT_MS = 2000;
+const CLIENT_OPTIONS = [
+  "addresses",
+  "machine",
+  "token",
+  "user",
+  "password",
+  "timeoutMs",
+  "attemptTimeoutMs",
+  "sessionTtlMs",
+  "fetch",
+];
+/** Commands and queries may share their options: a command is always linearizable, and a query is safe to repeat. */
+const CALL_OPTIONS = ["signal", "timeoutMs", "idempotencyKey", "consistency", "minIndex"];
 
 /**
  * The types. In a client, every variant and enum also has the case `$unknown`, for a newer machine's cases.
@@ -94,6 +108,51 @@ function typedError(error, type) {
 }
 
 /**
+ * Refuses a misspelt or misplaced option. Any other may be part of a program's configuration, and gets a warning.
+ * @param {ClientOptions} options
+ */
+function checkClientOptions(options) {
+  const plain = (/** @type {string} */ name) => name.toLowerCase().replace(/[-_]|ms$/g, "");
+  const known = [...CLIENT_OPTIONS, ...CALL_OPTIONS].map(plain);
+  for (const name of unknownOptions(options, CLIENT_OPTIONS)) {
+    const message = `a client has no option \`${name}\`; the options are ${CLIENT_OPTIONS.join(", ")}`;
+    if (known.includes(plain(name).replace(/name$/, ""))) throw new TypeError(message);
+    console.warn(`statehouse: ${message}`);
+  }
+}
+
+/**
+ * Returns a call's options. A function without parameters may get `{}` before them, like any other.
+ * @template {object} O
+ * @param {Signature<any, any>} signature
+ * @param {O} options
+ * @param {unknown} extra
+ * @returns {O}
+ */
+function optionsOf({ name, parameters }, options, extra) {
+  if (extra === undefined) return options;
+  const isEmpty = typeof options === "object" && Object.keys(options ?? {}).length === 0;
+  if (parameters.length === 0 && isEmpty) return /** @type {O} */ (extra);
+  throw surplus(
+    `${name}(${parameters.length === 0 ? "" : "args, "}options)`,
+    extra,
+    "put all options into one object",
+  );
+}
+
+/**
+ * @param {string} name
+ * @param {unknown} body
+ * @param {unknown} options
+ */
+function checkCall(name, body, options) {
+  checkOptions(name, options, CALL_OPTIONS);
+  // `fetch` would send `[object Object]`.
+  if (body?.constructor === Object)
+    throw new TypeError(`${name}: expected a Uint8Array, found ${show(body)}`);
+}
+
+/**
  * Calls one machine. It tries all nodes until a call's time is over, and applies each command exactly once.
  * @template [E=undefined]
  */
@@ -120,6 +179,7 @@ export class Client {
       throw new TypeError(`machine: ${show(machine)} is not a name of a-z, 0-9, "-", "_" and "."`);
     }
     this.#connection = new Connection(options);
+    checkClientOptions(options);
     this.#path = `/v1/machines/${machine}`;
     this.#batches = new Batches(this.#path);
     this.#sessions = new Sessions(this.#connection, this.#path, checkMs(sessionTtlMs, "sessionTtlMs"));
@@ -137,13 +197,14 @@ export class Client {
    * @param {Signature<F, R>} signature
    * @param {RecordOf<F>} args
    * @param {CommandOptions} [options]
+   * @param {never} [extra]
    * @returns {Promise<R>}
    */
-  async sendCommand(signature, args, options = {}) {
+  async sendCommand(signature, args, options = {}, extra = undefined) {
     const body = signature.args.encode(args, signature.name);
     return decodeAnswer(
       signature,
-      await this.#command(signature.name, body, options, signature.throws),
+      await this.#command(signature.name, body, optionsOf(signature, options, extra), signature.throws),
       "unknown",
     );
   }
@@ -154,11 +215,16 @@ export class Client {
    * @param {Signature<F, R>} signature
    * @param {RecordOf<F>} args
    * @param {QueryOptions} [options]
+   * @param {never} [extra]
    * @returns {Promise<R>}
    */
-  async sendQuery(signature, args, options = {}) {
+  async sendQuery(signature, args, options = {}, extra = undefined) {
     const body = signature.args.encode(args, signature.name);
-    return decodeAnswer(signature, await this.#query(signature.name, body, options, signature.throws), "no");
+    return decodeAnswer(
+      signature,
+      await this.#query(signature.name, body, optionsOf(signature, options, extra), signature.throws),
+      "no",
+    );
   }
 
   /**
@@ -195,18 +261,20 @@ export class Client {
    * @param {CallOptions} [options]
    */
   async grantLease(ttlMs, options = {}) {
+    checkOptions("grantLease", options, ["signal", "timeoutMs"]);
     const connection = this.#connection;
     /** @type {Request} */
     const request = {
       method: "POST",
       path: `${this.#path}/-/leases`,
       body: `{"ttl-ms":"${checkMs(ttlMs, "ttlMs")}"}`,
+      fields: { id: DIGITS },
     };
     // After a lost answer there may be a second lease, which expires by itself.
     return await connection.call(options, (attempts) =>
       connection.retry(attempts, async () => {
         const sentAt = performance.now();
-        const { id } = jsonOf((await connection.send(attempts, request)).bytes);
+        const { id } = jsonOf((await connection.send(attempts, request, true)).bytes);
         attempts.signal.throwIfAborted();
         const lease = new Lease(connection, this.#path, { id: BigInt(id), ttlMs, sentAt });
         this.#leases.add(lease);
@@ -216,9 +284,15 @@ export class Client {
     );
   }
 
-  /** Cancels calls and watches, and ends the session and the leases. They expire if no node answers. */
-  async close() {
-    this.#connection.close();
+  /**
+   * Cancels calls and watches, and ends the session and the leases. They expire if no node answers.
+   * @param {unknown} [extra]
+   */
+  async close(extra) {
+    const remedy = "close_" in this ? "the machine's function `close` is called with `close_`" : undefined;
+    // A signal's name or an event, from a listener, is no argument for the machine.
+    if (remedy && extra?.constructor === Object) throw surplus("close()", extra, remedy);
+    this.#connection.close(remedy);
     const options = { timeoutMs: CLOSE_TIMEOUT_MS };
     const request = this.#sessions.closeRequest();
     this.#closing ??= Promise.allSettled([
@@ -235,6 +309,7 @@ export class Client {
    * @param {AnyType} [throws]
    */
   async #command(name, body, options, throws) {
+    checkCall(name, body, options);
     const connection = this.#connection;
     const key = options.idempotencyKey;
     if (key !== undefined && !(typeof key === "string" && /^[!-~]([ -~]{0,253}[!-~])?$/.test(key))) {
@@ -255,7 +330,8 @@ export class Client {
    * @param {QueryOptions} options
    * @param {AnyType} [throws]
    */
-  #query(name, body, options, throws) {
+  async #query(name, body, options, throws) {
+    checkCall(name, body, options);
     const connection = this.#connection;
     const query = new URLSearchParams();
     if (options.consistency !== undefined) query.set("_consistency", options.consistency);
@@ -263,7 +339,7 @@ export class Client {
     const path = `${this.#path}/${name}?${query}`.replace(/\?$/, "");
     /** @type {Request} */
     const request = { method: "POST", path, body, batches: this.#batches };
-    return this.#call(options, throws, (attempts) =>
+    return await this.#call(options, throws, (attempts) =>
       connection.retry(attempts, () => connection.send(attempts, request)),
     );
   }

@@ -7,6 +7,7 @@ import { CodecError, Refusal, within } from "./errors.js";
 import {
   JsonNumber,
   DUPLICATE,
+  ORDER,
   isJsonObject,
   numberOf,
   formatF32,
@@ -17,6 +18,7 @@ import {
   toBinary,
   textToBinary,
 } from "./json.js";
+import { surplus } from "./options.js";
 
 /** @import { Json } from "./json.js" */
 
@@ -99,6 +101,7 @@ const FLAGS_MAX = 32;
 const UNKNOWN = "$unknown";
 
 let definitions = 0;
+let isWritingRow = false;
 
 /**
  * A type of WIT, with the values `T`.
@@ -179,6 +182,21 @@ export class Type {
     const children = this.children.map((child) => child.wit(spell));
     while (children.at(-1) === "_") children.pop();
     return children.length === 0 ? this.kind : `${this.kind}<${children.join(", ")}>`;
+  }
+}
+
+/**
+ * Returns the JSON of a row. Unlike the canonical form, it has the entries of each `Map` in their order.
+ * @param {AnyType} type
+ * @param {unknown} value
+ * @param {string} path
+ */
+export function encodeRow(type, value, path) {
+  isWritingRow = true;
+  try {
+    return writeAt(path, type, value);
+  } finally {
+    isWritingRow = false;
   }
 }
 
@@ -532,9 +550,12 @@ function list(item) {
  * A value or `undefined`.
  * @template T
  * @param {Type<T, any>} some
+ * @param {never} [extra]
  * @returns {Type<T | undefined>}
  */
-function option(some) {
+function option(some, extra) {
+  if (extra !== undefined)
+    throw surplus("t.option(type)", extra, "give a default with `??` where it is read");
   if (checkType(some, "t.option").kind === "option") {
     throw new TypeError(`t.option of ${some.wit()}: JSON has only one null, so use a variant`);
   }
@@ -585,10 +606,11 @@ function map(keys, values) {
     children: [keys, values],
     read(json, mode) {
       const result = new Map();
-      for (const [key, value] of Object.entries(objectOf(json, expected))) {
+      const object = objectOf(json, expected);
+      for (const key of (mode === "row" && object[ORDER]) || Object.keys(object)) {
         try {
           const keyJson = keys.kind === "string" ? key : numberOf(key);
-          result.set(keys.read(keyJson, mode), values.read(value, mode));
+          result.set(keys.read(keyJson, mode), values.read(object[key], mode));
         } catch (error) {
           throw within(`[${show(key)}]`, error);
         }
@@ -608,6 +630,12 @@ function map(keys, values) {
         } catch (error) {
           throw within(`[${show(key)}]`, error);
         }
+      }
+      if (isWritingRow) {
+        // Without the space, integer keys are read in ascending order, as suits the sorted rows of other libraries.
+        const isKept =
+          JSON.stringify(Object.keys(Object.fromEntries(members))) === JSON.stringify([...members.keys()]);
+        return `{${isKept ? "" : " "}${[...members.values()].join(",")}}`;
       }
       return `{${[...members.keys()]
         .sort()
@@ -671,6 +699,9 @@ function objectCodec(members, expected, noun) {
           throw within(`.${key}`, error);
         }
       }
+      // A `Map` or a promise has no properties, so it would pass for a record whose fields are all optional.
+      if (text === "" && length > 0 && Symbol.toStringTag in value)
+        throw mismatch(`${expected} as a plain object`, value);
       return `{${text}}`;
     },
   };
@@ -720,6 +751,13 @@ function caseCodec(members, expected, isResult) {
       const member = byKey.get(value["tag"]);
       if (!member) throw unknown("tag", value["tag"], byKey);
       const json = writeAt(member.key, member.type, value["value"]);
+      const other =
+        json === "null" &&
+        member.type.kind === "option" &&
+        !("value" in value) &&
+        Object.keys(value).find((key) => key !== "tag");
+      if (other)
+        throw new CodecError(`unknown property ${show(other)}: expected ${expected} as { tag, value }`);
       return member.type.kind === "_" && !isResult ? `"${member.name}"` : `{"${member.name}":${json}}`;
     },
   };

@@ -27,11 +27,13 @@ import { show } from "./json.js";
  * @property {string | Uint8Array} [body] A string is JSON.
  * @property {Record<string, string>} [headers]
  * @property {number} [attemptTimeoutMs]
+ * @property {Record<string, RegExp>} [fields] The members of a node's answer, for a login, a lease or a session.
  * @property {import("./batch.js").Batches} [batches] For a command or a query, which may travel in a batch.
  */
 
 /** @typedef {{status: number, index?: string | null, bytes: Uint8Array}} Answer */
 
+export const DIGITS = /^\d+$/;
 const LOGIN = "/v1/login";
 const PAUSE_MS_MIN = 25;
 const PAUSE_MS_MAX = 1000;
@@ -58,24 +60,53 @@ export class Problem extends StatehouseError {
   }
 }
 
+/** A response that is not a node's own. A proxy may send any status after a node has applied the request. */
+export class ForeignResponse extends Problem {
+  /**
+   * @param {string} text
+   * @param {number} status
+   */
+  constructor(text, status) {
+    const isPassing = status >= 500 || status === 408 || status === 429;
+    const remedy = "is this the HTTP address of a node, and does each proxy pass its headers on?";
+    const message = `HTTP status ${status} with ${show(text)} is not a node's answer: ${remedy}`;
+    super(isPassing ? "UNAVAILABLE" : "BAD_RESPONSE", message, isPassing, { status, applied: "unknown" });
+  }
+}
+
+/** @param {string} text */
+function parsed(text) {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * Whether a successful response has the form of a node's answer to the request.
+ * @param {Request} request
+ * @param {Answer} answer
+ */
+function isOfNode({ method, fields }, { status, index, bytes }) {
+  if (method === "DELETE") return status === 204;
+  if (status !== 200) return false;
+  if (!fields) return DIGITS.test(index ?? "");
+  const json = parsed(new TextDecoder().decode(bytes));
+  return Object.entries(fields).every(
+    ([name, form]) => typeof json?.[name] === "string" && form.test(json[name]),
+  );
+}
+
 /**
  * Reads a node's problem, or whatever a proxy sent instead.
  * @param {string} text
  * @param {number} status
  */
 export function problemOf(text, status) {
-  let details;
-  try {
-    details = JSON.parse(text);
-  } catch {
-    details = undefined;
-  }
-  if (typeof details?.reason !== "string") {
-    const isPassing = status >= 500 || status === 408 || status === 429;
-    const message = `HTTP status ${status} with ${show(text)}: is this the HTTP address of a node?`;
-    const applied = status >= 500 ? "unknown" : "no";
-    return new Problem(isPassing ? "UNAVAILABLE" : "BAD_RESPONSE", message, isPassing, { status, applied });
-  }
+  const details = parsed(text);
+  const isProblem = typeof details?.reason === "string" && ["no", "unknown"].includes(details.applied);
+  if (!isProblem) return new ForeignResponse(text, status);
   const { reason, detail } = details;
   // The node cannot know about earlier attempts, but this one it has not applied.
   const applied = details.applied === "no" || reason === "SESSION_EXPIRED" ? "no" : "unknown";
@@ -123,7 +154,7 @@ function baseUrl(address) {
 
 /** The attempts of one call, and what they have shown. */
 export class Attempts {
-  /** Whether an attempt may have been applied. Only commands set it. */
+  /** Whether an attempt may have been applied. Queries never set it. */
   isInDoubt = false;
   failures = 0;
   logins = 0;
@@ -164,8 +195,9 @@ export class Connection {
     this.attemptTimeoutMs = checkMs(attemptTimeoutMs, "attemptTimeoutMs");
   }
 
-  close() {
-    this.#closing.abort(new Error("the client is closed"));
+  /** @param {string} [hint] */
+  close(hint) {
+    this.#closing.abort(new Error(`the client is closed${hint ? `; ${hint}` : ""}`));
   }
 
   /**
@@ -222,17 +254,6 @@ export class Connection {
   }
 
   /**
-   * Sends a request that is safe to repeat, and returns the JSON of its answer.
-   * @param {Attempts} attempts
-   * @param {Request} request
-   * @returns {Promise<any>}
-   */
-  async json(attempts, request) {
-    const { bytes } = await this.retry(attempts, () => this.send(attempts, request));
-    return jsonOf(bytes);
-  }
-
-  /**
    * Sends a request once.
    * @param {Attempts} attempts
    * @param {Request} request
@@ -242,7 +263,11 @@ export class Connection {
   async send(attempts, request, isCommand = false) {
     const exchange = await this.prepare(attempts, request);
     try {
-      return await exchange.read();
+      const answer = await exchange.read(() => {
+        attempts.isInDoubt ||= isCommand;
+      });
+      if (isOfNode(request, answer)) return answer;
+      throw problemOf(new TextDecoder().decode(answer.bytes), answer.status);
     } catch (error) {
       const problem = exchange.failed(error);
       if (isCommand && problem.applied === "unknown") attempts.isInDoubt = true;
@@ -280,20 +305,22 @@ export class Connection {
     return {
       scope,
       open,
-      /** @returns {Promise<Answer>} */
-      read: async () => {
-        if (!batches) return await sendAlone();
-        const answer = await batches.send(this.#route(address, token), request, scope, sendAlone);
-        if (answer.status !== 200) throw problemOf(new TextDecoder().decode(answer.bytes), answer.status);
-        return answer;
-      },
+      /** @type {(noteDoubt: () => void) => Promise<Answer>} */
+      read: (noteDoubt) =>
+        batches
+          ? batches.send(this.#route(address, token), { request, signal: scope, noteDoubt }, sendAlone)
+          : sendAlone(),
       /** @param {unknown} error */
       failed: (error) => {
         const cause = scope.aborted ? scope.reason : error;
         const problem = error instanceof Problem ? error : networkProblem(cause, address);
         const isCancelled = scope.aborted && !(cause instanceof Timeout);
         // Concurrent calls that fail at one node must not skip the next.
-        if (problem.mayRetry && !isCancelled && this.#current === node) {
+        if (
+          (problem.mayRetry || problem instanceof ForeignResponse) &&
+          !isCancelled &&
+          this.#current === node
+        ) {
           this.#current = (node + 1) % this.#addresses.length;
         }
         if (problem.reason === "UNAUTHENTICATED" && login && this.#credentials !== undefined) {
@@ -355,7 +382,8 @@ export class Connection {
   /** @returns {Promise<string | undefined>} */
   async #logIn() {
     try {
-      return (await this.sendShared({ method: "POST", path: LOGIN, body: String(this.#credentials) })).token;
+      const body = String(this.#credentials);
+      return (await this.sendShared({ method: "POST", path: LOGIN, body, fields: { token: /./ } })).token;
     } catch (error) {
       // The cluster has no users.
       if (error instanceof Problem && error.reason === "FAILED_PRECONDITION") return undefined;
@@ -365,18 +393,9 @@ export class Connection {
   }
 }
 
-/** @param {Uint8Array} bytes */
+/** @param {Uint8Array} bytes The answer to a request with `fields`. */
 export function jsonOf(bytes) {
-  const text = new TextDecoder().decode(bytes);
-  try {
-    return text === "" ? undefined : JSON.parse(text);
-  } catch {
-    throw new Problem(
-      "BAD_RESPONSE",
-      `the answer ${show(text)} is not JSON: is this the address of a node?`,
-      false,
-    );
-  }
+  return JSON.parse(new TextDecoder().decode(bytes));
 }
 
 /**

@@ -9,7 +9,7 @@ import * as migration from "./migration.js";
 import { Table } from "./table.js";
 import { toWit } from "./wit.js";
 
-/** @import { Host } from "./call.js" */
+/** @import { Call, Host } from "./call.js" */
 /** @import { AnyType } from "./codec.js" */
 /** @import { LocalCall, RemoteCall } from "./messages.js" */
 /** @import { AnySignature } from "./wit.js" */
@@ -290,6 +290,8 @@ function withoutAnswer(key, { signature, run }) {
     signature,
     run(args, context) {
       const value = run(args, context);
+      if (value instanceof Refusal)
+        throw new TypeError(`${key} returned a refusal: write \`throw\` before it`);
       return value instanceof Promise ? value : undefined;
     },
   };
@@ -317,6 +319,8 @@ export class Machine {
   singles = new Map();
   /** @type {migration.Tables} */
   versioned = new Map();
+  /** @type {Call["tables"]} */
+  tables = new Map();
   /** @type {AnyType | undefined} */
   event;
   metadata = { package: "local:machine", description: "" };
@@ -332,9 +336,10 @@ export class Machine {
       if (["command", "query", "task"].includes(declaration.kind)) this.#add(key, value, declaration);
       else this.#addSingle(key, declaration);
     }
-    const tables = Object.values(module).filter((value) => value instanceof Table && value.version > 1);
+    const tables = Object.values(module).filter((value) => value instanceof Table);
+    for (const table of tables) table.register(this.tables);
     tables.sort((a, b) => (a.name === b.name ? a.version - b.version : a.name < b.name ? -1 : 1));
-    for (const table of tables) this.versioned.set(table.name, table);
+    for (const table of tables) if (table.version > 1) this.versioned.set(table.name, table);
     if (this.commands.size + this.queries.size === 0) {
       throw new TypeError(
         "the machine exports no command or query: write `export const name = command(...)`",
@@ -402,8 +407,16 @@ export class Machine {
    */
   apply(host, position, input) {
     const context = new Context(position);
-    const call = { host, event: this.event, exported: this.exported, time: position.time, isQuery: false };
-    return during(call, () => {
+    /** @type {Call} */
+    const call = {
+      host,
+      event: this.event,
+      exported: this.exported,
+      tables: this.tables,
+      time: position.time,
+      isQuery: false,
+    };
+    const answer = during(call, () => {
       switch (input.tag) {
         case "command":
           return this.#dispatch("command", input.val, context);
@@ -423,6 +436,9 @@ export class Machine {
         }
       }
     });
+    if (call.notUndone) throw call.notUndone;
+    call.changes?.check();
+    return answer;
   }
 
   /**
@@ -434,7 +450,14 @@ export class Machine {
     if (request.length === DESCRIBE.length && request.every((byte, at) => byte === DESCRIBE.charCodeAt(at))) {
       return this.wit;
     }
-    const call = { host, event: this.event, exported: this.exported, time: position.time, isQuery: true };
+    const call = {
+      host,
+      event: this.event,
+      exported: this.exported,
+      tables: this.tables,
+      time: position.time,
+      isQuery: true,
+    };
     return during(call, () => this.#dispatch("query", request, new Context(position)));
   }
 

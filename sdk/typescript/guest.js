@@ -3,11 +3,14 @@
 import { writing } from "./call.js";
 import { t } from "./codec.js";
 import { Machine, declarations, keyBytes } from "./dispatch.js";
+import { atomically } from "./journal.js";
 import { toUtf8 } from "./json.js";
 import { Remote } from "./messages.js";
-import { Table, versionedTables } from "./table.js";
+import { surplus } from "./options.js";
+import { Table, declaredTables } from "./table.js";
 
 export { t };
+export { copy } from "./changes.js";
 export { LeaseError } from "./dispatch.js";
 export { Refusal, RowError } from "./errors.js";
 export { OutboxError } from "./messages.js";
@@ -32,7 +35,7 @@ export { OutboxError } from "./messages.js";
  */
 
 /**
- * A command or a query. Other functions of the machine can call its `run`.
+ * A command or a query. Other functions of the machine can call its `run`. If that throws, its changes are undone.
  * @template A
  * @template R
  * @template [C=Context]
@@ -83,7 +86,10 @@ function declare(kind, exported, options, run) {
  */
 function declareCallable(kind, options, run) {
   /** @type {Callable<K, A, R>} */
-  const callee = { run, with: (...args) => ({ kind, callee, args: args[0] }) };
+  const callee = {
+    run: (args, context) => atomically(callee, () => run(args, context)),
+    with: (...args) => ({ kind, callee, args: args[0] }),
+  };
   return declare(kind, callee, options, run);
 }
 
@@ -94,9 +100,11 @@ function declareCallable(kind, options, run) {
  * @param {string} name
  * @param {Type<K, any>} key An integer, bool, string, bytes, or a tuple of those.
  * @param {Type<V, any>} value
+ * @param {never} [extra]
  * @returns {Table<K, V>}
  */
-export function table(name, key, value) {
+export function table(name, key, value, extra) {
+  if (extra !== undefined) throw surplus("table(name, key, value)", extra);
   return new Table(name, key, value);
 }
 
@@ -228,7 +236,9 @@ export function connect(module, host) {
       );
     }
   }
-  for (const { name, version } of versionedTables) {
+  for (const table of declaredTables) {
+    const { name, version } = table;
+    table.register(machine.tables);
     if (version > (machine.versioned.get(name)?.version ?? 1)) {
       throw new TypeError(
         `the machine declares version ${version} of the table ${name} but does not export it: write \`export const\` before it`,

@@ -9,10 +9,12 @@ import { CodecError } from "./errors.js";
  * @typedef {null | boolean | string | number | JsonNumber | JsonObject | any[]} Json
  */
 
-/** @typedef {{[key: string]: any, [DUPLICATE]?: string}} JsonObject */
+/** @typedef {{[key: string]: any, [DUPLICATE]?: string, [ORDER]?: string[]}} JsonObject */
 
 /** The property of an object with the first key that occurs twice. */
 export const DUPLICATE = Symbol("duplicate");
+/** The keys in their order, of an object that begins with a space. JavaScript itself puts integers first. */
+export const ORDER = Symbol("order");
 
 const DEPTH_MAX = 64;
 const DEEPEST_LINE = `\n${"\t".repeat(DEPTH_MAX)}`;
@@ -144,12 +146,14 @@ class Parser {
   object(depth) {
     /** @type {JsonObject} */
     const object = Object.create(null);
+    if (this.text[this.at] === " ") object[ORDER] = [];
     if (this.accept("}")) return object;
     do {
       if (this.peek() !== '"') throw this.unexpected("a key");
       const key = this.string();
       if (!this.accept(":")) throw this.unexpected("`:`");
       if (key in object) object[DUPLICATE] ??= key;
+      object[ORDER]?.push(key);
       object[key] = this.value(depth);
     } while (this.accept(","));
     if (!this.accept("}")) throw this.unexpected("`,` or `}`");

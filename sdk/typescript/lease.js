@@ -1,8 +1,9 @@
 // A lease that is renewed in the background.
 
 import { Scope, sleep } from "./abort.js";
-import { Attempts, Problem } from "./connection.js";
+import { Attempts, DIGITS, ForeignResponse, Problem } from "./connection.js";
 import { StatehouseError } from "./errors.js";
+import { checkOptions } from "./options.js";
 
 /** @import { Connection, Request } from "./connection.js" */
 
@@ -41,6 +42,7 @@ export class Lease {
    * @param {{signal?: AbortSignal | undefined, timeoutMs?: number | undefined}} [options]
    */
   async revoke(options = {}) {
+    checkOptions("revoke", options, ["signal", "timeoutMs"]);
     this.#scope.abort(new StatehouseError("CANCELLED", `lease ${this.id} was revoked`));
     await remove(this.#connection, { method: "DELETE", path: this.#path }, options);
   }
@@ -53,7 +55,12 @@ export class Lease {
   async #keep(ttlMs, renewedAt) {
     const connection = this.#connection;
     /** @type {Request} */
-    const request = { method: "POST", path: `${this.#path}/renew`, attemptTimeoutMs: ttlMs / (2 * RENEWALS) };
+    const request = {
+      method: "POST",
+      path: `${this.#path}/renew`,
+      fields: { "ttl-ms": DIGITS },
+      attemptTimeoutMs: ttlMs / (2 * RENEWALS),
+    };
     for (;;) {
       await sleep(
         Math.max(0, renewedAt + Math.min(ttlMs / RENEWALS, PAUSE_MS_MAX) - performance.now()),
@@ -64,7 +71,10 @@ export class Lease {
       try {
         renewedAt = await connection.retry(attempts, async () => {
           const sentAt = performance.now();
-          await connection.send(attempts, request);
+          await connection.send(attempts, request).catch((error) => {
+            // A proxy's page says nothing about the lease, which another node may still renew.
+            throw error instanceof ForeignResponse ? Object.assign(error, { mayRetry: true }) : error;
+          });
           return sentAt;
         });
       } catch (error) {
@@ -88,7 +98,11 @@ export class Lease {
  */
 export async function remove(connection, request, options) {
   try {
-    await connection.call(options, (attempts) => connection.json(attempts, request), true);
+    await connection.call(
+      options,
+      (attempts) => connection.retry(attempts, () => connection.send(attempts, request, true)),
+      true,
+    );
   } catch (error) {
     if (!(error instanceof StatehouseError && error.reason === "NOT_FOUND")) throw error;
   }

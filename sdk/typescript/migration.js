@@ -7,7 +7,7 @@ import { CodecError, RowError } from "./errors.js";
 import { fromBinary, fromUtf8, toBinary, toUtf8 } from "./json.js";
 import { cancel, scheduleCommand } from "./messages.js";
 
-/** @import { Infer } from "./codec.js" */
+/** @import { Infer, Type } from "./codec.js" */
 /** @import { Table } from "./table.js" */
 
 /** @typedef {Map<string, Table<any, any>>} Tables The last version of each table that has several. */
@@ -15,7 +15,9 @@ import { cancel, scheduleCommand } from "./messages.js";
 export const STEP = "$migrate";
 export const STEP_COMMAND = `{"${STEP}":{}}`;
 export const STATUS = "$migrations";
-const PROGRESS_KEY = `\0${STATUS}`;
+export const PROGRESS_KEY = "\0migrations";
+/** The libraries for Python and JavaScript of release 0.3.0 kept their progress here. */
+export const LEGACY_KEY = "\0$migrations";
 
 // A step stays well within the default fuel, also if its rows consist of many small values.
 const STEP_ROWS_MAX = 100;
@@ -24,65 +26,97 @@ const STEP_BYTES_MAX = 16 << 10;
 const STEP_LOG_LINES_MAX = 32;
 const FAILURES_MAX = 100;
 const FAILURE_CHARS_MAX = 300;
+const U32_MAX = 2 ** 32 - 1;
 
-const Migration = t.record("migration", {
-  table: t.string,
-  version: t.u32,
-  done: t.bool,
-  converted: t.u64,
-  failed: t.u64,
-  failures: t.list(t.record("failure", { key: t.string, reason: t.string })),
-});
+const Failures = t.list(t.record("failure", { key: t.string, reason: t.string }));
+const stage = { table: t.string, version: t.u32, done: t.bool };
+const Migration = t.record("migration", { ...stage, converted: t.u64, failed: t.u64, failures: Failures });
 /** @typedef {Infer<typeof Migration>} MigrationStatus */
-const TableProgress = t.record("table-progress", { migration: Migration, cursor: t.option(t.bytes) });
+const TableProgress = t.record("table-progress", {
+  ...stage,
+  converted: t.u32,
+  failed: t.u32,
+  failures: Failures,
+  cursor: t.option(t.bytes),
+});
+/** @typedef {Infer<typeof TableProgress>} TableProgress */
 const Progress = t.record("progress", { timer: t.option(t.u64), tables: t.list(TableProgress) });
+/** @typedef {Infer<typeof Progress>} Progress */
+const LegacyProgress = t.record("progress", {
+  timer: t.option(t.u64),
+  tables: t.list(t.record("table-progress", { migration: Migration, cursor: t.option(t.bytes) })),
+});
+
+/** @param {bigint} count */
+const toU32 = (count) => Math.min(Number(count), U32_MAX);
 
 /**
- * Reads the reserved row. Without one that can be read, the conversion starts again, which is harmless.
- * @returns {Infer<typeof Progress>}
+ * Reads a reserved row. If it does not fit its type, the conversion starts again, which is harmless.
+ * @template T
+ * @param {string} key
+ * @param {Type<T>} type
  */
-function load() {
-  const row = reading(STATUS).host.store.get(toUtf8(PROGRESS_KEY));
+function read(key, type) {
+  const row = reading(STATUS).host.store.get(toUtf8(key));
   try {
-    if (row) return Progress.decode(fromUtf8(row), "row");
+    return row && type.decode(fromUtf8(row), "row");
   } catch (error) {
     if (!(error instanceof CodecError)) throw error;
+    return type.decode('{"tables":[]}');
   }
-  return { tables: [] };
+}
+
+/** @returns {Progress | undefined} */
+function loadLegacy() {
+  const legacy = read(LEGACY_KEY, LegacyProgress);
+  if (!legacy) return undefined;
+  const tables = legacy.tables.map(({ migration, cursor }) => ({
+    ...migration,
+    converted: toU32(migration.converted),
+    failed: toU32(migration.failed),
+    cursor,
+  }));
+  return { timer: legacy.timer, tables };
+}
+
+/** @returns {Progress} */
+function load() {
+  return read(PROGRESS_KEY, Progress) ?? loadLegacy() ?? { tables: [] };
 }
 
 /**
  * Sets the next timer if rows remain, and writes the reserved row.
- * @param {Infer<typeof Progress>} progress
+ * @param {Progress} progress
  * @param {Tables} tables
  */
 function save(progress, tables) {
   progress.timer = pending(progress, tables) && scheduleCommand(STEP, toUtf8(STEP_COMMAND), 0n, 0n);
+  progress.tables.sort((a, b) => (a.table < b.table ? -1 : 1));
   writing(STEP).host.store.set(toUtf8(PROGRESS_KEY), toUtf8(Progress.encode(progress)));
 }
 
 /**
  * Returns a table's progress. It is new unless it has this version or, after a rollback, a later one.
- * @param {Infer<typeof Progress>} progress
+ * @param {Progress} progress
  * @param {Table<any, any>} table
- * @returns {Infer<typeof TableProgress>}
+ * @returns {TableProgress}
  */
 function progressOf(progress, { name, version }) {
-  const known = progress.tables.find(({ migration }) => migration.table === name);
-  if (known && known.migration.version >= version) return known;
-  const fresh = { migration: { table: name, version, done: false, converted: 0n, failed: 0n, failures: [] } };
+  const known = progress.tables.find(({ table }) => table === name);
+  if (known && known.version >= version) return known;
+  const fresh = { table: name, version, done: false, converted: 0, failed: 0, failures: [] };
   progress.tables = [...progress.tables.filter((each) => each !== known), fresh];
   return fresh;
 }
 
 /**
  * Returns the first table that this module has to convert.
- * @param {Infer<typeof Progress>} progress
+ * @param {Progress} progress
  * @param {Tables} tables
  */
 function pending(progress, tables) {
   return [...tables.values()].find((table) => {
-    const { version, done } = progressOf(progress, table).migration;
+    const { version, done } = progressOf(progress, table);
     return version === table.version && !done;
   });
 }
@@ -94,7 +128,7 @@ function pending(progress, tables) {
 export function recordCreation(tables) {
   if (tables.size === 0) return;
   const progress = { tables: [] };
-  for (const table of tables.values()) progressOf(progress, table).migration.done = true;
+  for (const table of tables.values()) progressOf(progress, table).done = true;
   save(progress, tables);
 }
 
@@ -104,16 +138,18 @@ export function recordCreation(tables) {
  */
 export function start(tables) {
   if (tables.size === 0) return;
-  const progress = load();
+  const [present, legacy] = [read(PROGRESS_KEY, Progress), loadLegacy()];
   // The timer is replaced, not kept: it may have failed under a module that does not know the step.
-  if (progress.timer !== undefined) cancel(progress.timer);
+  for (const timer of [present?.timer, legacy?.timer]) if (timer !== undefined) cancel(timer);
+  if (legacy) writing(STEP).host.store.delete(toUtf8(LEGACY_KEY));
+  // Of two rows, either may be outdated.
+  const progress = (present && legacy ? undefined : (present ?? legacy)) ?? { tables: [] };
   for (const table of tables.values()) {
     // This module may convert rows that failed, and a rollback may have left old rows before the cursor.
     const known = progressOf(progress, table);
-    const { version, done, failed } = known.migration;
-    if (version === table.version && (!done || failed > 0n)) {
-      known.migration = { ...known.migration, done: false, failed: 0n, failures: [] };
-      known.cursor = undefined;
+    const { version, done, failed } = known;
+    if (version === table.version && (!done || failed > 0)) {
+      Object.assign(known, { done: false, failed: 0, failures: [], cursor: undefined });
     }
   }
   save(progress, tables);
@@ -134,54 +170,66 @@ export function step(tables, timer) {
 
 /**
  * @param {Table<any, any>} table
- * @param {Infer<typeof TableProgress>} progress
+ * @param {TableProgress} progress
  */
 function convert(table, progress) {
-  const { migration, cursor } = progress;
+  const { cursor } = progress;
   const rows = table.storedRows(cursor && toBinary(cursor), STEP_ROWS_MAX);
-  const loggedMax = migration.failures.length + STEP_LOG_LINES_MAX;
+  const loggedMax = progress.failures.length + STEP_LOG_LINES_MAX;
   let bytes = 0;
   let visited;
   for (const [key, row] of rows) {
     if (!table.isPresentVersion(row)) {
       const isTooLarge = bytes > 0 && bytes + key.length + row.length > STEP_BYTES_MAX;
-      if (isTooLarge || migration.failures.length >= loggedMax) break;
+      if (isTooLarge || progress.failures.length >= loggedMax) break;
       bytes += key.length + row.length;
       try {
         table.rewrite(key, row);
-        migration.converted++;
+        if (progress.converted < U32_MAX) progress.converted++;
       } catch (error) {
         if (!(error instanceof RowError)) throw error;
-        recordFailure(migration, error);
+        recordFailure(progress, table.keyJson(key), error);
       }
     }
     visited = key;
   }
-  migration.done = rows.length === 0;
+  progress.done = rows.length === 0;
   progress.cursor = visited === undefined ? undefined : fromBinary(visited);
 }
 
 /**
- * @param {MigrationStatus} migration
+ * @param {TableProgress} progress
+ * @param {string} keyJson
  * @param {RowError} error
  */
-function recordFailure(migration, error) {
-  migration.failed++;
-  if (migration.failures.length >= FAILURES_MAX) return;
+function recordFailure(progress, keyJson, error) {
+  if (progress.failed < U32_MAX) progress.failed++;
+  if (progress.failures.length >= FAILURES_MAX) return;
   // The round trip replaces half of a surrogate pair, which the codec refuses.
   const shorten = (/** @type {string} */ text) => fromUtf8(toUtf8(text.slice(0, FAILURE_CHARS_MAX)));
-  const [key, reason] = [shorten(error.key), shorten(error.reason)];
-  migration.failures.push({ key, reason });
-  console.warn(`cannot convert the row ${key} of the table ${migration.table}: ${reason}`);
+  const [key, reason] = [shorten(keyJson), shorten(error.reason)];
+  progress.failures.push({ key, reason });
+  console.warn(`cannot convert the row ${key} of the table ${progress.table}: ${reason}`);
 }
 
 /**
  * Returns the progress of each table that has versions.
  * @param {Tables} tables
+ * @returns {MigrationStatus[]}
  */
 export function status(tables) {
   const progress = tables.size === 0 ? { tables: [] } : load();
-  return Array.from(tables.values(), (table) => progressOf(progress, table).migration);
+  return Array.from(tables.values(), (table) => {
+    const { version, done, converted, failed, failures } = progressOf(progress, table);
+    return {
+      table: table.name,
+      version,
+      done,
+      converted: BigInt(converted),
+      failed: BigInt(failed),
+      failures,
+    };
+  });
 }
 
 /**

@@ -1,7 +1,7 @@
 // Makes commands exactly-once: numbers them in a session, so that the machine recognizes a repeated one.
 
 import { until } from "./abort.js";
-import { Problem } from "./connection.js";
+import { DIGITS, Problem } from "./connection.js";
 
 /** @import { Signal } from "./abort.js" */
 /** @import { Attempts, Connection, Request } from "./connection.js" */
@@ -145,7 +145,12 @@ export class Sessions {
     const body = `{"ttl-ms":"${this.#ttlMs}"}`;
     // After a lost answer there may be a second session, which expires by itself.
     this.#opening ??= this.#connection
-      .sendShared({ method: "POST", path: `${this.#path}/-/sessions`, body })
+      .sendShared({
+        method: "POST",
+        path: `${this.#path}/-/sessions`,
+        body,
+        fields: { id: DIGITS, window: DIGITS },
+      })
       .then(({ id, window }) => (this.#current = new Session(id, Number(window), sentAt)))
       .finally(() => (this.#opening = undefined));
     return await this.#opening;
@@ -170,6 +175,7 @@ export class Sessions {
       await this.#connection.sendShared({
         method: "POST",
         path: `${this.#path}/-/leases/${session.id}/renew`,
+        fields: { "ttl-ms": DIGITS },
       });
       session.renewedAt = sentAt;
     } catch (error) {

@@ -1,10 +1,13 @@
-// Ordered tables in the host's store. Keys and rows have the same bytes in the libraries of all languages.
+// Ordered tables in the host's store. The libraries of all languages read the same keys and rows.
 
-import { reading, writing } from "./call.js";
-import { checkType, isText, t } from "./codec.js";
+import { currentCall, reading, writing } from "./call.js";
+import { Changes } from "./changes.js";
+import { checkType, encodeRow, isObject, isText, t } from "./codec.js";
 import { CodecError, RowError, within } from "./errors.js";
 import { fromBinary, fromUtf8, show, textToBinary, toBinary, toUtf8 } from "./json.js";
+import { surplus } from "./options.js";
 
+/** @import { Call } from "./call.js" */
 /** @import { AnyType, Type } from "./codec.js" */
 
 /**
@@ -33,10 +36,16 @@ const TAG_START = 0x76;
 const TAG = /^v([2-9]|[1-9]\d{1,9}):/;
 
 /**
- * All tables with a version above 1, so that the build can check that the machine exports them.
+ * The tables that were declared at import, with all their versions, for the checks of the build.
  * @type {Table<any, any>[]}
  */
-export const versionedTables = [];
+export const declaredTables = [];
+
+/**
+ * Counts the writes to each name, so that an iteration notices when its scanned rows are stale.
+ * @type {Map<string, {count: number}>}
+ */
+const writeCounters = new Map();
 
 const word = new DataView(new ArrayBuffer(8));
 const wordBytes = new Uint8Array(word.buffer);
@@ -48,6 +57,21 @@ const wordBytes = new Uint8Array(word.buffer);
 function isKeyType(type) {
   if (type.kind === "tuple") return type.children.every(isKeyType);
   return /^(bool|string|bytes|[us]\d+)$/.test(type.kind);
+}
+
+/**
+ * Whether values of a type can be changed in place.
+ * @param {AnyType} type
+ * @returns {boolean}
+ */
+function isMutable({ kind, children }) {
+  return kind === "option" ? children.some(isMutable) : !/^(bool|char|string|enum|[usf]\d+)$/.test(kind);
+}
+
+/** @param {Call} call */
+function changesOf(call) {
+  call.changes ??= new Changes(call);
+  return call.changes;
 }
 
 /**
@@ -110,7 +134,7 @@ function messageOf(error) {
 }
 
 /**
- * An ordered map in the machine's state. Values are copies: change a row with `set`.
+ * An ordered map in the machine's state. Values are copies: a command that changes one must `set` it.
  * @template K
  * @template V
  */
@@ -125,8 +149,18 @@ export class Table {
    * @type {{type: AnyType, convert: (value: any) => unknown}[]}
    */
   #former = [];
-  /** Counts writes, so that an iteration notices when its scanned rows are stale. */
-  #writes = 0;
+  #writes;
+  /**
+   * The first version, unless a call has declared the table: such a declaration is repeated.
+   * @type {object | undefined}
+   */
+  #origin;
+  /** @type {Call["tables"] | undefined} */
+  #registry;
+  /** @type {import("./changes.js").Source | undefined} */
+  #source;
+  /** @type {Call | undefined} */
+  #conversionCheckedIn;
 
   /**
    * @param {string} name
@@ -147,6 +181,20 @@ export class Table {
       const allowed = "an integer, bool, string, bytes, or a tuple of those";
       throw new TypeError(`${this.#label}: ${keys.wit()} cannot be a key: use ${allowed}`);
     }
+    this.#writes = writeCounters.get(name) ?? { count: 0 };
+    writeCounters.set(name, this.#writes);
+    if (isMutable(values)) {
+      this.#source = {
+        type: values,
+        nameRow: (key) => `the row ${this.#showKey(key).slice(0, 100)} of the ${this.#label}`,
+      };
+    }
+    if (!currentCall()) {
+      this.#origin = this;
+      declaredTables.push(this);
+    }
+    // `table[key] = value` would store nothing.
+    Object.preventExtensions(this);
   }
 
   /** The version in which rows are written. */
@@ -174,47 +222,69 @@ export class Table {
     const table = new Table(this.name, this.#keys, values);
     table.#tag = `v${version}:`;
     table.#former = [...this.#former, { type: this.#values, convert }];
-    versionedTables.push(table);
+    table.#origin = this.#origin;
     return table;
   }
 
   /**
    * @param {K} key
+   * @param {never} [extra]
    * @returns {V | undefined}
    */
-  get(key) {
+  get(key, extra) {
+    if (extra !== undefined) throw surplus(`${this.#label}: get(key)`, extra, "write `get(key) ?? value`");
     const stored = this.#bytesOf(key);
-    const row = reading(this.#label).host.store.get(stored);
+    const row = this.#reading().host.store.get(stored);
     return row === undefined ? undefined : this.#decodeRow(stored, row);
   }
 
-  /** @param {K} key */
-  has(key) {
-    return reading(this.#label).host.store.get(this.#bytesOf(key)) !== undefined;
+  /**
+   * @param {K} key
+   * @param {never} [extra]
+   */
+  has(key, extra) {
+    if (extra !== undefined) throw surplus(`${this.#label}: has(key)`, extra);
+    return this.#reading().host.store.get(this.#bytesOf(key)) !== undefined;
   }
 
   /**
    * @param {K} key
    * @param {V} value
+   * @param {never} [extra]
    */
-  set(key, value) {
-    const row = toUtf8(this.#tag + this.#values.encode(value, `${this.#label}: value`));
-    this.#writable().set(this.#bytesOf(key), row);
+  set(key, value, extra) {
+    if (extra !== undefined) throw surplus(`${this.#label}: set(key, value)`, extra);
+    const json = encodeRow(this.#values, value, `${this.#label}: value`);
+    const call = this.#writing();
+    const stored = this.#bytesOf(key);
+    if (this.#source) changesOf(call).noteSet(this.#source, toBinary(stored), value, json);
+    call.host.store.set(stored, toUtf8(this.#tag + json));
   }
 
-  /** @param {K} key */
-  delete(key) {
-    this.#writable().delete(this.#bytesOf(key));
+  /**
+   * @param {K} key
+   * @param {never} [extra]
+   */
+  delete(key, extra) {
+    if (extra !== undefined) throw surplus(`${this.#label}: delete(key)`, extra);
+    const call = this.#writing();
+    const stored = this.#bytesOf(key);
+    call.changes?.noteDelete(toBinary(stored));
+    call.host.store.delete(stored);
   }
 
   /**
    * Deletes all rows, or those of a range.
    * @param {Range<K>} [range]
+   * @param {never} [extra]
    */
-  clear(range = {}) {
-    const store = this.#writable();
+  clear(range = {}, extra = undefined) {
+    const call = this.#writing();
     const [start, end] = this.#span(range);
-    if (start < end) store.deleteSpan(fromBinary(start), fromBinary(end));
+    if (extra !== undefined) throw surplus(`${this.#label}: clear(range)`, extra);
+    if (start >= end) return;
+    call.changes?.noteClear(start, end);
+    call.host.store.deleteSpan(fromBinary(start), fromBinary(end));
   }
 
   /**
@@ -255,6 +325,10 @@ export class Table {
    */
   page(after, limit, range = {}) {
     t.u32.encode(limit, `${this.#label}: limit`);
+    this.#checkRange(range);
+    if (Object(range).after !== undefined) {
+      throw new TypeError(`${this.#label}: page takes \`after\` as its first argument, not in the range`);
+    }
     /** @type {[K, V][]} */
     const rows = [];
     if (limit === 0) return rows;
@@ -297,12 +371,35 @@ export class Table {
     if (converted.length > VALUE_BYTES_MAX) {
       throw this.#rowError(key, `it grows to ${converted.length} bytes, and the limit is ${VALUE_BYTES_MAX}`);
     }
-    this.#writable().set(fromBinary(key), converted);
+    this.#writing().host.store.set(fromBinary(key), converted);
   }
 
-  #writable() {
-    this.#writes++;
-    return writing(this.#label).host.store;
+  /**
+   * Adds the table to those of a machine, unless another one has its name. For the library's own use.
+   * @param {Call["tables"]} tables
+   */
+  register(tables) {
+    const origin = this.#origin;
+    if (origin && (tables.get(this.name) ?? origin) !== origin) {
+      const remedy = "rename one, or declare the table once and import it";
+      throw new TypeError(`two tables are named ${this.name}, and would share their rows: ${remedy}`);
+    }
+    if (origin) tables.set(this.name, origin);
+    this.#registry = tables;
+  }
+
+  #reading() {
+    const call = reading(this.#label);
+    if (call.tables !== this.#registry) this.register(call.tables);
+    return call;
+  }
+
+  #writing() {
+    const call = writing(this.#label);
+    if (call.tables !== this.#registry) this.register(call.tables);
+    this.#writes.count++;
+    call.journal?.undo.push(() => this.#writes.count++);
+    return call;
   }
 
   /**
@@ -343,12 +440,38 @@ export class Table {
    * @returns {V}
    */
   #decodeRow(key, row) {
-    const converted = this.isPresentVersion(row) ? undefined : this.#convert(key, row);
+    let json = this.isPresentVersion(row) ? undefined : this.#convertForReading(key, row);
+    let value;
     try {
-      return this.#values.decode(converted ?? fromUtf8(row).slice(this.#tag.length), "row", "");
+      json ??= fromUtf8(row).slice(this.#tag.length);
+      value = this.#values.decode(json, "row", "");
     } catch (error) {
       throw this.#rowError(key, messageOf(error), error);
     }
+    const source = this.#source;
+    const call = source && currentCall();
+    if (source && call && !call.isQuery) {
+      changesOf(call).follow(source, typeof key === "string" ? key : toBinary(key), value, json);
+    }
+    return value;
+  }
+
+  /**
+   * Each read converts a row again, so the result must not vary. A node checks that for one row of each call.
+   * @param {string | Uint8Array} key
+   * @param {Uint8Array} row
+   */
+  #convertForReading(key, row) {
+    const convert = () => this.#convert(key, row);
+    const json = convert();
+    const call = reading(this.#label);
+    const { later } = call.host;
+    if ((later || this.#conversionCheckedIn !== call) && json !== (later ? later(convert) : convert())) {
+      const remedy = "compute it only from the former value, without random numbers, the clock or a global";
+      throw this.#rowError(key, `its conversion gives another value at each read: ${remedy}`);
+    }
+    this.#conversionCheckedIn = call;
+    return json;
   }
 
   /**
@@ -380,7 +503,7 @@ export class Table {
         throw this.#rowError(key, `it does not fit version ${at}: ${messageOf(error)}`, error);
       }
       try {
-        json = (this.#former[at]?.type ?? this.#values).encode(former.convert(value), "");
+        json = encodeRow(this.#former[at]?.type ?? this.#values, former.convert(value), "");
       } catch (error) {
         throw this.#rowError(key, `the conversion to version ${at + 1} failed: ${messageOf(error)}`, error);
       }
@@ -395,14 +518,37 @@ export class Table {
    */
   #rowError(stored, reason, cause) {
     const key = typeof stored === "string" ? stored : toBinary(stored);
-    let shown;
+    return new RowError(this.name, this.#showKey(key), reason, cause);
+  }
+
+  /** @param {string} key */
+  #showKey(key) {
+    return this.keyJson(key).replace(/^"|"$/g, "");
+  }
+
+  /**
+   * Returns the JSON of a stored key, or else its bytes. For the library's own use.
+   * @param {string} key
+   */
+  keyJson(key) {
     try {
-      shown = this.#keys.encode(this.#decodeKey(key)).replace(/^"|"$/g, "");
+      return this.#keys.encode(this.#decodeKey(key));
     } catch {
       const bytes = fromBinary(key.slice(this.#prefix.length));
-      shown = `0x${Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
+      return `0x${Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
     }
-    return new RowError(this.name, shown, reason, cause);
+  }
+
+  /** @param {unknown} range */
+  #checkRange(range) {
+    if (!isObject(range) || Symbol.iterator in range || range instanceof Date) {
+      const remedy = "for one row, use `get` or `delete`";
+      throw new TypeError(
+        `${this.#label}: expected a range such as { start, end }, found ${show(range)}: ${remedy}`,
+      );
+    }
+    const wrong = Object.keys(range).find((key) => !RANGE_OPTIONS.includes(key));
+    if (wrong) throw new TypeError(`${this.#label}: a range has ${RANGE_OPTIONS.join(", ")}, not ${wrong}`);
   }
 
   /**
@@ -410,8 +556,7 @@ export class Table {
    * @returns {[string, string]}
    */
   #span(range) {
-    const wrong = Object.keys(range).find((key) => !RANGE_OPTIONS.includes(key));
-    if (wrong) throw new TypeError(`${this.#label}: a range has ${RANGE_OPTIONS.join(", ")}, not ${wrong}`);
+    this.#checkRange(range);
     const prefix = range.prefix === undefined ? this.#prefix : this.#encodePrefix(range.prefix);
     const [starts, ends] = [[prefix], [above(prefix)]];
     if (range.start !== undefined) starts.push(this.#encode(range.start));
@@ -437,17 +582,28 @@ export class Table {
     let [start, end] = this.#span(range);
     const reverse = Boolean(range.reverse);
     while (start < end) {
-      const pairs = reading(this.#label).host.store.scan(fromBinary(start), fromBinary(end), limit, reverse);
+      const pairs = this.#reading().host.store.scan(fromBinary(start), fromBinary(end), limit, reverse);
       if (pairs.length === 0) return;
-      const writes = this.#writes;
+      const writes = this.#writes.count;
       for (const pair of pairs) {
         const key = toBinary(pair.key);
         if (reverse) end = key;
         else start = `${key}\0`;
         yield [key, pair.value];
-        if (this.#writes !== writes) break;
+        if (this.#writes.count !== writes) break;
       }
-      limit = this.#writes === writes ? Math.min(2 * limit, SCAN_ROWS_MAX) : 1;
+      limit = this.#writes.count === writes ? Math.min(2 * limit, SCAN_ROWS_MAX) : 1;
     }
   }
+}
+
+// A `Map` or an array has these, and `undefined` would pass for a number.
+for (const name of ["size", "length"]) {
+  Object.defineProperty(Table.prototype, name, {
+    get() {
+      throw new TypeError(
+        `table ${this.name} has no \`${name}\`: count its \`keys()\`, or keep the count in a row`,
+      );
+    },
+  });
 }

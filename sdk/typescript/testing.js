@@ -5,11 +5,13 @@ import { Machine, Rejection } from "./dispatch.js";
 import { BAD_ARGUMENTS, Refusal, StatehouseError, TYPED_ERROR } from "./errors.js";
 import { fromBinary, fromUtf8, show, toBinary, toUtf8 } from "./json.js";
 import { PAYLOAD_BYTES_MAX } from "./messages.js";
-import { STEP_COMMAND, status } from "./migration.js";
+import { LEGACY_KEY, PROGRESS_KEY, STEP_COMMAND, status } from "./migration.js";
+import { checkOptions, surplus } from "./options.js";
 import { Outbox } from "./outbox.js";
+import { GlobalStateError, Run, withClock } from "./repeat.js";
 import { Coverage, ReplayError, isSameEnding, readRecording, showEnding } from "./replay.js";
 
-export { Refusal, ReplayError, StatehouseError };
+export { GlobalStateError, Refusal, ReplayError, StatehouseError };
 
 /** @import { Host, HostLeases, Status, Store } from "./call.js" */
 /** @import { Type } from "./codec.js" */
@@ -59,6 +61,18 @@ const SCAN_BYTES = 1 << 20;
 const COMMAND_BYTES_MAX = 2 << 20;
 /** Beyond this many timers and replies at one time, `advance` assumes an endless loop. */
 const FIRINGS_MAX = 100_000;
+const OPTIONS = [
+  "init",
+  "user",
+  "time",
+  "leasesMax",
+  "name",
+  "outboxBytes",
+  "deliveryAttempts",
+  "checkGlobals",
+];
+/** A year, a month, a day, an hour, a minute, a second and a millisecond. */
+const LATER_MS = 397 * 86_400_000 + 3_661_001;
 const STATUSES = ["answered", "refused", "failed", "unknown-receiver", "denied", "unknown"];
 
 const AFTER_ALL_KEYS = "\xff".repeat(KEY_BYTES_MAX + 1);
@@ -72,7 +86,7 @@ class State {
   /** @type {Map<string, Uint8Array>} */
   rows = new Map();
   /**
-   * The keys of the rows in order, until one is added or deleted.
+   * The keys of the rows in order, from the first scan on.
    * @type {string[] | undefined}
    */
   sorted;
@@ -102,6 +116,9 @@ class State {
       if (value) this.rows.set(key, value);
       else coverage.spans.set(key, `${key}\0`);
     }
+    // A module of release 0.3.0 has read only the legacy row of progress.
+    if (rows.has(LEGACY_KEY) && !rows.has(PROGRESS_KEY))
+      coverage.spans.set(PROGRESS_KEY, `${PROGRESS_KEY}\0`);
     for (const { start, end = AFTER_ALL_KEYS } of spans) {
       if (coverage.isNew(start, end)) coverage.spans.set(start, end);
     }
@@ -109,6 +126,21 @@ class State {
       this.leases.set(id, { ttlMs: 0n, deadline: end, isOfMachine: true });
       for (const key of keys) this.attached.set(key, id);
     }
+  }
+
+  /**
+   * Returns the number of rows before a key.
+   * @param {string} key
+   */
+  rank(key) {
+    this.sorted ??= [...this.rows.keys()].sort();
+    let [low, high] = [0, this.sorted.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if ((this.sorted[middle] ?? "") < key) low = middle + 1;
+      else high = middle;
+    }
+    return low;
   }
 
   /**
@@ -155,12 +187,13 @@ class Call {
   constructor(state, user, origin = {}) {
     const { lastLease } = state;
     this.#state = state;
-    this.#undo.push(() => Object.assign(state, { lastLease, sorted: undefined }));
+    this.#undo.push(() => Object.assign(state, { lastLease }));
     /** @type {Host} */
     this.host = {
       store: this.#store(),
       leases: this.#leases(),
       identity: { user: () => user },
+      later: (run) => withClock(Number(state.time) + LATER_MS, run),
       messages: state.outbox.imports({
         origin,
         countChange: () =>
@@ -227,10 +260,15 @@ class Call {
    * @param {V} [value]
    */
   #change(map, key, value) {
-    const put = (/** @type {V | undefined} */ next) =>
-      next === undefined ? map.delete(key) : map.set(key, next);
+    const state = this.#state;
+    const put = (/** @type {V | undefined} */ next) => {
+      if (Object.is(map, state.rows) && state.sorted && map.has(key) === (next === undefined)) {
+        if (next === undefined) state.sorted.splice(state.rank(`${key}`), 1);
+        else state.sorted.splice(state.rank(`${key}`), 0, `${key}`);
+      }
+      return next === undefined ? map.delete(key) : map.set(key, next);
+    };
     const former = map.get(key);
-    if ((former === undefined) !== (value === undefined)) this.#state.sorted = undefined;
     this.#undo.push(() => put(former));
     put(value);
   }
@@ -262,19 +300,22 @@ class Call {
       this.check("bytes of a bound", Math.max(start.length, end.length), KEY_BYTES_MAX + 1);
       return [toBinary(start), toBinary(end)];
     };
-    /** @type {(low: string, high: string) => string[]} */
-    const span = (low, high) => {
-      state.sorted ??= [...state.rows.keys()].sort();
-      return state.sorted.filter((key) => key >= low && key < high);
+    /** @type {(low: string, high: string, limit?: number, backward?: boolean) => string[]} */
+    const span = (low, high, limit = Infinity, backward = false) => {
+      const [from, to] = [state.rank(low), state.rank(high)];
+      const keys = state.sorted ?? [];
+      return backward
+        ? keys.slice(Math.max(from, to - limit), to)
+        : keys.slice(from, Math.min(to, from + limit));
     };
     /**
      * A scan ends early where a replay file's rows end. Only a scan that begins there fails.
-     * @type {(start: string, end: string, backward: boolean) => string[]}
+     * @type {(start: string, end: string, limit: number, backward: boolean) => string[]}
      */
-    const knownSpan = (start, end, backward) => {
+    const knownSpan = (start, end, limit, backward) => {
       const low = backward ? (state.coverage?.since(start, end) ?? start) : start;
       const high = backward ? end : (state.coverage?.until(start, end) ?? end);
-      const keys = span(low, high);
+      const keys = span(low, high, limit, backward);
       if (keys.length === 0 && low !== start) this.#failUnknown("the keys before", low);
       if (keys.length === 0 && high !== end) this.#failUnknown("the keys from", high);
       return backward ? keys.reverse() : keys;
@@ -299,7 +340,7 @@ class Call {
       scan: (start, end, limit, backward) => {
         const pairs = [];
         let bytes = 0;
-        for (const key of knownSpan(...bounds(start, end), backward)) {
+        for (const key of knownSpan(...bounds(start, end), limit || Infinity, backward)) {
           const value = /** @type {Uint8Array} */ (state.rows.get(key));
           bytes += key.length + value.length;
           if (pairs.push({ key: fromBinary(key), value }) === limit || bytes >= SCAN_BYTES) break;
@@ -351,23 +392,28 @@ class Call {
 }
 
 /**
- * Runs a function while `Date` shows this time, as it does in a node.
- * @template T
- * @param {number} time
- * @param {() => T} run
+ * Returns a host whose uses a run records.
+ * @param {Host} host
+ * @param {Run} run
+ * @returns {Host}
  */
-function withClock(time, run) {
-  const real = Date;
-  globalThis.Date = new Proxy(real, {
-    get: (target, name) => (name === "now" ? () => time : Reflect.get(target, name)),
-    construct: (target, args, derived) => Reflect.construct(target, args.length > 0 ? args : [time], derived),
-    apply: () => new real(time).toString(),
-  });
-  try {
-    return run();
-  } finally {
-    globalThis.Date = real;
-  }
+function recorded(host, run) {
+  /** @type {(functions: object) => any} */
+  const record = (functions) =>
+    Object.fromEntries(
+      Object.entries(functions).map(([name, call]) => [
+        name,
+        (/** @type {unknown[]} */ ...values) => {
+          run.note(name, ...values);
+          return call(...values);
+        },
+      ]),
+    );
+  const { later: _later, ...interfaces } = host;
+  return {
+    ...host,
+    ...Object.fromEntries(Object.entries(interfaces).map(([name, each]) => [name, record(each)])),
+  };
 }
 
 /**
@@ -396,6 +442,7 @@ function clientError(error, signature) {
 function receiptOf({ kind }, ending) {
   if (ending instanceof Refusal)
     return { status: "refused", code: TYPED_ERROR, body: toUtf8(ending.message) };
+  checkOptions("settle", ending, ["status", "code", "body"]);
   const { status = "answered" } = ending;
   if (!STATUSES.includes(status)) {
     throw new TypeError(`unknown status ${show(status)}: expected one of ${STATUSES.join(", ")}`);
@@ -435,14 +482,18 @@ export class TestHost {
   /** @type {Machine} */
   #machine;
   #state = new State();
+  #checkGlobals;
 
   /**
    * Creates the machine.
    * @param {M} module The machine's exports: `import * as module from "./machine.js"`.
    * @param {{init?: HookArgs<M, "init">, user?: string, time?: number, leasesMax?: number,
-   *   name?: string, outboxBytes?: number, deliveryAttempts?: number}} [options]
+   *   name?: string, outboxBytes?: number, deliveryAttempts?: number, checkGlobals?: boolean}} [options]
+   *   Unless `checkGlobals` is false, each call runs twice, and throws a `GlobalStateError` if the runs differ.
    */
   constructor(module, options = {}) {
+    checkOptions("TestHost", options, OPTIONS);
+    this.#checkGlobals = options.checkGlobals ?? true;
     this.#machine = new Machine(module);
     this.#state.time = BigInt(options.time ?? Date.UTC(2030, 0));
     this.#state.leasesMax = options.leasesMax ?? 1_000_000;
@@ -462,12 +513,14 @@ export class TestHost {
    * @template {object} N
    * @param {N} module
    * @param {string | Uint8Array} content The file's content: `readFileSync("crash.jsonl")`.
-   * @param {{compare?: boolean}} [options]
+   * @param {{compare?: boolean, checkGlobals?: boolean}} [options]
    * @returns {TestHost<N>}
    */
-  static replay(module, content, { compare = true } = {}) {
+  static replay(module, content, options = {}) {
+    checkOptions("replay", options, ["compare", "checkGlobals"]);
+    const { compare = true, checkGlobals } = options;
     const recording = readRecording(content);
-    const host = new TestHost(module, /** @type {{}} */ ({ [UNCREATED]: true }));
+    const host = new TestHost(module, /** @type {{}} */ ({ [UNCREATED]: true, checkGlobals }));
     host.#state.restore(recording);
     for (const played of recording.inputs) {
       if (played.isSkipped) continue;
@@ -511,7 +564,7 @@ export class TestHost {
    * @returns {R}
    */
   call(exported, ...args) {
-    const { signature, request } = this.#request(exported, args[0]);
+    const { signature, request } = this.#request(exported, args);
     const isQuery = this.#machine.queries.has(signature.name);
     return signature.returns.decode(this.#send(isQuery, request, signature));
   }
@@ -525,7 +578,7 @@ export class TestHost {
    * @returns {R}
    */
   callFrom(sender, exported, ...args) {
-    const { signature, request } = this.#request(exported, args[0]);
+    const { signature, request } = this.#request(exported, args);
     return signature.returns.decode(
       this.#apply({ tag: "command", val: toUtf8(request) }, signature, { sender }),
     );
@@ -575,7 +628,15 @@ export class TestHost {
   read(read) {
     const { host } = new Call(this.#state, this.user);
     const { exported } = this.#machine;
-    return during({ host, event: undefined, exported, time: this.#state.time, isQuery: true }, read);
+    const call = {
+      host,
+      event: undefined,
+      exported,
+      tables: new Map(),
+      time: this.#state.time,
+      isQuery: true,
+    };
+    return withClock(this.time, () => during(call, read));
   }
 
   /** Returns the rows of the store as bytes, in order. */
@@ -700,7 +761,7 @@ export class TestHost {
     if (input.tag === "lease-ended") state.forget(input.val.lease);
     state.outbox.noteReplayed(origin);
     try {
-      return { text: this.#applyIn(new Call(state, user, origin), input, undefined, this.#machine) };
+      return { text: this.#applyIn(() => new Call(state, user, origin), input, undefined, this.#machine) };
     } catch (error) {
       if (!(error instanceof StatehouseError)) throw error;
       const code = Number(error.details["code"] ?? 0);
@@ -711,9 +772,11 @@ export class TestHost {
 
   /**
    * @param {object} exported
-   * @param {any} args
+   * @param {any[]} given
    */
-  #request(exported, args) {
+  #request(exported, [args, extra]) {
+    if (extra !== undefined)
+      throw surplus("call(function, args)", extra, "for another user, set `host.user`");
     const signature = this.#machine.exported.get(exported)?.signature;
     if (!signature) throw new TypeError("call takes a command or a query that the machine exports");
     return {
@@ -785,8 +848,8 @@ export class TestHost {
       throw new StatehouseError("TOO_LARGE", message);
     }
     if (!isQuery) return this.#apply({ tag: "command", val: bytes }, signature);
-    const call = new Call(this.#state, this.user);
-    return this.#run(call, signature, () => this.#machine.query(call.host, this.#state, bytes));
+    const begin = () => new Call(this.#state, this.user);
+    return this.#run(begin, signature, (host) => this.#machine.query(host, this.#state, bytes)).answer;
   }
 
   /**
@@ -796,7 +859,7 @@ export class TestHost {
    */
   #apply(input, signature, origin = {}, machine = this.#machine) {
     return this.#applyIn(
-      new Call(this.#state, this.#userOf(input, origin), origin),
+      () => new Call(this.#state, this.#userOf(input, origin), origin),
       input,
       signature,
       machine,
@@ -804,16 +867,16 @@ export class TestHost {
   }
 
   /**
-   * @param {Call} call
+   * @param {() => Call} begin
    * @param {Input} input
    * @param {AnySignature | undefined} signature
    * @param {Machine} machine
    */
-  #applyIn(call, input, signature, machine) {
+  #applyIn(begin, input, signature, machine) {
     const state = this.#state;
     const position = { index: ++state.index, time: state.time, revision: state.revision + 1n };
-    const answer = this.#run(call, signature, () => machine.apply(call.host, position, input));
-    for (const { key, value } of call.emitted) {
+    const { answer, emitted } = this.#run(begin, signature, (host) => machine.apply(host, position, input));
+    for (const { key, value } of emitted) {
       state.revision = position.revision;
       const event = machine.event?.decode(fromUtf8(value));
       this.events.push({ revision: state.revision, key: fromUtf8(key), event });
@@ -822,19 +885,31 @@ export class TestHost {
   }
 
   /**
-   * @param {Call} call
+   * @param {() => Call} begin
    * @param {AnySignature | undefined} signature
-   * @param {() => string} run
+   * @param {(host: Host) => string} perform
    */
-  #run(call, signature, run) {
+  #run(begin, signature, perform) {
+    /** @type {(call: Call, run: Run) => {answer: string} | {error: unknown}} */
+    const play = ({ host }, run) => withClock(this.time, () => run.play(() => perform(recorded(host, run))));
+    const first = this.#checkGlobals ? new Run() : undefined;
+    if (first) {
+      const trial = begin();
+      play(trial, first);
+      trial.rollBack();
+    }
+    const call = begin();
     try {
-      const answer = withClock(this.time, run);
-      call.check("bytes of an answer", toUtf8(answer).length, VALUE_BYTES_MAX);
+      const ending = first
+        ? play(call, new Run(first))
+        : { answer: withClock(this.time, () => perform(call.host)) };
+      if ("error" in ending) throw ending.error;
+      call.check("bytes of an answer", toUtf8(ending.answer).length, VALUE_BYTES_MAX);
       if (call.trap) throw call.trap;
-      return answer;
+      return { answer: ending.answer, emitted: call.emitted };
     } catch (error) {
       call.rollBack();
-      throw clientError(call.trap ?? error, signature);
+      throw error instanceof GlobalStateError ? error : clientError(call.trap ?? error, signature);
     }
   }
 }

@@ -5,6 +5,7 @@ import { t } from "./codec.js";
 import { Attempts, Problem, checkMs, finalError, problemOf } from "./connection.js";
 import { CodecError, within } from "./errors.js";
 import { isJsonObject, parse } from "./json.js";
+import { checkOptions } from "./options.js";
 
 /** @import { Type } from "./codec.js" */
 /** @import { Connection } from "./connection.js" */
@@ -104,15 +105,21 @@ function decode(data, type) {
 async function* follow(connection, { path, type, silenceMs, scope }) {
   let attempts = new Attempts(scope.signal);
   let isStarted = false;
+  /** The parameter that ties later streams to the machine of the first. Earlier releases name no machine. */
+  let pin = "";
+  let isPinRefused = false;
   /** @type {Record<string, string>} */
   const headers = {};
   try {
     for (;;) {
       const exchange = await connection.retry(attempts, () =>
-        connection.prepare(attempts, { method: "GET", path, headers }),
+        connection.prepare(attempts, { method: "GET", path: isPinRefused ? path : path + pin, headers }),
       );
       try {
-        for await (const { id, event, data } of messages(await exchange.open(), exchange.scope, silenceMs)) {
+        const response = await exchange.open();
+        const machine = response.headers.get("Statehouse-Machine");
+        if (machine) pin ||= `${path.includes("?") ? "&" : "?"}_machine=${encodeURIComponent(machine)}`;
+        for await (const { id, event, data } of messages(response, exchange.scope, silenceMs)) {
           if (event === "problem") throw problemOf(data ?? "", 200);
           if (id !== undefined) headers["Last-Event-ID"] = id;
           // A stream that ends right after it is ready still counts as a failure, for the pauses.
@@ -129,7 +136,14 @@ async function* follow(connection, { path, type, silenceMs, scope }) {
         throw new Problem("UNAVAILABLE", "the node ended the stream", true);
       } catch (error) {
         scope.signal.throwIfAborted();
-        await connection.backOff(attempts, exchange.failed(error));
+        // During an upgrade of the cluster, the next node may not know the parameter yet.
+        isPinRefused =
+          !isPinRefused &&
+          pin !== "" &&
+          error instanceof Problem &&
+          error.reason === "INVALID" &&
+          error.message.includes("_machine");
+        if (!isPinRefused) await connection.backOff(attempts, exchange.failed(error));
       } finally {
         exchange.scope.abort();
       }
@@ -176,7 +190,13 @@ async function* messages(response, scope, silenceMs) {
  * @returns {Promise<AsyncGenerator<Watched<E>, void, undefined>>}
  */
 export async function watch(connection, machinePath, type, options) {
+  checkOptions("watch", options, ["key", "prefix", "from", "signal", "timeoutMs", "silenceMs"]);
   const { key, prefix, from, signal, timeoutMs = connection.timeoutMs, silenceMs = 15_000 } = options;
+  for (const [name, value] of Object.entries({ key, prefix })) {
+    // `null` or bytes would become a text that selects other events.
+    if (value === null || Object(value) instanceof Uint8Array)
+      t.string.encode(/** @type {any} */ (value), `watch: ${name}`);
+  }
   const query = Object.entries({ key, prefix, from })
     .filter(([, value]) => value !== undefined)
     .map(([name, value]) => `${name}=${encodeURIComponent(String(value))}`);

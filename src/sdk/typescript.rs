@@ -23,14 +23,18 @@ macro_rules! project {
             library!("README.md"),
             library!("package.json"),
             library!("call.js"),
+            library!("changes.js"),
             library!("codec.js"),
             library!("dispatch.js"),
             library!("errors.js"),
             library!("guest.js"),
+            library!("journal.js"),
             library!("json.js"),
             library!("messages.js"),
             library!("migration.js"),
+            library!("options.js"),
             library!("outbox.js"),
+            library!("repeat.js"),
             library!("replay.js"),
             library!("table.js"),
             library!("testing.js"),
@@ -73,6 +77,7 @@ const CLIENT_LIBRARY: &[File] = &[
     library!("json.js"),
     library!("lease.js"),
     library!("node.js"),
+    library!("options.js"),
     library!("session.js"),
     library!("watch.js"),
 ];
@@ -236,12 +241,14 @@ impl<'a> Generator<'a> {
             tags.insert(0, format!("@param {{statehouse.Args<typeof {signatures}{access}>}} args"));
             (parameters, args) = ("args, options", "args");
         }
+        // The library must see an argument too many, which may hold the options.
+        tags.push("@param {never} [extra]".to_owned());
         if function.is_fallible {
             tags.push(format!("@throws A `Refusal` of `{}`.", self.or_none(function.error.as_ref())));
         }
         format!(
-            "\n{}  {}({parameters}) {{\n    return this.send{kind}({signatures}{access}, {args}, \
-             options);\n  }}\n",
+            "\n{}  {}({parameters}, extra) {{\n    return this.send{kind}({signatures}{access}, {args}, \
+             options, extra);\n  }}\n",
             comment("  ", &function.docs, &tags),
             property(key),
         )
@@ -318,9 +325,7 @@ mod tests {
         let wit = "package a:b; interface commands { enum error { a } close: func(); then: func(why: error); \
             }";
         let text = module(wit, "9.lives");
-        for part in
-            ["class Machine9LivesClient ", "const Error_ =", "  close_(options)", "  then_(args, options)"]
-        {
+        for part in ["class Machine9LivesClient ", "const Error_ =", "  close_(options,", "  then_(args,"] {
             assert!(text.contains(part), "{part} is not in {text}");
         }
     }

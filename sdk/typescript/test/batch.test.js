@@ -10,7 +10,9 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import { Client } from "../client.js";
 
 const REFUSED = Buffer.from('{"reason":"REFUSED","detail":"mock","applied":"no"}');
-const answerTo = (body) => (body.includes("refuse") ? [422, REFUSED] : [200, body]);
+const DENIED = Buffer.from('{"reason":"PERMISSION_DENIED","detail":"mock","applied":"no"}');
+const answerTo = (body) =>
+  body.includes("deny") ? [403, DENIED] : body.includes("refuse") ? [422, REFUSED] : [200, body];
 const bodies = (count) => Array.from({ length: count }, (_, at) => Buffer.from(`${at}\n\xff`, "latin1"));
 
 /** `faults` are for the first batches: a status, or "cut" or "slow" for the first call. */
@@ -20,7 +22,7 @@ async function connect(context, ...faults) {
     let rest = await buffer(request);
     if (!request.url.endsWith("/batch")) {
       const [status, body] = answerTo(rest);
-      return response.writeHead(status).end(body);
+      return response.writeHead(status, { "Statehouse-Index": "1" }).end(body);
     }
     const calls = [];
     while (rest.length > 0) {
@@ -81,4 +83,13 @@ test("a slow call holds back no other, and ends in doubt", async (context) => {
   await Promise.all(calls);
   cancel.abort();
   await assert.rejects(slow, { reason: "CANCELLED", applied: "unknown" });
+});
+
+test("a proxy's answer to a batch leaves its commands in doubt", async (context) => {
+  const { apply } = await connect(context, 405);
+  const errors = await Promise.all(bodies(6).map(() => apply(Buffer.from("deny")).catch((error) => error)));
+  assert.deepEqual(
+    errors.map(({ applied }) => applied),
+    ["no", "no", "no", "no", "unknown", "unknown"],
+  );
 });

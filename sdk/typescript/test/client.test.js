@@ -31,12 +31,13 @@ const READY = "event: ready\nid: 1.0\ndata: {}\n\n";
 
 /**
  * Starts two nodes and a client. `intercept` sees each request first, and returns `undefined` for the usual
- * answer, a problem, "drop", "hang", or the chunks of an event stream.
+ * answer, a problem, "drop", "hang", the chunks of an event stream, or a function that responds.
  */
 async function cluster(context, intercept, options = {}, createServer = http.createServer) {
   const requests = [];
   let sessions = 0;
-  const usual = ({ path }) => {
+  const usual = ({ method, path }) => {
+    if (method === "DELETE") return { status: 204 };
     if (path === "-/sessions") return { id: String(++sessions), window: "4" };
     return path === "-/leases" ? { id: "7" } : path.endsWith("renew") ? { "ttl-ms": "1" } : 42;
   };
@@ -52,6 +53,7 @@ async function cluster(context, intercept, options = {}, createServer = http.cre
     const answer = (await intercept(request)) ?? usual(request);
     if (answer === "drop") return incoming.socket.destroy();
     if (answer === "hang") return;
+    if (typeof answer === "function") return answer(response);
     if (!Array.isArray(answer)) {
       return response
         .writeHead(answer.status ?? 200, { "Statehouse-Index": "9" })
@@ -68,7 +70,7 @@ async function cluster(context, intercept, options = {}, createServer = http.cre
   await Promise.all(servers.map((server) => once(server, "listening")));
   const scheme = createServer === http.createServer ? "" : "https://";
   const addresses = servers.map((server) => `${scheme}127.0.0.1:${server.address().port}`);
-  const client = new Client({ addresses, machine: "m", ...options }, Event);
+  const client = new Client({ addresses, machine: "m", attemptTimeoutMs: 60_000, ...options }, Event);
   const stop = (server) => server.close().closeAllConnections();
   context.after(() => client.close().then(() => servers.forEach(stop)));
   const sent = (path, field = "numbered") =>
@@ -83,11 +85,34 @@ const script =
   (request) =>
     request.path === path ? answers[request.count - 1] : undefined;
 
+const LONG_MS = 654_321;
+
+/** Returns a function that ends the client's limits of `LONG_MS` now. As an answer, it is a node that hangs. */
+function expiry(context) {
+  const [started, cleared] = ["setTimeout", "clearTimeout"].map(
+    (name) => context.mock.method(globalThis, name).mock,
+  );
+  return () => {
+    const ended = new Set(cleared.calls.map((call) => call.arguments[0]));
+    for (const {
+      arguments: [fire, ms],
+      result,
+    } of started.calls)
+      if (ms === LONG_MS && !ended.has(result)) fire();
+  };
+}
+
+/** The global `fetch`, until it has failed twice: then the call's time is over. */
+function failingTwice(expire) {
+  let failures = 0;
+  return (...values) => fetch(...values).finally(() => ++failures === 2 && expire());
+}
+
 describe("commands", { timeout: 60_000 }, () => {
   test("a command keeps its number through lost answers, silence and overload", async (context) => {
-    const answers = ["drop", "hang", problem("OVERLOADED", { retry: true }), { status: 502 }];
+    const answers = ["drop", expiry(context), problem("OVERLOADED", { retry: true }), { status: 502 }];
     const { client, add, sent, requests } = await cluster(context, script("add", ...answers), {
-      attemptTimeoutMs: 1500,
+      attemptTimeoutMs: LONG_MS,
     });
     assert.deepEqual([await add(), await add(), client.lastIndex], [42, 42, 9n]);
     assert.deepEqual(sent("add"), [...Array(5).fill("1 1 0"), "1 2 1"]);
@@ -118,7 +143,13 @@ describe("commands", { timeout: 60_000 }, () => {
   });
 
   test("a session is renewed between retries, and replaced after it was idle", async (context) => {
-    const slow = ({ count }) => (count === 1 ? sleep(120, "drop") : undefined);
+    let now = Date.now();
+    context.mock.method(Date, "now", () => now);
+    const slow = ({ count }) => {
+      if (count > 1) return undefined;
+      now += 120;
+      return "drop";
+    };
     let hasExpired = false;
     const intercept = (request) =>
       request.path === "add"
@@ -133,7 +164,7 @@ describe("commands", { timeout: 60_000 }, () => {
       ["add", "-/leases/1/renew", "add"],
     );
     hasExpired = true;
-    await sleep(120);
+    now += 120;
     await add();
     assert.equal(sent("add").at(-1), "2 1 0");
   });
@@ -153,15 +184,24 @@ describe("commands", { timeout: 60_000 }, () => {
     await fails(["drop", refusal], { applied: "no", data: { tag: "tooLittle", value: 9007199254740993n } });
     await fails([refusal], (error) => Failure.isRefusal(error));
     await fails(["text"], { reason: "BAD_RESPONSE", applied: "unknown" });
-    await fails(["drop"], { reason: "DEADLINE_EXCEEDED", applied: "unknown" }, { timeoutMs: 500 });
-    await fails(["hang"], { reason: "CANCELLED", applied: "unknown" }, { signal: AbortSignal.timeout(300) });
+    await fails(
+      ["drop", expiry(context)],
+      { reason: "DEADLINE_EXCEEDED", applied: "unknown" },
+      { timeoutMs: LONG_MS },
+    );
+    const cancel = new AbortController();
+    await fails(
+      [() => cancel.abort()],
+      { reason: "CANCELLED", applied: "unknown" },
+      { signal: cancel.signal },
+    );
     await fails([], { reason: "CANCELLED", applied: "no" }, { signal: AbortSignal.abort() });
   });
 
   test("a command that reached no node was not applied", async (context) => {
-    const { add, stop } = await cluster(context, () => {});
+    const { add, stop } = await cluster(context, () => {}, { fetch: failingTwice(expiry(context)) });
     for (const node of [0, 1]) stop(node);
-    await assert.rejects(add({ timeoutMs: 500 }), {
+    await assert.rejects(add({ timeoutMs: LONG_MS }), {
       reason: "UNAVAILABLE",
       message: /ECONNREFUSED/,
       applied: "no",
@@ -230,7 +270,12 @@ describe("connections", { timeout: 60_000 }, () => {
     );
     assert.equal(await add(), 42);
     assert.equal((await (await client.watch()).next()).value.revision, 1n);
-    const stranger = new Client({ addresses, machine: "m", timeoutMs: 1500 });
+    const stranger = new Client({
+      addresses,
+      machine: "m",
+      timeoutMs: LONG_MS,
+      fetch: failingTwice(expiry(context)),
+    });
     await assert.rejects(stranger.sendQuery(SUM, {}), /self.signed certificate/);
   });
 
@@ -249,9 +294,17 @@ describe("leases", { timeout: 60_000 }, () => {
   test("a lease is renewed past a silent node until a node says that it has ended", async (context) => {
     const { client, sent } = await cluster(
       context,
-      script("-/leases/7/renew", "hang", undefined, problem("NOT_FOUND")),
+      script("-/leases/7/renew", expiry(context), undefined, problem("NOT_FOUND")),
+      { attemptTimeoutMs: LONG_MS },
     );
-    const lease = await client.grantLease(2400);
+    // With each look at the clock, the next renewal is due.
+    let now = 0;
+    const advance = () => {
+      now += 3_600_000;
+      return now;
+    };
+    context.mock.method(performance, "now", advance);
+    const lease = await client.grantLease(2 ** 40);
     await once(lease.signal, "abort");
     assert.deepEqual([lease.id, lease.signal.reason.reason], [7n, "NOT_FOUND"]);
     assert.deepEqual(sent("-/leases/7/renew", "node"), [0, 1, 1]);
@@ -261,7 +314,7 @@ describe("leases", { timeout: 60_000 }, () => {
     const { client, sent } = await cluster(context, ({ path }) =>
       path.endsWith("renew") ? "hang" : undefined,
     );
-    const [short, long] = [await client.grantLease(300), await client.grantLease(2 ** 40)];
+    const [long, short] = [await client.grantLease(2 ** 40), await client.grantLease(300)];
     await once(short.signal, "abort");
     assert.deepEqual([short.signal.reason.reason, long.signal.aborted], ["UNAVAILABLE", false]);
     await client.close();
@@ -277,15 +330,24 @@ describe("watches", { timeout: 60_000 }, () => {
     const failure = (more) => `event: problem\ndata: ${JSON.stringify(problem("COMPACTED", more))}\n\n`;
     const streams = [
       [READY, event(1), event(2).slice(0, -1), "drop"],
-      [bytes.subarray(0, middle), bytes.subarray(middle), ": alive\n\nid: 5.0\n\n"],
+      [
+        bytes.subarray(0, middle),
+        Buffer.concat([bytes.subarray(middle), Buffer.from(": alive\n\nid: 5.0\n\n")]),
+      ],
       [event(5), failure({ retry: true })],
       [event(6).replace("added", "new"), failure({ "first-revision": "9" })],
     ];
     const { client, sent } = await cluster(context, script(path, ...streams));
     const seen = [];
+    const expire = expiry(context);
     const read = async () => {
-      for await (const { key, event } of await client.watch({ prefix: "a &", from: 1n, silenceMs: 1000 })) {
+      for await (const { key, event } of await client.watch({
+        prefix: "a &",
+        from: 1n,
+        silenceMs: LONG_MS,
+      })) {
         seen.push(`${key} ${event.value ?? event.tag}`);
+        if (event.value === 2) setImmediate(expire);
       }
     };
     await assert.rejects(
@@ -304,11 +366,12 @@ describe("watches", { timeout: 60_000 }, () => {
       context,
       script("-/events", [READY + event(1), event(2) + event(3)]),
     );
+    const expire = expiry(context);
     const controller = new AbortController();
     const seen = [];
-    for await (const { revision } of await client.watch({ signal: controller.signal, silenceMs: 300 })) {
+    for await (const { revision } of await client.watch({ signal: controller.signal, silenceMs: LONG_MS })) {
       if (seen.push(revision) === 2) controller.abort();
-      await sleep(400);
+      expire();
     }
     assert.deepEqual([seen, sent("-/events").length], [[1n, 2n], 1]);
   });
@@ -319,4 +382,98 @@ describe("watches", { timeout: 60_000 }, () => {
     await assert.rejects(client.watch(), { reason: "BAD_RESPONSE" });
     await assert.rejects(client.watch({ timeoutMs: 100 }), { reason: "UNAVAILABLE" });
   });
+});
+
+describe("responses that are not a node's", { timeout: 60_000 }, () => {
+  const page =
+    (status, body = "<html>") =>
+    (response) =>
+      response.writeHead(status).end(body);
+
+  test("they leave a command in doubt, and the next call goes to another node", async (context) => {
+    const pages = [
+      page(405),
+      page(404),
+      page(302),
+      page(204),
+      page(200, "42"),
+      page(403, '{"reason":"REFUSED"}'),
+    ];
+    const { client, sent } = await cluster(context, script("-/apply", ...pages));
+    for (const _ of pages) {
+      await assert.rejects(client.applyBytes(Uint8Array.of(1)), {
+        reason: "BAD_RESPONSE",
+        applied: "unknown",
+      });
+    }
+    assert.deepEqual(sent("-/apply", "node"), [0, 1, 0, 1, 0, 1]);
+  });
+
+  test("a cut response is no answer, and a command in doubt gets no new session", async (context) => {
+    const cut = (rest) => (response) =>
+      response.socket.end(`HTTP/1.1 200 OK\r\nStatehouse-Index: 9\r\n${rest}`);
+    for (const answer of [cut(""), cut("Content-Length: 2\r\n\r\n4"), page(429)]) {
+      const { add } = await cluster(context, script("add", answer, problem("SESSION_EXPIRED")));
+      await assert.rejects(add(), { reason: "SESSION_EXPIRED", applied: "unknown" });
+    }
+  });
+
+  test("they are no login, session, lease, renewal or revocation", async (context) => {
+    const failing = (path, options) =>
+      cluster(context, (request) => (request.path === path ? page(200, "{}") : undefined), options);
+    const [unsent, inDoubt] = ["no", "unknown"].map((applied) => ({ reason: "BAD_RESPONSE", applied }));
+    await assert.rejects((await failing("login", { user: "a", password: "b" })).add(), unsent);
+    await assert.rejects((await failing("-/sessions")).add(), unsent);
+    await assert.rejects((await failing("-/leases")).client.grantLease(1000), inDoubt);
+    await assert.rejects((await (await failing("-/leases/7")).client.grantLease(2 ** 30)).revoke(), inDoubt);
+    const { signal } = await (await failing("-/leases/7/renew")).client.grantLease(600);
+    await once(signal, "abort");
+    assert.equal(signal.reason.reason, "UNAVAILABLE");
+  });
+});
+
+test("a watch resumes only on its own machine, also past a node of an earlier release", async (context) => {
+  const stream = (headers, body) => (response) =>
+    response.writeHead(200, { "Content-Type": "text/event-stream", ...headers }).end(READY + body);
+  const answers = [
+    stream({ "Statehouse-Machine": "a+1" }, event(1)),
+    problem("INVALID", { detail: "unknown parameter `_machine`" }),
+    stream({}, event(2)),
+    problem("NOT_FOUND"),
+  ];
+  const { client, requests } = await cluster(context, () => answers.shift());
+  const events = await client.watch();
+  for (const revision of [1n, 2n]) assert.equal((await events.next()).value.revision, revision);
+  await assert.rejects(events.next(), { reason: "NOT_FOUND" });
+  const paths = ["-/events", "-/events?_machine=a%2B1"];
+  assert.deepEqual(
+    requests.map(({ path }) => path),
+    [...paths, ...paths],
+  );
+});
+
+test("no argument or option is ignored", async (context) => {
+  const { client, add, addresses, requests } = await cluster(context, () => {});
+  const key = { idempotencyKey: "k" };
+  await assert.rejects(add({ idempotency_key: "k" }), /`idempotency_key` is unknown.* idempotencyKey/);
+  for (const options of ["k", 500, AbortSignal.abort()])
+    await assert.rejects(add(options), /expected options/);
+  await assert.rejects(client.sendCommand(ADD, { amount: 1 }, {}, key), /no further argument/);
+  await assert.rejects(client.sendQuery(SUM, {}, { account: "ann" }), /`account` is unknown/);
+  await assert.rejects(client.applyBytes({ amount: 1 }), /expected a Uint8Array/);
+  await assert.rejects(client.watch({ fromRevision: 1n }), /`fromRevision` is unknown/);
+  await assert.rejects(client.watch({ key: Uint8Array.of(1) }), /key: expected string/);
+  await assert.rejects(client.grantLease(1000, key), /`idempotencyKey` is unknown/);
+  await assert.rejects(Object.assign(client, { close_() {} }).close({ account: "ann" }), /`close_`/);
+  for (const name of ["timeout", "username", "machine_name", "idempotencyKey"]) {
+    assert.throws(() => new Client({ addresses, machine: "m", [name]: 1 }), /has no option/);
+  }
+  const warn = context.mock.method(console, "warn", () => {});
+  new Client({ addresses, machine: "m", colour: "red" });
+  assert.match(warn.mock.calls[0].arguments[0], /no option `colour`/);
+  await client.sendCommand(SUM, {}, {}, key);
+  assert.deepEqual(
+    requests.map(({ headers }) => headers["idempotency-key"]),
+    ["k"],
+  );
 });

@@ -23,7 +23,8 @@ function machine(options = {}, more = {}) {
     return own.onNote(context);
   });
   const module = { write: command({ throws: Failure }, run), read: query({}, run), note, ...more };
-  const host = new TestHost(module, { time: 1000, ...options });
+  // The tests watch the calls through globals.
+  const host = new TestHost(module, { time: 1000, checkGlobals: false, ...options });
   const runner = (exported) => (next) => {
     body = next;
     host.call(exported);
@@ -174,7 +175,7 @@ test("a message reaches another host, and the reply decodes its answer or its er
     if (itemCount === 0n) raise(new Error("boom"));
     return itemCount > 3n ? raise(Failure.refusal("onlyLeft", 3)) : 3n - itemCount;
   });
-  const stock = new TestHost({ takeStock: take }, { user: "ann" });
+  const stock = new TestHost({ takeStock: take }, { user: "ann", checkGlobals: false });
   const { host, write, note, calls } = machine({ name: "orders" });
   for (const itemCount of [1n, 4n, 0n])
     write(({ send }) => send("stock", takeStock.with({ itemCount }), note.with()));

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
+import { writing } from "../call.js";
 import { command, connect, query, t, table } from "../guest.js";
 import { TestHost } from "../testing.js";
 
@@ -69,8 +70,8 @@ test("many rows are converted in bounded steps", () => {
   assert.deepEqual(
     [key, value].map((bytes) => new TextDecoder().decode(bytes)),
     [
-      "\0$migrations",
-      '{"timer":"3","tables":[{"migration":{"table":"accounts","version":2,"done":false,"converted":"200","failed":"0","failures":[]},"cursor":"YWNjb3VudHMAAAAAAAAAAMc="}]}',
+      "\0migrations",
+      '{"timer":"3","tables":[{"table":"accounts","version":2,"done":false,"converted":200,"failed":0,"failures":[],"cursor":"YWNjb3VudHMAAAAAAAAAAMc="}]}',
     ],
   );
   host.advance(0);
@@ -90,7 +91,7 @@ test("a step is bounded in bytes, and each table is converted", (context) => {
   }
   host.upgrade(machine(second, { notes: notes.withVersion(2, t.string, (text) => text.repeat(3)) }));
   assert.deepEqual(host.migrate(3), [progress(2, true, 1), progress(2, false, 1, [], "notes")]);
-  const tooLarge = { key: "c", reason: "it grows to 4718597 bytes, and the limit is 4194304" };
+  const tooLarge = { key: '"c"', reason: "it grows to 4718597 bytes, and the limit is 4194304" };
   assert.deepEqual(host.migrate()[1], progress(2, true, 2, [tooLarge], "notes"));
 });
 
@@ -162,4 +163,34 @@ test("only a timer sends a step, and the interface has neither function", () => 
 test("a machine without versions has no timer and no reserved row", () => {
   const host = filled(1).upgrade(machine(first));
   assert.deepEqual([host.outbox, host.rows().length, host.queryJson('{"$migrations":{}}')], [[], 1, "[]"]);
+});
+
+test("an upgrade takes over the progress and the timer of release 0.3.0", () => {
+  const host = filled(3);
+  write(host, () => {
+    const { store, messages } = writing("test").host;
+    const timer = messages.schedule(Buffer.from('{"$migrate":{}}'), 0n, 0n);
+    const migration = { ...progress(2, false, 0), converted: "200", failed: "0" };
+    store.set(
+      Buffer.from("\0$migrations"),
+      Buffer.from(JSON.stringify({ timer: `${timer}`, tables: [{ migration }] })),
+    );
+  });
+  assert.deepEqual(
+    host.upgrade(machine(second)).outbox.map(({ id }) => id),
+    [2n],
+  );
+  assert.deepEqual(host.migrate(), [progress(2, true, 203)]);
+  assert.deepEqual(
+    host.rows().flatMap(({ key }) => (key[0] === 0 ? `${Buffer.from(key)}` : [])),
+    ["\0migrations"],
+  );
+});
+
+test("a conversion that gives another value at each read fails by name", () => {
+  for (const convert of [() => crypto.randomUUID(), () => new Date().toDateString()]) {
+    const varying = first.withVersion(2, t.string, convert);
+    const host = filled(1).upgrade(machine(varying));
+    assert.throws(() => write(host, () => void varying.get(0)), /row 0 .* another value at each read/);
+  }
 });

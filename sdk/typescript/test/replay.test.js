@@ -143,7 +143,7 @@ test("inputs have their context and origin", () => {
     given({ ok: "" }, { lease_ended: { lease: "7", keys: ["k"] }, time: "5000" }),
     given({ ok: "null" }, { upgraded: { previous: "ab", argument: "" }, time: "5000" }),
   );
-  TestHost.replay(machine, content).advance(10_000);
+  TestHost.replay(machine, content, { checkGlobals: false }).advance(10_000);
   assert.deepEqual(seen, [
     [41n, 3000, 6n, 10n, undefined],
     [42n, 3000, 6n, undefined, "unknown-receiver"],

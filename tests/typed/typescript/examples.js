@@ -39,9 +39,15 @@ const client = new generated.EchoClient({
   addresses: "127.0.0.1",
   async fetch(url, init) {
     body = init.body;
-    return new Response(host.applyJson(`{"${url.split("/").at(-1)}":${body}}`));
+    return new Response(host.applyJson(`{"${url.split("/").at(-1)}":${body}}`), {
+      headers: { "Statehouse-Index": "1" },
+    });
   },
 });
+
+for (const [key, { parameters }] of Object.entries(generated.commands)) {
+  if (parameters.length === 0) await assert.rejects(client[key]({}, { idempotencyKey: "" }), /1 to 255/);
+}
 
 assert.ok(valid.length > 0);
 for (const { function: name, input, output } of valid) {

@@ -1,5 +1,7 @@
 // Stands in for the host in tests: every interface of the contract, in one module.
 
+import { Run, withClock } from "./repeat.js";
+
 export const events = [];
 export const attached = new Map();
 /** The timers, messages and webhooks, by id. A test applies their commands and replies itself. */
@@ -9,29 +11,82 @@ export const current = { timer: undefined, sender: undefined, outcome: undefined
 const store = new Map();
 let stream = [];
 let lastId = 0n;
+/** Of the last call of `hosted`: the run that records it, and the functions that undo its writes. */
+let call;
 
 const name = (key) => new TextDecoder().decode(key);
+const binary = (key) => Buffer.from(key).toString("latin1");
+
+/**
+ * Returns a machine's `behavior` as a node calls it: at the context's time, and undone if it throws. To find state
+ * in globals, each call of a stored machine runs twice, unless it returns a promise or `checkGlobals` is false.
+ */
+export function hosted({ behavior, snapshot }, { checkGlobals = snapshot === undefined } = {}) {
+  const calling = (method) => (context, input) => {
+    const perform = () => withClock(Number(context.time), () => behavior[method](context, structuredClone(input)));
+    const undo = begin();
+    const fail = (error) => {
+      undo();
+      throw error;
+    };
+    try {
+      let ending = call.run.play(perform);
+      if (ending.answer instanceof Promise) return ending.answer.catch(fail);
+      if (checkGlobals) {
+        undo();
+        call.run = new Run(call.run);
+        ending = call.run.play(perform);
+      }
+      if ("error" in ending) throw ending.error;
+      return ending.answer;
+    } catch (error) {
+      return fail(error);
+    }
+  };
+  return { apply: calling("apply"), query: calling("query") };
+}
+
+/** Begins a call, and returns the function that undoes it. */
+function begin() {
+  const [undo, eventCount, id] = [[], events.length, lastId];
+  call = { run: new Run(), undo };
+  return () => {
+    while (undo.length > 0) undo.pop()();
+    [events.length, lastId] = [eventCount, id];
+  };
+}
+
+/** Sets an entry, or deletes it without a value. */
+function change(what, map, key, value) {
+  const put = (next) => (next === undefined ? map.delete(key) : map.set(key, next));
+  const former = map.get(key);
+  call?.run.note(what, key, value);
+  call?.undo.push(() => put(former));
+  return put(value);
+}
 
 export function emit(kind, key, value) {
+  call?.run.note("emit", kind, key, value);
   events.push([kind, name(key), name(value)]);
 }
 
 export function user() {
+  call?.run.note("user");
   return undefined;
 }
 
 export function grant(ttlMs) {
   const lease = BigInt(attached.size + 1);
-  attached.set(lease, []);
+  change("grant", attached, lease, []);
   return lease;
 }
 
 export function attach(lease, key) {
-  attached.get(lease).push(key);
+  change("attach", attached, lease, [...attached.get(lease), key]);
 }
 
 function enqueue(entry) {
-  outbox.set(++lastId, entry);
+  change(entry.kind, outbox, ++lastId, entry);
   return lastId;
 }
 
@@ -40,7 +95,7 @@ export function schedule(command, atMs, intervalMs) {
 }
 
 export function cancel(timer) {
-  return outbox.get(timer)?.kind === "timer" && outbox.delete(timer);
+  return outbox.get(timer)?.kind === "timer" && change("cancel", outbox, timer);
 }
 
 export function send(machine, command, reply) {
@@ -64,11 +119,12 @@ export function currentOutcome() {
 }
 
 export function get(key) {
-  return store.get(name(key));
+  call?.run.note("get", key);
+  return store.get(binary(key))?.slice();
 }
 
 export function set(key, value) {
-  store.set(name(key), value.slice());
+  change("set", store, binary(key), value.slice());
 }
 
 export function write(chunk) {

@@ -3,9 +3,10 @@
 import assert from "node:assert/strict";
 import { beforeEach, test } from "node:test";
 
-import { behavior } from "#project/machine.js";
-import { attached, events } from "./host.js";
+import * as machine from "#project/machine.js";
+import { attached, events, hosted } from "./host.js";
 
+const behavior = hosted(machine);
 const context = { index: 1n, offset: 0, time: 1_700_000_000_000n, revision: 2n };
 const bytes = (text) => new TextEncoder().encode(text);
 const text = (bytes) => new TextDecoder().decode(bytes);

@@ -1,0 +1,266 @@
+// Notices when a command changes a row's value in place and does not store it, which would lose the change.
+//
+// Encoding each value again would take much fuel. So a snapshot lists the members of its objects, and only a value
+// that differs from its snapshot is encoded.
+
+import { encodeRow } from "./codec.js";
+import { toBinary } from "./json.js";
+
+/** @import { Call } from "./call.js" */
+/** @import { AnyType } from "./codec.js" */
+
+/** @typedef {{type: AnyType, nameRow(key: string): string}} Source The table of a row. */
+
+/**
+ * A value that the machine's code holds.
+ * @typedef {object} Held
+ * @property {Source} source
+ * @property {string} key The store's key, with a character for each byte.
+ * @property {object | undefined} value Absent once it is no longer followed.
+ * @property {string} json The stored form.
+ * @property {any[]} snapshot Each object of the value, followed by its members.
+ * @property {boolean} isOpen False once the row is stored or deleted.
+ * @property {number} clears The number of ranges that were cleared before.
+ */
+
+/** Beyond this many bytes of rows in one input, the earliest values are checked and then no longer followed. */
+const HELD_BYTES_MAX = 2 << 20;
+const ROW_OVERHEAD_BYTES = 64;
+
+/**
+ * @param {any} value
+ * @returns {unknown[]}
+ */
+function membersOf(value) {
+  if (Array.isArray(value)) return value.slice();
+  if (value.constructor !== Object) {
+    if (value instanceof Uint8Array) return [Object(value).toBase64?.() ?? toBinary(value)];
+    if (value instanceof Map) return [...value.keys(), ...value.values()];
+    if (value instanceof Set) return [...value];
+  }
+  return Object.values(value);
+}
+
+/**
+ * @param {object} value
+ * @param {number} lengthMax Ends a cycle through a property that is not stored.
+ */
+function snapshotOf(value, lengthMax) {
+  /** @type {any[]} */
+  const snapshot = [value, membersOf(value)];
+  for (let next = 1; next < snapshot.length && next < lengthMax; next += 2) {
+    const members = snapshot[next];
+    for (let at = members.length; at-- > 0; ) {
+      const member = members[at];
+      if (typeof member === "object" && member !== null) snapshot.push(member, membersOf(member));
+    }
+  }
+  return snapshot;
+}
+
+/** @param {any[]} snapshot */
+function isIntact(snapshot) {
+  for (let next = 0; next < snapshot.length; next += 2) {
+    const members = membersOf(snapshot[next]);
+    const former = snapshot[next + 1];
+    if (members.length !== former.length) return false;
+    for (let at = members.length; at-- > 0; ) if (members[at] !== former[at]) return false;
+  }
+  return true;
+}
+
+/** @param {Held} held */
+function isChanged({ source: { type }, value, json, snapshot }) {
+  // An open value that is no longer followed was changed at its last check.
+  if (value === undefined) return true;
+  if (isIntact(snapshot)) return false;
+  try {
+    return encodeRow(type, value, "") !== encodeRow(type, type.decode(json, "row"), "");
+  } catch {
+    // The change has made the value invalid.
+    return true;
+  }
+}
+
+/** The values of rows that one input has read or stored. */
+export class Changes {
+  #call;
+  /** @type {Held[]} */
+  #held = [];
+  #bytes = 0;
+  /**
+   * The values of each key since it was last written.
+   * @type {Map<string, Held[]>}
+   */
+  #byKey = new Map();
+  /**
+   * The last row that each value was stored in.
+   * @type {Map<unknown, Held>}
+   */
+  #stored = new Map();
+  /**
+   * The values whose row was since changed and stored through another value.
+   * @type {WeakMap<any, Held> | undefined}
+   */
+  #outdated;
+  /** @type {[start: string, end: string][]} */
+  #cleared = [];
+
+  /** @param {Call} call */
+  constructor(call) {
+    this.#call = call;
+  }
+
+  /**
+   * Follows the value of a row.
+   * @param {Source} source
+   * @param {string} key
+   * @param {unknown} value
+   * @param {string} json
+   */
+  follow(source, key, value, json) {
+    if (typeof value !== "object" || value === null) return undefined;
+    if (this.#bytes > HELD_BYTES_MAX) this.#forgetEarliest();
+    this.#bytes += ROW_OVERHEAD_BYTES + key.length + json.length;
+    const snapshot = snapshotOf(value, 2 * json.length);
+    /** @type {Held} */
+    const held = { source, key, value, json, snapshot, isOpen: true, clears: this.#cleared.length };
+    this.#held.push(held);
+    this.#index(held);
+    this.#call.journal?.undo.push(() => Object.assign(held, { isOpen: false }));
+    return held;
+  }
+
+  /**
+   * Notes that a value is about to be stored. Throws if that would overwrite a change to another copy of its row.
+   * @param {Source} source
+   * @param {string} key
+   * @param {unknown} value
+   * @param {string} json
+   */
+  noteSet(source, key, value, json) {
+    if (this.#overwritesChange(key, value)) {
+      const problem = "was read twice, and this `set` would lose a change to the other value";
+      throw new Error(`${source.nameRow(key)} ${problem}: store one value before reading the next`);
+    }
+    this.noteDelete(key);
+    // One object may be filled and stored under one key after another.
+    const former = this.#stored.get(value);
+    if (former?.source === source) this.#close(former);
+    const held = this.follow(source, key, value, json);
+    if (held) this.#stored.set(value, held);
+  }
+
+  /** @param {string} key */
+  noteDelete(key) {
+    const copies = this.#byKey.get(key);
+    while (copies?.length) this.#close(/** @type {Held} */ (copies.pop()));
+  }
+
+  /**
+   * @param {string} start
+   * @param {string} end
+   */
+  noteClear(start, end) {
+    this.#cleared.push([start, end]);
+    this.#call.journal?.undo.push(() => this.#cleared.pop());
+  }
+
+  /** Throws if a change is lost. */
+  check() {
+    const lost = this.#held.find((held) => this.#isLost(held));
+    if (!lost) return;
+    const remedy = "call `set(key, value)` after the change, or change a `copy(value)` instead";
+    throw new Error(`${lost.source.nameRow(lost.key)} was changed in place but not stored: ${remedy}`);
+  }
+
+  /**
+   * In a `Map`, two reads of a key give one object, as in a transfer from an account to itself.
+   * @param {string} key
+   * @param {unknown} value
+   */
+  #overwritesChange(key, value) {
+    const outdated = this.#outdated?.get(value);
+    if (outdated?.key === key) {
+      if (outdated.value && !outdated.isOpen && isChanged(outdated)) return true;
+      this.#outdated?.delete(value);
+    }
+    const copies = this.#byKey.get(key);
+    const own = copies && copies.length > 1 && copies.find((held) => held.value === value);
+    if (!own || !isChanged(own)) return false;
+    const others = copies.filter(
+      (held) => held.isOpen && held.value && this.#stored.get(held.value) !== held && held.value !== value,
+    );
+    this.#outdated ??= new WeakMap();
+    for (const held of others) this.#outdated.set(held.value, held);
+    return others.some((held) => this.#isLost(held));
+  }
+
+  /** @param {Held} held */
+  #isLost(held) {
+    if (!held.isOpen || !isChanged(held)) return false;
+    return !this.#cleared.some(
+      ([start, end], at) => at >= held.clears && start <= held.key && held.key < end,
+    );
+  }
+
+  /** @param {Held} held */
+  #index(held) {
+    const copies = this.#byKey.get(held.key);
+    if (copies) copies.push(held);
+    else this.#byKey.set(held.key, [held]);
+  }
+
+  /** @param {Held} held */
+  #close(held) {
+    if (!held.isOpen) return;
+    held.isOpen = false;
+    this.#call.journal?.undo.push(() => {
+      held.isOpen = held.value !== undefined;
+      this.#index(held);
+    });
+  }
+
+  /** Releases the earlier half of the bytes. Of a changed value only the key stays, since it may still be stored. */
+  #forgetEarliest() {
+    for (const held of this.#held) {
+      if (this.#bytes <= HELD_BYTES_MAX / 2) break;
+      if (held.value === undefined) continue;
+      this.#bytes -= ROW_OVERHEAD_BYTES + held.key.length + held.json.length;
+      const isOpen = this.#isLost(held);
+      if (this.#stored.get(held.value) === held) this.#stored.delete(held.value);
+      Object.assign(held, { isOpen, value: undefined, json: "", snapshot: [] });
+    }
+    this.#held = this.#held.filter((held) => held.isOpen || held.value !== undefined);
+    this.#byKey.clear();
+    for (const held of this.#held) if (held.isOpen) this.#index(held);
+  }
+}
+
+/**
+ * Returns a deep copy of a row's value, or of a part of it. A command may change the copy without storing it.
+ * @template T
+ * @param {T} value
+ * @returns {T}
+ */
+export function copy(value) {
+  return /** @type {T} */ (copyOf(value));
+}
+
+/**
+ * @param {unknown} value
+ * @returns {unknown}
+ */
+function copyOf(value) {
+  if (typeof value !== "object" || value === null) return value;
+  if (Array.isArray(value)) return value.map(copyOf);
+  if (value instanceof Uint8Array) return new Uint8Array(value);
+  if (value instanceof Set) return new Set(value);
+  if (value instanceof Map) return new Map(Array.from(value, ([key, each]) => [key, copyOf(each)]));
+  if ((Object.getPrototypeOf(value) ?? Object.prototype) !== Object.prototype) {
+    throw new TypeError(
+      `copy takes the value of a row, not a ${value.constructor.name}: use structuredClone`,
+    );
+  }
+  return Object.fromEntries(Object.entries(value).map(([key, each]) => [key, copyOf(each)]));
+}

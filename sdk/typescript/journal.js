@@ -1,0 +1,190 @@
+// Makes a command or a task atomic when another one calls it. The host undoes only whole inputs, so during an
+// inner call the journal notes how to undo each change, or holds the change back until the call has returned.
+
+import { currentCall } from "./call.js";
+
+/** @import { Call, Host, HostLeases, HostMessages, Store } from "./call.js" */
+
+/** The most bytes of former rows that are kept to undo inner calls. */
+const FORMER_BYTES_MAX = 8 << 20;
+const TOO_MANY_ROWS = `replaced more than ${FORMER_BYTES_MAX} bytes of rows`;
+/** The memory of a former row besides its key and value. */
+const ROW_OVERHEAD_BYTES = 400;
+
+/** The changes of the inner calls in progress. */
+export class Journal {
+  /**
+   * Functions that undo a change, and descriptions of the changes that cannot be undone.
+   * @type {((() => unknown) | string)[]}
+   */
+  undo = [];
+  /** @type {(() => void)[]} */
+  held = [];
+  formerBytes = 0;
+
+  /**
+   * Returns a host whose changes pass through the journal.
+   * @param {Host} host
+   * @returns {Host}
+   */
+  wrap(host) {
+    return {
+      ...host,
+      store: this.#store(host.store),
+      events: { emit: (kind, key, value) => this.held.push(() => host.events.emit(kind, key, value)) },
+      leases: this.#leases(host.leases),
+      ...(host.messages && { messages: this.#messages(host.messages) }),
+    };
+  }
+
+  /**
+   * Keeps a row's former value. Returns false at the limit.
+   * @param {Store} store
+   * @param {Uint8Array} key
+   * @param {Uint8Array | undefined} value
+   */
+  #keep(store, key, value) {
+    this.formerBytes += ROW_OVERHEAD_BYTES + key.length + (value?.length ?? 0);
+    const fits = this.formerBytes <= FORMER_BYTES_MAX;
+    if (fits) this.undo.push(() => (value ? store.set(key, value) : store.delete(key)));
+    else this.undo.push(TOO_MANY_ROWS);
+    return fits;
+  }
+
+  /**
+   * @param {Store} store
+   * @returns {Store}
+   */
+  #store(store) {
+    return {
+      get: store.get,
+      scan: store.scan,
+      set: (key, value) => {
+        this.#keep(store, key, store.get(key));
+        store.set(key, value);
+      },
+      delete: (key) => {
+        this.#keep(store, key, store.get(key));
+        store.delete(key);
+      },
+      deleteSpan: (start, end) => {
+        for (let below = end; ; ) {
+          const pairs = store.scan(start, below, 1024, true);
+          const last = pairs.at(-1);
+          if (!last || !pairs.every(({ key, value }) => this.#keep(store, key, value))) break;
+          below = last.key;
+        }
+        store.deleteSpan(start, end);
+      },
+    };
+  }
+
+  /**
+   * @param {HostLeases} leases
+   * @returns {HostLeases}
+   */
+  #leases(leases) {
+    const revoked = new Set();
+    /** @param {bigint} lease */
+    const remaining = (lease) => {
+      if (revoked.has(lease)) throw Object.assign(new Error("unknown-lease"), { payload: "unknown-lease" });
+      return leases.remaining(lease);
+    };
+    return {
+      remaining,
+      grant: (ttlMs) => {
+        const lease = leases.grant(ttlMs);
+        this.undo.push(ttlMs === 0n ? "granted a lease of 0 ms" : () => leases.revoke(lease));
+        return lease;
+      },
+      revoke: (lease) => {
+        remaining(lease);
+        revoked.add(lease);
+        this.undo.push(() => revoked.delete(lease));
+        this.held.push(() => leases.revoke(lease));
+      },
+      attach: (lease, key) => {
+        remaining(lease);
+        this.held.push(() => leases.attach(lease, key));
+      },
+      detach: (key) => this.held.push(() => leases.detach(key)),
+    };
+  }
+
+  /**
+   * The caller needs the results of these functions at once, so none can be held back.
+   * @param {HostMessages} messages
+   * @returns {HostMessages}
+   */
+  #messages(messages) {
+    /** @type {<T>(result: T, change: string) => T} */
+    const final = (result, change) => {
+      this.undo.push(change);
+      return result;
+    };
+    return {
+      ...messages,
+      schedule: (command, atMs, intervalMs) => {
+        const timer = messages.schedule(command, atMs, intervalMs);
+        this.undo.push(() => messages.cancel(timer));
+        return timer;
+      },
+      cancel: (timer) => messages.cancel(timer) && final(true, `cancelled the timer ${timer}`),
+      send: (name, command, reply) => final(messages.send(name, command, reply), `sent a message to ${name}`),
+      post: (name, body, reply) => final(messages.post(name, body, reply), `posted a webhook to ${name}`),
+    };
+  }
+}
+
+/**
+ * Runs an inner call, and undoes its changes if it throws.
+ * @template T
+ * @param {object} callee The exported value, for its name.
+ * @param {() => T} run
+ */
+export function atomically(callee, run) {
+  const call = currentCall();
+  if (!call || call.isQuery) return run();
+  if (call.journal) return attempt(call, call.journal, callee, run);
+  const { host } = call;
+  const journal = new Journal();
+  call.journal = journal;
+  call.host = journal.wrap(host);
+  try {
+    return attempt(call, journal, callee, run);
+  } finally {
+    call.journal = undefined;
+    call.host = host;
+    for (const change of journal.held) change();
+  }
+}
+
+/**
+ * @template T
+ * @param {Call} call
+ * @param {Journal} journal
+ * @param {object} callee
+ * @param {() => T} run
+ */
+function attempt(call, journal, callee, run) {
+  const { undo, held, formerBytes } = journal;
+  const [undoLength, heldLength] = [undo.length, held.length];
+  try {
+    return run();
+  } catch (error) {
+    // Restoring only a part of the rows is of no use, and could exceed the limit on writes.
+    const restores = !undo.includes(TOO_MANY_ROWS, undoLength);
+    held.length = heldLength;
+    journal.formerBytes = formerBytes;
+    for (const step of undo.splice(undoLength).reverse()) {
+      if (typeof step === "function") {
+        if (restores) step();
+        continue;
+      }
+      const name = call.exported.get(callee)?.signature.name ?? "an inner call";
+      const remedy = "refuse before that step, or do not catch the error";
+      call.notUndone ??= new Error(`${name} ${step} and then failed, and that cannot be undone: ${remedy}`);
+    }
+    throw error;
+  }
+}

@@ -1,0 +1,38 @@
+// Refuses the arguments and options that a function would ignore. JavaScript itself checks neither.
+
+import { show } from "./json.js";
+
+/**
+ * Checks that options are an object, and that each one with a value is known.
+ * @param {string} subject
+ * @param {unknown} options
+ * @param {string[]} known
+ */
+export function checkOptions(subject, options, known) {
+  if (Object.prototype.toString.call(options) !== "[object Object]") {
+    throw new TypeError(
+      `${subject}: expected options such as { ${known.join(", ")} }, found ${show(options)}`,
+    );
+  }
+  const [wrong] = unknownOptions(Object(options), known);
+  if (wrong !== undefined) {
+    throw new TypeError(`${subject}: \`${wrong}\` is unknown; the options are ${known.join(", ")}`);
+  }
+}
+
+/**
+ * @param {Record<string, unknown>} options
+ * @param {string[]} known
+ */
+export function unknownOptions(options, known) {
+  return Object.keys(options).filter((name) => options[name] !== undefined && !known.includes(name));
+}
+
+/**
+ * Returns the error for an argument too many.
+ * @param {string} usage
+ * @param {unknown} extra
+ */
+export function surplus(usage, extra, remedy = "leave it out") {
+  return new TypeError(`${usage} takes no further argument, found ${show(extra)}: ${remedy}`);
+}
