@@ -15,6 +15,8 @@ const TIME_MS_MAX = 8.64e15;
 const CYCLE_MS = 146_097 * 86_400_000;
 const STANDARD =
   /^(?!-0{6})(?:\d{4}|[+-]\d{6})(?:-(?:0[1-9]|1[0-2])(?:-(?!00)\d\d)?)?(?:T\d\d:\d\d(?::\d\d(?:[.,]\d{1,9})?)?(?:Z|[+-](?:[01]\d|2[0-3])(?::?[0-5]\d)?)?)?$/;
+/** Starts like the standard format, and goes on in a way that `Reader` would take for other parts. */
+const DAMAGED_STANDARD = /^[+-]\d{6}|^\d{4}(?:-\d\d){0,2}(?::|\.-)|^\d{4}-\d\d-\d\d-/;
 /** A word, as Node.js delimits it. */
 const WORD = /[^\0-@\s]+/y;
 const TIME = /(\d\d?):(\d\d?)(?::(\d\d?)(?:[.,](\d+))?(?![\d.:])|(?=$|[\s+-]|Z(?![^\0-@\s])))/y;
@@ -148,8 +150,7 @@ function parseOther(given) {
     .replaceAll("\u2212", "-")
     .replace(/(:\d\d\.\d{9})\d+/, "$1");
   if (STANDARD.test(text)) return parseStandard(text);
-  // The reader would skip the sign of a year.
-  if (/^[+-]\d{6}/.test(text)) return NaN;
+  if (DAMAGED_STANDARD.test(text)) return NaN;
   const reader = new Reader(text);
   while (reader.at < text.length) if (!reader.readPart()) return NaN;
   return dayMs(reader) + timeOfDayMs(reader) - (reader.offsetMinutes ?? 0) * 60_000;

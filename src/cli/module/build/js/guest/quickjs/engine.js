@@ -3,7 +3,7 @@
 import { runJobs, setHooks } from "statehouse:engine";
 
 import { describedAtImport } from "../crash.js";
-import { Unsupported, define } from "../stage.js";
+import { Unsupported, define, stage } from "../stage.js";
 import { bytes, converters } from "./arguments.js";
 import { console } from "./console.js";
 import { crypto } from "./crypto.js";
@@ -56,6 +56,20 @@ class SilentRegistry {
 
 define(globalThis, { console, crypto, self: globalThis, TextDecoder, TextEncoder });
 define(globalThis, { Date: PortableDate, FinalizationRegistry: SilentRegistry, WeakRef: StrongRef });
+
+// Node.js keeps the groups of the last match here, and `undefined` would pass for one.
+for (const name of ["lastMatch", ...Array.from("123456789", (digit) => `$${digit}`)]) {
+  const get = () => {
+    // Polyfills copy all properties while they load.
+    if (stage.name !== "run") return undefined;
+    throw new Unsupported(`RegExp.${name} is not available: use the result of \`exec\` or \`match\``);
+  };
+  Object.defineProperty(RegExp, name, {
+    get,
+    set: (value) => define(RegExp, { [name]: value }),
+    configurable: true,
+  });
+}
 
 /** @type {import("../exports.js").Engine} */
 export const engine = {

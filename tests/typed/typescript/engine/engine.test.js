@@ -1,0 +1,91 @@
+// Compares the committed engine with Node.js on generated dates, numbers and texts. SEED and COUNT select other cases.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+
+import { KINDS, play } from "./cases.js";
+
+process.env["TZ"] = "UTC";
+const [seed, count] = [Number(process.env["SEED"] ?? 1), Number(process.env["COUNT"] ?? 1000)];
+const path = (/** @type {string} */ name) => fileURLToPath(new URL(name, import.meta.url));
+
+const module = new WebAssembly.Module(readFileSync(path("../../../../guests/quickjs/quickjs.wasm")));
+/** The cases use no import. The engine itself reads the clock and random bytes, which stay 0. */
+const imports = new Proxy({}, { get: () => new Proxy({}, { get: () => () => 0 }) });
+/** @type {any} */
+const engine = new WebAssembly.Instance(module, imports).exports;
+
+/**
+ * Calls the engine by the canonical ABI. The first query is the bundle.
+ * @param {string} text
+ */
+function query(text) {
+  const bytes = Buffer.from(text);
+  const at = engine.cabi_realloc(0, 0, 1, bytes.length);
+  new Uint8Array(engine.memory.buffer).set(bytes, at);
+  const result = engine["statehouse:machine/behavior@0.1.0#query"](0n, 0n, 0n, at, bytes.length);
+  const isRefused = new Uint8Array(engine.memory.buffer)[result] === 1;
+  const [start, length] = new Uint32Array(engine.memory.buffer, result + (isRefused ? 8 : 4), 2);
+  const answer = Buffer.from(engine.memory.buffer, start, length).toString();
+  assert.ok(!isRefused, answer);
+  return answer;
+}
+
+query(
+  String(
+    execFileSync("esbuild", [path("machine.js"), "--bundle", "--format=esm", "--external:statehouse:*"]),
+  ),
+);
+
+/** Texts with a part that Node.js misreads or lacks. A test below has their times. */
+const EXTENDED = /t\d[\d:.]+[+-]\d\d$|:\d+:\d+[^\d\s+-]/i;
+const PADDED_YEAR = /(?<![\d+])00\d\d(?!\d)/;
+
+/**
+ * The differences that the language allows, and that give no wrong result.
+ * @type {Record<string, (found: any, expected: any, values: any[]) => boolean>}
+ */
+const ALLOWED = {
+  damagedDateTexts: (found, expected, [text]) =>
+    found === "NaN" || PADDED_YEAR.test(text) || (expected === "NaN" && EXTENDED.test(text)),
+  dateFormats: (found, expected) => `${found} (Coordinated Universal Time)` === expected,
+  approximateMath: (found, expected) => Math.abs(found - expected) <= 2 * Number.EPSILON * Math.abs(expected),
+};
+
+for (const kind of Object.keys(KINDS)) {
+  test(`the engine answers like Node.js: ${kind}`, () => {
+    const found = JSON.parse(unescape(query(`play("${kind}", ${seed}, ${count})`)));
+    /** @type {[unknown[], unknown][]} */
+    const cases = JSON.parse(unescape(play(kind, seed, count)));
+    const differences = cases.flatMap(([values, node], at) => {
+      const isSame = JSON.stringify(found[at]) === JSON.stringify([values, node]);
+      const engine = found[at][1];
+      return isSame || ALLOWED[kind]?.(engine, node, values) ? [] : JSON.stringify({ values, node, engine });
+    });
+    const again = `SEED=${seed} COUNT=${count} tests/typed/typescript/run engine`;
+    assert.equal(differences.length, 0, [again, ...differences.slice(0, 20)].join("\n"));
+  });
+}
+
+test("offsets west of Greenwich are read, and so are the unambiguous forms that Node.js lacks", () => {
+  for (const time of [
+    " 10:00:00-05:00",
+    " 07:00:00-0800",
+    "T10:00-05",
+    "T10:00\u221205:00",
+    " 16:00 CET",
+    " 15:00:00,000",
+    " 3:00:00PM",
+  ]) {
+    assert.equal(query(`new Date("2024-03-05${time}").toJSON()`), "2024-03-05T15:00:00.000Z", time);
+  }
+  assert.equal(query('new Date("0001-01-01 00:00:00").toJSON()'), "0001-01-01T00:00:00.000Z");
+});
+
+test("deep JSON and the legacy properties of RegExp fail by name", () => {
+  assert.match(query('JSON.parse("[".repeat(100000))'), /RangeError: .* more than 2000 levels/);
+  assert.match(query('/(a)/.test("a") && RegExp.$1'), /RegExp.\$1 is not available/);
+});

@@ -1,0 +1,19 @@
+// The engine with the globals of a build. A query is an expression, which may call `play`.
+
+import { engine } from "../../../../src/cli/module/build/js/guest/quickjs/engine.js";
+import "../../../../src/cli/module/build/js/guest/guards.js";
+import { exportsOf } from "../../../../src/cli/module/build/js/guest/exports.js";
+import { guardIntl } from "../../../../src/cli/module/build/js/guest/intl.js";
+import { play } from "./cases.js";
+
+/** @type {(position: unknown, request: Uint8Array) => string} */
+function query(_, request) {
+  try {
+    return String(new Function("play", `return ${new TextDecoder().decode(request)}`)(play));
+  } catch (error) {
+    return String(error);
+  }
+}
+
+guardIntl({});
+export const { behavior, snapshot } = exportsOf({ behavior: { apply() {}, query } }, engine, false);
