@@ -42,8 +42,10 @@ pub(super) const PROJECT: &[File] = project! {
     "codec/src/value.rs",
     "codec/src/words.rs",
     "codec/src/write.rs",
+    "macros/src/atomic.rs",
     "macros/src/derive.rs",
     "macros/src/lib.rs",
+    "macros/src/lost_changes.rs",
     "macros/src/machine.rs",
     "macros/src/members.rs",
     "macros/src/remote.rs",
@@ -60,6 +62,7 @@ pub(super) const PROJECT: &[File] = project! {
     "src/table.rs",
     "src/testing/coverage.rs",
     "src/testing/delivery.rs",
+    "src/testing/globals.rs",
     "src/testing/guest.rs",
     "src/testing/json.rs",
     "src/testing/mod.rs",
@@ -70,6 +73,7 @@ pub(super) const PROJECT: &[File] = project! {
     "src/testing/syntax.rs",
     "src/typed/context.rs",
     "src/typed/interface.rs",
+    "src/typed/journal.rs",
     "src/typed/key.rs",
     "src/typed/messages.rs",
     "src/typed/migration.rs",
@@ -268,11 +272,13 @@ impl<'a> RustClient<'a> {
         let Interface { docs, commands, queries, init, upgrade, event, .. } = self.interface;
         let client = &self.client;
         let docs = comment(format!("A typed client of a Statehouse machine.\n\n{docs}").trim_end(), "//!");
-        let mut text = format!("{docs}{HEADER}\n{ALLOWED_LINTS}{}", client_struct(client, machine));
+        let close = self.collision_warning("close");
+        let mut text = format!("{docs}{HEADER}\n{ALLOWED_LINTS}{}", client_struct(client, machine, &close));
         if let Some(event) = event {
             text += &format!(
-                "\n    /// Watches the machine's events.\n    pub fn watch(&self) -> \
+                "\n    /// Watches the machine's events.\n{}    pub fn watch(&self) -> \
                  connection::WatchRequest<'_, {}> {{\n        self.connection.watch()\n    }}\n",
+                self.collision_warning("watch"),
                 self.names[&*event.name]
             );
         }
@@ -294,6 +300,22 @@ impl<'a> RustClient<'a> {
             );
         }
         text
+    }
+
+    /// The attribute for one of the client's own methods, if a call of it could mean a machine's function.
+    /// With arguments, such a call does not compile.
+    fn collision_warning(&self, method: &str) -> String {
+        let mut functions = self.interface.commands.iter().chain(&self.interface.queries);
+        if !functions
+            .any(|function| function.name.to_snake_case() == method && function.parameters.is_empty())
+        {
+            return String::new();
+        }
+        let note = format!(
+            "this is the client's own method: call `{method}_` for the machine's function, or add \
+             `#[allow(deprecated)]`"
+        );
+        format!("    #[deprecated = {note:?}]\n")
     }
 
     /// The method for a function. `kind` is the type that it returns.
@@ -335,7 +357,7 @@ impl<'a> RustClient<'a> {
 }
 
 /// The modules, the client's struct, and the beginning of its `impl` block.
-fn client_struct(client: &str, machine: &str) -> String {
+fn client_struct(client: &str, machine: &str, close_attribute: &str) -> String {
     format!(
         r#"
 pub mod connection;
@@ -381,7 +403,7 @@ impl {client} {{
     }}
 
     /// Closes the session. A later command opens a new one.
-    pub async fn close(&self) -> Result<(), statehouse::error::Error> {{
+{close_attribute}    pub async fn close(&self) -> Result<(), statehouse::error::Error> {{
         self.connection.close().await
     }}
 "#
@@ -452,6 +474,10 @@ mod tests {
         }
         assert!(types.contains("#[wit(name = \"a-1\")]\n    A1,\n"), "{types}");
         assert!(generated(wit, "m", "src/lib.rs").contains("pub fn close_(&self)"));
+        assert!(generated(wit, "m", "src/lib.rs").contains("(deprecated)]`\"]\n    pub async fn close("));
+        assert!(
+            !generated("interface commands { close: func(a: u8); }", "m", "src/lib.rs").contains("deprec")
+        );
     }
 
     #[test]

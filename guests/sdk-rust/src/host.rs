@@ -4,6 +4,8 @@
 //! The map is a separate trait, because a resident component must not import it. So is the outbox, which only
 //! the machines that use it may import.
 
+use std::panic::Location;
+
 use crate::messages::{Outcome, SendFailure};
 
 /// The kind of an event.
@@ -58,6 +60,25 @@ pub trait Outbox {
     fn current_outcome(&self) -> Option<Outcome>;
 }
 
+/// The place where a table is declared. `None` if other tables may share its rows.
+pub type Declaration = Option<&'static Location<'static>>;
+
+/// The declaration of the table that the caller creates.
+#[cfg_attr(feature = "strict", track_caller)]
+pub const fn declaration() -> Declaration {
+    if cfg!(feature = "strict") { Some(Location::caller()) } else { None }
+}
+
+/// Panics because two tables would share their rows.
+#[cfg(any(feature = "typed", not(target_family = "wasm")))]
+pub fn refuse_shared_rows(name: &[u8], first: &Location, second: &Location) -> ! {
+    let name = String::from_utf8_lossy(name);
+    panic!(
+        "two tables share the name or prefix {name:?}, at {first} and at {second}: rename one, or declare it \
+         with `Table::alias` if it should have the same rows"
+    );
+}
+
 /// The ordered map of a stored machine.
 pub trait Map {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
@@ -66,4 +87,10 @@ pub trait Map {
     fn delete(&self, key: &[u8]);
     fn delete_span(&self, start: &[u8], end: Option<&[u8]>);
     fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32, backward: bool) -> Vec<(Vec<u8>, Vec<u8>)>;
+    /// Reads a value for the library's own use, even if a replay file lacks its row.
+    #[cfg(all(feature = "typed", not(target_family = "wasm")))]
+    fn peek(&self, key: &[u8]) -> Option<Vec<u8>>;
+    /// Notes that a table uses the keys with this prefix. Panics if another table does.
+    #[cfg(not(target_family = "wasm"))]
+    fn claim(&self, prefix: &[u8], declaration: Declaration);
 }

@@ -57,7 +57,7 @@ pub struct Upgrade {
     pub argument: Vec<u8>,
 }
 
-/// A machine whose state is in the host's ordered map. Each batch of inputs runs in a fresh instance, so
+/// A machine whose state is in the host's ordered map. Nodes reuse or reset an instance at any time, so
 /// nothing may be kept in globals; that is why no method has a `self`.
 pub trait Stored {
     /// Initializes the machine from its configuration. A refusal cancels the creation.

@@ -43,7 +43,7 @@ impl Change<'_> {
         user()
     }
 
-    /// Random bytes, derived from this input, and the same on every replica. Not for secrets.
+    /// Random bytes, derived from this input, and the same on every replica.
     ///
     /// In a test they are the same each time.
     pub fn random<const N: usize>(&self) -> [u8; N] {

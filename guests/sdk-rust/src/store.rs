@@ -17,6 +17,15 @@ impl Store<'_> {
         self.map.get(key)
     }
 
+    /// Reads a value that the machine has not asked for, so that a replay file may lack its row.
+    #[cfg(feature = "typed")]
+    pub(crate) fn peek(&self, key: &[u8]) -> Option<Vec<u8>> {
+        #[cfg(target_family = "wasm")]
+        return self.map.get(key);
+        #[cfg(not(target_family = "wasm"))]
+        self.map.peek(key)
+    }
+
     /// Reads up to 1,024 keys, with up to 4 MiB of values, in one call to the host.
     pub fn get_many(&self, keys: &[Vec<u8>]) -> Vec<Option<Vec<u8>>> {
         self.map.get_many(keys)

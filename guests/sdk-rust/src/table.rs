@@ -5,6 +5,7 @@
 
 use std::marker::PhantomData;
 
+use crate::host::{Declaration, declaration};
 use crate::store::{Store, after_prefix};
 
 /// A key of a table. `a < b` exactly if the bytes of `a` come before those of `b`.
@@ -26,6 +27,8 @@ pub trait Value: Sized {
 /// The rows of the store that share a prefix.
 pub struct Table<K, V> {
     prefix: &'static [u8],
+    #[cfg_attr(target_family = "wasm", allow(dead_code, reason = "only the test host checks it"))]
+    declaration: Declaration,
     rows: PhantomData<fn(K) -> V>,
 }
 
@@ -34,9 +37,15 @@ pub type Rows<K, V> = Vec<(K, V)>;
 
 impl<K: Key, V: Value> Table<K, V> {
     /// Declares a table whose keys begin with `prefix`.
+    #[cfg_attr(feature = "strict", track_caller)]
     pub const fn new(prefix: &'static [u8]) -> Table<K, V> {
+        Table { declaration: declaration(), ..Table::alias(prefix) }
+    }
+
+    /// Declares a table that shares rows with another one on purpose.
+    pub const fn alias(prefix: &'static [u8]) -> Table<K, V> {
         assert!(!prefix.is_empty(), "a table needs a prefix");
-        Table { prefix, rows: PhantomData }
+        Table { prefix, declaration: None, rows: PhantomData }
     }
 
     /// Encodes a key as in the store, for use in events and leases.
@@ -57,16 +66,19 @@ impl<K: Key, V: Value> Table<K, V> {
     /// # Panics
     /// If the stored bytes are not a valid value.
     pub fn get(&self, store: &Store, key: &K) -> Option<V> {
+        self.claim(store);
         store.get(&self.key(key)).map(|bytes| self.value(&bytes))
     }
 
     /// Inserts or replaces a row.
     pub fn set(&self, store: &mut Store, key: &K, value: &V) {
+        self.claim(store);
         store.set(&self.key(key), &value.to_bytes());
     }
 
     /// Deletes a row, if it exists.
     pub fn delete(&self, store: &mut Store, key: &K) {
+        self.claim(store);
         store.delete(&self.key(key));
     }
 
@@ -75,6 +87,7 @@ impl<K: Key, V: Value> Table<K, V> {
     /// # Panics
     /// If a stored row has an invalid key or value.
     pub fn first(&self, store: &Store, limit: u32) -> Rows<K, V> {
+        self.claim(store);
         self.rows(store.scan(self.prefix, after_prefix(self.prefix).as_deref(), limit))
     }
 
@@ -83,6 +96,7 @@ impl<K: Key, V: Value> Table<K, V> {
     /// # Panics
     /// If a stored row has an invalid key or value.
     pub fn last(&self, store: &Store, limit: u32) -> Rows<K, V> {
+        self.claim(store);
         self.rows(store.scan_back(self.prefix, after_prefix(self.prefix).as_deref(), limit))
     }
 
@@ -91,7 +105,13 @@ impl<K: Key, V: Value> Table<K, V> {
     /// # Panics
     /// If a stored row has an invalid key or value.
     pub fn from(&self, store: &Store, key: &K, limit: u32) -> Rows<K, V> {
+        self.claim(store);
         self.rows(store.scan(&self.key(key), after_prefix(self.prefix).as_deref(), limit))
+    }
+
+    fn claim(&self, _store: &Store) {
+        #[cfg(not(target_family = "wasm"))]
+        _store.map.claim(self.prefix, self.declaration);
     }
 
     fn rows(&self, pairs: Vec<(Vec<u8>, Vec<u8>)>) -> Rows<K, V> {

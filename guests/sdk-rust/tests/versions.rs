@@ -33,6 +33,15 @@ mod first {
     fn fill(ctx: &Context, start: u32, end: u32, euros: i32) {
         (start..end).for_each(|key| ACCOUNTS.set(ctx, key, euros));
     }
+
+    /// Leaves a timer and its row of progress, as the Python library of release 0.3.0 did.
+    #[command]
+    fn imitate_python(ctx: &Context, done: bool) {
+        let timer = ctx.at(ctx.time_ms() + 60_000, Machine::fill(0, 0, 0)).unwrap();
+        let counts = r#""converted":"7","failed":"0","failures":[]"#;
+        let table = format!(r#"{{"migration":{{"table":"accounts","version":2,"done":{done},{counts}}}}}"#);
+        ctx.store().set(b"\0$migrations", format!(r#"{{"timer":"{timer}","tables":[{table}]}}"#).as_bytes());
+    }
 }
 
 #[machine]
@@ -197,4 +206,19 @@ fn a_full_outbox_refuses_the_upgrade() {
     let mut bank = bank(1);
     bank.set_outbox_bytes(0);
     assert!(bank.upgrade_stored::<second::Machine>(b"").unwrap_err().message.contains("outbox_bytes"));
+}
+
+#[test]
+fn an_upgrade_takes_over_the_legacy_row_of_progress_with_its_timer() {
+    for (has_both_rows, was_done, converted) in [(false, false, 10), (false, true, 7), (true, true, 3)] {
+        let mut former = first::TestHost::new();
+        if has_both_rows {
+            former = first::TestHost::upgrade_from(&second::TestHost::new()).unwrap();
+        }
+        former.fill(0, 3, 5);
+        former.imitate_python(was_done);
+        let mut bank = second::TestHost::upgrade_from(&former).unwrap();
+        assert_eq!((bank.finish_migrations(), bank.outbox()), (vec![done(2, converted)], vec![]));
+        assert_eq!(bank.pairs()[0].0, b"\0migrations");
+    }
 }

@@ -1,6 +1,8 @@
 //! The macros of Statehouse's typed machines. Use them through `statehouse-guest` or `statehouse-codec`.
 
+mod atomic;
 mod derive;
+mod lost_changes;
 mod machine;
 mod members;
 mod remote;

@@ -10,7 +10,7 @@ use syn::{
 };
 
 use crate::members::{Field, Label, Passing, Record, check_unique, docs, is_name};
-use crate::tables;
+use crate::{atomic, lost_changes, tables};
 
 /// The purposes of a machine's functions.
 #[derive(Clone, Copy, PartialEq)]
@@ -89,15 +89,38 @@ pub fn expand(options: TokenStream, module: TokenStream) -> Result<TokenStream> 
         errors.extend(taken.err());
     }
     errors.extend(check(&functions).err());
+    let mut declarations = Vec::new();
+    if cfg!(feature = "strict") {
+        declarations = tables::declarations(items);
+        for item in functions_in(items) {
+            let has_role = functions.iter().any(|function| function.label.ident == item.sig.ident);
+            errors.extend(lost_changes::check(item, has_role));
+        }
+    }
+    make_atomic(items, &functions);
     // The functions stay in any case, so that the compiler and editors go on checking them.
     items.push(Item::Verbatim(if errors.is_empty() {
-        let interface = interface(&package, &docs, &functions);
+        let interface = interface(&package, &docs, &functions, &declarations);
         let dispatch = dispatch(&functions, &versioned);
         [interface, calls(&functions), dispatch, test_host(&functions)].into_iter().collect()
     } else {
         errors.iter().map(Error::to_compile_error).collect()
     }));
     Ok(module.into_token_stream())
+}
+
+fn functions_in(items: &mut [Item]) -> impl Iterator<Item = &mut ItemFn> {
+    items.iter_mut().filter_map(|item| if let Item::Fn(function) = item { Some(function) } else { None })
+}
+
+/// Wraps each function that can change the machine. A `const fn` cannot.
+fn make_atomic(items: &mut [Item], functions: &[Function]) {
+    let writes = |item: &&mut ItemFn| {
+        let mut writers = functions.iter().filter(|function| function.role != Role::Query);
+        item.sig.constness.is_none() && writers.any(|function| function.label.ident == item.sig.ident)
+    };
+    let wrapped: Vec<_> = functions_in(items).filter(writes).map(|item| item.sig.ident.clone()).collect();
+    functions_in(items).filter(writes).for_each(|item| atomic::wrap(item, &wrapped));
 }
 
 fn package(options: TokenStream) -> Result<String> {
@@ -197,17 +220,26 @@ impl Function {
         }
     }
 
-    /// An expression that calls the function and returns its `Answer`.
+    /// The end of a block that calls the function and returns its `Answer`.
     fn call(&self, event: &TokenStream, arguments: &TokenStream) -> TokenStream {
         let (runtime, ident, result) = (runtime(), &self.label.ident, &self.result);
         let context = match (self.role, &self.event) {
             (Role::Query, _) => quote!(#runtime::view(view, store)),
-            (_, Some(_)) => quote!(#runtime::context::<#event>(change, store)),
-            (_, None) => quote!(#runtime::context::<::statehouse_guest::typed::NoEvents>(change, store)),
+            (_, Some(_)) => quote!(#runtime::context::<#event>(&__journal)),
+            (_, None) => quote!(#runtime::context::<::statehouse_guest::typed::NoEvents>(&__journal)),
         };
         let context = quote_spanned!(self.event.as_ref().map_or(ident.span(), Spanned::span)=> &#context);
         let answer = if self.role.is_hook() { quote!(hook_answer) } else { quote!(answer) };
-        quote!(#runtime::#answer::<#result>(&self::#ident(#context, #arguments)))
+        let answer = quote!(#runtime::#answer::<#result>(&self::#ident(#context, #arguments)));
+        if self.role == Role::Query {
+            return answer;
+        }
+        quote! {
+            let __journal = #runtime::Journal::new(change, store);
+            let __answer = #answer;
+            __journal.finish(&__answer);
+            __answer
+        }
     }
 
     /// A block that reads the arguments from `call`, and calls the function.
@@ -320,7 +352,12 @@ fn parameter(input: &FnArg) -> Result<(Field, Type)> {
 }
 
 /// Defines `Machine` and its description.
-fn interface(package: &str, docs: &TokenStream, functions: &[Function]) -> TokenStream {
+fn interface(
+    package: &str,
+    docs: &TokenStream,
+    functions: &[Function],
+    tables: &[TokenStream],
+) -> TokenStream {
     let (codec, runtime, event) = (codec(), runtime(), event_type(functions));
     let [commands, queries, init, upgrade] = [Role::Command, Role::Query, Role::Init, Role::Upgrade]
         .map(|role| with_role(functions, role).map(Function::description).collect::<Vec<_>>());
@@ -336,6 +373,11 @@ fn interface(package: &str, docs: &TokenStream, functions: &[Function]) -> Token
                 queries: &[#(#queries),*],
                 hooks: &[#(#init,)* #(#upgrade,)*],
                 event: <#event as #codec::Type>::SHAPE,
+                tables: || {
+                    #[allow(unused_imports, reason = "only constants of other types need it")]
+                    use #runtime::NoTable as _;
+                    ::std::vec![#(#tables),*]
+                },
             };
 
             /// The machine's interface, as WIT.

@@ -1,11 +1,16 @@
 //! Expands `#[table]` in the module of `#[machine]`: gives a table a version, and converts its rows.
+//! Also lists the module's tables, whose names must differ.
 
 use std::collections::BTreeMap;
 
 use proc_macro2::TokenStream;
-use quote::{quote, quote_spanned};
+use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
-use syn::{Attribute, Error, Expr, Ident, ItemConst, LitInt, Result, parse_quote};
+use syn::visit_mut::{self, VisitMut};
+use syn::{Attribute, Error, Expr, Ident, Item, ItemConst, LitInt, Result, parse_quote};
+
+use crate::lost_changes::idents;
+use crate::machine::runtime;
 
 const USAGE: &str = "expected `#[table(version = 3, from_1 = function, from_2 = function)]`";
 
@@ -80,4 +85,44 @@ pub fn migration_calls(versioned: &[Ident]) -> [TokenStream; 4] {
             }
         },
     ]
+}
+
+/// An expression for the declaration of each constant that the module's functions use like a table.
+pub fn declarations(items: &mut [Item]) -> Vec<TokenStream> {
+    let mut constants = Constants(BTreeMap::new());
+    for item in items {
+        // With these, a name in a function may not be valid outside of it.
+        let has_own_names = |item: &Item| {
+            idents(item.to_token_stream())
+                .iter()
+                .any(|word| ["cfg", "const", "static", "use"].iter().any(|own| word == own))
+        };
+        if matches!(item, Item::Fn(function) if function.sig.generics.params.is_empty())
+            && !has_own_names(item)
+        {
+            visit_mut::visit_item_mut(&mut constants, item);
+        }
+    }
+    let runtime = runtime();
+    constants.0.values().map(|constant| quote!(#runtime::MaybeTable(&#constant).declaration())).collect()
+}
+
+/// The paths of constants, by their text.
+struct Constants(BTreeMap<String, TokenStream>);
+
+impl VisitMut for Constants {
+    fn visit_item_mut(&mut self, _: &mut Item) {}
+
+    fn visit_expr_unsafe_mut(&mut self, _: &mut syn::ExprUnsafe) {}
+
+    fn visit_expr_method_call_mut(&mut self, call: &mut syn::ExprMethodCall) {
+        visit_mut::visit_expr_method_call_mut(self, call);
+        if let Expr::Path(path) = &*call.receiver
+            && let Some(last) = path.path.segments.last()
+            && last.ident.to_string().starts_with(char::is_uppercase)
+            && ["get", "contains", "set", "delete", "iter", "page"].iter().any(|method| call.method == method)
+        {
+            self.0.insert(path.to_token_stream().to_string(), path.to_token_stream());
+        }
+    }
 }

@@ -1,11 +1,11 @@
 //! Fires a test's timers, and ends its messages and webhooks.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::resume_unwind;
 
 use super::guest::Input;
 use super::outbox::{Entry, EntryKind};
 use super::simulated::Origin;
-use super::{Ended, TestHost};
+use super::{Ended, TestHost, globals};
 use crate::{Answer, Outcome, Status};
 
 /// How often timers may set further timers for the same millisecond.
@@ -158,15 +158,10 @@ impl TestHost {
     /// Applies the command of a timer or reply. `None` if it crashed.
     fn run_command(&mut self, entry: &Entry) -> Option<Answer> {
         let origin = entry.outcome.clone().map_or(Origin::Timer(entry.id), Origin::Reply);
-        let input = &Input::Command(&entry.payload);
-        let (before, memory) = (self.host.checkpoint(), self.guest.save());
-        let Ok(answer) = catch_unwind(AssertUnwindSafe(|| self.call_guest(input, origin))) else {
-            self.host.undo(before);
-            self.guest.restore(&memory);
-            return None;
-        };
-        self.conclude(input, &answer, before, &memory);
-        Some(answer)
+        match self.try_input(&Input::Command(&entry.payload), origin) {
+            Err(panic) if globals::is_finding(&*panic) => resume_unwind(panic),
+            answer => answer.ok(),
+        }
     }
 }
 

@@ -28,6 +28,7 @@ impl fmt::Display for Input<'_> {
 }
 
 pub trait Guest {
+    fn is_stored(&self) -> bool;
     fn apply(&mut self, change: &Change, map: &dyn Map, input: &Input) -> Answer;
     fn query(&self, view: &View, map: &dyn Map, request: &[u8]) -> Answer;
     /// A snapshot of the machine's memory; empty for a stored machine.
@@ -44,6 +45,10 @@ impl<M> StoredGuest<M> {
 }
 
 impl<M: Stored> Guest for StoredGuest<M> {
+    fn is_stored(&self) -> bool {
+        true
+    }
+
     fn apply(&mut self, change: &Change, map: &dyn Map, input: &Input) -> Answer {
         let store = &mut Store { map };
         match input {
@@ -79,6 +84,10 @@ impl<M: Resident> ResidentGuest<M> {
 }
 
 impl<M: Resident> Guest for ResidentGuest<M> {
+    fn is_stored(&self) -> bool {
+        false
+    }
+
     fn apply(&mut self, change: &Change, _: &dyn Map, input: &Input) -> Answer {
         match input {
             Input::Created(configuration) => self.0.created(change, configuration),

@@ -7,6 +7,7 @@
 
 mod coverage;
 mod delivery;
+mod globals;
 mod guest;
 mod json;
 mod outbox;
@@ -16,6 +17,7 @@ mod simulated;
 mod syntax;
 
 use std::cell::{Cell, RefCell};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use self::guest::{Guest, Input, ResidentGuest, StoredGuest};
 pub use self::outbox::{Entry, EntryKind};
@@ -31,9 +33,10 @@ const START_MS: u64 = 1_700_000_000_000;
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 const REFUSAL_BYTES_MAX: usize = 4 << 10;
 
+thread_local!(static DRAWN: Cell<u64> = const { Cell::new(0) });
+
 /// The next number of a sequence that is the same in each thread (SplitMix64).
 pub(crate) fn random_u64() -> u64 {
-    thread_local!(static DRAWN: Cell<u64> = const { Cell::new(0) });
     let drawn = DRAWN.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
     DRAWN.set(drawn);
     let mixed = (drawn ^ (drawn >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -45,6 +48,7 @@ thread_local!(static USER: RefCell<Option<String>> = const { RefCell::new(None) 
 
 /// The user of the current call.
 pub(crate) fn user() -> Option<String> {
+    globals::note("user");
     USER.with_borrow(Option::clone)
 }
 
@@ -56,6 +60,7 @@ pub struct TestHost {
     user: Option<String>,
     /// The machine that sends the next commands.
     sender: Option<String>,
+    checks_globals: bool,
 }
 
 /// A lease that ended, with the machine's answer.
@@ -98,9 +103,13 @@ impl TestHost {
         TestHost::create(Box::new(ResidentGuest::<M>::new()), None, configuration)
     }
 
+    fn with(guest: Box<dyn Guest>, host: Simulated, user: Option<String>) -> TestHost {
+        TestHost { guest, host, user, sender: None, checks_globals: globals::IS_CHECKED_BY_DEFAULT }
+    }
+
     fn create(guest: Box<dyn Guest>, user: Option<&str>, configuration: &[u8]) -> Result<TestHost, Refusal> {
         let user = user.map(str::to_owned);
-        let mut host = TestHost { guest, host: Simulated::new(START_MS), user, sender: None };
+        let mut host = TestHost::with(guest, Simulated::new(START_MS), user);
         host.input(&Input::Created(configuration))?;
         Ok(host)
     }
@@ -130,7 +139,12 @@ impl TestHost {
         let before = self.guest.save();
         let (index, time_ms, revision) = self.host.place();
         let view = View { host: &self.host, index, time_ms, revision };
-        let answer = self.host.reading(|| self.guest.query(&view, &self.host, request));
+        let query = || self.host.reading(|| self.guest.query(&view, &self.host, request));
+        let answer = if self.checks_globals && self.guest.is_stored() {
+            globals::run_twice(&format!("the query {}", shown(request)), query, || self.host.drop_log_lines())
+        } else {
+            query()
+        };
         assert!(self.guest.save() == before, "the query changed the machine: {}", shown(request));
         check_answer(&answer);
         answer
@@ -177,11 +191,13 @@ impl TestHost {
     fn upgrade(&mut self, next: Box<dyn Guest>, argument: &[u8]) -> Answer {
         let former = std::mem::replace(&mut self.guest, next);
         let upgrade = Upgrade { previous: "0".repeat(64), argument: argument.to_vec() };
-        let answer = self.input(&Input::Upgraded(&upgrade));
-        if answer.is_err() {
+        let tables = self.host.tables.take();
+        let answer = catch_unwind(AssertUnwindSafe(|| self.input(&Input::Upgraded(&upgrade))));
+        if !matches!(answer, Ok(Ok(_))) {
             self.guest = former;
+            self.host.tables.replace(tables);
         }
-        answer
+        answer.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Takes a snapshot, and checks that the machine can restore it.
@@ -233,9 +249,20 @@ impl TestHost {
 
     fn input(&mut self, input: &Input) -> Answer {
         let sender = self.sender.clone().filter(|_| matches!(input, Input::Command(_)));
+        let origin = sender.map_or(Origin::Other, Origin::Machine);
+        self.try_input(input, origin).unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    /// Applies an input. If the machine panics, the input is undone, as on a node.
+    fn try_input(&mut self, input: &Input, origin: Origin) -> std::thread::Result<Answer> {
         let (before, memory) = (self.host.checkpoint(), self.guest.save());
-        let answer = self.call_guest(input, sender.map_or(Origin::Other, Origin::Machine));
-        self.conclude(input, &answer, before, &memory);
+        let answer = catch_unwind(AssertUnwindSafe(|| self.call_guest(input, origin)));
+        if let Ok(answer) = &answer {
+            self.conclude(input, answer, before, &memory);
+        } else {
+            self.host.undo(before);
+            self.guest.restore(&memory);
+        }
         answer
     }
 
@@ -253,7 +280,18 @@ impl TestHost {
     fn call_guest_at(&mut self, input: &Input, origin: Origin, offset: u32) -> Answer {
         let (index, time_ms, revision) = self.host.begin(origin);
         let change = Change { host: &self.host, index, offset, time_ms, revision: revision + 1 };
-        let answer = self.guest.apply(&change, &self.host, input);
+        // A test can turn the check off only after the creation.
+        let runs_twice = self.checks_globals && self.guest.is_stored() && !matches!(input, Input::Created(_));
+        let mut apply = || self.guest.apply(&change, &self.host, input);
+        let answer = if runs_twice {
+            let before = self.host.checkpoint();
+            globals::run_twice(input, apply, || {
+                self.host.drop_log_lines();
+                self.host.undo(before);
+            })
+        } else {
+            apply()
+        };
         check_answer(&answer);
         answer
     }
@@ -274,7 +312,8 @@ impl TestHost {
     /// Copies the state and the user to a host of the stored machine `M`.
     pub(crate) fn copy_stored<M: Stored + 'static>(&self) -> TestHost {
         let (guest, host) = (Box::new(StoredGuest::<M>::new()), Simulated::new(START_MS));
-        let mut copy = TestHost { guest, host, user: self.user.clone(), sender: None };
+        let mut copy = TestHost::with(guest, host, self.user.clone());
+        copy.checks_globals = self.checks_globals;
         copy.restore(&Snapshot { state: self.host.state(), memory: self.guest.save() });
         copy
     }
@@ -290,7 +329,11 @@ impl TestHost {
         USER.set(self.user.clone());
         let (index, time_ms, revision) = self.host.place();
         let view = View { host: &self.host, index, time_ms, revision };
-        self.host.reading(|| read(&view, &crate::Store { map: &self.host }))
+        // A test may read with tables of its own, or of another version.
+        let tables = self.host.tables.take();
+        let value = self.host.reading(|| read(&view, &crate::Store { map: &self.host }));
+        self.host.tables.replace(tables);
+        value
     }
 }
 

@@ -53,7 +53,7 @@ impl TestHost {
         let play = || {
             let lines = read_lines(&std::fs::read(&path).map_err(|error| error.to_string())?)?;
             let guest = Box::new(StoredGuest::<M>::new());
-            let host = TestHost { guest, host: load(&lines)?, user: None, sender: None };
+            let host = TestHost::with(guest, load(&lines)?, None);
             let mut player = Player { host, compares, first_mended: None };
             each(&lines, "input", |input| player.play(input))?;
             Ok(player.host)

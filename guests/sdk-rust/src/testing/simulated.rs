@@ -4,10 +4,12 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::ops::Bound;
+use std::panic::Location;
 
 use super::coverage::{Coverage, successor};
+use super::globals::note;
 use super::outbox::{Entries, Entry, EntryKind};
-use crate::host::{EventKind, Host, LeaseFailure, LogLevel, Map, Outbox};
+use crate::host::{Declaration, EventKind, Host, LeaseFailure, LogLevel, Map, Outbox, refuse_shared_rows};
 use crate::machine::LeaseEnd;
 use crate::{Outcome, SendFailure};
 
@@ -92,6 +94,8 @@ pub struct Simulated {
     usage: RefCell<Usage>,
     lines: RefCell<Vec<(LogLevel, String)>>,
     reads_only: Cell<bool>,
+    /// The prefix and the declaration of each table that the present module has used.
+    pub tables: RefCell<BTreeMap<Vec<u8>, &'static Location<'static>>>,
 }
 
 /// Panics if a limit of the contract is exceeded, where a machine would trap.
@@ -124,6 +128,7 @@ impl Simulated {
             usage: RefCell::default(),
             lines: RefCell::default(),
             reads_only: Cell::new(false),
+            tables: RefCell::default(),
         }
     }
 
@@ -149,9 +154,18 @@ impl Simulated {
         self.lines.borrow().clone()
     }
 
+    /// Removes the lines that the current call has logged.
+    pub fn drop_log_lines(&self) {
+        let mut lines = self.lines.borrow_mut();
+        let earlier = lines.len() - self.usage.borrow().log_lines;
+        lines.truncate(earlier);
+    }
+
     /// Begins an input: a batch of its own.
     pub fn begin(&self, origin: Origin) -> (u64, u64, u64) {
         self.origin.replace(origin);
+        // A query that panicked has left this set.
+        self.reads_only.set(false);
         self.usage.take();
         self.state.borrow_mut().index += 1;
         self.place()
@@ -319,6 +333,7 @@ impl Simulated {
 
 impl Host for Simulated {
     fn emit(&self, kind: EventKind, key: &[u8], value: &[u8]) {
+        note(("emit", kind as u8, key, value));
         self.write("an event", key.len() + value.len());
         check_key(key);
         check("bytes of a value", value.len(), VALUE_BYTES_MAX);
@@ -331,6 +346,7 @@ impl Host for Simulated {
     }
 
     fn grant(&self, ttl_ms: u64) -> Result<u64, LeaseFailure> {
+        note(("grant", ttl_ms));
         self.change_lease("a grant");
         if self.state.borrow().leases.len() >= LEASES_MAX {
             return Err(LeaseFailure::TooMany);
@@ -339,11 +355,13 @@ impl Host for Simulated {
     }
 
     fn revoke(&self, lease: u64) -> Result<(), LeaseFailure> {
+        note(("revoke", lease));
         self.change_lease("a revocation");
         self.end(lease).map(|_| ()).ok_or(LeaseFailure::UnknownLease)
     }
 
     fn attach(&self, lease: u64, key: &[u8]) -> Result<(), LeaseFailure> {
+        note(("attach", lease, key));
         self.change_lease("an attachment");
         check_key(key);
         let mut state = self.state.borrow_mut();
@@ -355,12 +373,14 @@ impl Host for Simulated {
     }
 
     fn detach(&self, key: &[u8]) {
+        note(("detach", key));
         self.change_lease("a detachment");
         check_key(key);
         self.state.borrow_mut().attached.remove(key);
     }
 
     fn remaining(&self, lease: u64) -> Result<u64, LeaseFailure> {
+        note(("remaining", lease));
         let state = self.state.borrow();
         let lease = state.leases.get(&lease).ok_or(LeaseFailure::UnknownLease)?;
         Ok(lease.deadline_ms.saturating_sub(state.time_ms))
@@ -387,10 +407,12 @@ fn outgoing(kind: EntryKind, target: &str, payload: &[u8], reply: Option<&[u8]>)
 
 impl Outbox for Simulated {
     fn schedule(&self, command: &[u8], at_ms: u64, interval_ms: u64) -> Result<u64, SendFailure> {
+        note(("schedule", command, at_ms, interval_ms));
         self.enqueue(Entry { payload: command.to_vec(), start_ms: at_ms, interval_ms, ..Entry::default() })
     }
 
     fn cancel(&self, timer: u64) -> bool {
+        note(("cancel", timer));
         self.change_outbox();
         let mut entries = self.entries();
         entries.get(timer).is_some_and(|entry| entry.kind == EntryKind::Timer)
@@ -398,10 +420,12 @@ impl Outbox for Simulated {
     }
 
     fn send(&self, machine: &str, command: &[u8], reply: Option<&[u8]>) -> Result<u64, SendFailure> {
+        note(("send", machine, command, reply));
         self.enqueue(outgoing(EntryKind::Message, machine, command, reply))
     }
 
     fn post(&self, destination: &str, body: &[u8], reply: Option<&[u8]>) -> Result<u64, SendFailure> {
+        note(("post", destination, body, reply));
         self.enqueue(outgoing(EntryKind::Webhook, destination, body, reply))
     }
 
@@ -432,7 +456,25 @@ fn bounds(start: &[u8], end: Option<&[u8]>) -> Option<(KeyBound, KeyBound)> {
 }
 
 impl Map for Simulated {
+    #[cfg(feature = "typed")]
+    fn peek(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.state.borrow().map.get(key).cloned()
+    }
+
+    fn claim(&self, prefix: &[u8], declaration: Declaration) {
+        let mut tables = self.tables.borrow_mut();
+        let Some(place) = declaration.filter(|place| tables.get(prefix) != Some(place)) else { return };
+        if let Some((other, first)) =
+            tables.iter().find(|(other, _)| other.starts_with(prefix) || prefix.starts_with(other))
+        {
+            let shared = prefix.min(other);
+            refuse_shared_rows(shared.strip_suffix(&[0]).unwrap_or(shared), first, place);
+        }
+        tables.insert(prefix.to_vec(), place);
+    }
+
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        note(("get", key));
         check_key(key);
         self.check_known(key, Some(&successor(key)));
         self.state.borrow().map.get(key).cloned()
@@ -447,6 +489,7 @@ impl Map for Simulated {
     }
 
     fn set(&self, key: &[u8], value: &[u8]) {
+        note(("set", key, value));
         self.write("a set", key.len() + value.len());
         check_key(key);
         check("bytes of a value", value.len(), VALUE_BYTES_MAX);
@@ -455,6 +498,7 @@ impl Map for Simulated {
     }
 
     fn delete(&self, key: &[u8]) {
+        note(("delete", key));
         self.write("a delete", key.len());
         check_key(key);
         self.cover(key, Some(&successor(key)));
@@ -463,6 +507,7 @@ impl Map for Simulated {
     }
 
     fn delete_span(&self, start: &[u8], end: Option<&[u8]>) {
+        note(("delete_span", start, end));
         let Some(bounds) = bounds(start, end) else { return self.write("a delete", 0) };
         let bytes = self.state.borrow().map.range(bounds.clone()).map(|(key, _)| key.len()).sum();
         self.write("a delete", bytes);
@@ -473,6 +518,7 @@ impl Map for Simulated {
     }
 
     fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32, backward: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+        note(("scan", start, end, limit, backward));
         let Some(bounds) = bounds(start, end) else { return Vec::new() };
         let state = self.state.borrow();
         let range = state.map.range(bounds);

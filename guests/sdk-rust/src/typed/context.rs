@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use statehouse_codec::{Error, Reader, Shape, Type, Variant};
 
+use super::journal::{Effect, Journal};
 use crate::host::{EventKind, Host, Map};
 use crate::{Change, LeaseEnd, LeaseFailure, LogLevel, Store};
 
@@ -16,7 +17,10 @@ const BUFFER_BYTES: usize = 200;
 /// Read access to the machine. Queries receive it, and a [`Context`] dereferences to it.
 pub struct View<'a> {
     place: crate::View<'a>,
+    #[cfg_attr(target_family = "wasm", allow(dead_code, reason = "a component has only one store"))]
     map: &'a dyn Map,
+    /// `None` in a query.
+    pub(super) journal: Option<&'a Journal<'a>>,
     /// Holds keys and JSON on their way to the host, to save allocations.
     buffer: RefCell<Vec<u8>>,
 }
@@ -25,7 +29,7 @@ impl<'a> View<'a> {
     #[inline]
     pub(super) fn new(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
         let buffer = RefCell::new(Vec::with_capacity(BUFFER_BYTES));
-        View { place: crate::View { ..*view }, map: store.map, buffer }
+        View { place: crate::View { ..*view }, map: store.map, journal: None, buffer }
     }
 
     /// The log's clock, in milliseconds since the Unix epoch. It stands still during a call.
@@ -89,10 +93,11 @@ impl<'a> View<'a> {
 /// Write access to the machine, for commands, tasks and hooks. `E` is the machine's enum of events.
 ///
 /// If the function returns an error or panics, its writes, events, and changes to leases and the outbox are
-/// undone.
+/// undone. An error also undoes a command or task that another function has called.
 pub struct Context<'a, E = NoEvents> {
     view: View<'a>,
     pub(super) change: Change<'a>,
+    pub(super) journal: &'a Journal<'a>,
     events: PhantomData<fn(E)>,
 }
 
@@ -105,13 +110,15 @@ impl<'a, E> Deref for Context<'a, E> {
 }
 
 impl<'a, E> Context<'a, E> {
-    pub(super) fn new(change: &Change<'a>, store: &Store<'a>) -> Context<'a, E> {
+    pub(super) fn new(journal: &'a Journal<'a>) -> Context<'a, E> {
+        let (change, store) = (&journal.change, &Store { map: journal.map() });
         let Change { host, index, time_ms, revision, .. } = *change;
         let view = View::new(&crate::View { host, index, time_ms, revision: revision - 1 }, store);
-        Context { view, change: Change { ..*change }, events: PhantomData }
+        let view = View { journal: Some(journal), ..view };
+        Context { view, change: Change { ..*change }, journal, events: PhantomData }
     }
 
-    /// Random bytes that are the same on every replica. Not for secrets.
+    /// Random bytes that are the same on every replica.
     pub fn random<const N: usize>(&self) -> [u8; N] {
         self.change.random()
     }
@@ -121,7 +128,9 @@ impl<'a, E> Context<'a, E> {
     /// # Errors
     /// `TooMany` if the machine has reached its limit on leases.
     pub fn grant(&self, ttl: Duration) -> Result<u64, LeaseFailure> {
-        self.change.grant(milliseconds(ttl))
+        let lease = self.change.grant(milliseconds(ttl))?;
+        self.journal.record(Effect::Started(lease, |change, lease| _ = change.revoke(lease)));
+        Ok(lease)
     }
 
     /// Ends a lease without calling the `#[lease_ended]` function.
@@ -129,7 +138,7 @@ impl<'a, E> Context<'a, E> {
     /// # Errors
     /// `UnknownLease`.
     pub fn revoke(&self, lease: u64) -> Result<(), LeaseFailure> {
-        self.change.revoke(lease)
+        self.change.revoke(lease).inspect(|()| self.journal.record(Effect::Final("revoked a lease")))
     }
 
     /// Attaches a key to a lease, and detaches it from any other. The key must not be empty.
@@ -137,17 +146,25 @@ impl<'a, E> Context<'a, E> {
     /// # Errors
     /// `UnknownLease`, or `TooMany`.
     pub fn attach(&self, lease: u64, key: &str) -> Result<(), LeaseFailure> {
+        if self.journal.is_recording() {
+            self.change.remaining_ms(lease)?;
+            self.journal.record(Effect::Attach(Some(lease), key.into()));
+            return Ok(());
+        }
         self.change.attach(lease, key.as_bytes())
     }
 
     /// Detaches a key from its lease, if it has one.
     pub fn detach(&self, key: &str) {
+        if self.journal.is_recording() {
+            return self.journal.record(Effect::Attach(None, key.into()));
+        }
         self.change.detach(key.as_bytes());
     }
 
     /// The store as bytes, for example to migrate the rows of a machine without types.
     pub fn store(&self) -> Store<'a> {
-        Store { map: self.view.map }
+        Store { map: self.journal }
     }
 }
 
@@ -162,6 +179,9 @@ impl<E: Variant> Context<'_, E> {
         let key = if key.is_empty() { event.case_name() } else { key };
         self.with_buffer(|json| {
             event.write(json);
+            if self.journal.is_recording() {
+                return self.journal.record(Effect::Emit(key.into(), json.clone()));
+            }
             self.host().emit(EventKind::Put, key.as_bytes(), json);
         });
     }

@@ -2,6 +2,10 @@
 
 use statehouse_codec::{Definition, Kind, Member, Shape};
 
+use super::versions::Versioned;
+use super::{Key, Table, Type};
+use crate::host::refuse_shared_rows;
+
 /// Names that need a `%` in WIT.
 const KEYWORDS: &str = "as async bool borrow char constructor enum error-context export f32 f64 flags from \
     func future import include interface list map option own package record resource result s16 s32 s64 s8 \
@@ -16,6 +20,37 @@ pub struct Interface {
     pub hooks: &'static [Function],
     /// `Unit` if the machine has no events.
     pub event: Shape,
+    /// With the feature `strict`, the constants that the machine's module uses like tables.
+    pub tables: fn() -> Vec<Option<DeclaredTable>>,
+}
+
+/// A table's name, and the place of its declaration.
+type DeclaredTable = (&'static str, &'static std::panic::Location<'static>);
+
+/// A constant whose type the macro cannot know. For a table, its own method hides that of [`NoTable`].
+pub struct MaybeTable<'a, T>(pub &'a T);
+
+impl<K: Key, V: Type> MaybeTable<'_, Table<K, V>> {
+    pub fn declaration(&self) -> Option<DeclaredTable> {
+        self.0.declaration.map(|place| (self.0.name(), place))
+    }
+}
+
+pub trait NoTable {
+    fn declaration(&self) -> Option<DeclaredTable> {
+        None
+    }
+}
+
+impl<T> NoTable for MaybeTable<'_, T> {}
+
+fn check_table_names(tables: &[Option<DeclaredTable>]) {
+    for (name, place) in tables.iter().flatten() {
+        if let Some((_, second)) = tables.iter().flatten().find(|other| other.0 == *name && other.1 != *place)
+        {
+            refuse_shared_rows(name.as_bytes(), place, second);
+        }
+    }
 }
 
 /// A command, task, query or hook.
@@ -32,6 +67,7 @@ impl Interface {
     /// # Panics
     /// If two different types have the same name.
     pub fn to_wit(&self) -> String {
+        check_table_names(&(self.tables)());
         let mut types = Types { event: self.event, defined: Vec::new(), text: String::new() };
         let mut interfaces = String::new();
         let groups = [("commands", self.commands), ("queries", self.queries), ("hooks", self.hooks)];

@@ -6,6 +6,7 @@ use statehouse_codec::{Error, Mode, Shape, Type, decode, encode};
 
 use super::Context;
 use super::context::milliseconds;
+use super::journal::Effect;
 use super::runtime::TYPED_ERROR;
 use crate::{Outcome, SendFailure, Status};
 
@@ -49,7 +50,7 @@ impl<E> Context<'_, E> {
     /// # Errors
     /// `OutboxFull`, `TooLarge` or `TooFar`.
     pub fn at(&self, time_ms: u64, call: Call) -> Result<u64, SendFailure> {
-        self.change.schedule(&call.0, time_ms, 0)
+        self.schedule(&call, time_ms, 0)
     }
 
     /// Sets a timer that makes `call` after each interval, without drift, and returns its id. Ticks that were
@@ -63,12 +64,22 @@ impl<E> Context<'_, E> {
     pub fn every(&self, interval: Duration, call: Call) -> Result<u64, SendFailure> {
         assert!(!interval.is_zero(), "a timer's interval is zero: give 1 ms or more, or use `after`");
         let interval_ms = milliseconds(interval);
-        self.change.schedule(&call.0, self.time_ms().saturating_add(interval_ms), interval_ms)
+        self.schedule(&call, self.time_ms().saturating_add(interval_ms), interval_ms)
+    }
+
+    fn schedule(&self, call: &Call, time_ms: u64, interval_ms: u64) -> Result<u64, SendFailure> {
+        let timer = self.change.schedule(&call.0, time_ms, interval_ms)?;
+        self.journal.record(Effect::Started(timer, |change, timer| _ = change.cancel(timer)));
+        Ok(timer)
     }
 
     /// Deletes a timer. Returns false if there is none with this id, for example because it has fired.
     pub fn cancel(&self, timer: u64) -> bool {
-        self.change.cancel(timer)
+        let existed = self.change.cancel(timer);
+        if existed {
+            self.journal.record(Effect::Final("cancelled a timer"));
+        }
+        existed
     }
 
     /// Sends a command to a machine, exactly once and in the order of sending, and returns the message's id.
@@ -78,7 +89,8 @@ impl<E> Context<'_, E> {
     /// # Errors
     /// `OutboxFull`, `TooLarge` or `BadName`.
     pub fn send(&self, machine: &str, call: RemoteCall, reply: Option<Call>) -> Result<u64, SendFailure> {
-        self.change.send(machine, &call.0, reply.as_ref().map(Call::as_bytes))
+        let sent = self.change.send(machine, &call.0, reply.as_ref().map(Call::as_bytes));
+        sent.inspect(|_| self.journal.record(Effect::Final("sent a message")))
     }
 
     /// Posts a value as JSON to a destination that an operator has named, at least once and in any order, and
@@ -105,7 +117,8 @@ impl<E> Context<'_, E> {
         body: impl AsRef<[u8]>,
         reply: Option<Call>,
     ) -> Result<u64, SendFailure> {
-        self.change.post(destination, body.as_ref(), reply.as_ref().map(Call::as_bytes))
+        let posted = self.change.post(destination, body.as_ref(), reply.as_ref().map(Call::as_bytes));
+        posted.inspect(|_| self.journal.record(Effect::Final("posted a webhook")))
     }
 
     /// The timer's id, if a timer made this call.

@@ -15,6 +15,8 @@ pub const MIGRATE: &[u8] = br#"{"$migrate":{}}"#;
 #[cfg(not(target_family = "wasm"))]
 pub(super) const MIGRATIONS: &[u8] = br#"{"$migrations":{}}"#;
 const PROGRESS_KEY: &[u8] = b"\0migrations";
+/// The libraries for Python and JavaScript of release 0.3.0 kept their progress here.
+const LEGACY_PROGRESS_KEY: &[u8] = b"\0$migrations";
 
 /// A step ends after this many rows, or with the row that brings its reads and writes to this many bytes.
 const STEP_ROWS_MAX: u32 = 256;
@@ -74,10 +76,40 @@ struct Progress {
     tables: Vec<TableProgress>,
 }
 
+#[derive(Type)]
+struct LegacyTableProgress {
+    migration: Migration,
+}
+
+#[derive(Default, Type)]
+struct LegacyProgress {
+    timer: Option<u64>,
+    tables: Vec<LegacyTableProgress>,
+}
+
 impl Progress {
     /// Reads the record. Without one that can be read, the conversion starts again, which is harmless.
     fn read(store: &Store) -> Progress {
         store.get(PROGRESS_KEY).and_then(|json| decode(&json, Mode::Lenient).ok()).unwrap_or_default()
+    }
+
+    /// Takes over the legacy row, if there is one, and cancels its timer. If both rows exist, either may be
+    /// outdated, so all tables start again.
+    fn take_over(&mut self, change: &Change, store: &mut Store) {
+        let Some(json) = store.peek(LEGACY_PROGRESS_KEY) else { return };
+        store.delete(LEGACY_PROGRESS_KEY);
+        let legacy: LegacyProgress = decode(&json, Mode::Lenient).unwrap_or_default();
+        if let Some(timer) = legacy.timer {
+            change.cancel(timer);
+        }
+        if !self.tables.is_empty() {
+            return self.tables.clear();
+        }
+        self.tables.extend(legacy.tables.into_iter().map(|LegacyTableProgress { migration }| {
+            let Migration { table, version, done, converted, failed, failures } = migration;
+            let [converted, failed] = [converted, failed].map(|rows| rows.try_into().unwrap_or(u32::MAX));
+            TableProgress { table, version, done, converted, failed, failures, cursor: None }
+        }));
     }
 
     fn write(&self, store: &mut Store) {
@@ -86,10 +118,12 @@ impl Progress {
 
     /// The progress of a table, which is added if it has none.
     fn of(&mut self, table: &dyn Versioned) -> &mut TableProgress {
-        let at = self.tables.partition_point(|known| *known.table < *table.name());
-        if self.tables.get(at).is_none_or(|known| known.table != table.name()) {
+        // Another library may have written the tables in any order.
+        let at = self.tables.iter().position(|known| known.table == table.name()).unwrap_or_else(|| {
+            let at = self.tables.iter().take_while(|known| *known.table < *table.name()).count();
             self.tables.insert(at, TableProgress::new(table));
-        }
+            at
+        });
         &mut self.tables[at]
     }
 
@@ -127,6 +161,7 @@ pub fn created(tables: &[&dyn Versioned], store: &mut Store) {
 /// Starts the conversion, in place of one that is under way.
 pub fn upgraded(tables: &[&dyn Versioned], change: &Change, store: &mut Store) -> Result<(), Refusal> {
     let mut progress = Progress::read(store);
+    progress.take_over(change, store);
     if let Some(timer) = progress.timer {
         change.cancel(timer);
     }

@@ -5,6 +5,7 @@
 
 mod context;
 mod interface;
+mod journal;
 mod key;
 mod messages;
 #[doc(hidden)]
@@ -26,5 +27,5 @@ pub use self::context::{Context, EndedLease, NoEvents, View};
 pub use self::key::{AsKey, Key, Prefix};
 pub use self::messages::{Call, RemoteCall};
 pub use self::migration::{FailedRow, Migration};
-pub use self::table::{Rows, Table};
+pub use self::table::{Rows, Table, scratch};
 pub use crate::{Outcome, SendFailure, Status};

@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 
-use statehouse_codec::{Error, Member, Mode, Object, Reader, Type, Variant, encode_call, words};
+use statehouse_codec::{Error, Member, Mode, Object, Reader, Shape, Type, Variant, encode_call, words};
 
-pub use super::interface::{Function, Interface};
+pub use super::interface::{Function, Interface, MaybeTable, NoTable};
+pub use super::journal::Journal;
 #[cfg(not(target_family = "wasm"))]
 pub use super::testing::{
     test_command, test_create, test_events, test_new, test_query, test_upgrade, test_view,
@@ -140,8 +141,31 @@ fn bad_call(mut message: String) -> Refusal {
 }
 
 /// The first argument of a command, task or hook.
-pub fn context<'a, E: Variant>(change: &Change<'a>, store: &Store<'a>) -> Context<'a, E> {
-    Context::new(change, store)
+pub fn context<'a, E: Variant>(journal: &'a Journal<'a>) -> Context<'a, E> {
+    Context::new(journal)
+}
+
+/// Runs the body of a command, task or hook, and undoes its changes if it returns an error to a caller that
+/// may go on.
+#[inline(always)]
+pub fn atomic<E, R: Type>(ctx: &Context<E>, name: &'static str, body: impl FnOnce() -> R) -> R {
+    let journal = ctx.journal;
+    let may_be_caught = !journal.error_propagates.take() && matches!(R::SHAPE, Shape::Result(..));
+    let savepoint = may_be_caught.then(|| journal.savepoint());
+    let result = body();
+    match savepoint {
+        Some(savepoint) if result.to_outcome().is_err() => journal.roll_back(&savepoint, name),
+        Some(savepoint) => journal.release(&savepoint),
+        None => {}
+    }
+    result
+}
+
+/// The first argument of a call whose error the caller passes on with `?`.
+#[inline(always)]
+pub fn propagating<'c, 'a, E>(ctx: &'c Context<'a, E>) -> &'c Context<'a, E> {
+    ctx.journal.error_propagates.set(true);
+    ctx
 }
 
 /// The first argument of a query.

@@ -4,11 +4,14 @@
 use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::marker::PhantomData;
+use std::rc::Rc;
 
 use statehouse_codec::{Mode, Type, decode, words};
 
+use super::journal::Unvisited;
 use super::versions::{Reader, StoredRow, Versioned, write_row};
 use super::{AsKey, Context, Key, Prefix, View};
+use crate::host::{Declaration, Map, declaration};
 use crate::{Pair, after_prefix};
 
 /// Rows in an iterator's first page. Pages then double, so that stopping early wastes little.
@@ -24,6 +27,7 @@ pub(super) const SHOWN_KEY_BYTES_MAX: usize = 200;
 /// Reading panics if a row cannot be read or converted.
 pub struct Table<K, V> {
     name: &'static str,
+    pub(super) declaration: Declaration,
     version: u32,
     /// Reads a row of any version up to the table's. Tables of version 1 need none.
     reader: Option<Reader<V>>,
@@ -32,14 +36,20 @@ pub struct Table<K, V> {
 
 impl<K: Key, V: Type> Table<K, V> {
     /// Declares a table. Its name identifies its rows, also after an upgrade.
+    #[cfg_attr(feature = "strict", track_caller)]
     pub const fn new(name: &'static str) -> Table<K, V> {
+        Table { declaration: declaration(), ..Table::alias(name) }
+    }
+
+    /// Declares a table with the name and rows of another one, for example to read them as a former type.
+    pub const fn alias(name: &'static str) -> Table<K, V> {
         assert!(!name.is_empty(), "a table needs a name");
         let mut at = 0;
         while at < name.len() {
             assert!(name.as_bytes()[at] != 0, "a table's name must not contain a zero byte");
             at += 1;
         }
-        Table { name, version: 1, reader: None, rows: PhantomData }
+        Table { name, declaration: None, version: 1, reader: None, rows: PhantomData }
     }
 
     /// Only for `#[table]`, which also starts the conversion in the background.
@@ -48,7 +58,7 @@ impl<K: Key, V: Type> Table<K, V> {
         Table { version, reader: Some(reader), ..self }
     }
 
-    /// The value of a row.
+    /// A copy of a row's value. After changing it, store it with [`set`](Table::set).
     pub fn get(&self, view: &View, key: impl AsKey<K>) -> Option<V> {
         self.with_key(view, key, |key| view.map().get(key).map(|json| self.value(key, &json)))
     }
@@ -64,18 +74,19 @@ impl<K: Key, V: Type> Table<K, V> {
             let key_len = buffer.len();
             write_row(self.version, value.borrow(), buffer);
             let (key, json) = buffer.split_at(key_len);
-            ctx.map().set(key, json);
+            ctx.journal.set(key, json);
         });
     }
 
     /// Deletes a row, if it exists.
     pub fn delete<E>(&self, ctx: &Context<E>, key: impl AsKey<K>) {
-        self.with_key(ctx, key, |key| ctx.map().delete(key));
+        self.with_key(ctx, key, |key| ctx.journal.delete(key));
     }
 
     /// Iterates over the rows in the order of their keys. Narrow the iterator with its methods, and reverse
     /// it with `rev`.
     pub fn iter<'a>(&self, view: &'a View) -> Rows<'a, K, V> {
+        self.claim(view);
         let name = self.name.as_bytes();
         Rows {
             table: Table { ..*self },
@@ -85,6 +96,7 @@ impl<K: Key, V: Type> Table<K, V> {
             front: VecDeque::new(),
             back: VecDeque::new(),
             page_rows: FIRST_PAGE_ROWS,
+            unvisited: None,
         }
     }
 
@@ -103,11 +115,19 @@ impl<K: Key, V: Type> Table<K, V> {
         key: impl AsKey<K>,
         then: impl FnOnce(&mut Vec<u8>) -> T,
     ) -> T {
+        self.claim(view);
         view.with_buffer(|buffer| {
             words::append(b"", self.name.as_bytes(), &[0], buffer);
             key.write_key(buffer);
             then(buffer)
         })
+    }
+
+    /// Lets the test host also find two tables with one name outside the machine's module.
+    #[inline(always)]
+    fn claim(&self, _view: &View) {
+        #[cfg(not(target_family = "wasm"))]
+        _view.map().claim(&[self.name.as_bytes(), &[0]].concat(), self.declaration);
     }
 
     fn value(&self, key: &[u8], stored: &[u8]) -> V {
@@ -181,9 +201,14 @@ fn unreadable(table: &str, key: &str, part: &str, reason: &str) -> ! {
     panic!("cannot read a {part} of the table {table:?}: {reason} (the key is {key})");
 }
 
+/// Returns its argument. It tells `#[machine]` that changes to this copy of a row are not meant to be stored.
+pub fn scratch<T>(row: T) -> T {
+    row
+}
+
 /// An iterator over the rows of a table, which fetches them page by page.
 ///
-/// The table may be changed meanwhile, but the iterator may miss changes to rows that it has not reached.
+/// The table may be changed meanwhile: each step sees the rows as they are then.
 /// Bounds refer to the order of the keys, also when iterating in reverse.
 #[must_use = "an iterator reads nothing until it is used"]
 pub struct Rows<'a, K, V> {
@@ -196,6 +221,8 @@ pub struct Rows<'a, K, V> {
     front: VecDeque<Pair>,
     back: VecDeque<Pair>,
     page_rows: u32,
+    /// Set by the first step, except in a query.
+    unvisited: Option<Rc<Unvisited>>,
 }
 
 impl<K: Key, V: Type> Rows<'_, K, V> {
@@ -226,6 +253,9 @@ impl<K: Key, V: Type> Rows<'_, K, V> {
     }
 
     fn narrow(mut self, start: Option<Vec<u8>>, end: Option<Vec<u8>>) -> Self {
+        if let Some(unvisited) = self.unvisited.take() {
+            self.drop_pages(&unvisited);
+        }
         let is_inside = |(key, _): &Pair| {
             start.as_ref().is_none_or(|start| key >= start) && end.as_ref().is_none_or(|end| key < end)
         };
@@ -234,6 +264,41 @@ impl<K: Key, V: Type> Rows<'_, K, V> {
         self.start = start.filter(|start| *start > self.start).unwrap_or(self.start);
         self.end = end.filter(|end| *end < self.end).unwrap_or(self.end);
         self
+    }
+
+    fn drop_pages(&mut self, unvisited: &Unvisited) {
+        let keys = unvisited.keys.borrow();
+        self.start.clone_from(&keys.start);
+        self.end.clone_from(&keys.end);
+        self.front.clear();
+        self.back.clear();
+        // A loop that writes ahead at each step would waste any longer page.
+        self.page_rows = 1;
+    }
+
+    /// Begins a step. Drops the fetched rows if a key that the loop has not visited was written.
+    fn catch_up(&mut self) {
+        match (&self.unvisited, self.view.journal) {
+            (Some(unvisited), _) if unvisited.is_stale.take() => self.drop_pages(&Rc::clone(unvisited)),
+            (None, Some(journal)) => {
+                self.unvisited = Some(journal.follow(self.start.clone()..self.end.clone()))
+            }
+            _ => {}
+        }
+    }
+
+    /// Ends a step with this row.
+    fn visit(&self, pair: Pair, backward: bool) -> (K, V) {
+        if let Some(unvisited) = &self.unvisited {
+            let mut keys = unvisited.keys.borrow_mut();
+            if backward {
+                keys.end.clone_from(&pair.0);
+            } else {
+                keys.start.clone_from(&pair.0);
+                keys.start.push(0);
+            }
+        }
+        self.table.row(pair)
     }
 
     /// Fetches a page from one end of the span. A short page may be due to its size in bytes, so only an
@@ -262,10 +327,11 @@ impl<K: Key, V: Type> Iterator for Rows<'_, K, V> {
     type Item = (K, V);
 
     fn next(&mut self) -> Option<(K, V)> {
+        self.catch_up();
         if self.front.is_empty() {
             self.front = self.fetch(false).into();
         }
-        self.front.pop_front().or_else(|| self.back.pop_front()).map(|pair| self.table.row(pair))
+        self.front.pop_front().or_else(|| self.back.pop_front()).map(|pair| self.visit(pair, false))
     }
 
     fn last(mut self) -> Option<(K, V)> {
@@ -275,9 +341,10 @@ impl<K: Key, V: Type> Iterator for Rows<'_, K, V> {
 
 impl<K: Key, V: Type> DoubleEndedIterator for Rows<'_, K, V> {
     fn next_back(&mut self) -> Option<(K, V)> {
+        self.catch_up();
         if self.back.is_empty() {
             self.back = self.fetch(true).into_iter().rev().collect();
         }
-        self.back.pop_back().or_else(|| self.front.pop_back()).map(|pair| self.table.row(pair))
+        self.back.pop_back().or_else(|| self.front.pop_back()).map(|pair| self.visit(pair, true))
     }
 }

@@ -103,7 +103,7 @@ pub fn test_query<R: Type>(host: &TestHost, name: &str, arguments: impl FnOnce(&
 }
 
 fn checked(interface: &Interface, host: TestHost) -> TestHost {
-    // Panics if types have the same name, which would otherwise show only in `module build`.
+    // Panics if types or tables have the same name, which would otherwise show only in `module build`.
     interface.to_wit();
     host
 }
