@@ -62,19 +62,27 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/wit/plan.go" <- "sdk-go/wit/plan.go",
     "statehouse/wit/reader.go" <- "sdk-go/wit/reader.go",
     "statehouse/wit/wit.go" <- "sdk-go/wit/wit.go",
+    "statehouse/guest/atomic.go" <- "sdk-go/guest/atomic.go",
     "statehouse/guest/calls.go" <- "sdk-go/guest/calls.go",
     "statehouse/guest/context.go" <- "sdk-go/guest/context.go",
     "statehouse/guest/guest.go" <- "sdk-go/guest/guest.go",
     "statehouse/guest/host.go" <- "sdk-go/guest/host.go",
+    "statehouse/guest/loans.go" <- "sdk-go/guest/loans.go",
     "statehouse/guest/migration.go" <- "sdk-go/guest/migration.go",
     "statehouse/guest/outbox.go" <- "sdk-go/guest/outbox.go",
     "statehouse/guest/table.go" <- "sdk-go/guest/table.go",
     "statehouse/guest/versions.go" <- "sdk-go/guest/versions.go",
+    "statehouse/guest/guesttest/globals.go" <- "sdk-go/guest/guesttest/globals.go",
     "statehouse/guest/guesttest/guesttest.go" <- "sdk-go/guest/guesttest/guesttest.go",
     "statehouse/guest/guesttest/migration.go" <- "sdk-go/guest/guesttest/migration.go",
     "statehouse/guest/guesttest/outbox.go" <- "sdk-go/guest/guesttest/outbox.go",
     "statehouse/guest/guesttest/replay.go" <- "sdk-go/guest/guesttest/replay.go",
     "statehouse/guest/guesttest/state.go" <- "sdk-go/guest/guesttest/state.go",
+    "statehouse/lint/calls.go" <- "sdk-go/lint/calls.go",
+    "statehouse/lint/globals.go" <- "sdk-go/lint/globals.go",
+    "statehouse/lint/lint.go" <- "sdk-go/lint/lint.go",
+    "statehouse/lint/rows.go" <- "sdk-go/lint/rows.go",
+    "statehouse/lint/cmd/main.go" <- "sdk-go/lint/cmd/main.go",
 };
 
 /// The client library, without the files that it shares with the project's copy of the module.
@@ -104,7 +112,8 @@ const COMMENT_CHARS: usize = 100;
 /// Returns the files of a client for the machine `name`.
 pub(super) fn client(interface: &Interface, name: &str) -> Vec<(String, String)> {
     let shared = PROJECT.iter().filter_map(|(path, text)| Some((path.strip_prefix("statehouse/")?, *text)));
-    let library = shared.filter(|(path, _)| !path.starts_with("guest/")).chain(CLIENT.iter().copied());
+    let is_for_machines = |path: &str| path.starts_with("guest/") || path.starts_with("lint/");
+    let library = shared.filter(|(path, _)| !is_for_machines(path)).chain(CLIENT.iter().copied());
     let mut files: Vec<_> = library.map(|(path, text)| (path.to_owned(), text.to_owned())).collect();
     let package = package_name(name);
     files.push((format!("machines/{package}/client.go"), source(interface, name, &package)));
@@ -408,7 +417,7 @@ mod tests {
     #[test]
     fn every_file_of_the_library_is_in_a_project_or_a_client() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("embedded/sdk-go");
-        for folder in ["wit", "guest", "guest/guesttest", "client"] {
+        for folder in ["wit", "guest", "guest/guesttest", "lint", "lint/cmd", "client"] {
             for entry in std::fs::read_dir(root.join(folder)).unwrap() {
                 let path = format!("{folder}/{}", entry.unwrap().file_name().to_str().unwrap());
                 let is_listed = PROJECT.iter().chain(CLIENT).any(|(listed, _)| listed.ends_with(&path));

@@ -46,6 +46,8 @@ type member struct {
 	done   chan struct{}
 	answer *response
 	failed *Error
+	// inDoubt reports whether the batch may have applied a call that must be sent alone.
+	inDoubt bool
 }
 
 // batchLine is the line in front of the body of a call, or of its answer.
@@ -70,7 +72,8 @@ func (c *Client) sendCall(ctx context.Context, to route, request request) (respo
 		defer b.lock.Unlock()
 		b.inFlight--
 	}()
-	if m := c.join(ctx, to, request); m != nil {
+	m := c.join(ctx, to, request)
+	if m != nil {
 		select {
 		case <-m.done:
 		case <-ctx.Done():
@@ -82,7 +85,8 @@ func (c *Client) sendCall(ctx context.Context, to route, request request) (respo
 			return *m.answer, nil
 		}
 	}
-	return c.sendAlone(ctx, to, request)
+	answer, failed := c.sendAlone(ctx, to, request)
+	return answer, failed.afterDoubt(m != nil && m.inDoubt)
 }
 
 // join counts a call, and adds it to a batch if the client is busy.
@@ -156,6 +160,9 @@ func (c *Client) exchangeBatch(to route, members []*member) *Error {
 	opened, failed := c.start(ctx, to.address, to.token, batch)
 	if failed != nil && failed.status > 0 && failed.status < http.StatusInternalServerError {
 		// The batch was refused, perhaps by a proxy that does not know its path.
+		for _, m := range members {
+			m.inDoubt = failed.MayBeApplied
+		}
 		return nil
 	} else if failed != nil {
 		return failed
@@ -188,7 +195,7 @@ func passAnswer(address string, reader *bufio.Reader, members []*member) error {
 		return err
 	}
 	m := members[line.Call]
-	if body = body[:line.Length]; line.Status == http.StatusOK {
+	if body = body[:line.Length]; line.Status == http.StatusOK && line.Index != "" {
 		m.answer = &response{index: line.Index, revision: line.Revision, body: body}
 	} else {
 		m.failed = responseError(address, line.Status, body)

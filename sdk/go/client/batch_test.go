@@ -42,6 +42,7 @@ func (n *echoNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !strings.HasSuffix(r.URL.Path, "/batch") {
 		time.Sleep(2 * time.Millisecond)
 		code, answer := echo(body)
+		w.Header().Set("Statehouse-Index", "0")
 		w.WriteHeader(code)
 		w.Write(answer)
 		return

@@ -77,6 +77,8 @@ func New(config Config) (*Client, error) {
 		return nil, errors.New("statehouse: Config.Machine is empty: give the name of the machine")
 	case config.Token != "" && config.User != "":
 		return nil, errors.New("statehouse: Config has a Token and a User: give only one")
+	case config.Password != "" && config.User == "":
+		return nil, errors.New("statehouse: Config has a Password without a User: give both, or neither")
 	case min(config.Timeout, config.AttemptTimeout, config.SessionTTL, config.WatchSilence) < 0:
 		return nil, errors.New("statehouse: Config has a negative duration: use 0 for the default")
 	}
@@ -212,9 +214,10 @@ func WithConsistency(consistency Consistency) QueryOption {
 	return option(func(o *options) { o.consistency = consistency })
 }
 
-// WithMinIndex makes a query local, and lets it wait until the node has applied this index.
+// WithMinIndex makes a query local, and lets it wait until the node has applied this index. A stronger
+// [WithConsistency] takes precedence, since such a query sees every index that a client has received.
 func WithMinIndex(index uint64) QueryOption {
-	return option(func(o *options) { o.consistency, o.minIndex = Local, index })
+	return option(func(o *options) { o.consistency, o.minIndex = cmp.Or(o.consistency, Local), index })
 }
 
 // WithPosition stores the position of a successful call.
@@ -313,7 +316,7 @@ func (c *Client) query(ctx context.Context, request request, with []QueryOption)
 	if o.consistency != "" {
 		parameters.Set("_consistency", string(o.consistency))
 	}
-	if o.minIndex > 0 {
+	if o.minIndex > 0 && o.consistency == Local {
 		parameters.Set("_min_index", strconv.FormatUint(o.minIndex, 10))
 	}
 	request.path, request.isCall = withParameters(c.path(request.path), parameters), true

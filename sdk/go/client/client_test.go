@@ -103,7 +103,7 @@ func hang(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
 func session(id int) http.HandlerFunc { return answer(fmt.Sprintf(`{"id":"%d","window":"8"}`, id)) }
 
 var (
-	noContent = func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }
+	noContent = status(http.StatusNoContent, "")
 	notFound  = problem("NOT_FOUND", "no", false)
 	expired   = problem("SESSION_EXPIRED", "unknown", false)
 )
@@ -207,7 +207,7 @@ func TestErrorsTellTheFateOverAllAttempts(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantError(t, call("d"), client.ReasonBadResponse, true)
-	wantError(t, call("e"), client.ReasonBadResponse, false)
+	wantError(t, call("e"), client.ReasonBadResponse, true)
 	for _, key := range []string{"", " a", "a\nb", strings.Repeat("a", 256)} {
 		wantError(t, call(key), client.ReasonInvalid, false)
 	}
@@ -284,7 +284,10 @@ func TestConcurrentCommandsStayInTheWindowAndApplyOnce(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		lock.Lock()
 		defer lock.Unlock()
-		if strings.Contains(r.URL.Path, "/sessions") {
+		if r.Method == http.MethodDelete {
+			noContent(w, r)
+			return
+		} else if strings.Contains(r.URL.Path, "/sessions") {
 			opened++
 			session(7)(w, r)
 			return
@@ -302,7 +305,7 @@ func TestConcurrentCommandsStayInTheWindowAndApplyOnce(t *testing.T) {
 				drop(w, r)
 			}
 		}
-		fmt.Fprint(w, outcomes[number])
+		answer(fmt.Sprint(outcomes[number]))(w, r)
 	}))
 	t.Cleanup(server.Close)
 	c := connect(t, client.Config{Addresses: []string{server.URL}})
@@ -339,7 +342,7 @@ func TestLeaseIsRenewedAtAnyNodeUntilItEnds(t *testing.T) {
 	c := play(t, client.Config{},
 		step{"0 POST -/leases", answer(`{"id":"3"}`)},
 		step{"0 POST -/leases/3/renew", drop},
-		step{"1 POST -/leases/3/renew", answer("{}")},
+		step{"1 POST -/leases/3/renew", answer(`{"ttl-ms":"1500"}`)},
 		step{"1 POST -/leases/3/renew", notFound},
 		step{"1 POST -/leases", answer(`{"id":"4"}`)},
 		step{"1 DELETE -/leases/4", noContent},
@@ -428,6 +431,7 @@ func TestBadSettingsAreNamed(t *testing.T) {
 		"is not the address":  {Machine: "m", Addresses: []string{"grpc://localhost:1"}},
 		"does not use TLS":    {Machine: "m", Addresses: []string{"http://localhost:1"}, TLS: &tls.Config{}},
 		"a Token and a User":  {Machine: "m", Addresses: []string{"localhost:1"}, Token: "t", User: "u"},
+		"without a User":      {Machine: "m", Addresses: []string{"localhost:1"}, Password: "p"},
 		"a negative duration": {Machine: "m", Addresses: []string{"localhost:1"}, Timeout: -1},
 	} {
 		if _, err := client.New(config); err == nil || !strings.Contains(err.Error(), part) {

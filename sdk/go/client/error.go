@@ -48,6 +48,8 @@ type Error struct {
 
 	// retry reports whether the same request may succeed later or at another node.
 	retry bool
+	// followsDoubt reports whether the same attempt had already sent the request once, without a node's answer.
+	followsDoubt bool
 	// status is that of the response, or 0.
 	status int
 	// value is the JSON of a typed error.
@@ -68,6 +70,14 @@ func (e *Error) Unwrap() error { return e.cause }
 
 // isOutcome reports whether the error is the machine's own verdict, which every repetition of a command also gets.
 func (e *Error) isOutcome() bool { return e.Code != 0 || e.Reason == ReasonGuestFailed }
+
+// afterDoubt notes that an earlier request of the same attempt may have been applied. The error may be nil.
+func (e *Error) afterDoubt(inDoubt bool) *Error {
+	if e != nil && inDoubt {
+		e.MayBeApplied, e.followsDoubt = true, true
+	}
+	return e
+}
 
 // orNil keeps a nil pointer from becoming an error.
 func (e *Error) orNil() error {
@@ -125,9 +135,13 @@ func responseError(address string, status int, body []byte) *Error {
 	if failed := parseProblem(body); failed != nil {
 		return failed
 	}
-	// A proxy may have passed the request on before it failed.
-	isPassing := status >= http.StatusInternalServerError
+	return foreignError(address, status, body)
+}
+
+// foreignError returns the error of a response that is not a node's. Whatever its status, a proxy may have passed the
+// request on before.
+func foreignError(address string, status int, body []byte) *Error {
 	detail := fmt.Sprintf("%s answered with status %d and %.100q: is it the HTTP address of a node?", address, status, body)
-	retry := isPassing || status == http.StatusTooManyRequests
-	return &Error{Reason: ReasonBadResponse, Detail: detail, MayBeApplied: isPassing, retry: retry}
+	retry := status >= http.StatusInternalServerError || status == http.StatusTooManyRequests
+	return &Error{Reason: ReasonBadResponse, Detail: detail, MayBeApplied: true, retry: retry}
 }

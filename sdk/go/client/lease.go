@@ -39,7 +39,7 @@ func (c *Client) GrantLease(ctx context.Context, ttl time.Duration) (*Lease, err
 	// An attempt without an answer may leave a second lease, which expires by itself.
 	failed := retry(ctx, func(bool) *Error {
 		sent = time.Now()
-		return c.exchange(ctx, request{path: c.path("-/leases")}, ttlArgument(ttl), &granted)
+		return c.exchange(ctx, request{path: c.path("-/leases"), field: "id"}, ttlArgument(ttl), &granted)
 	})
 	if failed != nil {
 		return nil, failed
@@ -78,7 +78,12 @@ func (l *Lease) keep(renewed time.Time, ttl time.Duration) {
 
 // renew makes one attempt to renew a lease or session. The timeout leaves time for other nodes.
 func (c *Client) renew(ctx context.Context, id uint64, timeout time.Duration) *Error {
-	_, failed := c.attempt(ctx, request{method: http.MethodPost, path: c.leasePath(id) + "/renew", timeout: timeout})
+	renewal := request{method: http.MethodPost, path: c.leasePath(id) + "/renew", field: "ttl-ms", timeout: timeout}
+	_, failed := c.attempt(ctx, renewal)
+	if failed != nil && failed.Reason == ReasonBadResponse {
+		// A proxy's page says nothing about the lease, and may be gone in time.
+		failed.retry = true
+	}
 	return failed
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -34,6 +35,8 @@ type request struct {
 	isCall bool
 	// isCommand reports whether the caller needs to know if the request was carried out.
 	isCommand bool
+	// field is in a node's answer to any other POST.
+	field string
 	// timeout shortens the timeout of an attempt, unless it is 0.
 	timeout time.Duration
 }
@@ -107,11 +110,41 @@ func (c *Client) sendAlone(ctx context.Context, to route, request request) (answ
 		return answer, failed
 	}
 	answer.index, answer.revision = opened.Header.Get("Statehouse-Index"), opened.Header.Get("Statehouse-Revision")
-	answer.body, failed = readBody(to.address, opened)
-	return answer, failed
+	if answer.body, failed = readBody(to.address, opened); failed != nil {
+		return response{}, failed
+	}
+	if !request.isAnsweredBy(opened, answer) {
+		return response{}, foreignError(to.address, opened.StatusCode, answer.body)
+	}
+	if request.mayBeCut(opened, answer.body) {
+		return response{}, networkError(to.address, errors.New("the response has no length, so it may have been cut"))
+	}
+	return answer, nil
 }
 
-// atNode calls f with the node in use and a token. After an error that may pass, the next node is in use.
+// mayBeCut reports whether only the connection's end has ended a body. JSON has an end of its own, unless it is a number.
+func (r request) mayBeCut(opened *http.Response, body []byte) bool {
+	if opened.ContentLength >= 0 || opened.ProtoMajor > 1 || opened.TransferEncoding != nil || opened.Uncompressed {
+		return false
+	}
+	return r.isBytes || !json.Valid(body) || bytes.ContainsAny(body[len(body)-1:], "0123456789")
+}
+
+// isAnsweredBy reports whether a successful response has the marks of a node's answer.
+func (r request) isAnsweredBy(opened *http.Response, answer response) bool {
+	switch {
+	case r.isCall:
+		return opened.StatusCode == http.StatusOK && answer.index != ""
+	case r.method == http.MethodDelete:
+		return opened.StatusCode == http.StatusNoContent && opened.Header.Get("X-Content-Type-Options") != ""
+	default:
+		var fields map[string]json.RawMessage
+		return json.Unmarshal(answer.body, &fields) == nil && fields[r.field] != nil
+	}
+}
+
+// atNode calls f with the node in use and a token. After an error that may pass, or a foreign response, the next node
+// is in use.
 func (c *Client) atNode(ctx context.Context, request request, f func(address, token string) *Error) *Error {
 	var sent token
 	if request.path != loginPath {
@@ -124,14 +157,16 @@ func (c *Client) atNode(ctx context.Context, request request, f func(address, to
 	address := c.config.Addresses[node%uint64(len(c.config.Addresses))]
 	failed := f(address, sent.text)
 	if failed != nil && failed.Reason == ReasonUnauthenticated && sent.login > 0 {
+		inDoubt := failed.MayBeApplied
 		if sent, failed = c.token(ctx, sent); failed == nil {
 			failed = f(address, sent.text)
 		}
+		failed = failed.afterDoubt(inDoubt)
 	}
 	if failed != nil {
 		failed.MayBeApplied = failed.MayBeApplied && request.isCommand
 		// A node that used up the whole deadline is also left, or every later call would wait for it too.
-		if failed.retry && !errors.Is(ctx.Err(), context.Canceled) {
+		if (failed.retry || failed.Reason == ReasonBadResponse) && !errors.Is(ctx.Err(), context.Canceled) {
 			c.node.CompareAndSwap(node, node+1)
 		}
 	}
@@ -176,8 +211,7 @@ func (c *Client) start(ctx context.Context, address, token string, request reque
 	failed = responseError(address, opened.StatusCode, body)
 	failed.status = opened.StatusCode
 	// When a connection breaks, net/http repeats a request that has an idempotency key.
-	failed.MayBeApplied = failed.MayBeApplied || connections.Load() > 1
-	return nil, failed
+	return nil, failed.afterDoubt(connections.Load() > 1)
 }
 
 func readBody(address string, opened *http.Response) ([]byte, *Error) {
@@ -232,7 +266,7 @@ func (c *Client) token(ctx context.Context, rejected token) (valid token, failed
 			var answer struct{ Token string }
 			arguments := []wit.Argument{{Name: "user", Value: c.config.User}, {Name: "password", Value: c.config.Password}}
 			// A cluster without users refuses logins, and needs no token.
-			failed := c.exchange(ctx, request{path: loginPath}, arguments, &answer)
+			failed := c.exchange(ctx, request{path: loginPath, field: "token"}, arguments, &answer)
 			if failed != nil && failed.Reason != "FAILED_PRECONDITION" {
 				return failed
 			}

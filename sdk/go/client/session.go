@@ -54,10 +54,10 @@ func (c *Client) sendNumbered(ctx context.Context, request request) (answer resp
 			answer, failed = c.attempt(ctx, request)
 		}
 		if failed != nil && failed.Reason == ReasonSessionExpired {
-			// This attempt applied nothing. If no earlier one did either, a new session can send the command.
+			// This request applied nothing. If no earlier one did either, a new session can send the command.
 			s.expire()
 			release()
-			failed.MayBeApplied, failed.retry = false, !inDoubt
+			failed.MayBeApplied, failed.retry = failed.followsDoubt, !inDoubt && !failed.followsDoubt
 		} else if failed != nil && failed.Reason == "NUMBER_AHEAD" {
 			// The machine's window has shrunk. It moves when earlier commands finish.
 			failed.retry = true
@@ -73,7 +73,8 @@ func (c *Client) currentSession(ctx context.Context) (s *session, failed *Error)
 		if *current == nil || (*current).hasExpired() {
 			var opened struct{ ID, Window uint64 }
 			sent := time.Now()
-			if failed := c.exchange(ctx, request{path: c.path("-/sessions")}, ttlArgument(c.config.SessionTTL), &opened); failed != nil {
+			open := request{path: c.path("-/sessions"), field: "window"}
+			if failed := c.exchange(ctx, open, ttlArgument(c.config.SessionTTL), &opened); failed != nil {
 				return failed
 			}
 			*current = &session{

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -40,9 +41,10 @@ type Event[E any] struct {
 // another, for as long as its context lasts. Only Close may be called by several goroutines.
 type Watcher[E any] struct {
 	client *Client
-	path   string
-	ctx    context.Context
-	cancel context.CancelFunc
+	// parameters selects the events. Once a node has identified the machine, it also has that identity.
+	parameters url.Values
+	ctx        context.Context
+	cancel     context.CancelFunc
 	// id is the place of the next event.
 	id     string
 	stream *stream
@@ -62,7 +64,7 @@ func Watch[E any](ctx context.Context, c *Client, options WatchOptions) (*Watche
 	if options.From > 0 {
 		parameters.Set("from", strconv.FormatUint(options.From, 10))
 	}
-	w := &Watcher[E]{client: c, path: withParameters(c.path("-/events"), parameters)}
+	w := &Watcher[E]{client: c, parameters: parameters}
 	w.ctx, w.cancel = c.whileOpen(ctx)
 	opening, cancel := context.WithTimeout(w.ctx, c.config.Timeout)
 	defer cancel()
@@ -111,7 +113,8 @@ func (w *Watcher[E]) Next() (event Event[E], _ error) {
 
 // connect makes one attempt to open a stream. The context limits only that.
 func (w *Watcher[E]) connect(opening context.Context) *Error {
-	request := request{method: http.MethodGet, path: w.path, header: http.Header{"Accept": {"text/event-stream"}}}
+	path := withParameters(w.client.path("-/events"), w.parameters)
+	request := request{method: http.MethodGet, path: path, header: http.Header{"Accept": {"text/event-stream"}}}
 	if w.id != "" {
 		request.header.Set("Last-Event-ID", w.id)
 	}
@@ -122,6 +125,13 @@ func (w *Watcher[E]) connect(opening context.Context) *Error {
 		defer stop()
 		defer context.AfterFunc(opening, cancel)()
 		opened, failed := c.start(ctx, address, token, request)
+		if failed != nil && failed.Reason == ReasonInvalid && w.parameters.Has("_machine") {
+			// During a rolling upgrade, a node of release 0.3.0 refuses this parameter.
+			parameters := maps.Clone(w.parameters)
+			parameters.Del("_machine")
+			request.path = withParameters(c.path("-/events"), parameters)
+			opened, failed = c.start(ctx, address, token, request)
+		}
 		if failed != nil {
 			cancel()
 			return failed
@@ -140,6 +150,9 @@ func (w *Watcher[E]) connect(opening context.Context) *Error {
 			return failed
 		}
 		w.stream, w.id = s, ready.id
+		if machine := opened.Header.Get("Statehouse-Machine"); machine != "" {
+			w.parameters.Set("_machine", machine)
+		}
 		return nil
 	})
 }

@@ -14,7 +14,9 @@ type View struct {
 	host  Host
 	input Input
 	// writes counts the changes of tables, so that iterators notice them.
-	writes int
+	writes  int
+	loans   loans
+	journal journal
 }
 
 // Context is the state that a command or hook reads and changes.
@@ -61,6 +63,9 @@ func (c *Context) Grant(ttl time.Duration, keys ...string) (Lease, error) {
 	if !ok {
 		return 0, ErrTooManyLeases
 	}
+	if c.journal.isRecording() {
+		c.journal.onUndo(func() { c.host.Revoke(id) })
+	}
 	for _, key := range keys {
 		c.Attach(Lease(id), key)
 	}
@@ -77,15 +82,37 @@ func milliseconds(duration time.Duration) uint64 {
 }
 
 // Revoke ends a lease without calling the function of [OnLeaseEnd], and reports whether the lease existed.
-func (c *Context) Revoke(lease Lease) bool { return c.host.Revoke(uint64(lease)) }
+func (c *Context) Revoke(lease Lease) bool {
+	existed := c.host.Revoke(uint64(lease))
+	c.journal.noteFinal(existed, "revoked a lease")
+	return existed
+}
 
 // Attach moves a key to a lease, and reports whether the lease exists. The key must not be empty.
 func (c *Context) Attach(lease Lease, key string) bool {
-	return c.host.Attach(uint64(lease), []byte(key))
+	if !c.journal.isRecording() {
+		return c.host.Attach(uint64(lease), []byte(key))
+	}
+	_, exists := c.host.Remaining(uint64(lease))
+	if exists {
+		c.journal.holdBack(func() {
+			// If the lease was revoked meanwhile, that would have detached the key.
+			if !c.Attach(lease, key) {
+				c.Detach(key)
+			}
+		})
+	}
+	return exists
 }
 
 // Detach takes a key from its lease, if it has one.
-func (c *Context) Detach(key string) { c.host.Detach([]byte(key)) }
+func (c *Context) Detach(key string) {
+	if c.journal.isRecording() {
+		c.journal.holdBack(func() { c.Detach(key) })
+	} else {
+		c.host.Detach([]byte(key))
+	}
+}
 
 // Remaining returns the time until a lease ends, if the lease exists.
 func (v *View) Remaining(lease Lease) (left time.Duration, ok bool) {
@@ -109,5 +136,15 @@ func (Events[E]) Emit(ctx *Context, key string, event E) {
 	if key == "" {
 		key = must(wit.CaseOf(value))
 	}
-	ctx.host.Emit([]byte(key), json)
+	if key := []byte(key); ctx.journal.isRecording() {
+		ctx.journal.holdBack(func() { ctx.host.Emit(key, json) })
+	} else {
+		ctx.host.Emit(key, json)
+	}
+}
+
+// finish crashes a successful input that would lose a change, or keep one that should be undone.
+func (c *Context) finish() {
+	c.journal.check()
+	c.loans.check()
 }

@@ -20,16 +20,17 @@
 //	an answer and a pointer to an error of any type
 //
 // An error that is not nil refuses the input and undoes its writes, events, leases, timers, messages and webhooks. So
-// does a panic, which is a crash.
+// does a panic, which is a crash. [Atomic] does the same for a part of a function.
 //
-// Declare everything in init functions or package variables, and keep no state there: each batch of inputs runs in a
-// fresh instance. For the same reason a declaration only takes a note. `statehouse module build` and the test host
+// Declare everything in init functions or package variables, and keep no state there: a node starts fresh instances
+// at any time. To keep that cheap, a declaration only takes a note. `statehouse module build` and the test host
 // check all of them; an input prepares only the function that it calls.
 package guest
 
 import (
 	"errors"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -227,7 +228,27 @@ func Describe() (string, error) {
 		described.Event = machine.events[0]
 	}
 	text, err := described.Text()
-	return text, errors.Join(append(problems, err)...)
+	return text, errors.Join(append(problems, err, checkJSONTags())...)
+}
+
+// checkJSONTags refuses a field with the tag json:"-" in a value that enters or leaves the machine.
+func checkJSONTags() error {
+	types := slices.Clone(machine.events)
+	for _, f := range machine.functions {
+		types = append(types, f.Answer, f.Error)
+		for _, parameter := range f.parameters {
+			types = append(types, parameter.Type)
+		}
+	}
+	for _, remote := range machine.remotes {
+		types = append(types, remote.arguments)
+	}
+	for _, t := range slices.DeleteFunc(types, func(t reflect.Type) bool { return t == nil }) {
+		if err := wit.CheckJSONTags(t, false); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // must crashes the input if there is an error, which is a mistake of the machine.

@@ -128,6 +128,7 @@ func Handle(host Host, input Input) (answer []byte, refusal *Refusal) {
 		for _, f := range machine.leaseEnds {
 			f(ctx, Lease(input.Lease), keys)
 		}
+		ctx.finish()
 		return nil, nil
 	case InputQuery:
 		if string(input.Bytes) != describeQuery {
@@ -212,6 +213,7 @@ func (f *function) call(ctx *Context, arguments []byte) ([]byte, *Refusal) {
 		}
 		return nil, &Refusal{CodeFailure, string(json)}
 	}
+	ctx.finish()
 	if !f.hasAnswer {
 		return []byte("null"), nil
 	}
@@ -234,4 +236,14 @@ func Signature(kind InputKind, name string) (parameters []wit.Parameter, answer,
 	}
 	err = f.prepare()
 	return f.parameters, f.Answer, f.Error, err
+}
+
+// EntryPoints returns the code addresses of the declared functions, by which the test host finds their source.
+func EntryPoints() (entries []uintptr) {
+	for _, f := range machine.functions {
+		if f.prepare() == nil {
+			entries = append(entries, f.handler.Pointer())
+		}
+	}
+	return entries
 }

@@ -6,6 +6,7 @@ package guest
 import (
 	"bytes"
 	"errors"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +17,8 @@ import (
 const (
 	migrateCommand = `{"$migrate":{}}`
 	progressKey    = "\x00migrations"
+	// The libraries for Python and JavaScript of release 0.3.0 kept their progress here.
+	legacyProgressKey = "\x00$migrations"
 	// A step ends after this many rows, or with the row that brings its reads and writes to this many bytes.
 	stepRowsMax = 256
 	stepBytes   = 64 << 10
@@ -108,7 +111,41 @@ func readProgress(ctx *Context) *progress {
 	if json, ok := ctx.host.Get([]byte(progressKey)); !ok || wit.Unmarshal(json, &p, wit.Stored) != nil {
 		return &progress{}
 	}
+	p.sort()
 	return &p
+}
+
+// sort orders the tables by name, which another library may not have done.
+func (p *progress) sort() {
+	slices.SortFunc(p.Tables, func(a, b tableProgress) int { return strings.Compare(a.Table, b.Table) })
+}
+
+// takeOver takes over the legacy row, if there is one, and cancels its timer. If both rows exist, either may be outdated,
+// so all tables start again.
+func (p *progress) takeOver(ctx *Context) {
+	json, ok := ctx.peek([]byte(legacyProgressKey))
+	if !ok {
+		return
+	}
+	ctx.host.Delete([]byte(legacyProgressKey))
+	var legacy struct {
+		Timer  *uint64
+		Tables []struct{ Migration Migration }
+	}
+	err := wit.Unmarshal(json, &legacy, wit.Stored)
+	if err == nil && legacy.Timer != nil {
+		ctx.Cancel(EntryID(*legacy.Timer))
+	}
+	if err != nil || len(p.Tables) > 0 {
+		p.Tables = nil
+		return
+	}
+	for _, table := range legacy.Tables {
+		m := table.Migration
+		converted, failed := uint32(min(m.Converted, math.MaxUint32)), uint32(min(m.Failed, math.MaxUint32))
+		p.Tables = append(p.Tables, tableProgress{m.Table, m.Version, m.Done, converted, failed, m.Failures, nil})
+	}
+	p.sort()
 }
 
 func (p *progress) write(ctx *Context) { ctx.host.Set([]byte(progressKey), must(wit.Marshal(*p))) }
@@ -136,6 +173,7 @@ func (p *progress) next() *tableVersion {
 
 // restart starts the conversion, in place of one that is under way.
 func (p *progress) restart(ctx *Context) error {
+	p.takeOver(ctx)
 	if p.Timer != nil {
 		ctx.Cancel(EntryID(*p.Timer))
 	}

@@ -2,6 +2,7 @@ package guest
 
 import (
 	"errors"
+	"reflect"
 	"strconv"
 	"strings"
 	"time"
@@ -110,6 +111,9 @@ func (c *Context) schedule(call *LocalCall, atMs, intervalMs uint64) (EntryID, e
 		panic("a timer needs a command: pass the result of guest.Call")
 	}
 	id, err := c.messages().Schedule(call.command, atMs, intervalMs)
+	if err == nil && c.journal.isRecording() {
+		c.journal.onUndo(func() { c.messages().Cancel(id) })
+	}
 	if err == ErrTooFar {
 		return 0, &valueError{strconv.FormatUint(atMs-c.input.TimeMs, 10) + " ms", err}
 	}
@@ -117,23 +121,37 @@ func (c *Context) schedule(call *LocalCall, atMs, intervalMs uint64) (EntryID, e
 }
 
 // Cancel deletes a timer, and reports whether there was one. There is none after it has fired.
-func (c *Context) Cancel(timer EntryID) bool { return c.messages().Cancel(timer) }
+func (c *Context) Cancel(timer EntryID) bool {
+	existed := c.messages().Cancel(timer)
+	c.journal.noteFinal(existed, "cancelled a timer")
+	return existed
+}
 
 // Send sends a command to a machine, exactly once and in order. This machine receives the reply with the outcome.
 // If the reply is nil, a message that is not answered is kept as failed.
 func (c *Context) Send(machine string, call RemoteCall, reply *LocalCall) (EntryID, error) {
-	return deliver(c.messages().Send, machine, call.command, reply)
+	id, err := deliver(c.messages().Send, machine, call.command, reply)
+	c.journal.noteFinal(err == nil, "sent a message")
+	return id, err
 }
 
 // Post posts a value to a destination, at least once, in the JSON of package wit. The reply is as for [Context.Send].
-// It panics if the value has no such JSON.
+// It panics if the value has no such JSON, or if tags of encoding/json ask for other fields.
 func (c *Context) Post(destination string, value any, reply *LocalCall) (EntryID, error) {
-	return c.PostRaw(destination, must(wit.Marshal(value)), reply)
+	body := must(wit.Marshal(value))
+	if value != nil {
+		if err := wit.CheckJSONTags(reflect.TypeOf(value), true); err != nil {
+			panic(err.Error() + "; or use json.Marshal and PostRaw")
+		}
+	}
+	return c.PostRaw(destination, body, reply)
 }
 
 // PostRaw is like [Context.Post], with exactly this body.
 func (c *Context) PostRaw(destination string, body []byte, reply *LocalCall) (EntryID, error) {
-	return deliver(c.messages().Post, destination, body, reply)
+	id, err := deliver(c.messages().Post, destination, body, reply)
+	c.journal.noteFinal(err == nil, "posted a webhook")
+	return id, err
 }
 
 func deliver(

@@ -56,12 +56,13 @@ func checkTables() (problems []error) {
 	return problems
 }
 
-// Get returns the value of a key. If the table has no such row, it returns the zero value and false.
+// Get returns a copy of a key's value. If the table has no such row, it returns the zero value and false. After changing
+// the value, store it with [Table.Set]; to change it for another purpose, take a [Copy].
 func (t Table[K, V]) Get(from Reader, key K) (value V, ok bool) {
 	stored := t.key(key)
 	row, ok := from.view().host.Get(stored)
 	if ok {
-		t.read(Pair{stored, row}, &value)
+		t.read(from.view(), Pair{stored, row}, &value)
 	}
 	return value, ok
 }
@@ -74,16 +75,31 @@ func (t Table[K, V]) Contains(from Reader, key K) bool {
 
 // Set adds or replaces a row.
 func (t Table[K, V]) Set(ctx *Context, key K, value V) {
-	json, err := wit.Append(t.latest.appendTag(make([]byte, 0, 64)), "value", reflect.ValueOf(&value).Elem())
+	tag := t.latest.appendTag(make([]byte, 0, 64))
+	row, err := wit.Append(tag, "value", reflect.ValueOf(&value).Elem())
 	t.check(err)
-	ctx.writes++
-	ctx.host.Set(t.key(key), json)
+	stored := t.key(key)
+	ctx.beforeWrite(stored)
+	ctx.host.Set(stored, row)
+	if t.hasReferences() {
+		ctx.loans.set(t.loan(stored, row[len(tag):], &value))
+	}
 }
 
 // Delete removes a row, if it exists.
 func (t Table[K, V]) Delete(ctx *Context, key K) {
-	ctx.writes++
-	ctx.host.Delete(t.key(key))
+	stored := t.key(key)
+	ctx.beforeWrite(stored)
+	ctx.host.Delete(stored)
+	if t.hasReferences() {
+		ctx.loans.settle(stored)
+	}
+}
+
+func (t Table[K, V]) hasReferences() bool { return wit.HasReferences(reflect.TypeFor[V]()) }
+
+func (t Table[K, V]) loan(key, json []byte, value *V) loan {
+	return loan{table: t.name, keyType: reflect.TypeFor[K](), key: key, json: json, value: reflect.ValueOf(value).Elem()}
 }
 
 // Range selects rows. The zero value selects all, and every field that is set narrows the selection.
@@ -111,7 +127,7 @@ func (t Table[K, V]) Scan(from Reader, rows Range[K]) iter.Seq2[K, V] {
 			}
 			limit = min(2*limit, scanRowsMax)
 			for _, pair := range pairs {
-				if !yield(t.row(pair)) {
+				if !yield(t.row(view, pair)) {
 					return
 				}
 				if rows.Reverse {
@@ -181,19 +197,22 @@ func (t Table[K, V]) key(key K) []byte {
 	return stored
 }
 
-func (t Table[K, V]) row(pair Pair) (key K, value V) {
+func (t Table[K, V]) row(view *View, pair Pair) (key K, value V) {
 	t.check(wit.ReadKey(pair.Key[len(t.name)+1:], reflect.ValueOf(&key).Elem()))
-	t.read(pair, &value)
+	t.read(view, pair, &value)
 	return key, value
 }
 
-func (t Table[K, V]) read(pair Pair, value *V) {
+func (t Table[K, V]) read(view *View, pair Pair, value *V) {
 	json, err := t.latest.read(pair.Value)
 	if err == nil {
 		err = wit.Unmarshal(json, value, wit.Stored)
 	}
 	if err != nil {
 		panic("table " + t.name + ": " + err.Error() + " (the key is " + showKey(t.name, reflect.TypeFor[K](), pair.Key) + ")")
+	}
+	if view.input.Kind != InputQuery && t.hasReferences() {
+		view.loans.read(t.loan(pair.Key, json, value))
 	}
 }
 

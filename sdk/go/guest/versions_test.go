@@ -231,3 +231,26 @@ func TestMistakesInVersions(t *testing.T) {
 	_, err := guest.Describe()
 	wantError(t, err, `table "accounts", version 2: the version is declared twice`, "version 4: the version after 1 is 2")
 }
+
+func TestAnUpgradeTakesOverTheLegacyProgressWithItsTimer(t *testing.T) {
+	for converted, done := range map[uint64]string{10: "false", 7: "true"} {
+		host, _ := newBank(t, 3)
+		guest.Task("step()", func(*guest.Context) {})
+		key := []byte("\x00$migrations")
+		host.Run(func(ctx *guest.Context) {
+			ctx.After(time.Hour, guest.Call("step"))
+			guest.HostOf(ctx).Set(key, []byte(`{"timer":"1","tables":[{"migration":{"table":"accounts","version":2,"done":`+
+				done+`,"converted":"7","failed":"0","failures":[]}}]}`))
+		})
+		secondVersion()
+		host.Upgrade("").Want(nil)
+		if got := host.FinishMigrations()[0]; !got.Done || got.Converted != converted || len(host.Outbox()) > 0 {
+			t.Errorf("got %v and the outbox %v", got, host.Outbox())
+		}
+		host.Run(func(ctx *guest.Context) {
+			if _, ok := guest.HostOf(ctx).Get(key); ok {
+				t.Error("the legacy row remains")
+			}
+		})
+	}
+}

@@ -43,6 +43,8 @@ type plan struct {
 	// key is the type of a map's keys; item is that of its values, of a list's items or of an option's value.
 	key, item *plan
 	members   []member
+	// hasReferences reports whether a copy of a value can share memory with it.
+	hasReferences bool
 }
 
 // member is a field, a case, a flag, an item of a tuple or a side of a result.
@@ -76,6 +78,9 @@ func planInside(t reflect.Type, outer []reflect.Type) (*plan, error) {
 	if err := p.prepare(append(outer, t)); err != nil {
 		return nil, err
 	}
+	p.hasReferences = p.item != nil || p.kind == kindBytes || slices.ContainsFunc(p.members, func(m member) bool {
+		return m.plan != nil && (m.plan.hasReferences || p.kind == kindVariant || p.kind == kindResult)
+	})
 	plansLock.Lock()
 	defer plansLock.Unlock()
 	if plans == nil {

@@ -23,6 +23,7 @@ import (
 	"errors"
 	"reflect"
 	"strconv"
+	"strings"
 )
 
 // Variant, embedded as the first field, makes a struct a variant. Every other field is a case: a pointer to the case's
@@ -250,6 +251,41 @@ func CaseOf(value reflect.Value) (string, error) {
 
 // IsFailure reports whether a type is a struct that embeds [Failure].
 func IsFailure(t reflect.Type) bool { return markerOf(t) == reflect.TypeFor[Failure]() }
+
+// HasReferences reports whether a valid type has slices, maps or pointers, which a copy of a value shares with it.
+func HasReferences(t reflect.Type) bool {
+	if kind := t.Kind(); kind != reflect.Struct {
+		return kind == reflect.Slice || kind == reflect.Map || kind == reflect.Pointer
+	}
+	plan, err := planOf(t)
+	return err == nil && plan.hasReferences
+}
+
+// CheckJSONTags returns an error if a valid type has a field that only a tag of encoding/json leaves out, since this
+// package would send it. With names, that also holds for a field that only such a tag renames.
+func CheckJSONTags(t reflect.Type, names bool) error {
+	plan, _ := planOf(t)
+	return plan.checkJSONTags(names)
+}
+
+func (p *plan) checkJSONTags(names bool) error {
+	if p == nil || p.kind == kindEnum {
+		return nil
+	}
+	for _, m := range p.members {
+		field := p.goType.Field(m.index)
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		if field.Tag.Get("wit") == "" && (name == "-" || names && name != "" && name != m.name) {
+			return errors.New(p.goType.String() + "." + field.Name + " has the tag `json:\"" + name + "\"`, which has no " +
+				"effect here: add `wit:\"" + m.name + "\"` to send the field under that name, or `wit:\"-\"` to leave it " +
+				"out, also from rows")
+		}
+		if err := m.plan.checkJSONTags(names); err != nil {
+			return err
+		}
+	}
+	return p.item.checkJSONTags(names)
+}
 
 // problem is an error in a value. Its path grows as the error returns through the enclosing values.
 type problem struct {

@@ -17,11 +17,15 @@ import (
 	"time"
 
 	"statehouse.invalid/sdk/guest"
+	"statehouse.invalid/sdk/lint"
 	"statehouse.invalid/sdk/wit"
 )
 
 // Start is the time at which every test begins.
 var Start = time.Date(2030, time.January, 1, 0, 0, 0, 0, time.UTC)
+
+// A machine's local time is UTC on every node.
+func init() { time.Local = time.UTC }
 
 // Host holds one machine. Tests can run in parallel, each with its own host.
 type Host struct {
@@ -33,6 +37,8 @@ type Host struct {
 	LeasesMax int
 	// OutboxBytes and DeliveryAttempts are the machine's settings outbox_bytes and delivery_attempts.
 	OutboxBytes, DeliveryAttempts int
+	// AllowGlobals turns off the search for state in global variables, which runs some inputs twice.
+	AllowGlobals bool
 
 	t      testing.TB
 	state  state
@@ -40,9 +46,11 @@ type Host struct {
 	timeMs uint64
 	// replayedUser is set during an input of a replay file.
 	replayedUser *string
+	// globals has the functions that may change a global.
+	globals map[string]lint.Global
 }
 
-// New creates the machine, with the arguments of its hook init. Mistakes in declarations end the test.
+// New creates the machine, with the arguments of its hook init. Mistakes in declarations or in the source end the test.
 func New(t testing.TB, arguments ...any) *Host {
 	t.Helper()
 	host := NewEmpty(t)
@@ -56,10 +64,12 @@ func NewEmpty(t testing.TB) *Host {
 	if _, err := guest.Describe(); err != nil {
 		t.Fatalf("the machine's declarations have mistakes:\n%v", err)
 	}
-	return &Host{
+	host := &Host{
 		LeasesMax: 1_000_000, OutboxBytes: 256 << 20, DeliveryAttempts: 20,
 		t: t, state: newState(), timeMs: uint64(Start.UnixMilli()),
 	}
+	host.checkSource()
+	return host
 }
 
 // Create calls the hook init.
@@ -124,15 +134,21 @@ func (h *Host) Send(input guest.Input) (answer []byte, err error) { return h.sen
 
 // send runs an input, which is the command of the entry fired unless that is nil.
 func (h *Host) send(input guest.Input, fired *Entry) (answer []byte, err error) {
+	h.t.Helper()
+	var finding string
 	err = h.run(input, func(call *call, input guest.Input) error {
 		call.fired = fired
 		var refusal *guest.Refusal
-		if answer, refusal = guest.Handle(call, input); refusal != nil {
+		if answer, refusal, finding = call.handle(input); refusal != nil {
 			return refusal
 		}
 		limit("bytes of an answer", len(answer), valueBytesMax)
 		return nil
 	})
+	if finding != "" {
+		h.t.Fatalf("%s. Nodes reset globals at any time: keep the value in a table, and do not cache rows. "+
+			"Host.AllowGlobals turns this check off", finding)
+	}
 	return answer, err
 }
 

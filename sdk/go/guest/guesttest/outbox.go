@@ -225,6 +225,7 @@ func (c *call) enqueue(entry Entry) (guest.EntryID, error) {
 }
 
 func (c *call) Schedule(command []byte, atMs, intervalMs uint64) (guest.EntryID, error) {
+	c.note("schedule", command, atMs, intervalMs)
 	c.changeOutbox()
 	dueMs := max(atMs, c.host.timeMs)
 	if max(dueMs-c.host.timeMs, intervalMs) > delayMsMax {
@@ -237,6 +238,7 @@ func (c *call) Schedule(command []byte, atMs, intervalMs uint64) (guest.EntryID,
 }
 
 func (c *call) Cancel(id guest.EntryID) bool {
+	c.note("cancel", id)
 	c.changeOutbox()
 	timer := c.entries[id]
 	if timer.Kind != KindTimer {
@@ -248,10 +250,12 @@ func (c *call) Cancel(id guest.EntryID) bool {
 }
 
 func (c *call) Send(machine string, command, reply []byte) (guest.EntryID, error) {
+	c.note("send", machine, command, reply)
 	return c.deliver(KindMessage, machine, command, reply)
 }
 
 func (c *call) Post(destination string, body, reply []byte) (guest.EntryID, error) {
+	c.note("post", destination, body, reply)
 	return c.deliver(KindWebhook, destination, body, reply)
 }
 

@@ -93,6 +93,9 @@ type call struct {
 	fired *Entry
 	// unknownRead is the mistake of reading a row that a replay file lacks. The machine cannot recover from it.
 	unknownRead string
+	// isTrial marks a run that is always undone. digest sums up a run's calls of the host.
+	isTrial bool
+	digest  uint64
 	// undo has the inverse of every change so far.
 	undo                                              []func()
 	emitted                                           []Event[[]byte]
@@ -158,21 +161,29 @@ func remember[K comparable, V any](c *call, entries map[K]V, key K) {
 }
 
 func (c *call) Get(key []byte) ([]byte, bool) {
+	c.note("get", key)
 	checkKey(key)
+	c.checkKnown(key, successor(key))
+	return c.Peek(key)
+}
+
+// Peek reads a row for the library's own use, even if a replay file lacks it.
+func (c *call) Peek(key []byte) ([]byte, bool) {
 	if at, found := c.search(key); found {
 		return c.rows[at].Value, true
 	}
-	c.checkKnown(key, successor(key))
 	return nil, false
 }
 
 func (c *call) Set(key, value []byte) {
+	c.note("set", key, value)
 	c.write("set a row", key, value)
 	former := c.put(key, value)
 	c.undo = append(c.undo, func() { c.put(key, former) })
 }
 
 func (c *call) Delete(key []byte) {
+	c.note("delete", key)
 	c.write("delete a row", key, nil)
 	if c.coverage != nil {
 		remember(c, c.coverage.absent, string(key))
@@ -183,6 +194,7 @@ func (c *call) Delete(key []byte) {
 }
 
 func (c *call) Scan(start, end []byte, rowsMax uint32, backward bool) (pairs []guest.Pair) {
+	c.note("scan", start, end)
 	limit("bytes of a scan's bound", max(len(start), len(end)), keyBytesMax+1)
 	first, _ := c.search(start)
 	last, _ := c.search(end)
@@ -207,12 +219,14 @@ func (c *call) Scan(start, end []byte, rowsMax uint32, backward bool) (pairs []g
 }
 
 func (c *call) Emit(key, value []byte) {
+	c.note("emit", key, value)
 	c.write("emit an event", key, value)
 	c.emitted = append(c.emitted, Event[[]byte]{c.revision + 1, string(key), value})
 	limit("events of one input", len(c.emitted), eventsMax)
 }
 
 func (c *call) Grant(ttlMs uint64) (uint64, bool) {
+	c.note("grant", ttlMs)
 	c.changeLease()
 	if len(c.leases) >= c.host.LeasesMax {
 		return 0, false
@@ -226,6 +240,7 @@ func (c *call) Grant(ttlMs uint64) (uint64, bool) {
 }
 
 func (c *call) Revoke(id uint64) bool {
+	c.note("revoke", id)
 	c.changeLease()
 	ok := c.lives(id)
 	if ok {
@@ -256,6 +271,7 @@ func (c *call) removeLease(id uint64) (keys [][]byte) {
 }
 
 func (c *call) Attach(id uint64, key []byte) bool {
+	c.note("attach", id, key)
 	c.changeLease()
 	checkKey(key)
 	ok := c.lives(id)
@@ -267,6 +283,7 @@ func (c *call) Attach(id uint64, key []byte) bool {
 }
 
 func (c *call) Detach(key []byte) {
+	c.note("detach", key)
 	c.changeLease()
 	checkKey(key)
 	remember(c, c.attached, string(key))
@@ -274,10 +291,12 @@ func (c *call) Detach(key []byte) {
 }
 
 func (c *call) Remaining(id uint64) (uint64, bool) {
+	c.note("remaining", id)
 	return max(c.leases[id].deadlineMs, c.host.timeMs) - c.host.timeMs, c.lives(id)
 }
 
 func (c *call) User() (string, bool) {
+	c.note("user")
 	if user := c.host.replayedUser; user != nil {
 		return *user, *user != ""
 	}
@@ -294,5 +313,7 @@ func (c *call) Log(message string) {
 	c.logLines++
 	limit("log lines of one input", c.logLines, logLinesMax)
 	limit("bytes of a log line", len(message), logLineBytesMax)
-	c.host.t.Log(strings.TrimRight(message, "\n"))
+	if !c.isTrial {
+		c.host.t.Log(strings.TrimRight(message, "\n"))
+	}
 }

@@ -1,0 +1,121 @@
+package guest
+
+// This file finds rows that an input has changed through a slice, map or pointer, and not stored. The library cannot see
+// changes to other fields, which Go copies: package lint finds those in the source.
+
+import (
+	"bytes"
+	"reflect"
+	"slices"
+
+	"statehouse.invalid/sdk/wit"
+)
+
+// Beyond these limits, the oldest row is compared for the last time.
+const (
+	loansMax     = 1024
+	loanBytesMax = 1 << 20
+)
+
+// Copy returns a deep copy of a row's value, which can be changed without being stored.
+func Copy[V any](value V) (copied V) {
+	json := must(wit.Append(nil, "value", reflect.ValueOf(&value).Elem()))
+	if err := wit.Unmarshal(json, &copied, wit.Stored); err != nil {
+		panic(err.Error())
+	}
+	return copied
+}
+
+// loan is a row's value that shares memory with a variable of the machine.
+type loan struct {
+	// number counts the loans of an input from 1.
+	number    int
+	table     string
+	keyType   reflect.Type
+	key, json []byte
+	value     reflect.Value
+}
+
+// loans has the values that an input has read or stored.
+type loans struct {
+	count, recentBytes int
+	// recent has the last values that were read. changed has older ones that differed, without their values.
+	recent, changed []loan
+	// lastSet has each table's last stored value. Earlier ones may be buffers that the machine has filled again.
+	lastSet []loan
+	// written has the count of loans at each key's last Set or Delete.
+	written map[string]int
+}
+
+func (l *loans) read(row loan) {
+	// The last row stays whatever its size, since many commands work on two.
+	for len(l.recent) >= loansMax || len(l.recent) > 1 && l.recentBytes > loanBytesMax {
+		oldest := l.recent[0]
+		l.recent[0] = loan{}
+		l.recent, l.recentBytes = l.recent[1:], l.recentBytes-len(oldest.json)
+		if len(l.changed) == loansMax {
+			l.changed = slices.DeleteFunc(l.changed, l.isSettled)
+			l.changed = l.changed[:min(len(l.changed), loansMax/2)]
+		}
+		if !l.isSettled(oldest) && oldest.isChanged() {
+			oldest.json, oldest.value = nil, reflect.Value{}
+			l.changed = append(l.changed, oldest)
+		}
+	}
+	l.count++
+	row.number = l.count
+	l.recent, l.recentBytes = append(l.recent, row), l.recentBytes+len(row.json)
+}
+
+func (l *loans) set(row loan) {
+	l.settle(row.key)
+	l.count++
+	row.number = l.count
+	l.lastSet = append(slices.DeleteFunc(l.lastSet, func(other loan) bool { return other.table == row.table }), row)
+}
+
+// settle ends the loans of a key that is stored or deleted.
+func (l *loans) settle(key []byte) {
+	if l.written == nil {
+		l.written = map[string]int{}
+	}
+	l.written[string(key)] = l.count
+}
+
+func (l *loans) isSettled(row loan) bool { return row.number <= l.written[string(row.key)] }
+
+// forgetAfter ends the loans of a call that was undone.
+func (l *loans) forgetAfter(count int) {
+	for last := len(l.recent) - 1; last >= 0 && l.recent[last].number > count; last-- {
+		l.recentBytes -= len(l.recent[last].json)
+		l.recent = l.recent[:last]
+	}
+	isLater := func(row loan) bool { return row.number > count }
+	l.changed, l.lastSet = slices.DeleteFunc(l.changed, isLater), slices.DeleteFunc(l.lastSet, isLater)
+}
+
+// check crashes an input that would lose a change.
+func (l *loans) check() {
+	for _, rows := range [...][]loan{l.changed, l.recent, l.lastSet} {
+		for _, row := range rows {
+			if !l.isSettled(row) && row.isChanged() {
+				panic("table " + row.table + ": the row " + showKey(row.table, row.keyType, row.key) + " was changed in " +
+					"place, but not stored: call Set afterwards, or change a guest.Copy if the table should not change")
+			}
+		}
+	}
+}
+
+func (row loan) isChanged() bool {
+	if !row.value.IsValid() {
+		return true
+	}
+	json, err := wit.Append(make([]byte, 0, len(row.json)), "value", row.value)
+	if err != nil || bytes.Equal(json, row.json) {
+		return err != nil
+	}
+	// The stored JSON may have fields that the type has lost, or another order.
+	stored := reflect.New(row.value.Type())
+	return wit.Unmarshal(row.json, stored.Interface(), wit.Stored) != nil ||
+		!bytes.Equal(json, must(wit.Append(nil, "value", stored.Elem())))
+}

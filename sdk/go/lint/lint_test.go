@@ -1,0 +1,123 @@
+package lint_test
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"statehouse.invalid/sdk/lint"
+)
+
+const imports = `package machine
+
+import ("math/rand/v2"; "statehouse.invalid/sdk/guest"; "statehouse.invalid/sdk/wit")
+`
+
+const common = `
+type Failure struct{ wit.Failure }
+
+var rows = guest.NewTable[int, Row]("rows")
+var cache, last = map[int]int{}, 0
+
+func (r *Row) add() { r.N++ }
+func save(ctx *guest.Context, r Row) { rows.Set(ctx, 1, r) }
+func late(ctx *guest.Context) (int, *Failure) { save(ctx, Row{}); return 0, &Failure{} }
+func helper(ctx *guest.Context) *Failure { _, f := late(ctx); return f }
+func early(ctx *guest.Context) *Failure {
+	if rows.Contains(ctx, 1) { return &Failure{} }
+	save(ctx, Row{})
+	return nil
+}
+func init() { guest.Command("late()", late, ""); guest.Command("early()", early, "") }
+`
+
+// check checks a package whose command f has this signature and body.
+func check(t *testing.T, signature, body string) lint.Report {
+	t.Helper()
+	folder := t.TempDir()
+	own := `func init() { guest.Command("` + signature + `", f, "") }
+		func f(ctx *guest.Context, sourceID, target int) (_ Row, named *Failure) {` + body + "}"
+	for name, text := range map[string]string{"common.go": common, "own.go": own} {
+		text = "\uFEFF" + strings.ReplaceAll(imports+text, "\n", "\r\n")
+		if err := os.WriteFile(filepath.Join(folder, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	report, err := lint.Check(folder)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return report
+}
+
+func wantMistakes(t *testing.T, part string, isWrong map[string]bool) {
+	t.Helper()
+	for body, isWrong := range isWrong {
+		got := strings.Join(check(t, "f(a, b)", body).Mistakes, "\n")
+		if isWrong && !strings.Contains(got, part) || !isWrong && got != "" {
+			t.Errorf("%s: got %q", body, got)
+		}
+	}
+}
+
+func TestSwappedParametersAreRefused(t *testing.T) {
+	for signature, want := range map[string]int{"f(target, source-id)": 1, "f(a, source-id)": 1, "f(source-id, to)": 0} {
+		if got := check(t, signature, "").Mistakes; len(got) != want {
+			t.Errorf("%s: got %q", signature, got)
+		}
+	}
+}
+
+func TestAChangedFieldMustBeStored(t *testing.T) {
+	const get = "r, _ := rows.Get(ctx, 1); "
+	wantMistakes(t, "a row of rows, which is never stored", map[string]bool{
+		get + "r.N -= 30; return r, nil":                                   true,
+		get + "r.Tags = append(r.Tags, 1)":                                 true,
+		get + "rows.Set(ctx, 1, r); r.N++":                                 true,
+		get + "r.add()":                                                    true,
+		"for _, r := range rows.All(ctx) { r.N = 0 }":                      true,
+		"for k, r := range rows.All(ctx) { r.N = 0; rows.Set(ctx, k, r) }": false,
+		get + "r.add(); save(ctx, r)":                                      false,
+		get + "r.N++; rows.Set(ctx, 1, Row{N: r.N})":                       false,
+		get + "r.N++; later = append(later, r)":                            false,
+		get + "rows.Delete(ctx, 1); r.N++":                                 false,
+		get + "r = guest.Copy(r); r.N++":                                   false,
+		get + "defer func() { save(ctx, r) }(); r.N++":                     false,
+		get + "{ r := Row{}; r.N++ }":                                      false,
+	})
+}
+
+func TestAnErrorAfterAChangeMustBePassedOnOrUndone(t *testing.T) {
+	wantMistakes(t, "late can fail after it has changed the machine", map[string]bool{
+		"late(ctx)":                              true,
+		"helper(ctx)":                            true,
+		"if _, f := late(ctx); f == nil { n++ }": true,
+		"if _, f := late(ctx); f != nil { return r, nil }":             true,
+		"for { if _, f := late(ctx); f != nil { continue } }":          true,
+		"for range 2 { _, named = late(ctx) }; return":                 true,
+		"try := func() *Failure { return helper(ctx) }; try()":         true,
+		"guest.Atomic(ctx, func() *Failure { late(ctx); return nil })": true,
+		"guest.Atomic(ctx, func() *Failure { return helper(ctx) })":    false,
+		"early(ctx)":                   false,
+		"return late(ctx)":             false,
+		"_, named = late(ctx); return": false,
+		"for { _, f := late(ctx); if f != nil { return r, f } }": false,
+		"if helper(ctx) != nil { panic(1) }":                     false,
+	})
+}
+
+func TestFunctionsThatMayChangeAGlobalAreListed(t *testing.T) {
+	for body, want := range map[string]map[string]lint.Global{
+		"cache[target] = 1":                      {"f": {Name: "cache"}},
+		"last = target":                          {"f": {Name: "last", HoldsState: true}},
+		"last++; rand.Int()":                     {"f": {Name: "last", HoldsState: true}},
+		"cache[1] = 1; rand.Int()":               nil,
+		"last := cache[1]; last++; save(ctx, r)": nil,
+	} {
+		if got := check(t, "f(a, b)", body).Globals; !maps.Equal(got, want) {
+			t.Errorf("%s: got %v, want %v", body, got, want)
+		}
+	}
+}
