@@ -6,7 +6,7 @@ use statehouse_guest::typed::{Context, Table, Type, View, machine};
 #[cfg(test)]
 mod tests;
 
-const ACCOUNTS_V1: Table<String, i32> = Table::new("accounts");
+const ACCOUNTS_V1: Table<String, i32> = Table::alias("accounts");
 
 #[derive(Debug, PartialEq, Type)]
 struct Account {
