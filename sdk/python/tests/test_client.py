@@ -546,6 +546,12 @@ def test_a_forked_process_leaves_the_stream_to_its_parent(cluster: Cluster, coun
         assert next(watch).event == Added(2)
 
 
+def test_a_watch_resumes_at_an_older_node(cluster: Cluster, counter: Counter) -> None:
+    cluster.faults["events"] = [stream(ready(2), machine="7"), fail("INVALID"), stream(ready(2), event(2))]
+    assert next(counter.watch(key="k")).event == Added(2)
+    assert [path.partition("?")[2] for path, _ in cluster.requests] == ["key=k", "key=k&_machine=7", "key=k"]
+
+
 class Doors(TypedClient[object]):
     _default_machine = "doors"
     _refuses_ambiguous_calls = True

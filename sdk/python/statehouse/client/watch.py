@@ -21,6 +21,7 @@ from .transport import (
     CallError,
     Exchange,
     ForeignResponseError,
+    Node,
     Request,
     Transport,
     problem_of,
@@ -125,21 +126,31 @@ class Watch(Generic[E]):
             exchange.close()
 
     def _connect(self, call: Call) -> None:
-        headers = {"Accept": b"text/event-stream"}
-        if self._position is not None:
-            headers["Last-Event-ID"] = self._position
-        path = self._path
-        if self._machine is not None:
-            path += f"{'&' if '?' in path else '?'}_machine={quote(self._machine, safe='')}"
-        request = Request("GET", path, headers=headers)
         transport = self._transport
         try:
             self._exchange = transport.retry(
-                call, lambda: transport.attempt(request, call, self._begin), self._closed
+                call, lambda: transport.attempt_with(call, self._open), self._closed
             )
         except CallError as error:
             error.may_have_applied = False
             raise
+
+    def _open(self, node: Node, token: str | None, deadline: float) -> Exchange:
+        def get(path: str) -> Exchange:
+            return self._begin(node.send(Request("GET", path, headers=headers), token, deadline).checked())
+
+        headers = {"Accept": b"text/event-stream"}
+        if self._position is not None:
+            headers["Last-Event-ID"] = self._position
+        if self._machine is not None:
+            separator = "&" if "?" in self._path else "?"
+            try:
+                return get(f"{self._path}{separator}_machine={quote(self._machine, safe='')}")
+            except CallError as error:
+                # During a rolling upgrade, a node of release 0.3.0 does not know the parameter.
+                if error.reason != "INVALID":
+                    raise
+        return get(self._path)
 
     def _begin(self, exchange: Exchange) -> Exchange:
         """Waits for the stream's first position, from which it can be resumed."""
