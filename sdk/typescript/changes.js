@@ -1,15 +1,15 @@
 // Notices when a command changes a row's value in place and does not store it, which would lose the change.
 //
-// Encoding each value again would take much fuel. So a snapshot lists the members of its objects, and only a value
+// Encoding each value again would take much fuel. So a snapshot keeps its members, and only a value
 // that differs from its snapshot is encoded.
 
 import { encodeRow } from "./codec.js";
-import { toBinary } from "./json.js";
 
 /** @import { Call } from "./call.js" */
 /** @import { AnyType } from "./codec.js" */
 
-/** @typedef {{type: AnyType, nameRow(key: string): string}} Source The table of a row. */
+/** @typedef {{take(value: any): any, matches(value: any, snapshot: any): boolean}} Snapshots Those of one type. */
+/** @typedef {{type: AnyType, snapshots: Snapshots, nameRow(key: string): string}} Source The table of a row. */
 
 /**
  * A value that the machine's code holds.
@@ -18,7 +18,7 @@ import { toBinary } from "./json.js";
  * @property {string} key The store's key, with a character for each byte.
  * @property {object | undefined} value Absent once it is no longer followed.
  * @property {string} json The stored form.
- * @property {any[]} snapshot Each object of the value, followed by its members.
+ * @property {unknown} snapshot
  * @property {boolean} isOpen False once the row is stored or deleted.
  * @property {number} clears The number of ranges that were cleared before.
  */
@@ -27,55 +27,122 @@ import { toBinary } from "./json.js";
 const HELD_BYTES_MAX = 2 << 20;
 const ROW_OVERHEAD_BYTES = 64;
 
+/** @type {WeakMap<AnyType, Snapshots | undefined>} */
+const snapshotsByType = new WeakMap();
+
 /**
- * @param {any} value
- * @returns {unknown[]}
+ * Returns the snapshots of a type, or `undefined` if its values cannot be changed in place.
+ * @param {AnyType} type
+ * @returns {Snapshots | undefined}
  */
-function membersOf(value) {
-  if (Array.isArray(value)) return value.slice();
-  if (value.constructor !== Object) {
-    if (value instanceof Uint8Array) return [Object(value).toBase64?.() ?? toBinary(value)];
-    if (value instanceof Map) return [...value.keys(), ...value.values()];
-    if (value instanceof Set) return [...value];
-  }
-  return Object.values(value);
+export function snapshotsOf(type) {
+  if (!snapshotsByType.has(type)) snapshotsByType.set(type, makeSnapshots(type));
+  return snapshotsByType.get(type);
 }
 
 /**
- * @param {object} value
- * @param {number} lengthMax Ends a cycle through a property that is not stored.
+ * @param {AnyType} type
+ * @returns {Snapshots | undefined}
  */
-function snapshotOf(value, lengthMax) {
-  /** @type {any[]} */
-  const snapshot = [value, membersOf(value)];
-  for (let next = 1; next < snapshot.length && next < lengthMax; next += 2) {
-    const members = snapshot[next];
-    for (let at = members.length; at-- > 0; ) {
-      const member = members[at];
-      if (typeof member === "object" && member !== null) snapshot.push(member, membersOf(member));
+function makeSnapshots({ kind, children, definition, write }) {
+  const members = definition?.members ?? [];
+  const parts = (definition ? members.map(({ type }) => type) : children).map(snapshotsOf);
+  const keys = members.map(({ key }) => key);
+  switch (kind) {
+    case "record":
+      return ofFields(keys, parts);
+    case "tuple":
+      return ofFields([...parts.keys()], parts);
+    case "variant":
+    case "result": {
+      const tags = kind === "result" ? ["ok", "err"] : keys;
+      const cases = Object.fromEntries(
+        tags.map((tag, at) => [tag, ofFields(["tag", "value"], [undefined, parts[at]])]),
+      );
+      return {
+        take: (value) => cases[value.tag]?.take(value),
+        matches: (value, snapshot) => cases[snapshot[0]]?.matches(value, snapshot) ?? false,
+      };
     }
+    case "option": {
+      const [some] = parts;
+      return (
+        some && {
+          take: (value) => (value ? some.take(value) : undefined),
+          matches: (value, snapshot) =>
+            value && snapshot ? some.matches(value, snapshot) : value === snapshot,
+        }
+      );
+    }
+    case "list":
+      return ofList(parts[0]);
+    case "map":
+      return through((map) => [[...map.keys()], [...map.values()]], ofFields([0, 1], parts.map(ofList)));
+    case "bytes":
+    case "flags":
+      return through((value) => [value.toBase64?.() ?? write(value)], ofList(undefined));
+    default:
+      return undefined;
   }
-  return snapshot;
 }
 
-/** @param {any[]} snapshot */
-function isIntact(snapshot) {
-  for (let next = 0; next < snapshot.length; next += 2) {
-    const members = membersOf(snapshot[next]);
-    const former = snapshot[next + 1];
-    if (members.length !== former.length) return false;
-    for (let at = members.length; at-- > 0; ) if (members[at] !== former[at]) return false;
-  }
-  return true;
+/**
+ * Generates the functions for fixed members, which take a fraction of the fuel of a loop.
+ * @param {(string | number)[]} keys
+ * @param {(Snapshots | undefined)[]} parts
+ * @returns {Snapshots}
+ */
+function ofFields(keys, parts) {
+  const members = keys.map((key) => {
+    const member = /^[a-z]\w*$/.test(`${key}`) ? `value.${key}` : `value[${JSON.stringify(key)}]`;
+    return key in Object.prototype ? `(Object.hasOwn(value, "${key}") ? ${member} : undefined)` : member;
+  });
+  const taken = members.map((member, at) => (parts[at] ? `parts[${at}].take(${member})` : member));
+  const same = members.map((member, at) =>
+    parts[at] ? `parts[${at}].matches(${member}, snapshot[${at}])` : `${member} === snapshot[${at}]`,
+  );
+  const code = `return { take: (value) => [${taken}], matches: (value, snapshot) => ${same.join(" && ") || true} }`;
+  return new Function("parts", code)(parts);
+}
+
+/**
+ * @param {Snapshots | undefined} item
+ * @returns {Snapshots}
+ */
+function ofList(item) {
+  return {
+    take: (list) => (item ? list.map(item.take) : list.slice()),
+    matches(list, snapshot) {
+      if (list.length !== snapshot.length) return false;
+      for (let at = list.length; at-- > 0; ) {
+        if (item ? !item.matches(list[at], snapshot[at]) : list[at] !== snapshot[at]) return false;
+      }
+      return true;
+    },
+  };
+}
+
+/**
+ * @param {(value: any) => unknown} convert
+ * @param {Snapshots} converted
+ * @returns {Snapshots}
+ */
+function through(convert, { take, matches }) {
+  return {
+    take: (value) => take(convert(value)),
+    matches: (value, snapshot) => matches(convert(value), snapshot),
+  };
 }
 
 /** @param {Held} held */
-function isChanged({ source: { type }, value, json, snapshot }) {
+function isChanged(held) {
+  const { source, value } = held;
   // An open value that is no longer followed was changed at its last check.
   if (value === undefined) return true;
-  if (isIntact(snapshot)) return false;
   try {
-    return encodeRow(type, value, "") !== encodeRow(type, type.decode(json, "row"), "");
+    if (source.snapshots.matches(value, held.snapshot)) return false;
+    const { type } = source;
+    return encodeRow(type, value, "") !== encodeRow(type, type.decode(held.json, "row"), "");
   } catch {
     // The change has made the value invalid.
     return true;
@@ -122,7 +189,7 @@ export class Changes {
     if (typeof value !== "object" || value === null) return undefined;
     if (this.#bytes > HELD_BYTES_MAX) this.#forgetEarliest();
     this.#bytes += ROW_OVERHEAD_BYTES + key.length + json.length;
-    const snapshot = snapshotOf(value, 2 * json.length);
+    const snapshot = source.snapshots.take(value);
     /** @type {Held} */
     const held = { source, key, value, json, snapshot, isOpen: true, clears: this.#cleared.length };
     this.#held.push(held);
@@ -229,7 +296,7 @@ export class Changes {
       this.#bytes -= ROW_OVERHEAD_BYTES + held.key.length + held.json.length;
       const isOpen = this.#isLost(held);
       if (this.#stored.get(held.value) === held) this.#stored.delete(held.value);
-      Object.assign(held, { isOpen, value: undefined, json: "", snapshot: [] });
+      Object.assign(held, { isOpen, value: undefined, json: "", snapshot: undefined });
     }
     this.#held = this.#held.filter((held) => held.isOpen || held.value !== undefined);
     this.#byKey.clear();

@@ -222,6 +222,7 @@ export function fromUtf8(bytes) {
  * @param {Uint8Array} bytes
  */
 export function toBinary(bytes) {
+  if (bytes.length <= 4096) return Reflect.apply(String.fromCharCode, undefined, bytes);
   let binary = "";
   for (let at = 0; at < bytes.length; at += 4096) {
     binary += Reflect.apply(String.fromCharCode, undefined, bytes.subarray(at, at + 4096));

@@ -1,7 +1,7 @@
 // Ordered tables in the host's store. The libraries of all languages read the same keys and rows.
 
 import { currentCall, reading, writing } from "./call.js";
-import { Changes } from "./changes.js";
+import { Changes, snapshotsOf } from "./changes.js";
 import { checkType, encodeRow, isObject, isText, t } from "./codec.js";
 import { CodecError, RowError, within } from "./errors.js";
 import { fromBinary, fromUtf8, show, textToBinary, toBinary, toUtf8 } from "./json.js";
@@ -57,15 +57,6 @@ const wordBytes = new Uint8Array(word.buffer);
 function isKeyType(type) {
   if (type.kind === "tuple") return type.children.every(isKeyType);
   return /^(bool|string|bytes|[us]\d+)$/.test(type.kind);
-}
-
-/**
- * Whether values of a type can be changed in place.
- * @param {AnyType} type
- * @returns {boolean}
- */
-function isMutable({ kind, children }) {
-  return kind === "option" ? children.some(isMutable) : !/^(bool|char|string|enum|[usf]\d+)$/.test(kind);
 }
 
 /** @param {Call} call */
@@ -183,9 +174,11 @@ export class Table {
     }
     this.#writes = writeCounters.get(name) ?? { count: 0 };
     writeCounters.set(name, this.#writes);
-    if (isMutable(values)) {
+    const snapshots = snapshotsOf(values);
+    if (snapshots) {
       this.#source = {
         type: values,
+        snapshots,
         nameRow: (key) => `the row ${this.#showKey(key).slice(0, 100)} of the ${this.#label}`,
       };
     }

@@ -56,7 +56,7 @@ test("a change that is not stored fails with the table, the key and the remedy",
     () => ann().limits.clear(),
     () => ann().limits.get("day").fill(2),
     () => Object.assign(ann(), { note: "late" }),
-    () => Object.assign(ann(), { misspelt: 1 }),
+    () => Object.assign(ann(), { tags: null }),
     () => [...accounts.values()].map(spend),
     () => spend(accounts.page(undefined, 1)[0][1]),
     () => spend(store("ann", fresh())),
@@ -100,6 +100,29 @@ test("a change that is stored, deleted, taken back or made to a copy passes", ()
   }
   assert.equal(play(() => spend(ann()).balance, read).answer, "70");
   assert.throws(() => play(() => refuse(spend(ann()))), { reason: "REFUSED" });
+});
+
+test("a change is found in every kind of type", () => {
+  const Texts = t.list(t.string);
+  const State = t.variant("state", { open: Texts, closed: t.none });
+  const Odd = t.record("odd", { constructor: t.option(Texts), "a-1": t.f64 });
+  for (const [type, json, change] of [
+    [State, '{"open":[]}', (row) => row.value.push("a")],
+    [State, '"closed"', (row) => Object.assign(row, { tag: "open", value: [] })],
+    [t.result(t.none, Texts), '{"err":["a"]}', (row) => row.value.pop()],
+    [t.list(t.option(Texts)), '[null,["b","a"]]', (row) => row[1].sort()],
+    [t.tuple(t.u8, t.flags("rights", ["read"])), "[1,[]]", (row) => row[1].add("read")],
+    [Odd, '{"a-1":"NaN"}', (row) => Object.assign(row, { constructor: [] })],
+  ]) {
+    const run = (step) =>
+      play(() => {
+        const rows = table("rows", t.u8, type);
+        rows.set(0, type.decode(json));
+        step(rows.get(0));
+      });
+    run((row) => change(copy(row)));
+    assert.throws(() => run(change), /row 0 of the table rows was changed in place/, json);
+  }
 });
 
 test("changes to two values of one row do not overwrite each other", () => {
