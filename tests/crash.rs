@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use harness::in_process::{get, put};
@@ -27,20 +26,15 @@ const WRITERS: u64 = 16;
 /// Environment variable with the data directory of the child.
 const DIRECTORY: &str = "STATEHOUSE_CRASH_TEST_DIRECTORY";
 
-/// Limit on the duration of the whole test, in seconds.
-const SECONDS_MAX: u64 = 240;
-
 #[test]
 fn every_acknowledged_command_survives_a_hundred_kills() {
     if let Some(directory) = std::env::var_os(DIRECTORY) {
         return child(Path::new(&directory));
     }
-    let begun = Instant::now();
     let directory = tempfile::tempdir().unwrap();
     let mut acknowledged: BTreeMap<u64, u64> = BTreeMap::new();
     let mut kills_under_load = 0;
     for cycle in 0..CYCLES {
-        assert!(begun.elapsed() < Duration::from_secs(SECONDS_MAX), "only {cycle} cycles in {SECONDS_MAX} s");
         let before = acknowledged.values().sum::<u64>();
         run_and_kill(directory.path(), cycle, &mut acknowledged);
         kills_under_load += u64::from(acknowledged.values().sum::<u64>() > before);

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use statehouse::id::Digest;
@@ -13,36 +13,20 @@ use tempfile::TempDir;
 
 use super::upgrades::push;
 use crate::harness::in_process::{Cluster, get, put, serves};
+use crate::harness::wait::SOON;
 
 pub const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wasm");
 
-/// Creates a compiler program for a node, which takes `seconds` longer than the real one.
-fn slowed(name: &str, seconds: u32) -> CompileIn {
-    static PROGRAMS: OnceLock<TempDir> = OnceLock::new();
-    let program: PathBuf = PROGRAMS.get_or_init(|| tempfile::tempdir().unwrap()).path().join(name);
-    let real = env!("CARGO_BIN_EXE_statehouse");
-    std::fs::write(&program, format!("#!/bin/sh\n/bin/sleep {seconds}\nexec '{real}' \"$@\"\n")).unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-    CompileIn::Process(program)
-}
-
-fn slow_ones(config: &mut NodeConfig) {
-    // Shorter than a compilation: a request that had to wait for one would fail for lack of a leader.
-    config.leader_wait_ms = 2_000;
-    match config.name.as_str() {
-        "n2" => config.compile_in = slowed("n2", 3),
-        "n3" => config.compile_in = slowed("n3", 12),
-        _ => {}
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_is_used_as_soon_as_a_majority_has_compiled_it_and_others_wait_for_nothing() {
-    let cluster = Cluster::with(3, slow_ones).await;
+    static COMPILERS: Compilers = Compilers(OnceLock::new());
+    let cluster = Cluster::with(3, |config| COMPILERS.configure(config)).await;
     cluster.create_kv("first", 3).await;
     cluster.wait("all nodes have compiled the key-value machine", |node| serves(node, "first")).await;
-    let begun = Instant::now();
-    let module = push(cluster.node(0), COUNTER.into()).await;
+    COMPILERS.set(&["n2", "n3"], "held");
+    let pushing = push(cluster.node(0), COUNTER.into());
+    let module =
+        ends_after(pushing, COMPILERS.wait_until_held("n2"), || COMPILERS.unset(&["n2"], "held")).await;
     cluster.node(0).create_replicated("slow", module, Bytes::from_static(b"40"), 3).await.unwrap();
     for node in cluster.nodes() {
         node.apply("slow", Bytes::from_static(b"2")).await.unwrap();
@@ -55,8 +39,8 @@ async fn a_machine_is_used_as_soon_as_a_majority_has_compiled_it_and_others_wait
     cluster.wait("the third node is not blocked", |node| serves(node, "second")).await;
     cluster.node(2).apply("second", put("k", "v")).await.unwrap();
     assert_eq!(get(cluster.node(2), "second", "k", Consistency::Linearizable).await.as_deref(), Some("v"));
-    assert!(!serves(cluster.node(2), "slow"), "n3 compiled in only {:?}", begun.elapsed());
-    assert!(begun.elapsed() < Duration::from_secs(12));
+    assert!(!serves(cluster.node(2), "slow"), "n3 serves a module that it has not compiled");
+    COMPILERS.unset(&["n3"], "held");
     cluster.assert_lockstep("slow").await;
     assert!(serves(cluster.node(2), "slow"));
     cluster.shutdown().await;
@@ -76,7 +60,7 @@ impl Compilers {
         let (stem, real) = (program.with_extension(""), env!("CARGO_BIN_EXE_statehouse"));
         let script = format!(
             "#!/bin/sh\nPATH=/usr/bin:/bin\nstem='{}'\nnice >\"$stem.nice\"\n\
-             while [ -e \"$stem.held\" ] && kill -0 $PPID; do sleep 0.05; done\n\
+             while [ -e \"$stem.held\" ] && kill -0 $PPID; do touch \"$stem.waits\"; sleep 0.05; done\n\
              if [ -e \"$stem.broken\" ]; then echo broken on purpose >&2; exit 1; fi\n\
              exec '{real}' \"$@\"\n",
             stem.display()
@@ -87,7 +71,11 @@ impl Compilers {
         }
         config.compile_in = CompileIn::Process(program);
         config.leader_wait_ms = LEADER_WAIT.as_millis() as u64;
-        config.read_wait_ms = 5_000;
+    }
+
+    /// Waits until a node has started its compiler, and that is held.
+    async fn wait_until_held(&self, node: &str) {
+        SOON.until_async("the compiler is held", async || self.file(node, "waits").exists()).await;
     }
 
     fn set(&self, nodes: &[&str], state: &str) {
@@ -100,7 +88,7 @@ impl Compilers {
 }
 
 /// Long enough for an election.
-const LEADER_WAIT: Duration = Duration::from_secs(5);
+const LEADER_WAIT: Duration = Duration::from_secs(10);
 
 /// The counter under another digest for each `variant`, which a custom section holds.
 fn counter(variant: u8) -> Push {
@@ -135,7 +123,8 @@ async fn a_creation_waits_for_nodes_that_joined_after_the_push_and_requests_name
     let node = cluster.node(0);
     let meanwhile = async {
         cluster.wait("the machine is in the catalog", |node| node.machine("sum").is_ok()).await;
-        // A creation that did not wait for the compilers would have given up by now.
+        // A creation that did not wait for the compilers would give up once this timeout of its own is over.
+        COMPILERS.wait_until_held("n2").await;
         tokio::time::sleep(LEADER_WAIT + Duration::from_secs(1)).await;
         let why = node.apply("sum", "1".into()).await.unwrap_err().to_string();
         assert!(why.contains("compiled on n2, n3"), "{why}");
@@ -184,12 +173,13 @@ async fn a_push_needs_a_majority_and_an_upgrade_every_replica_that_is_up() {
     COMPILERS.set(&["n3"], "held");
     let third = node.push_module(counter(2)).await.unwrap().digest;
     let upgrade = tokio::spawn(async move { node.upgrade_machine("sum", third, Bytes::new()).await });
-    for _ in 0..20 {
+    COMPILERS.wait_until_held("n3").await;
+    for _ in 0..50 {
         cluster.node(2).apply("sum", "1".into()).await.unwrap();
         cluster.node(2).query("sum", Bytes::new(), Consistency::Linearizable).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert!(!upgrade.is_finished(), "the upgrade did not wait for the third node");
+    assert_eq!(cluster.node(0).machine("sum").unwrap().module, first);
     cluster.stop(2).await;
     let upgraded = tokio::time::timeout(Duration::from_secs(60), upgrade).await.expect("the upgrade ends");
     assert_eq!(upgraded.unwrap().unwrap().0.module, third);

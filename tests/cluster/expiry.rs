@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use statehouse::Node;
 use statehouse::kv::Call;
-use statehouse::kv::messages::{PutRequest, RangeRequest};
+use statehouse::kv::messages::{PutRequest, RangeRequest, TxnRequest};
 use statehouse::node::types::Consistency;
+use statehouse::{Node, Outcome};
 
 use super::three_with_kv;
-use crate::harness::in_process::put;
+use crate::harness::in_process::{Cluster, put};
+use crate::harness::wait::SOON;
 
 const KEYS: u64 = 300;
 
@@ -35,31 +35,43 @@ fn load(node: Node, ended: Arc<AtomicBool>) -> tokio::task::JoinHandle<()> {
     })
 }
 
+/// Lets keys expire `apart_ms` after each other, and reads at all nodes in turn. Returns how many reads
+/// found fewer keys than the read before.
+async fn read_while_keys_expire(cluster: &Cluster, apart_ms: u64) -> u64 {
+    for (first, node) in (0..).zip(cluster.nodes()) {
+        let puts = (first..KEYS).step_by(3).map(|number| {
+            let key = format!("t/{number}").into_bytes();
+            PutRequest { key, ttl_ms: Some(1_000 + apart_ms * number), ..PutRequest::default() }.into()
+        });
+        let applied = node.apply("kv", TxnRequest::default().then(puts).to_envelope().into()).await.unwrap();
+        assert!(matches!(applied.outcome, Outcome::Ok(_)), "{applied:?}");
+    }
+    let (mut least, mut seen) = (living(cluster.node(2)).await, 0);
+    let are_gone = async || {
+        for node in cluster.nodes() {
+            let living = living(node).await;
+            assert!(living <= least, "{living} keys on node {}, after a read of {least}", node.id());
+            seen += u64::from(living < least);
+            least = living;
+        }
+        least == 0
+    };
+    SOON.every_ms(0).until_async("all keys expire", are_gone).await;
+    seen
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_has_ended_at_one_node_does_not_come_back_at_another() {
     let cluster = three_with_kv().await;
-    for number in 0..KEYS {
-        let key = format!("t/{number}").into_bytes();
-        // The keys expire one by one, a few milliseconds apart.
-        let put = PutRequest { key, ttl_ms: Some(2_000 + 5 * number), ..PutRequest::default() };
-        cluster.node((number % 3) as usize).apply("kv", put.to_envelope().into()).await.unwrap();
-    }
     let ended = Arc::new(AtomicBool::new(false));
     let loads = [0, 1].map(|at| load(cluster.node(at).clone(), ended.clone()));
-    let (mut least, mut seen, mut reads) = (KEYS as i64, 0, 0);
-    let all_gone = async {
-        while least > 0 {
-            for node in cluster.nodes() {
-                let living = living(node).await;
-                assert!(living <= least, "{living} keys on node {}, after a read of {least}", node.id());
-                seen += u64::from(living < least);
-                reads += 1;
-                least = living;
-            }
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), all_gone).await.expect("all keys expire in time");
-    assert!(seen > 20, "only {seen} of {reads} reads saw keys expire: too few for a meaningful test");
+    // A slow computer reads less often, so it gets further and longer rounds.
+    let (mut seen, mut apart_ms) = (0, 5);
+    while seen <= 20 {
+        assert!(apart_ms <= 320, "only {seen} reads saw keys expire, although they did so for minutes");
+        seen += read_while_keys_expire(&cluster, apart_ms).await;
+        apart_ms *= 2;
+    }
     ended.store(true, Ordering::Relaxed);
     for load in loads {
         load.await.unwrap();

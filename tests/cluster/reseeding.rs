@@ -64,12 +64,16 @@ async fn a_node_that_stops_while_its_replica_is_reseeded_never_serves_the_state_
     damage_value(cluster.directory(victim), group);
     cluster.start(victim).await;
     let (name, mut interrupted) = (format!("n{}", victim + 1), 0);
-    for round in 0..6u64 {
+    // The reseeding may win the race with the stop, so the rounds go on until it has lost one.
+    for round in 0..60u64 {
+        if round >= 6 && interrupted > 0 {
+            break;
+        }
         let (asking, called) = (cluster.node((victim + 1) % 3).clone(), name.clone());
         let reseeding = tokio::spawn(async move { asking.reseed_machine("kv", &called).await });
         let has_begun = async || halted(cluster.node(victim)).is_some() || reseeding.is_finished();
         SOON.every_ms(1).until_async("the replica halts", has_begun).await;
-        tokio::time::sleep(Duration::from_millis(round * 8)).await;
+        tokio::time::sleep(Duration::from_millis(round % 6 * 8)).await;
         cluster.stop(victim).await;
         cluster.start(victim).await;
         // The caller may get an error that leaves the result unknown.

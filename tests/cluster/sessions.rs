@@ -73,7 +73,7 @@ async fn a_session_that_ends_while_commands_are_under_way_applies_none_of_them_l
     const WRITERS: usize = 8;
     let cluster = three_with_kv().await;
     cluster.assert_lockstep("kv").await;
-    let ttl = Duration::from_millis(700);
+    let ttl = Duration::from_secs(5);
     let opened = cluster.node(0).open_session("kv", ttl).await.unwrap();
     // The writers share one sequence of numbers. No outcome is acknowledged before all commands are done.
     let numbers = Arc::new(AtomicU64::new(0));

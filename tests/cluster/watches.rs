@@ -1,7 +1,7 @@
 //! Watches in a cluster: of a machine without a replica on the node, and moved from node to node.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use statehouse::Node;
@@ -63,10 +63,11 @@ async fn a_node_without_a_replica_watches_like_one_that_has_one() {
     cluster.shutdown().await;
 }
 
-/// Watches through one node, and moves to the next when the node ends the watch. Returns all events.
+/// Watches through one node, and moves to the next when the node ends the watch. Returns all events, once
+/// it has passed the revision `last`.
 async fn follow(
     nodes: Arc<RwLock<Vec<Option<Node>>>>,
-    stop: Arc<AtomicBool>,
+    last: Arc<AtomicU64>,
     begun: usize,
 ) -> Vec<WatchEvents> {
     let (mut delivered, mut from, mut at, mut moves) = (Vec::new(), Revision(2), begun, 0);
@@ -92,7 +93,7 @@ async fn follow(
                 Ok(Ok(Watched::Progress(_))) => panic!("unrequested progress"),
                 Ok(Err(Error::Unavailable(_))) => break,
                 Ok(Err(why)) => panic!("unexpected error: {why:?}"),
-                Err(_) if stop.load(Ordering::SeqCst) => {
+                Err(_) if from.0 > last.load(Ordering::SeqCst) => {
                     assert!(moves > 1, "the watcher never moved to another node");
                     return delivered;
                 }
@@ -100,6 +101,13 @@ async fn follow(
             }
         }
     }
+}
+
+/// Waits until `kv` has `count` more revisions on all running nodes.
+async fn wait_for_revisions(cluster: &Cluster, count: u64) {
+    let revision = |node: &Node| Some(node.machine("kv").ok()?.replica?.revision.0);
+    let due = cluster.nodes().filter_map(revision).max().unwrap() + count;
+    cluster.wait("the writer makes progress", |node| revision(node) >= Some(due)).await;
 }
 
 /// The node with the replica of the machine `one`, and another node.
@@ -162,9 +170,9 @@ async fn watchers_move_from_node_to_node_while_nodes_stop_and_miss_nothing() {
     cluster.wait("kv is everywhere", |node| serves(node, "kv")).await;
     let nodes: Vec<Option<Node>> = (0..3).map(|number| Some(cluster.node(number).clone())).collect();
     let nodes = Arc::new(RwLock::new(nodes));
-    let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let (last_due, done) = (Arc::new(AtomicU64::new(u64::MAX)), Arc::new(AtomicBool::new(false)));
     let watching: Vec<_> =
-        (0..6).map(|number| tokio::spawn(follow(nodes.clone(), stop.clone(), number))).collect();
+        (0..6).map(|number| tokio::spawn(follow(nodes.clone(), last_due.clone(), number))).collect();
     let (writing_nodes, writing_done) = (nodes.clone(), done.clone());
     let writing = tokio::spawn(async move {
         let mut number = 0_u64;
@@ -181,12 +189,12 @@ async fn watchers_move_from_node_to_node_while_nodes_stop_and_miss_nothing() {
     });
     // Stops the leader and each of the nodes in turn, so that every watch is interrupted.
     for round in 0..6 {
-        tokio::time::sleep(Duration::from_millis(400)).await;
+        wait_for_revisions(&cluster, 25).await;
         let leader = (0..3).find(|number| cluster.leads(*number, "kv"));
         let stopped = leader.filter(|_| round % 2 == 0).unwrap_or(round / 2);
         nodes.write().await[stopped] = None;
         cluster.stop(stopped).await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        wait_for_revisions(&cluster, 10).await;
         cluster.start(stopped).await;
         nodes.write().await[stopped] = Some(cluster.node(stopped).clone());
     }
@@ -208,7 +216,7 @@ async fn watchers_move_from_node_to_node_while_nodes_stop_and_miss_nothing() {
         }
     }
     assert!(due.len() > 100, "only {} revisions", due.len());
-    stop.store(true, Ordering::SeqCst);
+    last_due.store(due[due.len() - 1].revision.0, Ordering::SeqCst);
     for watching in watching {
         let delivered =
             tokio::time::timeout(TIMEOUT, watching).await.expect("the watcher ends in time").unwrap();

@@ -9,8 +9,8 @@ pub struct Wait {
     interval: Duration,
 }
 
-/// For events that need neither an election nor a compilation.
-pub const SOON: Wait = Wait::up_to(Duration::from_secs(20));
+/// For events that need no long compilation. The timeout only ends a test that hangs: it asserts no speed.
+pub const SOON: Wait = Wait::up_to(Duration::from_secs(120));
 
 impl Wait {
     /// Checks every 20 ms.

@@ -105,8 +105,8 @@ impl Observers {
         for holder in self.holders.drain(..) {
             holder.await.expect("no holder panics");
         }
-        // The remaining leases expire within their time to live.
-        tokio::time::sleep(2 * TTL).await;
+        let have_expired = async || cluster.client().leases(MACHINE).await.is_ok_and(|left| left.is_empty());
+        WAIT.until_async("the remaining leases expire", have_expired).await;
         cluster.together().await;
         let machine = cluster.client().machine(MACHINE).await.expect("the cluster is healthy");
         let last = machine.replica.expect("each node has a replica").revision.0;

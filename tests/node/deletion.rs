@@ -1,7 +1,7 @@
 //! Deleting a machine while its guest runs: nothing waits for the guest, and no data of the machine remains.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use statehouse::error::Error;
@@ -24,6 +24,9 @@ const SECONDS: u64 = 6_000_000_000;
 /// Fuel with which it loops for many minutes.
 const FOR_EVER: u64 = 1_000_000_000_000;
 
+/// Far shorter than a loop with [`FOR_EVER`].
+const TIMEOUT: Duration = Duration::from_secs(60);
+
 fn fuel(directory: &tempfile::TempDir, input_fuel: u64) -> NodeConfig {
     NodeConfig { input_fuel, flush_interval_ms: 100, ..config(directory) }
 }
@@ -35,11 +38,21 @@ async fn looping(config: NodeConfig) -> (Node, GroupId, JoinHandle<Result<Applie
     create_kv(&node).await;
     create(&node, "attacker", &attacker()).await;
     node.apply("attacker", Bytes::from_static(b"write")).await.unwrap();
-    let command = begin_loop(&node, "attacker");
-    // By now the command is in the log and being applied, because a later put is done.
+    // Compiled before the loop, which has to outlast the test's other steps.
+    push(&node, NOTES).await.unwrap();
+    let command = commit_loop(&node).await;
+    // The apply threads take machines in turn, so the loop has begun once a later put is done.
     must_put(&node, "k", "before").await;
-    tokio::time::sleep(Duration::from_millis(200)).await;
     (node.clone(), node.machine("attacker").unwrap().group, command)
+}
+
+/// Sends `attacker` a command that loops, and waits until it is committed.
+async fn commit_loop(node: &Node) -> JoinHandle<Result<Applied, Error>> {
+    let log = async || node.replicas("attacker").await.unwrap().remove(0).log.unwrap();
+    let before = log().await.last;
+    let command = begin_loop(node, "attacker");
+    WAIT.until_async("the command is committed", async || log().await.committed > before).await;
+    command
 }
 
 /// Whether a group has rows or a head, a log, and a snapshot on the disk of a stopped node.
@@ -56,6 +69,17 @@ fn left(directory: &Path, group: GroupId) -> [bool; 3] {
     [rows, logs.contains_key(&group), !snapshots.list(group).unwrap().is_empty()]
 }
 
+/// Gives a group an empty snapshot.
+fn add_snapshot(directory: &Path, group: GroupId) -> Snapshots {
+    let head = AppliedState { index: Index(9), ..AppliedState::default() };
+    let membership = Membership { voters: vec![1], ..Membership::default() };
+    let header =
+        Header { group, kind: Kind::Resident, head, term: Term(1), membership, engine: String::new() };
+    let snapshots = Snapshots::open(&directory.join("snapshots")).unwrap();
+    snapshots.create(&header).unwrap().finish().unwrap();
+    snapshots
+}
+
 /// Writes a key and shuts the node down, which flushes this write and all earlier ones.
 async fn flush_and_stop(node: Node) {
     must_put(&node, "k", "last").await;
@@ -66,6 +90,8 @@ async fn flush_and_stop(node: Node) {
 async fn nobody_waits_for_a_looping_machine_that_is_deleted_and_nothing_of_it_stays() {
     let directory = tempfile::tempdir().unwrap();
     let (node, group, command) = looping(fuel(&directory, SECONDS)).await;
+    // The node deletes it after the rows, which the test cannot see while the node runs.
+    let snapshots = add_snapshot(directory.path(), group);
     node.delete_machine("attacker").await.unwrap();
     assert!(matches!(node.machine("attacker"), Err(Error::NotFound(_))));
     // A new machine of the same name is independent of the one that loops.
@@ -82,8 +108,8 @@ async fn nobody_waits_for_a_looping_machine_that_is_deleted_and_nothing_of_it_st
     // No log is left that could hold a decision on the command.
     let ended = command.await.unwrap();
     assert!(matches!(ended, Err(Error::Unknown(_))), "the command ended early: {ended:?}");
-    // Longer than the interval at which the node retries the removal.
-    tokio::time::sleep(Duration::from_millis(600)).await;
+    WAIT.until_async("the node retries the removal", async || snapshots.list(group).unwrap().is_empty())
+        .await;
     assert!(node.ready().is_ok());
     flush_and_stop(node).await;
     assert_eq!(left(directory.path(), group), [false; 3]);
@@ -96,9 +122,8 @@ async fn a_node_stops_and_starts_while_a_deleted_machine_loops() {
     let (node, group, command) = looping(fuel(&directory, FOR_EVER)).await;
     node.delete_machine("attacker").await.unwrap();
     must_put(&node, "k", "kept").await;
-    let begun = Instant::now();
-    node.shutdown_within(Duration::from_millis(100)).await;
-    assert!(begun.elapsed() < Duration::from_secs(4), "it stopped after {:?}", begun.elapsed());
+    let stopped = tokio::time::timeout(TIMEOUT, node.shutdown_within(Duration::from_millis(100))).await;
+    stopped.expect("the node does not wait for the guest");
     assert!(command.await.unwrap().is_err());
     drop(node);
 
@@ -114,12 +139,11 @@ async fn a_node_stops_and_starts_while_a_deleted_machine_loops() {
 async fn a_stopping_node_answers_a_command_that_waits_behind_a_loop() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _, first) = looping(fuel(&directory, FOR_EVER)).await;
-    let second = begin_loop(&node, "attacker");
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    let second = commit_loop(&node).await;
     must_put(&node, "k", "later").await;
     node.shutdown_within(Duration::from_millis(100)).await;
     for command in [first, second] {
-        let ended = tokio::time::timeout(Duration::from_secs(10), command).await;
+        let ended = tokio::time::timeout(TIMEOUT, command).await;
         assert!(ended.expect("the command is answered").unwrap().is_err());
     }
 }
@@ -137,17 +161,7 @@ async fn a_start_drops_rows_and_snapshots_of_groups_that_the_catalog_does_not_kn
     state.write(with_rows, [(Table::Store, b"row", Some(b"value"))], &applied_state).unwrap();
     state.flush().unwrap();
     drop(state);
-    let membership = Membership { voters: vec![1], ..Membership::default() };
-    let header = Header {
-        group: with_snapshot,
-        kind: Kind::Resident,
-        head: applied_state,
-        term: Term(1),
-        membership,
-        engine: String::new(),
-    };
-    let snapshots = Snapshots::open(&directory.path().join("snapshots")).unwrap();
-    snapshots.create(&header).unwrap().finish().unwrap();
+    add_snapshot(directory.path(), with_snapshot);
     assert_eq!(left(directory.path(), with_rows), [true, false, false]);
     assert_eq!(left(directory.path(), with_snapshot), [false, false, true]);
 

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use crate::harness::in_process;
 pub use crate::harness::in_process::copy;
-use crate::harness::wait::Wait;
+use crate::harness::wait::{SOON, Wait};
 
 #[path = "../../src/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "the tests inside the crate use the rest of it")]
@@ -23,7 +23,7 @@ pub use text::{
     section, stored, wrapped,
 };
 
-pub const WAIT: Wait = Wait::up_to(std::time::Duration::from_secs(10));
+pub const WAIT: Wait = SOON;
 
 /// Default settings, but with fuel for a tenth of a second per input and half a second per query, so that
 /// tests of loops are short.

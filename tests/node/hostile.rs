@@ -102,7 +102,7 @@ async fn slowest_of(node: &Node, rounds: usize) -> Duration {
 }
 
 /// Minimum time for which a looping guest occupies a thread. The other machines must not wait for it.
-const LOOP: Duration = Duration::from_secs(4);
+const LOOP: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_looping_command_and_many_looping_queries_do_not_hold_up_the_neighbours() {

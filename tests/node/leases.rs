@@ -41,12 +41,14 @@ async fn renewals_that_arrive_together_are_few_operations() {
 
     // A single renewal waits only for the log.
     let alone = grant_many(&node, 5, 600_000).await;
-    let (begun, before) = (Instant::now(), replica(&node, "kv").applied);
+    let (mut fastest, before) = (Duration::MAX, replica(&node, "kv").applied);
     for lease in &alone {
+        let begun = Instant::now();
         assert_eq!(node.renew_leases("kv", &[*lease]).await.unwrap(), [600_000]);
+        fastest = fastest.min(begun.elapsed());
     }
     assert_eq!(replica(&node, "kv").applied.0 - before.0, 5);
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+    assert!(fastest < Duration::from_secs(1), "each renewal waited for at least {fastest:?}");
     node.shutdown().await;
     let refused = node.renew_leases("kv", &leases[..1]).await;
     assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
@@ -94,8 +96,11 @@ async fn leases_that_end_together_do_so_soon_and_commands_get_in_between() {
     WAIT.until_async("a lease of a millisecond ends", has_ended).await;
     assert_eq!(live(&node).await, COUNT);
 
-    // As many leases again, which end within a second of each other.
+    // As many leases again, which end as quickly as they were granted.
+    let granting = Instant::now();
     grant_many(&node, COUNT, 4_000).await;
+    // Ending them all takes about as long as granting them, on any computer.
+    let allowance = granting.elapsed().max(Duration::from_secs(2));
     let (mut slowest, mut ended_at, mut puts) = (Duration::ZERO, None, 0);
     let begun = Instant::now();
     while ended_at.is_none() {
@@ -106,10 +111,10 @@ async fn leases_that_end_together_do_so_soon_and_commands_get_in_between() {
         if puts % 50 == 0 && node.machine("kv").is_ok() && live(&node).await == COUNT {
             ended_at = Some(begun.elapsed());
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "{} leases are left", live(&node).await);
+        assert!(begun.elapsed() < 30 * allowance, "{} leases are left", live(&node).await);
     }
     println!("{COUNT} leases ended after {ended_at:?}; the slowest of {puts} puts took {slowest:?}");
-    assert!(slowest < Duration::from_secs(2), "a put took {slowest:?}");
+    assert!(slowest < allowance, "a put took {slowest:?}, and {allowance:?} are allowed");
     // None of the longer leases ended by mistake.
     let ttls_ms = node.renew_leases("kv", &leases).await.unwrap();
     assert!(ttls_ms.iter().all(|&ttl_ms| ttl_ms == 600_000));

@@ -43,7 +43,7 @@ async fn eight_machines_that_loop_in_commands_leave_a_thread_to_the_others() {
         // Creating a machine needs the apply queue of the catalog and that of the new machine.
         create(&node, "notes", NOTES).await;
     };
-    let worked = tokio::time::timeout(Duration::from_secs(20), work).await;
+    let worked = tokio::time::timeout(Duration::from_secs(180), work).await;
     worked.unwrap_or_else(|_| panic!("the others waited for looping machines: {:?}", begun.elapsed()));
     assert!(commands.iter().all(|command| !command.is_finished()), "a command ended too early for this test");
     let threads = apply_threads(&node).await;

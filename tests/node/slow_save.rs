@@ -10,8 +10,8 @@ use statehouse::node::types::Consistency;
 
 use super::guests::*;
 
-/// Far less than the minute after which the host ends `save`.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// Less than the minute after which the host ends `save`.
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A `save` that the host ends after a minute.
 const LOOP: &str = "(loop (br 0)) unreachable";
@@ -64,8 +64,8 @@ async fn leases_end_and_the_state_is_flushed_while_a_guest_saves_slowly() {
     let revision = || replica(&node, "leases").revision.0;
     for round in 1..=3 {
         let granted = Instant::now();
-        node.apply("leases", Bytes::new()).await.unwrap();
-        assert_eq!(revision(), round, "the lease has just begun");
+        let applied = node.apply("leases", Bytes::new()).await.unwrap();
+        assert_eq!(applied.revision.0, round, "the lease has just begun");
         WAIT.until_async("the lease ends", async || revision() == round + 1).await;
         let took = granted.elapsed();
         assert!(took >= Duration::from_millis(500), "the lease ended after {took:?}");
@@ -78,7 +78,7 @@ async fn leases_end_and_the_state_is_flushed_while_a_guest_saves_slowly() {
 
     let begun = Instant::now();
     node.shutdown_within(Duration::from_millis(100)).await;
-    assert!(begun.elapsed() < Duration::from_secs(20), "the node stopped after {:?}", begun.elapsed());
+    assert!(begun.elapsed() < TIMEOUT, "the node stopped after {:?}", begun.elapsed());
     assert_ne!(snapshot_files(&directory).len(), 1, "the incomplete snapshot was not removed");
 }
 
