@@ -3,11 +3,12 @@
 import base64
 import contextlib
 import sqlite3
+from pathlib import Path
 
 import apsw
 import pytest
 from cluster import wait_for
-from database import SqlError
+from database import Database, SqlError
 
 MIB = 1 << 20
 
@@ -114,7 +115,7 @@ def test_bad_files_are_refused_and_change_nothing(db, tmp_path):
     # The content, the tool's message, and that of the machine to a client without the tool.
     for data, of_tool, of_machine in [
         (b"", "it is empty", "has 0 bytes"),
-        (b"CREATE TABLE t(a);\n" * 100, "no SQLite database", "no SQLite database"),
+        (bytes(range(256)) * 16, "no SQLite database", "no SQLite database"),
         (good[:50], "truncated", "has 50 bytes"),
         (good[:-10], "truncated", "truncated"),
         (good[:-4096], "malformed", "truncated"),
@@ -137,6 +138,46 @@ def test_bad_files_are_refused_and_change_nothing(db, tmp_path):
     assert "No such file" in db.file("load", tmp_path / "missing", "--replace")[1]
     assert db.query("SELECT name FROM sqlite_schema") == [("kept",)]
     assert source.read_bytes() == good and db.ask("status", {})["transfers"] == []
+
+
+@pytest.mark.parametrize(
+    ("schema", "problem"),
+    [
+        ("CREATE TABLE t(x, y AS (own(x)))", "table t: unknown function: own"),
+        ("CREATE TABLE t(x, y AS (own(x)) STORED)", "table t: unknown function: own"),
+        ("CREATE TABLE t(x DEFAULT (own(1)))", "table t: unknown function: own"),
+        ("CREATE TABLE t(x CHECK (own(x)))", "table t: unknown function: own"),
+        ("CREATE TABLE t(x); CREATE INDEX i ON t(own(x))", "table t: unknown function: own"),
+        ('CREATE TABLE t("a""b" COLLATE LOCALIZED)', "table t: no such collation sequence: LOCALIZED"),
+        ("CREATE TABLE t(x); CREATE INDEX i ON t(x COLLATE LOCALIZED)", "table t: no such collation"),
+        ("CREATE VIEW v AS SELECT own(1)", "view v: no such function: own"),
+        ("CREATE VIEW v AS SELECT * FROM generate_series(1, 2)", "view v: no such table"),
+        ("CREATE VIRTUAL TABLE t USING fts5(x, tokenize = own)", "table t: no such tokenizer: own"),
+        *[
+            (
+                f"CREATE TABLE t(x); CREATE TRIGGER r AFTER {change} ON t BEGIN SELECT own(1); END",
+                "table t: no such function: own",
+            )
+            for change in ["INSERT", "UPDATE OF x", "DELETE"]
+        ],
+    ],
+)
+def test_a_schema_that_needs_missing_features_is_loaded_only_by_force(
+    db: Database, tmp_path: Path, schema: str, problem: str
+) -> None:
+    source = tmp_path / "source.sqlite"
+    with contextlib.closing(apsw.Connection(str(source))) as native:
+        native.create_scalar_function("own", lambda value: value, deterministic=True)
+        native.create_collation("LOCALIZED", lambda *_: 0)
+        native.register_fts5_tokenizer("own", lambda *_: lambda *_: [])
+        native.execute(f"{schema}; CREATE TABLE plain AS SELECT 2")
+    db.execute("CREATE TABLE plain AS SELECT 1")
+    code, output = db.file("load", source, "--replace", "--skip-check")
+    assert code == 1 and problem in output and "--force" in output, output
+    assert db.value("SELECT * FROM plain") == 1
+    code, output = db.file("load", source, "--replace", "--skip-check", "--force")
+    assert code == 0 and f"warning: {problem}" in output, output
+    assert db.value("SELECT * FROM plain") == 2
 
 
 def test_a_load_takes_effect_at_once_and_leaves_no_garbage(create, tmp_path):

@@ -2,9 +2,10 @@
 
 import json
 import time
+from collections.abc import Callable
 
 import pytest
-from database import GUEST, NUMBERS, Database, SqlError, encode, rows_of, statement
+from database import COMPONENT, GUEST, NUMBERS, Database, SqlError, encode, rows_of, statement
 
 
 def test_the_committed_interface_is_current(db):
@@ -49,6 +50,46 @@ def test_parameters_by_position_and_name(db):
             db.query("SELECT :a, :b", *params, **named)
     with pytest.raises(SqlError, match="must be one statement"):
         db.execute("SELECT ?; SELECT ?", 1)
+
+
+def test_numbered_parameters_are_bound_by_their_numbers(db: Database) -> None:
+    db.execute("CREATE TABLE a(id, n); INSERT INTO a VALUES (1, 0), (2, 0), (3, 0)")
+    update = "UPDATE a SET n = $2 WHERE id = $1"
+    db.execute(update, 1, 2)
+    db.command("execute-many", {"sql": update, "params": [[encode(3), encode(1)]]})
+    assert db.query("SELECT * FROM a") == [(1, 2), (2, 0), (3, 1)]
+    for columns in ["$2, $1, $2", ":2, :1, :2", "@1, @0, @1", "$2::int, $1, $2", "$10, $9, $10"]:
+        assert db.query(f"SELECT {columns}", 1, 2) == [(2, 1, 2)]
+    assert db.query("SELECT :a, $2, $1", 1, 2, a=3) == [(3, 2, 1)]
+    assert db.query("SELECT $2, $1", **{"1": 1, "$2": 2}) == [(2, 1)]
+    assert db.query("SELECT $1, ?", 1, 2) == [(1, 2)]
+    for columns, message in [
+        ("$2, ?", "ambiguous"),
+        ("$3, $2, $1", r"\$3\) has no value"),
+        ("$2", "2 given"),
+    ]:
+        with pytest.raises(SqlError, match=f"^parameters: .*{message}"):
+            db.query(f"SELECT {columns}", 1, 2)
+
+
+def test_an_error_in_a_script_has_its_position_line_and_column(db: Database) -> None:
+    start = (
+        "\ufeffCREATE TABLE t(a UNIQUE, [b;'], `c;`, \"d;\");; -- it's;\r\n"
+        "CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT 1 - 1; /* ; ' */ SELECT 4 / 2; END;\r\n"
+        "INSERT INTO t(a) VALUES ('x;''\n');\r\n"
+        "/* 火 */ "
+    )
+    for sql, expected in [
+        (start + "SELECT 1,\n '火' FORM t; SELECT 2", ["sql", 3, 6, 11]),
+        (start + "SELECT * FROM missing", ["sql", 3, 5, 9]),
+        (start + "INSERT INTO t\nSELECT * FROM t;", ["constraint", 3, 5, 9]),
+        (start + "PRAGMA journal_mode = WAL;", ["not-allowed", 3, 5, 9]),
+        ("\ufeffSELEC 1; SELECT 2", ["sql", 0, 1, 1]),
+        ("\n SELECT 1,\n  missing ;\n", ["sql", None, 3, 3]),
+    ]:
+        with pytest.raises(SqlError) as raised:
+            db.execute(sql)
+        assert [raised.value.failure.get(key) for key in ["kind", "position", "line", "column"]] == expected
 
 
 def test_a_failing_command_changes_nothing(db):
@@ -135,6 +176,35 @@ def test_queries_follow_changes_of_rows_and_schema(db):
         assert db.query("SELECT * FROM t") == [(number, *[7] * (number - 1))]
         db.execute(f"ALTER TABLE t ADD c{number} DEFAULT 7")
         assert db.query("SELECT * FROM t") == [(number, *[7] * number)]
+
+
+def test_warm_instances_of_queries_check_their_caches(create: Callable[..., Database]) -> None:
+    assert b"statehouse:checks-caches" in COMPONENT.read_bytes()
+    db = create(replicas=1)
+    db.execute("""
+        CREATE TABLE t AS SELECT 0 AS a;
+        CREATE VIRTUAL TABLE search USING fts5(a); CREATE VIRTUAL TABLE boxes USING rtree(id, low, high)
+    """)
+    for number in range(1, 60):
+        db.execute(f"""
+            UPDATE t SET a = {number}; PRAGMA user_version = {number};
+            INSERT INTO search VALUES ('word'); INSERT INTO boxes VALUES (NULL, 1, 2)
+        """)
+        for sql in [
+            "SELECT a FROM t",
+            "PRAGMA user_version",
+            "SELECT count(*) FROM search('word')",
+            "SELECT count(*) FROM boxes WHERE low > 0",
+        ]:
+            assert db.value(sql) == number
+    for pragma, other in [("foreign_keys", 0), ("defer_foreign_keys", 1)]:
+        for form in ["PRAGMA {} = {}", "EXPLAIN PRAGMA {} = {}", "PRAGMA {} = {} nonsense"]:
+            with pytest.raises(SqlError):
+                db.query(form.format(pragma, other))
+            assert db.value(f"PRAGMA {pragma}") != other
+    for sql in ["PRAGMA data_version", "SELECT * FROM pragma_data_version"] * 2:
+        with pytest.raises(SqlError, match="watch events instead"):
+            db.query(sql)
 
 
 def test_replicas_agree_on_time_and_random_numbers(db):

@@ -5,7 +5,7 @@
 //! some.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::{ptr, slice};
 
@@ -70,6 +70,8 @@ struct Recorder {
     savepoints: Vec<(String, usize)>,
     /// The reason why an event was lost. It fails the statement.
     failure: Option<Failure>,
+    /// The tables with changed rows, during [`changed_tables`].
+    changed: Option<BTreeSet<String>>,
 }
 
 thread_local! {
@@ -93,10 +95,31 @@ pub fn check_names(names: Vec<String>) -> Result<Vec<String>, Failure> {
 /// Begins to record the changes of a new connection, if the settings ask for events.
 pub fn attach(connection: &Connection, catalog: &Catalog) {
     RECORDER.set(Recorder { tables: catalog.emitting.clone(), ..Recorder::default() });
-    if !catalog.events.is_empty() {
-        // SAFETY: the connection is open, and the hook does not use its first argument.
-        unsafe { ffi::sqlite3_preupdate_hook(connection.handle(), Some(record), ptr::null_mut()) };
-    }
+    set_hook(connection, !catalog.events.is_empty());
+}
+
+fn set_hook(connection: &Connection, is_on: bool) {
+    // SAFETY: the connection is open, and the hook does not use its first argument.
+    unsafe {
+        ffi::sqlite3_preupdate_hook(
+            connection.handle(),
+            if is_on { Some(record) } else { None },
+            ptr::null_mut(),
+        )
+    };
+}
+
+/// Returns the tables whose rows `run` changes, whether they emit events or not.
+pub fn changed_tables(
+    session: &Session,
+    run: impl FnOnce() -> Result<(), Failure>,
+) -> Result<BTreeSet<String>, Failure> {
+    RECORDER.with_borrow_mut(|recorder| recorder.changed = Some(BTreeSet::new()));
+    set_hook(&session.connection, true);
+    let result = run();
+    set_hook(&session.connection, !session.catalog.events.is_empty());
+    let changed = RECORDER.with_borrow_mut(|recorder| recorder.changed.take());
+    result.map(|()| changed.unwrap_or_default())
 }
 
 /// Forgets the previous command.
@@ -242,6 +265,12 @@ extern "C" fn record(
     // SAFETY: SQLite passes two C strings that outlive this call.
     let (database, table) = unsafe { (CStr::from_ptr(database), CStr::from_ptr(table).to_string_lossy()) };
     RECORDER.with_borrow_mut(|recorder| {
+        if let Some(changed) = &mut recorder.changed
+            && database == c"main"
+            && !changed.contains(&*table)
+        {
+            changed.insert(table.to_string());
+        }
         let is_recorded = database == c"main" && recorder.failure.is_none();
         let Some(columns) = recorder.tables.get(&*table).filter(|_| is_recorded) else { return };
         let old = || read_row(handle, ffi::sqlite3_preupdate_old, columns, old_rowid).map(Some);

@@ -3,6 +3,8 @@
 use rusqlite::{Error, ErrorCode};
 use statehouse_guest::typed::Type;
 
+use crate::script;
+
 /// A refusal has at most 4 KiB, and JSON needs up to six bytes for one of a message.
 const MESSAGE_BYTES_MAX: usize = 640;
 
@@ -15,6 +17,10 @@ pub struct Failure {
     pub code: Option<i32>,
     /// The position, from 0, of the statement or the list of parameters that failed.
     pub position: Option<u32>,
+    /// The line in the SQL, from 1, of the token that SQLite names, or else of a script's failing statement.
+    pub line: Option<u32>,
+    /// The column in that line, in characters from 1.
+    pub column: Option<u32>,
 }
 
 #[derive(Clone, Copy, Type)]
@@ -42,12 +48,18 @@ impl Failure {
             message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
             message.push_str("...");
         }
-        Failure { kind, message, code: None, position: None }
+        Failure { kind, message, code: None, position: None, line: None, column: None }
     }
 
     /// Adds the position of the statement that failed.
     pub fn at(self, position: u32) -> Failure {
         Failure { position: Some(position), ..self }
+    }
+
+    /// Adds the line and the column of an offset in the SQL.
+    pub fn at_offset(self, sql: &str, offset: Option<usize>) -> Failure {
+        let (line, column) = offset.map(|offset| script::line_and_column(sql, offset)).unzip();
+        Failure { line, column, ..self }
     }
 }
 

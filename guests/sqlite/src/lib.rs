@@ -4,9 +4,10 @@
 //! Nothing that a connection remembers may change the result of a later command, because the inputs that
 //! share an instance depend on how the leader formed its batches.
 //!
-//! - `value`, `failure`, `statement`, `table`: the interface's types, and running one statement
-//! - `session`: the connection and its transactions; `policy`: the statements that it refuses
-//! - `changes`: events for changed rows; `transfer`: loading and saving files
+//! - `value`, `failure`, `table`: the interface's types
+//! - `statement`, `parameters`: running SQL; `script`: the place of an error in it
+//! - `session`: the connection and its transactions; `policy`, `foreign_keys`: the statements that it refuses
+//! - `changes`: events for changed rows; `transfer`: loading and saving files; `schema`: checking loads
 //! - `catalog`: the rows in the store; `file`: the database file; `platform`: SQLite's view of the host
 #![cfg(target_family = "wasm")]
 
@@ -14,9 +15,13 @@ mod catalog;
 mod changes;
 mod failure;
 mod file;
+mod foreign_keys;
 mod imports;
+mod parameters;
 mod platform;
 mod policy;
+mod schema;
+mod script;
 mod session;
 mod statement;
 mod table;
@@ -28,9 +33,16 @@ use statehouse_guest::typed::{Context, EndedLease, Type, View, machine};
 use crate::catalog::{Catalog, Version};
 use crate::changes::Event;
 use crate::failure::{Failure, FailureKind};
+use crate::parameters::Parameters;
 use crate::session::Session;
-use crate::statement::{Outcome, Parameters, Rows, Statement};
+use crate::statement::{Outcome, Rows, Statement};
 use crate::value::{NamedValues, Values};
+
+/// Lets nodes keep a query's instance when the state changes. Each call compares the [`Version`] in the store
+/// with that of its caches, and no answer depends on the user.
+#[used]
+#[unsafe(link_section = "statehouse:checks-caches")]
+static CHECKS_CACHES: [u8; 1] = [1];
 
 /// The settings and the size of the database.
 #[derive(Type)]
@@ -171,7 +183,18 @@ mod sqlite {
     /// which reads the whole file, for callers that have run it already.
     #[command]
     fn load_finish(ctx: &Context<Event>, lease: u64, skip_check: Option<bool>) -> Result<(), Failure> {
-        transfer::finish_load(ctx, lease, skip_check.unwrap_or(false))
+        transfer::finish_load(ctx, lease, skip_check.unwrap_or(false), transfer::refuse_problems)
+    }
+
+    /// Like `load-finish`, but accepts tables and views that need a missing function, collation or tokenizer.
+    /// Returns a message for each of them, up to 100.
+    #[command]
+    fn load_force(
+        ctx: &Context<Event>,
+        lease: u64,
+        skip_check: Option<bool>,
+    ) -> Result<Vec<String>, Failure> {
+        transfer::finish_load(ctx, lease, skip_check.unwrap_or(false), Ok)
     }
 
     /// Keeps the current database file readable until the caller's lease ends, while commands go on. Returns

@@ -4,16 +4,18 @@
 //! of the schema or the catalog, and when the store has an unexpected version, as after the host has undone a
 //! command.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use rusqlite::config::DbConfig;
+use rusqlite::hooks::TransactionOperation;
 use rusqlite::{Connection, OpenFlags, ffi};
 use statehouse_guest::typed::{Context, View};
 
 use crate::catalog::{Catalog, Version};
 use crate::changes::{self, Event};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::file::{FILE, File};
+use crate::foreign_keys::ForeignKeys;
 use crate::statement::ANSWER_BYTES_MAX;
 use crate::{platform, policy};
 
@@ -43,13 +45,25 @@ pub struct Session {
     pub has_changed_schema: Cell<bool>,
     /// The bytes of JSON that the answer may still grow by.
     pub answer_room: Cell<usize>,
+    pub foreign_keys: RefCell<ForeignKeys>,
+    /// Whether the command's SQL has a BEGIN that still lacks its COMMIT.
+    has_begun: Cell<bool>,
+}
+
+fn bad_transaction(problem: &str) -> Failure {
+    let remedy =
+        "each command is one transaction, so send all its statements in one `execute` or `transaction`";
+    Failure::new(FailureKind::NotAllowed, format!("{problem}: {remedy}"))
 }
 
 /// Runs a query's statements.
 pub fn read<T>(view: &View, run: impl FnOnce(&Session) -> Result<T, Failure>) -> Result<T, Failure> {
     let session = Session::begin(view, false)?;
     let result = run(&session);
-    IDLE.set(Some(session));
+    // SQLite applies a pragma while it prepares it, even if the query then fails.
+    if !policy::take_pragma_was_set() {
+        IDLE.set(Some(session));
+    }
     result
 }
 
@@ -61,12 +75,17 @@ pub fn write<T>(
     let session = Session::begin(ctx, true)?;
     session.control("BEGIN;")?;
     let result = run(&session).and_then(|answer| {
+        if session.has_begun.get() {
+            return Err(bad_transaction("BEGIN has no COMMIT"));
+        }
+        session.foreign_keys.borrow().finish(&session)?;
         session.control("COMMIT;")?;
         session.publish(ctx)?;
         Ok(answer)
     });
     let is_clean = session.connection.is_autocommit() || session.control("ROLLBACK;").is_ok();
-    if is_clean && !session.has_changed_schema.get() && !FILE.with_borrow(File::is_changed) {
+    let is_altered = session.has_changed_schema.get() || session.foreign_keys.borrow().was_switched();
+    if is_clean && !is_altered && !FILE.with_borrow(File::is_changed) {
         IDLE.set(Some(session));
     }
     result
@@ -88,19 +107,20 @@ pub fn store_catalog(catalog: &Catalog) {
 }
 
 /// Stores a catalog with other settings or another database file, which must pass `check`.
-pub fn reconfigure(
+pub fn reconfigure<T>(
     view: &View,
     catalog: &Catalog,
     version: Version,
-    check: impl FnOnce(&Connection) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    check: impl FnOnce(&Connection) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     IDLE.take();
-    let session = Session::open(catalog.clone(), version, false)?;
+    // Nothing is written, but a read-only connection would ignore triggers and CHECK constraints.
+    let session = Session::open(catalog.clone(), version, true)?;
     session.reset(view);
-    policy::trusted(|| check(&session.connection))?;
+    let answer = policy::trusted(|| check(&session.connection))?;
     changes::find_tables(&session)?;
     session.store_tables(version);
-    Ok(())
+    Ok(answer)
 }
 
 impl Session {
@@ -136,8 +156,16 @@ impl Session {
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         changes::attach(&connection, &catalog);
         connection.authorizer(Some(policy::authorize))?;
-        let (has_changed_schema, answer_room) = Default::default();
-        Ok(Session { connection, is_writer, catalog, has_changed_schema, answer_room })
+        let (has_changed_schema, answer_room, foreign_keys, has_begun) = Default::default();
+        Ok(Session {
+            connection,
+            is_writer,
+            catalog,
+            has_changed_schema,
+            answer_room,
+            foreign_keys,
+            has_begun,
+        })
     }
 
     /// Forgets the previous call.
@@ -145,8 +173,23 @@ impl Session {
         platform::begin_call(view.time_ms());
         changes::reset();
         self.answer_room.set(ANSWER_BYTES_MAX);
+        self.foreign_keys.take();
+        self.has_begun.set(false);
         // SAFETY: the connection is open.
         unsafe { statehouse_reset_counters(self.connection.handle()) };
+    }
+
+    /// Accepts BEGIN and COMMIT in pairs, as dumps and migrations have them. They have no effect.
+    pub fn note_transaction(&self, operation: TransactionOperation) -> Result<(), Failure> {
+        let begins = operation == TransactionOperation::Begin;
+        match self.has_begun.replace(begins) {
+            _ if operation == TransactionOperation::Rollback => {
+                Err(bad_transaction("ROLLBACK needs a savepoint"))
+            }
+            true if begins => Err(bad_transaction("BEGIN follows another BEGIN")),
+            false if !begins => Err(bad_transaction("COMMIT has no BEGIN")),
+            _ => Ok(()),
+        }
     }
 
     /// Runs a statement that users may not run. Its semicolon keeps it apart from theirs in the cache.

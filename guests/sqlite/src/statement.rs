@@ -1,14 +1,15 @@
-//! Prepares statements, binds their parameters, and collects their rows within the limit on answers.
+//! Runs statements and scripts, and collects their rows within the limit on answers.
 
 use rusqlite::Batch;
 use rusqlite::fallible_iterator::FallibleIterator;
 use statehouse_guest::typed::Type;
 
-use crate::changes;
 use crate::failure::{Failure, FailureKind};
-use crate::policy::Findings;
+use crate::parameters::Parameters;
+use crate::policy::{Findings, NO_DATA_VERSION};
 use crate::session::Session;
-use crate::value::{self, NamedValues, Value, Values};
+use crate::value::{self, NamedValues, Values};
+use crate::{changes, script};
 
 /// The contract's limit on an answer, less the frame of one outcome and the brackets of a list.
 pub const ANSWER_BYTES_MAX: usize = (4 << 20) - OUTCOME_BYTES_MAX - 2;
@@ -19,7 +20,7 @@ const OUTCOME_BYTES_MAX: usize = 104;
 #[derive(Type)]
 pub struct Statement {
     pub sql: String,
-    /// Values for the parameters that `named` leaves open, in order.
+    /// Values for the parameters that `named` leaves open, by their numbers or else in order.
     params: Option<Values>,
     /// Values by name, with or without the `:`, `@` or `$`.
     named: Option<NamedValues>,
@@ -53,56 +54,6 @@ impl From<Outcome> for Rows {
 impl Statement {
     pub fn parameters(&self) -> Parameters<'_> {
         Parameters::new(&self.params, &self.named)
-    }
-}
-
-/// The values for a statement's parameters.
-#[derive(Clone, Copy)]
-pub struct Parameters<'a> {
-    positional: &'a [Option<Value>],
-    named: Option<&'a NamedValues>,
-}
-
-impl<'a> Parameters<'a> {
-    pub fn new(positional: &'a Option<Values>, named: &'a Option<NamedValues>) -> Parameters<'a> {
-        let named = named.as_ref().filter(|named| !named.is_empty());
-        Parameters { positional: positional.as_deref().unwrap_or_default(), named }
-    }
-
-    pub fn positional(values: &'a Values) -> Parameters<'a> {
-        Parameters { positional: values, named: None }
-    }
-
-    pub fn is_empty(self) -> bool {
-        self.positional.is_empty() && self.named.is_none()
-    }
-
-    /// Binds all parameters. Each must get a value, and each value must be used.
-    fn bind(self, statement: &mut rusqlite::Statement) -> Result<(), Failure> {
-        let mismatch = |message| Err(Failure::new(FailureKind::Parameters, message));
-        let (count, mut positional) = (statement.parameter_count(), self.positional.iter());
-        let mut used = Vec::new();
-        for index in 1..=count {
-            let by_name = self.named.and_then(|named| {
-                let name = statement.parameter_name(index)?;
-                named.get_key_value(name).or_else(|| named.get_key_value(&name[1..]))
-            });
-            used.extend(by_name.map(|(name, _)| name));
-            let Some(value) = by_name.map(|(_, value)| value).or_else(|| positional.next()) else {
-                let name = statement.parameter_name(index).unwrap_or("?");
-                return mismatch(format!("parameter {index} of {count} ({name}) has no value"));
-            };
-            statement.raw_bind_parameter(index, value::to_sqlite(value))?;
-        }
-        used.sort_unstable();
-        let mut names = self.named.into_iter().flat_map(NamedValues::keys);
-        if let Some(name) = names.find(|name| used.binary_search(name).is_err()) {
-            return mismatch(format!("the statement has no parameter for the name {name:?}"));
-        } else if positional.len() > 0 {
-            let (given, taken) = (self.positional.len(), self.positional.len() - positional.len());
-            return mismatch(format!("too many positional values: {given} given, {taken} expected"));
-        }
-        Ok(())
     }
 }
 
@@ -144,17 +95,25 @@ impl Session {
         } else {
             self.run_single(single, parameters, total)
         };
-        result.map_err(|failure| match Findings::take().denial {
-            Some(reason) => Failure::new(FailureKind::NotAllowed, reason),
-            None if failure.message == "cannot VACUUM from within a transaction" => {
-                Failure::new(FailureKind::NotAllowed, "send the word VACUUM alone, with `execute`")
-            }
-            None => failure,
+        result.map_err(|failure| {
+            let reason = match Findings::take().denial {
+                Some(reason) => reason,
+                None if failure.message == "cannot VACUUM from within a transaction" => {
+                    "send the word VACUUM alone, with `execute`".into()
+                }
+                None => return failure,
+            };
+            let Failure { position, line, column, .. } = failure;
+            Failure { position, line, column, ..Failure::new(FailureKind::NotAllowed, reason) }
         })
     }
 
     fn run_single(&self, sql: &str, parameters: Parameters, total: &mut Outcome) -> Result<(), Failure> {
-        let mut statement = self.connection.prepare_cached(sql)?;
+        let mut statement = self.connection.prepare_cached(sql).map_err(|error| {
+            // The cache trims the text.
+            let offset = script::token_offset(&error, sql.trim_end().len());
+            Failure::from(error).at_offset(sql, offset)
+        })?;
         let findings = Findings::take();
         let result = self.run_prepared(&mut statement, &findings, parameters, total);
         if !findings.allow_caching() {
@@ -163,25 +122,38 @@ impl Session {
         result
     }
 
-    /// Runs text that may have several statements. Only the last one's rows are kept.
+    /// Runs text that may have several statements. Only the last one's rows are kept, also after a COMMIT.
     fn run_script(&self, sql: &str, parameters: Parameters, total: &mut Outcome) -> Result<(), Failure> {
         // Without the terminator, SQLite would copy the rest of the text for each statement.
         let sql = format!("{sql}\0");
-        let mut script = Batch::new(&self.connection, &sql);
+        let mut batch = Batch::new(&self.connection, &sql);
         let (room, rows, columns) = (self.answer_room.get(), total.rows.len(), total.columns.len());
-        let mut is_first = true;
-        while let Some(mut statement) = script.next()? {
-            if !std::mem::take(&mut is_first) && !parameters.is_empty() {
+        let place = |failure: Failure, position, token: Option<usize>| {
+            let offset = token.unwrap_or_else(|| script::statement_offset(&sql, position));
+            failure.at(position).at_offset(&sql, Some(offset))
+        };
+        let mut position = 0;
+        while let Some(prepared) = batch.next().transpose() {
+            let mut statement = prepared.map_err(|error| {
+                let token = script::token_offset(&error, sql.len());
+                place(error.into(), position, token)
+            })?;
+            if position > 0 && !parameters.is_empty() {
                 let remedy = "SQL with parameters must be one statement: use `transaction` or `query-many`";
-                return Err(Failure::new(FailureKind::Parameters, remedy));
+                return Err(place(Failure::new(FailureKind::Parameters, remedy), position, None));
             }
-            self.answer_room.set(room);
-            total.rows.truncate(rows);
-            total.columns.truncate(columns);
-            self.run_prepared(&mut statement, &Findings::take(), parameters, total)?;
+            let findings = Findings::take();
+            if findings.transaction.is_none() || statement.is_explain() != 0 {
+                self.answer_room.set(room);
+                total.rows.truncate(rows);
+                total.columns.truncate(columns);
+            }
+            self.run_prepared(&mut statement, &findings, parameters, total)
+                .map_err(|failure| place(failure, position, None))?;
             Findings::take();
+            position += 1;
         }
-        if is_first { Err(rusqlite::Error::Empty.into()) } else { Ok(()) }
+        if position == 0 { Err(rusqlite::Error::Empty.into()) } else { Ok(()) }
     }
 
     fn run_prepared(
@@ -194,19 +166,39 @@ impl Session {
         let is_executed = statement.is_explain() == 0;
         let writes = is_executed && !statement.readonly();
         let savepoint = findings.savepoint.as_ref().filter(|_| is_executed);
-        if !self.is_writer && (writes || savepoint.is_some() || findings.sets_pragma) {
+        let transaction = findings.transaction.filter(|_| is_executed);
+        if !self.is_writer && transaction.is_some() {
+            let remedy = "a query reads one state: leave out BEGIN and COMMIT, and use `query-many`";
+            return Err(Failure::new(FailureKind::NotAllowed, remedy));
+        } else if findings.reads_data_version && statement.column_names().eq(["data_version"]) {
+            return Err(Failure::new(FailureKind::NotAllowed, NO_DATA_VERSION));
+        } else if !self.is_writer && (writes || savepoint.is_some() || findings.sets_pragma) {
             return Err(Failure::new(FailureKind::NotAllowed, "a query cannot write: use `execute`"));
+        }
+        let mut foreign_keys = self.foreign_keys.borrow_mut();
+        if !findings.only_drops() {
+            foreign_keys.check_cascades()?;
         }
         let changes_schema = writes && findings.changes_schema;
         if changes_schema {
             self.has_changed_schema.set(true);
         }
-        if writes && (!changes_schema || findings.drops_table) {
+        if writes && (!changes_schema || findings.dropped_table.is_some()) {
             changes::refresh_tables(self)?;
         }
         parameters.bind(statement)?;
         let before = self.connection.total_changes();
-        self.collect_rows(statement, total)?;
+        if let Some(operation) = transaction {
+            self.note_transaction(operation)?;
+        } else if let Some(table) = &findings.dropped_table {
+            let changed = changes::changed_tables(self, || self.collect_rows(statement, total))?;
+            foreign_keys.note_drop(&self.connection, table, changed)?;
+        } else {
+            self.collect_rows(statement, total)?;
+        }
+        if self.is_writer {
+            foreign_keys.note_statement(self, findings)?;
+        }
         if changes_schema && findings.changes_main_schema {
             changes::note_schema_change(self);
         } else if writes && !changes_schema && self.connection.total_changes() != before {

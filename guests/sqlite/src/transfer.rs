@@ -12,7 +12,7 @@ use statehouse_guest::typed::Context;
 use crate::catalog::{self, Catalog, DEFAULT_PAGE_BYTES, Image, Load, Save, Version};
 use crate::changes::Event;
 use crate::failure::{Failure, FailureKind};
-use crate::{file, session};
+use crate::{file, schema, session};
 
 /// Each save adds to the writes of commands.
 const SAVES_MAX: usize = 4;
@@ -123,7 +123,13 @@ fn adopt_header(data: &mut [u8], file_bytes: u64) -> Result<u32, Failure> {
     Ok(page_bytes)
 }
 
-pub fn finish_load(ctx: &Context<Event>, lease: u64, skip_check: bool) -> Result<(), Failure> {
+/// Replaces the database, if `accept` agrees to the problems of the file's schema.
+pub fn finish_load<T>(
+    ctx: &Context<Event>,
+    lease: u64,
+    skip_check: bool,
+    accept: fn(Vec<String>) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let (mut catalog, version) = (Catalog::read(), Version::read());
     let load =
         catalog.load.take().filter(|load| load.lease == lease).ok_or_else(|| unknown("load", lease))?;
@@ -135,34 +141,38 @@ pub fn finish_load(ctx: &Context<Event>, lease: u64, skip_check: bool) -> Result
     (catalog.file, catalog.page_bytes) = (received.file, received.page_bytes);
     sweep(ctx, &mut catalog);
     let version = Version { pages: received.pages, ..version };
-    session::reconfigure(ctx, &catalog, version, |connection| check(connection, skip_check)).map_err(
-        |failure| match failure.kind {
+    let check = |connection: &Connection| {
+        let answer = accept(schema::find_problems(connection)?)?;
+        if !skip_check {
+            check_integrity(connection)?;
+        }
+        Ok(answer)
+    };
+    let answer =
+        session::reconfigure(ctx, &catalog, version, check).map_err(|failure| match failure.kind {
             FailureKind::Sql => bad_file(format!("the database cannot be used: {}", failure.message)),
             _ => failure,
-        },
-    )?;
+        })?;
     if !catalog.events.is_empty() {
         ctx.emit(Event::Loaded);
     }
-    Ok(())
+    Ok(answer)
 }
 
-/// Checks that this SQLite understands the schema and has the modules of all virtual tables.
-fn check(connection: &Connection, skip_integrity: bool) -> Result<(), Failure> {
-    let mut virtual_tables = connection.prepare(
-        "SELECT printf('SELECT * FROM \"%w\"', name) FROM sqlite_schema \
-         WHERE type = 'table' AND rootpage = 0",
-    )?;
-    for select in virtual_tables.query_map([], |row| row.get::<_, String>(0))? {
-        connection.prepare(&select?)?;
+pub fn refuse_problems(problems: Vec<String>) -> Result<(), Failure> {
+    if problems.is_empty() {
+        return Ok(());
     }
-    if !skip_integrity {
-        let report: String = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
-        if report != "ok" {
-            return Err(bad_file(format!("the file is damaged: {report}")));
-        }
-    }
-    Ok(())
+    Err(bad_file(format!(
+        "the database needs features that this SQLite lacks. Change its schema, or load it as it is with \
+         --force (the command `load-force`): {}",
+        problems.join("; ")
+    )))
+}
+
+fn check_integrity(connection: &Connection) -> Result<(), Failure> {
+    let report: String = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
+    if report == "ok" { Ok(()) } else { Err(bad_file(format!("the file is damaged: {report}"))) }
 }
 
 pub fn begin_save(ctx: &Context<Event>, lease: u64) -> Result<u64, Failure> {

@@ -1,0 +1,31 @@
+-- Written by .dump of SQLite 3.40.1.
+PRAGMA foreign_keys=OFF;
+BEGIN TRANSACTION;
+CREATE TABLE album(id INTEGER PRIMARY KEY AUTOINCREMENT, artist REFERENCES artist, title);
+INSERT INTO album VALUES(5,1,replace('it''s;\n-- loud','\n',char(10)));
+CREATE TABLE artist(id INTEGER PRIMARY KEY, name);
+INSERT INTO artist VALUES(1,'Motörhead');
+PRAGMA writable_schema=ON;
+INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table','search','search',0,'CREATE VIRTUAL TABLE search USING fts5(title)');
+CREATE TABLE IF NOT EXISTS 'search_data'(id INTEGER PRIMARY KEY, block BLOB);
+INSERT INTO search_data VALUES(1,X'0103');
+INSERT INTO search_data VALUES(10,X'000000000101010001010101');
+INSERT INTO search_data VALUES(137438953473,X'0000001a0330697401020201046c6f7564010204010173010203040709');
+CREATE TABLE IF NOT EXISTS 'search_idx'(segid, term, pgno, PRIMARY KEY(segid, term)) WITHOUT ROWID;
+INSERT INTO search_idx VALUES(1,X'',2);
+CREATE TABLE IF NOT EXISTS 'search_content'(id INTEGER PRIMARY KEY, c0);
+INSERT INTO search_content VALUES(1,replace('it''s;\n-- loud','\n',char(10)));
+CREATE TABLE IF NOT EXISTS 'search_docsize'(id INTEGER PRIMARY KEY, sz BLOB);
+INSERT INTO search_docsize VALUES(1,X'03');
+CREATE TABLE IF NOT EXISTS 'search_config'(k PRIMARY KEY, v) WITHOUT ROWID;
+INSERT INTO search_config VALUES('version',4);
+ANALYZE sqlite_schema;
+INSERT INTO sqlite_stat1 VALUES('album','by_artist','1 1');
+DELETE FROM sqlite_sequence;
+INSERT INTO sqlite_sequence VALUES('album',5);
+CREATE TRIGGER added AFTER INSERT ON album BEGIN
+  INSERT INTO search VALUES (new.title);
+END;
+CREATE INDEX by_artist ON album(artist);
+PRAGMA writable_schema=OFF;
+COMMIT;
