@@ -172,7 +172,9 @@ class IntegerCodec(Codec):
         raise self.bad_value(value)
 
     def write(self, value: Any) -> str:
-        return f'"{self.check(value)}"' if self.is_quoted else str(self.check(value))
+        if type(value) is not int or not self.min <= value <= self.max:
+            value = self.check(value)
+        return f'"{value}"' if self.is_quoted else f"{value}"
 
 
 class FloatCodec(Codec):
@@ -509,6 +511,9 @@ def _snapshot_of(layout: Layout, fields: Mapping[str, Codec]) -> Snapshot | None
     if not layout.has_plain_dict:
         shallow = operator.attrgetter(*fields)
         return lambda value: (shallow(value), [inner(getattr(value, name)) for name, inner in mutable])
+
+    if not mutable:
+        return lambda value: value.__dict__.copy()
 
     def snapshot(value: Any) -> object:
         attributes = value.__dict__.copy()

@@ -21,30 +21,22 @@ class LostChangeError(RuntimeError):
     """A command changed a copy of a row, and the table would not get the change."""
 
 
-class Copy:
-    """A value in the program's hands, and the row that it belongs to."""
+_Copy: TypeAlias = tuple[object, Snapshot, object, bytes, int, object, int]
+"""A value, its snapshot function and snapshot, the store's key, the time, the table's key, and the size.
 
-    __slots__ = ("before", "key", "size", "snapshot", "stored", "time", "value")
+An instance of a class would cost much more fuel.
+"""
 
-    time: int
 
-    def __init__(self, key: object, stored: bytes, value: object, snapshot: Snapshot, size: int) -> None:
-        self.key = key
-        self.stored = stored
-        self.value = value
-        self.snapshot = snapshot
-        self.before = snapshot(value)
-        self.size = size + len(stored) + _OVERHEAD_BYTES
+def _has_changed(copy: _Copy) -> bool:
+    try:
+        return copy[1](copy[0]) != copy[2]
+    except (AttributeError, LookupError, TypeError):
+        return True  # A part has got another type.
 
-    def has_changed(self) -> bool:
-        try:
-            return self.snapshot(self.value) != self.before
-        except (AttributeError, LookupError, TypeError):
-            return True  # A part has got another type.
 
-    def __str__(self) -> str:
-        table = self.stored.partition(b"\0")[0].decode()
-        return f"the row {self.key!r:.100} of the table `{table}`"
+def _row_name(key: object, stored: bytes) -> str:
+    return f"the row {key!r:.100} of the table `{stored[: stored.index(0)].decode()}`"
 
 
 class Copies:
@@ -61,40 +53,51 @@ class Copies:
         self._sweep_size = SWEEP_BYTES
         # By the value's id. A change of one that was read must be stored under its own key. The program's
         # own values, which it has stored or given as a default, may go on to any key.
-        self._read: dict[int, Copy] = {}
-        self._own: dict[int, Copy] = {}
+        self._read: dict[int, _Copy] = {}
+        self._own: dict[int, _Copy] = {}
         # When a row was last stored from a changed copy. That outdates its other copies.
         self._changed: dict[bytes, int] = {}
         # When a row or a table's prefix last got an unrelated value, or none. That releases its copies.
         self._replaced: dict[bytes, int] = {}
 
-    def note_read(self, copy: Copy) -> None:
-        self._add(self._read, copy)
+    def note(
+        self, key: object, stored: bytes, value: object, snapshot: Snapshot, size: int, is_own: bool
+    ) -> None:
+        """Starts to track a value."""
+        if self.size > self._sweep_size:
+            self._sweep()
+        size += len(stored) + _OVERHEAD_BYTES
+        self.size += size
+        copies = self._own if is_own else self._read
+        copy = value, snapshot, snapshot(value), stored, self.time, key, size
+        if self.undo is None:
+            copies[id(value)] = copy
+        else:
+            self._put(copies, id(value), copy)
 
-    def note_default(self, copy: Copy) -> None:
-        if id(copy.value) not in self._read and id(copy.value) not in self._own:
-            self._add(self._own, copy)
+    def note_default(self, key: object, stored: bytes, value: object, snapshot: Snapshot) -> None:
+        if id(value) not in self._read and id(value) not in self._own:
+            self.note(key, stored, value, snapshot, 0, True)
 
-    def note_store(self, copy: Copy) -> None:
+    def note_store(self, key: object, stored: bytes, value: object, snapshot: Snapshot, size: int) -> None:
         """Raises `LostChangeError` if the value would overwrite the change of another copy."""
-        stored, identity = copy.stored, id(copy.value)
+        identity = id(value)
         self.time += 1
-        for copies in (self._read, self._own):
-            former = copies.get(identity)
-            if former is not None and former.stored == stored and not self._is_released(former):
-                if former.before != copy.before:
-                    if former.time < self._changed.get(stored, 0):
-                        raise LostChangeError(
-                            f"{copy} was changed through two copies, and the second would overwrite the "
-                            "first: read the row again after it has been stored"
-                        )
-                    self._put(self._changed, stored, self.time)
-                if copies is self._read and identity in self._own:
-                    self._put(self._own, identity, None)
-                self._add(copies, copy)
-                return
-        self._put(self._replaced, stored, self.time)
-        self._add(self._own, copy)
+        is_read = identity in self._read and self._belongs_to(self._read[identity], stored)
+        if is_read or (identity in self._own and self._belongs_to(self._own[identity], stored)):
+            _, _, before, _, time, _, _ = (self._read if is_read else self._own)[identity]
+            if snapshot(value) != before:
+                if time < self._changed.get(stored, 0):
+                    raise LostChangeError(
+                        f"{_row_name(key, stored)} was changed through two copies, and the second would "
+                        "overwrite the first: read the row again after it has been stored"
+                    )
+                self._put(self._changed, stored, self.time)
+            if is_read and identity in self._own:
+                self._put(self._own, identity, None)
+        else:
+            self._put(self._replaced, stored, self.time)
+        self.note(key, stored, value, snapshot, size, not is_read)
 
     def note_delete(self, stored_or_prefix: bytes) -> None:
         if self.size:
@@ -105,24 +108,21 @@ class Copies:
         """Raises `LostChangeError` if a change has not been stored."""
         for copies in (self._read, self._own):
             for copy in copies.values():
-                if copy.has_changed() and not self._is_released(copy):
+                if _has_changed(copy) and not self._is_released(copy):
+                    _, _, _, stored, _, key, _ = copy
                     raise LostChangeError(
-                        f"{copy} was changed in place and not stored afterwards: write `row = table[key]`, "
-                        "change it, then `table[key] = row`; for a scratch copy, use `table.copy_of(key)`"
+                        f"{_row_name(key, stored)} was changed in place and not stored afterwards: write "
+                        "`row = table[key]`, change it, then `table[key] = row`; for a scratch copy, use "
+                        "`table.copy_of(key)`"
                     )
 
-    def _is_released(self, copy: Copy) -> bool:
-        if not (replaced := self._replaced):
-            return False
-        prefix = copy.stored[: copy.stored.index(0) + 1]
-        return copy.time < replaced.get(copy.stored, 0) or copy.time < replaced.get(prefix, 0)
+    def _belongs_to(self, copy: _Copy, stored: bytes) -> bool:
+        return copy[3] == stored and not (self._replaced and self._is_released(copy))
 
-    def _add(self, copies: dict[int, Copy], copy: Copy) -> None:
-        copy.time = self.time
-        if self.size > self._sweep_size:
-            self._sweep()
-        self.size += copy.size
-        self._put(copies, id(copy.value), copy)
+    def _is_released(self, copy: _Copy) -> bool:
+        _, _, _, stored, time, _, _ = copy
+        prefix = stored[: stored.index(0) + 1]
+        return time < self._replaced.get(stored, 0) or time < self._replaced.get(prefix, 0)
 
     def _put(self, entries: dict[Any, Any], key: object, value: object) -> None:
         if self.undo is not None:
@@ -136,10 +136,10 @@ class Copies:
         # The newer half stays, because the program may hold a part of a value without the value itself.
         for copies, others in ((self._read, self._own), (self._own, self._read)):
             for identity, copy in list(copies.items())[: len(copies) // 2]:
-                is_held = sys.getrefcount(copy.value) > 2 + (identity in others)
-                if self._is_released(copy) or not (is_held or copy.has_changed()):
+                is_held = sys.getrefcount(copy[0]) > 2 + (identity in others)
+                if not (is_held or _has_changed(copy)) or self._is_released(copy):
                     del copies[identity]
-        self.size = sum(copy.size for copies in (self._read, self._own) for copy in copies.values())
+        self.size = sum(copy[-1] for copies in (self._read, self._own) for copy in copies.values())
         self._sweep_size = max(SWEEP_BYTES, self.size * 3 // 2)
 
 

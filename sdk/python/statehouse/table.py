@@ -11,7 +11,7 @@ from weakref import WeakSet
 from . import cursor, order
 from .codec import STORED, BoolCodec, BytesCodec, Codec, IntegerCodec, StringCodec, TupleCodec
 from .context import imports
-from .copies import Copy, copies
+from .copies import copies
 from .hints import codec_of
 from .values import DeclarationError, MismatchError, PicklableError
 
@@ -114,6 +114,9 @@ class Table(Generic[K, V]):
         self._tag = b""
         self._former: list[tuple[Table[K, Any], Callable[[Any], Any]]] = []
         """Each former version, from 1 on, with the function to the next one."""
+        # Shortcuts that `prepare` opens.
+        self._is_immutable = False
+        self._integer_key: IntegerCodec | None = None
         declared.add(self)
 
     @property
@@ -161,21 +164,24 @@ class Table(Generic[K, V]):
         """Checks the table's types. The build calls this, so that no command has to."""
         for former, _ in self._former:
             former.prepare()
-        _ = self._has_order
+        self._is_immutable = not self._has_order and self._value.snapshot is None
+        self._integer_key = self._key if isinstance(self._key, IntegerCodec) else None
         return self._key, self._value
 
     def _store_key(self, key: object) -> bytes:
         # Such a text needs no checks and no escapes.
         if self._key_hint is str and type(key) is str and key.isascii() and "\0" not in key:
             return self._prefix + key.encode() + b"\0\1"
+        if (codec := self._integer_key) is not None and type(key) is int and codec.min <= key <= codec.max:
+            return self._prefix + (key + (1 << 63) if codec.min else key).to_bytes(8)
         try:
             return self._prefix + encode_key(self._key, key)
         except MismatchError as error:
             raise error.inside(f"a key of the table `{self.name}`") from None
 
     def _read(self, key: object, stored: bytes, row: bytes, is_scratch: bool = False) -> V:
-        codec = self._value
-        ranks = order.load(stored, row) if self._has_order else None
+        codec, is_mutable = self._value, not self._is_immutable
+        ranks = order.load(stored, row) if is_mutable and self._has_order else None
         if not self.is_present_version(row):
             row, ranks = self._convert(key, row, ranks or {}, is_final=False)
         try:
@@ -184,8 +190,8 @@ class Table(Generic[K, V]):
             raise self._row_error(key, str(error)) from None
         if ranks:
             order.apply(ranks, codec, value)
-        if codec.snapshot and copies.is_tracking and not is_scratch:
-            copies.note_read(Copy(key, stored, value, codec.snapshot, len(row)))
+        if is_mutable and copies.is_tracking and codec.snapshot and not is_scratch:
+            copies.note(key, stored, value, codec.snapshot, len(row), False)
         return value
 
     def _row_error(self, key: object, reason: str) -> RowError:
@@ -279,7 +285,7 @@ class Table(Generic[K, V]):
         if (snapshot := self._value.snapshot) and copies.is_tracking and _may_be_row(default):
             # A default may have any type.
             with contextlib.suppress(AttributeError, LookupError, TypeError):
-                copies.note_default(Copy(key, stored, default, snapshot, 0))
+                copies.note_default(key, stored, default, snapshot)
         return default
 
     def __getitem__(self, key: K) -> V:
@@ -303,11 +309,12 @@ class Table(Generic[K, V]):
             row = self._tag + codec.write(value).encode()
         except MismatchError as error:
             raise error.inside(f"{self.name}[{key!r:.60}]") from None
-        if codec.snapshot and copies.is_tracking:
-            copies.note_store(Copy(key, stored, value, codec.snapshot, len(row)))
+        if not self._is_immutable:
+            if copies.is_tracking and codec.snapshot:
+                copies.note_store(key, stored, value, codec.snapshot, len(row))
+            if self._has_order:
+                order.save(stored, row, order.of(codec, value))
         imports().set(stored, row)
-        if self._has_order:
-            order.save(stored, row, order.of(codec, value))
         if cursor.pages:
             cursor.note_write(stored, row)
 
@@ -332,7 +339,8 @@ class Table(Generic[K, V]):
         if self._has_order:
             order.save(stored, b"", {})
         copies.note_delete(stored)
-        cursor.note_write(stored, None)
+        if cursor.pages:
+            cursor.note_write(stored, None)
 
     def clear(self) -> None:
         """Deletes all rows. Their keys count towards the limit on a command's writes."""
