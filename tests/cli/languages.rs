@@ -24,9 +24,11 @@ mod javascript;
 mod messages;
 mod other;
 mod python;
+mod python_layouts;
 mod quick;
 mod runtime;
 mod rust;
+mod update;
 
 /// Commands for a counter that starts at 40, in order, each with its answer or the code of its refusal.
 const SCENARIO: &[(&str, Result<&str, u32>)] = &[
@@ -100,8 +102,8 @@ fn new_typed_project(parent: &Path, language: &str) -> PathBuf {
     parent.join("tally")
 }
 
-/// Locks the target directory that projects in Rust share. Hold it from creating a project to its last build:
-/// they all have one name, so cargo takes the newer output of another project as up to date.
+/// Locks the target directory that projects in Rust share. Hold it from creating a project to its last test:
+/// they all have one name, so `cargo test` takes the newer output of another project as up to date.
 fn lock_target(language: &str) -> Option<MutexGuard<'static, ()>> {
     static RUST_TARGET: Mutex<()> = Mutex::new(());
     (language == "rust").then(|| RUST_TARGET.lock())
@@ -284,6 +286,7 @@ fn invalid_projects_are_refused_and_nothing_is_overwritten() {
     let directory = directory();
     let run = |arguments: &[&str]| {
         let mut command = program();
+        command.env("STATEHOUSE_CACHE_DIR", directory.path().join("cache"));
         // This `PATH` has no tool of any language.
         command.args(["module"]).args(arguments).current_dir(directory.path()).env("PATH", directory.path());
         run_with(&mut command, b"")
@@ -296,7 +299,7 @@ fn invalid_projects_are_refused_and_nothing_is_overwritten() {
     run(&["build", "nowhere"]).failed(1, &["nowhere", "not a directory"]);
     run(&["build", "tally"]).failed(1, &["Go 1.24", "missing", "https://go.dev/dl"]);
     run(&["new", "other", "--lang", "python"]).ok();
-    run(&["build", "other"]).failed(1, &["componentize-py", ".venv/bin/pip install"]);
+    run(&["build", "other"]).failed(1, &["componentize-py", "apt-get install python3-venv"]);
     for (language, expected) in [
         ("js", ["Node.js 20", "https://nodejs.org"]),
         ("ts", ["Node.js 20", "https://nodejs.org"]),
@@ -345,6 +348,16 @@ fn with_files(parent: &Path, language: &str, files: &[(&str, &str)]) -> Done {
 fn append(project: &Path, name: &str, text: &str) {
     let before = std::fs::read_to_string(project.join(name)).unwrap_or_default();
     write_file(project, name, before + text);
+}
+
+/// Builds a project without the setting `strict`, as earlier releases wrote it, and checks its warnings.
+fn builds_unless_strict(project: &Path, warnings: &[&str]) {
+    let settings = std::fs::read_to_string(project.join("statehouse.toml")).expect("settings");
+    write_file(project, "statehouse.toml", settings.replace("strict = true\n", ""));
+    let built = finish(build_command(project).env_remove("VIRTUAL_ENV"));
+    built.ok();
+    assert_has(&built.stderr, &[warnings, &["`strict = true` in statehouse.toml"]].concat());
+    write_file(project, "statehouse.toml", settings);
 }
 
 /// Writes an executable shell script.

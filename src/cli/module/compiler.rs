@@ -68,7 +68,7 @@ fn open_cache() -> Result<Option<CodeCache>, Usage> {
 }
 
 /// The user's cache directory for this program, by the XDG Base Directory Specification.
-fn cache_directory() -> Option<PathBuf> {
+pub fn cache_directory() -> Option<PathBuf> {
     let path = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let shared = path("XDG_CACHE_HOME").filter(|path| path.is_absolute());
     let shared = shared.or_else(|| Some(path("HOME")?.join(".cache")));

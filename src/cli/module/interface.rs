@@ -135,8 +135,7 @@ mod tests {
     fn a_project_supplies_its_interface_in_one_way() {
         let directory = tempfile::tempdir().unwrap();
         let supplied = |typed| {
-            let project =
-                Project { name: "x".into(), language: Language::C, world: ProjectWorld::Stored, typed };
+            let project = Project::new("x", Language::C, ProjectWorld::Stored, typed);
             supplied(directory.path(), &project).map_err(|why| why.to_string())
         };
         assert_eq!((supplied(false), supplied(true)), (Ok(None), Ok(None)));

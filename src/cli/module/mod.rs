@@ -2,7 +2,7 @@
 //!
 //! # Layout
 //! - `new`: writes a project from `templates`; `build`: builds its component; `project`: reads its language
-//!   and world
+//!   and world; `update`: replaces its copy of the guest library
 //! - `run`: runs a component in memory; `check`: tests whether it is deterministic
 //! - `dev`: runs a project on a local node, and upgrades it at each save
 //! - `compiler`: compiles for these commands, with the user's cache
@@ -23,6 +23,7 @@ mod new;
 mod project;
 mod run;
 mod templates;
+mod update;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -53,6 +54,7 @@ pub enum Module {
     New(new::New),
     Build(build::Build),
     Dev(Box<dev::Develop>),
+    Update(update::UpdateLibrary),
     Embed(interface::Embed),
     Run(run::Run),
     Check(check::Check),
@@ -86,6 +88,7 @@ impl Module {
             Module::Dev(command) => return command.run(global).await,
             Module::New(command) => command.run(global)?,
             Module::Build(command) => command.run(global)?,
+            Module::Update(command) => command.run(global)?,
             Module::Embed(command) => command.run(global)?,
             Module::Push { file } => {
                 let module = push(&global.client()?, &file).await?;

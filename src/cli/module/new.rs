@@ -42,7 +42,7 @@ pub struct New {
 impl New {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         check_name(&self.name)?;
-        let project = Project { name: self.name, language: self.lang, world: self.world, typed: self.typed };
+        let project = Project::new(&self.name, self.lang, self.world, self.typed);
         let directory = PathBuf::from(&project.name);
         let files = write(&directory, &project)?;
         if global.json {
@@ -81,7 +81,7 @@ fn write(directory: &Path, project: &Project) -> anyhow::Result<Vec<String>> {
 
 /// The paths and texts of a project's files.
 fn files_of(project: &Project) -> Result<Vec<(String, String)>, Usage> {
-    let Project { name, language, world, typed } = project;
+    let Project { name, language, world, typed, .. } = project;
     let readme = templates::readme(*language);
     let templates = match typed {
         true => sdk_of(project)?.project(),
@@ -95,7 +95,7 @@ fn files_of(project: &Project) -> Result<Vec<(String, String)>, Usage> {
         world.name(),
         if *typed { "typed = true\n" } else { "" }
     );
-    files.push((FILE.to_string(), settings));
+    files.push((FILE.to_string(), settings + "strict = true\n"));
     files.sort();
     Ok(files)
 }
@@ -127,12 +127,7 @@ mod tests {
 
     fn all() -> impl Iterator<Item = Project> {
         Language::value_variants().iter().flat_map(|language| {
-            ProjectWorld::value_variants().iter().map(|world| Project {
-                name: "tally".into(),
-                language: *language,
-                world: *world,
-                typed: false,
-            })
+            ProjectWorld::value_variants().iter().map(|world| Project::new("tally", *language, *world, false))
         })
     }
 
@@ -180,7 +175,7 @@ mod tests {
 
     /// The text of a file of a stored project.
     fn file(language: Language, name: &str) -> String {
-        let project = Project { name: "tally".into(), language, world: ProjectWorld::Stored, typed: false };
+        let project = Project::new("tally", language, ProjectWorld::Stored, false);
         let files = files_of(&project).unwrap();
         files.into_iter().find(|(path, _)| path == name).unwrap_or_else(|| panic!("no {name}")).1
     }

@@ -10,6 +10,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use super::super::input::text;
+use crate::cli::output;
 use crate::machine::guest::World;
 
 /// The file with a project's name, language and world.
@@ -114,9 +115,33 @@ pub struct Project {
     /// Whether the component describes its interface when asked, as the typed libraries do.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub typed: bool,
+    /// Whether the build refuses doubtful code that earlier releases built. Otherwise it warns.
+    #[serde(default)]
+    pub strict: bool,
+    /// `false` keeps the build from running the package manager of Python or JavaScript.
+    pub install: Option<bool>,
 }
 
 impl Project {
+    /// Creates the settings of a new project.
+    pub fn new(name: &str, language: Language, world: ProjectWorld, typed: bool) -> Project {
+        Project { name: name.to_owned(), language, world, typed, strict: true, install: None }
+    }
+
+    /// Whether the build runs the project's package manager.
+    pub fn installs(&self) -> bool {
+        self.install != Some(false)
+    }
+
+    /// Fails with this message if the project is strict, and otherwise prints it as a warning.
+    pub fn refuse_if_strict(&self, message: &str) -> anyhow::Result<()> {
+        if self.strict {
+            bail!("{message}");
+        }
+        output::notice(format_args!("warning: {message}; `strict = true` in {FILE} makes this an error"));
+        Ok(())
+    }
+
     /// Reads [`FILE`] in a directory, or detects the project from its other files.
     pub fn of(directory: &Path) -> anyhow::Result<Project> {
         let file = directory.join(FILE);
@@ -166,7 +191,7 @@ impl Project {
         let resident = directory.join("gen/resident.h").is_file()
             || directory.join("gen/statehouse_machine_snapshot_stream").is_dir();
         let world = if resident { ProjectWorld::Resident } else { ProjectWorld::Stored };
-        Ok(Project { name, language, world, typed: false })
+        Ok(Project { name, language, world, typed: false, strict: false, install: None })
     }
 }
 

@@ -97,6 +97,7 @@ const JS: &[File] = files! {
     "package-lock.json" <- "templates/js/package-lock.json",
     "counter.js" <- "templates/js/counter.js",
     "test/host.js" <- "templates/js/test/host.js",
+    "test/repeat.js" <- "sdk-typescript/repeat.js",
     "test/imports.js" <- "templates/js/test/imports.js",
     "test/machine.test.js" <- "templates/js/test/machine.test.js",
 };
@@ -110,6 +111,7 @@ const TS: &[File] = files! {
     "contract.d.ts" <- "templates/ts/contract.d.ts",
     "counter.ts" <- "templates/ts/counter.ts",
     "test/host.js" <- "templates/js/test/host.js",
+    "test/repeat.js" <- "sdk-typescript/repeat.js",
     "test/imports.js" <- "templates/js/test/imports.js",
     "test/machine.test.js" <- "templates/js/test/machine.test.js",
 };

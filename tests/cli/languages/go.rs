@@ -91,6 +91,16 @@ fn time_and_random_numbers_in_an_initializer_are_refused_unless_allowed() {
 
 #[test]
 #[ignore = "needs Go: make test-guests"]
+fn a_project_of_release_0_2_reads_the_clock_in_an_initializer_with_a_warning() {
+    let directory = directory();
+    let project = project(directory.path(), "stored", "go/released");
+    append(&project, "early.go", "package main\n\nimport \"time\"\n\nvar Start = time.Now()\n");
+    super::builds_unless_strict(&project, &["warning: the package main reads the clock", "early.go:5"]);
+    plays_its_scenario(&project, &project.join("tally.component.wasm").display().to_string());
+}
+
+#[test]
+#[ignore = "needs Go: make test-guests"]
 fn cgo_is_refused_by_name() {
     let directory = directory();
     let files = [

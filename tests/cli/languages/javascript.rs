@@ -182,9 +182,14 @@ fn imports_and_calls_that_cannot_work_are_refused_in_one_line() {
     }
     project.write("machine.js", b"\xff\xfe;\0");
     project.is_refused(&["machine.js is in UTF-16: save it as UTF-8"]);
-    project.write("yarn.lock", "");
-    project.declare("dependencies", json!({"zod": "4.6.7"}));
-    project.is_refused(&["zod of package.json must be installed: run `yarn install`"]);
+}
+
+#[test]
+#[ignore = "needs Node.js, pnpm and Yarn: make test-guests"]
+fn workspaces_and_other_layouts_bundle_the_declared_code() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/languages/javascript");
+    let done = finish(in_project(Command::new("node").args(["--test", "layouts.test.js"]), &folder, path()));
+    assert_eq!(done.code, 0, "{}{}", done.text(), done.stderr);
 }
 
 #[test]
@@ -203,6 +208,9 @@ fn the_clock_randomness_and_the_host_are_refused_at_import() {
         project.write("machine.js", format!("{source}\n{counter}"));
         project.is_refused(&[part, "call it in a command or a query"]);
     }
+    let early = "export const early = [new Date(), Math.random(), crypto.randomUUID()];";
+    project.write("machine.js", format!("{early}\n{counter}"));
+    super::builds_unless_strict(&project.folder, &["warning: machine.js:1: new Date() is called at import"]);
 }
 
 #[test]
@@ -293,12 +301,14 @@ fn a_typed_machine_imports_messages_only_if_it_uses_them() {
 fn a_project_of_release_0_2_keeps_its_engine_and_gets_packages_and_refusals() {
     let project = Project::new("ts", "stored").with("former");
     std::fs::remove_file(project.folder.join("package-lock.json")).unwrap();
-    // With the package in place, npm need not install the engine again, which is in `PATH`.
+    // npm need not install the engine again, which is in `PATH`.
+    super::append(&project.folder, "statehouse.toml", "install = false\n");
     project.declare("dependencies", json!({"decimal.js": "10.6.0"}));
     project.run(Command::new("npm").args(["install", "--omit=dev", "--no-audit", "--no-fund"])).ok();
     let machine = project.read("machine.ts");
     project.write("machine.ts", format!("export const begun = Date.now();\n{machine}"));
     project.is_refused(&["machine.ts:1: Date.now() is called at import"]);
+    super::builds_unless_strict(&project.folder, &["warning: machine.ts:1: Date.now() is called at import"]);
 
     project.write("machine.ts", machine);
     let crashes = [

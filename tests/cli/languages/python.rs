@@ -5,7 +5,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{copy_fixture, in_project, new_project, path, write_script};
+use super::{
+    append, builds_unless_strict, copy_fixture, in_project, new_project, path, plays_its_scenario,
+    write_script,
+};
 use crate::harness::process::{assert_has, directory, finish, program, write_file};
 
 /// Creates a project in `parent`, with the files of a fixture.
@@ -124,6 +127,25 @@ fn a_package_of_the_system_is_not_taken() {
     assert_eq!((refused.code, refused.stderr.trim_end()), (1, format!("error: {line}").as_str()));
 }
 
+#[test]
+#[ignore = "needs componentize-py: make test-guests"]
+fn a_project_of_release_0_2_builds_with_warnings() {
+    let directory = directory();
+    let project = new_project(directory.path(), "python", "stored");
+    append(&project, "machine.py", "\nimport early\n");
+    let early = "import random, socket, time\nimport pip\nBEGUN = time.time()\nSALT = random.random()\n\
+                 debug = lambda: socket.socket()\n";
+    write_file(&project, "early.py", early);
+    let warnings = [
+        "warning: the project lacks `pip`, so the build adds the system's packages",
+        "warning: early.py:3: this line reads the clock",
+        "warning: early.py:4: this line draws a random number",
+        "warning: early.py:5: `socket.socket`",
+    ];
+    builds_unless_strict(&project, &warnings);
+    plays_its_scenario(&project, &project.join("tally.component.wasm").display().to_string());
+}
+
 /// A project whose tools are scripts that print their arguments. Its componentize-py always fails.
 struct Mocked {
     directory: tempfile::TempDir,
@@ -156,33 +178,34 @@ impl Mocked {
 }
 
 #[test]
-fn packages_are_installed_whenever_their_declaration_or_the_environment_changes() {
+fn only_the_projects_own_tool_installs_its_packages() {
     let mocked = Mocked::new();
-    let site = ".venv/lib/python3.13/site-packages";
-    mocked.write(&format!("{site}/a-1.dist-info/RECORD"), "");
+    mocked.write(".venv/lib/python3.13/site-packages/a-1.dist-info/RECORD", "");
     mocked.write("requirements.txt", "\u{feff}-r more/base.txt # shared\r\n");
-    mocked.write("more/base.txt", "a==1");
-    let install = "ran uv pip install --python .venv/bin/python -r requirements.txt";
-    assert_has(&mocked.build(None), &[install]);
-    assert!(!mocked.build(None).contains("ran uv"), "nothing has changed");
-    mocked.write("more/base.txt", "a==2");
-    assert_has(&mocked.build(None), &[install]);
-    std::fs::remove_dir_all(mocked.project.join(site).join("a-1.dist-info")).unwrap();
-    assert_has(&mocked.build(None), &[install]);
-
     mocked.write("pyproject.toml", "[project]\ndependencies = [\"b>=2\"]");
-    assert_has(&mocked.build(None), &[&format!("{install} b>=2")]);
-    mocked.write("uv.lock", "version = 1");
-    assert_has(&mocked.build(None), &["ran uv sync --inexact"]);
-
-    std::fs::remove_file(mocked.project.join("uv.lock")).unwrap();
-    mocked.tool("uv", "exit 1");
     for _ in 0..2 {
-        assert_has(
-            &mocked.build(None),
-            &["uv pip install --python .venv/bin/python -r requirements.txt 'b>=2'`"],
-        );
+        assert_has(&mocked.build(None), &["ran uv pip install", "bin/python -r requirements.txt b>=2"]);
     }
+    mocked.tool("uv", "exit 1");
+    assert_has(&mocked.build(None), &["-r requirements.txt 'b>=2'`", "`install = false`"]);
+
+    write_file(mocked.directory.path(), "kept/lib/python3.13/site-packages/b.py", "");
+    let kept = mocked.directory.path().join("kept");
+    for (file, text, tool) in [
+        ("../pyproject.toml", "[tool.uv.workspace]", "uv"),
+        ("Pipfile.lock", "", "pipenv"),
+        ("pdm.lock", "", "pdm"),
+        ("poetry.lock", "", "poetry"),
+    ] {
+        mocked.write(file, text);
+        mocked.tool(tool, &format!("[ $1 = run ] && echo {kept:?} || echo ran {tool} $1"));
+        let printed = mocked.build(None);
+        assert_has(&printed, &[&format!("ran {tool} "), "kept/lib/python3.13/site-packages"]);
+        assert_eq!(printed.matches("\nran ").count(), 1, "{printed}");
+    }
+    append(&mocked.project, "statehouse.toml", "install = false\n");
+    let printed = mocked.build(None);
+    assert!(!printed.contains("ran ") && printed.contains(".venv/lib/python3.13"), "{printed}");
     mocked.write("pyproject.toml", "[project]\ndependencies = \"b\"");
     assert_has(&mocked.build(None), &["`dependencies` in pyproject.toml must be a list of strings"]);
 }
@@ -200,7 +223,8 @@ fn another_environment_is_used_only_without_a_venv_and_never_in_silence() {
     assert_has(&borrowed, &["warning: the project has no .venv, so its packages are those of the active"]);
     assert_has(&borrowed, &["active/lib/python3.12/site-packages"]);
     mocked.write("poetry.lock", "");
-    assert_has(&mocked.build(None), &["run `POETRY_VIRTUALENVS_IN_PROJECT=true poetry install`"]);
+    assert_has(&mocked.build(None), &["error: poetry manages the project's packages, but is not in PATH"]);
+    std::fs::remove_file(mocked.project.join("poetry.lock")).unwrap();
 
     mocked.write(".venv/pyvenv.cfg", "version = 3.9.18");
     assert_has(&mocked.build(None), &["has no lib/python*/site-packages: remove it"]);

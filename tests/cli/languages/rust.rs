@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::{append, build_command, copy_fixture, lock_target, new_project, plays_its_scenario, try_build};
-use crate::harness::process::{Done, directory, finish, write_file};
+use crate::harness::process::{Done, assert_has, directory, finish, program, run_with, write_file};
 use crate::module_dev::insert;
 
 /// Flags that the fixture `rust/crates` requires.
@@ -73,6 +73,7 @@ fn the_clocks_and_the_sleep_of_the_standard_library_are_refused_unless_allowed()
     let parts = ["`SystemTime::now`", "see src/lib.rs:", "`time_ms()`", "allow-std-time = true"];
     build_with(directory.path(), "", "std::time::SystemTime::now()").failed(1, &parts);
     let project = directory.path().join("tally");
+    super::builds_unless_strict(&project, &parts);
     append(&project, "Cargo.toml", "\n[package.metadata.statehouse]\nallow-std-time = true\n");
     try_build(&project).ok();
 }
@@ -90,4 +91,35 @@ fn a_quick_build_works_and_leaves_the_full_build_as_it_was() {
     assert!(std::fs::read(&component).unwrap() != full);
     plays_its_scenario(&project, &component);
     assert!(std::fs::read(super::build(&project)).unwrap() == full);
+}
+
+/// Cargo took the newer output of the first project for that of the second.
+#[test]
+#[ignore = "builds twice: make test-guests"]
+fn projects_of_one_name_share_a_target_directory_and_keep_their_own_code() {
+    let (parents, _target) = ([directory(), directory()], lock_target("rust"));
+    let [first, second] = parents.each_ref().map(|parent| new_project(parent.path(), "rust", "stored"));
+    append(&second, "src/lib.rs", "compile_error!(\"the second is compiled\");\n");
+    try_build(&first).ok();
+    try_build(&second).failed(1, &["the second is compiled"]);
+}
+
+#[test]
+#[ignore = "compiles with another profile: make test-guests"]
+fn a_member_of_a_workspace_keeps_its_overflow_checks() {
+    let (root, _target) = (directory(), lock_target("rust"));
+    let project = super::new_typed_project(root.path(), "rust");
+    let manifest = std::fs::read_to_string(project.join("Cargo.toml")).unwrap();
+    write_file(&project, "Cargo.toml", manifest.replace("[workspace]", ""));
+    let profile = &manifest[manifest.find("[profile.release]").unwrap()..];
+    let workspace = profile.replace("overflow-checks = true", "") + "members = ['tally']\nresolver = '3'\n";
+    write_file(root.path(), "Cargo.toml", workspace);
+    std::fs::rename(project.join("Cargo.lock"), root.path().join("Cargo.lock")).unwrap();
+    insert(&project.join("src/lib.rs"), ".checked_add(amount", " * 2");
+    let built = try_build(&project);
+    built.ok();
+    assert_has(&built.stderr, &["add `overflow-checks = true` to `[profile.release]`"]);
+    let script = b"! call deposit ann 9223372036854775807\n";
+    let ran = run_with(program().args(["module", "run"]).arg(project.join("tally.component.wasm")), script);
+    assert_has(&ran.stderr, &["multiply with overflow"]);
 }

@@ -144,7 +144,7 @@ mod tests {
     }
 
     fn project(language: Language) -> Project {
-        Project { name: "tally".into(), language, world: ProjectWorld::Stored, typed: false }
+        Project::new("tally", language, ProjectWorld::Stored, false)
     }
 
     #[test]

@@ -2,14 +2,16 @@
 //!
 //! This program itself turns core modules into components. It then runs the checks that a node runs at an
 //! upload, so that errors are found here, where they can name the cause in the sources. Must never download
-//! anything itself: it reports missing tools with the commands that install them.
+//! anything itself: that is left to the languages' package managers.
 //!
 //! # Layout
 //! - `toolchain`: finds and runs the tools, with a file for each language; `rust`: finds a compiler
 //! - `component`: turns a core module into a component; `origin`: finds where the project uses an import
+//! - `import_time`: finds code that takes the time or random numbers before the first input
 //! - `quick`: builds Python for `module dev`, without compiling CPython each time
 
 mod component;
+mod import_time;
 mod origin;
 mod quick;
 mod rust;
@@ -24,7 +26,7 @@ use serde_json::json;
 
 use self::origin::Import;
 use super::compiler;
-use super::project::{Project, ProjectWorld};
+use super::project::{Language, Project, ProjectWorld};
 use crate::cli::progress::Progress;
 use crate::cli::{Global, output};
 use crate::id::Digest;
@@ -70,7 +72,10 @@ impl Build {
         let mut project = Project::of(&self.directory)?;
         project.world = self.world.unwrap_or(project.world);
         let _lock = lock(&self.directory);
-        let (bytes, interface) = build(&self.directory, &project, self.quick, self.draft)?;
+        super::update::check(&self.directory, &project)?;
+        let (bytes, interface) = import_time::allow_unless_strict(&project, |allows_at_import| {
+            build(&self.directory, &project, self.quick, self.draft, allows_at_import)
+        })?;
         let file =
             self.out.unwrap_or_else(|| self.directory.join(format!("{}.component.wasm", project.name)));
         super::file::write(&file, &bytes)?;
@@ -101,7 +106,11 @@ impl Build {
 
 /// Waits for other builds of the project, such as that of `module dev`: they write the same intermediate
 /// files. `None` on a file system without locks.
-fn lock(directory: &Path) -> Option<File> {
+pub(super) fn lock(directory: &Path) -> Option<File> {
+    // The build that holds the lock waits for an installation, one of whose scripts has started this build.
+    if std::env::var_os("STATEHOUSE_INSTALLING") == Some(directory.canonicalize().ok()?.into_os_string()) {
+        return None;
+    }
     let file = File::open(directory).ok()?;
     let _progress = Progress::start("waiting for another build of the project");
     file.lock().ok().map(|()| file)
@@ -113,13 +122,14 @@ fn build(
     project: &Project,
     quick: bool,
     draft: bool,
+    allows_at_import: bool,
 ) -> anyhow::Result<(Vec<u8>, Option<Interface>)> {
     // The tools run in the project's folder, where a path relative to the current one would be wrong.
     let directory =
         directory.canonicalize().with_context(|| format!("cannot enter {}", directory.display()))?;
     let supplied = super::interface::supplied(&directory, project)?;
     let origin = |import: Import| origin::describe(import, &directory, project.language);
-    let bytes = match toolchain::run(&directory, project, quick)? {
+    let bytes = match toolchain::run(&directory, project, quick, allows_at_import)? {
         Built::Component(file) => read(&file)?,
         Built::Core(file) => component::of(&read(&file)?, project, origin)?,
     };
@@ -127,6 +137,9 @@ fn build(
     let interface = if project.typed {
         Some(super::interface::ask(&inspected, &compiler::cached()?.with_draft(draft))?)
     } else {
+        if project.language == Language::Go && !project.strict && !allows_at_import {
+            import_time::run_initializers(&inspected)?;
+        }
         if quick {
             compiler::compile_quickly(&compiler::cached()?.with_draft(draft), &inspected.component)?;
         }
@@ -175,12 +188,11 @@ fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::module::project::Language;
 
     const NOTES: &[u8] = include_bytes!("../../../../guests/notes/notes.component.wasm");
 
     fn rejection(bytes: &[u8], world: ProjectWorld) -> String {
-        let project = Project { name: "tally".into(), language: Language::Rust, world, typed: false };
+        let project = Project::new("tally", Language::Rust, world, false);
         let origin = |import: Import| format!("; {} is asked for here", import.module);
         check(bytes, &project, origin).unwrap_err().to_string()
     }

@@ -27,8 +27,13 @@ use crate::wasm::link;
 const SCRATCH: &str = "build";
 
 /// Builds the project in `directory`, which must be absolute.
-pub fn run(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<Built> {
-    let tools = Tools { directory, world: project.world.into(), quick };
+pub fn run(
+    directory: &Path,
+    project: &Project,
+    quick: bool,
+    allows_at_import: bool,
+) -> anyhow::Result<Built> {
+    let tools = Tools { directory, project, world: project.world.into(), quick, allows_at_import };
     match project.language {
         Language::Rust => tools.rust(),
         Language::Go => tools.go(),
@@ -42,9 +47,12 @@ pub fn run(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<B
 
 struct Tools<'a> {
     directory: &'a Path,
+    project: &'a Project,
     world: World,
     /// Whether the build is for `module dev`, where its time matters more than the component's size.
     quick: bool,
+    /// Whether JavaScript and Go may take the time and random numbers before the first input.
+    allows_at_import: bool,
 }
 
 impl Tools<'_> {

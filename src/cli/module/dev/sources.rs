@@ -58,7 +58,18 @@ const IGNORED_MARKERS: [&str; 2] = ["pyvenv.cfg", "CACHEDIR.TAG"];
 const CARGO_SETTINGS: &str = ".cargo";
 
 /// Files that package managers write during a build.
-const LOCK_FILES: [&str; 4] = ["Cargo.lock", "package-lock.json", "go.sum", "uv.lock"];
+const LOCK_FILES: [&str; 10] = [
+    "Cargo.lock",
+    "Pipfile.lock",
+    "bun.lock",
+    "go.sum",
+    "package-lock.json",
+    "pdm.lock",
+    "pnpm-lock.yaml",
+    "poetry.lock",
+    "uv.lock",
+    "yarn.lock",
+];
 
 /// How a file has changed, from the least to the most important.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -172,8 +183,10 @@ impl Sources {
                 continue;
             }
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-            let watched =
-                entries.filter(|entry| !is_ignored(&entry.file_name().to_string_lossy(), depth == 0));
+            // The installation of a Python package writes its folder `build` each time.
+            let is_top =
+                depth == 0 || ["pyproject.toml", "setup.py"].iter().any(|name| path.join(name).exists());
+            let watched = entries.filter(|entry| !is_ignored(&entry.file_name().to_string_lossy(), is_top));
             pending.extend(watched.take(ENTRIES_MAX).map(|entry| (entry.path(), depth + 1)));
             ensure!(
                 files.len() + directories.len() + pending.len() <= ENTRIES_MAX,

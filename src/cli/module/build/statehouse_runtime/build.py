@@ -2,6 +2,7 @@
 
 import gc
 import importlib
+import importlib.util
 import json
 import os
 import sys
@@ -17,7 +18,9 @@ def load() -> dict[str, object]:
         part.install()
     os.chdir(layout.PROJECT)
     try:
-        machine = importlib.import_module("machine")
+        if not importlib.util.find_spec(layout.MACHINE):
+            raise scan.BuildError("the machine is missing: put machine.py in the project, src or src/PACKAGE")
+        machine = importlib.import_module(layout.MACHINE)
         with importer.top_level_of(scan.file_of(machine)):
             exports = _exports(machine)
         contents.add_modules(scan.prepare_functions())
@@ -51,4 +54,5 @@ def _exports(machine: ModuleType) -> dict[str, object]:
 
 def _report(error: str | None) -> None:
     with open(layout.SCRATCH + "report.json", "w", encoding="utf-8") as file:
-        json.dump({"error": error, "warnings": errors.warnings}, file)
+        found = {"tolerated": sorted(errors.tolerated), "missing": sorted(errors.missing)}
+        json.dump({"error": error, "warnings": errors.warnings, **found}, file)

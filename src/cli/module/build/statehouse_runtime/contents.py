@@ -38,8 +38,7 @@ def _time_zones() -> Iterator[archive.Item]:
 
 
 def _tzdata() -> str | None:
-    folder = f"{layout.PACKAGES}tzdata/zoneinfo"
-    return folder if layout.PACKAGES and os.path.isdir(folder) else None
+    return next(filter(os.path.isdir, (f"{site}tzdata/zoneinfo" for site in layout.PACKAGES)), None)
 
 
 def _report_time_zones() -> None:
@@ -54,16 +53,22 @@ def _report_time_zones() -> None:
 def add_modules(imported: set[str]) -> None:
     """Adds the project, and the packages that it has loaded or that its functions import."""
     _report_time_zones()
-    archives = {"the bindings": _pack("bindings", archive.walk(layout.BINDINGS, lambda _: False), False)}
+    archives = [("the bindings", _pack("bindings", archive.walk(layout.BINDINGS, lambda _: False), False))]
+    loaded = list(map(scan.file_of, list(sys.modules.values())))
     for number, (mount, folder) in enumerate(layout.SOURCES.items()):
-        own = filter(_is_source_or_package_data, archive.walk(mount, _is_outside_project))
-        archives[folder or "the project"] = _pack(f"project-{number}", own, False)
-    if layout.PACKAGES:
-        for name in sorted(_packages(layout.PACKAGES, imported)):
-            paths = archive.walk(layout.PACKAGES + name, _is_outside_package)
-            archives[name] = _pack(f"package-{name}", paths, True)
+        # A workspace's environment also has the members that the machine does not use.
+        is_used = (
+            mount == layout.PROJECT or folder == "src/" or any(path.startswith(mount) for path in loaded)
+        )
+        if is_used or not layout.IS_STRICT:
+            own = filter(_is_source_or_package_data, archive.walk(mount, _is_outside_project))
+            archives.append((folder or "the project", _pack(f"project-{number}", own, False)))
+    for number, site in enumerate(layout.PACKAGES):
+        for name in sorted(_packages(site, imported)):
+            paths = archive.walk(site + name, _is_outside_package)
+            archives.append((name, _pack(f"package-{number}-{name}", paths, True)))
     total = 0
-    for name, each in sorted(archives.items(), key=lambda pair: len(pair[1].data)):
+    for name, each in sorted(archives, key=lambda pair: len(pair[1].data)):
         total += len(each.data)
         if total <= TOTAL_BYTES_MAX:
             files.add(each)
@@ -120,7 +125,7 @@ def _pack(name: str, paths: Iterable[str], as_bytecode: bool) -> archive.Archive
 def _packages(site: str, imported: set[str]) -> set[str]:
     """Returns the entries of site-packages that are used, with their metadata and their dependencies."""
     entries = set(os.listdir(site))
-    loaded = (path for path in map(scan.file_of, list(sys.modules.values())) if layout.is_package(path))
+    loaded = (path for path in map(scan.file_of, list(sys.modules.values())) if path.startswith(site))
     used = {path.removeprefix(site).partition("/")[0] for path in loaded}
     for name in (*imported, "tzdata"):
         used |= {name.partition(".")[0] + suffix for suffix in ("", ".py")} & entries

@@ -1,8 +1,8 @@
 """Keeps clocks and random numbers the same on every replica.
 
 A module's top level runs during the build, or whenever an instance first imports the module. A time or a
-random number that it keeps would be stale, or differ between replicas. So the project may not take them at
-import. Packages and the standard library get those of the build, because their users cannot change them.
+random number that it keeps would be stale, or differ between replicas. So a strict project may not take them
+at import. Packages and the standard library get those of the build, because their users cannot change them.
 """
 
 import contextlib
@@ -48,13 +48,15 @@ def reset() -> None:
 def _check_import(action: str) -> None:
     """Refuses or reports an action of the module that is being imported."""
     frame: FrameType | None = sys._getframe()
-    package_line = None
+    package_line = own_line = None
     while frame:
         path = frame.f_code.co_filename
         if path.removeprefix(layout.STANDARD_LIBRARY).startswith(_HARMLESS):
             return
         if layout.is_package(path):
             package_line = package_line or f"{layout.shown(path)}:{frame.f_lineno}"
+        elif layout.is_project(path):
+            own_line = own_line or f"{layout.shown(path)}:{frame.f_lineno}"
         if path == importing[-1]:
             break
         frame = frame.f_back
@@ -62,7 +64,11 @@ def _check_import(action: str) -> None:
         errors.warn(f"{package_line} {action} at import; if it keeps the value, it has that of this build")
     elif layout.is_project(importing[-1]):
         cause = f"this line {action} at import, so every input would see the value from the build"
-        raise errors.UnsupportedError(f"{cause}; do it in the function that needs the value")
+        message = f"{cause}; do it in the function that needs the value"
+        # Nobody would see a warning at run time.
+        if layout.IS_STRICT or files.sealed:
+            raise errors.UnsupportedError(message)
+        errors.tolerated.add(f"{own_line or layout.shown(importing[-1])}: {message}")
 
 
 def _guard(original: Callable[..., Any], at_build: Callable[..., Any], given: int = -1) -> Callable[..., Any]:

@@ -12,6 +12,10 @@ MESSAGE_BYTES_MAX = 4_000
 NATIVE_SUFFIXES = (".so", ".pyd", ".dylib")
 
 warnings: list[str] = []
+# Findings that only a strict project refuses.
+tolerated: set[str] = set()
+# The modules that the build has not found.
+missing: set[str] = set()
 
 
 class UnsupportedError(Exception):
@@ -76,6 +80,7 @@ def _explain_missing(name: str, building: bool) -> str:
         return f"the component has no module `{name}`; import it at the top of machine.py, and build again"
     if package != name:
         return f"there is no module `{name}`; check its name, and the version of `{package}`"
+    missing.add(name)
     remedy = layout.HOW_TO_ADD.replace("NAME", name)
     return f"there is no module `{name}` in the project or its .venv; {remedy}"
 
@@ -109,7 +114,7 @@ def _place(error: BaseException) -> str | None:
 
 def is_library(path: str) -> bool:
     """Whether the file is part of the project's copy of the library for typed machines."""
-    return path.startswith(layout.PROJECT + "statehouse/")
+    return layout.shown(path).startswith(("statehouse/", "src/statehouse/"))
 
 
 def _traceback(error: BaseException) -> str:
@@ -124,7 +129,9 @@ def _traceback(error: BaseException) -> str:
     text = "".join(trace.format()).rstrip()
     for mount, folder in layout.SOURCES.items():
         text = text.replace(f'File "{mount}', f'File "{folder}')
-    return text.replace(f'File "{layout.PACKAGES}', 'File "site-packages/')
+    for mount in layout.PACKAGES:
+        text = text.replace(f'File "{mount}', 'File "site-packages/')
+    return text
 
 
 def _fit(text: str) -> str:

@@ -12,10 +12,14 @@ TIME_ZONES = "/usr/share/zoneinfo/"
 with open(SCRATCH + "settings.json", encoding="utf-8") as file:
     _settings = json.load(file)
 
+# The name of the machine's module.
+MACHINE: str = _settings["machine"]
+# Whether the build refuses doubtful code that earlier releases built.
+IS_STRICT: bool = _settings["strict"]
 # The project and its editable packages, each with the path that messages show for it.
 SOURCES: dict[str, str] = _settings["sources"]
-# The environment's site-packages, if the project has an environment.
-PACKAGES: str | None = _settings["packages"]
+# The folders of installed packages.
+PACKAGES: tuple[str, ...] = tuple(_settings["packages"])
 # The version and origin of the build computer's time zones, if it has any.
 TIME_ZONES_ORIGIN: str | None = _settings["time_zones"]
 # How this project adds a package. NAME stands for the package.
@@ -27,7 +31,7 @@ def is_project(path: str) -> bool:
 
 
 def is_package(path: str) -> bool:
-    return PACKAGES is not None and path.startswith(PACKAGES)
+    return path.startswith(PACKAGES)
 
 
 def shown(path: str) -> str:
@@ -35,4 +39,4 @@ def shown(path: str) -> str:
     for mount, folder in SOURCES.items():
         if path.startswith(mount):
             return folder + path.removeprefix(mount)
-    return path.removeprefix(PACKAGES or "")
+    return path.split("/", 2)[2] if is_package(path) else path

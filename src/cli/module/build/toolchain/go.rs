@@ -67,13 +67,28 @@ impl Tools<'_> {
         let mut command = go.command();
         // The tag `statehouse` and `-checklinkname` serve the generator in projects of release 0.2.
         command.args(["build", "-buildmode=c-shared", "-trimpath", "-tags=statehouse,timetzdata"]);
-        command.arg(format!("-ldflags=-w -checklinkname=0 -X runtime.machineAllowed={allowed}"));
+        let at_import = if self.allows_at_import { " -X runtime.machineAllowsInitializers=yes" } else { "" };
+        command.arg(format!("-ldflags=-w -checklinkname=0 -X runtime.machineAllowed={allowed}{at_import}"));
         command.arg("-overlay").arg(overlay.write(&folder)?).arg("-o").arg(&core).arg(".");
         // Go compares this with its working directory, and must spell the project's paths as the overlay
         // does.
         command.env("PWD", self.directory);
         self.finish(&mut command).map_err(|error| self.cgo_error(&go).unwrap_or(error))?;
+        self.lint_go(&go, &folder)?;
         Ok(Built::Core(core))
+    }
+
+    /// Runs the guest library's check of the machine's source. Libraries up to release 0.3.0 have none.
+    fn lint_go(&self, go: &Go, folder: &Path) -> anyhow::Result<()> {
+        if !self.directory.join("statehouse/lint/cmd/main.go").is_file() {
+            return Ok(());
+        }
+        let (mut build, lint) = (go.command(), folder.join("lint"));
+        build.args(["-C", "statehouse", "build", "-buildvcs=false", "-o"]).arg(&lint).arg("./lint/cmd");
+        self.finish(
+            build.env_remove("GOOS").env_remove("GOARCH").env_remove("GOFLAGS").env("GOWORK", "off"),
+        )?;
+        self.finish(&mut Command::new(lint)).context("the machine's source has mistakes")
     }
 
     /// Finds the installation that builds this project, which go.mod or `GOTOOLCHAIN` can choose.

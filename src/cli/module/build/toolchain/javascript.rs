@@ -68,14 +68,12 @@ impl Tools<'_> {
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
         let component = self.scratch("machine.wasm")?;
-        // The tool writes this file only for SpiderMonkey, so an earlier one must not be taken for it.
-        if component.exists() {
-            std::fs::remove_file(&component)
-                .with_context(|| format!("cannot remove {}", component.display()))?;
-        }
         let mut command = Command::new(&node);
         command.arg(folder.join("tool/main.js")).args([language, self.world.name()]).arg(&component);
         command.args(OPTIONAL_IMPORTS.iter().map(|import| import.name));
+        command.args((!self.project.strict).then_some("--lenient"));
+        command.args((!self.project.installs()).then_some("--no-install"));
+        command.args(self.allows_at_import.then_some("--allow-at-import"));
         command.current_dir(self.directory).stdin(Stdio::null()).stderr(Stdio::inherit());
         let output = command.output().with_context(|| format!("cannot run {}", node.display()))?;
         if !output.status.success() {

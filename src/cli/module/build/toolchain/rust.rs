@@ -1,6 +1,8 @@
-//! Builds a project of Rust with cargo. `unsupported` explains the code that cannot work in a machine.
+//! Builds a project of Rust with cargo. `unsupported` explains the code that cannot work in a machine, and
+//! `workspace` looks at the cargo workspace.
 
 mod unsupported;
+mod workspace;
 
 use std::io::{BufRead, BufReader, IsTerminal, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -10,9 +12,12 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, anyhow, bail};
 use serde_json::Value;
 
+use self::workspace::CargoWorkspace;
 use super::{Built, Tools};
 use crate::cli::module::build::read;
 use crate::cli::module::build::rust::Toolchain;
+use crate::cli::module::file;
+use crate::cli::output;
 
 /// The script through which cargo runs the compiler.
 const WRAPPER: &str = include_str!("rust/rustc-wrapper.sh");
@@ -25,7 +30,17 @@ const QUICK_PROFILE: [(&str, &str); 2] =
 impl Tools<'_> {
     pub(super) fn rust(&self) -> anyhow::Result<Built> {
         let manifest = self.directory.join("Cargo.toml");
-        let mut command = Toolchain::find()?.cargo();
+        let toolchain = Toolchain::find()?;
+        let workspace = CargoWorkspace::of(self, &toolchain)?;
+        let _lock = workspace.claim_target(self, &toolchain)?;
+        if workspace.lacks_strict_feature(&manifest) {
+            output::notice(
+                "warning: the library's checks of tables, unstored rows and globals are off: add \"strict\" \
+                 to the features of statehouse-guest in Cargo.toml",
+            );
+        }
+        let mut command = toolchain.cargo();
+        self.check_overflows(&workspace, &mut command)?;
         command.args(["build", "--release", "--manifest-path"]).arg(&manifest);
         command.env("STATEHOUSE_RUSTC_WRAPPER", std::env::var_os("RUSTC_WRAPPER").unwrap_or_default());
         command.env("RUSTC_WRAPPER", self.rustc_wrapper()?);
@@ -33,9 +48,32 @@ impl Tools<'_> {
         if self.quick {
             command.envs(QUICK_PROFILE);
         }
-        let core = self.run_cargo(&mut command, &manifest)?;
-        unsupported::check(&read(&core)?, self.directory)?;
-        Ok(Built::Core(core))
+        let core = read(&self.run_cargo(&mut command, &manifest)?)?;
+        unsupported::check(&core, self.directory, self.project)?;
+        // Once the lock is released, another project may replace cargo's file.
+        let copy = self.scratch("core.wasm")?;
+        file::write(&copy, &core)?;
+        Ok(Built::Core(copy))
+    }
+
+    /// Warns if the release profile leaves overflow checks at their default. A strict project gets them even
+    /// so, because it loses its own profile when it joins a workspace.
+    fn check_overflows(&self, workspace: &CargoWorkspace, cargo: &mut Command) -> anyhow::Result<()> {
+        const VARIABLE: &str = "CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS";
+        if std::env::var_os(VARIABLE).is_some() || workspace.sets_overflow_checks()? {
+            return Ok(());
+        }
+        let effect = if self.project.strict {
+            cargo.env(VARIABLE, "true");
+            "integer overflows are checked in this build of a strict project, but not in those of plain cargo"
+        } else {
+            "an integer that overflows panics in tests, but wraps around on a node"
+        };
+        output::notice(format_args!(
+            "warning: {effect}: add `overflow-checks = true` to `[profile.release]` in {}",
+            workspace.manifest().display()
+        ));
+        Ok(())
     }
 
     /// Writes [`WRAPPER`] unless it is current, because cargo probes the compiler again after each change.

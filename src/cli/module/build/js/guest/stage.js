@@ -2,7 +2,7 @@
 
 /**
  * The build runs `setup`, which prepares the globals, and then `import`, the top level of the machine's
- * modules. Nodes only see `run`.
+ * modules. Nodes only see `run`. A project that may take the time at import stays in `setup` until then.
  * @type {{name: "setup" | "import" | "run"}}
  */
 export const stage = { name: "setup" };

@@ -5,9 +5,11 @@ import { join, resolve } from "node:path";
 
 import { REFUSED } from "../guest/refused.js";
 import { explain, unresolved } from "./diagnose.js";
-import { Failure } from "./failure.js";
+import { Failure, OPT_IN } from "./failure.js";
 import { BUNDLE, FOLDER, locator, originsOf } from "./origins.js";
 import { provide } from "./packages.js";
+import { aliasesOf, sourcesFirst } from "./typescript.js";
+import { addCommand } from "./workspace.js";
 
 /** @import { BuildOptions, Message, Plugin } from "esbuild" */
 /** @import { Project } from "./main.js" */
@@ -74,7 +76,7 @@ async function bundled(project, entry, more = {}) {
     define: { "process.env.NODE_ENV": '"production"', global: "globalThis", ...more.define },
     sourcemap: "external",
     sourcesContent: false,
-    plugins: [hostInterfaces(project)],
+    plugins: [hostInterfaces(project), sourcesFirst],
     metafile: true,
     write: false,
     logLevel: "silent",
@@ -90,8 +92,10 @@ async function bundled(project, entry, more = {}) {
     if (!errors) throw error;
     const external = ["*.node", ...errors.flatMap((each) => unresolved(each) ?? [])];
     const rest = await esbuild.build({ ...options, external }).catch(() => undefined);
+    const aliases = errors.some(unresolved) ? await aliasesOf(project) : [];
+    const advice = { add: addCommand(project.workspace), aliases };
     // A package that cannot work usually fails in many places.
-    const lines = errors.map((each) => explain(each, rest?.metafile, entry));
+    const lines = errors.map((each) => explain(each, rest?.metafile, entry, advice));
     const distinct = new Map(lines.reverse().map((line) => [line.split(", which needs")[0], line]));
     throw new Failure([...distinct.values()].reverse().slice(0, ERRORS_MAX).join("\n"));
   }
@@ -122,7 +126,11 @@ export async function survey(project, watched) {
       if (!message) continue;
       locate ??= locator(sourceMap);
       const origin = locate(index + 1, use.index);
-      if (origin && isOwn(origin.file)) throw new Failure(`${origin.file}:${origin.line}: ${message}`);
+      if (!origin || !isOwn(origin.file)) continue;
+      const line = `${origin.file}:${origin.line}: ${message}`;
+      // Releases up to 0.2 built such code. The call fails with the same message, if it is ever made.
+      if (project.isStrict || project.isQuickJs) throw new Failure(line);
+      console.error(`warning: ${line}; ${OPT_IN}`);
     }
   }
   return { code, sourceMap, ownFiles: files.filter(isOwn) };

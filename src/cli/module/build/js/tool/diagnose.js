@@ -3,7 +3,7 @@
 import * as fs from "node:fs";
 import { isBuiltin } from "node:module";
 
-import { isUtf16 } from "./packages.js";
+import { findPackage, isUtf16 } from "./packages.js";
 
 /** @import { Message, Metafile } from "esbuild" */
 
@@ -60,8 +60,9 @@ function chainTo(graph, entry, file) {
  * @param {Message} message
  * @param {Metafile | undefined} graph The machine's imports, apart from those that failed.
  * @param {string} entry
+ * @param {{add: string, aliases: string[]}} advice The command that adds a package, and the patterns of `paths`.
  */
-export function explain(message, graph, entry) {
+export function explain(message, graph, entry, { add, aliases }) {
   const { file = entry, line = 1 } = message.location ?? {};
   const name = unresolved(message);
   if (message.text.startsWith("Top-level await")) {
@@ -92,11 +93,20 @@ export function explain(message, graph, entry) {
   if (isBuiltin(name)) {
     const remedy =
       INSTEAD.get(name.replace(/^node:|\/.*/g, "")) ?? "use a package that also runs in browsers";
-    return `${file}:${line} imports "${name}", a module of Node.js that a machine does not have: ${remedy}`;
+    return `${file}:${line} imports "${name}", a module of Node.js that a machine does not have: ${remedy.replace("npm install", add)}`;
+  }
+  const alias = aliases.find((pattern) => {
+    const [start = "", end] = pattern.split("*");
+    return end === undefined
+      ? name === start
+      : pattern !== "*" && name.startsWith(start) && name.endsWith(end);
+  });
+  if (alias) {
+    return `${file}:${line} imports "${name}", which does not exist: correct it, or "${alias}" in tsconfig.json`;
   }
   const wanted = packageOf(`node_modules/${name}/`)[0]?.name;
-  if (/^[./#]/.test(name) || fs.existsSync(`node_modules/${wanted}`)) {
+  if (/^[./#]/.test(name) || findPackage(wanted ?? name)) {
     return `${file}:${line} imports "${name}", which does not exist: correct the path`;
   }
-  return `${file}:${line} imports "${name}", which is not installed: run \`npm install ${wanted}\``;
+  return `${file}:${line} imports "${name}", which is not installed: correct the name, or run \`${add} ${wanted}\``;
 }

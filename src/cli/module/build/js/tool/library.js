@@ -4,7 +4,7 @@ import * as fs from "node:fs";
 
 import { locator } from "./origins.js";
 
-const LIBRARY_FOLDER = "statehouse/";
+const LIBRARY_FOLDER = fs.existsSync("src/statehouse/guest.js") ? "src/statehouse/" : "statehouse/";
 /** The guest library in a typed project. */
 export const LIBRARY = `${LIBRARY_FOLDER}guest.js`;
 const ALWAYS = ["events", "identity", "leases", "store"];
@@ -24,7 +24,7 @@ function usesMessages({ code, sourceMap }) {
   return code.split("\n").some((text, index) =>
     [...text.matchAll(MESSAGES_USE)].some((use) => {
       const file = locate(index + 1, use.index)?.file ?? "";
-      return !file.startsWith(LIBRARY_FOLDER) && !file.startsWith(`build/${LIBRARY_FOLDER}`);
+      return !file.startsWith(LIBRARY_FOLDER);
     }),
   );
 }

@@ -1,6 +1,6 @@
 // Bundles the machine of the project in the current folder:
 //
-//     node main.js js|ts stored|resident COMPONENT OPTIONAL_IMPORT...
+//     node main.js [--lenient] [--no-install] [--allow-at-import] js|ts stored|resident COMPONENT OPTIONAL_IMPORT...
 //
 // `statehouse module build` copies this folder and `../guest` into the project's build/statehouse, and runs this
 // file. It then stores build/statehouse/bundle.js in QuickJS, unless the project keeps SpiderMonkey: for that
@@ -8,20 +8,26 @@
 
 import * as fs from "node:fs";
 import { join, relative } from "node:path";
+import { parseArgs } from "node:util";
 
 import { POLYFILLS, bundle, survey } from "./bundle.js";
 import { componentize } from "./componentize.js";
 import { Failure } from "./failure.js";
 import { LIBRARY, libraryImports } from "./library.js";
 import { BUNDLE, FOLDER } from "./origins.js";
-import { SPIDERMONKEY, dependenciesOf, findProgram, install, readJson } from "./packages.js";
+import { SPIDERMONKEY, dependenciesOf, readJson } from "./packages.js";
 import { WEB_GLOBALS, polyfillsOf } from "./polyfills.js";
-import { run } from "./run.js";
+import { checkTypes, listedMachine } from "./typescript.js";
+import { findWorkspace, install } from "./workspace.js";
 
 /**
  * @typedef {object} Project
  * @property {any} manifest The contents of `package.json`.
  * @property {string} machine The file of the machine's module.
+ * @property {import("./workspace.js").Workspace} workspace
+ * @property {boolean} isTypeScript
+ * @property {boolean} isStrict
+ * @property {boolean} allowsAtImport Whether the top level of modules may take the time and random numbers.
  * @property {string} world
  * @property {string[]} optionalImports The interfaces that only the extended worlds have.
  * @property {boolean} isQuickJs Otherwise the engine is SpiderMonkey, as in projects of releases up to 0.2.
@@ -42,7 +48,7 @@ function specifier(file) {
  * @param {import("../guest/intl.js").Locales} locales
  * @param {string[]} imports The interfaces that the library of a typed project needs.
  */
-function writeEntry({ machine, world, isQuickJs }, locales, imports) {
+function writeEntry({ machine, world, isQuickJs, allowsAtImport }, locales, imports) {
   const setup = [
     `export { engine } from "./guest/${isQuickJs ? "quickjs/engine" : "spidermonkey"}.js";`,
     'import "./guest/guards.js";',
@@ -51,7 +57,7 @@ function writeEntry({ machine, world, isQuickJs }, locales, imports) {
     'export { exportsOf } from "./guest/exports.js";',
     POLYFILLS,
     `guardIntl(${JSON.stringify(locales)});`,
-    'stage.name = "import";',
+    allowsAtImport ? "" : 'stage.name = "import";',
   ];
   const typed = [
     ...imports.map((name) => `import * as ${name} from "statehouse:machine/${name}@0.1.0";`),
@@ -71,9 +77,6 @@ function writeEntry({ machine, world, isQuickJs }, locales, imports) {
 
 /** @param {Project} project */
 async function build(project) {
-  if (!fs.existsSync(project.machine)) {
-    throw new Failure(`${project.machine} is missing: it is the module that exports the machine`);
-  }
   if (project.world === "resident" && fs.existsSync(LIBRARY)) {
     throw new Failure(
       `${LIBRARY} keeps its tables in the host's store: set \`world = "stored"\` in statehouse.toml`,
@@ -87,35 +90,21 @@ async function build(project) {
   if (!project.isQuickJs) await componentize(project, bundled);
 }
 
-/**
- * Runs TypeScript's compiler. Returns its failure instead of throwing it.
- * @param {string[]} options
- * @param {AbortSignal} signal
- */
-async function compile(options, signal) {
-  const tsc = findProgram("tsc");
-  if (!tsc) return new Failure("TypeScript is missing: run `npm install --save-dev typescript`");
-  try {
-    const { isOk, output } = await run(tsc, options, { signal });
-    return isOk ? undefined : new Failure(`\`tsc\` failed:\n${output.trimEnd()}`);
-  } catch (error) {
-    return error;
-  }
+/** @param {Omit<Project, "machine">} project */
+async function findMachine(project) {
+  const name = project.isTypeScript ? "machine.ts" : "machine.js";
+  const usual = [name, `src/${name}`].find((file) => fs.existsSync(file));
+  const found = usual ?? (project.isTypeScript && (await listedMachine(project)));
+  if (found) return found;
+  throw new Failure(`${name} or src/${name} is missing: it is the module that exports the machine`);
 }
 
-/** @param {Omit<Project, "machine">} project */
+/** @param {Project} project */
 async function buildTypeScript(project) {
   const stop = new AbortController();
-  if (!fs.existsSync("machine.ts")) {
-    // tsconfig.json may keep the sources elsewhere.
-    const failure = await compile([], stop.signal);
-    if (failure) throw failure;
-    return build({ ...project, machine: "build/machine.js" });
-  }
   // The bundler reads TypeScript itself, so the types are checked meanwhile.
-  const incremental = ["--incremental", "--tsBuildInfoFile", join(FOLDER, "types.tsbuildinfo")];
-  const checked = compile(["--noEmit", ...incremental], stop.signal);
-  await build({ ...project, machine: "machine.ts" }).catch((error) => {
+  const checked = checkTypes(project, stop.signal).catch((error) => error);
+  await build(project).catch((error) => {
     stop.abort();
     throw error;
   });
@@ -124,12 +113,25 @@ async function buildTypeScript(project) {
 }
 
 try {
-  const [language, world = "", component = "", ...optionalImports] = process.argv.slice(2);
+  const { values: flags, positionals } = parseArgs({ strict: false });
+  const [language, world = "", component = "", ...optionalImports] = positionals;
   const manifest = readJson("package.json");
-  await install(manifest);
-  const isQuickJs = !(SPIDERMONKEY in dependenciesOf(manifest));
-  const project = { manifest, world, optionalImports, component, isQuickJs };
-  await (language === "ts" ? buildTypeScript(project) : build({ ...project, machine: "machine.js" }));
+  const settings = {
+    manifest,
+    workspace: await findWorkspace(),
+    world,
+    optionalImports,
+    component,
+    isTypeScript: language === "ts",
+    isQuickJs: !(SPIDERMONKEY in dependenciesOf(manifest)),
+    isStrict: !flags["lenient"],
+    allowsAtImport: Boolean(flags["allow-at-import"]),
+  };
+  if (!flags["no-install"]) await install(settings.workspace, manifest, settings.isStrict);
+  // Only the build for SpiderMonkey writes this file, so an earlier one must not be taken for its result.
+  fs.rmSync(component, { force: true });
+  const project = { ...settings, machine: await findMachine(settings) };
+  await (project.isTypeScript ? buildTypeScript(project) : build(project));
 } catch (error) {
   if (!(error instanceof Failure)) throw error;
   console.log(error.message);

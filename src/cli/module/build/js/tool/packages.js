@@ -1,4 +1,4 @@
-// Finds the project's packages and those that the build adds, and has npm install the missing ones.
+// Finds the project's packages and programs, and has npm install the packages that the build adds.
 
 import { createHash } from "node:crypto";
 import * as fs from "node:fs";
@@ -12,14 +12,13 @@ import { run } from "./run.js";
 export const SPIDERMONKEY = "@bytecodealliance/componentize-js";
 
 /** The packages that may be in `PATH` instead of the project, each with the program that shows this. */
-const PROGRAMS = new Map([
+export const PROGRAMS = new Map([
   [SPIDERMONKEY, "componentize-js"],
   ["@bytecodealliance/preview2-shim", "componentize-js"],
   ["esbuild", "esbuild"],
   ["typescript", "tsc"],
 ]);
-const OTHER_LOCKS = { "pnpm-lock.yaml": "pnpm", "yarn.lock": "yarn", "bun.lock": "bun", "bun.lockb": "bun" };
-const QUIETLY = ["--no-audit", "--no-fund", "--no-update-notifier", "--loglevel=error"];
+export const QUIETLY = ["--no-audit", "--no-fund", "--no-update-notifier", "--loglevel=error"];
 /** An installation that has not finished after this time was interrupted. */
 const ABANDONED_MS = 3_600_000;
 /** The folder whose `package.json` and lock file pin the packages that the build adds. */
@@ -59,7 +58,7 @@ export function dependenciesOf(manifest) {
  * @param {string} folder
  * @returns {string[]}
  */
-function upward(folder) {
+export function upward(folder) {
   return dirname(folder) === folder ? [folder] : [folder, ...upward(dirname(folder))];
 }
 
@@ -91,46 +90,6 @@ export function findPackage(name) {
 export function versionOf(name) {
   const folder = findPackage(name);
   return folder && readJson(join(folder, "package.json")).version;
-}
-
-/**
- * Returns the packages that are missing, or that are not what `package.json` and the lock file ask for.
- * @param {any} manifest
- */
-function outdated(manifest) {
-  const locked = readJson("package-lock.json")?.packages;
-  const known = dependenciesOf(locked?.[""]);
-  const isOutdated = (/** @type {[string, string]} */ [name, wanted]) => {
-    if (!findPackage(name)) return true;
-    const version = versionOf(name);
-    if (/^\d+\.\d+\.\d+$/.test(wanted)) return version !== wanted;
-    const lockedVersion = locked?.[`node_modules/${name}`]?.version ?? version;
-    return locked !== undefined && (known[name] !== wanted || lockedVersion !== version);
-  };
-  // npm records what it has installed, including the packages of packages.
-  const installed = Object.entries(readJson("node_modules/.package-lock.json")?.packages ?? {});
-  const changed = installed.filter(([path, { version }]) => (locked?.[path]?.version ?? version) !== version);
-  const found = [...Object.entries(dependenciesOf(manifest)).filter(isOutdated), ...changed];
-  return [...new Set(found.map(([name]) => name.replace(/.*node_modules\//, "")))];
-}
-
-/**
- * Runs `npm install` if the installed packages are not those of `package.json`.
- * @param {any} manifest
- */
-export async function install(manifest) {
-  const names = outdated(manifest).join(", ");
-  if (names === "") return;
-  for (const [lock, manager] of Object.entries(OTHER_LOCKS)) {
-    if (!upward(process.cwd()).some((folder) => fs.existsSync(join(folder, lock)))) continue;
-    if (fs.existsSync("package-lock.json") && !fs.existsSync(lock)) continue;
-    throw new Failure(`${names} of package.json must be installed: run \`${manager} install\``);
-  }
-  console.error(`installing ${names}`);
-  const { isOk, output } = await run("npm", ["install", "--include=dev", ...QUIETLY]);
-  if (isOk) return;
-  process.stderr.write(output);
-  throw new Failure(`\`npm install\` could not install ${names}; its output is above`);
 }
 
 /**

@@ -14,6 +14,9 @@ import (
 // machineAllowed lists the packages that go.mod exempts from the checks, separated by commas. The linker sets it.
 var machineAllowed string
 
+// machineAllowsInitializers turns MachineNeedsInput off, unless it is empty. The linker sets it.
+var machineAllowsInitializers string
+
 // machine is the state of the current call.
 var machine struct {
 	// caller is the goroutine of the calls. It is nil while packages are initialized.
@@ -114,7 +117,7 @@ func machineIsWaitingCode(file string) bool {
 // MachineNeedsInput ends the program if packages are being initialized: every instance would get the year 1970
 // and the same random bytes. The action completes a sentence about the package.
 func MachineNeedsInput(action string) {
-	if machine.caller != 0 {
+	if machine.caller != 0 || machineAllowsInitializers != "" {
 		return
 	}
 	var stack [128]uintptr

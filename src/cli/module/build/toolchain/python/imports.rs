@@ -15,14 +15,19 @@ const LIBRARY: &str = "statehouse";
 const MESSAGES_MEMBERS: &str = "@task .task @remote .remote .after .at .every .cancel .send .post .post_raw \
     .sender .timer .outcome .with_version";
 
-/// Returns the names of the optional imports that the project uses.
-pub(super) fn used(directory: &Path) -> Vec<&'static str> {
+/// Returns the names of the optional imports that the project and its editable packages use.
+pub(super) fn used(directory: &Path, editable: &[PathBuf]) -> Vec<&'static str> {
     let is_python = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "py");
     let is_of_library = |file: &PathBuf| {
         file.strip_prefix(directory).is_ok_and(|relative| relative.iter().any(|part| part == LIBRARY))
     };
-    let (library, own): (Vec<_>, Vec<_>) =
+    let (library, mut own): (Vec<_>, Vec<_>) =
         origin::sources(directory).into_iter().filter(is_python).partition(is_of_library);
+    for folder in editable {
+        let is_own =
+            |file: &PathBuf| is_python(file) && !file.parent().is_some_and(|at| at.ends_with(LIBRARY));
+        own.extend(origin::sources(folder).into_iter().filter(is_own));
+    }
     // The import of the machine reports the files that cannot be read.
     let sources: Vec<String> = own.iter().filter_map(|file| std::fs::read_to_string(file).ok()).collect();
     let used = OPTIONAL_IMPORTS.iter().filter(|import| {
@@ -94,7 +99,7 @@ mod tests {
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
             std::fs::write(file, text).unwrap();
         }
-        used(folder.path())
+        used(folder.path(), &[])
     }
 
     #[test]

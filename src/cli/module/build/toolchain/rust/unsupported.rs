@@ -8,6 +8,7 @@ use serde_json::Value;
 use wasmparser::{Parser, Payload};
 
 use crate::cli::module::build::origin;
+use crate::cli::module::project::Project;
 
 /// The message with which the standard library's clocks panic. The linker keeps it only if they are called.
 const CLOCK_PANIC: &[u8] = b"time not implemented on this platform";
@@ -60,7 +61,7 @@ impl Need {
                 let renewal = match library {
                     Ok(manifest) if !manifest.contains("getrandom-02") => {
                         "; if that is not enough, replace the folder statehouse-guest, which is from an \
-                         earlier release, with that of a new project"
+                         earlier release, by `statehouse module update`"
                     }
                     _ => "",
                 };
@@ -86,7 +87,7 @@ impl Need {
 }
 
 /// Checks the core module of the project in `directory` for calls that can only fail.
-pub fn check(core: &[u8], directory: &Path) -> anyhow::Result<()> {
+pub fn check(core: &[u8], directory: &Path, project: &Project) -> anyhow::Result<()> {
     let (mut reads_clock, mut sleeps) = (false, false);
     for payload in Parser::new(0).parse_all(core) {
         match payload.context("the core module cannot be read")? {
@@ -121,11 +122,11 @@ pub fn check(core: &[u8], directory: &Path) -> anyhow::Result<()> {
         (false, true) => ("`thread::sleep`", &["sleep("][..], "use a lease as a timer"),
     };
     let place = origin::line_with(&directory.join("src"), calls, directory);
-    bail!(
+    project.refuse_if_strict(&format!(
         "the project or a dependency calls {function}{}, which panics in a machine: {remedy}, or, if that \
          code never runs, set `{ALLOW_TIME} = true` under `[package.metadata.statehouse]` in Cargo.toml",
         place.map(|place| format!(" (see {place})")).unwrap_or_default()
-    )
+    ))
 }
 
 /// Whether the project's manifest sets [`ALLOW_TIME`].

@@ -1,0 +1,322 @@
+//! `statehouse module update`: replaces a project's copy of the guest library with this program's.
+//!
+//! The files of earlier releases are known by their digests; any other content is a local edit. Promises: no
+//! edit is lost, each file is replaced atomically, and a project whose update was interrupted is not built.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use serde_json::json;
+
+use super::project::{Language, Project};
+use crate::cli::input::text;
+use crate::cli::{Global, output};
+use crate::id::Digest;
+use crate::sdk::Sdk;
+
+/// A line for each released file: the release, the language, the path and the start of the digest.
+const RELEASED: &str = include_str!("released.txt");
+/// The starts of the paths of a library, with its contract and its bindings.
+const LIBRARY_PATHS: [&str; 6] =
+    ["statehouse/", "statehouse-guest/", "wit/", "gen/", "exports_wasm.go", "machine/exports_wasm.go"];
+/// The start of the imports of a project's own packages in the templates for Go.
+const GO_IMPORT: &str = "\"example.com/machine-name/";
+/// The file that a project has during an update.
+const UNFINISHED: &str = ".statehouse-update";
+
+/// Replace a project's copy of the guest library with that of this program; prints the changed files
+#[derive(Debug, Args)]
+#[command(after_help = "A newer library may refuse code that an earlier one accepted, so run the project's \
+        tests afterwards.\n\n\
+        Examples:\n  \
+        statehouse module update\n  \
+        statehouse module update bank --force")]
+pub struct UpdateLibrary {
+    /// The project's folder
+    #[arg(default_value = ".")]
+    directory: PathBuf,
+    /// Also replace the files that you have edited or formatted, and keep each as FILE.orig
+    #[arg(long)]
+    force: bool,
+}
+
+impl UpdateLibrary {
+    pub fn run(self, global: &Global) -> anyhow::Result<()> {
+        let project = Project::of(&self.directory)?;
+        let _lock = super::build::lock(&self.directory);
+        let library = LibraryCopy::of(&self.directory, &project)?;
+        let changes =
+            library.as_ref().map(|library| library.update(self.force)).transpose()?.unwrap_or_default();
+        if global.json {
+            let files = changes.iter().map(|(path, change)| json!({ "path": path, "change": change.name() }));
+            return Ok(output::json(&json!({ "files": Vec::from_iter(files) }))?);
+        }
+        for (path, change) in &changes {
+            output::line(format_args!("{:8}  {path}", change.name()))?;
+        }
+        output::notice(match library {
+            None => "the project has no copy of a guest library",
+            Some(_) if changes.is_empty() => "the project's library is up to date",
+            Some(_) if self.directory.join("vendor/modules.txt").exists() => {
+                "next: run `go mod vendor` and the project's tests, and build it again"
+            }
+            Some(_) => "next: run the project's tests, and build it again",
+        });
+        Ok(())
+    }
+}
+
+/// Warns before a build if the project's library is of an earlier release, and fails if it is a mixture.
+pub fn check(directory: &Path, project: &Project) -> anyhow::Result<()> {
+    let command = format!("statehouse module update {}", directory.display());
+    ensure!(
+        !directory.join(UNFINISHED).exists(),
+        "the update of the project's library was interrupted: run `{command}` again"
+    );
+    if let Some(library) = LibraryCopy::of(directory, project)?
+        && library.is_outdated()?
+    {
+        output::notice(format_args!(
+            "warning: {}/ is the guest library of an earlier release, without the corrections and checks \
+             of {}: `{command}` replaces it",
+            library.folder.display(),
+            env!("CARGO_PKG_VERSION")
+        ));
+    }
+    Ok(())
+}
+
+/// The effect of an update on a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FileChange {
+    Add,
+    Replace,
+    ReplaceEdited,
+    Remove,
+}
+
+impl FileChange {
+    fn name(self) -> &'static str {
+        match self {
+            FileChange::Add => "added",
+            FileChange::Replace | FileChange::ReplaceEdited => "replaced",
+            FileChange::Remove => "removed",
+        }
+    }
+}
+
+/// A project's copy of its guest library.
+struct LibraryCopy<'a> {
+    directory: &'a Path,
+    /// Relative to the project.
+    folder: PathBuf,
+    /// This program's texts, by their paths.
+    current: BTreeMap<&'a str, &'a str>,
+    /// The digests that each path has had in releases.
+    released: BTreeMap<&'a str, Vec<&'a str>>,
+    /// The project's spelling of [`GO_IMPORT`].
+    go_import: String,
+}
+
+impl<'a> LibraryCopy<'a> {
+    fn of(directory: &'a Path, project: &Project) -> anyhow::Result<Option<LibraryCopy<'a>>> {
+        let (sdk, language, folder) = match project.language {
+            Language::Rust => (Sdk::Rust, "rust", "statehouse-guest"),
+            Language::Go if project.typed => (Sdk::Go, "go", "statehouse"),
+            Language::Js | Language::Ts if project.typed => (Sdk::Js, "js", "statehouse"),
+            Language::Python if project.typed => (Sdk::Python, "python", "statehouse"),
+            _ => return Ok(None),
+        };
+        let places = [PathBuf::from(folder), Path::new("src").join(folder)];
+        let Some(folder) = places.into_iter().find(|place| directory.join(place).is_dir()) else {
+            return Ok(None);
+        };
+        let mut current = BTreeMap::from_iter(sdk.project());
+        current.retain(|path, _| LIBRARY_PATHS.iter().any(|start| path.starts_with(start)));
+        let mut released: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for line in RELEASED.lines() {
+            if let [_, of_language, path, digest] = line.split(' ').collect::<Vec<_>>()[..]
+                && of_language == language
+            {
+                released.entry(path).or_default().push(digest);
+            }
+        }
+        let go_import = if sdk == Sdk::Go { go_import(directory)? } else { GO_IMPORT.to_owned() };
+        Ok(Some(LibraryCopy { directory, folder, current, released, go_import }))
+    }
+
+    fn file(&self, path: &str) -> PathBuf {
+        match path.split_once('/') {
+            Some((first, rest)) if self.folder.ends_with(first) => {
+                self.directory.join(&self.folder).join(rest)
+            }
+            _ => self.directory.join(path),
+        }
+    }
+
+    /// The digest of a file as a template, whatever line ends Git has given it. `None` if it is missing.
+    fn digest(&self, path: &str) -> anyhow::Result<Option<String>> {
+        let file = self.file(path);
+        if !file.exists() {
+            return Ok(None);
+        }
+        let text = String::from_utf8_lossy(&text::read_file(&file)?).replace("\r\n", "\n");
+        Ok(Some(digest_of(&text.trim_start_matches('\u{feff}').replace(&self.go_import, GO_IMPORT))))
+    }
+
+    fn changes(&self) -> anyhow::Result<Vec<(&'a str, FileChange)>> {
+        let mut changes = Vec::new();
+        for path in BTreeSet::from_iter(self.current.keys().chain(self.released.keys()).copied()) {
+            let released = self.released.get(path).map(Vec::as_slice).unwrap_or_default();
+            let (present, wanted) = (self.digest(path)?, self.current.get(path).copied().map(digest_of));
+            let is_released = present.as_deref().is_some_and(|digest| released.contains(&digest));
+            let change = match wanted.as_deref() {
+                _ if present == wanted => continue,
+                _ if present.is_none() => FileChange::Add,
+                None if is_released => FileChange::Remove,
+                Some(_) if is_released => FileChange::Replace,
+                // An edited file stays if this program has nothing new for it.
+                None => continue,
+                Some(wanted) if released == [wanted] => continue,
+                Some(_) => FileChange::ReplaceEdited,
+            };
+            changes.push((path, change));
+        }
+        Ok(changes)
+    }
+
+    /// Whether the copy has an earlier release's version of a file, or lacks a file that no release had. The
+    /// second shows also after a formatter has changed all files.
+    fn is_outdated(&self) -> anyhow::Result<bool> {
+        Ok(self.changes()?.into_iter().any(|(path, change)| match change {
+            FileChange::Replace | FileChange::Remove => true,
+            FileChange::Add => !self.released.contains_key(path),
+            FileChange::ReplaceEdited => false,
+        }))
+    }
+
+    fn update(&self, force: bool) -> anyhow::Result<Vec<(&'a str, FileChange)>> {
+        let changes = self.changes()?;
+        let edited = changes.iter().filter(|(_, change)| *change == FileChange::ReplaceEdited);
+        let edited = Vec::from_iter(edited.map(|(path, _)| *path));
+        if !force && !edited.is_empty() {
+            bail!(
+                "nothing was changed, because these files have local edits, or are of a later release:\n  \
+                 {}\n--force replaces them, and keeps each as FILE.orig",
+                edited.join("\n  ")
+            );
+        }
+        for path in edited {
+            let kept = self.file(&format!("{path}.orig"));
+            let bytes = text::read_file(&self.file(path))?;
+            let is_free = !kept.exists() || text::read_file(&kept)? == bytes;
+            ensure!(is_free, "{} has the edits of an earlier update: move it away", kept.display());
+            replace(&kept, &bytes).with_context(|| format!("cannot write {}", kept.display()))?;
+        }
+        let marker = self.directory.join(UNFINISHED);
+        fs::write(&marker, "").with_context(|| format!("cannot write {}", marker.display()))?;
+        for (path, _) in &changes {
+            let file = self.file(path);
+            let changed = match self.current.get(path) {
+                Some(text) => replace(&file, text.replace(GO_IMPORT, &self.go_import).as_bytes()),
+                None => fs::remove_file(&file),
+            };
+            changed.with_context(|| format!("cannot change {}", file.display()))?;
+        }
+        fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))?;
+        Ok(changes)
+    }
+}
+
+fn digest_of(text: &str) -> String {
+    hex::encode(&Digest::of(text.as_bytes()).0[..8])
+}
+
+/// The start of the imports of a Go project's own packages. The project may be a part of a larger module.
+fn go_import(directory: &Path) -> anyhow::Result<String> {
+    let directory = directory.canonicalize()?;
+    let root = directory.ancestors().find(|folder| folder.join("go.mod").is_file()).unwrap_or(&directory);
+    let manifest = text::file(&root.join("go.mod"))?;
+    let module =
+        manifest.lines().find_map(|line| line.trim().strip_prefix("module")?.split_whitespace().next());
+    let module = module.context("go.mod has no line `module PATH`")?.trim_matches('"');
+    Ok(format!("\"{}", Path::new(module).join(directory.strip_prefix(root)?).join("").display()))
+}
+
+/// Replaces a file atomically, and creates its folder if necessary.
+fn replace(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    file.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let unfinished = file.with_extension("update.tmp");
+    let mut written = fs::File::create(&unfinished)?;
+    written.write_all(bytes)?;
+    written.sync_all()?;
+    fs::rename(unfinished, file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FileChange::{Add, Remove, Replace, ReplaceEdited};
+    use super::*;
+
+    /// Runs a test on a released copy, of which this program changes `b`, adds `c/new` and drops `d`.
+    fn with_released_copy(test: impl Fn(&LibraryCopy, &Path)) {
+        let (folder, old) = (tempfile::tempdir().unwrap(), digest_of("old\n"));
+        let released = ["a", "b", "d"].map(|path| {
+            fs::write(folder.path().join(path), "\u{feff}old\r\n").unwrap();
+            (path, vec![old.as_str()])
+        });
+        let library = LibraryCopy {
+            directory: folder.path(),
+            folder: "statehouse".into(),
+            current: [("a", "old\n"), ("b", "new\n"), ("c/new", GO_IMPORT)].into(),
+            released: released.into(),
+            go_import: "\"shop/".into(),
+        };
+        test(&library, folder.path());
+    }
+
+    #[test]
+    fn an_update_changes_the_released_files_once() {
+        with_released_copy(|library, folder| {
+            assert!(library.is_outdated().unwrap());
+            assert_eq!(library.update(false).unwrap(), [("b", Replace), ("c/new", Add), ("d", Remove)]);
+            assert_eq!(fs::read_to_string(folder.join("c/new")).unwrap(), "\"shop/");
+            assert!(library.update(false).unwrap().is_empty() && !library.is_outdated().unwrap());
+        });
+    }
+
+    #[test]
+    fn no_local_edit_is_lost() {
+        with_released_copy(|library, folder| {
+            for path in ["a", "b", "d"] {
+                fs::write(folder.join(path), "mine").unwrap();
+            }
+            assert!(library.update(false).unwrap_err().to_string().contains(":\n  b\n--force"));
+            assert_eq!(library.update(true).unwrap(), [("b", ReplaceEdited), ("c/new", Add)]);
+            fs::write(folder.join("b"), "mine too").unwrap();
+            assert!(library.update(true).unwrap_err().to_string().contains("move it away"));
+            for path in ["a", "b.orig", "d"] {
+                assert_eq!(fs::read_to_string(folder.join(path)).unwrap(), "mine");
+            }
+        });
+    }
+
+    #[test]
+    fn an_interrupted_update_stops_builds_until_it_is_repeated() {
+        with_released_copy(|library, folder| {
+            // A file in the place of a folder ends the update after its first change.
+            fs::write(folder.join("c"), "").unwrap();
+            fs::write(folder.join("machine.py"), "").unwrap();
+            library.update(false).unwrap_err();
+            let project = Project::of(folder).unwrap();
+            assert!(check(folder, &project).unwrap_err().to_string().contains("interrupted"));
+            fs::remove_file(folder.join("c")).unwrap();
+            assert_eq!(library.update(false).unwrap(), [("c/new", Add), ("d", Remove)]);
+            check(folder, &project).unwrap();
+        });
+    }
+}

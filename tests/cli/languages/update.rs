@@ -1,0 +1,40 @@
+//! `module update` on the projects of release 0.3.0, and the warning that names it. Nothing is built.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::{append, new_typed_project};
+use crate::harness::process::{assert_has, directory, finish, program, write_file};
+
+#[test]
+fn a_released_library_is_reported_and_becomes_that_of_a_new_project() {
+    let released = directory();
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/dc1bfd4/projects.tar.zst");
+    write_file(released.path(), "all.tar", zstd::decode_all(std::fs::File::open(archive).unwrap()).unwrap());
+    finish(Command::new("tar").args(["-xmof", "all.tar"]).current_dir(released.path())).ok();
+    for (language, folder, file) in [
+        ("go", "statehouse", "guest/table.go"),
+        ("python", "statehouse", "table.py"),
+        ("rust", "statehouse-guest", "src/typed/table.rs"),
+        ("ts", "statehouse", "table.js"),
+    ] {
+        let project = released.path().join(language).join("typed/tally");
+        let run = |arguments: &[&str]| finish(program().arg("module").args(arguments).current_dir(&project));
+        // This ends a build before it runs any tool.
+        append(&project, "interface.wit", "");
+        assert_has(&run(&["build"]).stderr, &["of an earlier release", "`statehouse module update .`"]);
+
+        let file = format!("{folder}/{file}");
+        let text = std::fs::read_to_string(project.join(&file)).unwrap();
+        append(&project, &file, "mine");
+        run(&["update"]).failed(1, &["nothing was changed", &format!(":\n  {file}\n--force")]);
+        write_file(&project, &file, text.replace('\n', "\r\n"));
+        assert_has(run(&["update"]).ok(), &[&format!("replaced  {file}")]);
+
+        let parent = directory();
+        let new = new_typed_project(parent.path(), language);
+        finish(Command::new("diff").arg("-r").args([project.join(folder), new.join(folder)])).ok();
+        assert_eq!(run(&["update"]).ok(), "");
+        assert!(!run(&["build"]).stderr.contains("warning"), "{language}");
+    }
+}
