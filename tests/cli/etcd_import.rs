@@ -191,7 +191,7 @@ fn large(directory: &Path) -> String {
         };
         snapshot.add(created, &pair.encode_to_vec()).expect("added");
     }
-    let leases = [Lease { id: 7, ttl_s: 60, remaining_s: 0 }];
+    let leases = [Lease { id: 7, ttl_s: 3_600, remaining_s: 0 }];
     let about = About { revision: KEYS + 1, index: 1, term: 1, version: "3.7.0", leases: &leases };
     let file = directory.join("large.db");
     snapshot.write(std::fs::File::create(&file).expect("a file"), &about).expect("written");

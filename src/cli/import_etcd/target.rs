@@ -1,13 +1,20 @@
 //! Writes keys and leases to a kv machine.
 //!
-//! Puts are pipelined on one stream, and begin in the order in which they are sent. If the stream breaks,
-//! another one continues with the first unanswered put: a repeated put leaves the same value.
+//! Puts are pipelined on one stream. A node that starts or waits for a leader may fail or delay one of them,
+//! and apply later ones. So each put is conditional on the write of the key before it, which keeps the order
+//! of creation. After a skipped or failed put, another stream continues there: a repeated put leaves the same
+//! value.
+
+#[cfg(test)]
+mod order_tests;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::kv::messages::{PutRequest, RangeRequest, RangeResponse};
+use crate::kv::messages::{
+    Compare, CompareResult, PutRequest, RangeRequest, RangeResponse, TargetUnion, TxnRequest,
+};
 use crate::kv::{Call, VALUE_BYTES_MAX};
 use anyhow::{Context, anyhow, bail};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -20,7 +27,8 @@ use crate::cli::output;
 use crate::client::{ApplyAnswers, ApplySender, Client, is_temporary};
 use crate::error::Error;
 use crate::machine::lease::TTL_MS_MAX;
-use crate::node::types::Consistency;
+use crate::node::types::{Applied, Consistency};
+use crate::time::Clock;
 
 /// Maximum size of all unanswered puts. A larger put is sent alone.
 const UNDER_WAY_BYTES_MAX: usize = 32 << 20;
@@ -39,8 +47,8 @@ const RENEWED_AT_ONCE: usize = 10_000;
 /// Renewals within the shortest time to live, and the minimum pause between them.
 const RENEWALS: u32 = 3;
 const RENEWAL_PAUSE_MIN: Duration = Duration::from_millis(300);
-/// Maximum number of retries without progress, and the pause before each.
-const ATTEMPTS: u32 = 20;
+/// Maximum time for retries without progress, which a node's restart must fit in, and the pause before each.
+const STALL_MAX: Duration = Duration::from_secs(120);
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
 
 /// The kv machine to import into.
@@ -49,6 +57,8 @@ pub struct Target {
     machine: String,
     /// Whether it may have keys and leases already.
     pub merge: bool,
+    /// Its revision before the import.
+    revision_before: i64,
 }
 
 impl Target {
@@ -57,9 +67,11 @@ impl Target {
     /// # Errors
     /// The machine does not exist, runs another module, or has keys or leases while `merge` is false.
     pub async fn open(client: Client, machine: &str, merge: bool) -> anyhow::Result<Target> {
-        let target = Target { client, machine: machine.to_owned(), merge };
+        let mut target = Target { client, machine: machine.to_owned(), merge, revision_before: 0 };
         let everything = RangeRequest { count_only: true, ..all_keys() };
-        let keys = target.range(&everything).await?.count;
+        let found = target.range(&everything).await?;
+        target.revision_before = found.revision();
+        let keys = found.count;
         let leases = target.client.leases(machine).await?.len();
         if !merge && (keys > 0 || leases > 0) {
             bail!(
@@ -163,20 +175,27 @@ impl Target {
     /// Writes the keys, in the order of the positions in `order`.
     pub async fn put(&self, source: &ImportData, order: &[usize]) -> anyhow::Result<()> {
         let progress = bar(order.len(), "keys", "writing")?;
-        let (mut done, mut attempts) = (0, 0);
+        let (mut done, mut stalled) = (0, Clock::start());
         while done < order.len() {
             let run = PutStream::new(source, &order[done..], &progress);
             let ended = run.to_its_end(self).await;
             let acknowledged = run.acknowledged();
             done += acknowledged;
             progress.set_position(done as u64);
+            if acknowledged > 0 {
+                stalled = Clock::start();
+            }
             let Err(why) = ended else { continue };
-            attempts = if acknowledged > 0 { 1 } else { attempts + 1 };
-            if attempts > ATTEMPTS || !why.downcast_ref::<Error>().is_some_and(is_temporary) {
+            let is_stuck = Duration::from_nanos(stalled.elapsed_ns()) > STALL_MAX;
+            if is_stuck || !why.downcast_ref::<Error>().is_some_and(is_temporary) {
                 return Err(why.context(format!("{done} of {} keys are written", order.len())));
             }
             tracing::warn!(why = format!("{why:#}"), done, "the stream of keys broke; retrying");
             tokio::time::sleep(ATTEMPT_PAUSE).await;
+            // A stream goes to the node that answered last, and a query finds one that is up.
+            if let Err(why) = self.range(&RangeRequest { key: vec![0], ..RangeRequest::default() }).await {
+                tracing::debug!(%why, "no node answers yet");
+            }
         }
         progress.finish_and_clear();
         Ok(())
@@ -213,10 +232,11 @@ impl<'s> PutStream<'s> {
         self.under_way.borrow().first
     }
 
+    /// Writes keys up to the last one, or up to the first that is skipped. Succeeds only with progress.
     async fn to_its_end(&self, target: &Target) -> anyhow::Result<()> {
         let (sender, answers) = target.client.apply_stream().await?;
         let send = async {
-            match self.send(sender, &target.machine).await {
+            match self.send(sender, target).await {
                 // The stream has ended, and `receive` returns the reason.
                 Err(why) if why.downcast_ref::<Error>().is_some() => Ok(()),
                 sent => sent,
@@ -224,42 +244,64 @@ impl<'s> PutStream<'s> {
         };
         tokio::select! {
             // After the last answer, no more puts can be sent.
-            received = self.receive(answers) => received?,
-            Err(why) = send => return Err(why),
-        }
-        match self.acknowledged() == self.order.len() {
-            true => Ok(()),
-            false => Err(Error::Unavailable("the stream of keys ended early".into()).into()),
+            received = self.receive(answers) => received,
+            Err(why) = send => Err(why),
         }
     }
 
-    async fn send(&self, sender: ApplySender, machine: &str) -> anyhow::Result<()> {
+    async fn send(&self, sender: ApplySender, target: &Target) -> anyhow::Result<()> {
         let mut reader = self.source.reader();
         for (id, &place) in self.order.iter().enumerate() {
             let key = &self.source.keys[place];
-            let put =
-                PutRequest::new(key.key.clone(), reader.value(key)?).with_lease(key.lease).to_envelope();
+            let put = PutRequest::new(key.key.clone(), reader.value(key)?).with_lease(key.lease);
+            let command = match self.order[..id].last() {
+                // All earlier keys are acknowledged.
+                None => put.to_envelope(),
+                Some(&previous) => {
+                    let before = TargetUnion::ModRevision(target.revision_before);
+                    let previous = self.source.keys[previous].key.clone();
+                    let is_written = Compare::new(previous, CompareResult::Greater, before);
+                    TxnRequest::when([is_written]).then([put.into()]).to_envelope()
+                }
+            };
             self.room.acquire_many(weight(key)).await?.forget();
             self.under_way.borrow_mut().answered.push_back(false);
-            sender.send(id as u64, machine, put).await?;
+            sender.send(id as u64, &target.machine, command).await?;
         }
         Ok(())
     }
 
     async fn receive(&self, mut answers: ApplyAnswers) -> anyhow::Result<()> {
-        while let Some((id, result)) = answers.next().await? {
+        let mut end = self.order.len() as u64;
+        while (self.acknowledged() as u64) < end {
+            let ended_early = || Error::Unavailable("the stream of keys ended early".into());
+            let (id, result) = answers.next().await?.ok_or_else(ended_early)?;
             let key = usize::try_from(id).ok().and_then(|id| self.order.get(id));
             let Some(key) = key.map(|&place| &self.source.keys[place]) else {
                 bail!("the node answered a put that was never sent: it may run a newer version");
             };
-            output::answer(&result?.outcome)
-                .with_context(|| format!("cannot put the key \"{}\"", output::printable(&key.key)))?;
+            let failed = || format!("cannot put the key \"{}\"", output::printable(&key.key));
+            if !was_written(result, id > 0).with_context(failed)? {
+                end = end.min(id);
+                continue;
+            }
             self.room.add_permits(weight(key) as usize);
             self.under_way.borrow_mut().answer(id);
             self.progress.inc(1);
         }
         Ok(())
     }
+}
+
+/// Whether a put took effect. If not, it must be the first one of another stream.
+fn was_written(result: Result<Applied, Error>, is_conditional: bool) -> anyhow::Result<bool> {
+    let applied = match result {
+        // It may fit without its condition.
+        Err(Error::TooLarge(_)) if is_conditional => return Ok(false),
+        result => result?,
+    };
+    let answer = output::answer(&applied.outcome)?;
+    Ok(!is_conditional || TxnRequest::answer(answer)?.succeeded)
 }
 
 impl UnderWay {
@@ -299,7 +341,7 @@ mod tests {
     #[tokio::test]
     async fn oversized_data_is_found_before_anything_is_written() {
         let client = Client::new(["127.0.0.1:1"]).unwrap();
-        let target = Target { client, machine: "kv".into(), merge: false };
+        let target = Target { client, machine: "kv".into(), merge: false, revision_before: 0 };
         let source = |key: Vec<u8>, bytes: usize, ttl: u64| {
             let key = Key::spooled(key, (1, 0), (0, bytes));
             let leases = BTreeMap::from([(7, Duration::from_secs(ttl))]);
