@@ -168,7 +168,7 @@ async fn a_connection_that_ends_before_the_request_was_sent_leaves_nothing_in_do
 async fn a_node_without_an_answer_is_not_asked_first_the_next_time() {
     let (mute, other) = (FailingNode::start(Way::Nothing).await, FailingNode::start(Way::Close).await);
     let client = Client::new([&mute.address, &other.address]).unwrap();
-    let hasty = client.clone().with_timeout(Duration::from_millis(100));
+    let hasty = client.clone().with_timeout(Duration::from_secs(2));
     let error = hasty.apply("kv", "x").await.unwrap_err();
     assert!(matches!(error, Error::DeadlineExceeded(_)), "{error:?}");
     assert_eq!((mute.requests(), other.requests()), (1, 0));

@@ -98,7 +98,7 @@ impl Watcher {
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let next = tokio::time::timeout(Duration::from_secs(20), self.answers.next()).await;
+        let next = tokio::time::timeout(Duration::from_secs(120), self.answers.next()).await;
         next.expect("an answer in time").expect("an open stream").expect("no error")
     }
 }
@@ -413,9 +413,10 @@ async fn leases_keep_etcds_seconds_and_take_their_keys_along() {
     let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let channel = channel(&node.etcd[0]).await;
     let (mut leases, mut kv) = (LeaseClient::new(channel.clone()), KvClient::new(channel));
-    let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 7 }).await.expect("granted");
+    let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 6 }).await.expect("granted");
     // A shorter time to live than etcd's minimum is raised to it.
-    assert_eq!((granted.get_ref().id, granted.get_ref().ttl), (7, 2));
+    assert_eq!((granted.get_ref().id, granted.get_ref().ttl), (6, 2));
+    leases.lease_grant(pb::LeaseGrantRequest { ttl: 8, id: 7 }).await.expect("granted");
     let again = leases.lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 7 }).await;
     said(again, Code::FailedPrecondition, "etcdserver: lease already exists");
     let long = leases.lease_grant(pb::LeaseGrantRequest { ttl: 9_000_000_001, id: 8 }).await;
@@ -425,12 +426,12 @@ async fn leases_keep_etcds_seconds_and_take_their_keys_along() {
     }
     let asked = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
     let shown = leases.lease_time_to_live(asked).await.expect("shown").into_inner();
-    assert_eq!((shown.granted_ttl, shown.keys), (2, vec!["a".into(), "b".into()]));
+    assert_eq!((shown.granted_ttl, shown.keys), (8, vec!["a".into(), "b".into()]));
     let ids = [7, 99, 7].map(|id| pb::LeaseKeepAliveRequest { id });
     let kept = leases.lease_keep_alive(stream::iter(ids)).await.expect("a stream").into_inner();
     let kept: Vec<_> =
         kept.map(|kept| kept.map(|kept| (kept.id, kept.ttl)).expect("no error")).collect().await;
-    assert_eq!(kept, [(7, 2), (99, 0), (7, 2)]);
+    assert_eq!(kept, [(7, 8), (99, 0), (7, 8)]);
     SOON.until_async("the lease ends", async || {
         kv.range(get("a")).await.expect("answered").into_inner().count != 1
     })

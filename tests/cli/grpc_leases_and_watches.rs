@@ -178,7 +178,8 @@ async fn history_limited_by_bytes_or_age_is_reported_with_its_first_revision() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kept_lease_outlives_its_nodes_and_its_client_knows_when_it_may_have_ended() {
-    const TTL: Duration = Duration::from_secs(4);
+    // Long enough for several elections.
+    const TTL: Duration = Duration::from_secs(12);
     let mut three = ThreeNodes::start();
     let client = Client::connect(three.addresses()).await.unwrap();
     let lease = client.keep_lease("kv", TTL, None).await.unwrap();
@@ -187,7 +188,7 @@ async fn a_kept_lease_outlives_its_nodes_and_its_client_knows_when_it_may_have_e
     // longer than the lease's time to live.
     for killed in [0, 1, 2] {
         three.kill(killed);
-        tokio::time::sleep(TTL / 2).await;
+        tokio::time::sleep(TTL / 3).await;
         three.restart(killed);
         wait_for_replicas(three.node(killed), "kv");
         client.lease("kv", lease.id()).await.expect("the lease is alive");
@@ -199,12 +200,13 @@ async fn a_kept_lease_outlives_its_nodes_and_its_client_knows_when_it_may_have_e
     other.revoke().await.expect("revoking an ended lease is no error");
     // Without a majority no node can say whether the lease is alive: the client measures its time to live
     // itself.
+    let killing = std::time::Instant::now();
     [0, 1].into_iter().for_each(|number| three.kill(number));
     let begun = std::time::Instant::now();
     let why = tokio::time::timeout(TIMEOUT, lease.ended()).await.expect("in time");
-    assert!(matches!(&why, Error::Unavailable(text) if text.contains("4s")), "{why:?}");
+    assert!(matches!(&why, Error::Unavailable(text) if text.contains("12s")), "{why:?}");
     assert!(
-        begun.elapsed() > TTL / 3 && begun.elapsed() <= TTL + Duration::from_millis(500),
+        killing.elapsed() > TTL / 3 && begun.elapsed() <= TTL + Duration::from_millis(500),
         "{:?}",
         begun.elapsed()
     );

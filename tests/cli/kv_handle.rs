@@ -299,7 +299,7 @@ async fn a_lock_is_released_when_dropped_and_reports_its_loss() {
         lock.unlock().await.unwrap();
     }
 
-    let cut_off = kv.lock("work", Duration::from_secs(3)).await.unwrap();
+    let cut_off = kv.lock("work", Duration::from_secs(6)).await.unwrap();
     node.kill();
     let why = timeout(TIMEOUT, cut_off.lost()).await.unwrap();
     assert!(matches!(&why, Error::Unavailable(text) if text.contains("could not be renewed")), "{why:?}");

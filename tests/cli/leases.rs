@@ -13,7 +13,7 @@ fn a_key_with_a_time_to_live_goes_by_itself_and_is_deleted_in_the_log() {
     node.run(["kv", "put", "stays", "1"]).ok();
     let begun = Instant::now();
     assert_eq!(node.run(["kv", "put", "goes", "1", "--ttl", "2s"]).ok(), "3");
-    let shown = node.run(["kv", "get", "goes", "--json"]).json();
+    let shown = node.run(["kv", "get", "goes", "--rev", "3", "--json"]).json();
     assert!(shown["kvs"][0]["expires_at_ms"].as_u64().is_some_and(|at| at > 0), "{shown}");
     assert_eq!(node.run(["kv", "get", "stays", "--json"]).json()["kvs"][0]["expires_at_ms"], json!(null));
     SOON.until("the key is gone", || node.run(["kv", "get", "goes"]).code == 1);
@@ -123,14 +123,15 @@ fn a_lease_is_granted_renewed_shown_and_takes_its_keys_along() {
 #[test]
 fn a_lease_that_nobody_keeps_alive_ends_and_one_that_is_kept_lives() {
     let node = Node::temporary(&[]).with_kv();
-    let grant = || node.run(["lease", "grant", "--ttl", "1s"]).ok().to_string();
-    let (kept, left) = (grant(), grant());
+    let grant = |ttl| node.run(["lease", "grant", "--ttl", ttl]).ok().to_string();
+    let kept = grant("6s");
     let mut renewer = node.command(["lease", "keep-alive", &kept]);
     let mut renewer = renewer.stderr(std::process::Stdio::piped()).spawn().expect("the program starts");
     node.run(["kv", "put", "kept", "1", "--lease", &kept]).ok();
+    // When this one ends, the other has outlived its time to live twice.
+    let left = grant("12s");
     node.run(["kv", "put", "left", "1", "--lease", &left]).ok();
     SOON.until("the lease that is not renewed ends", || node.run(["kv", "get", "left"]).code == 1);
-    std::thread::sleep(Duration::from_secs(2));
     assert_eq!(node.run(["kv", "get", "kept"]).ok(), "1");
     // Revoking the lease ends the command that keeps it alive.
     node.run(["lease", "revoke", &kept]).ok();

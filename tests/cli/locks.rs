@@ -54,17 +54,17 @@ fn a_paused_holder_loses_the_lock_and_its_write_is_refused() {
         {FENCED_WRITE}
         while :; do sleep 0.02; done"
     );
-    let first = begin(&mut lock(&node, place, &["work", "--ttl", "1s"], &script, "first"));
+    let first = begin(&mut lock(&node, place, &["work", "--ttl", "6s"], &script, "first"));
     SOON.until("the first has the lock", || place.join("first.token").exists());
     // The holder can keep the lock for longer than its time to live.
-    std::thread::sleep(Duration::from_millis(1_500));
+    std::thread::sleep(Duration::from_secs(7));
     finish(&mut lock(&node, place, &["work", "--wait", "300ms"], "true", "none"))
         .failed(1, &["within 300 ms"]);
 
     // The paused holder no longer renews the lock, and its command does not know.
     signal(&first, Signal::STOP);
     let script = format!("echo $STATEHOUSE_LOCK_TOKEN > second.token; {FENCED_WRITE}");
-    let second = run_with(&mut lock(&node, place, &["work", "--ttl", "1s"], &script, "second"), b"");
+    let second = run_with(&mut lock(&node, place, &["work", "--ttl", "1m"], &script, "second"), b"");
     assert_eq!(second.code, 0, "{second:?}");
     assert!(succeeded(&place.join("second")));
     let (old, new) = (token(&place.join("first.token")), token(&place.join("second.token")));

@@ -51,12 +51,12 @@ async fn watch_twice(client: &Client, machine: &str, parts: &[&str]) {
 #[tokio::test]
 async fn a_machine_over_its_limits_names_them_and_others_answer() {
     let node = Node::temporary(&[]);
-    let limited = ["--set", "command_rate=50", "--set", "watches_max=1"];
+    let limited = ["--set", "command_rate=5", "--set", "watches_max=1"];
     run_with(node.command(["machine", "create", "kv", "--module", "builtin:kv"]).args(limited), b"").ok();
     node.run(["machine", "create", "free", "--module", "builtin:kv"]).ok();
     let client = Client::new([&node.client]).expect("an address");
 
-    check(&put_often(&client, "kv").await, &["\"kv\"", "50 commands a second", "`command_rate`"]);
+    check(&put_often(&client, "kv").await, &["\"kv\"", "5 commands a second", "`command_rate`"]);
     assert!(put_often(&client, "free").await.is_empty());
     watch_twice(&client, "kv", &["\"kv\"", "the limit is 1", "`watches_max`"]).await;
 
@@ -72,17 +72,17 @@ async fn a_user_over_a_limit_is_refused_and_others_are_served() {
     let root = enable(&node);
     let as_root = |arguments: &[&str]| run_as(&node, &root, arguments);
     let token = add(&node, &root, "ann", &[&["command", "watch"]]);
-    as_root(&["user", "limit", "ann", "--command-rate", "50"]).ok();
+    as_root(&["user", "limit", "ann", "--command-rate", "5"]).ok();
     as_root(&["user", "limit", "ann", "--watches", "1"]).ok();
     as_root(&["user", "limit", "ann"]).failed(2, &["--command-rate", "--watches"]);
     as_root(&["user", "limit", "bob", "--watches", "1"]).failed(1, &["no user \"bob\""]);
     let users = as_root(&["user", "list", "--json"]).json();
-    assert_eq!((&users[0]["command_rate"], &users[0]["watches_max"]), (&50.into(), &1.into()));
+    assert_eq!((&users[0]["command_rate"], &users[0]["watches_max"]), (&5.into(), &1.into()));
 
     let client = Client::new([&node.client]).expect("an address");
     let (ann, root) = (client.clone().with_token(&token), client.with_token(&root));
     let (ann, root) = (ann.expect("a token"), root.expect("a token"));
-    let parts = ["\"ann\"", "50 commands a second", "statehouse user limit"];
+    let parts = ["\"ann\"", "5 commands a second", "statehouse user limit"];
     check(&put_often(&ann, "kv").await, &parts);
     assert!(put_often(&root, "kv").await.is_empty());
     watch_twice(&ann, "kv", &["\"ann\"", "the limit is 1", "statehouse user limit"]).await;
@@ -94,7 +94,7 @@ async fn a_user_over_a_limit_is_refused_and_others_are_served() {
     });
     let refusal = join_all(puts).await.into_iter().find_map(Result::err).expect("too many");
     assert_eq!(refusal.code(), Code::ResourceExhausted);
-    assert!(refusal.message().contains("50 commands a second"), "{refusal:?}");
+    assert!(refusal.message().contains("5 commands a second"), "{refusal:?}");
 
     as_root(&["user", "limit", "ann", "--command-rate", "0"]).ok();
     assert!(put_often(&ann, "kv").await.is_empty());

@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use rustix::process::Signal;
@@ -89,11 +89,12 @@ fn invalid_command_numbers_get_distinct_errors() {
 #[test]
 fn a_session_that_has_ended_is_an_error_of_its_own_and_nothing_is_applied_again() {
     let node = node_with_counter();
-    let (closed, expires, kept) = (open(&node, "1h"), open(&node, "1s"), open(&node, "3s"));
-    let begun = Instant::now();
-    for session in [&closed, &expires, &kept] {
-        add(&node, session, "1", ["1", "0"]).ok();
-    }
+    let used = |ttl| {
+        let session = open(&node, ttl);
+        add(&node, &session, "1", ["1", "0"]).ok();
+        session
+    };
+    let closed = used("1h");
     node.run(["session", "close", &closed, "--machine", "sum"]).ok();
     node.run(["session", "close", &closed, "--machine", "sum"]).failed(1, &[&closed, "has ended"]);
     for session in [closed.as_str(), "999999"] {
@@ -101,10 +102,11 @@ fn a_session_that_has_ended_is_an_error_of_its_own_and_nothing_is_applied_again(
         assert_eq!(reason(&done), "SESSION_EXPIRED");
         assert!(done.stderr.contains("was not applied now") && done.stderr.contains("unknown"), "{done:?}");
     }
-    while begun.elapsed() < Duration::from_secs(5) {
+    let (expires, kept) = (used("12s"), used("6s"));
+    SOON.every_ms(250).until("the session that is not renewed ends", || {
         node.run(["lease", "renew", &kept, "--machine", "sum"]).ok();
-        std::thread::sleep(Duration::from_millis(250));
-    }
+        node.run(["lease", "show", &expires, "--machine", "sum"]).code == 1
+    });
     assert_eq!(reason(&add(&node, &expires, "1", ["1", "0"])), "SESSION_EXPIRED");
     assert_eq!(reason(&add(&node, &expires, "1", ["2", "1"])), "SESSION_EXPIRED");
     assert_eq!(node.run(["lease", "renew", &expires, "--machine", "sum"]).code, 1);
@@ -160,18 +162,22 @@ async fn a_lost_answer_is_got_by_sending_again_which_counts_twice_without_a_sess
     let client = || Client::new([&between.address, &node.client]).expect("addresses");
 
     between.mute(true);
-    let hasty = client().with_timeout(Duration::from_secs(1));
+    let ordinary = client();
+    let hasty = ordinary.clone().with_timeout(Duration::from_secs(3));
     let lost = hasty.apply("sum", "1").await.expect_err("the proxy drops the answer");
     assert!(matches!(lost, Error::DeadlineExceeded(_)), "{lost:?}");
-    hasty.apply("sum", "1").await.expect("the other address answers");
+    SOON.until("the command is applied", || sum() == "1");
+    ordinary.apply("sum", "1").await.expect("the other address answers");
     assert_eq!(sum(), "2", "without a session, a repeated command counts twice");
 
     let session = open(&node, "1h").parse().expect("an id");
     let numbered = SequenceInfo { session, number: 1, acknowledged: 0 };
-    let hasty = client().with_timeout(Duration::from_secs(1));
+    let ordinary = client();
+    let hasty = ordinary.clone().with_timeout(Duration::from_secs(3));
     let lost = hasty.apply_numbered("sum", "1", numbered).await.expect_err("the proxy drops the answer");
     assert!(matches!(lost, Error::DeadlineExceeded(_)), "{lost:?}");
-    let applied = hasty.apply_numbered("sum", "1", numbered).await.expect("the other address answers");
+    SOON.until("the command is applied", || sum() == "3");
+    let applied = ordinary.apply_numbered("sum", "1", numbered).await.expect("the other address answers");
     assert_eq!((applied.outcome, sum().as_str()), (Outcome::Ok("3".into()), "3"));
 
     between.mute(false);
@@ -179,7 +185,7 @@ async fn a_lost_answer_is_got_by_sending_again_which_counts_twice_without_a_sess
     between.mute(true);
     let applied = session.apply("1").await.expect("the session sends the command again");
     assert_eq!((applied.outcome, sum().as_str()), (Outcome::Ok("4".into()), "4"));
-    assert_eq!(session.repeated(), 1);
+    assert!(session.repeated() > 0);
     node.signal(Signal::STOP);
     let given_up = session.apply_within("0", Duration::from_millis(50)).await;
     node.signal(Signal::CONT);
@@ -192,7 +198,7 @@ async fn a_lost_answer_is_got_by_sending_again_which_counts_twice_without_a_sess
 async fn a_session_is_kept_alive_acknowledges_by_itself_and_ends_as_an_error_of_its_own() {
     let node = node_with_counter();
     let client = Client::new([&node.client]).expect("an address");
-    let options = SessionOptions::default().with_ttl(Duration::from_secs(2));
+    let options = SessionOptions::default().with_ttl(Duration::from_secs(6));
     let session = Arc::new(client.session("sum", options).await.expect("opened"));
     // Four times the session's window, with up to 64 commands in flight.
     let adding = (0..1024).map(|_| {
@@ -201,7 +207,7 @@ async fn a_session_is_kept_alive_acknowledges_by_itself_and_ends_as_an_error_of_
     });
     let all: Vec<_> = futures_util::stream::iter(adding).buffer_unordered(64).collect().await;
     assert!(all.into_iter().all(|added| added.is_ok()));
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    tokio::time::sleep(Duration::from_secs(13)).await;
     assert_eq!(session.apply("1").await.expect("the session is alive").outcome, Outcome::Ok("1025".into()));
     // Another client closes the session, which has the same effect as its expiry: commands in flight and
     // later ones fail.

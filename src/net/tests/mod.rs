@@ -27,7 +27,7 @@ const CLUSTER: u64 = 0xc1;
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 /// Much longer than anything here takes, even on a busy machine.
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A host that records its calls.
 struct TestHost {

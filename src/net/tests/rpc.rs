@@ -79,8 +79,8 @@ fn of_a_request_without_an_answer_in_time_nobody_knows() {
     run(async {
         let [(_, one), (host, _two)] = pair(config(ONE), config(TWO)).await;
         connected(&one, TWO).await;
-        let error = one.ask(TWO, "wait".into(), Duration::from_millis(50)).await.unwrap_err();
-        assert!(matches!(&error, RpcError::Unknown(why) if why.contains("50 ms")), "{error}");
+        let error = one.ask(TWO, "wait".into(), Duration::from_secs(2)).await.unwrap_err();
+        assert!(matches!(&error, RpcError::Unknown(why) if why.contains("2000 ms")), "{error}");
         assert_eq!(peer(&one, TWO).asks_under_way, 0);
         // The late response is not taken for that of another request.
         host.gate.add_permits(1);

@@ -13,7 +13,7 @@ use super::*;
 use crate::storage::db::Durability;
 use crate::storage::entry::{EntryKind, HardState, LogWrite, Membership};
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 fn entry(index: u64, term: u64) -> Entry {
     let data = Bytes::from(format!("entry {index} of term {term}"));

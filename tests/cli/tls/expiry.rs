@@ -19,7 +19,7 @@ async fn an_expired_certificate_ends_its_streams_and_a_renewed_one_loses_no_comm
     let as_node = ["--ca", ca, "--client-cert", text(&cert), "--client-key", text(&key)];
     run_at(&node.client, &as_node, &["machine", "create", "kv", "--module", "builtin:kv"]).ok();
 
-    let end = time::OffsetDateTime::now_utc() + time::Duration::seconds(10);
+    let end = time::OffsetDateTime::now_utc() + time::Duration::seconds(15);
     let users = ["ann", "bob"].map(|name| authority.issue_with(name, &[], |params| params.not_after = end));
     let [ann, bob] = users.clone().map(|(cert, key)| {
         let files = TlsFiles { certificate: Some(cert), key: Some(key), authorities: vec![ca.into()] };

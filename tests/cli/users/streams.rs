@@ -47,7 +47,7 @@ async fn open_streams_stop_when_their_token_expires() {
     let node = serve();
     let root = Client::new([&node.client]).unwrap().with_token(&enable(&node)).unwrap();
     let lease = root.grant_lease("kv", Duration::from_hours(1), None).await.unwrap();
-    let token = root.issue_token("root", Some(Duration::from_secs(5))).await.unwrap().token;
+    let token = root.issue_token("root", Some(Duration::from_secs(10))).await.unwrap().token;
     let client = root.clone().with_token(&token).unwrap();
     let (commands, mut outcomes) = client.apply_stream().await.unwrap();
     let (renewals, mut renewed) = client.keep_alive().await.unwrap();
