@@ -34,7 +34,7 @@ fn releases() -> Vec<PathBuf> {
 }
 
 /// The folder of each release that has backups, exports and users: all but the first.
-fn later_releases() -> Vec<PathBuf> {
+pub fn later_releases() -> Vec<PathBuf> {
     let releases: Vec<PathBuf> = releases().into_iter().filter(|path| !path.ends_with("fc179f2")).collect();
     assert!(!releases.is_empty(), "no release has backups");
     releases
@@ -46,7 +46,7 @@ fn unpack(release: &Path, name: &str) -> (TempDir, String) {
     (extract(release, name), answers)
 }
 
-fn extract(release: &Path, name: &str) -> TempDir {
+pub fn extract(release: &Path, name: &str) -> TempDir {
     let archive = File::open(release.join("data.tar.zst")).expect("an archive");
     let archive = zstd::decode_all(archive).expect("compressed with zstd");
     let directory = directory();

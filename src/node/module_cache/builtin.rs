@@ -19,8 +19,8 @@ pub(in crate::node) const KV_LABEL: &str = "builtin:kv";
 /// Begins the labels that are reserved for built-in modules.
 const RESERVED: &str = "builtin:";
 
-/// The digests of `builtin:kv` in the releases 0.1 and 0.2.0. Add that of each release: backups and older
-/// catalogs do not record the kind of a module.
+/// The digests of `builtin:kv` in the release 0.1, and in 0.2.0 and 0.3.0. Add that of each release: backups
+/// and older catalogs do not record the kind of a module.
 const RELEASED_KV: [&str; 2] = [
     "acabcaad58e904c5110e80597b291a5ec7e0990dceebd3f04a0648202d66ac0d",
     "5a395895dc8c47a65f971853d1f493d71b6614572a10de609164293cb77dc911",

@@ -2,6 +2,7 @@
 
 mod messages;
 mod receiver;
+mod released;
 mod timers;
 mod webhooks;
 

@@ -1,0 +1,21 @@
+//! Compiles code that uses every public item of the releases since 0.3.0, also the hidden ones. `make lint`
+//! compiles it without the feature `server` too. `tests/released/library` writes the code.
+//!
+//! An error here means that programs of a release no longer compile. Restore the item, and put what is new
+//! into a new or private one.
+
+#![allow(warnings, clippy::all, reason = "generated code that never runs")]
+
+/// Stands for a value of any type.
+fn any<T>() -> T {
+    unreachable!("the code is only compiled")
+}
+
+/// Checks the type of a field. The second reference prevents coercions.
+fn same<T: ?Sized>(_: &&T) {}
+
+mod release_0_3_0 {
+    use super::*;
+
+    include!("released/dc1bfd4/library.txt");
+}
