@@ -5,6 +5,8 @@
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 # Where rustup puts cargo, for shells that were opened before it was installed.
 export PATH := $(PATH):$(HOME)/.cargo/bin
+# Go downloads no other toolchain. Recipes in which it downloads modules also source tests/guests/go-env.sh.
+export GOTOOLCHAIN := local
 TOOLS := $(HOME)/.cache/statehouse-tools
 
 # The processor to build and package for, by Debian's name. Only the command line sets it.
@@ -18,10 +20,9 @@ $(error ARCH=$(ARCH) works only with `make build` and `make package`)
 endif
 PACKAGED := $(CARGO_TARGET_DIR)/$(if $(CROSS),aarch64-unknown-linux-gnu/release,dist)/statehouse
 # The commits of the releases, each with a folder in tests/released.
-RELEASES := fc179f2 0bf8cdc
+RELEASES := fc179f2 0bf8cdc dc1bfd4
 
-# CI sets TEST_FLAGS to optimize this crate.
-CARGO_TEST := cargo test --locked $(TEST_FLAGS)
+CARGO_TEST := cargo test --locked
 # Builds the program with the dependencies' features that tests add, so that `make test` has done it already.
 TESTED_BUILD := $(CARGO_TEST) --test cli --no-run
 
@@ -30,7 +31,7 @@ TESTS := $(patsubst tests/%.rs,%,$(subst /main.rs,.rs,$(wildcard tests/*.rs test
 
 .PHONY: help
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: demo
 demo: prepare ## start three nodes, upload a typed machine, kill and restart the leader, compare the replicas
@@ -57,12 +58,20 @@ build-tests: prepare
 .PHONY: test-all
 test-all: lint doc test ## run every check: lint, doc, test, and the suites below (as root; hours the first time)
 	.ci/suites --all
-	$(MAKE) test-races
+	$(MAKE) test-races test-interpreter
 
 .PHONY: test-races
 test-races: prepare ## run the host's tests while threads pause at random (ARGS='--test cluster' selects some)
 	tests/guests/install rust c
 	tests/races/run $(ARGS)
+
+.PHONY: test-races-short
+test-races-short: prepare ## the part of test-races in which nodes stop, and watches and sessions move
+	tests/races/run --test cluster -- shutdown:: watches:: sessions::
+
+.PHONY: test-interpreter
+test-interpreter: prepare ## compare compiled guests with wasmtime's interpreter (compiles wasmtime again)
+	$(CARGO_TEST) --features pulley --lib also_in_code
 
 .PHONY: test-clients
 test-clients: prepare ## compare with a real etcd, and run etcd's clients: etcdctl, Go, Python, Node, Rust, Java, curl
@@ -74,18 +83,52 @@ test-kubernetes: prepare ## run Kubernetes' storage tests and CoreDNS on etcd's 
 	tests/etcd/install go coredns kubernetes
 	$(CARGO_TEST) --test etcd -- --ignored coredns_ kubernetes_
 
+# The ignored tests of the command line, except those of test-disks and test-s3. Parts of their names select a language.
+GUEST_TESTS := $(CARGO_TEST) --test cli -- --ignored --skip faults:: --skip operations::
+OF_RUST := _rust_ ::rust
+OF_GO := _go_ ::go_ ::go::
+OF_PYTHON := python componentize_py
+OF_JAVASCRIPT := javascript typescript componentize_js
+
 .PHONY: test-guests
-test-guests: prepare ## build machines in Rust, Go, JavaScript, TypeScript, Python, C and Zig, and run them
-	tests/guests/install
-	files=$$($(GO_PATH) gofmt -l src guests/templates tests/cli) && [ -z "$$files" ] || \
+test-guests: test-rust test-go test-python test-javascript test-other-guests ## build and run machines in all languages
+
+.PHONY: test-rust
+test-rust: prepare ## the part of test-guests for Rust
+	tests/guests/install rust rust-wasi
+	$(GUEST_TESTS) $(OF_RUST)
+
+.PHONY: test-go
+test-go: prepare ## the part for Go
+	tests/guests/install go
+	files=$$($(GO_PATH) gofmt -l src guests/templates tests/cli tests/released) && [ -z "$$files" ] || \
 		{ echo "run gofmt -w on: $$files"; exit 1; }
-	$(CARGO_TEST) --test cli -- --include-ignored languages:: gallery::the_counter stock_toolchains::
+	. tests/guests/go-env.sh && $(GUEST_TESTS) $(OF_GO)
+
+.PHONY: test-python
+test-python: prepare ## the part for Python
+	tests/guests/install python
+	$(GUEST_TESTS) $(OF_PYTHON)
 
 .PHONY: test-javascript
-test-javascript: prepare ## the part of test-guests for JavaScript and TypeScript, and a check of the committed engine
+test-javascript: prepare ## the part for JavaScript and TypeScript, and a check of the committed engine
 	tests/guests/install js
 	guests/quickjs/build --check
-	$(CARGO_TEST) --test cli -- --ignored javascript typescript
+	$(GUEST_TESTS) $(OF_JAVASCRIPT)
+
+.PHONY: test-other-guests
+test-other-guests: prepare ## the rest: Zig, C++, and tests with several languages
+	tests/guests/install
+	. tests/guests/go-env.sh && $(GUEST_TESTS) $(addprefix --skip ,$(OF_RUST) $(OF_GO) $(OF_PYTHON) $(OF_JAVASCRIPT))
+
+.PHONY: test-projects
+test-projects: $(addprefix test-projects-,rust go python js ts c zig) ## build and run the projects and generated clients of releases
+
+test-projects-%: prepare
+	tests/guests/install $*
+	bash -ec '. deploy/tools.sh; need zstd'
+	$(TESTED_BUILD)
+	tests/released/projects check "$$CARGO_TARGET_DIR/debug/statehouse" $*
 
 .PHONY: test-bindings
 test-bindings: ## check that the C and Go bindings in guests/templates are current
@@ -126,15 +169,11 @@ test-upgrade-%: prepare
 	tests/released/upgrade "$$CARGO_TARGET_DIR/released/$*" "$$CARGO_TARGET_DIR/debug/statehouse"
 
 .PHONY: test-compatible
-test-compatible: ## compare the library's public items, also the hidden ones, with those of each release
+test-compatible: $(RELEASES:%=test-compatible-%) ## compare the library's public items, also the hidden ones, with those of each release
+
+test-compatible-%:
 	@.ci/prepare compatible
-	mkdir -p "$$CARGO_TARGET_DIR/no-rocksdb"
-	set -e; for release in $(RELEASES); do \
-		ROCKSDB_LIB_DIR="$$CARGO_TARGET_DIR/no-rocksdb" CARGO_BUILD_BUILD_DIR="$$CARGO_TARGET_DIR/compatible" \
-			RUSTDOCFLAGS='--cfg internals' \
-			$(TOOLS)/bin/cargo-semver-checks semver-checks --package statehouse --baseline-rev $$release \
-			--release-type minor; \
-	done
+	.ci/compatible $*
 
 .PHONY: test-s3
 test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
@@ -153,9 +192,15 @@ test-console: prepare ## drive the console in headless Chromium
 test-deploy: ## check the alerts, the dashboard, the systemd unit and the Helm chart, without a build
 	tests/deploy/check
 
+# With another level than in Cargo.toml, cargo keeps this RocksDB apart from the prebuilt one.
+SELF_CONTAINED_BUILD := ROCKSDB_COMPILE=1 CARGO_INCREMENTAL=0 $(CARGO_TEST) --test suites --no-run \
+	--config profile.dev.package.librocksdb-sys.opt-level=0
+
 .PHONY: test-package
-test-package: package ## install the packages in a fresh system, and run the chart's pods in the image (as root)
-	tests/deploy/packages dist
+test-package: prepare ## package a quick build or BINARY=path, install it in a fresh system, and run the chart's pods (as root)
+	$(if $(BINARY),,$(SELF_CONTAINED_BUILD))
+	deploy/package "$(or $(BINARY),$(CARGO_TARGET_DIR)/debug/statehouse)" "$$CARGO_TARGET_DIR/packages"
+	tests/deploy/packages "$$CARGO_TARGET_DIR/packages"
 
 .PHONY: package
 package: ## build a .deb, a .tar.gz and an OCI image in dist/ (ARCH=arm64 for Arm; BINARY=path skips the build)
@@ -182,12 +227,18 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 	cargo fmt --check --manifest-path benches/versus_peers/Cargo.toml
 	cargo clippy --locked --all-targets -- -D warnings
 	cargo clippy --locked --lib --no-default-features -- -D warnings
+	cargo clippy --locked --test public_paths --no-default-features -- -D warnings
 	$(TOOLS)/bin/cargo-deny --locked check --hide-inclusion-graph bans licenses sources
-	shellcheck .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/released/build \
+	shellcheck .ci/compatible .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/guests/go-env.sh tests/released/build \
 		guests/quickjs/build src/cli/module/build/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
 	shellcheck --external-sources benches/versus_peers/run
-	$(TOOLS)/ruff/bin/ruff check --no-cache tests/released/make tests/released/upgrade tests/typed/*.py \
-		tests/typed/run tests/typed/rust/run
+	$(TOOLS)/ruff/bin/ruff check --no-cache $(addprefix tests/released/,library make projects upgrade) tests/typed/*.py \
+		tests/typed/run tests/typed/rust/run benches/instances.py
+
+.PHONY: audit
+audit: ## look for known vulnerabilities of the dependencies (downloads their database from GitHub)
+	@.ci/prepare lint
+	$(TOOLS)/bin/cargo-deny --locked check advisories
 
 .PHONY: doc
 doc: prepare ## build the library's documentation, and fail on broken links
