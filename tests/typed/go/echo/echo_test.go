@@ -85,6 +85,7 @@ func TestMachineWritesValidValuesInOneForm(t *testing.T) {
 func TestClientWritesAndReadsValidValues(t *testing.T) {
 	host, sent := guesttest.New(t), make(chan string, 1)
 	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Statehouse-Index", "1")
 		arguments, _ := io.ReadAll(r.Body)
 		answer, _ := host.Send(command(path.Base(r.URL.Path), string(arguments)))
 		sent <- string(arguments)
