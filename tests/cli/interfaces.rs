@@ -124,6 +124,8 @@ fn a_node_has_all_metrics_of_former_releases() {
     // The metrics of connections need a second node.
     dev.args(["dev", "--json", "--nodes", "2", "--client", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
     let node = Node::start(dev.arg("--data-dir").arg(directory.path()));
+    // Errors have a sample only after the first one.
+    node.run(["query", "absent", "x"]).failed(1, &["absent"]);
     let mut page = String::new();
     SOON.until("the other node is connected and has a replica", || {
         page = node.page("/metrics").1;
