@@ -1,20 +1,22 @@
 """Runs the code and commands of the tutorial and the README, as a reader would.
 
-A block of Python is saved under the last file name before it, and a diff is applied to that file. In a console block,
-each line with `$` is run. The lines below it, if any, are its output, in which `...` stands for any text. A command
-must fail if its output has a line that begins with `error`, or reports problems. Ports are replaced by free ones.
+A block of Python is saved under the last file name before it, or appended if the text says so, and a diff is applied to
+that file. In a console block, each line with `$` is run. The lines below it, if any, are its output, in which `...`
+stands for any text. A command must fail if its output has a line that begins with `error`, or reports problems.
+`module dev` keeps running. Ports are replaced by free ones.
 """
 
 import contextlib
 import os
 import re
+import shutil
 import signal
 import subprocess
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster import STATEHOUSE, cluster, free_ports, wait_for
+from cluster import STATEHOUSE, free_ports, run, wait_for
 
 PROJECT = Path(__file__).resolve().parents[2]
 TOOLS = Path(os.environ.get("STATEHOUSE_TOOLS", Path.home() / ".cache/statehouse-tools"))
@@ -25,7 +27,7 @@ class Shell:
     def __init__(self, folder: Path, variables: dict[str, str]) -> None:
         self.output, self.status = folder.with_suffix(".output"), folder.with_suffix(".status")
         path = os.pathsep.join([*map(str, PATH), os.environ["PATH"]])
-        environment = {**os.environ, **variables, "PATH": path, "no_proxy": "localhost,127.0.0.1"}
+        environment = {**os.environ, "PATH": path, "no_proxy": "localhost,127.0.0.1", **variables}
         self.process = subprocess.Popen(
             ["bash"],
             cwd=folder,
@@ -37,22 +39,39 @@ class Shell:
         )
 
     def run(self, command: str, expected: str) -> None:
-        assert self.process.stdin
         self.status.write_text("")
+        if " module dev " in command:
+            self.develop(command, expected)
+            return
         # Without `disown`, bash would report a killed node in the output of a later command.
         redirected = f"{{ {command}\n}} </dev/null >'{self.output}' 2>&1"
-        self.process.stdin.write(f"{redirected}; echo $? >'{self.status}'; disown -a\n")
-        self.process.stdin.flush()
+        self.send(f"{redirected}; echo $? >'{self.status}'; disown -a")
         wait_for(command, self.status.read_text)
         output = self.output.read_text().strip()
         failed = self.status.read_text().strip() != "0"
         must_fail = bool(re.search(r"^error|^\d+ problems? found", expected, re.MULTILINE))
         assert failed == must_fail, f"{command} exited with {self.status.read_text()}{output}"
-        pattern = ".*".join(map(re.escape, expected.split("...")))
-        assert not expected or re.fullmatch(pattern, output, re.DOTALL), f"{command} printed:\n{output}"
+        assert matches(expected, output), f"{command} printed:\n{output}"
         # A reader is slower than a node's start.
         if address := re.search(r"serve .* --http (\S+)", command):
             wait_for(f"{address[1]} is ready", lambda: is_ready(address[1]))
+
+    def develop(self, command: str, expected: str) -> None:
+        """Starts `module dev`, and waits for its last check."""
+        log = self.output.with_suffix(".dev")
+        log.write_text("")
+        self.send(f"{{ {command}; echo 'it has ended'; }} </dev/null >'{log}' 2>&1 &")
+        wait_for(command, lambda: re.search("(determinism check .*|try again|it has ended)\n", log.read_text()))
+        output = log.read_text()
+        assert matches(expected, output) and "warning" not in output, f"{command} printed:\n{output}"
+
+    def send(self, line: str) -> None:
+        assert self.process.stdin
+        print(line, file=self.process.stdin, flush=True)
+
+
+def matches(expected: str, output: str) -> bool:
+    return not expected or bool(re.fullmatch(".*".join(map(re.escape, expected.split("..."))), output, re.DOTALL))
 
 
 def is_ready(address: str) -> bool:
@@ -86,8 +105,10 @@ def follow(page: str, folder: Path, variables: dict[str, str]) -> str:
     with open_shell(folder, variables) as shell:
         for block in re.finditer(r"^```(python|diff|console)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
             if block[1] != "console":
-                file = folder / re.findall(r"`([\w/]+\.py)`", page[: block.start()])[-1]
-                file.write_text(block[2] if block[1] == "python" else patched(file.read_text(), block[2]))
+                appends, name = re.findall(r"(Append this to )?`([\w/]+\.py)`", page[: block.start()])[-1]
+                file = folder / name
+                start = file.read_text() if appends else ""
+                file.write_text(start + block[2] if block[1] == "python" else patched(file.read_text(), block[2]))
                 continue
             for part in re.split(r"^\$ ", block[2], flags=re.MULTILINE)[1:]:
                 command, _, expected = part.partition("\n")
@@ -105,6 +126,15 @@ def check_tutorial(folder: Path) -> str:
 
 
 def check_readme(folder: Path) -> str:
-    with cluster(folder / "readme-node", 1) as [node]:
-        page = (PROJECT / "README.md").read_text().replace("localhost:7072", node.url)
-        return follow(page, folder / "readme", {"STATEHOUSE_ENDPOINTS": node.client})
+    """Follows the README in an empty home folder, without componentize-py, and then runs the project's tests."""
+    client, http = (f"127.0.0.1:{port}" for port in free_ports(2))
+    page = (PROJECT / "README.md").read_text().replace("localhost:7072", http)
+    page = page.replace("module dev bank", f"module dev bank --client {client} --http {http}")
+    home = folder / "readme"
+    path = [each for each in [str(PATH[0]), *os.get_exec_path()] if not shutil.which("componentize-py", path=each)]
+    variables = {"HOME": str(home), "PATH": os.pathsep.join(path), "STATEHOUSE_ENDPOINTS": client}
+    variables |= dict.fromkeys(["STATEHOUSE_CACHE_DIR", "XDG_CACHE_HOME", "VIRTUAL_ENV"], "")
+    summary = follow(page, home, variables)
+    assert list(home.glob(".cache/statehouse/componentize-py-*")), "the build has not installed componentize-py"
+    run(TOOLS / "typed/python/bin/pytest", cwd=home / "bank")
+    return summary
