@@ -13,6 +13,10 @@ use crate::id::{NodeId, Revision};
 pub(crate) const REPAIR: &str = "In a cluster, remove this node (statehouse member remove), empty the \
     directory and start the node with --join; if it is alone, restore the directory from a backup";
 
+/// Marks the message of a `LimitReached` that is about a rate. The error has no other field, and nodes of all
+/// releases use these words.
+pub(crate) const RATE_UNIT: &str = "commands a second";
+
 /// A failure of this computer. The operation was neither done nor refused. Never replicated.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
@@ -83,6 +87,11 @@ impl Error {
     pub(crate) fn with_message(is_kind: impl Fn((u32, &str)) -> bool, message: &str) -> Option<Error> {
         let error = WITH_MESSAGE.into_iter().find(|error| is_kind(error(String::new()).kind()))?;
         Some(error(message.to_owned()))
+    }
+
+    /// Whether this is a limit on the rate of commands, which passes by itself.
+    pub(crate) fn is_rate_limit(&self) -> bool {
+        matches!(self, Error::LimitReached(why) if why.contains(RATE_UNIT))
     }
 
     /// Whether a command that ended with this error may have been applied. Otherwise it certainly was not.

@@ -10,19 +10,21 @@ use std::task::{Context, Poll};
 
 use futures_util::stream::Stream;
 use tonic::codegen::BoxStream;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::auth::{Caller, WatchRights};
 use super::watch_set::{WatchSet, WatchUpdate};
-use super::{GrpcResult, ServiceContext, Stopping};
+use super::{GrpcResult, ServiceContext, Stopping, refused};
 use crate::error::Error;
 use crate::node::Node;
 use crate::node::types::{WatchSpec, Watched};
+use crate::node::watches::MachineId;
 use crate::proto::v1::watch_request::Request as Asked;
 use crate::proto::v1::watch_response::Response as WatchReply;
 use crate::proto::v1::watches_server::Watches;
 use crate::proto::v1::{self, WatchResponse};
-use crate::proto::{status, watches};
+use crate::proto::{MACHINE_ID, MACHINE_NAME, status, watches};
 
 /// Ids that the server chooses are above this one, apart from those that clients choose.
 const CHOSEN_IDS: u64 = 1 << 63;
@@ -37,10 +39,14 @@ impl Watches for WatchesService {
     async fn watch(&self, requests: Request<Streaming<v1::WatchRequest>>) -> GrpcResult<Self::WatchStream> {
         let watches_max = self.0.limits.stream_watches_max as usize;
         let caller = Caller::of(requests.extensions());
+        let (headers, _, requests) = requests.into_parts();
+        let pinned = pinned_machine(&self.0.node, &caller, &headers).await.map_err(refused)?;
+        let machine_id = pinned.as_ref().map(|(_, id)| id.to_string());
         let stream = WatchStream {
+            pinned,
             rights: WatchRights::new(self.0.node.clone(), caller),
             node: self.0.node.clone(),
-            requests: Some(requests.into_inner()),
+            requests: Some(requests),
             stopping: self.0.stopping(),
             watches_max,
             watches: WatchSet::new(),
@@ -49,8 +55,35 @@ impl Watches for WatchesService {
             next_id: CHOSEN_IDS,
             last: None,
         };
-        Ok(Response::new(Box::pin(stream)))
+        let mut response = Response::<Self::WatchStream>::new(Box::pin(stream));
+        if let Some(id) = machine_id {
+            response.metadata_mut().insert(MACHINE_ID, id.parse().expect("an id is printable ASCII"));
+        }
+        Ok(response)
     }
+}
+
+/// The machine that the headers of a stream name, with its id. Fails if they have the id of another one.
+async fn pinned_machine(
+    node: &Node,
+    caller: &Caller,
+    headers: &MetadataMap,
+) -> Result<Option<(String, MachineId)>, Error> {
+    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default().to_owned());
+    let (name, expected) = (text(MACHINE_NAME), text(MACHINE_ID));
+    let invalid = || {
+        Error::Invalid(format!(
+            "the header `{MACHINE_ID}` takes an id from an earlier stream, and needs `{MACHINE_NAME}`"
+        ))
+    };
+    let expected = expected.map(|id| MachineId::parse(&id).ok_or_else(invalid)).transpose()?;
+    let Some(name) = name else { return if expected.is_some() { Err(invalid()) } else { Ok(None) } };
+    if !caller.sees(node, &name) {
+        // The client learns nothing here. Its watch is refused with the right that it lacks.
+        return Ok(expected.map(|id| (name, id)));
+    }
+    let id = node.machine_id(&name, expected).await?;
+    Ok(Some((name, id)))
 }
 
 /// All watches of a stream.
@@ -66,6 +99,8 @@ struct WatchStream {
     responses: VecDeque<WatchResponse>,
     /// The machine of the last watch that named one.
     machine: String,
+    /// Watches of the machine with this name begin only while it has this id.
+    pinned: Option<(String, MachineId)>,
     next_id: u64,
     /// Error with which the stream ends, if there is one.
     last: Option<Status>,
@@ -118,7 +153,8 @@ impl WatchStream {
         match checked {
             Ok(spec) => {
                 let (node, machine) = (self.node.clone(), self.machine.clone());
-                self.watches.begin(id, async move { node.watch(&machine, spec).await });
+                let expected = self.pinned.as_ref().filter(|(name, _)| *name == machine).map(|(_, id)| *id);
+                self.watches.begin(id, async move { node.watch_same(&machine, expected, spec).await });
             }
             Err(why) => self.cancel(id, Some(&why)),
         }

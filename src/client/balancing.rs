@@ -15,13 +15,13 @@ impl Client {
     /// Changes the settings that `change` has.
     pub(crate) async fn configure_balance(&self, change: BalanceOptions) -> Result<BalanceStatus, Error> {
         let call = |channel, message| async move { BalancingClient::new(channel).configure(message).await };
-        self.call(RetryPolicy::Always, change, call).await
+        self.call(RetryPolicy::Idempotent, change, call).await
     }
 
     /// Lets the balancer move a machine's leader again.
     pub(crate) async fn unpin_leader(&self, machine: &str) -> Result<(), Error> {
         let call = |channel, message| async move { BalancingClient::new(channel).unpin(message).await };
-        self.call(RetryPolicy::Always, v1::UnpinLeaderRequest { machine: machine.into() }, call)
+        self.call(RetryPolicy::Idempotent, v1::UnpinLeaderRequest { machine: machine.into() }, call)
             .await
             .map(drop)
     }
@@ -31,6 +31,6 @@ impl Client {
         let call =
             |channel, message| async move { BalancingClient::new(channel).set_replicas(message).await };
         let message = v1::SetReplicasRequest { machine: machine.into(), replicas };
-        Ok(self.call(RetryPolicy::Always, message, call).await?.nodes)
+        Ok(self.call(RetryPolicy::Idempotent, message, call).await?.nodes)
     }
 }

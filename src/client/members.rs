@@ -71,7 +71,7 @@ impl Client {
         let call = |channel, message| async move { MembersClient::new(channel).remove(message).await };
         let message = v1::RemoveMemberRequest { name: name.into() };
         // Safe to repeat: a node that leaves already just continues.
-        self.call(RetryPolicy::Always, message, call).await.map(drop)
+        self.call(RetryPolicy::Idempotent, message, call).await.map(drop)
     }
 
     /// Records a new peer address of the node with this name or id.
@@ -81,7 +81,7 @@ impl Client {
     pub async fn update_member(&self, name: &str, peer_address: &str) -> Result<(), Error> {
         let call = |channel, message| async move { MembersClient::new(channel).update(message).await };
         let message = v1::UpdateMemberRequest { name: name.into(), peer_address: peer_address.into() };
-        self.call(RetryPolicy::Always, message, call).await.map(drop)
+        self.call(RetryPolicy::Idempotent, message, call).await.map(drop)
     }
 
     /// Makes the node with this name or id a voter of the catalog.
@@ -91,7 +91,7 @@ impl Client {
     pub async fn promote_member(&self, name: &str) -> Result<(), Error> {
         let call = |channel, message| async move { MembersClient::new(channel).promote(message).await };
         let message = v1::PromoteMemberRequest { name: name.into() };
-        self.call(RetryPolicy::Always, message, call).await.map(drop)
+        self.call(RetryPolicy::Idempotent, message, call).await.map(drop)
     }
 
     /// Transfers the leadership of a machine's group, or of the catalog's, to a node.
@@ -103,7 +103,7 @@ impl Client {
             |channel, message| async move { MembersClient::new(channel).transfer_leader(message).await };
         let machine = machine.unwrap_or_default().to_owned();
         let message = v1::TransferLeaderRequest { machine, to: to.into() };
-        self.call(RetryPolicy::Always, message, call).await.map(drop)
+        self.call(RetryPolicy::Idempotent, message, call).await.map(drop)
     }
 }
 

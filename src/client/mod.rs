@@ -27,6 +27,9 @@ mod watch;
 
 #[cfg(test)]
 mod ambiguity_tests;
+#[cfg(test)]
+#[cfg(feature = "server")]
+mod proxy_tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -34,7 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use self::credentials::{Connection, Credentials};
 pub use self::kv::{Kv, KvPages, KvWatch, LockGuard};
@@ -53,6 +56,7 @@ use crate::node::types::{
     Applied, Consistency, Explanation, MachineInfo, ModuleInfo, QueryResponse, Verified,
 };
 pub use crate::proto::convert::RemoteStatus;
+use crate::proto::status::{self, ANSWER_BYTES_MAX};
 use crate::proto::v1::commands_client::CommandsClient;
 use crate::proto::v1::machines_client::MachinesClient;
 use crate::proto::v1::modules_client::ModulesClient;
@@ -70,8 +74,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Time limit of a reseeding: a node allows an hour for the snapshot, and ten minutes to install it.
 const RESEED_TIMEOUT: Duration = Duration::from_secs(4_200);
-/// Maximum size of an answer. Answers of guests and pages of lists are well below it.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// Flow-control window of an answer: bytes that a node may send before the client reads them.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Flow-control window of all answers on a connection together.
@@ -156,6 +158,8 @@ struct Nodes {
 enum RetryPolicy {
     /// It may: it changes nothing, or a repetition does no harm.
     Always,
+    /// Like `Always`, for a change: the error says if one of the nodes may have made it.
+    Idempotent,
     /// It must not: only a request that was certainly not carried out is sent again.
     IfNotDone,
 }
@@ -294,7 +298,11 @@ impl Client {
         }
         // Boxed, so that the futures of calls on the stream stay small.
         let answer = Box::pin(self.commands(peer).apply(self.request(message.clone()))).await;
-        let answer = answer.map_err(|status| peer.error(&status))?;
+        let answer = answer.map_err(|status| match status.code() {
+            // Nodes of all releases know this call.
+            Code::Unimplemented => status::foreign(&status, &peer.address),
+            _ => peer.error(&status),
+        })?;
         let leader = answer.metadata().get(LEADER).and_then(|text| text.to_str().ok()).map(str::to_owned);
         Ok((answer.into_inner(), leader))
     }
@@ -464,7 +472,7 @@ impl Client {
         let message = v1::ConfigureMachineRequest { name: name.into(), settings: Some(change.into()) };
         let call = |channel, message| async move { MachinesClient::new(channel).configure(message).await };
         // Safe to repeat.
-        self.call(RetryPolicy::Always, message, call).await?.try_into()
+        self.call(RetryPolicy::Idempotent, message, call).await?.try_into()
     }
 
     /// All machines, by name.
@@ -695,6 +703,8 @@ pub(crate) fn is_temporary(error: &Error) -> bool {
 #[derive(Default)]
 struct Failures {
     errors: Vec<Error>,
+    /// Whether one of the nodes may have made a change.
+    is_in_doubt: bool,
 }
 
 impl Failures {
@@ -705,12 +715,13 @@ impl Failures {
     fn add(&mut self, again: RetryPolicy, error: Error) -> Result<(), Error> {
         let passing = match &error {
             Error::Unavailable(_) | Error::NotLeader { .. } => true,
-            Error::Unknown(_) | Error::Fault(_) => again == RetryPolicy::Always,
+            Error::Unknown(_) | Error::Fault(_) => again != RetryPolicy::IfNotDone,
             _ => false,
         };
         if !passing {
             return Err(error);
         }
+        self.is_in_doubt |= again == RetryPolicy::Idempotent && error.may_have_been_applied();
         self.errors.push(error);
         Ok(())
     }
@@ -721,6 +732,9 @@ impl Failures {
             (Some(only), true) => only,
             (last, _) => {
                 let all: Vec<String> = self.errors.iter().chain(&last).map(ToString::to_string).collect();
+                if self.is_in_doubt {
+                    return Error::Unknown(format!("no node confirmed the request: {}", all.join("; ")));
+                }
                 Error::Unavailable(format!("no node carried out the request: {}", all.join("; ")))
             }
         }

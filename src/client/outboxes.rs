@@ -42,13 +42,13 @@ impl Client {
     pub(crate) async fn pause_outbox(&self, machine: &str) -> Result<(), Error> {
         let message = v1::PauseOutboxRequest { machine: machine.into() };
         let call = |channel, message| async move { OutboxesClient::new(channel).pause(message).await };
-        self.call(RetryPolicy::Always, message, call).await.map(drop)
+        self.call(RetryPolicy::Idempotent, message, call).await.map(drop)
     }
 
     pub(crate) async fn resume_outbox(&self, machine: &str) -> Result<(), Error> {
         let message = v1::ResumeOutboxRequest { machine: machine.into() };
         let call = |channel, message| async move { OutboxesClient::new(channel).resume(message).await };
-        self.call(RetryPolicy::Always, message, call).await.map(drop)
+        self.call(RetryPolicy::Idempotent, message, call).await.map(drop)
     }
 
     pub(crate) async fn set_destination(

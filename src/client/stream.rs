@@ -134,7 +134,8 @@ impl ApplyAnswers {
     /// The stream has ended early: commands without an answer may or may not have been applied.
     pub async fn next(&mut self) -> Result<Option<(u64, Result<Applied, Error>)>, Error> {
         let Some(answer) = self.answers.next().await else {
-            return check_end(&self.sender, &self.address).map(|()| None);
+            let ended = check_end(&self.sender, &self.address);
+            return ended.map(|()| None).map_err(|why| Error::Unknown(why.to_string()));
         };
         let answer = answer.map_err(|e| status::from_status(&e, &self.address))?;
         Ok(Some((answer.id, applied_of(answer.result).and_then(TryInto::try_into))))

@@ -4,22 +4,26 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::{Request, Streaming};
 
 use super::{ANSWER_BYTES_MAX, Client, gives_no_answer, is_temporary};
 use crate::error::Error;
 use crate::id::Revision;
 use crate::node::types::{WatchSpec, Watched};
-use crate::proto::status;
 use crate::proto::v1::watch_request::Request as Asked;
 use crate::proto::v1::watch_response::Response;
 use crate::proto::v1::watches_client::WatchesClient;
 use crate::proto::v1::{self, WatchRequest};
 use crate::proto::watches::{self, Fragments};
+use crate::proto::{MACHINE_ID, MACHINE_NAME, status};
 use crate::time::Clock;
 
 /// Id of the watch, the only one on its stream.
 const ID: u64 = 1;
+
+/// Limit on a name in a header. Those of machines are shorter.
+const NAME_BYTES_MAX: usize = 1 << 10;
 
 /// First pause before a retry. It doubles with each further one.
 const PAUSE_MS: u64 = 20;
@@ -28,9 +32,12 @@ const PAUSE_MAX_MS: u64 = 2_000;
 
 /// A watch of a machine. When its node fails, it resumes at another one, from the next revision: no event is
 /// lost or repeated. A client with a password also resumes it when its token expires or is revoked.
+/// It never resumes on another machine that has taken the name, but ends with `NotFound`.
 pub struct ClientWatch {
     client: Client,
     machine: String,
+    /// The machine's id, once a node has sent it. Releases up to 0.3.0 send none.
+    machine_id: Option<AsciiMetadataValue>,
     /// Has the next revision, once one is known.
     spec: WatchSpec,
     open: Option<OpenWatch>,
@@ -46,6 +53,7 @@ struct OpenWatch {
     number: usize,
     address: String,
     fragments: Fragments,
+    machine_id: Option<AsciiMetadataValue>,
 }
 
 impl Client {
@@ -68,7 +76,8 @@ impl Client {
     /// revision, `NotFound`; `Unavailable` if no node begins within the time limit of a request.
     pub async fn watch(&self, machine: &str, spec: WatchSpec) -> Result<ClientWatch, Error> {
         let (client, machine) = (self.clone(), machine.to_owned());
-        let mut watch = ClientWatch { client, machine, spec, open: None, progress_wanted: false };
+        let mut watch =
+            ClientWatch { client, machine, machine_id: None, spec, open: None, progress_wanted: false };
         watch.connect().await?;
         Ok(watch)
     }
@@ -174,7 +183,10 @@ impl ClientWatch {
             why => why,
         })?;
         let (client, machine, spec) = (&self.client, &self.machine, &self.spec);
-        let (open, revision) = client.with_login(|| OpenWatch::begin(client, number, machine, spec)).await?;
+        let id = self.machine_id.as_ref();
+        let (open, revision) =
+            client.with_login(|| OpenWatch::begin(client, number, machine, id, spec)).await?;
+        self.machine_id = open.machine_id.clone().or(self.machine_id.take());
         self.spec.from = Some(self.spec.from.unwrap_or_default().max(revision));
         if self.progress_wanted {
             open.want_progress();
@@ -195,6 +207,7 @@ impl OpenWatch {
         client: &Client,
         number: usize,
         machine: &str,
+        machine_id: Option<&AsciiMetadataValue>,
         spec: &WatchSpec,
     ) -> Result<(OpenWatch, Revision), Error> {
         let peer = &client.nodes.nodes[number];
@@ -205,11 +218,23 @@ impl OpenWatch {
         first.await.map_err(|_| Error::Unavailable("the stream ended before it began".into()))?;
         let mut watches =
             WatchesClient::new(client.connection(peer)).max_decoding_message_size(ANSWER_BYTES_MAX);
-        let opened = tokio::time::timeout(client.timeout, watches.watch(ReceiverStream::new(queue)));
+        let mut request = Request::new(ReceiverStream::new(queue));
+        // No machine has another name, and the node reports that when it creates the watch.
+        let is_plain = (1..=NAME_BYTES_MAX).contains(&machine.len())
+            && machine.bytes().all(|byte| byte.is_ascii_graphic());
+        if is_plain {
+            request.metadata_mut().insert(MACHINE_NAME, machine.parse().expect("it is printable ASCII"));
+        }
+        if let Some(id) = machine_id {
+            request.metadata_mut().insert(MACHINE_ID, id.clone());
+        }
+        let opened = tokio::time::timeout(client.timeout, watches.watch(request));
         let late = || Error::DeadlineExceeded(format!("{address} did not begin to watch in time"));
-        let responses = opened.await.map_err(|_| late())?.map_err(|e| peer.error(&e))?.into_inner();
-        let fragments = Fragments::default();
-        let mut open = OpenWatch { requests, responses, number, address: address.clone(), fragments };
+        let (headers, responses, _) =
+            opened.await.map_err(|_| late())?.map_err(|e| peer.error(&e))?.into_parts();
+        let (fragments, machine_id) = (Fragments::default(), headers.get(MACHINE_ID).cloned());
+        let mut open =
+            OpenWatch { requests, responses, number, address: address.clone(), fragments, machine_id };
         let began = tokio::time::timeout(client.timeout, open.began()).await;
         Ok((open, began.map_err(|_| late())??))
     }

@@ -9,11 +9,27 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::scan::{Scanner, check_nesting, is_number};
-use super::{Case, DefinitionKind, Field, Function, QUOTED_BYTES_MAX, Type, list, quote, shorten};
+use super::{Case, DefinitionKind, Field, Function, Interface, QUOTED_BYTES_MAX, Type, list, quote, shorten};
 use crate::json::below;
 
 /// The floats that are written as strings.
 const NON_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
+
+impl Interface {
+    /// Hashes the function and the arguments of a command, in a form that no compatible upgrade changes.
+    /// `None` if the bytes are no valid call. Machines store the result, so the form must stay as it is.
+    pub(crate) fn fingerprint(&self, command: &[u8]) -> Option<blake3::Hash> {
+        let input = Scanner::new(std::str::from_utf8(command).ok()?);
+        let mut encoder = Encoder { input, output: String::new(), is_for_fingerprint: true };
+        encoder.input.peek().filter(|first| *first == b'{')?;
+        let name = encoder.next_key(0).ok()??;
+        let function = self.commands.iter().find(|function| function.name == name)?;
+        encoder.input.peek().filter(|first| *first == b'{')?;
+        encoder.fields(&function.parameters, "argument").ok()?;
+        let is_whole = encoder.input.eat(b'}') && encoder.input.peek().is_none();
+        is_whole.then(|| blake3::hash(&function.call(&encoder.output)))
+    }
+}
 
 impl Function {
     /// Checks an object of arguments, and returns the bytes of the call: `{"NAME":{ARGUMENTS}}`. Empty input
@@ -95,12 +111,40 @@ impl Function {
         {
             find_field(&self.parameters, name, "argument")?;
         }
+        for name in positional.iter().filter_map(|word| misspelt_name(word)) {
+            if let Some(meant) = self.parameters.iter().find(|it| folded(&it.name) == folded(name)) {
+                return Err(format!(
+                    "unknown argument {}: write `{}`. If the whole word is a value, put NAME= before it",
+                    quote(name),
+                    meant.name
+                ));
+            }
+        }
         if let Some(extra) = positional.get(remaining.len()) {
             let names = names(&self.parameters);
             return Err(format!("too many arguments: {} is left over (parameters: {names})", quote(extra)));
         }
         pairs.extend(remaining.iter().map(|parameter| parameter.name.as_str()).zip(positional));
         self.canonical_words(pairs)
+    }
+
+    /// Warns about a word of a command line that looks like `NAME=VALUE`, but is taken as a value.
+    pub(crate) fn warning_about(&self, word: &str) -> Option<String> {
+        let name = misspelt_name(word).filter(|name| !name.is_empty())?;
+        self.parameters.iter().all(|parameter| parameter.name != name).then(|| {
+            format!(
+                "{} is no parameter of `{}`, so the whole word is taken as a value. If that is intended, put \
+                 NAME= before it (parameters: {})",
+                quote(name),
+                self.name,
+                names(&self.parameters)
+            )
+        })
+    }
+
+    /// Finds a parameter. The error lists those that exist.
+    pub(crate) fn parameter(&self, name: &str) -> Result<&Field, String> {
+        find_field(&self.parameters, name, "argument").map(|index| &self.parameters[index])
     }
 
     fn call(&self, arguments: &str) -> Vec<u8> {
@@ -112,6 +156,11 @@ impl Function {
 fn misspelt_name(word: &str) -> Option<&str> {
     let (name, _) = word.trim_end_matches('=').split_once('=')?;
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)).then_some(name)
+}
+
+/// A name without the case and the separators in which languages differ.
+fn folded(name: &str) -> String {
+    name.replace(['-', '_'], "").to_ascii_lowercase()
 }
 
 /// Adds the quotes that a word of the type `ty` leaves out.
@@ -131,7 +180,11 @@ fn word_as_json<'a>(ty: &Type, word: &'a str) -> Cow<'a, str> {
 
 /// Runs `read`, which must consume all of `text`, and returns what it wrote.
 fn transcode(text: &str, read: impl FnOnce(&mut Encoder) -> Checked) -> Result<String, Mismatch> {
-    let mut encoder = Encoder { input: Scanner::new(text), output: String::with_capacity(text.len()) };
+    let mut encoder = Encoder {
+        input: Scanner::new(text),
+        output: String::with_capacity(text.len()),
+        is_for_fingerprint: false,
+    };
     if let Err(mismatch) = read(&mut encoder) {
         // No type is as deep as the limit, so only refused texts can exceed it.
         check_nesting(text)?;
@@ -174,6 +227,8 @@ impl Mismatch {
 struct Encoder<'a> {
     input: Scanner<'a>,
     output: String,
+    /// Whether fields and flags are sorted by name, and integers of all widths look alike.
+    is_for_fingerprint: bool,
 }
 
 impl<'a> Encoder<'a> {
@@ -209,7 +264,10 @@ impl<'a> Encoder<'a> {
 
     /// Writes a value that was given as a string, if it fits.
     fn quoted(&mut self, ty: &Type, text: &str) -> bool {
-        write_string(&mut self.output, text);
+        match ty {
+            Type::U64 | Type::S64 if self.is_for_fingerprint => self.output.push_str(text),
+            _ => write_string(&mut self.output, text),
+        }
         match ty {
             Type::String => true,
             Type::Char => text.chars().take(2).count() == 1,
@@ -250,21 +308,25 @@ impl<'a> Encoder<'a> {
     /// Reads a record or the arguments of a function. `noun` is the word for one member.
     fn fields(&mut self, fields: &[Field], noun: &str) -> Checked {
         let start = self.output.len();
-        let mut values: Vec<Option<Range<usize>>> = vec![None; fields.len()];
+        let mut values: Vec<(&Field, Option<Range<usize>>)> =
+            fields.iter().map(|field| (field, None)).collect();
         let mut count = 0;
         while let Some(name) = self.next_key(count)? {
             let index = find_field(fields, &name, noun)?;
-            if values[index].is_some() {
+            if values[index].1.is_some() {
                 return Err(format!("duplicate {noun} `{name}`").into());
             }
             let value_start = self.output.len() - start;
             self.value(&fields[index].ty).map_err(|mismatch| mismatch.inside(&name))?;
-            values[index] = Some(value_start..self.output.len() - start);
+            values[index].1 = Some(value_start..self.output.len() - start);
             count += 1;
         }
         let written = self.output.split_off(start);
         self.output.push('{');
-        for (Field { name, ty, .. }, range) in fields.iter().zip(values) {
+        if self.is_for_fingerprint {
+            values.sort_unstable_by(|a, b| a.0.name.cmp(&b.0.name));
+        }
+        for (Field { name, ty, .. }, range) in values {
             match (range.map(|range| &written[range]), ty) {
                 (None | Some("null"), Type::Option(_)) => {}
                 (None, _) => return Err(format!("missing {noun} `{name}` of type {}", type_name(ty)).into()),
@@ -328,7 +390,10 @@ impl<'a> Encoder<'a> {
             count += 1;
         }
         let set = flags.iter().zip(are_set).filter(|(_, is_set)| *is_set);
-        let set: Vec<String> = set.map(|(flag, _)| format!("\"{}\"", flag.name)).collect();
+        let mut set: Vec<String> = set.map(|(flag, _)| format!("\"{}\"", flag.name)).collect();
+        if self.is_for_fingerprint {
+            set.sort_unstable();
+        }
         self.output.extend(["[", &set.join(","), "]"]);
         Ok(())
     }

@@ -253,3 +253,44 @@ fn a_component_carries_one_interface() {
     section::append(&mut typed, ECHO.as_bytes());
     assert_eq!(section::read(&typed), Err("there is more than one".into()));
 }
+
+#[test]
+fn a_name_in_the_spelling_of_another_language_is_no_value() {
+    let function = command("account-id: string");
+    let encode = |word: &str| text(function.encode_command_line(&[word]));
+    for word in ["account_id=ann", "accountId=ann", "AccountID=ann", "--account-id=ann"] {
+        assert!(encode(word).unwrap_err().contains("write `account-id`"), "{word}");
+    }
+    assert_eq!(encode("account-id=account_id=ann").unwrap(), r#"{"f":{"account-id":"account_id=ann"}}"#);
+    assert_eq!(encode("a=b").unwrap(), r#"{"f":{"account-id":"a=b"}}"#);
+    let is_warned = |word: &str| function.warning_about(word).is_some();
+    assert_eq!(["a=b", "account-id=a=b", "AA==", "set a=1"].map(is_warned), [true, false, false, false]);
+}
+
+#[test]
+fn a_fingerprint_outlasts_compatible_changes_and_differs_between_calls() {
+    let old = "flags rights { write, read } enum speed { slow } record item { name: string, rights: rights }
+        f: func(tags: list<string>, items: list<item>, speed: speed, count: u64);";
+    let new = "flags access { read, own, write } variant speed { by(u8), slow }
+        record item { rights: access, note: option<string>, name: string }
+        g: func(); h: func();
+        f: func(count: option<u64>, gift: option<bool>, speed: speed,
+            items: list<item>, tags: list<string>);";
+    let [old, new] = [old, new].map(|body| parse(&format!("interface commands {{ {body} }}")).unwrap());
+    assert_eq!(breaking_changes(&old, Some(&new)), [""; 0]);
+    let fingerprint = |interface: &Interface, name: &str, arguments: &str| {
+        let call = interface.function(name).unwrap().1.encode_arguments(arguments.as_bytes()).unwrap();
+        interface.fingerprint(&call).unwrap()
+    };
+    let sorted =
+        r#"{"count":7,"items":[{"name":"a","rights":["read","write"]}],"speed":"slow","tags":["y","x"]}"#;
+    let stored = blake3::hash(format!(r#"{{"f":{sorted}}}"#).as_bytes());
+    assert_eq!([fingerprint(&old, "f", sorted), fingerprint(&new, "f", sorted)], [stored; 2]);
+    for (part, other) in [(r#""y","x""#, r#""x","y""#), ("7", "8"), ("read", "own")] {
+        assert_ne!(fingerprint(&new, "f", &sorted.replace(part, other)), stored);
+    }
+    assert_ne!(fingerprint(&new, "g", ""), fingerprint(&new, "h", ""));
+    for raw in ["", r#""g":{}}"#, r#"{"g":}}"#, r#"{"g":{}} x"#, r#"{"g":{},"h":{}}"#, r#"{"g":{"a":1}}"#] {
+        assert_eq!(new.fingerprint(raw.as_bytes()), None, "{raw}");
+    }
+}

@@ -18,11 +18,16 @@
 //! which keeps pace with any load; the leader proposes [`Act::ExpireKeys`](super::batch::Act::ExpireKeys) for
 //! the rest. No step scans rows, because deleted rows slow a scan on disk until they are compacted.
 //!
+//! A repetition has the bytes of the first command or, from cluster version 9 on, its fingerprint.
+//!
 //! A fork keeps the keys: they describe exactly the commands that the restored state contains.
+
+pub(crate) mod key;
 
 use bytes::Bytes;
 use prost::Message;
 
+use self::key::IdempotencyKey;
 use super::apply::{Abort, BatchRun, done};
 use super::batch::Operation;
 use super::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
@@ -31,6 +36,7 @@ use super::quota::Quota;
 use super::settings::{InForce, Settings};
 use super::view::{Table, View};
 use crate::error::{Fault, REPAIR};
+use crate::id::ClusterVersion;
 
 /// The most entries of the queue that one [`Act::ExpireKeys`](super::batch::Act::ExpireKeys) visits.
 pub(super) const EXPIRY_STEP_ENTRIES: usize = 2_000;
@@ -55,6 +61,9 @@ pub(super) struct KeyRecord {
     pub position: u64,
     #[prost(message, required, tag = "4")]
     pub outcome: OutcomeRow,
+    /// The fingerprint of a typed call. From cluster version 9 on.
+    #[prost(bytes = "vec", optional, tag = "5")]
+    pub fingerprint: Option<Vec<u8>>,
 }
 
 /// An entry of the queue. It has all that is needed to delete a key without reading the answer.
@@ -95,14 +104,35 @@ pub(crate) fn bytes_max(settings: &InForce, quota: Option<&Quota>) -> u64 {
     settings.idempotency_bytes.min(quota.and_then(|quota| quota.state_bytes_max).unwrap_or(u64::MAX))
 }
 
+/// The outcome that a view has for the key of an operation, whatever its command is.
+pub(crate) fn outcome_in(view: &dyn View, operation: &Operation) -> Result<Option<OutcomeAt>, Fault> {
+    let key = IdempotencyKey::of(operation);
+    for text in [key.text, key.other_spelling().as_str()] {
+        if let Some(row) = view.get(Table::Leases, &record_key(&id_of(&operation.user, text)))? {
+            let record: KeyRecord = decode(&*row)?;
+            return record.outcome.outcome().map(Some).ok_or_else(damaged);
+        }
+    }
+    Ok(None)
+}
+
 impl BatchRun<'_> {
     /// Applies a command with an idempotency key once, however often it is sent.
     pub(super) fn idempotent(&mut self, operation: &Operation, command: &[u8]) -> Result<OutcomeAt, Abort> {
-        let Operation { user, idempotency_key, quota, .. } = operation;
-        let (id, command_hash) = (id_of(user, idempotency_key), blake3::hash(command));
+        let Operation { user, quota, .. } = operation;
+        // A leader may learn of the cluster's version after the node that added a fingerprint, so the key is
+        // read in the same way in batches of all versions.
+        let (key, is_stable) = (IdempotencyKey::of(operation), self.version >= ClusterVersion::STABLE_KEYS);
+        let (id, command_hash) = (id_of(user, key.text), blake3::hash(command).as_bytes().to_vec());
+        let fingerprint = key.fingerprint.filter(|_| is_stable).map(|hash| hash.as_bytes().to_vec());
         self.keys().expire(COMMAND_STEP_ENTRIES)?;
-        if let Some(record) = self.keys().find(&id)? {
-            if record.command_hash != command_hash.as_bytes() {
+        let found = match self.keys().find(&id)? {
+            None if is_stable => self.keys().find(&id_of(user, &key.other_spelling()))?,
+            found => found,
+        };
+        if let Some(record) = found {
+            let is_same_call = fingerprint.is_some() && record.fingerprint == fingerprint;
+            if record.command_hash != command_hash && !is_same_call {
                 return Ok(self.here(Outcome::Host(HostCode::KeyReused)));
             }
             return Ok(record.outcome.outcome().ok_or_else(damaged)?);
@@ -113,7 +143,7 @@ impl BatchRun<'_> {
         let outcome = self.operation(operation)?;
         let first = self.here(outcome);
         if is_final(&first.outcome) {
-            self.keys().insert(&id, user, command_hash.as_bytes(), &first)?;
+            self.keys().insert(&id, user, command_hash, fingerprint, &first)?;
         }
         Ok(first)
     }
@@ -159,7 +189,14 @@ impl KeyRows<'_> {
         Ok(None)
     }
 
-    fn insert(&mut self, id: &[u8], user: &str, command_hash: &[u8], first: &OutcomeAt) -> Result<(), Fault> {
+    fn insert(
+        &mut self,
+        id: &[u8],
+        user: &str,
+        command_hash: Vec<u8>,
+        fingerprint: Option<Vec<u8>>,
+        first: &OutcomeAt,
+    ) -> Result<(), Fault> {
         let used_ms = self.now_ms;
         let queue = self.read(QUEUE_KEY)?.unwrap_or(KeyQueue { front: 0, end: 0, oldest_ms: used_ms });
         let answer_bytes = match &first.outcome {
@@ -169,7 +206,7 @@ impl KeyRows<'_> {
         };
         let (position, bytes) = (queue.end, KEY_OVERHEAD_BYTES + answer_bytes as u64);
         let outcome = OutcomeRow::of(first);
-        let record = KeyRecord { command_hash: command_hash.to_vec(), used_ms, position, outcome };
+        let record = KeyRecord { command_hash, used_ms, position, outcome, fingerprint };
         let entry = QueueEntry { id: id.to_vec(), used_ms, user: user.to_owned(), bytes };
         self.write(record_key(id), Some(record));
         self.write(entry_key(position), Some(entry));

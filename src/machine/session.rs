@@ -78,6 +78,28 @@ pub(crate) fn owner_in(view: &dyn View, id: u64) -> Result<String, Fault> {
     Ok(SessionState::decode(row.as_slice()).map_err(|_| damaged())?.owner)
 }
 
+/// What a view knows about the command of `user` with this number. `Apply` means that it has no outcome yet.
+pub(crate) fn decision_in(
+    view: &dyn View,
+    numbered: &SequenceInfo,
+    user: &str,
+) -> Result<DedupDecision, Fault> {
+    let Some(row) = view.get(Table::Leases, &session_key(numbered.session))? else {
+        return Ok(DedupDecision::Refuse(HostCode::UnknownSession));
+    };
+    let session = SessionState::decode(row.as_slice()).map_err(|_| damaged())?;
+    if !user.is_empty() && !session.owner.is_empty() && session.owner != user {
+        return Ok(DedupDecision::Refuse(HostCode::ForeignSession));
+    }
+    if numbered.number <= session.acknowledged {
+        return Ok(DedupDecision::Refuse(HostCode::NumberPassed));
+    }
+    match view.get(Table::Leases, &outcome_key(numbered.session, numbered.number))? {
+        Some(row) => OutcomeRow::read(&row).map(DedupDecision::Again).ok_or_else(damaged),
+        None => Ok(DedupDecision::Apply),
+    }
+}
+
 /// Records what the client has acknowledged, and decides on its command. The session's lease must be live.
 pub fn turn(
     overlay: &mut Overlay,

@@ -1,7 +1,7 @@
 //! Sends clients' commands and queries to machines.
 //!
 //! Must never put an idempotency key into the log before all nodes know keys: a replica of an earlier release
-//! would ignore it, and apply a repetition again.
+//! would ignore it, and apply a repetition again. The same holds for the fingerprint that goes with a key.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -24,10 +24,8 @@ use crate::catalog::MachineRecord;
 use crate::error::Error;
 use crate::id::ClusterVersion;
 use crate::machine::batch::{Operation, SequenceInfo};
+use crate::machine::idempotency::key::{IdempotencyKey, KEY_BYTES_MAX};
 use crate::trace::TraceContext;
-
-/// The longest idempotency key.
-const KEY_BYTES_MAX: usize = 255;
 
 /// Checks commands and passes them to the router; runs queries.
 pub(in crate::node) struct Commands {
@@ -95,20 +93,33 @@ impl Commands {
         requester: &Requester,
         machine: &str,
         command: Bytes,
-        key: &str,
+        mut key: IdempotencyKey<'_>,
         trace: Option<TraceContext>,
     ) -> Result<(Applied, Option<String>), Error> {
-        if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
-            return Err(Error::Invalid(format!(
-                "the idempotency key has {} bytes, and must have 1 to {KEY_BYTES_MAX}: use a UUID, for \
-                 example",
-                key.len()
-            )));
-        }
+        check_key(key.text)?;
         // The catalog of a node that is starting may be behind, so the machine is found first.
         self.router.find_ready(machine).await?;
         self.catalog.check_version(ClusterVersion::IDEMPOTENCY_KEYS, "idempotency keys").await?;
-        self.send_command(requester, machine, command, (None, key), trace).await
+        if self.catalog.load().version() < ClusterVersion::STABLE_KEYS {
+            key.fingerprint = None;
+        }
+        self.send_command(requester, machine, command, (None, &key.to_field()), trace).await
+    }
+
+    /// Reads the outcome that a machine has stored for a sequence number or, without one, for a key.
+    pub async fn stored_outcome(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        (numbered, key): (Option<SequenceInfo>, &str),
+    ) -> Result<Option<(Applied, Option<String>)>, Error> {
+        numbered.as_ref().map_or_else(|| check_key(key), check_sequence)?;
+        let _inside = self.lifecycle.enter()?;
+        let found = self.router.find_ready(machine).await?;
+        let (user, idempotency_key) = (requester.name().to_owned(), key.to_owned());
+        let operation = Operation { numbered, user, idempotency_key, ..Operation::default() };
+        let stored = self.router.stored_outcome(&found, operation).await?;
+        Ok(stored.map(|OutcomeWithReason { applied, reason }| (applied, reason)))
     }
 
     /// Sends a command only if this node leads the machine: it is neither forwarded nor queued.
@@ -256,6 +267,16 @@ async fn yield_in_poll() {
         Poll::Pending
     })
     .await;
+}
+
+fn check_key(key: &str) -> Result<(), Error> {
+    if (1..=KEY_BYTES_MAX).contains(&key.len()) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the idempotency key has {} bytes, and must have 1 to {KEY_BYTES_MAX}: use a UUID, for example",
+        key.len()
+    )))
 }
 
 /// Checks the session and the sequence numbers of a command.

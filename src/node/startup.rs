@@ -93,6 +93,7 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
         speculations: Limit::new(SPECULATIONS_MAX),
         inline_sync: InlineSync::default(),
         effect_budget: EffectBudget::default(),
+        crash_reasons: Default::default(),
         disks: DiskAlarms::default(),
         clock,
         metrics,

@@ -27,5 +27,10 @@ pub mod v1 {
 /// for clients. The client can send it the next commands directly.
 pub const LEADER: &str = "statehouse-leader";
 
+/// Header of a stream of watches: the name of a machine whose id the client wants.
+pub(crate) const MACHINE_NAME: &str = "statehouse-machine-name";
+/// Header with the id of a watched machine: in the response, and in the request that resumes the watch.
+pub(crate) const MACHINE_ID: &str = "statehouse-machine";
+
 /// The encoded `FileDescriptorSet` of all files of the package, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

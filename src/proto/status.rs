@@ -4,6 +4,7 @@
 //! kind of error. Its metadata has:
 //! - `applied`: `no` if the request was certainly not carried out, `unknown` if it may have been
 //! - `leader`: the id of the node that leads, if the error is that this one does not
+//! - `retry-after`: the seconds after which a limit on the rate admits commands again
 //! - `first-revision`: the first revision that is kept, for a watch whose history is gone
 //!
 //! Where waiting helps, a `google.rpc.RetryInfo` says how long. A status without an `ErrorInfo` comes from
@@ -31,6 +32,12 @@ const LEADER_NODE: &str = "leader";
 const ASKED_REVISION: &str = "asked-revision";
 /// Metadata: the first revision whose events are kept.
 const FIRST_REVISION: &str = "first-revision";
+/// Metadata: the seconds after which a limit passes by itself.
+const RETRY_AFTER: &str = "retry-after";
+/// Every limit on the rate admits a command after this time.
+pub(crate) const RATE_PAUSE_SECONDS: &str = "1";
+/// Maximum size of an answer at a client. Answers of guests and pages of lists are well below it.
+pub(crate) const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// How long a client should wait when a node is overloaded or has no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -85,6 +92,9 @@ fn metadata(error: &Error) -> HashMap<String, String> {
     if let Error::Compacted { asked, first } = error {
         metadata.insert(ASKED_REVISION.to_string(), asked.to_string());
         metadata.insert(FIRST_REVISION.to_string(), first.to_string());
+    }
+    if error.is_rate_limit() {
+        metadata.insert(RETRY_AFTER.to_string(), RATE_PAUSE_SECONDS.to_string());
     }
     metadata
 }
@@ -157,17 +167,27 @@ pub fn from_status(status: &Status, endpoint: &str) -> Error {
         return Error::Unavailable(format!("{endpoint} did not process the request: {why}"));
     }
     match status.code() {
-        Code::OutOfRange => Error::TooLarge(too_large(&message, endpoint)),
-        // tonic's message for an answer that is not gRPC.
-        Code::Unimplemented if message.contains("grpc-status header missing") => Error::Invalid(format!(
-            "{endpoint} does not answer as a node does: is it a node's client address?"
-        )),
-        Code::Unimplemented => Error::Invalid(format!("{endpoint} does not know this call: {message}")),
+        Code::OutOfRange => too_large(&message, endpoint).unwrap_or_else(|| foreign(status, endpoint)),
+        // A node of an earlier release sends no message. A page with the status 404 gets one from tonic.
+        Code::Unimplemented if message.is_empty() => {
+            Error::Invalid(format!("{endpoint} does not know this call"))
+        }
+        Code::Unimplemented => foreign(status, endpoint),
         Code::Cancelled | Code::DeadlineExceeded => {
             Error::DeadlineExceeded(format!("no answer from {endpoint} in time: {}", chain(status)))
         }
         _ => Error::Unknown(format!("the connection to {endpoint} failed: {}", chain(status))),
     }
+}
+
+/// The error for a response that no node sent. A proxy may have passed the request on before.
+pub(crate) fn foreign(status: &Status, endpoint: &str) -> Error {
+    Error::Unknown(format!(
+        "{endpoint} does not answer as a node does ({:?} {:?}), so the request's outcome is unknown: check \
+         that it is a node's client address, or a proxy that reaches one",
+        status.code(),
+        status.message()
+    ))
 }
 
 /// Whether a node itself sent this status, and says that it has not carried out the request.
@@ -177,20 +197,27 @@ pub(crate) fn denies_request(status: &Status) -> bool {
 }
 
 /// Rewords the gRPC library's own message for a request over the size limit, which has two numbers.
-fn too_large(message: &str, endpoint: &str) -> String {
+/// `None` for other messages, and for the same one about an answer.
+fn too_large(message: &str, endpoint: &str) -> Option<Error> {
+    let is_of_library = message.contains("message length too large");
     let numbers = message.split(|c: char| !c.is_ascii_digit()).filter(|digits| !digits.is_empty());
     match numbers.collect::<Vec<_>>()[..] {
-        [found, limit] => format!(
-            "the request has {found} bytes, and {endpoint} accepts at most {limit}: send less at a time, or \
-             raise `limits.command_bytes_max` (for queries `limits.query_bytes_max`) on every node"
-        ),
-        _ => message.to_owned(),
+        [found, limit] if is_of_library && limit != ANSWER_BYTES_MAX.to_string() => {
+            Some(Error::TooLarge(format!(
+                "the request has {found} bytes, and {endpoint} accepts at most {limit}: send less at a \
+                 time, or raise `limits.command_bytes_max` (for queries `limits.query_bytes_max`) on every \
+                 node"
+            )))
+        }
+        _ => None,
     }
 }
 
 /// Converts an error whose reason is unknown, because the node is newer, by its code.
 fn from_code(code: Code, message: String, certain: bool) -> Error {
     match code {
+        Code::DeadlineExceeded => Error::DeadlineExceeded(message),
+        _ if !certain => Error::Unknown(message),
         Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented => Error::Invalid(message),
         Code::NotFound => Error::NotFound(message),
         Code::AlreadyExists => Error::AlreadyExists(message),
@@ -198,9 +225,7 @@ fn from_code(code: Code, message: String, certain: bool) -> Error {
         Code::PermissionDenied => Error::Denied(message),
         Code::Unauthenticated => Error::Unauthenticated(message),
         Code::ResourceExhausted => Error::Overloaded(message),
-        Code::DeadlineExceeded => Error::DeadlineExceeded(message),
-        _ if certain => Error::Unavailable(message),
-        _ => Error::Unknown(message),
+        _ => Error::Unavailable(message),
     }
 }
 
@@ -360,5 +385,7 @@ mod tests {
         };
         assert!(matches!(from_failure(failure("no")), Error::Unavailable(_)));
         assert!(matches!(from_failure(failure("unknown")), Error::Unknown(_)));
+        let lasting = Failure { code: Code::FailedPrecondition as i32, ..failure("unknown") };
+        assert!(from_failure(lasting).may_have_been_applied());
     }
 }

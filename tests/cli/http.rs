@@ -3,6 +3,7 @@
 mod access;
 mod batch;
 mod cluster;
+mod repetitions;
 mod wire;
 
 use std::io::{Read, Write};
@@ -81,7 +82,11 @@ fn bad_requests_are_explained_and_change_nothing() {
         post(&node, path, &[], body).problem(400, "INVALID", parts);
     }
     for (headers, part) in [
-        (&["content-encoding: gzip"][..], "gzip"),
+        (&["x-idempotency-key: a"][..], "send `Idempotency-Key`"),
+        (&["idempotency_key: a"], "send `Idempotency-Key`"),
+        (&["statehouse_session: 1", "statehouse_number: 1"], "send `Statehouse-Session`"),
+        (&["if-match: \"7\""], "If-Match"),
+        (&["idempotency-key: \"\""], "255"),
         (&["idempotency-key: a", "idempotency-key: b"], "twice"),
         (&["idempotency-key: "], "255"),
         (&["statehouse-number: 1"], "Statehouse-Session"),
@@ -89,13 +94,19 @@ fn bad_requests_are_explained_and_change_nothing() {
     ] {
         post(&node, "deposit", headers, DEPOSIT).problem(400, "INVALID", &[part]);
     }
+    post(&node, "deposit", &["content-encoding: gzip"], DEPOSIT).problem(415, "INVALID", &["gzip"]);
+    for path in ["balance?account=A", "-/events"] {
+        send(&node.http, &format!("GET {BANK}/{path}"), &[], DEPOSIT).problem(400, "INVALID", &["no body"]);
+    }
+    let almost = format!(r#"{{"account":"{}","amount":1}}"#, "a".repeat(4_070));
+    post(&node, "deposit", &[], &almost).problem(413, "TOO_LARGE", &["4095 bytes grows to 4109", "4096"]);
     get(&node, "balance?account=A&account=B", &[]).problem(400, "INVALID", &["duplicate"]);
     post(&node, "rob", &[], "").problem(404, "NOT_FOUND", &["rob", "deposit", "balance"]);
     send(&node.http, "POST /v1/machines/shop/buy", &[], "").problem(404, "NOT_FOUND", &["shop"]);
     let by_get = get(&node, "deposit?account=A&amount=1", &[]);
     by_get.problem(405, "INVALID", &["a command", "GET"]);
     assert_eq!(by_get.headers["allow"], "POST");
-    for (function, allowed) in [("deposit", "POST"), ("balance", "GET, POST")] {
+    for (function, allowed) in [("deposit", "POST"), ("balance", "GET, HEAD, POST")] {
         let by_put = send(&node.http, &format!("PUT {BANK}/{function}"), &[], DEPOSIT);
         assert_eq!((by_put.status, &*by_put.headers["allow"]), (405, allowed));
     }
@@ -112,6 +123,38 @@ fn bad_requests_are_explained_and_change_nothing() {
     post(&node, "deposit", &["transfer-encoding: chunked"], &chunk).problem(413, "TOO_LARGE", &["at least"]);
     assert_eq!(connection.send(&format!("GET {BANK}/balance?account=A"), &[], "").ok(), "null");
     assert!(node.page("/metrics").1.contains("client_errors_total{code=\"NotFound\"} 2\n"));
+}
+
+#[test]
+fn head_encoded_paths_and_rate_limits_follow_the_conventions_of_http() {
+    let node = with_bank("");
+    assert_eq!(send(&node.http, "POST /v1/machines/b%61nk/dep%6Fsit", &[], DEPOSIT).ok(), "\"10\"");
+    assert_eq!(send(&node.http, &format!("GET {BANK}/balance?account=A"), &[], "{}").ok(), "\"10\"");
+    for (path, status, header) in [
+        ("balance?account=A", 200, "content-length: 4\r"),
+        ("openapi.json", 200, "application/json"),
+        ("-/events", 200, "text/event-stream"),
+        ("deposit?account=A&amount=1", 405, "allow: POST"),
+    ] {
+        let (mut connection, mut text) = (Connection::open(&node.http), String::new());
+        connection.write(&format!("HEAD {BANK}/{path}"), &["connection: close"], b"");
+        connection.0.read_to_string(&mut text).unwrap();
+        assert!(text.starts_with(&format!("HTTP/1.1 {status}")) && text.contains(header), "{text}");
+        assert_eq!(text.split_once("\r\n\r\n").unwrap().1, "");
+    }
+
+    node.run(["machine", "set", "bank", "command_rate=1", "leases_max=1"]).ok();
+    let limited = |path: &str, body: &str| {
+        WAIT.until_some("the limit is reached", || {
+            let mut clients = [(); 4].map(|()| Connection::open(&node.http));
+            clients.iter_mut().for_each(|it| it.write(&format!("POST {BANK}/{path}"), &[], body.as_bytes()));
+            clients.iter_mut().map(Connection::read).find(|reply| reply.status == 429)
+        })
+    };
+    let passing = limited("deposit", DEPOSIT);
+    assert_eq!(passing.problem(429, "LIMIT_REACHED", &["command_rate"])["retry-after"], "1");
+    assert_eq!(passing.headers["retry-after"], "1");
+    assert!(!limited("-/leases", r#"{"ttl-ms": 600000}"#).headers.contains_key("retry-after"));
 }
 
 #[test]
@@ -163,6 +206,7 @@ fn sessions_and_leases_are_opened_renewed_and_ended() {
 
     let ttl = r#"{"ttl-ms": 600000}"#;
     post(&node, "-/leases", &["idempotency-key: a"], ttl).problem(400, "INVALID", &["only commands"]);
+    post(&node, "-/leases", &["statehouse-number: 1"], ttl).problem(400, "INVALID", &["only commands"]);
     let granted = post(&node, "-/leases", &[], ttl).json();
     let lease = format!("leases/{}", granted["id"].as_str().unwrap());
     post(&node, &format!("-/{lease}/renew"), &[], "{}").ok();
@@ -175,16 +219,17 @@ fn sessions_and_leases_are_opened_renewed_and_ended() {
 fn a_quiet_stream_has_heartbeats_and_its_id_moves_on() {
     let node = with_bank("");
     let mut events = Events::open(&node.http, &format!("{BANK}/-/events?prefix=B"), &[]);
-    assert_eq!(events.id, "2.0");
+    assert!(events.id.starts_with("2.0"), "{}", events.id);
     post(&node, "deposit", &[], DEPOSIT).ok();
     assert!(events.block().unwrap().contains_key(""));
     WAIT.until("the id is past the deposit", || {
         assert!(!events.block().unwrap().contains_key("data"));
-        events.id == "3.0"
+        events.id.starts_with("3.0")
     });
     for (query, header, part) in [
         ("key=a&prefix=a", "accept: */*", "not both"),
         ("form=1", "accept: */*", "\"form\""),
+        ("_machine=x", "accept: */*", "Statehouse-Machine"),
         ("from=99", "accept: */*", "future"),
         ("", "last-event-id: 7", "Last-Event-ID"),
     ] {

@@ -76,7 +76,7 @@ fn a_node_that_is_not_there_is_named() {
     done.failed(1, &["127.0.0.1:1", "is a node running there?"]);
     let node = Node::temporary(&[]);
     let done = offline(&["status", "--endpoints", &node.http]);
-    done.failed(1, &[&node.http, "does not answer as a node does"]);
+    done.failed(1, &[&node.http, "HTTP port", "client address"]);
     let both = offline(&["status", "--endpoints", "127.0.0.1:1,127.0.0.1:2"]);
     both.failed(1, &["127.0.0.1:1", "127.0.0.1:2"]);
 }

@@ -27,7 +27,9 @@ use crate::api::connection::{FIRST_REQUEST_GRACE, close_port};
 use crate::api::socket::{ClientSocket, EXPIRY_GRACE};
 use crate::api::transport::write_coalescing::CoalescingStream;
 use crate::api::{Port, ServiceContext};
+use crate::error::Error;
 use crate::fd_limit;
+use crate::proto::status;
 
 /// Maximum size of a request's line and headers. The library answers a larger one with the status 431.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -91,6 +93,14 @@ impl Handler {
         self.connection.touch();
         if request.uri().path().starts_with(v1::PREFIX) {
             return Ok(self.api.answer(&self.connection, request.map(Body::new)).await);
+        }
+        // A client of gRPC cannot tell a plain 404 from the page of a proxy, and would keep trying.
+        if request.uri().path().starts_with("/statehouse.v1.")
+            && let Some(address) = request.uri().authority()
+        {
+            let why =
+                format!("{address} is a node's HTTP port: use its client address, by default port 7070");
+            return Ok(status::to_status(&Error::Invalid(why)).into_http());
         }
         request.extensions_mut().insert(ConnectInfo(self.connection.client.clone()));
         self.pages.clone().oneshot(request).await

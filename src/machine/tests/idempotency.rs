@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::properties::Stored;
 use crate::machine::batch::{Act, Batch, Operation};
+use crate::machine::idempotency::key::IdempotencyKey;
 use crate::machine::idempotency::{EXPIRY_STEP_ENTRIES, KEY_OVERHEAD_BYTES, QueueEntry, next_expiry_ms};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::machine::settings::Settings;
@@ -122,4 +123,32 @@ fn many_expired_keys_are_deleted_in_bounded_steps() {
     );
     machine.apply_after(0, vec![Act::ExpireKeys(()).into()]);
     assert!(machine.view.rows().all(|(table, ..)| table != Table::Leases));
+}
+
+#[test]
+fn fingerprints_and_quoted_keys_count_from_cluster_version_9() {
+    let mut machine = Stored::with_keys(None);
+    let mut send = |version: u64, text: &str, call: Option<&str>, command: &'static str| {
+        let key = IdempotencyKey { text, fingerprint: call.map(|call| blake3::hash(call.as_bytes())) };
+        let operations = vec![keyed("ann", &key.to_field(), command)];
+        machine.apply(&Batch { operations, version, ..Batch::default() }).outcomes.remove(0)
+    };
+    let reused = Outcome::Host(HostCode::KeyReused);
+
+    let old = send(8, "\"old\"", None, "answer a");
+    assert_eq!(send(8, "\"old\"", Some("f"), "answer a"), old);
+    assert_ne!(send(8, "two", None, "answer a"), send(8, "\"two\"", None, "answer a"));
+    send(8, "early", Some("f"), "answer a");
+    assert_eq!(send(8, "early", Some("f"), "answer b").outcome, reused);
+    for spelling in ["\"old\"", "old"] {
+        assert_eq!(send(9, spelling, Some("f"), "answer a"), old);
+        assert_eq!(send(9, spelling, None, "answer b").outcome, reused);
+    }
+
+    let new = send(9, "new", Some("f"), "answer a");
+    assert_eq!(send(9, "\"new\"", Some("f"), "answer b"), new);
+    assert_eq!(send(9, "new", None, "answer a"), new);
+    for other in [None, Some("g")] {
+        assert_eq!(send(9, "new", other, "answer b").outcome, reused);
+    }
 }

@@ -162,9 +162,9 @@ impl NodeParts {
         };
         match question {
             RpcMethod::Propose(propose) => self.propose_for_other(propose).await,
+            RpcMethod::StoredOutcome(question) => Box::pin(self.router.stored_outcome_here(question)).await,
             RpcMethod::Query(query) => {
-                let consistency = query.consistency();
-                let requester = Requester::user(query.user.into());
+                let (consistency, requester) = (query.consistency(), Requester::user(query.user.into()));
                 let answer = self.commands.query_here(&requester, &query.machine, query.request, consistency);
                 Ok(answer.await?.into())
             }

@@ -6,9 +6,11 @@ use bytes::Bytes;
 
 use super::Node;
 use crate::error::Error;
+use crate::id::ClusterVersion;
 use crate::machine::batch::SequenceInfo;
+use crate::machine::idempotency::key::IdempotencyKey;
 use crate::node::types::{Applied, Consistency, Opened, QueryResponse, WatchSpec};
-use crate::node::watches::Watch;
+use crate::node::watches::{MachineId, Watch};
 use crate::storage::log::InlineWrite;
 use crate::trace::TraceContext;
 
@@ -50,7 +52,19 @@ impl Node {
         key: &str,
         trace: Option<TraceContext>,
     ) -> Result<(Applied, Option<String>), Error> {
+        let fingerprint = self.parts.modules.fingerprint(machine, &command).await?;
+        let key = IdempotencyKey { text: key, fingerprint };
         self.parts.commands.apply_idempotent(&self.requester, machine, command, key, trace).await
+    }
+
+    /// Reads the outcome that a machine has stored for a sequence number or, without one, for a key.
+    pub(crate) async fn stored_outcome(
+        &self,
+        machine: &str,
+        numbered: Option<SequenceInfo>,
+        key: &str,
+    ) -> Result<Option<(Applied, Option<String>)>, Error> {
+        self.parts.commands.stored_outcome(&self.requester, machine, (numbered, key)).await
     }
 
     /// Runs a query on a machine.
@@ -98,7 +112,32 @@ impl Node {
     /// # }
     /// ```
     pub async fn watch(&self, machine: &str, spec: WatchSpec) -> Result<Watch, Error> {
-        self.parts.watches.watch(&self.requester, machine, spec).await
+        self.watch_same(machine, None, spec).await
+    }
+
+    /// Like [`watch`](Node::watch), but fails with `NotFound` if the machine is not the `expected` one.
+    pub(crate) async fn watch_same(
+        &self,
+        machine: &str,
+        expected: Option<MachineId>,
+        spec: WatchSpec,
+    ) -> Result<Watch, Error> {
+        self.parts.watches.watch(&self.requester, machine, expected, spec).await
+    }
+
+    /// The id of a machine. Fails with `NotFound` if it is not the `expected` one.
+    pub(crate) async fn machine_id(
+        &self,
+        machine: &str,
+        expected: Option<MachineId>,
+    ) -> Result<MachineId, Error> {
+        Ok(MachineId::of(&self.parts.watches.find(machine, expected).await?.record))
+    }
+
+    /// Whether all nodes accept the id of a machine from a client that resumes a watch. These ids came
+    /// with the same cluster version as stable keys.
+    pub(crate) fn has_machine_ids(&self) -> bool {
+        self.parts.base.catalog.load().version() >= ClusterVersion::STABLE_KEYS
     }
 
     /// Opens a session of a machine, which expires if it is not renewed for `ttl`. A session is a lease:

@@ -7,6 +7,9 @@
 //! A period in which no lease was due is not scanned again while this node leads: the log's clock never goes
 //! back, so no lease can become due before the clock of a state that was scanned.
 //!
+//! A new leader's extension of leases counts from its first batch. In an idle machine, that batch is an
+//! operation from here, even if no lease is due.
+//!
 //! Must never let a slow guest delay the end of other machines' leases.
 
 use std::collections::{BTreeMap, HashMap};
@@ -54,6 +57,8 @@ struct Due {
     last_ms: u64,
     /// If `ids` is empty: no lease is due before this time, now or later.
     none_before_ms: u64,
+    /// Whether this leader's term still lacks its first batch.
+    is_term_empty: bool,
 }
 
 impl Leases {
@@ -103,7 +108,7 @@ impl Leases {
             }
             Err(fault) => return self.context.fail(fault),
         };
-        if due.ids.is_empty() {
+        if due.ids.is_empty() && !due.is_term_empty {
             known.lock().insert(group, ExpiryCheck { none_before_ms: due.none_before_ms, ..looked });
             return;
         }
@@ -123,7 +128,7 @@ impl Leases {
 
     /// Ends the given leases, and those that are due after them.
     async fn end_due(&self, machine: &Machine, mut due: Due) -> Result<(), Error> {
-        while !due.ids.is_empty() {
+        while !due.ids.is_empty() || due.is_term_empty {
             let Due { ids, last_ms, .. } = due;
             let operation = Act::Expire(Expire { leases: ids.clone() }).into();
             self.router.propose_here(machine.record.group(), &operation).await?;
@@ -148,8 +153,9 @@ impl Leases {
         let ids = lease::due_since(view, none_before_ms, now_ms, EXPIRE_MAX)?;
         let last = ids.last().map(|&id| lease::find_in(view, id)).transpose()?.flatten();
         let last_ms = last.map_or(none_before_ms, |lease| lease.due_ms);
+        let is_term_empty = read_state.is_term_empty;
         // The log's time, because this node's clock may be ahead of the next timestamp.
-        Ok(Some(Due { ids, last_ms, none_before_ms: read_state.applied.time.0 }))
+        Ok(Some(Due { ids, last_ms, none_before_ms: read_state.applied.time.0, is_term_empty }))
     }
 }
 

@@ -280,10 +280,11 @@ fn some(read_state: &ReadState, after: u64, limit: u32, now_ms: u64) -> Result<L
 }
 
 fn info(read_state: &ReadState, id: u64, lease: &Lease, now_ms: u64) -> Result<LeaseInfo, Fault> {
+    let term_began_ms = if read_state.is_term_empty { now_ms } else { read_state.applied.term_began.0 };
     Ok(LeaseInfo {
         id,
         ttl_ms: lease.ttl_ms,
-        remaining_ms: lease.end_ms(read_state.applied.term_began.0).saturating_sub(now_ms),
+        remaining_ms: lease.end_ms(term_began_ms).saturating_sub(now_ms),
         of_machine: lease.of_machine,
         is_session: lease.is_session,
         keys: Vec::new(),

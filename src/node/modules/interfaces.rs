@@ -29,6 +29,25 @@ impl Modules {
         self.cached_interface(recorded.transpose()?.unwrap_or(found.module)).await
     }
 
+    /// The fingerprint of a command; `None` unless it is a valid call of a typed machine.
+    pub async fn fingerprint(
+        self: &Arc<Self>,
+        machine: &str,
+        command: &[u8],
+    ) -> Result<Option<blake3::Hash>, Error> {
+        // A node without a replica then need not fetch the module.
+        if !command.trim_ascii_start().starts_with(b"{") {
+            return Ok(None);
+        }
+        let Some(interface) = self.interface(machine).await? else { return Ok(None) };
+        if let Some(fingerprint) = interface.fingerprint(command) {
+            return Ok(Some(fingerprint));
+        }
+        // The client may know of an upgrade before this node does.
+        let latest = Box::pin(self.confirmed_interface(machine)).await?;
+        Ok(latest.and_then(|latest| latest.fingerprint(command)))
+    }
+
     /// The interface of a module that no machine needs to run yet.
     pub async fn module_interface(self: &Arc<Self>, module: Digest) -> Result<Option<Arc<Interface>>, Error> {
         self.find_module(module).await?;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use tracing::Span;
 
 use self::speculation::Speculation;
+use super::crash_reasons::is_crash;
 use super::replay_source::ReplaySource;
 use super::{CommittedEntry, HaltEnd, ReadState, Replica};
 use crate::error::{Error, Fault};
@@ -24,7 +25,7 @@ use crate::machine::call::LogLevel;
 use crate::machine::event;
 use crate::machine::failed_inputs;
 use crate::machine::outbox;
-use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
+use crate::machine::outcome::{Outcome, OutcomeAt};
 use crate::machine::overlay::Write;
 use crate::machine::plan::Plans;
 use crate::machine::resident::{Halt, Resident};
@@ -233,7 +234,8 @@ impl Applier {
             match self.decide(replica, context).and_then(|()| self.apply(replica, &committed.entry, context))
             {
                 Ok(Some((applied, rows))) => {
-                    wakeup::batch(|| answer(committed.waiters, &applied));
+                    let reasons = self.reasons(&committed.entry, &applied, context);
+                    wakeup::batch(|| answer(committed.waiters, &applied, reasons));
                     wakeup::batch(|| notify_watchers(replica, &applied));
                     self.remember(committed.entry.data, applied, rows, context);
                 }
@@ -263,6 +265,15 @@ impl Applier {
             self.verdicts.resolved();
         }
         self.verdicts = Verdicts::default();
+    }
+
+    /// Why operations of an applied entry crashed, by their positions.
+    fn reasons(&self, entry: &Entry, applied: &Applied, context: &NodeContext) -> BTreeMap<usize, String> {
+        if !applied.outcomes.iter().any(is_crash) {
+            return BTreeMap::new();
+        }
+        let batch = Batch::read(entry.data.clone()).expect("the batch was decoded before it was applied");
+        context.crash_reasons.explain(self.group, &batch.operations, applied)
     }
 
     /// Reads decisions on inputs that ran out of budget from an entry that has to wait.
@@ -502,13 +513,18 @@ impl Applier {
     }
 
     fn publish(&self, replica: &Replica, entry: &Entry, context: &NodeContext) {
-        self.publish_at(replica, entry.term, context);
+        let is_term_empty = match entry.kind {
+            EntryKind::Batch => entry.data.is_empty(),
+            EntryKind::Membership => replica.read_state().is_term_empty,
+        };
+        self.publish_at(replica, entry.term, is_term_empty, context);
     }
 
-    fn publish_at(&self, replica: &Replica, term: Term, context: &NodeContext) {
+    fn publish_at(&self, replica: &Replica, term: Term, is_term_empty: bool, context: &NodeContext) {
         let read_state = ReadState {
             applied: self.applied_state,
             term,
+            is_term_empty,
             view: context.state.snapshot_view(self.group),
             at_ms: context.clock.now().monotonic_ms,
         };
@@ -556,33 +572,13 @@ fn no_rows() -> impl Iterator<Item = (Table, &'static [u8], Option<&'static [u8]
     std::iter::empty()
 }
 
-fn answer(waiters: Vec<Option<Waiter>>, applied: &Applied) {
-    let reasons = reasons(applied);
+fn answer(waiters: Vec<Option<Waiter>>, applied: &Applied, mut reasons: BTreeMap<usize, String>) {
     for (offset, waiter) in waiters.into_iter().enumerate() {
         let Some(waiter) = waiter else { continue };
-        let reason = reasons.get(&offset).map(|reason| reason.to_string());
+        let reason = reasons.remove(&offset);
         // The client may have gone away.
         let _ = waiter.send(Ok(OutcomeWithReason { applied: applied.outcomes[offset].clone(), reason }));
     }
-}
-
-/// Why the host ended operations of a batch, by their offsets.
-///
-/// Diagnostics belong to inputs, and the end of a lease is an input without an operation. If such an input
-/// failed too, the reasons cannot be matched to operations, and none is returned.
-fn reasons(applied: &Applied) -> BTreeMap<usize, &str> {
-    let ended = |outcome: &OutcomeAt| {
-        // The outcome of a repeated command is from an earlier batch, and has no diagnostics here.
-        outcome.index == applied.head.index
-            && matches!(outcome.outcome, Outcome::Host(HostCode::Trapped | HostCode::Exhausted))
-    };
-    let places: Vec<usize> = (0..applied.outcomes.len()).filter(|&at| ended(&applied.outcomes[at])).collect();
-    let notes = applied.notes.iter().filter_map(|note| match note {
-        Note::Ended(_, reason) => Some(reason.as_str()),
-        Note::Line(..) | Note::Unattended(..) => None,
-    });
-    let notes: Vec<&str> = notes.collect();
-    if notes.len() == places.len() { places.into_iter().zip(notes).collect() } else { BTreeMap::new() }
 }
 
 /// Publishes a batch's events, after its state: watchers that fall behind read them there.

@@ -16,6 +16,7 @@ use crate::node::disk::{DiskAlarms, DiskLevel};
 use crate::node::metrics::Metrics;
 use crate::node::replica::background_tasks::BackgroundTasks;
 use crate::node::replica::consistency_check::EffectBudget;
+use crate::node::replica::crash_reasons::CrashReasons;
 use crate::node::replica::fairness::Fairness;
 use crate::node::replica::inline_sync::InlineSync;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
@@ -74,6 +75,8 @@ pub struct NodeContext {
     pub(in crate::node) speculations: Limit,
     /// Decides whether a connection's thread syncs the log.
     pub(in crate::node) inline_sync: InlineSync,
+    /// Why the latest commands crashed.
+    pub(in crate::node) crash_reasons: CrashReasons,
     /// How full the disks of the nodes are.
     pub disks: DiskAlarms,
     /// The node's clock.
@@ -93,7 +96,7 @@ pub struct NodeContext {
 thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net,
     background_tasks, roles, unchecked, activity, fairness, leader_wait, watch_budget, incoming,
     effect_budget, speculations, inline_sync, disks, clock, metrics, unflushed_bytes, ready, failure,
-    interrupted);
+    interrupted, crash_reasons);
 
 impl NodeContext {
     /// Notifies the replication controller, and the requests that wait for a leader, that the roles of these

@@ -4,7 +4,7 @@
 //! # Layout
 //! - `raft_loop`: steps all Raft groups, and queues committed entries
 //! - `applier`, `workers`: apply them; `fairness`: at which priority; `headroom`: with which pauses
-//! - `read_time`: the time that queries see
+//! - `read_time`: the time that queries see; `crash_reasons`: why commands crashed, for their repetitions
 //! - `sweep`: selects the machines that periodic work visits; `sizes`: measures many machines again and again
 //! - `context`: state that these threads share; `background_tasks`: what they leave to others
 //! - `open`: opens a replica; `machine`, `registry`: the open machines; `stored_queries`: queries of stored
@@ -20,6 +20,7 @@ pub(in crate::node) mod applier;
 pub(in crate::node) mod background_tasks;
 pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
+pub(in crate::node) mod crash_reasons;
 pub(in crate::node) mod fairness;
 pub(in crate::node) mod halt_record;
 mod headroom;
@@ -106,6 +107,8 @@ pub struct ReadState {
     pub applied: AppliedState,
     /// The term of the last applied entry; 0 after a start, until an entry is applied.
     pub term: Term,
+    /// Whether that term is known to have no batch yet. Its first batch will extend the leases of clients.
+    pub is_term_empty: bool,
     /// An immutable view of its tables.
     pub view: Arc<dyn View>,
     /// When the batch was applied, on the node's monotonic clock.

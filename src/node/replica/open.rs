@@ -105,6 +105,7 @@ pub fn open_replica(
     let read_state = ReadState {
         applied: applied_state,
         term: Term(0),
+        is_term_empty: false,
         view: context.state.snapshot_view(group),
         at_ms: context.clock.now().monotonic_ms,
     };

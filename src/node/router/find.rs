@@ -19,7 +19,8 @@ impl Router {
         Box::pin(self.find_in_catalog(name)).await
     }
 
-    async fn find_in_catalog(&self, name: &str) -> Result<Arc<Machine>, Error> {
+    /// Finds a machine by name, after every creation and deletion that was acknowledged before the call.
+    pub async fn find_in_catalog(&self, name: &str) -> Result<Arc<Machine>, Error> {
         self.lifecycle.ready()?;
         if self.context.net.is_some() {
             self.confirm_catalog().await?;

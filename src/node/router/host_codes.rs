@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::id::GroupId;
 use crate::machine::batch::{Operation, SequenceInfo};
 use crate::machine::idempotency;
+use crate::machine::idempotency::key::IdempotencyKey;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::quota::Quota;
 use crate::machine::settings::InForce;
@@ -90,11 +91,13 @@ fn session_error(
 
 /// Returns the error for a code about the key of `operation`, `None` for other codes.
 fn key_error(code: HostCode, machine: &str, operation: &Operation, limits: &InForce) -> Option<Error> {
-    let Operation { idempotency_key: key, user, quota, .. } = operation;
+    let Operation { user, quota, .. } = operation;
+    let key = IdempotencyKey::of(operation).text;
     match code {
         HostCode::KeyReused => Some(Error::KeyReused(format!(
             "the idempotency key {key:?} was used for another command to {machine:?}, so this one was not \
-             applied: give each command a key of its own"
+             applied now. If it was meant to repeat that command, check the machine's state: a new key could \
+             apply it twice. Only a separate command needs a key of its own"
         ))),
         HostCode::TooManyKeys => {
             let owner = if user.is_empty() { String::new() } else { format!(" of the user {user:?}") };

@@ -11,6 +11,7 @@
 //! - `catalog`: changes the catalog, and waits for its changes; `groups`: the Raft groups on this node
 //! - `disk_full`: refuses operations that a full disk has no room for; `rehearsal`: tests upgrades first
 //! - `module_switch`: keeps the module of an upgrade from being deleted
+//! - `stored_outcome`: reads the outcome of a sequence number or an idempotency key
 //! - `host_codes`, `compiling`: the errors that clients get
 
 mod catalog;
@@ -21,6 +22,7 @@ mod groups;
 mod host_codes;
 mod module_switch;
 mod rehearsal;
+mod stored_outcome;
 mod wait;
 
 use std::sync::Arc;
@@ -43,7 +45,7 @@ use super::requester::Requester;
 use super::rpc::{OutcomeWithReason, Propose, RpcMethod, RpcResult, decode_reply};
 use super::types::Applied;
 use crate::catalog::MachineRecord;
-use crate::error::Error;
+use crate::error::{Error, RATE_UNIT};
 use crate::id::{GroupId, NodeId};
 use crate::machine::batch::{Act, Operation};
 use crate::net::RpcError;
@@ -266,7 +268,7 @@ impl Router {
             return Ok(());
         }
         Err(Error::LimitReached(format!(
-            "the machine {:?} accepts {rate} commands a second: send fewer, or raise its setting \
+            "the machine {:?} accepts {rate} {RATE_UNIT}: send fewer, or raise its setting \
              `command_rate`",
             machine.record.name
         )))

@@ -49,14 +49,13 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28"
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29"
     )]
     pub question: Option<RpcMethod>,
 }
 
 /// The methods that nodes call on each other.
 #[derive(Clone, PartialEq, prost::Oneof)]
-#[expect(clippy::large_enum_variant, reason = "the largest variant is also the most frequent one")]
 pub enum RpcMethod {
     /// Append an operation to the log of a group that the receiver leads.
     #[prost(message, tag = "1")]
@@ -142,6 +141,9 @@ pub enum RpcMethod {
     /// Report the leaders that the receiver's balancer has just moved. From cluster version 8 on.
     #[prost(message, tag = "28")]
     LeaderMoves(()),
+    /// Return the stored outcome for an operation's number or key, or `Done`. From cluster version 9 on.
+    #[prost(message, tag = "29")]
+    StoredOutcome(Propose),
 }
 
 /// The parameters of [`RpcMethod::Leases`].

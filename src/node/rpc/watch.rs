@@ -32,6 +32,9 @@ pub struct WatchPoll {
     /// How long to wait for events, in milliseconds.
     #[prost(uint64, tag = "8")]
     pub wait_ms: u64,
+    /// The id that the machine must have. Releases up to 0.3.0 neither send nor check it.
+    #[prost(string, tag = "9")]
+    pub machine_id: String,
 }
 
 impl WatchPoll {
@@ -50,6 +53,7 @@ impl WatchPoll {
             puts: selection.takes(EventKind::Put),
             deletes: selection.takes(EventKind::Delete),
             wait_ms,
+            machine_id: String::new(),
         }
     }
 

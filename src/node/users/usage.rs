@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::Users;
-use crate::error::Error;
+use crate::error::{Error, RATE_UNIT};
 use crate::limit::{Limit, Permit, Rate};
 
 /// The usage of all users with limits, by name.
@@ -43,7 +43,7 @@ impl Users {
             return Ok(());
         }
         Err(Error::LimitReached(format!(
-            "the user {user:?} may send {rate} commands a second to a node: send fewer, or raise the limit \
+            "the user {user:?} may send {rate} {RATE_UNIT} to a node: send fewer, or raise the limit \
              with `statehouse user limit`"
         )))
     }

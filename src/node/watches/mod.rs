@@ -8,8 +8,10 @@
 //!
 //! # Layout
 //! - `remote`: watches of machines without a replica here; `limits`: counts watches
+//! - `machine_id`: tells apart machines of one name
 
 pub(in crate::node) mod limits;
+mod machine_id;
 mod remote;
 
 use std::future::poll_fn;
@@ -22,6 +24,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinHandle;
 
 use self::limits::WatchLimits;
+pub(crate) use self::machine_id::MachineId;
 use self::remote::RemoteWatch;
 use super::base::Base;
 use super::commands::Commands;
@@ -67,6 +70,7 @@ pub struct Watch {
     server: Arc<WatchServer>,
     requester: Requester,
     machine: String,
+    machine_id: MachineId,
     source: EventSource,
     first: Revision,
     /// The watch reports its progress after this long without events.
@@ -148,17 +152,30 @@ impl WatchServer {
         }
     }
 
+    /// Finds a machine, which must be the `expected` one if a watch resumes.
+    pub async fn find(&self, name: &str, expected: Option<MachineId>) -> Result<Arc<Machine>, Error> {
+        let found = self.router.find_ready(name).await?;
+        let Some(expected) = expected.filter(|id| id.check(&found.record).is_err()) else { return Ok(found) };
+        // The client may know a newer machine than this node does.
+        let found = Box::pin(self.router.find_in_catalog(name)).await?;
+        expected.check(&found.record)?;
+        found.check_ready()?;
+        Ok(found)
+    }
+
     /// Watches a machine.
     pub async fn watch(
         self: &Arc<Self>,
         requester: &Requester,
         machine: &str,
+        expected: Option<MachineId>,
         spec: WatchSpec,
     ) -> Result<Watch, Error> {
         let _inside = self.lifecycle.enter()?;
         let permit = self.take_watch_permit()?;
         let mut remote_permit = None;
-        let found = self.router.find_ready(machine).await?;
+        let found = self.find(machine, expected).await?;
+        let machine_id = MachineId::of(&found.record);
         if spec.previous {
             self.check_keeps_history(&found)?;
         }
@@ -169,7 +186,8 @@ impl WatchServer {
         let source = match found.is_read_elsewhere() {
             true => {
                 remote_permit = Some(self.take_remote_permit()?);
-                let begun = RemoteWatch::begin(self.clone(), machine, spec.selection, from).await?;
+                let begun =
+                    RemoteWatch::begin(self.clone(), machine, machine_id, spec.selection, from).await?;
                 EventSource::Elsewhere(Box::new(begun))
             }
             false => EventSource::Here(Box::new(self.watch_here(&found, spec.selection, from).await?)),
@@ -182,6 +200,7 @@ impl WatchServer {
             server: self.clone(),
             requester: requester.clone(),
             machine: machine.to_owned(),
+            machine_id,
             source,
             first,
             idle: spec.progress.then(|| Duration::from_millis(self.config.watch_progress_ms)),
@@ -335,6 +354,10 @@ impl WatchServer {
 }
 
 impl Watch {
+    pub(crate) fn machine_id(&self) -> MachineId {
+        self.machine_id
+    }
+
     /// The revision that the watch began with.
     pub fn first(&self) -> Revision {
         self.first

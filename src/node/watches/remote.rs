@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::sync::Notify;
 
-use super::{SourceUpdate, WatchServer};
+use super::{MachineId, SourceUpdate, WatchServer};
 use crate::error::Error;
 use crate::id::Revision;
 use crate::machine::event::Event;
@@ -36,6 +36,7 @@ const ROUNDS_MAX: u32 = 25;
 pub(in crate::node) struct RemoteWatch {
     server: Arc<WatchServer>,
     machine: String,
+    machine_id: MachineId,
     selection: Selection,
     /// The next revision to return.
     pub(super) next: Revision,
@@ -56,6 +57,7 @@ impl RemoteWatch {
     pub async fn begin(
         server: Arc<WatchServer>,
         machine: &str,
+        machine_id: MachineId,
         selection: Selection,
         from: Option<Revision>,
     ) -> Result<RemoteWatch, Error> {
@@ -63,6 +65,7 @@ impl RemoteWatch {
         let mut watch = RemoteWatch {
             server,
             machine: machine.to_owned(),
+            machine_id,
             selection,
             next,
             buffered: VecDeque::new(),
@@ -122,8 +125,10 @@ impl RemoteWatch {
                 tokio::time::sleep(PAUSE).await;
             }
             let machine = self.server.router.find(&self.machine).await?;
+            self.machine_id.check(&machine.record)?;
             for node in self.server.peers.replicas_elsewhere(&machine.record) {
-                let words = WatchPoll::new(&self.machine, &self.selection, self.next, wait_ms);
+                let mut words = WatchPoll::new(&self.machine, &self.selection, self.next, wait_ms);
+                words.machine_id = self.machine_id.to_string();
                 let timeout = Duration::from_millis(wait_ms) + ANSWER_MARGIN;
                 match self.server.router.ask(node, RpcMethod::Watch(words), timeout).await {
                     Ok(answer) => return answer.watched(),
@@ -149,7 +154,7 @@ impl RemoteWatch {
 impl WatchServer {
     /// Answers another node's request for the next events of a watch.
     pub async fn watch_for_other(self: &Arc<Self>, words: WatchPoll) -> Result<RpcResult, Error> {
-        let found = self.router.find_ready(&words.machine).await?;
+        let found = self.find(&words.machine, MachineId::parse(&words.machine_id)).await?;
         if found.is_read_elsewhere() {
             return Err(Error::NotLeader { leader: None });
         }

@@ -41,6 +41,9 @@ fn without_users_only_the_own_computer_and_configured_pages_are_served() {
         preflight.status == 204
             && preflight.headers["access-control-allow-headers"].contains("idempotency-key")
     );
+    let asking = [page[0], "access-control-request-headers: baggage,sentry-trace"];
+    let allowed = send(&node.http, &format!("OPTIONS {BANK}/deposit"), &asking, "");
+    assert!(allowed.headers["access-control-allow-headers"].ends_with(", baggage,sentry-trace"));
     let (answer, error) = (post(&node, "deposit", &page, DEPOSIT), post(&node, "rob", &page, ""));
     assert_eq!(answer.ok(), "\"10\"");
     for reply in [preflight, answer, error] {

@@ -11,7 +11,7 @@ const TRANSFER: &str = r#"{"source": "A", "target": "B", "amount": 3}"#;
 
 /// Repeats a request while its problem says so.
 #[track_caller]
-fn retried(mut request: impl FnMut() -> Reply) -> Reply {
+pub(super) fn retried(mut request: impl FnMut() -> Reply) -> Reply {
     WAIT.until_some("a final answer", || {
         Some(request()).filter(|reply| !reply.text().contains("\"retry\":true"))
     })

@@ -63,6 +63,8 @@ fn a_new_leader_gives_a_lease_its_full_time_to_live() {
 
     let since = Instant::now();
     let node = Node::serve(data.path(), &[]);
-    put(&node, "first of the term");
     assert!(u128::from(used_ms(&node)) <= since.elapsed().as_millis());
+    SOON.until("the time runs although the machine is idle", || used_ms(&node) > 1_000);
+    put(&node, "first of the term");
+    assert!(used_ms(&node) > 1_000, "a write does not extend the lease again");
 }

@@ -17,10 +17,11 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::calls::{IDEMPOTENCY_KEY, INDEX, REVISION, SESSION_HEADERS};
+use super::calls::{INDEX, REVISION};
+use super::exactly_once::{IDEMPOTENCY_KEY, SESSION_HEADERS};
 use super::input::{BodyLimit, QueryString, shown};
 use super::problem::Problem;
-use super::route::{MachineAction, Route};
+use super::route::{MachineAction, Route, normalize};
 use super::{Admitted, BYTES, HttpApi, PREFIX, streamed};
 use crate::api::audit::StreamEntries;
 use crate::api::http::connections::HttpConnection;
@@ -123,7 +124,8 @@ fn uri_of(batch: &Uri, machine: &str, path: &str) -> Option<Uri> {
     let mut parts = batch.clone().into_parts();
     parts.path_and_query = Some(format!("{PREFIX}machines/{machine}/{path}").try_into().ok()?);
     let uri = Uri::from_parts(parts).ok()?;
-    let Route::Machine(_, action) = Route::of(&Method::POST, uri.path()).ok()? else { return None };
+    let path = normalize(uri.path()).into_owned();
+    let Route::Machine(_, action) = Route::of(&Method::POST, &path).ok()? else { return None };
     matches!(action, MachineAction::Post(_) | MachineAction::Apply | MachineAction::Query).then_some(uri)
 }
 

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
-use axum::http::request::Parts;
 use axum::http::{HeaderName, Method};
 use axum::response::Response;
 
-use super::input::{BodyLimit, QueryString, parse_number, shown, single_header};
+use super::input::{BodyLimit, QueryString, shown};
 use super::problem::{self, Problem};
 use super::route::{QUERY, check_method};
-use super::{Admitted, BYTES, JSON, response};
+use super::{Admitted, BYTES, JSON, exactly_once, response};
 use crate::access::Right;
 use crate::api::audit;
 use crate::api::commands::{self, trace_of};
@@ -19,12 +18,6 @@ use crate::id::{Index, Revision};
 use crate::interface::{Function, FunctionKind, Interface};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::node::types::Consistency;
-use crate::proto::v1::Numbered;
-
-/// The header with the key that makes a command exactly-once.
-pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// The headers with the fields of [`Numbered`].
-pub const SESSION_HEADERS: [&str; 3] = ["statehouse-session", "statehouse-number", "statehouse-acknowledged"];
 
 pub static INDEX: HeaderName = HeaderName::from_static("statehouse-index");
 pub static REVISION: HeaderName = HeaderName::from_static("statehouse-revision");
@@ -43,17 +36,55 @@ impl Admitted<'_> {
     ) -> Result<Response, Problem> {
         let interface = match self.api.context.node.interface(machine).await? {
             Some(interface) => interface,
-            None => self.typed(machine).await?,
+            None => match self.typed(machine).await {
+                Err(why @ Error::FailedPrecondition(_)) => {
+                    return Box::pin(self.reject(machine, name, why.into())).await;
+                }
+                latest => latest?,
+            },
         };
-        let answer = self.call_by(&interface, machine, name, body).await;
+        let mismatch = match self.call_by(&interface, machine, name, body).await {
+            Err(problem) if problem.is_mismatch() => problem,
+            answer => return answer,
+        };
         // Clients give up after a mismatch, so it must not come from an interface that is out of date.
-        if answer.as_ref().is_err_and(Problem::is_mismatch)
-            && self.typed(machine).await.is_ok_and(|latest| !Arc::ptr_eq(&latest, &interface))
-        {
+        if self.typed(machine).await.is_ok_and(|latest| !Arc::ptr_eq(&latest, &interface)) {
             let why = format!("the machine {machine:?} is being upgraded: try again");
             return Err(Error::Unavailable(why).into());
         }
-        answer
+        Box::pin(self.reject(machine, name, mismatch)).await
+    }
+
+    /// Answers a call that does not fit the machine. It may repeat a command that did fit before a rollback
+    /// or a forced upgrade, and its client must not conclude that the command was never applied.
+    async fn reject(&self, machine: &str, name: &str, problem: Problem) -> Result<Response, Problem> {
+        let node = self.caller.through(&self.api.context.node);
+        let (numbered, key) = exactly_once::read(self.head).unwrap_or_default();
+        let may_repeat = self.head.method == Method::POST && numbered.is_some() != key.is_some();
+        if !may_repeat || self.caller.check_session(&node, machine).is_err() {
+            return Err(problem);
+        }
+        let _busy = self.connection.begin_call()?;
+        let doubt = match node
+            .stored_outcome(machine, numbered.map(Into::into), key.unwrap_or_default())
+            .await
+        {
+            Ok(Some((first, reason))) if key.is_none() => {
+                return Ok(at(first.index, first.revision, answer(first.outcome, reason, Some(name))));
+            }
+            // Without their types, the arguments cannot be compared with those of the first command.
+            Ok(Some((first, _))) if matches!(first.outcome, Outcome::Ok(_)) => format!(
+                "A command with this idempotency key was applied at index {}. If this request repeats it, \
+                 do not send it with a new key",
+                first.index
+            ),
+            Ok(_) | Err(Error::Invalid(_)) => return Err(problem),
+            Err(why @ (Error::SessionExpired(_) | Error::NumberPassed(_) | Error::Denied(_))) => {
+                return Err(why.into());
+            }
+            Err(why) => format!("It is unknown whether an earlier attempt was applied: {why}"),
+        };
+        Err(problem.with_doubt(doubt))
     }
 
     async fn call_by(
@@ -71,20 +102,41 @@ impl Admitted<'_> {
             check_method(method, "POST", "a command")?;
             self.caller.check(node, Right::Command, machine)?;
             parameters.finish(ARGUMENTS_IN_BODY)?;
-            let command = encode(function, &self.read_body(body, self.command_limit()).await?)?;
+            let command = self.read_arguments(function, body, self.command_limit()).await?;
             return self.apply(machine, command, Some(name)).await;
         }
         audit::note_reading_method(QUERY);
-        check_method(method, "GET, POST", "a query")?;
+        check_method(method, "GET, HEAD, POST", "a query")?;
         self.caller.check(node, Right::Query, machine)?;
         let consistency = take_consistency(&mut parameters)?;
-        let request = if method == Method::GET {
+        let request = if method != Method::POST {
+            self.check_no_body(body, "put the arguments into the query string, or use POST").await?;
             function.encode_words(parameters.into_words()?).map_err(Error::Invalid)?.into()
         } else {
             parameters.finish(ARGUMENTS_IN_BODY)?;
-            encode(function, &self.read_body(body, self.query_limit()).await?)?
+            self.read_arguments(function, body, self.query_limit()).await?
         };
         self.query(machine, request, consistency, Some(name)).await
+    }
+
+    /// Reads the arguments in a body, and returns the machine's input. The limit applies to both.
+    async fn read_arguments(
+        &self,
+        function: &Function,
+        body: &mut Body,
+        limit: BodyLimit,
+    ) -> Result<Bytes, Problem> {
+        let arguments = self.read_body(body, limit).await?;
+        let input = encode(function, &arguments)?;
+        let (sent, encoded, BodyLimit { bytes_max, remedy }) = (arguments.len(), input.len(), limit);
+        if encoded as u64 <= bytes_max {
+            return Ok(input);
+        }
+        let why = format!(
+            "the body of {sent} bytes grows to {encoded} in its canonical form, which has the function's \
+             name and quotes around integers of 64 bits; the limit is {bytes_max}: {remedy}"
+        );
+        Err(Error::TooLarge(why).into())
     }
 
     /// Sends the body as a command.
@@ -119,8 +171,8 @@ impl Admitted<'_> {
         command: Bytes,
         function: Option<&str>,
     ) -> Result<Response, Problem> {
-        let numbered = numbered(self.head)?;
-        let key = single_header(self.head, IDEMPOTENCY_KEY)?.map(str::to_owned);
+        let (numbered, key) = exactly_once::read(self.head)?;
+        let key = key.map(str::to_owned);
         let _busy = self.connection.begin_call()?;
         let client = (self.caller.through(&self.api.context.node), self.caller.clone());
         let trace = trace_of(&self.head.headers);
@@ -162,21 +214,6 @@ fn take_consistency(parameters: &mut QueryString) -> Result<Consistency, Error> 
             "_consistency: expected linearizable, lease or local, found {}",
             shown(other)
         ))),
-    }
-}
-
-/// The session and the numbers in the headers of a command.
-fn numbered(head: &Parts) -> Result<Option<Numbered>, Error> {
-    let number = |name| single_header(head, name)?.map(|text| parse_number(name, text)).transpose();
-    let [session, sequence, acknowledged] = SESSION_HEADERS.map(number);
-    match (session?, sequence?, acknowledged?) {
-        (None, None, None) => Ok(None),
-        (Some(session), Some(number), acknowledged) => {
-            Ok(Some(Numbered { session, number, acknowledged: acknowledged.unwrap_or(0) }))
-        }
-        _ => Err(Error::Invalid(
-            "a command in a session needs both headers, `Statehouse-Session` and `Statehouse-Number`".into(),
-        )),
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Promises: each id is the place of the next event, so a client that sends its last id to any node continues
 //! without gap or duplicate, also within a revision; a guest's bytes cannot end a line of the stream; a
-//! stream that the node ends has a problem as its last event.
+//! stream that the node ends has a problem as its last event; a client that sends the machine's id, alone or
+//! in the id of an event, never continues on another machine of that name.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -29,7 +30,8 @@ use crate::error::Error;
 use crate::id::Revision;
 use crate::machine::event::EventKind;
 use crate::node::types::{KeySpan, WatchEvent, WatchEvents, WatchSpec, Watched};
-use crate::node::watches::Watch;
+use crate::node::watches::{MachineId, Watch};
+use crate::proto::MACHINE_ID;
 
 /// The content type of event streams.
 pub const EVENT_STREAM: &str = "text/event-stream";
@@ -48,11 +50,16 @@ impl EventId {
         EventId { revision: revision.0, position: 0 }
     }
 
-    fn parse(text: &str) -> Result<EventId, Error> {
-        let parsed = text.split_once('.').and_then(|(revision, position)| {
-            Some(EventId { revision: revision.parse().ok()?, position: position.parse().ok()? })
+    /// Parses `REVISION.POSITION`, which `.MACHINE` may follow.
+    fn parse(text: &str) -> Result<(EventId, Option<MachineId>), Error> {
+        let parsed = text.split_once('.').and_then(|(revision, rest)| {
+            let (position, machine) = match rest.split_once('.') {
+                Some((position, machine)) => (position, Some(MachineId::parse(machine)?)),
+                None => (rest, None),
+            };
+            Some((EventId { revision: revision.parse().ok()?, position: position.parse().ok()? }, machine))
         });
-        parsed.filter(|id| id.revision > 0).ok_or_else(|| {
+        parsed.filter(|(id, _)| id.revision > 0).ok_or_else(|| {
             Error::Invalid(format!(
                 "Last-Event-ID: expected an id from an event stream, found {}",
                 shown(text)
@@ -83,17 +90,21 @@ struct EventStream {
 
 impl Admitted<'_> {
     /// Opens a stream of events.
-    pub(super) async fn events(&self, machine: &str) -> Result<Response, Problem> {
+    pub(super) async fn events(&self, machine: &str, body: &mut Body) -> Result<Response, Problem> {
         let context = &self.api.context;
-        let (span, from) = selection(self.head)?;
+        let (span, from, expected) = selection(self.head)?;
+        self.check_no_body(body, "put `key`, `prefix` and `from` into the query string").await?;
         let mut rights = WatchRights::new(context.node.clone(), self.caller.clone());
         rights.add((), machine, &span)?;
         let busy = self.connection.begin_stream()?;
         let is_typed = context.node.interface(machine).await?.is_some();
         let spec = WatchSpec { from: from.map(|id| Revision(id.revision)), ..WatchSpec::of(span) };
-        let watch = context.node.watch(machine, spec).await?;
+        let watch = context.node.watch_same(machine, expected, spec).await?;
+        let machine_id = watch.machine_id().to_string();
+        let id_suffix = if context.node.has_machine_ids() { format!(".{machine_id}") } else { String::new() };
         let first = EventId::first_of(watch.first());
         let next = from.map_or(first, |from| from.max(first));
+        let opening = format!("event: ready\nid: {next}{id_suffix}\ndata: {{}}\n\n");
         let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeat.reset();
@@ -104,7 +115,7 @@ impl Admitted<'_> {
             had_users: self.had_users,
             rights,
             watch,
-            writer: EventWriter { next, is_typed },
+            writer: EventWriter { next, id_suffix, is_typed },
             heartbeat,
             stopping: context.stopping(),
             _busy: busy,
@@ -116,13 +127,15 @@ impl Admitted<'_> {
                 Err(why) => (format!("event: problem\ndata: {}\n\n", Problem::from(why).to_json()), None),
             })
         });
-        let texts = stream::once(ready(format!("event: ready\nid: {next}\ndata: {{}}\n\n"))).chain(rest);
-        Ok(streamed(EVENT_STREAM, Body::from_stream(texts.map(Ok::<_, Infallible>))))
+        let texts = stream::once(ready(opening)).chain(rest);
+        let mut response = streamed(EVENT_STREAM, Body::from_stream(texts.map(Ok::<_, Infallible>)));
+        response.headers_mut().insert(MACHINE_ID, machine_id.parse().expect("an id is printable ASCII"));
+        Ok(response)
     }
 }
 
-/// The keys that a request selects, and the place of its first event.
-fn selection(head: &Parts) -> Result<(KeySpan, Option<EventId>), Error> {
+/// The keys that a request selects, the place of its first event, and the machine that it expects.
+fn selection(head: &Parts) -> Result<(KeySpan, Option<EventId>, Option<MachineId>), Error> {
     let mut parameters = QueryString::of(head)?;
     let span = match (parameters.take_bytes("key")?, parameters.take_bytes("prefix")?) {
         (Some(key), None) => KeySpan::key(key)?,
@@ -131,9 +144,23 @@ fn selection(head: &Parts) -> Result<(KeySpan, Option<EventId>), Error> {
     };
     // As in gRPC, 0 stands for the next revision.
     let from = parameters.take_number("from")?.filter(|from| *from > 0).map(Revision);
-    parameters.finish("events take `key`, `prefix` and `from`")?;
+    let machine = parameters.take_text("_machine")?.map(|text| {
+        let why =
+            format!("_machine: expected a stream's header `Statehouse-Machine`, found {}", shown(&text));
+        MachineId::parse(&text).ok_or(Error::Invalid(why))
+    });
+    parameters.finish("events take `key`, `prefix`, `from` and `_machine`")?;
     let last = single_header(head, "last-event-id")?.filter(|id| !id.is_empty());
-    Ok((span, last.map(EventId::parse).transpose()?.or(from.map(EventId::first_of))))
+    let (last, machine_of_last) = last.map(EventId::parse).transpose()?.unzip();
+    let machine = match (machine.transpose()?, machine_of_last.flatten()) {
+        (Some(one), Some(other)) if one != other => {
+            let why =
+                format!("`_machine` is {one}, but `Last-Event-ID` is from the machine {other}: send one");
+            return Err(Error::Invalid(why));
+        }
+        (one, other) => one.or(other),
+    };
+    Ok((span, last.or(from.map(EventId::first_of)), machine))
 }
 
 impl EventStream {
@@ -169,6 +196,8 @@ impl EventStream {
 struct EventWriter {
     /// The place of the first event that the client does not have.
     next: EventId,
+    /// The part of each id that names the machine. Empty while a node would refuse it.
+    id_suffix: String,
     is_typed: bool,
 }
 
@@ -183,9 +212,10 @@ impl EventWriter {
                 _ => EventId::first_of(events.revision.next()),
             };
             text += &format!(
-                "id: {}\ndata: \
+                "id: {}{}\ndata: \
                  {{\"revision\":\"{revision}\",\"index\":\"{index}\",\"time-ms\":\"{time_ms}\",{}}}\n\n",
                 self.next,
+                self.id_suffix,
                 self.fields(event)
             );
         }
@@ -215,7 +245,7 @@ impl EventWriter {
             return String::new();
         }
         self.next = next;
-        format!("id: {next}\n\n")
+        format!("id: {next}{}\n\n", self.id_suffix)
     }
 }
 
@@ -237,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_guests_bytes_stay_on_their_line() {
-        let mut writer = EventWriter { next: EventId::first_of(Revision(5)), is_typed: true };
+        let mut writer =
+            EventWriter { next: EventId::first_of(Revision(5)), id_suffix: String::new(), is_typed: true };
         let text = writer.events(&revision(&[
             (b"a\n\nevent: problem", b"{\"b\":\r\n\n0.10}"),
             (b"\xff", b"1}\n\ndata: {"),
@@ -250,10 +281,11 @@ mod tests {
 
     #[test]
     fn progress_never_moves_the_id_back() {
-        let mut writer = EventWriter { next: EventId::parse("5.1").unwrap(), is_typed: false };
+        let mut writer =
+            EventWriter { next: EventId::parse("5.1").unwrap().0, id_suffix: ".3-a".into(), is_typed: false };
         assert_eq!(writer.progress(Revision(4)), "");
         assert_eq!(writer.events(&revision(&[(b"a", b""), (b"b", b"")])).matches("data:").count(), 1);
         assert_eq!(writer.progress(Revision(5)), "");
-        assert_eq!(writer.progress(Revision(8)), "id: 9.0\n\n");
+        assert_eq!(writer.progress(Revision(8)), "id: 9.0.3-a\n\n");
     }
 }

@@ -14,11 +14,12 @@ use crate::api::sites::{Sites, addressee, check_local, header_text, is_same_orig
 use crate::api::socket::ClientInfo;
 use crate::error::Error;
 
-/// The headers that pages may send.
+/// The headers that pages may send, besides those that a preflight request asks for.
 const REQUEST_HEADERS: &str = "accept, authorization, cache-control, content-type, idempotency-key, \
     last-event-id, statehouse-acknowledged, statehouse-number, statehouse-session, traceparent, tracestate";
 /// The headers that pages may read.
-const RESPONSE_HEADERS: &str = "retry-after, statehouse-index, statehouse-revision";
+const RESPONSE_HEADERS: &str =
+    "allow, retry-after, statehouse-index, statehouse-machine, statehouse-revision, www-authenticate";
 /// How long a browser may remember the answer to a preflight request.
 const PREFLIGHT_SECONDS: &str = "600";
 
@@ -91,9 +92,14 @@ impl ApiGuard {
     /// The response to a browser that asks whether a page of a configured origin may send a request.
     pub fn preflight(&self, request: &Parts) -> Option<Response> {
         (request.method == Method::OPTIONS && self.allowed_origin(request).is_some()).then(|| {
+            // Tracing libraries and proxies need headers of their own, and the origin is trusted.
+            let allowed = match header_text(request, "access-control-request-headers") {
+                Some(asked) if !asked.is_empty() => format!("{REQUEST_HEADERS}, {asked}"),
+                _ => REQUEST_HEADERS.to_owned(),
+            };
             let headers = [
-                (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, DELETE"),
-                (header::ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS),
+                (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, DELETE"),
+                (header::ACCESS_CONTROL_ALLOW_HEADERS, allowed.as_str()),
                 (header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_SECONDS),
             ];
             (StatusCode::NO_CONTENT, headers).into_response()

@@ -33,9 +33,8 @@ pub async fn read_body(head: &Parts, body: &mut Body, limit: BodyLimit) -> Resul
     let BodyLimit { bytes_max, remedy } = limit;
     if let Some(coding) = head.headers.get(header::CONTENT_ENCODING).filter(|coding| *coding != "identity") {
         let coding = shown(&String::from_utf8_lossy(coding.as_bytes()));
-        return Err(
-            Error::Invalid(format!("the body has the encoding {coding}: send it uncompressed")).into()
-        );
+        let why = Error::Invalid(format!("the body has the encoding {coding}: send it uncompressed"));
+        return Err(Problem::from(why).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
     }
     let too_large = |size: String| {
         Error::TooLarge(format!("the body has {size} bytes, the limit is {bytes_max}: {remedy}"))

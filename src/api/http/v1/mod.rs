@@ -10,12 +10,14 @@
 //! - `guard`: which clients and which pages are served; `route`: paths and methods
 //! - `input`: reads bodies, headers and query strings; `problem`: writes errors
 //! - `calls`: commands and queries; `batch`: many of them in one request
+//! - `exactly_once`: the headers for keys and sessions
 //! - `resources`: logins, leases and sessions; `events`: event streams
 //! - `openapi`: describes a machine; `schema`: its types as JSON Schema
 
 mod batch;
 mod calls;
 mod events;
+mod exactly_once;
 mod guard;
 mod input;
 mod openapi;
@@ -26,7 +28,7 @@ mod schema;
 
 use std::sync::Arc;
 
-use axum::body::{Body, Bytes};
+use axum::body::{Body, Bytes, HttpBody};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, header};
 use axum::response::Response;
@@ -77,10 +79,17 @@ impl HttpApi {
             input::discard(body);
             problem.into_response()
         });
+        if head.method == Method::HEAD {
+            // With HTTP/2, the library would send the body.
+            let length = std::mem::take(response.body_mut()).size_hint().exact();
+            response
+                .headers_mut()
+                .extend(length.map(|length| (header::CONTENT_LENGTH, HeaderValue::from(length))));
+        }
         let headers = response.headers_mut();
         // A browser must not take a machine's bytes for a page or a script.
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        if head.method == Method::GET {
+        if head.method == Method::GET || head.method == Method::HEAD {
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
         self.guard.add_consent(&head, headers);
@@ -99,7 +108,8 @@ impl HttpApi {
             return Ok(preflight);
         }
         self.guard.check(context, head, client)?;
-        let route = Route::of(&head.method, head.uri.path())?;
+        let path = route::normalize(head.uri.path());
+        let route = Route::of(&head.method, &path)?;
         let admitted = auth::admit_call(context, route.grpc_method(), &head.headers, Some(client));
         let (caller, entry) = admitted.map_err(explained)?;
         let request = Admitted { api: self, connection, head, caller, had_users };
@@ -135,7 +145,7 @@ impl Admitted<'_> {
             MachineAction::Apply => self.apply_bytes(machine, body).await,
             MachineAction::Query => self.query_bytes(machine, body).await,
             MachineAction::Batch => Box::pin(self.batch(machine, body)).await,
-            MachineAction::Events => Box::pin(self.events(machine)).await,
+            MachineAction::Events => Box::pin(self.events(machine, body)).await,
             MachineAction::Resource(resource) => Box::pin(self.resource(machine, resource, body)).await,
             MachineAction::Interface => {
                 Ok(response("text/plain; charset=utf-8", self.typed(machine).await?.to_wit()))
@@ -155,6 +165,22 @@ impl Admitted<'_> {
                  /v1/machines/{machine}/-/apply or /v1/machines/{machine}/-/query"
             ))
         })
+    }
+
+    /// Refuses arguments in the body of a GET, which proxies may drop.
+    async fn check_no_body(&self, body: &mut Body, remedy: &'static str) -> Result<(), Problem> {
+        if body.is_end_stream() {
+            return Ok(());
+        }
+        let limit = BodyLimit { bytes_max: self.api.context.limits.query_bytes_max, remedy };
+        let bytes = Box::pin(self.read_body(body, limit)).await?;
+        // Some libraries send these for "no data".
+        if matches!(bytes.trim_ascii(), b"" | b"{}" | b"null") {
+            return Ok(());
+        }
+        let why =
+            format!("{} takes no body, but has one of {} bytes: {remedy}", self.head.method, bytes.len());
+        Err(Error::Invalid(why).into())
     }
 
     async fn read_body(&self, body: &mut Body, limit: BodyLimit) -> Result<Bytes, Problem> {

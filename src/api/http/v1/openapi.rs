@@ -183,6 +183,7 @@ fn events_item(interface: Option<&Interface>, schemas: &mut Schemas) -> Value {
             parameter("key", "query", "Selects the events of one key.", &text),
             parameter("prefix", "query", "Selects the events whose keys begin with this.", &text),
             parameter("from", "query", "The first revision; by default the next one.", &number()),
+            parameter("_machine", "query", "The header `Statehouse-Machine` of the resumed stream.", &text),
             parameter("Last-Event-ID", "header", "Resumes after this id, instead of `from`.", &text),
         ],
         "responses": responses(&content, None),

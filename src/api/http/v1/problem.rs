@@ -24,11 +24,13 @@ pub struct Problem {
     status: StatusCode,
     /// The methods that the path has, if the request used another one.
     allowed: Option<&'static str>,
+    /// Why an earlier attempt may have been applied, although the error says that this one was not.
+    doubt: Option<String>,
 }
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
-        Problem { status: http_status(&error), error, allowed: None }
+        Problem { status: http_status(&error), error, allowed: None, doubt: None }
     }
 }
 
@@ -84,12 +86,22 @@ fn is_retryable(error: &Error) -> bool {
 impl Problem {
     /// The problem of a request whose path has only the methods `allowed`.
     pub fn wrong_method(why: String, allowed: &'static str) -> Problem {
-        Problem { error: Error::Invalid(why), status: StatusCode::METHOD_NOT_ALLOWED, allowed: Some(allowed) }
+        Problem {
+            error: Error::Invalid(why),
+            status: StatusCode::METHOD_NOT_ALLOWED,
+            allowed: Some(allowed),
+            doubt: None,
+        }
     }
 
     /// Replaces the status that the reason usually has.
     pub fn with_status(self, status: StatusCode) -> Problem {
         Problem { status, ..self }
+    }
+
+    /// Makes the problem say `applied: unknown`, and adds the explanation to its detail.
+    pub fn with_doubt(self, doubt: String) -> Problem {
+        Problem { doubt: Some(doubt), ..self }
     }
 
     /// Whether the request names something that does not exist, or has a wrong value.
@@ -109,6 +121,10 @@ impl Problem {
         for (name, value) in failure.metadata {
             problem[name] = value.into();
         }
+        if let Some(doubt) = &self.doubt {
+            problem[status::APPLIED] = "unknown".into();
+            problem["detail"] = format!("{}. {doubt}", failure.message).into();
+        }
         problem
     }
 
@@ -119,6 +135,8 @@ impl Problem {
         let header = match self.status {
             StatusCode::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, "Bearer")),
             StatusCode::SERVICE_UNAVAILABLE => Some((header::RETRY_AFTER, "1")),
+            StatusCode::UNSUPPORTED_MEDIA_TYPE => Some((header::ACCEPT_ENCODING, "identity")),
+            _ if self.error.is_rate_limit() => Some((header::RETRY_AFTER, status::RATE_PAUSE_SECONDS)),
             _ => self.allowed.map(|allowed| (header::ALLOW, allowed)),
         };
         response.headers_mut().extend(header.map(|(name, value)| (name, HeaderValue::from_static(value))));

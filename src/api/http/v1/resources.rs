@@ -5,7 +5,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-use super::calls::{IDEMPOTENCY_KEY, encode};
+use super::calls::encode;
+use super::exactly_once::{IDEMPOTENCY_KEY, SESSION_HEADERS};
 use super::input::{BodyLimit, QueryString, parse_number};
 use super::problem::Problem;
 use super::route::ResourceAction;
@@ -42,6 +43,11 @@ impl Admitted<'_> {
     ) -> Result<Response, Problem> {
         let ttl_ms = match action {
             ResourceAction::Grant | ResourceAction::OpenSession => {
+                let [_, number, _] = SESSION_HEADERS;
+                if self.head.headers.contains_key(number) {
+                    let why = "only commands take the header `Statehouse-Number`: leave it out";
+                    return Err(Error::Invalid(why.into()).into());
+                }
                 let fields = self.read_fields(body, &[("ttl-ms", Type::U64)]).await?;
                 parse_number("ttl-ms", fields["ttl-ms"].as_str().unwrap_or_default())?
             }

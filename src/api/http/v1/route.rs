@@ -2,6 +2,8 @@
 //!
 //! No function can be called `-` or `openapi.json`, so these paths never hide one.
 
+use std::borrow::Cow;
+
 use axum::http::Method;
 
 use super::PREFIX;
@@ -27,7 +29,7 @@ pub enum Route<'a> {
 pub enum MachineAction<'a> {
     /// Calls the command or query with this name.
     Post(&'a str),
-    /// Names a function with another method. Only GET for a query is allowed.
+    /// Names a function with another method. Only GET and HEAD for a query are allowed.
     Get(&'a str),
     Apply,
     Query,
@@ -99,7 +101,7 @@ impl<'a> MachineAction<'a> {
         let mut parts = rest.splitn(5, '/');
         let parts: [Option<&str>; 5] = std::array::from_fn(|_| parts.next());
         Ok(Some(match parts {
-            [Some("openapi.json"), None, ..] => ("GET", MachineAction::OpenApi),
+            [Some("openapi.json"), None, ..] => ("GET, HEAD", MachineAction::OpenApi),
             [Some("" | "-"), None, ..] => return Ok(None),
             [Some(name), None, ..] if method == Method::POST => (BY_FUNCTION, MachineAction::Post(name)),
             [Some(name), None, ..] => (BY_FUNCTION, MachineAction::Get(name)),
@@ -107,8 +109,8 @@ impl<'a> MachineAction<'a> {
                 ("apply", None, _) => ("POST", MachineAction::Apply),
                 ("query", None, _) => ("POST", MachineAction::Query),
                 ("batch", None, _) => ("POST", MachineAction::Batch),
-                ("interface", None, _) => ("GET", MachineAction::Interface),
-                ("events", None, _) => ("GET", MachineAction::Events),
+                ("interface", None, _) => ("GET, HEAD", MachineAction::Interface),
+                ("events", None, _) => ("GET, HEAD", MachineAction::Events),
                 ("leases", None, _) => ("POST", MachineAction::Resource(ResourceAction::Grant)),
                 ("leases", Some(lease), None) => {
                     ("DELETE", MachineAction::Resource(ResourceAction::Revoke(id(lease)?)))
@@ -125,6 +127,23 @@ impl<'a> MachineAction<'a> {
             _ => return Ok(None),
         }))
     }
+}
+
+/// Decodes the unreserved characters of a path, which mean the same either way (RFC 3986, section 2.3).
+pub fn normalize(path: &str) -> Cow<'_, str> {
+    let Some((start, rest)) = path.split_once('%') else { return Cow::Borrowed(path) };
+    let mut normal = start.to_owned();
+    for part in rest.split('%') {
+        let byte = part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        match byte.filter(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(byte)) {
+            Some(byte) => {
+                normal.push(char::from(byte));
+                normal.push_str(&part[2..]);
+            }
+            None => normal.extend(["%", part]),
+        }
+    }
+    Cow::Owned(normal)
 }
 
 /// Checks that a method is in the list `allowed`, which `target` has.
@@ -168,6 +187,14 @@ mod tests {
         }
         for id in ["x", "+7", "07", "18446744073709551616"] {
             assert_eq!(status(&Method::DELETE, &format!("/v1/machines/m/-/leases/{id}")), 400, "{id}");
+        }
+    }
+
+    #[test]
+    fn only_unreserved_characters_are_decoded() {
+        assert_eq!(normalize("/%62ank/next%2Did%2e"), "/bank/next-id.");
+        for path in ["/a%2Fb", "/a%252D", "/a%", "/a%2", "/%zz%%", "/%aä", "/a+b"] {
+            assert_eq!(normalize(path), path);
         }
     }
 }

@@ -195,7 +195,7 @@ impl Applier {
         if let Some(on_change) = &self.on_change {
             on_change(Changed::All)?;
         }
-        self.publish_at(replica, snapshot.term, context);
+        self.publish_at(replica, snapshot.term, false, context);
         replica.installed();
         context.raft_loop.send(RaftRequest::Input(Input::Halted { group: self.group, halted: false }));
         Ok(())
