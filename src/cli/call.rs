@@ -3,12 +3,15 @@
 use std::ffi::OsString;
 
 use anyhow::bail;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
 
+use super::input::text;
 use super::query::Freshness;
-use super::{Global, Usage, payload, typed};
+use super::{Global, Usage, output, payload, typed};
 use crate::client::{Client, SessionOptions};
-use crate::interface::FunctionKind;
+use crate::interface::{Function, FunctionKind, Type};
 use crate::node::types::{Applied, Consistency};
 
 /// Call a command or query of a typed machine
@@ -23,6 +26,7 @@ use crate::node::types::{Applied, Consistency};
         statehouse call bank transfer source=A target=B amount=30\n  \
         statehouse call bank deposit A 100 --idempotency-key order-4711\n  \
         statehouse call bank balance A --consistency local\n  \
+        statehouse call db execute --file sql=schema.sql\n  \
         statehouse call shop order --arguments @order.json"
 )]
 pub struct CallCommand {
@@ -34,6 +38,10 @@ pub struct CallCommand {
     /// The arguments
     #[arg(value_name = "VALUE|NAME=VALUE", allow_negative_numbers = true)]
     words: Vec<String>,
+    /// Read an argument from a file, or with NAME=- from standard input (repeatable). Bytes are taken as they
+    /// are; text loses its byte-order mark, and a single line its line end
+    #[arg(long = "file", value_name = "NAME=FILE", value_parser = named_file, conflicts_with = "arguments")]
+    files: Vec<(String, String)>,
     /// All arguments as one JSON object
     #[arg(long, value_name = "TEXT|@FILE|-", conflicts_with = "words")]
     arguments: Option<OsString>,
@@ -45,6 +53,28 @@ pub struct CallCommand {
     freshness: Freshness,
 }
 
+fn named_file(word: &str) -> Result<(String, String), &'static str> {
+    let pair = word.split_once('=').filter(|(name, file)| !name.is_empty() && !file.is_empty());
+    pair.map(|(name, file)| (name.into(), file.into())).ok_or("write NAME=FILE, or NAME=- for standard input")
+}
+
+/// Reads a file as the word for an argument of the type `ty`.
+fn read_word(ty: &Type, file: &str) -> anyhow::Result<String> {
+    if let Type::Option(inner) = ty {
+        return read_word(inner, file);
+    }
+    let (bytes, name) = match file {
+        "-" => (text::read_stdin()?, "standard input"),
+        _ => (text::read_file(file.as_ref())?, file),
+    };
+    if *ty == Type::Bytes {
+        return Ok(BASE64.encode(bytes));
+    }
+    let content = text::decode(bytes, name)?;
+    let mut lines = content.lines();
+    Ok(lines.next().filter(|_| lines.next().is_none()).unwrap_or(&content).to_owned())
+}
+
 impl CallCommand {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let consistency = self.freshness.consistency()?;
@@ -52,12 +82,15 @@ impl CallCommand {
         let client = global.client()?;
         let is_local = matches!(consistency, Consistency::Local { .. });
         let interface = typed::interface(&client, &self.machine, is_local).await?;
-        let (kind, function) = interface.function(&self.function).map_err(Usage)?;
+        let (kind, function) = interface.function(&self.function).map_err(|why| self.mismatch(why))?;
         let request = match object {
             Some(object) => function.encode_arguments(&object),
-            None => function.encode_command_line(&self.words),
+            None => function.encode_command_line(&self.all_words(function)?),
         };
-        let request = request.map_err(|why| Usage(typed::with_signature(&why, function)))?;
+        let request = request.map_err(|why| self.mismatch(typed::with_signature(&why, function)))?;
+        for warning in self.words.iter().filter_map(|word| function.warning_about(word)) {
+            output::notice(format_args!("warning: {warning}"));
+        }
         let (applied, reason) = match kind {
             FunctionKind::Command if consistency != Consistency::Linearizable => {
                 bail!(Usage(format!("`{}` is a command: leave out --consistency", function.name)));
@@ -74,6 +107,29 @@ impl CallCommand {
         };
         let at = (applied.index, applied.revision);
         typed::print_outcome(function, &applied.outcome, reason.as_deref(), at, global.json)
+    }
+
+    /// The words of the command line, and one for each `--file`.
+    fn all_words(&self, function: &Function) -> anyhow::Result<Vec<String>> {
+        if self.files.iter().filter(|(_, file)| file == "-").count() > 1 {
+            bail!(Usage("only one --file can read standard input: put the others into files".into()));
+        }
+        let mut words = self.words.clone();
+        for (name, file) in &self.files {
+            let parameter =
+                function.parameter(name).map_err(|why| self.mismatch(format!("--file: {why}")))?;
+            words.push(format!("{name}={}", read_word(&parameter.ty, file)?));
+        }
+        Ok(words)
+    }
+
+    /// The error for a call that does not fit the machine's present interface.
+    fn mismatch(&self, why: String) -> Usage {
+        let Some(key) = &self.idempotency_key else { return Usage(why) };
+        Usage(format!(
+            "{why}\nNothing was sent. If the interface has changed, an earlier call with the key {key:?} may \
+             have been applied: keep the key"
+        ))
     }
 
     /// Applies a command exactly once. Also returns why the host ended it, if it did.

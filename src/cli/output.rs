@@ -135,6 +135,22 @@ pub fn printable_lines(text: &str) -> String {
     text.lines().map(|line| printable(line.as_bytes())).collect::<Vec<_>>().join("\n")
 }
 
+/// Like [`printable`], but valid JSON stays valid and keeps its value.
+pub fn printable_json(bytes: &[u8]) -> String {
+    let is_json = |text: &&str| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
+    let Some(json) = std::str::from_utf8(bytes).ok().filter(is_json) else { return printable(bytes) };
+    let mut line = String::with_capacity(json.len());
+    for c in json.chars() {
+        match c {
+            // JSON has these only between tokens, and other control characters only in strings.
+            '\n' | '\r' | '\t' => line.push(' '),
+            c if c.is_control() => line.push_str(&format!("\\u{:04x}", u32::from(c))),
+            c => line.push(c),
+        }
+    }
+    line
+}
+
 /// Returns the guest's answer.
 ///
 /// # Errors
@@ -219,6 +235,12 @@ mod tests {
     fn nothing_printable_moves_the_cursor() {
         assert_eq!(printable(b"a\x1b[2Jb\n\\\xff"), "a\\u{1b}[2Jb\\n\\\\\\xff");
         assert_eq!(printable("käse".as_bytes()), "käse");
+    }
+
+    #[test]
+    fn printable_json_keeps_its_escapes() {
+        assert_eq!(printable_json("[\"a \\\"b\\\"\",\n\"\u{9b}\"]".as_bytes()), r#"["a \"b\"", "\u009b"]"#);
+        assert_eq!(printable_json(b"\"\x1b\""), printable(b"\"\x1b\""));
     }
 
     #[test]

@@ -157,6 +157,10 @@ pub fn print_outcome(
             Some(text) => Ok(output::answer_line(&text)?),
             None => Ok(()),
         },
+        Outcome::Refused(refusal) if !as_json && refusal.code == TYPED_ERROR_CODE => {
+            let error = output::printable_json(refusal.message.as_bytes());
+            Err(anyhow!("refused with code {TYPED_ERROR_CODE}: {error}"))
+        }
         _ => output::explained_outcome(outcome, reason, at, as_json, false),
     }
 }

@@ -67,7 +67,10 @@ impl Watch {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let client = global.client()?;
         let mut watch = client.watch(&self.machine, self.spec()?).await?;
-        let shown_as = Shape { kv: runs_kv(&client, &self.machine).await?, json: global.json };
+        let kv = runs_kv(&client, &self.machine).await?;
+        let is_typed =
+            !kv && !global.json && super::typed::interface(&client, &self.machine, true).await.is_ok();
+        let shown_as = Shape { kv, is_typed, json: global.json };
         let mut left = self.limit.unwrap_or(u64::MAX);
         while left > 0 {
             match watch.next().await? {
@@ -106,6 +109,8 @@ async fn runs_kv(client: &Client, machine: &str) -> anyhow::Result<bool> {
 struct Shape {
     /// Whether values are encoded `KeyValue`s.
     kv: bool,
+    /// Whether values are JSON.
+    is_typed: bool,
     json: bool,
 }
 
@@ -128,7 +133,8 @@ impl Shape {
     fn event_line(&self, revision: Revision, event: &WatchEvent) -> anyhow::Result<String> {
         let mut cells = vec![revision.to_string(), kind(event.kind).into(), output::printable(&event.key)];
         if event.kind == EventKind::Put {
-            cells.push(output::printable(&self.value(&event.value)?));
+            let printable = if self.is_typed { output::printable_json } else { output::printable };
+            cells.push(printable(&self.value(&event.value)?));
         }
         if let Some(previous) = &event.previous {
             cells.push(format!("before: {}", output::printable(&self.value(previous)?)));
@@ -199,7 +205,7 @@ mod tests {
     #[test]
     fn events_of_any_machine_are_a_line_or_an_object() {
         let batch = watch_events(EventKind::Put, b"x\xff", None);
-        let shape = Shape { kv: false, json: false };
+        let shape = Shape { kv: false, is_typed: false, json: false };
         assert_eq!(shape.event_line(batch.revision, &batch.events[0]).unwrap(), "4\tput\ta\\tb\tx\\xff");
         let due = json!({
             "revision": 4, "index": 9, "time_ms": 11, "type": "put", "key": "a\tb", "value": {"hex": "78ff"},
@@ -212,7 +218,7 @@ mod tests {
         let pair = KeyValue { key: b"k".into(), value: b"new".into(), version: 2, ..KeyValue::default() };
         let before = KeyValue { value: b"old".into(), version: 1, ..pair.clone() };
         let batch = watch_events(EventKind::Put, &pair.encode_to_vec(), Some(&before.encode_to_vec()));
-        let shape = Shape { kv: true, json: false };
+        let shape = Shape { kv: true, is_typed: false, json: false };
         let line = shape.event_line(batch.revision, &batch.events[0]).unwrap();
         assert_eq!(line, "4\tput\ta\\tb\tnew\tbefore: old");
         let shown = shape.event_json(&batch, &batch.events[0]).unwrap();

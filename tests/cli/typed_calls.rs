@@ -35,6 +35,25 @@ fn calls_print_typed_answers_and_errors() {
 }
 
 #[test]
+fn arguments_come_from_files_and_json_is_printed_intact() {
+    let node = node_with_bank();
+    let file = |content: &[u8]| format!("account={}", write_file(node.directory(), "account.txt", content));
+    let lines = file("\u{feff}a=\"b\"\r\nc\n".as_bytes());
+    assert_eq!(node.run(["call", "bank", "deposit", "--file", &lines, "5"]).ok(), "5");
+    let event = node.run(["watch", "bank", "--from", "2", "--limit", "1"]);
+    assert!(event.ok().contains(r#"{"account":"a=\"b\"\r\nc\n","#), "{event:?}");
+    node.run(["call", "bank", "balance", "--file", &file(b"\xff\xfeA\0")]).failed(2, &["UTF-16"]);
+
+    for word in ["@ann", "-"] {
+        node.run(["call", "bank", "deposit", word, "7"]).ok();
+        let mut balance = node.command(["call", "bank", "balance", "--file", "account=-"]);
+        assert_eq!(run_with(&mut balance, format!("{word}\r\n").as_bytes()).ok(), "7");
+    }
+    assert!(node.run(["call", "bank", "balance", "acount=A"]).stderr.contains("`acount` is no parameter"));
+    node.run(["call", "bank", "transfer", "\"x\"", "B", "1"]).failed(1, &[r#"{"unknown-account":"\"x\""}"#]);
+}
+
+#[test]
 fn bad_calls_are_refused_before_they_are_sent() {
     let node = node_with_bank();
     let index = || node.run(["call", "bank", "balance", "A", "--json"]).json()["index"].clone();
@@ -46,6 +65,11 @@ fn bad_calls_are_refused_before_they_are_sent() {
         ("deposit A 9223372036854775808", &["amount: expected s64", "found 9223372036854775808"]),
         ("deposit A 1 2", &["too many arguments"]),
         ("deposit acount=A amount=1", &["unknown argument `acount`"]),
+        ("balance Account=A", &["unknown argument `Account`", "write `account`"]),
+        ("balance --file a.txt", &["NAME=FILE"]),
+        ("balance --file name=-", &["unknown argument `name`"]),
+        ("balance account=A --file account=-", &["duplicate"]),
+        ("deposit --file account=- --file amount=-", &["only one"]),
         ("deposit A 1 --consistency local", &["is a command"]),
         ("balance A --idempotency-key k", &["is a query"]),
     ] {
