@@ -271,7 +271,7 @@ fn a_name_in_the_spelling_of_another_language_is_no_value() {
 fn a_fingerprint_outlasts_compatible_changes_and_differs_between_calls() {
     let old = "flags rights { write, read } enum speed { slow } record item { name: string, rights: rights }
         f: func(tags: list<string>, items: list<item>, speed: speed, count: u64);";
-    let new = "flags access { read, own, write } variant speed { by(u8), slow }
+    let new = "flags access { read, run, write } variant speed { by(u8), slow }
         record item { rights: access, note: option<string>, name: string }
         g: func(); h: func();
         f: func(count: option<u64>, gift: option<bool>, speed: speed,
@@ -286,7 +286,7 @@ fn a_fingerprint_outlasts_compatible_changes_and_differs_between_calls() {
         r#"{"count":7,"items":[{"name":"a","rights":["read","write"]}],"speed":"slow","tags":["y","x"]}"#;
     let stored = blake3::hash(format!(r#"{{"f":{sorted}}}"#).as_bytes());
     assert_eq!([fingerprint(&old, "f", sorted), fingerprint(&new, "f", sorted)], [stored; 2]);
-    for (part, other) in [(r#""y","x""#, r#""x","y""#), ("7", "8"), ("read", "own")] {
+    for (part, other) in [(r#""y","x""#, r#""x","y""#), ("7", "8"), ("read", "run")] {
         assert_ne!(fingerprint(&new, "f", &sorted.replace(part, other)), stored);
     }
     assert_ne!(fingerprint(&new, "g", ""), fingerprint(&new, "h", ""));
