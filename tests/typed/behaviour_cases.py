@@ -1,0 +1,59 @@
+"""Plays behaviour/cases.txt on a node. Each language's folder `behaviour` plays the same file in its test host."""
+
+import json
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+from cluster import TIMEOUT_S, Node, cluster
+
+CASES = Path(__file__).resolve().parent / "behaviour/cases.txt"
+# A command with one event, which marks the end of the events that a case has emitted.
+MARKER = '{"take":{"item":"marker","count":"-7"}}'
+
+
+def send(url: str, request: str) -> str:
+    """Returns the result of a call, as cases.txt writes it."""
+    try:
+        with urllib.request.urlopen(url, request.encode(), TIMEOUT_S) as response:
+            return str(response.read().decode())
+    except urllib.error.HTTPError as error:
+        problem = json.load(error)
+    if problem["reason"] == "REFUSED":
+        return f"refused {problem['code']} {problem['detail']}"
+    assert "trapped" in problem["detail"], problem
+    return f"crashed {problem['detail']}"
+
+
+def count_events(base: str) -> int:
+    send(f"{base}/apply", MARKER)
+    with urllib.request.urlopen(f"{base}/events?from=1", timeout=TIMEOUT_S) as stream:
+        events = (json.loads(line[5:]).get("event") for line in stream if line.startswith(b"data:"))
+        # A machine may report the count or the new stock.
+        markers = [{"taken": "-7"}, {"taken": "17"}]
+        return next(count for count, event in enumerate(filter(None, events)) if event in markers)
+
+
+def play(node: Node, language: str, component: Path) -> int:
+    """Returns the number of cases that it played."""
+    module, played = node.run("module", "push", component).strip(), 0
+    for case in CASES.read_text().split("\ncase ")[1:]:
+        title, *lines = case.splitlines()
+        if any(line.startswith(f"except {language}:") for line in lines):
+            continue
+        played += 1
+        node.run("machine", "create", f"{language}-{played}", "--module", module)
+        base = f"{node.url}/v1/machines/{language}-{played}/-"
+        for step, expected in (line.split(" => ") for line in lines if " => " in line):
+            kind, _, request = step.partition(" ")
+            found = str(count_events(base)) if kind == "events" else send(f"{base}/{kind}", request)
+            has_crashed = expected.startswith("crashed") and found.startswith("crashed")
+            is_right = expected.removeprefix("crashed").strip() in found if has_crashed else found == expected
+            assert is_right, f"{language}, {title}: {step} gave {found}, not {expected}"
+    assert played > 0
+    return played
+
+
+def check(folder: Path, components: dict[str, Path]) -> str:
+    with cluster(folder, 1) as [node]:
+        return ", ".join(f"{play(node, language, file)} in {language}" for language, file in components.items())
