@@ -102,8 +102,15 @@ impl ClusterVersion {
     pub(crate) const ROLLBACKS: ClusterVersion = ClusterVersion(8);
     /// From this one on, nodes have zones, and replicas and leaders move by themselves.
     pub(crate) const BALANCING: ClusterVersion = ClusterVersion(8);
+    /// From this one on, the input after a refusal that undid changes runs in a fresh instance, and a machine
+    /// can have a fresh instance for every call.
+    pub(crate) const ISOLATION: ClusterVersion = ClusterVersion(9);
+    /// From this one on, machines have secret seeds for their random numbers.
+    pub(crate) const SECRET_SEEDS: ClusterVersion = ClusterVersion(9);
+    /// From this one on, an idempotency key recognizes its command after a compatible upgrade.
+    pub(crate) const STABLE_KEYS: ClusterVersion = ClusterVersion(9);
     /// The newest one that this build supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::IDEMPOTENCY_KEYS;
+    pub const NEWEST: ClusterVersion = ClusterVersion::ISOLATION;
 
     /// The version that another node reports as the newest that it supports. The first release reports none.
     pub fn reported(number: u64) -> ClusterVersion {

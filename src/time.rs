@@ -76,6 +76,13 @@ pub fn seed() -> u64 {
     getrandom::u64().expect("the operating system gives entropy")
 }
 
+/// Returns 32 random bytes from the operating system, for a secret.
+pub(crate) fn secret() -> [u8; 32] {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes).expect("the operating system gives entropy");
+    bytes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

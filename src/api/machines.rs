@@ -218,6 +218,29 @@ impl Machines for MachinesService {
         Ok(Response::new(v1::ConfirmUpgradeResponse {}))
     }
 
+    async fn seed_random(
+        &self,
+        request: Request<v1::SeedRandomRequest>,
+    ) -> GrpcResult<v1::SeedRandomResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::SeedRandomRequest { name } = request.into_inner();
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        let index = caller.through(&self.0.node).seed_random(&name).await.map_err(refused)?;
+        Ok(Response::new(v1::SeedRandomResponse { index: index.0 }))
+    }
+
+    async fn isolate(
+        &self,
+        request: Request<v1::IsolateMachineRequest>,
+    ) -> GrpcResult<v1::IsolateMachineResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::IsolateMachineRequest { name, isolated } = request.into_inner();
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        audit::note_details(format_args!("isolated: {isolated}"));
+        let index = caller.through(&self.0.node).isolate_machine(&name, isolated).await.map_err(refused)?;
+        Ok(Response::new(v1::IsolateMachineResponse { index: index.0 }))
+    }
+
     async fn delete(
         &self,
         request: Request<v1::DeleteMachineRequest>,

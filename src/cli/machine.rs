@@ -69,6 +69,27 @@ pub enum Machine {
         #[arg(value_name = "NAME=VALUE", required = true, value_parser = settings::assignment)]
         set: Vec<Assignment>,
     },
+    /// Run every command and query of a stored machine in a fresh instance, so that no global outlives a call
+    #[command(
+        after_help = "For code that keeps data in globals, and that you cannot change. Each call takes \
+            longer, most of all in Python. `machine show` says whether it is on.\n\n\
+            Examples:\n  statehouse machine isolate bank on\n  statehouse machine isolate bank off"
+    )]
+    Isolate {
+        /// Name of the machine
+        name: String,
+        /// Whether to isolate its calls
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
+    /// Give a machine a new secret seed for its random numbers
+    #[command(after_help = "New machines have one. The numbers of a machine from release 0.3.0 or earlier \
+            can be predicted until it gets one. Also replaces a seed that may have leaked with a \
+            backup.\n\nExamples:\n  statehouse machine seed-random lottery")]
+    SeedRandom {
+        /// Name of the machine
+        name: String,
+    },
     Replicas(ReplicasCommand),
     Rehearse(RehearseCommand),
     Upgrade(UpgradeCommand),
@@ -178,6 +199,16 @@ impl Machine {
                 settings::check_taken(&change, &changed.settings.unwrap_or(change))?;
                 show(global, &changed, &Names::of(&client).await?)
             }
+            Machine::Isolate { name, state } => {
+                let index = client.isolate_machine(&name, state == "on").await?;
+                let text = format!("the isolation of {name} is {state} after index {index}");
+                global.print(json!({ "machine": name, "isolated": state == "on", "index": index }), text)
+            }
+            Machine::SeedRandom { name } => {
+                let index = client.seed_random(&name).await?;
+                let text = format!("{name} has a new secret seed after index {index}");
+                global.print(json!({ "machine": name, "index": index }), text)
+            }
             Machine::Replicas(command) => command.run(global, &client).await,
             Machine::Rehearse(command) => command.run(global, &client).await,
             Machine::Upgrade(command) => command.run(global, &client).await,
@@ -203,6 +234,7 @@ impl Machine {
             Machine::Export { name, no_trailer } => machine_rows::export(&client, &name, !no_trailer).await,
             Machine::Import { name, file } => {
                 machine_rows::import(&client, &name, &file, global.json).await?;
+                seed_imported(&client, &name).await;
                 Box::pin(Machine::Show { name }.run(global)).await
             }
             Machine::Delete { name, yes } => {
@@ -285,6 +317,16 @@ impl CreateCommand {
         let nothing = RangeRequest { key: vec![0], ..RangeRequest::default() };
         let asked = client.query(&self.name, nothing.to_envelope(), Consistency::Linearizable).await?;
         Ok(asked.revision == Revision::FIRST)
+    }
+}
+
+/// Gives an imported machine a seed, since an export has none. Clusters of earlier releases cannot.
+async fn seed_imported(client: &Client, name: &str) {
+    if let Err(why) = client.seed_random(name).await {
+        output::notice(format_args!(
+            "warning: the random numbers of {name} can be predicted until `statehouse machine seed-random \
+             {name}` succeeds: {why}"
+        ));
     }
 }
 

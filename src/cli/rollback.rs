@@ -313,6 +313,9 @@ pub fn show_lines(status: Option<&VersionStatus>) -> Vec<String> {
     if let Some(alarm) = &status.alarm {
         lines.push(format!("alarm     {}", alarm_text(alarm)));
     }
+    if status.isolated {
+        lines.push("isolated  every call runs in a fresh instance".into());
+    }
     if status.rolling_back {
         lines.push("rollback  the state is being rolled back; requests are refused meanwhile".into());
     }
@@ -330,6 +333,7 @@ pub fn status_json(status: &VersionStatus) -> Value {
     json!({
         "previous_module": (!status.previous_module.is_empty()).then_some(&status.previous_module),
         "last_index": status.last_index,
+        "isolated": status.isolated,
         "kept_state": status.kept_state.as_ref().map(|kept| json!({
             "index": kept.index,
             "time": time(kept.time_ms),

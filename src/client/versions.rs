@@ -1,4 +1,5 @@
-//! Calls about the upgrades of machines: safeguards, histories, rollbacks and confirmations.
+//! Calls about the upgrades of machines: safeguards, histories, rollbacks and confirmations. Also their
+//! seeds and isolation.
 
 use std::time::Duration;
 
@@ -83,6 +84,20 @@ impl Client {
         let message = v1::ConfirmUpgradeRequest { name: name.into() };
         let call = |channel, message| async move { MachinesClient::new(channel).confirm(message).await };
         self.call(RetryPolicy::IfNotDone, message, call).await.map(drop).map_err(explain_release)
+    }
+
+    /// Gives a machine a new secret seed for its random numbers. Returns the index of that change.
+    pub(crate) async fn seed_random(&self, name: &str) -> Result<u64, Error> {
+        let message = v1::SeedRandomRequest { name: name.into() };
+        let call = |channel, message| async move { MachinesClient::new(channel).seed_random(message).await };
+        Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.index)
+    }
+
+    /// Sets whether every call of a machine has a fresh instance. Returns the index of that change.
+    pub(crate) async fn isolate_machine(&self, name: &str, isolated: bool) -> Result<u64, Error> {
+        let message = v1::IsolateMachineRequest { name: name.into(), isolated };
+        let call = |channel, message| async move { MachinesClient::new(channel).isolate(message).await };
+        Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.index)
     }
 }
 

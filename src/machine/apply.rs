@@ -6,7 +6,8 @@
 //! skips the faulty input.
 //!
 //! The host also undoes a command that the guest accepted, if it exceeds a limit on the state. The guest does
-//! not learn of it, and may have cached the undone writes, so the next input gets a fresh instance.
+//! not learn of it, and may have cached the undone writes, so the next input gets a fresh instance. So does
+//! the input after a refusal that undid changes.
 //!
 //! An input that runs out of fuel or stack may complete on another replica. The batch then has no effect here
 //! until the log has a decision, which comes back as a [`BatchPlan`].
@@ -24,7 +25,7 @@ use super::overlay::{Overlay, Write};
 use super::session::{self, DedupDecision};
 use super::settings::Settings;
 use super::state_size::{self, StateSize};
-use super::versions::{Safeguards, Tally};
+use super::versions::{Safeguards, Tally, VersionAct, VersionStep};
 use super::view::{Table, View};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision};
@@ -221,6 +222,8 @@ pub(super) struct BatchRun<'a> {
     pub(super) settings: Settings,
     pub(super) safeguards: Safeguards,
     pub(super) tally: Tally,
+    /// Whether each input gets a fresh instance, once that is known.
+    pub(super) isolation: Option<bool>,
     /// The offset of the next input.
     offset: u32,
     /// `None` while the guest has it.
@@ -256,6 +259,7 @@ impl<'a> BatchRun<'a> {
             settings: applied_state.settings,
             safeguards: Safeguards::default(),
             tally: Tally::default(),
+            isolation: None,
             offset: 0,
             call_state: Some(CallState::for_batch(view, &AppliedState { term_began, ..*applied_state })),
             size: None,
@@ -373,6 +377,9 @@ impl<'a> BatchRun<'a> {
     pub(super) fn operation(&mut self, operation: &Operation) -> Result<Outcome, Abort> {
         match &operation.act {
             Some(Act::Create(create)) => self.create(create),
+            Some(Act::Version(VersionStep { step: Some(VersionAct::Create(seeded)) })) => {
+                self.create_seeded(seeded)
+            }
             // Nothing is left to do: a blocked replica has followed the decision already, and hashes are
             // compared before the batch is applied.
             Some(Act::Verdict(_) | Act::Beacon(_)) => Ok(done()),
@@ -409,7 +416,7 @@ impl<'a> BatchRun<'a> {
         }
     }
 
-    fn create(&mut self, create: &Create) -> Result<Outcome, Abort> {
+    pub(super) fn create(&mut self, create: &Create) -> Result<Outcome, Abort> {
         if self.module.is_some() {
             return Ok(done());
         }
@@ -486,7 +493,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Whether the machine keeps its state in its own memory.
-    fn is_resident(&self) -> bool {
+    pub(super) fn is_resident(&self) -> bool {
         matches!(self.runner, Runner::Resident { .. })
     }
 
@@ -553,13 +560,9 @@ impl<'a> BatchRun<'a> {
             }
             // The guest cannot tell the user's limit from the machine's, so its message would mislead.
             Ending::Refused(_) if call_state.is_over_lease_quota() => {
-                call_state.rollback();
-                Ok(Outcome::Host(HostCode::TooManyUserLeases))
+                Ok(self.refuse(Outcome::Host(HostCode::TooManyUserLeases)))
             }
-            Ending::Refused(refusal) => {
-                call_state.rollback();
-                Ok(Outcome::Refused(refusal))
-            }
+            Ending::Refused(refusal) => Ok(self.refuse(Outcome::Refused(refusal))),
             Ending::Trapped(why) if overflowed && self.terms.agreed => {
                 self.overran(offset, Overrun { code: HostCode::Trapped, why })
             }
@@ -580,6 +583,9 @@ impl<'a> BatchRun<'a> {
     /// Calls the guest in the instance that the runner has for this input. Also returns whether the call
     /// overflowed its stack.
     fn call(&mut self, context: Context, input: &Input) -> Result<(Ending, bool), Abort> {
+        if matches!(self.runner, Runner::Stored { instance: Some(_), .. }) && self.is_isolated()? {
+            self.drop_instance();
+        }
         let mut call_state = self.call_state.take().expect("the call state is here between calls");
         call_state.begin(context);
         let budget_factor = self.terms.budget_factor;
@@ -608,14 +614,28 @@ impl<'a> BatchRun<'a> {
     /// machines have such limits, because the memory of a resident one cannot be rolled back.
     fn undo(&mut self, code: HostCode) -> Outcome {
         self.call_state().rollback();
-        // `calls` keeps counting: after a later trap, all inputs must run again one by one, as they do on a
-        // replica that learns from the log to run them so.
-        if self.version >= ClusterVersion::FRESH_AFTER_UNDO
-            && let Runner::Stored { instance, .. } = &mut self.runner
-        {
-            *instance = None;
+        if self.version >= ClusterVersion::FRESH_AFTER_UNDO {
+            self.drop_instance();
         }
         Outcome::Host(code)
+    }
+
+    /// Undoes an input that the guest refused. If it made changes, the instance may have cached them.
+    fn refuse(&mut self, outcome: Outcome) -> Outcome {
+        if self.version >= ClusterVersion::ISOLATION && self.call_state().has_changes() {
+            self.drop_instance();
+        }
+        self.call_state().rollback();
+        outcome
+    }
+
+    /// Lets the next input of a stored machine run in a fresh instance.
+    fn drop_instance(&mut self) {
+        // `calls` keeps counting: after a later trap, all inputs must run again one by one, as they do on a
+        // replica that learns from the log to run them so.
+        if let Runner::Stored { instance, .. } = &mut self.runner {
+            *instance = None;
+        }
     }
 
     /// Adds the writes of an input to the size of the machine's state, unless it is a command that exceeds

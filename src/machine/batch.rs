@@ -121,7 +121,7 @@ pub enum Act {
     #[prost(message, tag = "23")]
     Deliver(Delivery),
     /// Rolls the machine back, confirms an upgrade, or continues the work of either. From cluster version 8
-    /// on.
+    /// on. Also has the operations of later versions, because this enum cannot gain variants.
     #[prost(message, tag = "24")]
     Version(VersionStep),
 }
@@ -146,7 +146,10 @@ impl Handling {
                 Handling { is_charged: true, ..plain }
             }
             Act::Upgrade(_) => Handling { is_alone: true, ..plain },
-            Act::Version(_) => Handling { is_alone: operation.rollback().is_some(), ..plain },
+            Act::Version(version) => {
+                let is_alone = matches!(version.step, Some(VersionAct::Rollback(_) | VersionAct::Seed(_)));
+                Handling { is_alone, ..plain }
+            }
             Act::Verdict(_) => Handling { unblocks_machine: true, ..plain },
             Act::Revoke(_) | Act::Expire(_) | Act::Outbox(_) => Handling { hides_user: true, ..plain },
             Act::Create(_)
@@ -213,7 +216,7 @@ pub struct RenewOutcome {
 }
 
 /// Creates the machine from `module` with `configuration`.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub struct Create {
     /// The sha256 of the component, 32 bytes.
     #[prost(bytes = "vec", tag = "1")]
@@ -343,12 +346,7 @@ impl Batch {
     /// The component that applies the batch to a machine at `applied_state`. `None` if the machine was not
     /// created, and this batch does not create it.
     pub fn component(&self, applied_state: &AppliedState) -> Option<Digest> {
-        let created = || {
-            self.operations.iter().find_map(|operation| match &operation.act {
-                Some(Act::Create(create)) => create.module(),
-                _ => None,
-            })
-        };
+        let created = || self.operations.iter().find_map(|operation| operation.creation()?.module());
         match applied_state.module {
             Some(present) => Some(self.upgrade().unwrap_or(present)),
             None => created(),
@@ -393,6 +391,17 @@ impl Operation {
         match &self.act {
             Some(Act::Upgrade(upgrade)) => upgrade.module(),
             _ => self.rollback()?.module(),
+        }
+    }
+
+    /// Its parameters if it creates the machine, with or without a seed.
+    pub(crate) fn creation(&self) -> Option<&Create> {
+        match &self.act {
+            Some(Act::Create(create)) => Some(create),
+            Some(Act::Version(VersionStep { step: Some(VersionAct::Create(seeded)) })) => {
+                Some(&seeded.create)
+            }
+            _ => None,
         }
     }
 

@@ -11,14 +11,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::Fault;
+use crate::id::Revision;
 use crate::machine::batch::AppliedState;
 use crate::machine::event::{EventKind, EventRows};
 use crate::machine::guest::QueryView;
+use crate::machine::isolation::ISOLATION_ROW;
 use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::quota::{Owners, Quota};
+use crate::machine::random::{RandomKey, SecretSeed};
 use crate::machine::settings::{Setting, Settings};
 use crate::machine::state_size;
 use crate::machine::view::{Direction, Span, Table, View};
@@ -156,10 +159,13 @@ pub struct CallState {
     input_fuel: Option<u64>,
     /// The start of the leader's term, which can extend leases.
     term_began_ms: u64,
+    history_first: Revision,
     /// The user of the request; empty if there is none.
     user: String,
     origin: Origin,
     owners: Owners,
+    /// In a replay, which lacks the secret seed: the key that the batch had.
+    recorded_key: Option<RandomKey>,
     save_to: Option<Box<dyn std::io::Write + Send>>,
     restore_from: Option<Box<dyn Read + Send>>,
 }
@@ -219,9 +225,11 @@ impl CallState {
             outbox_bytes_max: in_force.outbox_bytes,
             input_fuel: applied_state.settings.input_fuel,
             term_began_ms: applied_state.term_began.0,
+            history_first: applied_state.history_first,
             user: String::new(),
             origin: Origin::Other,
             owners: Owners::default(),
+            recorded_key: None,
             save_to: None,
             restore_from: None,
         }
@@ -258,6 +266,37 @@ impl CallState {
     /// Whether the current call has emitted a `put`.
     pub(super) fn has_put(&self) -> bool {
         self.usage.puts > 0
+    }
+
+    /// Whether the current call has changed rows, events, leases or the outbox.
+    pub(super) fn has_changes(&self) -> bool {
+        self.usage.write_bytes > 0 || self.usage.lease_changes > 0 || self.usage.outbox_changes > 0
+    }
+
+    /// The first revision of the machine's history. Every rollback of the state raises it.
+    pub(crate) fn history_first(&self) -> Revision {
+        self.history_first
+    }
+
+    /// Whether every call of the machine needs a fresh instance.
+    pub(crate) fn is_isolated(&self) -> Result<bool, Fault> {
+        Ok(self.overlay.get(Table::Leases, ISOLATION_ROW)?.is_some())
+    }
+
+    /// The key of the current call's random bytes; `None` if the machine has no secret seed.
+    pub(crate) fn random_key(&self) -> Result<Option<RandomKey>, Fault> {
+        let (Context { index, time, .. }, seed) = (self.context, || SecretSeed::of_call(&self.overlay));
+        Ok(match self.purpose {
+            Purpose::Apply if self.recorded_key.is_some() => self.recorded_key,
+            Purpose::Apply => seed()?.map(|seed| seed.batch_key(index, time)),
+            Purpose::Query => seed()?.map(|seed| seed.query_key(index, &self.user)),
+            Purpose::Save | Purpose::Restore => None,
+        })
+    }
+
+    /// Lets a replayed batch draw the random bytes that it drew in production.
+    pub(crate) fn set_recorded_key(&mut self, key: Option<RandomKey>) {
+        self.recorded_key = key;
     }
 
     /// The rows that the current call has written, without its events. Used to compare runs.

@@ -19,6 +19,7 @@
 //! - `idempotency`: applies a command with an idempotency key once, and deletes expired keys
 //! - [`outbox`]: timers, messages and webhooks; `crashes`: records crashes of inputs that no client sent
 //! - [`versions`]: the history of upgrades, the state before the last one, rollbacks and guards
+//! - `random`: the secret seed of random numbers; `isolation`: a fresh instance for every call
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
@@ -34,6 +35,7 @@ pub mod failed_inputs;
 mod fork;
 pub mod guest;
 pub(crate) mod idempotency;
+pub(crate) mod isolation;
 pub mod lease;
 mod lease_ops;
 pub mod outbox;
@@ -41,6 +43,7 @@ pub mod outcome;
 pub mod overlay;
 pub mod plan;
 pub mod quota;
+pub(crate) mod random;
 pub mod resident;
 pub mod retention;
 pub mod session;

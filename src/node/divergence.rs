@@ -13,6 +13,7 @@ use crate::machine::apply::Applied;
 use crate::machine::batch::{Act, AppliedState, Batch};
 use crate::machine::lease::LeaseCounts;
 use crate::machine::outcome::Outcome;
+use crate::machine::versions::VersionAct;
 use crate::machine::view::Table;
 
 /// Limit on the rows of one batch that are sent to another replica, in bytes. Further rows are only counted.
@@ -216,7 +217,11 @@ impl Explanation {
                 Some(Act::Outbox(_)) => "outbox",
                 Some(Act::Deliver(_)) => "deliver",
                 Some(Act::Upgrade(_)) => "upgrade",
-                Some(Act::Version(_)) => "rollback",
+                Some(Act::Version(version)) => match version.step {
+                    Some(VersionAct::Create(_)) => "create",
+                    Some(VersionAct::Seed(_) | VersionAct::Isolate(_)) => "configure",
+                    _ => "rollback",
+                },
                 None => "unknown",
             };
             let bytes = match &operation.act {

@@ -4,6 +4,7 @@
 
 mod guards;
 mod outboxes;
+mod seeds;
 mod zones;
 
 use std::collections::BTreeSet;
@@ -18,6 +19,7 @@ use super::base::Base;
 use super::config::NodeConfig;
 use super::disk::DiskLevel;
 use super::local_catalog::LocalCatalog;
+use super::module_cache::ModuleCache;
 use super::peers::Peers;
 use super::replica::Replica;
 use super::replica::context::NodeContext;
@@ -53,6 +55,7 @@ pub(in crate::node) struct Health {
     context: Arc<NodeContext>,
     registry: Arc<Registry>,
     catalog: Arc<LocalCatalog>,
+    module_cache: Arc<ModuleCache>,
     peers: Arc<Peers>,
     /// The ports for clients that have TLS.
     tls_ports: Mutex<Vec<Arc<TlsServer>>>,
@@ -66,6 +69,7 @@ impl Health {
             context: base.context.clone(),
             registry: base.registry.clone(),
             catalog: base.catalog.clone(),
+            module_cache: base.module_cache.clone(),
             peers: base.peers.clone(),
             tls_ports: Mutex::default(),
         }

@@ -155,8 +155,15 @@ impl Reports {
     /// The report of this node, with the problems of the guards and outboxes of the machines that it leads.
     pub async fn survey_report(&self) -> NodeReport {
         let health = self.health.clone();
-        let examine =
-            move || [health.guard_problems(), health.outbox_problems(), health.zone_problems()].concat();
+        let examine = move || {
+            [
+                health.guard_problems(),
+                health.outbox_problems(),
+                health.zone_problems(),
+                health.seed_problems(),
+            ]
+            .concat()
+        };
         let examined = background::blocking("examining guards and outboxes", examine);
         let (mut report, problems) =
             tokio::join!(self.report(), tokio::time::timeout(DISK_TIMEOUT, examined));

@@ -36,10 +36,10 @@ use crate::id::{ClusterVersion, NodeId};
 /// 2: the events of a batch share rows. 3: each replacement of a machine's rows has a key prefix of its own.
 /// 4: the same, in a cluster whose version was raised: its logs have entries that earlier releases would
 /// apply wrongly. A directory gets format 4 when its node learns of the version; until then, those releases
-/// open it. 5: likewise, from cluster version 7 on. 6: from cluster version 8 on.
+/// open it. 5: likewise, from cluster version 7 on. 6: from version 8 on. 7: from version 9 on.
 const FORMAT: u32 = 3;
 /// The newest format that this version reads.
-const FORMAT_MAX: u32 = 6;
+const FORMAT_MAX: u32 = 7;
 /// The oldest format that this version reads. Opening such a directory raises it to [`FORMAT`].
 const FORMAT_MIN: u32 = 2;
 
@@ -126,7 +126,9 @@ impl FormatUpgrade {
 
     /// Writes the format of a raised `version` durably. Releases that support it still open the directory.
     pub(crate) fn write_for(&self, version: ClusterVersion) -> Result<(), DirectoryError> {
-        let format = if version >= ClusterVersion::IDEMPOTENCY_KEYS {
+        let format = if version >= ClusterVersion::SECRET_SEEDS {
+            7
+        } else if version >= ClusterVersion::IDEMPOTENCY_KEYS {
             6
         } else if version >= ClusterVersion::OWNERS {
             5
@@ -656,8 +658,12 @@ mod tests {
     fn the_format_rises_only_as_far_as_the_cluster_version_requires() {
         let place = established();
         let upgrade = Directory::open(place.path(), "n1").unwrap().format_upgrade().unwrap();
-        let formats =
-            [(ClusterVersion::BACKUPS, 4), (ClusterVersion::OWNERS, 5), (ClusterVersion::NEWEST, FORMAT_MAX)];
+        let formats = [
+            (ClusterVersion::BACKUPS, 4),
+            (ClusterVersion::OWNERS, 5),
+            (ClusterVersion::MESSAGES, 6),
+            (ClusterVersion::NEWEST, FORMAT_MAX),
+        ];
         for (version, format) in formats {
             upgrade.write_for(version).unwrap();
             assert_eq!(read_identity(place.path()).unwrap(), Some((format, identity())));

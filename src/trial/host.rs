@@ -455,6 +455,8 @@ impl Host {
             pair.0.rebuild(&past, snapshot.head.index).map_err(halted)?;
         }
         self.behavior = behavior;
+        // The same indexes may now stand for other states.
+        self.queries.cool();
         (self.applied_state, self.now_ms) = (snapshot.head, snapshot.now_ms);
         (self.rows, self.journal) = (rows, journal);
         Ok(())

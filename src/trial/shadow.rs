@@ -24,6 +24,7 @@ use crate::machine::guest::{Components, Ending, Guest, Input, Instance, QueryVie
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::{Context, HostCode, Outcome, OutcomeAt};
 use crate::machine::overlay::Write;
+use crate::machine::random::RandomKey;
 use crate::machine::resident::{Halt, History, Reader, Resident, Saved, Sink};
 use crate::machine::stored::Stored;
 use crate::machine::view::{Direction, MemoryView, Span, Table, View, Visitor, scan_over};
@@ -104,16 +105,20 @@ impl Shadow {
         Shadow { applied, rows, components, executor }
     }
 
+    /// Sets the keys of batches' random numbers, for a copy that lacks the machine's secret seed.
+    pub(crate) fn add_random_keys(&mut self, keys: &[(Index, RandomKey)]) {
+        self.components.records.lock().random_keys.extend(keys.iter().copied());
+    }
+
     /// Applies the batch at `index`, which must be above that of the last one.
     ///
     /// # Errors
     /// `Guest` if a resident guest cannot save or restore its state; `Unavailable` if a module is missing.
     pub(crate) fn apply(&mut self, index: Index, batch: &Batch) -> Result<ShadowBatch, Error> {
-        *self.components.records.lock() = Records { index: index.0, inputs: BTreeMap::new() };
+        self.components.records.lock().index = index.0;
         let applied = self.run(index, batch);
-        let records = std::mem::take(&mut *self.components.records.lock());
+        let mut inputs = self.components.records.lock().take_inputs();
         let Applied { outcomes, writes, head, notes, .. } = applied.map_err(halted)?;
-        let mut inputs = Vec::from_iter(records.inputs.into_values());
         mark_undone(&mut inputs, index, batch, &outcomes);
         let rows = Arc::make_mut(&mut self.rows);
         for write in writes {
@@ -339,6 +344,16 @@ impl History for JournalAt<'_> {
 struct Records {
     index: u64,
     inputs: BTreeMap<u32, InputRecord>,
+    /// The recorded keys of all batches.
+    random_keys: BTreeMap<Index, RandomKey>,
+}
+
+impl Records {
+    /// Ends the batch, and returns its records.
+    fn take_inputs(&mut self) -> Vec<InputRecord> {
+        self.index = 0;
+        std::mem::take(&mut self.inputs).into_values().collect()
+    }
 }
 
 /// Wraps components, a component or an instance, so that inputs are recorded.
@@ -366,7 +381,8 @@ impl Guest for Recorder<Box<dyn Guest>> {
 }
 
 impl Instance for Recorder<Box<dyn Instance>> {
-    fn apply(&mut self, call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
+    fn apply(&mut self, mut call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
+        call_state.set_recorded_key(self.records.lock().random_keys.get(&Index(context.index)).copied());
         take_fuel_used();
         let (call_state, ending) = self.inner.apply(call_state, context, input);
         let fuel = take_fuel_used();

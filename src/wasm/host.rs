@@ -157,6 +157,7 @@ fn link_events(linker: &mut Linker<Data>) -> Result<()> {
 fn link_identity(linker: &mut Linker<Data>) -> Result<()> {
     let mut identity = linker.instance("statehouse:machine/identity@0.1.0")?;
     identity.func_wrap("user", |mut caller: Caller, ()| {
+        caller.data_mut().knows_user = true;
         let user = caller.data_mut().call_state()?.user().map(str::to_owned);
         charge_call(&mut caller, user.as_ref().map_or(0, String::len))?;
         Ok((user,))

@@ -306,7 +306,7 @@ impl Live {
         fuel: u64,
     ) -> Result<Live, Fault> {
         let limiter = Limiter::new(memory_bytes_max);
-        let data = Data { call_state: None, limiter, wasi: Wasi::new(seed), fault: None, epochs_left: 0 };
+        let data = Data::new(limiter, Wasi::new(seed));
         let mut store = Store::new(module.engine().wasmtime(), data);
         store.limiter(|data| &mut data.limiter);
         let engine = module.engine().clone();
@@ -442,6 +442,11 @@ impl Live {
         (call_state, ending)
     }
 
+    /// Whether any of its calls has asked for the user.
+    pub fn knows_user(&self) -> bool {
+        self.store.data().knows_user
+    }
+
     /// Whether it can be called again.
     pub fn is_alive(&self) -> bool {
         matches!(self.exports, Exported::Stored(_) | Exported::Resident(_))
@@ -515,10 +520,17 @@ fn ending_of(error: &wasmtime::Error, data: &mut Data) -> Ending {
         }
         Some(Trap::Interrupt) => Ending::Exhausted("the time limit passed".into()),
         _ => Ending::Trapped(shortened(match data.wasi.last_words() {
-            words if words.is_empty() => format!("{error:#}"),
-            words => format!("{words}\n{error:#}"),
+            words if words.is_empty() => cause_first(error),
+            words => format!("{words}\n{}", cause_first(error)),
         })),
     }
+}
+
+/// Describes a trap, with its cause before the backtrace, which may be cut off.
+fn cause_first(error: &wasmtime::Error) -> String {
+    let mut parts = Vec::from_iter(error.chain().map(ToString::to_string));
+    parts.reverse();
+    parts.join("\n")
 }
 
 /// Describes the failure of this computer, if that is why wasmtime failed.

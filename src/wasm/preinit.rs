@@ -130,7 +130,7 @@ fn run(
 ) -> wasmtime::Result<Result<Vec<u8>, String>> {
     let (limiter, mut wasi) = (Limiter::new(MEMORY_BYTES_MAX), Wasi::new([0; 32]));
     wasi.begin(initialization.time_ms, RandomScope::Instantiation);
-    let data = Data { call_state: None, limiter, wasi, fault: None, epochs_left: 0 };
+    let data = Data::new(limiter, wasi);
     let mut store = Store::new(engine.wasmtime(), data);
     store.limiter(|data| &mut data.limiter);
     store.set_hostcall_fuel(MEMORY_BYTES_MAX);

@@ -6,7 +6,8 @@
 //! instance is replaced after a trap, after an exceeded budget, when a memory or table is full, or after some
 //! thousands of queries. Nothing here waits: every calling thread runs its query at once.
 //!
-//! A pool serves one machine, so that data that a guest keeps in its globals never reaches another machine.
+//! A guest may keep data in its globals. So a pool serves one machine, an instance serves one state of it,
+//! and an instance that has asked for its user serves only that user.
 
 use parking_lot::Mutex;
 
@@ -14,6 +15,7 @@ use super::instance::{Budget, Live};
 use super::limits::InstancePermit;
 use super::module::LoadedComponent;
 use crate::error::Fault;
+use crate::id::Revision;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
 
@@ -23,24 +25,42 @@ pub const USES_MAX: u32 = 4_096;
 /// Maximum number of idle instances of one machine. The engine limits them for all machines together.
 const IDLE_MAX: usize = 16;
 
+/// An instance is replaced after this much of the log's time. The host cannot see whether a guest has cached
+/// a result that depends on the time.
+const AGE_MS_MAX: u64 = 1_000;
+
 /// The warm instances of one machine.
 pub struct QueryPool {
     module: LoadedComponent,
     seed: [u8; 32],
     memory_bytes_max: usize,
+    /// Whether the guest compares its caches with the store, so that an instance can serve several states.
+    checks_caches: bool,
     idle: Mutex<Vec<Warm>>,
 }
 
 struct Warm {
     live: Live,
     uses: u32,
+    /// The index of its last query, and the time of its first.
+    index: u64,
+    began_ms: u64,
+    /// Changes with a rollback, after which a guest's own counter may stand for another state.
+    history_first: Revision,
+    /// The user that it has asked for; empty if there was none.
+    user: Option<String>,
     /// The permit to keep this instance warm. Without one, it is dropped after its query.
     place: Option<InstancePermit>,
 }
 
 impl QueryPool {
     pub(super) fn new(module: LoadedComponent, seed: [u8; 32], memory_bytes_max: usize) -> QueryPool {
-        QueryPool { module, seed, memory_bytes_max, idle: Mutex::default() }
+        QueryPool { module, seed, memory_bytes_max, checks_caches: false, idle: Mutex::default() }
+    }
+
+    /// Sets whether instances stay in use when the state changes.
+    pub(crate) fn with_checked_caches(self, checks_caches: bool) -> QueryPool {
+        QueryPool { checks_caches, ..self }
     }
 
     /// Runs one query. After `Exhausted`, it is safe to run it again with a larger budget.
@@ -51,7 +71,7 @@ impl QueryPool {
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending) {
-        let Some(warm) = self.idle.lock().pop() else {
+        let Some(warm) = self.take(&call_state, view) else {
             return self.query_fresh(call_state, view, request, budget);
         };
         let (mut call_state, ending, was_full) = self.query_in(warm, call_state, view, request, budget);
@@ -72,7 +92,7 @@ impl QueryPool {
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending) {
-        match self.make() {
+        match self.make(view, call_state.history_first()) {
             Ok(fresh) => {
                 let (call_state, ending, _) = self.query_in(fresh, call_state, view, request, budget);
                 (call_state, ending)
@@ -90,8 +110,22 @@ impl QueryPool {
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending, bool) {
+        if warm.uses == 0 || warm.index != view.index {
+            match call_state.is_isolated() {
+                Ok(false) => warm.index = view.index,
+                Ok(true) if warm.uses == 0 => warm.place = None,
+                Ok(true) => {
+                    let (call_state, ending) = self.query_fresh(call_state, view, request, budget);
+                    return (call_state, ending, false);
+                }
+                Err(fault) => return (call_state, Ending::Fault(fault), false),
+            }
+        }
         let (call_state, ending) = warm.live.query(call_state, view, request, budget);
         warm.uses += 1;
+        if warm.live.knows_user() {
+            warm.user.get_or_insert_with(|| call_state.user().unwrap_or_default().to_owned());
+        }
         let ending = match ending {
             Ending::Trapped(why) if warm.live.was_denied_memory() => {
                 let max = self.memory_bytes_max;
@@ -113,24 +147,46 @@ impl QueryPool {
         self.idle.lock().clear();
     }
 
+    /// Takes an idle instance that remembers nothing of another state or user, and drops the outdated ones.
+    fn take(&self, call_state: &CallState, view: QueryView) -> Option<Warm> {
+        let user = call_state.user().unwrap_or_default();
+        let is_outdated = |warm: &mut Warm| {
+            warm.index < view.index && !self.checks_caches
+                || warm.began_ms.abs_diff(view.time) > AGE_MS_MAX
+                || warm.history_first != call_state.history_first()
+        };
+        let fits = |warm: &Warm| {
+            (self.checks_caches || warm.index == view.index)
+                && warm.user.as_deref().is_none_or(|it| it == user)
+        };
+        let mut idle = self.idle.lock();
+        let outdated = Vec::from_iter(idle.extract_if(.., is_outdated));
+        let warm = idle.iter().rposition(fits).map(|position| idle.remove(position));
+        // Dropping an instance takes time, so the lock goes first.
+        drop((idle, outdated));
+        warm
+    }
+
     fn keep(&self, warm: Warm) {
         if warm.live.is_alive() && warm.uses < USES_MAX && warm.place.is_some() {
             let mut idle = self.idle.lock();
-            if idle.len() < IDLE_MAX {
-                idle.push(warm);
-            }
+            let least_recent = (idle.len() == IDLE_MAX).then(|| idle.remove(0));
+            idle.push(warm);
+            drop((idle, least_recent));
         }
     }
 
-    fn make(&self) -> Result<Warm, Fault> {
+    fn make(&self, view: QueryView, history_first: Revision) -> Result<Warm, Fault> {
         let live = Live::make(&self.module, self.seed, self.memory_bytes_max)?;
-        Ok(Warm { live, uses: 0, place: self.module.engine().permit_warm(self.module.memories()) })
+        let place = self.module.engine().permit_warm(self.module.memories());
+        Ok(Warm { live, uses: 0, index: view.index, began_ms: view.time, history_first, user: None, place })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::batch::AppliedState;
     use crate::wasm::testing::*;
     use std::time::Duration;
 
@@ -163,6 +219,40 @@ mod tests {
         assert_eq!(count(&pool), 1);
         pool.cool();
         assert_eq!(count(&pool), 1);
+    }
+
+    fn count_at(pool: &QueryPool, call_state: CallState, view: QueryView) -> u8 {
+        answer(pool.query(call_state, view, b"", BUDGET).1)[0]
+    }
+
+    #[test]
+    fn an_instance_serves_for_a_second_and_only_one_state_unless_it_checks_its_caches() {
+        let views = [(5, 0), (5, 900), (6, 900), (5, 900), (6, 1_900), (6, 1_901)];
+        let counts = |pool: QueryPool| {
+            views.map(|(index, time)| count_at(&pool, query_frame(), QueryView { index, time, ..VIEW }))
+        };
+        assert_eq!(counts(pool(COUNT)), [1, 2, 1, 1, 2, 1]);
+        assert_eq!(counts(pool(COUNT).with_checked_caches(true)), [1, 2, 3, 4, 1, 2]);
+
+        let checking = pool(COUNT).with_checked_caches(true);
+        let forked = AppliedState { history_first: Revision(9), ..AppliedState::default() };
+        assert_eq!(count(&checking), 1);
+        assert_eq!(count_at(&checking, CallState::for_query(empty_view(), VIEW, &forked), VIEW), 1);
+    }
+
+    #[test]
+    fn an_instance_that_has_asked_for_its_user_serves_no_other() {
+        let items = r#"(import "statehouse:machine/identity@0.1.0" "user" (func $user (param i32)))
+            (global $count (mut i32) (i32.const 0))"#;
+        let query = format!("(if (i32.eqz (global.get $count)) (then (call $user (i32.const 200)))) {COUNT}");
+        let asking = load(&component_of(&guest_text(items, "(call $ok)", &query), &[], "stored-extended"));
+        let counts = |pool: QueryPool| {
+            ["", "ann", "ann", "bob", "ann", ""]
+                .map(|user| count_at(&pool, query_frame().with_user(user), VIEW))
+        };
+        assert_eq!(counts(asking.queries([0; 32])), [1, 1, 2, 1, 3, 2]);
+        assert_eq!(counts(asking.queries([0; 32]).with_checked_caches(true)), [1, 1, 2, 1, 3, 2]);
+        assert_eq!(counts(pool(COUNT)), [1, 2, 3, 4, 5, 6]);
     }
 
     #[test]

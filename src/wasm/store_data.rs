@@ -20,9 +20,16 @@ pub struct Data {
     pub fault: Option<Fault>,
     /// Epochs that the current call may still run after its next epoch deadline.
     pub epochs_left: u64,
+    /// Whether any call of this instance has asked for its user.
+    pub knows_user: bool,
 }
 
 impl Data {
+    /// The data of a new instance.
+    pub fn new(limiter: Limiter, wasi: Wasi) -> Data {
+        Data { call_state: None, limiter, wasi, fault: None, epochs_left: 0, knows_user: false }
+    }
+
     /// Returns the call state.
     pub fn call_state(&mut self) -> Result<&mut CallState> {
         match &mut self.call_state {

@@ -15,8 +15,9 @@ use wasmtime::component::{ComponentType, Linker, LinkerInstance, Lower, Resource
 use wasmtime::{Result, bail};
 
 use super::store_data::{Caller, Data, charge_call};
+use crate::error::Fault;
 use crate::machine::call::limits::LOG_LINE_BYTES_MAX;
-use crate::machine::call::{CallState, LogLevel};
+use crate::machine::call::{CallError, CallState, LogLevel};
 
 /// The interfaces of WASI 0.2 that a component may import. Those not listed are refused at upload.
 pub const ALLOWED: &[&str] = &[
@@ -89,6 +90,7 @@ pub enum RandomScope {
 
 /// The state of the WASI functions, for one instance.
 pub struct Wasi {
+    /// For a machine without a secret seed.
     seed: [u8; 32],
     time_ms: u64,
     occasion: RandomScope,
@@ -141,15 +143,16 @@ impl Wasi {
         String::from_utf8_lossy(&self.last_words).trim().to_owned()
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) {
-        let (seed, occasion) = (&self.seed, self.occasion);
-        self.random.get_or_insert_with(|| random_stream(seed, occasion)).fill(bytes);
-    }
-
-    fn random_u64(&mut self) -> u64 {
-        let mut bytes = [0; 8];
-        self.fill(&mut bytes);
-        u64::from_le_bytes(bytes)
+    fn fill(&mut self, call_state: Option<&CallState>, bytes: &mut [u8]) -> Result<(), Fault> {
+        let stream = match &mut self.random {
+            Some(stream) => stream,
+            unused => {
+                let key = call_state.map(CallState::random_key).transpose()?.flatten();
+                unused.insert(random_stream(&key.unwrap_or(self.seed), self.occasion))
+            }
+        };
+        stream.fill(bytes);
+        Ok(())
     }
 
     fn print(&mut self, mut call_state: Option<&mut CallState>, stream: Stream, bytes: &[u8]) {
@@ -176,6 +179,17 @@ impl Wasi {
             let _ = call_state.log(level, String::from_utf8_lossy(&line).into_owned());
         }
     }
+}
+
+fn fill_random(data: &mut Data, bytes: &mut [u8]) -> Result<()> {
+    let filled = data.wasi.fill(data.call_state.as_ref(), bytes);
+    data.trap(filled.map_err(CallError::Fault))
+}
+
+fn random_u64(data: &mut Data) -> Result<u64> {
+    let mut bytes = [0; 8];
+    fill_random(data, &mut bytes)?;
+    Ok(u64::from_le_bytes(bytes))
 }
 
 fn random_stream(seed: &[u8; 32], occasion: RandomScope) -> blake3::OutputReader {
@@ -264,8 +278,7 @@ pub fn link(linker: &mut Linker<Data>, name: &str) -> Result<()> {
         }
         "wasi:random/insecure-seed" => instance.func_wrap("insecure-seed", |mut caller: Caller, (): ()| {
             charge_call(&mut caller, 16)?;
-            let wasi = &mut caller.data_mut().wasi;
-            Ok(((wasi.random_u64(), wasi.random_u64()),))
+            Ok(((random_u64(caller.data_mut())?, random_u64(caller.data_mut())?),))
         }),
         // Allowed, but every function traps.
         _ => Ok(()),
@@ -348,12 +361,12 @@ fn link_random(instance: &mut LinkerInstance<Data>, bytes: &str, number: &str) -
         }
         charge_call(&mut caller, len as usize)?;
         let mut random = vec![0; len as usize];
-        caller.data_mut().wasi.fill(&mut random);
+        fill_random(caller.data_mut(), &mut random)?;
         Ok((random,))
     })?;
     instance.func_wrap(number, |mut caller: Caller, (): ()| {
         charge_call(&mut caller, 8)?;
-        Ok((caller.data_mut().wasi.random_u64(),))
+        Ok((random_u64(caller.data_mut())?,))
     })
 }
 
@@ -426,7 +439,7 @@ mod tests {
         let mut wasi = Wasi::new([seed; 32]);
         wasi.begin(5, occasion);
         let mut bytes = [0; 16];
-        wasi.fill(&mut bytes);
+        wasi.fill(None, &mut bytes).unwrap();
         bytes
     }
 

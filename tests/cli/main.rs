@@ -29,6 +29,7 @@ mod http;
 mod identity;
 mod inline_sync;
 mod input_limits;
+mod instances;
 mod interfaces;
 mod killed_nodes;
 mod kv_export;

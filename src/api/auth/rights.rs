@@ -60,7 +60,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
         &[
             (
                 Need::OfMachine,
-                &["Configure", "Upgrade", "Delete"],
+                &["Configure", "SeedRandom", "Isolate", "Upgrade", "Delete"],
                 &["List", "Get", "Describe", "Verify", "Replicas"],
             ),
             // A preview lists keys, so the audit log has it as it has a change.

@@ -245,6 +245,12 @@ impl Call<'_> {
                 let user = self.call_state.user().unwrap_or("nobody").to_owned();
                 self.call_state.set(key.as_bytes().to_vec(), user.into())?;
             }
+            ("random", []) => {
+                let key = self.call_state.random_key().map_err(Ending::Fault)?;
+                let number = key.map_or("predictable".into(), |key| hex::encode(&key[..4]));
+                self.instance.memory.insert("random".into(), number.clone());
+                self.say(number);
+            }
             ("calls", []) => self.say(self.instance.calls),
             // Simulates a nondeterministic guest: the answer depends on how its instance was created.
             ("whim", []) => self.say(if self.instance.restored { "restored" } else { "fresh" }),

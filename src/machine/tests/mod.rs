@@ -62,6 +62,8 @@ scripts! {
     quota_leases
     quota_state
     undone_inputs
+    isolation
+    random_seeds
     fork
     timers
     timer_failures

@@ -5,10 +5,12 @@
 //! | `!safe-upgrade MODULE KEEP GUARD CRASHES: ACTIONS` | an upgrade that keeps the state, or is guarded |
 //! | `!rollback MODULE INDEX`, `!rollback-state …`, `!rollback-guard …` | `INDEX` names the last change |
 //! | `!confirm`, `!continue` | the other steps |
+//! | `!create-seeded BYTE: ACTIONS`, `!seed BYTE`, `!isolate 1` | the secret seed; isolation |
 
 use prost::Message;
 
 use super::guest::{short, text_of};
+use crate::id::Digest;
 use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::Outcome;
 use crate::machine::versions::{History, KeptState, Rollback, Safeguards, VersionAct};
@@ -29,6 +31,11 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
             let rollback = Rollback { module: module(byte), last_index, with_state, by_guard, is_kv: false };
             VersionAct::Rollback(rollback).into()
         }
+        ("!create-seeded", &[byte]) => {
+            Operation::create(Digest([7; 32]), actions.to_owned().into()).with_seed([byte as u8; 32])
+        }
+        ("!seed", &[byte]) => VersionAct::Seed(module(byte)).into(),
+        ("!isolate", &[flag]) => VersionAct::Isolate(flag == 1).into(),
         ("!confirm", []) => VersionAct::Confirm(()).into(),
         ("!continue", []) => VersionAct::Continue(()).into(),
         _ => return None,
@@ -59,6 +66,8 @@ pub(super) fn row_text(key: &[u8], value: Option<&[u8]>) -> String {
             let modules = (last.previous[0], last.module[0]);
             format!("history: {cause} {modules:?} by {:?}, previous {previous:?}", last.user)
         }
+        (b'r', Some(row)) => format!("seed {}", row[0]),
+        (b'i', _) => format!("isolated: {}", value.is_some()),
         (b's', Some(row)) => safeguards_text(row),
         (b's', None) => "safeguards gone".to_owned(),
         (b'm', _) => {

@@ -1,7 +1,8 @@
 //! Changes of a machine's module: their history, the state before the last upgrade, rollbacks and guards.
 //!
 //! The rows are in `Table::Leases`, which snapshots of resident machines include. A machine that was never
-//! upgraded under cluster version 8 or later has none.
+//! upgraded under cluster version 8 or later has none. No rollback changes a row that begins with `V`, so
+//! `random` and `isolation` use that prefix too.
 //!
 //! | row | meaning |
 //! | --- | --- |

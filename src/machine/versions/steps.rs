@@ -10,13 +10,14 @@ use crate::id::Digest;
 use crate::machine::apply::{Abort, BatchRun, done};
 use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::random::SeededCreate;
 use crate::machine::view::View;
 
-/// An operation that follows an upgrade.
+/// An operation that follows an upgrade, or changes how the module runs.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct VersionStep {
-    #[prost(oneof = "VersionAct", tags = "1, 2, 3")]
+    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6")]
     pub(crate) step: Option<VersionAct>,
 }
 
@@ -32,6 +33,15 @@ pub(crate) enum VersionAct {
     /// Restores or deletes a bounded number of undo rows.
     #[prost(message, tag = "3")]
     Continue(()),
+    /// Creates the machine with a secret seed, which its first input uses already. From cluster version 9 on.
+    #[prost(message, tag = "4")]
+    Create(Box<SeededCreate>),
+    /// Sets the secret seed. It is always alone in its batch. From cluster version 9 on.
+    #[prost(bytes = "vec", tag = "5")]
+    Seed(Vec<u8>),
+    /// Turns isolation on or off. From cluster version 9 on.
+    #[prost(bool, tag = "6")]
+    Isolate(bool),
 }
 
 /// The parameters of [`VersionAct::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
@@ -146,7 +156,11 @@ impl BatchRun<'_> {
                 Some(restoration) => self.restore_rows(restoration)?,
                 None => self.delete_rows()?,
             },
-            Some(VersionAct::Rollback(_)) | None => return Ok(Outcome::Host(HostCode::Invalid)),
+            Some(VersionAct::Seed(seed)) => return Ok(self.set_seed(seed)),
+            Some(VersionAct::Isolate(is_on)) => return Ok(self.isolate(*is_on)),
+            Some(VersionAct::Rollback(_) | VersionAct::Create(_)) | None => {
+                return Ok(Outcome::Host(HostCode::Invalid));
+            }
         }
         Ok(done())
     }

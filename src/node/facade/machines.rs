@@ -12,6 +12,16 @@ use crate::node::types::{MachineInfo, ReplicaInfo, ReplicaReport, Verified};
 
 /// Machines.
 impl Node {
+    /// Gives a machine a new secret seed for its random numbers. Returns the index of that change.
+    pub(crate) async fn seed_random(&self, machine: &str) -> Result<Index, Error> {
+        self.parts.machines.seed_random(&self.requester, machine).await
+    }
+
+    /// Sets whether every call of a machine has a fresh instance. Returns the index of that change.
+    pub(crate) async fn isolate_machine(&self, machine: &str, is_on: bool) -> Result<Index, Error> {
+        self.parts.machines.isolate(&self.requester, machine, is_on).await
+    }
+
     /// Creates a machine from a module. Its first input is `created`; if the machine refuses it, the machine
     /// is deleted again.
     ///

@@ -1,7 +1,7 @@
 //! Creates, upgrades, describes and deletes machines.
 //!
 //! # Layout
-//! - `settings`: changes their settings; `upgrade`: changes their modules
+//! - `settings`: changes their settings, seeds and isolation; `upgrade`: changes their modules
 
 mod settings;
 mod upgrade;
@@ -30,6 +30,7 @@ use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
 use crate::machine::batch::Operation;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::settings::Settings;
+use crate::time;
 use crate::wasm::rules;
 
 /// How long a creation waits for the first election before it asks the nodes about the module.
@@ -76,6 +77,7 @@ impl Machines {
             self.catalog.check_version(settings.needed_version(), "these settings").await?;
             check_world(settings, self.modules.find_module(module).await?.world)?;
         }
+        self.wait_for_seeds(name).await;
         let limit = self.config.memory_bytes_max;
         // Nodes of the first release know only its own names for the rules of a machine.
         let (engine, memory_bytes_max) = match self.catalog.load().version() {
@@ -106,6 +108,14 @@ impl Machines {
             machines.create_compiled(&requester, record).await.map_err(begun)
         });
         created.await.map_err(|e| Fault::new(format!("creating a machine panicked: {e}")))?
+    }
+
+    /// Waits for the cluster version of secret seeds if it is about to be reached, as in a new cluster.
+    async fn wait_for_seeds(&self, machine: &str) {
+        let is_due = self.catalog.load().nodes.values().all(|node| node.version == env!("CARGO_PKG_VERSION"));
+        if is_due && let Err(why) = self.catalog.check_version(ClusterVersion::SECRET_SEEDS, "seeds").await {
+            tracing::warn!(machine, %why, "creating a machine without a secret seed for its random numbers");
+        }
     }
 
     /// Finishes a creation once enough replicas have compiled the module to elect a leader. Deletes the
@@ -150,7 +160,10 @@ impl Machines {
             // There is no other replica that could open it: retries would never end.
             Err(NotOpen::Broken(why)) if record.replicas.len() == 1 => Err(why.clone()),
             _ => {
-                let creation = Operation::create_settled(module, record.configuration, record.settings);
+                let mut creation = Operation::create_settled(module, record.configuration, record.settings);
+                if self.catalog.load().version() >= ClusterVersion::SECRET_SEEDS {
+                    creation = creation.with_seed(time::secret());
+                }
                 // Another node may finish an interrupted creation.
                 let creator = Requester::user(record.creator.into());
                 self.router.propose_explained(&creator, group, creation).await

@@ -1,14 +1,17 @@
-//! Changes the settings of machines through their logs.
+//! Changes the settings, seeds and isolation of machines through their logs.
 //!
 //! Promises: settings that are read after a change include the change.
 
 use super::Machines;
 use crate::error::Error;
+use crate::id::{ClusterVersion, GroupId, Index};
 use crate::machine::batch::Act;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::settings::Settings;
+use crate::machine::versions::VersionAct;
 use crate::node::requester::Requester;
 use crate::node::types::{MachineInfo, World};
+use crate::time;
 
 /// Checks that a machine of this world can have the settings.
 pub(super) fn check_world(change: &Settings, world: World) -> Result<(), Error> {
@@ -23,6 +26,39 @@ pub(super) fn check_world(change: &Settings, world: World) -> Result<(), Error> 
 }
 
 impl Machines {
+    /// Gives a machine a new secret seed for its random numbers. Returns the index of that change.
+    pub async fn seed_random(&self, requester: &Requester, name: &str) -> Result<Index, Error> {
+        self.catalog.check_version(ClusterVersion::SECRET_SEEDS, "secret seeds").await?;
+        let group = self.router.find_ready(name).await?.record.group();
+        self.propose_change(requester, group, VersionAct::Seed(time::secret().to_vec())).await
+    }
+
+    /// Turns a machine's isolation on or off. Returns the index of that change.
+    pub async fn isolate(&self, requester: &Requester, name: &str, is_on: bool) -> Result<Index, Error> {
+        self.catalog.check_version(ClusterVersion::ISOLATION, "isolated machines").await?;
+        let found = self.router.find_ready(name).await?;
+        if found.world == World::Resident {
+            return Err(Error::Invalid(format!(
+                "the machine {name:?} is resident, so its memory is its state: only a stored machine can \
+                 have a fresh instance for every call"
+            )));
+        }
+        self.propose_change(requester, found.record.group(), VersionAct::Isolate(is_on)).await
+    }
+
+    async fn propose_change(
+        &self,
+        requester: &Requester,
+        group: GroupId,
+        act: VersionAct,
+    ) -> Result<Index, Error> {
+        let applied = self.router.propose(requester, group, act.into()).await?;
+        match applied.outcome {
+            Outcome::Ok(_) => Ok(applied.index),
+            outcome => Err(Error::FailedPrecondition(format!("the change ended as {outcome:?}"))),
+        }
+    }
+
     /// Changes the settings of a machine that `change` names; zero resets a setting to its default.
     pub async fn configure_machine(
         &self,

@@ -20,7 +20,7 @@ use crate::wasm::{GuestSettings, QueryPool};
 pub struct MachineComponents {
     module_cache: Arc<ModuleCache>,
     world: World,
-    /// The machine's random seed, the same on every replica.
+    /// The random seed for as long as the machine has no secret one; the same on every replica.
     seed: [u8; 32],
     settings: GuestSettings,
 }
@@ -86,10 +86,8 @@ impl Pools {
             return Ok(present);
         }
         let MachineComponents { module_cache, world, seed, settings } = &self.components;
-        let made = Arc::new((
-            module,
-            module_cache.load(module, *world)?.queries_within(*seed, settings.memory_bytes_max),
-        ));
+        let pool = module_cache.load(module, *world)?.queries_within(*seed, settings.memory_bytes_max);
+        let made = Arc::new((module, pool.with_checked_caches(module_cache.traits(module)?.checks_caches)));
         self.present.store(Some(made.clone()));
         Ok(made)
     }

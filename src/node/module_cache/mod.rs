@@ -20,6 +20,7 @@ use crate::interface::Interface;
 use crate::storage::modules::{Artefact, Modules};
 use crate::thread_safe::thread_safe;
 use crate::wasm::compile::Urgency;
+use crate::wasm::validate::ComponentTraits;
 use crate::wasm::{self, Compiler, Engine, LoadError, LoadedComponent};
 
 /// The interface of one module, once it is read. Concurrent requests wait for the same reading.
@@ -39,11 +40,15 @@ pub struct ModuleCache {
     failed: Mutex<HashMap<Digest, Error>>,
     /// The interfaces that were asked for: at most one entry for each module of the catalog.
     pub(in crate::node) interfaces: RwLock<HashMap<Digest, Arc<InterfaceCell>>>,
+    /// Likewise.
+    traits: Mutex<HashMap<Digest, ComponentTraits>>,
     /// Locked while a module is removed.
     uses: Mutex<Vec<Weak<ModuleUse>>>,
 }
 
-thread_safe!(ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces, uses);
+thread_safe!(
+    ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces, traits, uses
+);
 
 /// A request in flight that needs a module, for as long as it is held.
 pub struct ModuleUse {
@@ -78,6 +83,7 @@ impl ModuleCache {
             compiling: Mutex::default(),
             failed: Mutex::default(),
             interfaces: RwLock::default(),
+            traits: Mutex::default(),
             uses: Mutex::default(),
         }
     }
@@ -121,6 +127,16 @@ impl ModuleCache {
     /// The module's bytes, as they were stored.
     pub fn bytes(&self, digest: Digest) -> Result<Bytes, Error> {
         self.files.load(digest).map(Bytes::from)
+    }
+
+    /// The traits of a module. Blocks the first time.
+    pub(in crate::node) fn traits(&self, digest: Digest) -> Result<ComponentTraits, Error> {
+        if let Some(traits) = self.traits.lock().get(&digest) {
+            return Ok(*traits);
+        }
+        let traits = ComponentTraits::of(&self.bytes(digest)?);
+        self.traits.lock().insert(digest, traits);
+        Ok(traits)
     }
 
     /// Stores a module that this node or another has checked. It is compiled when it is needed.
@@ -168,6 +184,7 @@ impl ModuleCache {
         self.loaded.lock().remove(&digest);
         self.failed.lock().remove(&digest);
         self.interfaces.write().remove(&digest);
+        self.traits.lock().remove(&digest);
         Ok(true)
     }
 

@@ -13,7 +13,7 @@ use super::Modules;
 use crate::catalog::{MachineRecord, RemoveModule};
 use crate::error::{Error, Fault};
 use crate::id::{Digest, GroupId, Index};
-use crate::machine::batch::{Act, Batch};
+use crate::machine::batch::Batch;
 use crate::machine::versions::{History, Safeguards};
 use crate::node::background;
 use crate::node::replica::machine::{OpenMachine, QueryExecutor, ResidentQueries};
@@ -234,9 +234,9 @@ impl Modules {
             after = entries.last().map_or(last, |entry| entry.index);
             for entry in entries.into_iter().filter(|entry| entry.kind == EntryKind::Batch) {
                 for operation in Batch::read(entry.data)?.operations {
-                    let module = match &operation.act {
-                        Some(Act::Create(create)) => create.module(),
-                        _ => operation.next_module(),
+                    let module = match operation.creation() {
+                        Some(create) => create.module(),
+                        None => operation.next_module(),
                     };
                     named.extend(module.map(|module| (module, entry.index)));
                 }

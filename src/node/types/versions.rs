@@ -29,6 +29,9 @@ pub struct VersionStatus {
     /// Whether a rollback of the state is under way. The machine serves no requests meanwhile.
     #[prost(bool, tag = "7")]
     pub rolling_back: bool,
+    /// Whether every input and query runs in a fresh instance.
+    #[prost(bool, tag = "8")]
+    pub isolated: bool,
 }
 
 /// The state that is kept from before an upgrade.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::catalog::MachineRecord;
 use crate::error::Fault;
+use crate::machine::isolation::is_isolated;
 use crate::machine::versions::{self, CHANGES_MAX, History, KeptState, KeyChange, Safeguards};
 use crate::machine::view::View;
 use crate::node::replica::ReadState;
@@ -35,7 +36,7 @@ impl Reading<'_> {
         let view = &*self.state.view;
         let (history, safeguards) = (History::read(view)?, Safeguards::read(view)?);
         let mut answer =
-            VersionsAnswer { status: self.status(&history, &safeguards), ..VersionsAnswer::default() };
+            VersionsAnswer { status: self.status(&history, &safeguards)?, ..VersionsAnswer::default() };
         if query.with_history {
             answer.history = self.entries(history, &answer.status.module);
         }
@@ -46,9 +47,9 @@ impl Reading<'_> {
         Ok(answer)
     }
 
-    fn status(&self, history: &History, safeguards: &Safeguards) -> VersionStatus {
+    fn status(&self, history: &History, safeguards: &Safeguards) -> Result<VersionStatus, Fault> {
         let applied = &self.state.applied;
-        VersionStatus {
+        Ok(VersionStatus {
             module: applied.module.map(|module| module.to_string()).unwrap_or_default(),
             previous_module: history.previous().map(|module| module.to_string()).unwrap_or_default(),
             last_index: history.last_index(),
@@ -73,7 +74,8 @@ impl Reading<'_> {
                 failed: alarm.has_failed,
             }),
             rolling_back: applied.is_rolling_back,
-        }
+            isolated: is_isolated(&*self.state.view)?,
+        })
     }
 
     /// The creation and the changes. The first module is unknown once changes may have been dropped.

@@ -297,7 +297,7 @@ fn compared(
 }
 
 const HINT_OF_QUERIES: &str = "a query must be a function of the state: it must not write, and its answer \
-    must not depend on earlier queries, on chance or on an order that changes";
+    must not depend on a cache or another global, on chance or on an order that changes";
 
 fn hint(run: &str, world: World) -> &'static str {
     match (run, world) {

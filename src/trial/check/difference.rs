@@ -12,6 +12,7 @@ use crate::machine::guest::Input;
 use crate::machine::outcome::Outcome;
 use crate::machine::overlay::Write;
 use crate::machine::view::Table;
+use crate::trial::script::printable;
 
 /// Maximum number of bytes of a value in a report.
 const SHOWN_BYTES_MAX: usize = 160;
@@ -75,10 +76,13 @@ pub fn within(run: &RunRecord) -> Option<Difference> {
         let found = shown_outcome(&asked.outcome, asked.why.as_deref());
         return Some(Sides::of("a query only reads", "it answers or refuses", found)?.of_query(asked));
     }
-    let (before, again) = run.wavered.as_ref()?;
+    let (occasion, (before, again)) = match &run.wavered {
+        Some(answers) => ("asked again of the same state", answers),
+        None => ("in an instance that has answered for other states and users", run.stale.as_ref()?),
+    };
     let sides =
         outcome_sides((&before.outcome, before.why.as_deref()), (&again.outcome, again.why.as_deref()))?;
-    let subject = format!("asked again of the same state, {}", sides.subject);
+    let subject = format!("{occasion}, {}", sides.subject);
     Some(Sides { subject, ..sides }.of_query(before))
 }
 
@@ -259,10 +263,12 @@ fn shown_outcome(outcome: &Outcome, why: Option<&str>) -> String {
     }
 }
 
-/// Returns the last line of the reason for which the host ended a call. The lines before it are the
-/// backtrace.
+/// Returns the reason for which the host ended a call, in one line and without backtraces.
 pub fn shown_why(why: &str) -> String {
-    why.lines().last().unwrap_or_default().trim().as_bytes().escape_ascii().to_string()
+    let (message, _) = why.split_once("error while executing at wasm backtrace").unwrap_or((why, ""));
+    let is_of_backtrace = |line: &str| line.starts_with([' ', '\t']) || line.starts_with("Traceback ");
+    let lines = Vec::from_iter(message.lines().filter(|line| !line.is_empty() && !is_of_backtrace(line)));
+    printable(lines.join(" ").trim_end_matches([':', ' ']).as_bytes())
 }
 
 /// An input as text.

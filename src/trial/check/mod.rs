@@ -31,7 +31,8 @@
 //!   checks
 //!
 //! All runs ask the queries where all of them end a batch, each query twice, and the answers must agree
-//! everywhere. A query that tries to write counts as a difference.
+//! everywhere. A query that tries to write counts as a difference, and so does one that remembers an earlier
+//! state or user. Commands come from changing users.
 //!
 //! A difference is reported at the first input that has one, with both sides. WASI's clock and randomness are
 //! deterministic here, so they cannot cause a difference: they are listed as imports instead.
@@ -43,6 +44,7 @@
 //! - [`deed`]: the actions that a test performs on a machine; [`mod@generate`]: generates more of them from
 //!   examples and a seed
 //! - `recorder`: wraps instances: records each input, sets the position that it sees, makes it fail
+//! - `caches`: compares queries in a used instance and in fresh ones
 //! - `run`: one run; [`difference`]: compares two runs; [`certificate`]: performs and compares all runs
 
 pub mod action;
@@ -50,6 +52,7 @@ pub mod certificate;
 pub mod difference;
 pub mod generate;
 
+mod caches;
 pub(super) mod recorder;
 mod run;
 

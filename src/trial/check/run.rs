@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::caches::{CacheProbe, USERS};
 use super::generate::Rng;
 use super::recorder::{
     Asked, InjectedFailure, InputRecord, InstanceSource, PositionMode, RecordedGuest, Recording,
@@ -54,6 +55,9 @@ const FAILURE_EVERY: usize = 8;
 
 /// Maximum number of failures for a resident machine, whose whole log is replayed after each.
 const RESIDENT_FAILURES_MAX: usize = 12;
+
+/// The number of consecutive actions that have the same user.
+const ACTIONS_PER_USER: usize = 8;
 
 /// How inputs are grouped into batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +122,8 @@ pub struct RunRecord {
     pub asked: Vec<Asked>,
     /// The first query whose second answer differed, with both answers.
     pub wavered: Option<(Asked, Asked)>,
+    /// The first query whose answers in a fresh and in a used instance differed, with both.
+    pub stale: Option<(Asked, Asked)>,
     /// The events, by revision.
     pub events: BTreeMap<u64, Vec<Event>>,
     /// The hash chain, by index.
@@ -166,7 +172,9 @@ pub fn run(course: &RunConfig, plan: &Plan, subject: &Subject) -> Result<RunReco
         Box::new(RecordedGuest { inner, ledger: notes.clone(), clock })
     });
     let host = Host::of_guests(module.world(), plan.digest, make, module.queries(seed), START_MS);
+    let is_probed = course.batching == Batching::Each && module.world() == World::Stored;
     let mut runner = Runner {
+        probe: is_probed.then(|| CacheProbe::new(module.guest(seed, GuestSettings::default()), plan.actions)),
         course,
         plan,
         host,
@@ -192,6 +200,7 @@ struct Runner<'a> {
     course: &'a RunConfig,
     plan: &'a Plan<'a>,
     host: Host,
+    probe: Option<CacheProbe>,
     ledger: SharedRecording,
     /// Draws the sizes of batches, which are the same in all runs.
     sizes: Rng,
@@ -218,8 +227,11 @@ impl Runner<'_> {
         }
         self.draw_size();
         for (at, action) in self.plan.actions.iter().enumerate() {
+            self.probe_caches(at)?;
             match action {
-                TestAction::Command(command) => self.command(command)?,
+                TestAction::Command(command) => {
+                    self.command(command, USERS[at / ACTIONS_PER_USER % USERS.len()])?
+                }
                 TestAction::Query(request) => self.queries.push(request.clone()),
                 TestAction::Advance(_) | TestAction::Grant { .. } | TestAction::Revoke(_) => {
                     self.between(action)?
@@ -230,7 +242,19 @@ impl Runner<'_> {
             }
         }
         self.ask()?;
+        self.probe_caches(self.plan.actions.len())?;
         self.advance(LAST_ADVANCE_MS)
+    }
+
+    /// Looks for stale answers, if that is due after `done` actions.
+    fn probe_caches(&mut self, done: usize) -> Result<(), Error> {
+        if let Some(probe) = self.probe.as_mut().filter(|probe| probe.is_due(done))
+            && self.record.stale.is_none()
+        {
+            let after = self.ledger.lock().next_number() - 1;
+            self.record.stale = probe.compare(&self.host, after)?;
+        }
+        Ok(())
     }
 
     /// Performs an action that ends a batch in all runs. The pending queries run before it, because only here
@@ -269,17 +293,18 @@ impl Runner<'_> {
         Ok(Asked { after, request: request.clone(), outcome, why })
     }
 
-    fn command(&mut self, command: &Bytes) -> Result<(), Error> {
+    fn command(&mut self, command: &Bytes, user: &str) -> Result<(), Error> {
+        let operation = Operation { user: user.into(), ..Operation::command(command.clone()) };
         if self.course.batching == Batching::Long && self.plan.ended.contains(&self.next_number()) {
-            return self.alone(Act::Command(command.clone()));
+            return self.alone(operation);
         }
         if self.is_to_fail() {
             let cut = self.some_cut();
             self.cuts.insert(self.operations.len() as u32, cut);
-            self.operations.push(Operation::command(command.clone()));
+            self.operations.push(operation.clone());
             self.failures += 1;
         }
-        self.operations.push(Operation::command(command.clone()));
+        self.operations.push(operation);
         if self.operations.len() >= self.size_max {
             self.flush()?;
         }
@@ -310,9 +335,9 @@ impl Runner<'_> {
     }
 
     /// Submits an operation in a batch of its own.
-    fn alone(&mut self, act: Act) -> Result<(), Error> {
+    fn alone(&mut self, operation: impl Into<Operation>) -> Result<(), Error> {
         self.flush()?;
-        self.operations.push(act.into());
+        self.operations.push(operation.into());
         self.flush().map(drop)
     }
 

@@ -257,6 +257,35 @@ fn queries_are_asked_of_the_same_states_and_one_that_keeps_something_or_writes_i
 }
 
 #[test]
+fn a_remembered_row_or_user_is_caught() {
+    let items = r#"
+        (import "statehouse:machine/identity@0.1.0" "user" (func $user (param i32)))
+        (import "statehouse:machine/store@0.1.0" "set" (func $set (param i32 i32 i32 i32)))
+        (import "statehouse:machine/store@0.1.0" "get" (func $get (param i32 i32 i32)))
+        (global $done (mut i32) (i32.const 0))"#;
+    let set = "(call $set (i32.const 0) (i32.const 1) (i32.wrap_i64 (local.get $a)) (local.get $b))
+        (call $ok)";
+    let (row, user) =
+        ("(call $get (i32.const 0) (i32.const 1) (i32.const 200))", "(call $user (i32.const 200))");
+    let answer = "(if (i32.eqz (i32.load8_u (i32.const 200))) (then (return (call $ok))))
+        (call $answer (i32.load (i32.const 204)) (i32.load (i32.const 208)))";
+    let once = |read: &str| {
+        format!("(if (i32.eqz (global.get $done)) (then {read})) (global.set $done (i32.const 1)) {answer}")
+    };
+    let actions = [commands(&["a"; 20]), vec![TestAction::Query("q".into())]].concat();
+    let with = |apply: &str, query: &str| {
+        check(&component_of(&guest_text(items, apply, query), &[], "stored-extended"), &actions)
+    };
+    for (read, expected) in [(row, "answered \"a\""), (user, "answered \"ann\"")] {
+        holds(&with(set, &format!("{read} {answer}")));
+        let certificate = with(set, &once(read));
+        let found = only_difference(&certificate, "one batch each");
+        assert_eq!((&*found.expected, &*found.found, found.is_query), (expected, "answered \"\"", true));
+    }
+    assert_eq!(difference(&with(&once(user), "(call $ok)"), "long batches").expected, "answered \"ann\"");
+}
+
+#[test]
 fn a_state_that_is_not_saved_is_caught() {
     let count = "(global.set $seeded (i32.add (global.get $seeded) (i32.const 1)))
         (i32.store8 (i32.const 128) (i32.add (i32.const 48) (global.get $seeded)))

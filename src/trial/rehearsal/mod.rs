@@ -127,6 +127,6 @@ pub(crate) fn replaces_machine(index: Index, batch: &Batch, history: &History) -
     let is_recorded = || history.changes.iter().any(|change| change.index == index.0);
     match batch.upgrade() {
         Some(_) => batch.version < ClusterVersion::ROLLBACKS.0 || is_recorded(),
-        None => batch.operations.iter().any(|op| matches!(op.act, Some(Act::Create(_) | Act::Fork(())))),
+        None => batch.operations.iter().any(|op| op.creation().is_some() || op.act == Some(Act::Fork(()))),
     }
 }

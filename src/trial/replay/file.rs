@@ -100,6 +100,7 @@ alternatives!(HostLine {
     row: (u8, RowLine),
     span: (u8, SpanLine),
     batch: (Decimal, Blob),
+    random_key: (Decimal, Blob),
 });
 
 alternatives!(InputFields {
@@ -229,6 +230,10 @@ impl Replay {
         for (index, batch) in &self.batches {
             let batch = (Decimal(index.0), Blob(batch.encode_to_vec().into()));
             write(of_host(HostLine { batch: Some(batch), ..HostLine::default() }));
+        }
+        for (index, key) in &self.random_keys {
+            let random_key = Some((Decimal(index.0), Blob::of(key)));
+            write(of_host(HostLine { random_key, ..HostLine::default() }));
         }
         for input in &self.inputs {
             write(FileLine { input: Some(InputLine::of(input)), ..FileLine::default() });
@@ -431,6 +436,7 @@ impl Replay {
             excerpt: Excerpt::default(),
             leases: Vec::new(),
             batches: Vec::new(),
+            random_keys: Vec::new(),
             inputs: Vec::new(),
         })
     }
@@ -467,6 +473,10 @@ impl Replay {
             }
             let batch = Batch::decode(batch.0).map_err(|_| "cannot decode the batch")?;
             self.batches.push((Index(index.0), batch));
+        }
+        if let Some((index, key)) = host.random_key {
+            let key = key.0[..].try_into().map_err(|_| "a random key must have 32 bytes")?;
+            self.random_keys.push((Index(index.0), key));
         }
         self.inputs.extend(line.input.map(InputLine::read).transpose()?);
         Ok(())

@@ -26,6 +26,7 @@ use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::guest::{Components, Guest, Input, Unready, World};
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::{Context, HostCode, Outcome};
+use crate::machine::random::RandomKey;
 use crate::wasm::{GuestSettings, LoadedComponent};
 
 /// The size limit of a file that a node writes. It must fit into a frame between nodes.
@@ -54,13 +55,15 @@ pub(crate) struct Replay {
     /// For the guest libraries, which cannot read the host's rows.
     pub leases: Vec<UsedLease>,
     pub batches: Vec<(Index, Batch)>,
+    /// The keys of the batches' random numbers. A file never has the machine's secret seed.
+    pub random_keys: Vec<(Index, RandomKey)>,
     pub inputs: Vec<RecordedInput>,
 }
 
 /// The constants of a machine that its guests can observe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GuestProfile {
-    /// The seed of its random numbers.
+    /// The seed of its random numbers while it has no secret one.
     pub seed: [u8; 32],
     /// The fuel for an input, unless the machine has a setting for it.
     pub input_fuel: u64,

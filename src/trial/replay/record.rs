@@ -13,7 +13,10 @@ use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, Index};
 use crate::machine::batch::{Act, AppliedState, Batch, Operation};
 use crate::machine::guest::{Components, World};
+use crate::machine::isolation::ISOLATION_ROW;
 use crate::machine::outcome::Outcome;
+use crate::machine::random::{SEED_ROW, SecretSeed};
+use crate::machine::versions::VersionAct;
 use crate::machine::view::{Direction, Span, Table, View, Visitor};
 use crate::machine::{lease, outbox};
 use crate::trial::shadow::{InputRecord, Shadow, ShadowBatch};
@@ -124,9 +127,11 @@ impl Production<'_> {
     /// a cluster needs. An upgrade that fails stays if it is all that the range has.
     fn playable_batches(&mut self) -> Result<Vec<(Index, Batch)>, Error> {
         let mut batches = std::mem::take(&mut self.batches);
-        let is_of_cluster = |operation: &Operation| match operation.act {
-            Some(Act::Version(_)) => operation.rollback().is_none(),
-            ref act => matches!(act, Some(Act::Verdict(_) | Act::Beacon(_))),
+        let is_of_cluster = |operation: &Operation| match &operation.act {
+            Some(Act::Version(version)) => {
+                matches!(version.step, Some(VersionAct::Confirm(()) | VersionAct::Continue(())) | None)
+            }
+            act => matches!(act, Some(Act::Verdict(_) | Act::Beacon(_))),
         };
         batches.iter_mut().for_each(|(_, batch)| batch.operations.retain(|each| !is_of_cluster(each)));
         let is_single = batches.iter().filter(|(_, batch)| !batch.operations.is_empty()).count() == 1;
@@ -168,11 +173,17 @@ impl Production<'_> {
         options: RecordOptions,
     ) -> Result<Replay, Error> {
         recording.charge(self.saved.as_ref().map_or(0, Bytes::len))?;
-        let (mut inputs, mut lease_ends) = (Vec::new(), BTreeMap::new());
+        let (mut inputs, mut lease_ends, mut random_keys) = (Vec::new(), BTreeMap::new(), Vec::new());
         let mut shadow = self.shadow((self.components)(), recording.clone());
         for (index, batch) in &self.batches {
             (self.check_time)()?;
             let done = shadow.apply(*index, batch)?;
+            if let Some(seed) = SecretSeed::read(&*shadow.view())?.filter(|_| !done.inputs.is_empty()) {
+                let key = (*index, seed.batch_key(index.0, shadow.applied().time.0));
+                // A resident guest that is rebuilt after a crash does not see the seed's row.
+                shadow.add_random_keys(&[key]);
+                random_keys.push(key);
+            }
             note_lease_ends(&shadow, batch, &done, &mut lease_ends)?;
             recording.charge(batch.operations.iter().map(Operation::size).sum())?;
             for InputRecord { context, user, origin, input, outcome, .. } in done.inputs {
@@ -185,6 +196,7 @@ impl Production<'_> {
             let mut components = (self.components)();
             let substitute = Substitute(move || components.component(other));
             let mut shadow = self.shadow(Box::new(substitute), recording.clone());
+            shadow.add_random_keys(&random_keys);
             for (index, batch) in &self.batches {
                 (self.check_time)()?;
                 shadow.apply(*index, batch).map_err(|why| self.explain_other(why))?;
@@ -192,7 +204,12 @@ impl Production<'_> {
         }
         let leases = self.used_leases(recording, lease_ends)?;
         self.add_further_rows(recording, options)?;
-        let excerpt = std::mem::take(&mut recording.notes.lock().excerpt);
+        let mut excerpt = std::mem::take(&mut recording.notes.lock().excerpt);
+        let isolation = self.view.get(Table::Leases, ISOLATION_ROW)?;
+        excerpt.put(Table::Leases, ISOLATION_ROW.to_vec(), isolation.map(Bytes::from));
+        for (_, batch) in &mut self.batches {
+            batch.operations = batch.operations.drain(..).filter_map(Operation::without_seed).collect();
+        }
         Ok(Replay {
             machine: self.machine.to_owned(),
             module,
@@ -206,6 +223,7 @@ impl Production<'_> {
             excerpt,
             leases,
             batches: self.batches,
+            random_keys,
             inputs,
         })
     }
@@ -292,7 +310,7 @@ fn too_large(options: RecordOptions) -> Error {
 }
 
 /// The rows that a replay treats as absent: former events, the failed inputs that a resident machine's saved
-/// state covers, and the history and safeguards of upgrades.
+/// state covers, the history and safeguards of upgrades, and the secret seed.
 fn hidden(table: Table) -> Option<Span<'static>> {
     match table {
         Table::Store => None,
@@ -384,6 +402,10 @@ impl Recording {
 
 impl View for Recording {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+        if table == Table::Leases && [SEED_ROW, ISOLATION_ROW].contains(&key) {
+            // The recorded run needs these rows, but must not note the seed.
+            return self.base.get(table, key);
+        }
         if hidden(table).is_some_and(|span| span.start <= key && span.end.is_none_or(|end| key < end)) {
             return Ok(None);
         }

@@ -11,6 +11,7 @@ use crate::machine::batch::{Act, Expire, Grant, Operation, Upgrade};
 use crate::machine::outbox::{Ids, Receipt, Status, Step};
 use crate::machine::outcome::Refusal;
 use crate::machine::tests::guest::ScriptedGuest;
+use crate::machine::versions::VersionAct;
 use crate::machine::view::{Direction, MemoryView, Span, Table, View};
 
 const MODULE: Digest = Digest([1; 32]);
@@ -310,4 +311,32 @@ fn a_file_over_the_limit_is_refused() {
     recorded(World::Stored, log.clone(), starting_at(7)).unwrap();
     let why = recorded(World::Stored, log, RecordOptions { all_rows: true, ..starting_at(7) }).unwrap_err();
     assert!(matches!(&why, Error::TooLarge(text) if text.contains("16 MiB")), "{why}");
+}
+
+#[test]
+fn a_replay_has_the_random_numbers_and_the_isolation_but_not_the_seed() {
+    let command = |text: &'static str| Operation::command(text.into());
+    let mut log = log_of([
+        vec![command("random"), VersionAct::Isolate(true).into()],
+        vec![VersionAct::Seed(vec![b'B'; 32]).into()],
+        vec![command("random"), command("recall random")],
+        vec![command("trap")],
+        vec![command("recall random")],
+    ]);
+    log[0].1.operations = vec![Operation::create(MODULE, "random".into()).with_seed([b'A'; 32])];
+    for world in [World::Stored, World::Resident] {
+        let whole = recorded(world, log.clone(), starting_at(1)).unwrap();
+        for from in 1..=4 {
+            let options = RecordOptions { all_rows: true, ..starting_at(from) };
+            let mut replay = recorded(world, log.clone(), options).unwrap();
+            assert!(whole.inputs.ends_with(&replay.inputs), "{world:?} from {from}");
+            let rows = replay.excerpt.rows.rows().map(|row| row.2.to_vec());
+            let batches = replay.batches.iter().map(|(_, batch)| prost::Message::encode_to_vec(batch));
+            let bytes = Vec::from_iter(rows.chain(batches).flatten());
+            assert!(!bytes.windows(32).any(|part| part == [b'A'; 32] || part == [b'B'; 32]));
+            assert_eq!(played(&replay, ReplayCheck::Outcomes).unwrap().len(), 1, "only the crash fails");
+            replay.random_keys.clear();
+            assert!(played(&replay, ReplayCheck::Outcomes).unwrap().len() > 1);
+        }
+    }
 }

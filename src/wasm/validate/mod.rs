@@ -117,6 +117,32 @@ pub(crate) fn imports(component: &[u8], interface: &str) -> bool {
     world::by_names(component).is_ok_and(|named| has_import(&named.imports, interface))
 }
 
+/// The properties of a component that its compiled code does not show.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ComponentTraits {
+    /// Whether it can draw random numbers, other than the seeds of hash maps.
+    pub uses_randomness: bool,
+    /// Whether it declares that its queries compare their caches with the store.
+    pub checks_caches: bool,
+}
+
+impl ComponentTraits {
+    /// Examines a component that was accepted.
+    pub(crate) fn of(component: &[u8]) -> ComponentTraits {
+        let is_random = |name: &String| name.starts_with("wasi:random/") && !name.contains("insecure-seed");
+        let is_declaration = |payload: wasmparser::Payload| match payload {
+            wasmparser::Payload::CustomSection(section) => section.name() == "statehouse:checks-caches",
+            _ => false,
+        };
+        let payloads = wasmparser::Parser::new(0).parse_all(component);
+        ComponentTraits {
+            uses_randomness: world::by_names(component)
+                .is_ok_and(|named| named.imports.iter().any(is_random)),
+            checks_caches: payloads.map_while(Result::ok).any(is_declaration),
+        }
+    }
+}
+
 fn has_import(imports: &[String], interface: &str) -> bool {
     let prefix = format!("statehouse:machine/{interface}@");
     imports.iter().any(|name| name.starts_with(&prefix))

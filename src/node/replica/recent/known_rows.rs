@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use crate::error::Fault;
 use crate::id::Index;
 use crate::machine::batch::{AppliedState, Batch};
+use crate::machine::isolation::ISOLATION_ROW;
+use crate::machine::random::SEED_ROW;
 use crate::machine::resident::Halt;
 use crate::machine::stored::Stored;
 use crate::machine::view::{Direction, MemoryView, Span, Table, View, Visitor};
@@ -51,6 +53,10 @@ impl KnownRows {
         let mut run = || -> Result<(), Halt> {
             for write in stored.apply_alone(before, index, batch, recorder.clone())?.writes {
                 recorder.get(write.table, &write.key)?;
+            }
+            // A replay needs these rows, also if the batch did not.
+            for key in [SEED_ROW, ISOLATION_ROW] {
+                recorder.get(Table::Leases, key)?;
             }
             for table in [Table::Head, Table::Store, Table::Leases] {
                 recorder.keep_start_of(table)?;

@@ -111,6 +111,8 @@ fn draw_request(world: World, state: &State, now_ms: u64, rng: &mut Rng) -> Opti
         }
         9 => VersionAct::Confirm(()).into(),
         10..12 => Act::OpenSession(Grant { ttl_ms: 100_000, id: 0 }).into(),
+        12 => VersionAct::Seed(vec![rng.below(256) as u8; 32]).into(),
+        13 => VersionAct::Isolate(rng.below(2) == 0).into(),
         _ => Operation::command(draw_input(world, rng).into()),
     })
 }

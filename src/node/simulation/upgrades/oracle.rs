@@ -5,10 +5,13 @@ use prost::Message;
 use super::replica::State;
 use crate::id::{Digest, Revision};
 use crate::machine::batch::{Act, Batch, Operation, Upgrade};
+use crate::machine::isolation::is_isolated;
 use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
+use crate::machine::random::SEED_ROW;
 use crate::machine::tests::guest::{Memory, text_of};
 use crate::machine::versions::{KeptState, Rollback, Safeguards, VersionAct, VersionStep};
+use crate::machine::view::{Table, View};
 use crate::node::simulation::Counts;
 
 /// The part of a machine that a rollback of the state restores.
@@ -30,6 +33,9 @@ pub(super) struct Oracle {
     /// While the state is rolled back: the revision before.
     lost_revision: Option<Revision>,
     time_ms: u64,
+    /// No rollback changes these two.
+    seed: Option<Vec<u8>>,
+    is_isolated: bool,
     pub counts: Counts,
 }
 
@@ -38,7 +44,16 @@ impl Oracle {
         let module = State::created().applied.module.expect("it is created");
         let present = Contents { module, data: Memory::new(), timers: 0, commands: 0 };
         let counts = Counts::default();
-        Oracle { present, kept: None, guard: None, lost_revision: None, time_ms: 0, counts }
+        Oracle {
+            present,
+            kept: None,
+            guard: None,
+            lost_revision: None,
+            time_ms: 0,
+            seed: None,
+            is_isolated: false,
+            counts,
+        }
     }
 
     /// Follows a batch, and compares the machine after it, which has this `data`.
@@ -53,6 +68,8 @@ impl Oracle {
         assert_eq!(safeguards.has_guard_fired(), matches!(self.guard, Some((_, 0))), "the guard miscounts");
         assert_eq!(safeguards.kept_at(self.time_ms).is_some(), self.kept.is_some(), "a state is kept or not");
         assert_eq!(state.applied.module, Some(self.present.module));
+        assert_eq!(state.rows.get(Table::Leases, SEED_ROW).expect("memory has no faults"), self.seed);
+        assert_eq!(is_isolated(&*state.rows).expect("memory has no faults"), self.is_isolated);
         if state.applied.is_rolling_back {
             assert!(self.lost_revision.is_some(), "a rollback began by itself");
             return;
@@ -91,7 +108,9 @@ impl Oracle {
                     self.guard.take_if(|(_, left)| *left == 0 && rollback.module.is_empty());
                 }
                 (VersionAct::Confirm(()), _) => (self.kept, self.guard) = (None, None),
-                (VersionAct::Continue(()), _) => {}
+                (VersionAct::Seed(seed), _) => self.seed = Some(seed.clone()),
+                (VersionAct::Isolate(is_on), Outcome::Ok(_)) => self.is_isolated = *is_on,
+                (VersionAct::Continue(()) | VersionAct::Create(_) | VersionAct::Isolate(_), _) => {}
             },
             _ => {}
         }
