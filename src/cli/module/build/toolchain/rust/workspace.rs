@@ -100,9 +100,13 @@ impl CargoWorkspace {
         let _ = lock.lock();
         let (record, name) = (folder.join(LAST_WORKSPACE), root.as_os_str().as_encoded_bytes());
         if !is_new && !std::fs::read(&record).is_ok_and(|last| last == name) {
-            let mut command = toolchain.cargo();
-            command.args(["clean", "--quiet", "--release"]);
-            tools.finish(command.args(self.packages.iter().map(|member| format!("-p{}", member.name))))?;
+            // Macros are compiled for this computer. `clean` needs the other target as an argument.
+            for platform in [None, Some(format!("--target={TARGET}"))] {
+                let mut command = toolchain.cargo();
+                command.env_remove("CARGO_BUILD_TARGET").args(["clean", "--quiet", "--release"]);
+                command.args(self.packages.iter().map(|member| format!("-p{}", member.name)));
+                tools.finish(command.args(platform))?;
+            }
         }
         std::fs::write(&record, name).with_context(|| unwritable(&record))?;
         Ok(Some(lock))
