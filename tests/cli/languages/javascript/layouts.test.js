@@ -158,3 +158,16 @@ test("an alias may lead out of the project, and a mistake in it is not taken for
   folder.write({ "app/machine.ts": 'export * from "@shared/fe.js";' });
   assert.match(folder.build("ts"), /does not exist: correct it, or "@shared\/\*" in tsconfig.json/);
 });
+
+test("the outdated output of a sibling is refused", () => {
+  const folder = new Folder({
+    "app/machine.js": 'export * from "../rules";',
+    "rules/package.json": { type: "module", main: "dist/index.js" },
+    "rules/src/index.ts": answering("new"),
+    "rules/dist/index.js": answering("old"),
+  });
+  fs.utimesSync(join(folder.root, "rules/dist/index.js"), 1, 1);
+  assert.match(folder.build("js"), /rules\/dist is older than ..\/rules\/src\/index.ts/);
+  folder.write({ "rules/dist/index.js": answering("new") });
+  assert.equal(folder.build("js"), "new");
+});

@@ -8,7 +8,7 @@ import { explain, unresolved } from "./diagnose.js";
 import { Failure, OPT_IN } from "./failure.js";
 import { BUNDLE, FOLDER, locator, originsOf } from "./origins.js";
 import { provide } from "./packages.js";
-import { aliasesOf, sourcesFirst } from "./typescript.js";
+import { aliasesOf, checkSiblings, sourcesFirst } from "./typescript.js";
 import { addCommand } from "./workspace.js";
 
 /** @import { BuildOptions, Message, Plugin } from "esbuild" */
@@ -133,7 +133,9 @@ export async function survey(project, watched) {
       console.error(`warning: ${line}; ${OPT_IN}`);
     }
   }
-  return { code, sourceMap, ownFiles: files.filter(isOwn) };
+  const ownFiles = files.filter(isOwn);
+  checkSiblings(project, ownFiles);
+  return { code, sourceMap, ownFiles };
 }
 
 /**

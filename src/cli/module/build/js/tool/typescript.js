@@ -1,11 +1,11 @@
 // Finds the sources of a project in TypeScript, and checks their types. The output of `tsc` is never bundled.
 
 import * as fs from "node:fs";
-import { basename, join, relative, resolve } from "node:path";
+import { basename, dirname, join, relative, resolve, sep } from "node:path";
 
-import { Failure } from "./failure.js";
+import { Failure, OPT_IN } from "./failure.js";
 import { FOLDER } from "./origins.js";
-import { dependenciesOf, findProgram } from "./packages.js";
+import { dependenciesOf, findProgram, upward } from "./packages.js";
 import { run } from "./run.js";
 import { addCommand } from "./workspace.js";
 
@@ -13,6 +13,10 @@ import { addCommand } from "./workspace.js";
 
 /** The error for a source outside of `rootDir`, which only matters for the layout of the output. */
 const OUTSIDE_ROOT = "error TS6059:";
+/** The usual folders for the compiled files of a package. */
+const OUTPUT_FOLDERS = ["dist", "build", "lib", "out"];
+/** A checkout writes sources and committed output within this time, in any order. */
+const CHECKOUT_MS = 1000;
 
 /**
  * @param {Project} project
@@ -101,3 +105,39 @@ export const sourcesFirst = {
     });
   },
 };
+
+/**
+ * Returns the file of a folder that was changed last, among those that match.
+ * @param {string} folder
+ * @param {RegExp} pattern
+ */
+function newestIn(folder, pattern) {
+  const names = fs.existsSync(folder) ? fs.readdirSync(folder, { recursive: true, encoding: "utf8" }) : [];
+  const files = names.filter((name) => pattern.test(name)).map((name) => join(folder, name));
+  const timed = files.map((file) => ({
+    file,
+    ms: fs.statSync(file, { throwIfNoEntry: false })?.mtimeMs ?? 0,
+  }));
+  return timed.sort((a, b) => b.ms - a.ms)[0];
+}
+
+/**
+ * Refuses the compiled files of a sibling whose sources have changed since.
+ * @param {Project} project
+ * @param {string[]} files The bundled files outside of node_modules.
+ */
+export function checkSiblings({ isStrict }, files) {
+  const outputs = files.flatMap((file) => {
+    const root = upward(dirname(resolve(file))).find((each) => fs.existsSync(join(each, "package.json")));
+    if (!root || root === process.cwd() || !file.endsWith("js")) return [];
+    const [folder = ""] = relative(root, file).split(sep);
+    return OUTPUT_FOLDERS.includes(folder) ? [relative(".", join(root, folder))] : [];
+  });
+  for (const output of new Set(outputs)) {
+    const source = newestIn(join(output, "../src"), /(?<!\.(d|test|spec))\.[cm]?tsx?$/);
+    if (!source || source.ms <= (newestIn(output, /./)?.ms ?? 0) + CHECKOUT_MS) continue;
+    const stale = `${output} is older than ${source.file}: compile that package again, or export its sources`;
+    if (isStrict) throw new Failure(stale);
+    console.error(`warning: ${stale}; ${OPT_IN}`);
+  }
+}
