@@ -58,6 +58,7 @@
  * @property {Map<string, object>} tables The first version of each table that the machine has used, by name.
  * @property {import("./changes.js").Changes} [changes] From the first row whose value can be changed in place.
  * @property {import("./journal.js").Journal | undefined} [journal] During an inner call.
+ * @property {boolean} [hasDeleted] Whether the `delete` of a table was called.
  * @property {Error} [notUndone] A change of a failed inner call remains, so the input must not succeed.
  */
 

@@ -77,7 +77,10 @@ function makeSnapshots({ kind, children, definition, write }) {
     case "list":
       return ofList(parts[0]);
     case "map":
-      return through((map) => [[...map.keys()], [...map.values()]], ofFields([0, 1], parts.map(ofList)));
+      return through(
+        (map) => [[...map.keys()], [...map.values()], Object.keys(map).length],
+        ofFields([0, 1, 2], parts.map(ofList)),
+      );
     case "bytes":
     case "flags":
       return through((value) => [value.toBase64?.() ?? write(value)], ofList(undefined));
@@ -149,6 +152,38 @@ function isChanged(held) {
   }
 }
 
+/**
+ * Returns the changed values of a row that a `set` leaves out, because its value comes from a later read.
+ * @param {any} value
+ * @param {Held[]} copies
+ */
+function bypassedBy(value, copies) {
+  const open = copies.filter((held) => held.isOpen && held.value);
+  const type = open[0]?.source.type;
+  const fields = (type?.kind === "record" && type.definition?.members) || [];
+  /** @type {(other: any) => boolean} */
+  const comesFrom = (other) =>
+    other === value ||
+    fields.some(({ key }) => value[key] && typeof value[key] === "object" && value[key] === other[key]);
+  const at = open.findIndex((held) => comesFrom(held.value));
+  const base = open[at];
+  if (at < 1 || !base || isChanged(base)) return undefined;
+  /** @type {(other: any) => boolean} */
+  const isMerged = (other) =>
+    fields.some(({ key, type }) => {
+      const former = type.write(Object(base.value)[key]);
+      return type.write(value[key]) !== former && type.write(other[key]) !== former;
+    });
+  try {
+    return new Set(
+      open.slice(0, at).filter((held) => held.value !== value && isChanged(held) && !isMerged(held.value)),
+    );
+  } catch {
+    // A field is invalid in the changed value, and may have been corrected in the stored one.
+    return undefined;
+  }
+}
+
 /** The values of rows that one input has read or stored. */
 export class Changes {
   #call;
@@ -172,6 +207,11 @@ export class Changes {
   #outdated;
   /** @type {[start: string, end: string][]} */
   #cleared = [];
+  /**
+   * An inner call has overwritten a change, which matters unless the call is undone.
+   * @type {Error[]}
+   */
+  #conflicts = [];
 
   /** @param {Call} call */
   constructor(call) {
@@ -206,16 +246,28 @@ export class Changes {
    * @param {string} json
    */
   noteSet(source, key, value, json) {
+    const undo = this.#call.journal?.undo;
     if (this.#overwritesChange(key, value)) {
       const problem = "was read twice, and this `set` would lose a change to the other value";
-      throw new Error(`${source.nameRow(key)} ${problem}: store one value before reading the next`);
+      const error = new Error(`${source.nameRow(key)} ${problem}: store one value before reading the next`);
+      if (!undo) throw error;
+      this.#conflicts.push(error);
+      undo.push(() => this.#conflicts.pop());
     }
-    this.noteDelete(key);
+    const copies = this.#byKey.get(key);
+    const bypassed = copies && copies.length > 1 ? bypassedBy(value, copies) : undefined;
+    if (copies && bypassed?.size) {
+      for (const held of copies) if (!bypassed.has(held)) this.#close(held);
+      this.#byKey.set(key, [...bypassed]);
+    } else {
+      this.noteDelete(key);
+    }
     // One object may be filled and stored under one key after another.
     const former = this.#stored.get(value);
     if (former?.source === source) this.#close(former);
     const held = this.follow(source, key, value, json);
     if (held) this.#stored.set(value, held);
+    undo?.push(() => (former?.value ? this.#stored.set(value, former) : this.#stored.delete(value)));
   }
 
   /** @param {string} key */
@@ -235,6 +287,7 @@ export class Changes {
 
   /** Throws if a change is lost. */
   check() {
+    if (this.#conflicts[0]) throw this.#conflicts[0];
     const lost = this.#held.find((held) => this.#isLost(held));
     if (!lost) return;
     const remedy = "call `set(key, value)` after the change, or change a `copy(value)` instead";
@@ -251,15 +304,19 @@ export class Changes {
     if (outdated?.key === key) {
       if (outdated.value && !outdated.isOpen && isChanged(outdated)) return true;
       this.#outdated?.delete(value);
+      this.#call.journal?.undo.push(() => this.#outdated?.set(value, outdated));
     }
     const copies = this.#byKey.get(key);
-    const own = copies && copies.length > 1 && copies.find((held) => held.value === value);
+    const own = copies && copies.length > 1 && copies.find((held) => held.isOpen && held.value === value);
     if (!own || !isChanged(own)) return false;
     const others = copies.filter(
       (held) => held.isOpen && held.value && this.#stored.get(held.value) !== held && held.value !== value,
     );
     this.#outdated ??= new WeakMap();
-    for (const held of others) this.#outdated.set(held.value, held);
+    for (const held of others) {
+      this.#outdated.set(held.value, held);
+      this.#call.journal?.undo.push(() => this.#outdated?.delete(held.value));
+    }
     return others.some((held) => this.#isLost(held));
   }
 
@@ -316,18 +373,21 @@ export function copy(value) {
 
 /**
  * @param {unknown} value
+ * @param {boolean} [keepsInstances] Returns an instance of a class as it is, instead of throwing.
  * @returns {unknown}
  */
-function copyOf(value) {
+export function copyOf(value, keepsInstances) {
   if (typeof value !== "object" || value === null) return value;
-  if (Array.isArray(value)) return value.map(copyOf);
+  if (Array.isArray(value)) return value.map((each) => copyOf(each, keepsInstances));
   if (value instanceof Uint8Array) return new Uint8Array(value);
   if (value instanceof Set) return new Set(value);
-  if (value instanceof Map) return new Map(Array.from(value, ([key, each]) => [key, copyOf(each)]));
+  if (value instanceof Map)
+    return new Map(Array.from(value, ([key, each]) => [key, copyOf(each, keepsInstances)]));
   if ((Object.getPrototypeOf(value) ?? Object.prototype) !== Object.prototype) {
+    if (keepsInstances) return value;
     throw new TypeError(
       `copy takes the value of a row, not a ${value.constructor.name}: use structuredClone`,
     );
   }
-  return Object.fromEntries(Object.entries(value).map(([key, each]) => [key, copyOf(each)]));
+  return Object.fromEntries(Object.entries(value).map(([key, each]) => [key, copyOf(each, keepsInstances)]));
 }

@@ -245,6 +245,21 @@ function mismatch(expected, found) {
 }
 
 /**
+ * Throws if a container has a property besides its items, as after `map[key] = value`.
+ * @param {object} value
+ * @param {{name: string, prototype: object}} container
+ * @param {number} indexes The number of properties that are items.
+ * @param {string} remedy
+ */
+function refuseProperty(value, container, indexes, remedy) {
+  if (Object.values(value).length <= indexes) return;
+  // A subclass may have fields, and so has the match of a regular expression.
+  if (Object.getPrototypeOf(value) !== container.prototype || ("input" in value && "groups" in value)) return;
+  const key = show(Object.keys(value)[indexes]);
+  throw new CodecError(`the property ${key} of this ${container.name} would be lost: ${remedy}`);
+}
+
+/**
  * @param {string} noun
  * @param {unknown} found
  * @param {Map<unknown, Member>} known
@@ -534,6 +549,7 @@ function list(item) {
       if (!Array.isArray(value)) throw mismatch(expected, value);
       const { write } = item;
       const { length } = value;
+      if (isWritingRow || length === 0) refuseProperty(value, Array, length, "use `push`, or a t.map");
       const items = [];
       let at = 0;
       try {
@@ -585,6 +601,7 @@ function tuple(...items) {
     },
     write(value) {
       if (!Array.isArray(value) || value.length !== items.length) throw mismatch(expected, value);
+      if (isWritingRow) refuseProperty(value, Array, items.length, "use an index, or a t.record");
       return `[${items.map((item, at) => writeAt(at, item, value[at])).join(",")}]`;
     },
   });
@@ -619,6 +636,7 @@ function map(keys, values) {
     },
     write(value) {
       if (!(value instanceof Map)) throw mismatch(`${expected} as a Map`, value);
+      refuseProperty(value, Map, 0, "use `set(key, value)`");
       /** @type {Map<string, string>} */
       const members = new Map();
       for (const [key, each] of value) {
@@ -752,10 +770,8 @@ function caseCodec(members, expected, isResult) {
       if (!member) throw unknown("tag", value["tag"], byKey);
       const json = writeAt(member.key, member.type, value["value"]);
       const other =
-        json === "null" &&
-        member.type.kind === "option" &&
-        !("value" in value) &&
-        Object.keys(value).find((key) => key !== "tag");
+        (isWritingRow || (json === "null" && member.type.kind === "option" && !("value" in value))) &&
+        Object.keys(value).find((key) => key !== "tag" && key !== "value");
       if (other)
         throw new CodecError(`unknown property ${show(other)}: expected ${expected} as { tag, value }`);
       return member.type.kind === "_" && !isResult ? `"${member.name}"` : `{"${member.name}":${json}}`;
@@ -845,6 +861,7 @@ function flags(name, names, description) {
     },
     write(value) {
       if (!(value instanceof Set)) throw mismatch(`flags ${definition.name} as a Set`, value);
+      refuseProperty(value, Set, 0, "use `add(flag)`");
       for (const key of value) if (!byKey.has(key)) throw unknown("flag", key, byKey);
       return JSON.stringify(members.filter((member) => value.has(member.key)).map((member) => member.name));
     },

@@ -549,5 +549,8 @@ function run({ signature, run: body }, args, context) {
   }
   if (answer instanceof Promise)
     throw new TypeError(`${signature.name} returned a promise: a machine never waits`);
+  // `() => table.delete(key)` needs no `returns`.
+  if (typeof answer === "boolean" && signature.returns.kind === "_" && reading(signature.name).hasDeleted)
+    return "null";
   return signature.returns.encode(answer, `${signature.name}: answer`);
 }

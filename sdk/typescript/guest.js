@@ -87,7 +87,7 @@ function declare(kind, exported, options, run) {
 function declareCallable(kind, options, run) {
   /** @type {Callable<K, A, R>} */
   const callee = {
-    run: (args, context) => atomically(callee, () => run(args, context)),
+    run: (args, context) => atomically(callee, args, () => run(args, context)),
     with: (...args) => ({ kind, callee, args: args[0] }),
   };
   return declare(kind, callee, options, run);

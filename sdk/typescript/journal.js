@@ -1,7 +1,9 @@
 // Makes a command or a task atomic when another one calls it. The host undoes only whole inputs, so during an
 // inner call the journal notes how to undo each change, or holds the change back until the call has returned.
 
+import { copyOf } from "./changes.js";
 import { currentCall } from "./call.js";
+import { Refusal } from "./errors.js";
 
 /** @import { Call, Host, HostLeases, HostMessages, Store } from "./call.js" */
 
@@ -140,18 +142,19 @@ export class Journal {
  * Runs an inner call, and undoes its changes if it throws.
  * @template T
  * @param {object} callee The exported value, for its name.
+ * @param {unknown} args
  * @param {() => T} run
  */
-export function atomically(callee, run) {
+export function atomically(callee, args, run) {
   const call = currentCall();
   if (!call || call.isQuery) return run();
-  if (call.journal) return attempt(call, call.journal, callee, run);
+  if (call.journal) return attempt(call, call.journal, callee, args, run);
   const { host } = call;
   const journal = new Journal();
   call.journal = journal;
   call.host = journal.wrap(host);
   try {
-    return attempt(call, journal, callee, run);
+    return attempt(call, journal, callee, args, run);
   } finally {
     call.journal = undefined;
     call.host = host;
@@ -164,14 +167,19 @@ export function atomically(callee, run) {
  * @param {Call} call
  * @param {Journal} journal
  * @param {object} callee
+ * @param {unknown} args
  * @param {() => T} run
  */
-function attempt(call, journal, callee, run) {
+function attempt(call, journal, callee, args, run) {
   const { undo, held, formerBytes } = journal;
   const [undoLength, heldLength] = [undo.length, held.length];
+  const saved = saveContents(args, new Map());
   try {
     return run();
   } catch (error) {
+    // The refusal may report a changed argument.
+    if (saved.size > 1 && error instanceof Refusal) Object.assign(error, { data: detach(error.data, saved) });
+    saved.forEach(restoreContent);
     // Restoring only a part of the rows is of no use, and could exceed the limit on writes.
     const restores = !undo.includes(TOO_MANY_ROWS, undoLength);
     held.length = heldLength;
@@ -187,4 +195,66 @@ function attempt(call, journal, callee, run) {
     }
     throw error;
   }
+}
+
+/**
+ * Saves a shallow copy of each object in an argument, since the caller shares them with the inner call.
+ * @param {unknown} value
+ * @param {Map<object, unknown>} saved
+ */
+function saveContents(value, saved) {
+  if (typeof value !== "object" || value === null || saved.has(value)) return saved;
+  if (value instanceof Uint8Array) return saved.set(value, new Uint8Array(value));
+  const isContainer = Array.isArray(value) || value instanceof Map || value instanceof Set;
+  saved.set(value, isContainer ? [...value] : { ...value });
+  for (const part of isContainer ? value.values() : Object.values(value)) {
+    if (typeof part === "object") saveContents(part, saved);
+  }
+  return saved;
+}
+
+/**
+ * @param {any} content
+ * @param {object} value
+ */
+function restoreContent(content, value) {
+  if (value instanceof Uint8Array) {
+    value.set(content);
+  } else if (value instanceof Map) {
+    trimKeys(value, [...new Map(content).keys()]);
+    for (const [key, each] of content) value.set(key, each);
+  } else if (value instanceof Set) {
+    trimKeys(value, content);
+    for (const each of content) value.add(each);
+  } else {
+    // Unlike an assignment, `Reflect` does not throw for a frozen object.
+    if (Array.isArray(value)) Reflect.set(value, "length", content.length);
+    else
+      for (const key of Object.keys(value))
+        if (!Object.hasOwn(content, key)) Reflect.deleteProperty(value, key);
+    for (const key of Object.keys(content)) Reflect.set(value, key, content[key]);
+  }
+}
+
+/**
+ * Keeps only the keys that are still in their former order. `clear` would restart a loop of the caller.
+ * @param {Map<unknown, unknown> | Set<unknown>} container
+ * @param {unknown[]} former
+ */
+function trimKeys(container, former) {
+  let at = 0;
+  for (const key of container.keys()) {
+    if (key === former[at]) at++;
+    else container.delete(key);
+  }
+}
+
+/**
+ * Returns a value that restoring the saved objects does not change.
+ * @param {unknown} value
+ * @param {Map<object, unknown>} saved
+ */
+function detach(value, saved) {
+  const isShared = [...saveContents(value, new Map()).keys()].some((part) => saved.has(part));
+  return isShared ? copyOf(value, true) : value;
 }

@@ -255,6 +255,7 @@ export class Table {
   }
 
   /**
+   * Deletes a row, and returns whether it existed.
    * @param {K} key
    * @param {never} [extra]
    */
@@ -263,7 +264,10 @@ export class Table {
     const call = this.#writing();
     const stored = this.#bytesOf(key);
     call.changes?.noteDelete(toBinary(stored));
-    call.host.store.delete(stored);
+    const existed = call.host.store.get(stored) !== undefined;
+    if (existed) call.host.store.delete(stored);
+    call.hasDeleted = true;
+    return existed;
   }
 
   /**

@@ -76,6 +76,9 @@ const LATER_MS = 397 * 86_400_000 + 3_661_001;
 const STATUSES = ["answered", "refused", "failed", "unknown-receiver", "denied", "unknown"];
 
 const AFTER_ALL_KEYS = "\xff".repeat(KEY_BYTES_MAX + 1);
+const RANDOM_HINT =
+  "If the machine uses random numbers or ids: those of the test host differ from production's, " +
+  "and `statehouse module run COMPONENT --replay FILE` reproduces them";
 /** The option with which `replay` makes a host without creating its machine. */
 const UNCREATED = Symbol("uncreated");
 
@@ -527,7 +530,9 @@ export class TestHost {
       const ending = host.#play(played);
       if (compare && played.ending && !isSameEnding(ending, played.ending)) {
         const change = `had ${showEnding(played.ending)} in production, and now has ${showEnding(ending)}`;
-        throw new ReplayError(`${played.label} ${change}; if that is intended, pass \`{ compare: false }\``);
+        throw new ReplayError(
+          `${played.label} ${change}; if that is intended, pass \`{ compare: false }\`. ${RANDOM_HINT}`,
+        );
       }
     }
     return host;
@@ -765,7 +770,8 @@ export class TestHost {
     } catch (error) {
       if (!(error instanceof StatehouseError)) throw error;
       const code = Number(error.details["code"] ?? 0);
-      if (code === 0) throw new ReplayError(`${label}: ${error.message}`, { cause: error.cause });
+      if (code === 0)
+        throw new ReplayError(`${label}: ${error.message}\n${RANDOM_HINT}`, { cause: error.cause });
       return { text: error.message, code };
     }
   }

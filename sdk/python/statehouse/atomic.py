@@ -4,14 +4,16 @@ Rows, new leases and new timers take effect at once, with an undo log. Events an
 until the outermost inner command has returned. Sending, posting and cancelling can do neither.
 """
 
+import copy
 import functools
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, TypeAlias
 
 from . import context, cursor
-from .context import Imports, UnknownLeaseError
+from .context import Context, Imports, UnknownLeaseError
 from .copies import Undo, copies
 from .outbox import Messages, Outcome
+from .values import Refusal
 
 UNDO_BYTES_MAX: Final = 8 << 20
 """Half of the bytes that an input may write."""
@@ -49,6 +51,54 @@ def atomic(function: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
+_Saved: TypeAlias = dict[int, tuple[Any, Any]]
+"""Each mutable object with a shallow copy of its content, by its id."""
+
+_SKIPPED: Final = frozenset({int, str, bool, float, bytes, type(None), Context})
+
+
+def _fields(value: Any) -> dict[str, Any]:
+    return {name: getattr(value, name) for name in value.__dataclass_fields__ if hasattr(value, name)}
+
+
+def _save_arguments(values: Iterable[Any], saved: _Saved) -> _Saved:
+    """Adds the values and their parts, which an inner command shares with its caller."""
+    for value in values:
+        if type(value) in _SKIPPED or id(value) in saved:
+            continue
+        if isinstance(value, tuple):
+            _save_arguments(value, saved)
+        elif isinstance(value, (list, bytearray)):
+            saved[id(value)] = value, value[:]
+            _save_arguments(value, saved)
+        elif isinstance(value, dict) or hasattr(type(value), "__dataclass_fields__"):
+            content = dict(value) if isinstance(value, dict) else _fields(value)
+            saved[id(value)] = value, content
+            _save_arguments(content.values(), saved)
+    return saved
+
+
+def _restore_arguments(saved: _Saved, error: BaseException) -> None:
+    """Restores the objects in place. A refusal keeps the values that it was raised with."""
+    if isinstance(error, Refusal):
+        for name, part in list(vars(error).items()):
+            if _save_arguments((part,), {}).keys() & saved.keys():
+                vars(error)[name] = copy.deepcopy(part)
+    for value, content in saved.values():
+        if isinstance(value, (list, bytearray)):
+            value[:] = content
+        elif isinstance(value, dict):
+            # The caller may be in a loop over it.
+            if list(value) != list(content):
+                value.clear()
+            for key, part in content.items():
+                value[key] = part
+        else:
+            for name, part in content.items():
+                if getattr(value, name, None) is not part:
+                    object.__setattr__(value, name, part)
+
+
 class _Transaction:
     """The host's functions as inner commands see them."""
 
@@ -68,6 +118,7 @@ class _Transaction:
 
     def run(self, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         outer, self._start, deferred = self._start, len(self.undo), len(self.deferred)
+        saved = _save_arguments((*args, *kwargs.values()), {})
         try:
             return function(*args, **kwargs)
         except BaseException as error:
@@ -78,6 +129,7 @@ class _Transaction:
                 step, arguments = self.undo.pop()
                 step(*arguments)
             copies.undo = self.undo
+            _restore_arguments(saved, error)
             raise
         finally:
             self._start = outer

@@ -35,6 +35,10 @@ def _has_changed(copy: _Copy) -> bool:
         return True  # A part has got another type.
 
 
+def _is_container(value: object) -> bool:
+    return isinstance(value, (list, dict)) or hasattr(value, "__dataclass_fields__")
+
+
 def _row_name(key: object, stored: bytes) -> str:
     return f"the row {key!r:.100} of the table `{stored[: stored.index(0)].decode()}`"
 
@@ -55,6 +59,8 @@ class Copies:
         # own values, which it has stored or given as a default, may go on to any key.
         self._read: dict[int, _Copy] = {}
         self._own: dict[int, _Copy] = {}
+        # The ids of each row's reads, in order.
+        self._reads: dict[bytes, list[int]] = {}
         # When a row was last stored from a changed copy. That outdates its other copies.
         self._changed: dict[bytes, int] = {}
         # When a row or a table's prefix last got an unrelated value, or none. That releases its copies.
@@ -70,6 +76,8 @@ class Copies:
         self.size += size
         copies = self._own if is_own else self._read
         copy = value, snapshot, snapshot(value), stored, self.time, key, size
+        if not is_own and id(value) not in copies:
+            self._reads.setdefault(stored, []).append(id(value))
         if self.undo is None:
             copies[id(value)] = copy
         else:
@@ -96,6 +104,10 @@ class Copies:
             if is_read and identity in self._own:
                 self._put(self._own, identity, None)
         else:
+            if reads := self._reads.get(stored):
+                if len(reads) > 1:
+                    self._keep_bypassed(stored, value, reads)
+                self._put(self._reads, stored, None)
             self._put(self._replaced, stored, self.time)
         self.note(key, stored, value, snapshot, size, not is_read)
 
@@ -115,6 +127,29 @@ class Copies:
                         "`row = table[key]`, change it, then `table[key] = row`; for a scratch copy, use "
                         "`table.copy_of(key)`"
                     )
+
+    def _keep_bypassed(self, stored: bytes, value: object, reads: list[int]) -> None:
+        """Goes on tracking the changes that a new record leaves out because it comes from a later read."""
+        fields = {name: getattr(value, name, None) for name in getattr(value, "__dataclass_fields__", ())}
+        mutable = [name for name, part in fields.items() if _is_container(part)]
+        earlier: list[_Copy] = []
+        for base in map(self._read.get, reads):
+            if base and self._belongs_to(base, stored):
+                if any(getattr(base[0], name, None) is fields[name] for name in mutable):
+                    break
+                earlier.append(base)
+        else:
+            return
+        if not earlier or _has_changed(base):
+            return
+        replaced = {
+            name: former for name in fields if (former := getattr(base[0], name, None)) != fields[name]
+        }
+        for copy in earlier:
+            if _has_changed(copy) and all(
+                getattr(copy[0], name, None) == replaced[name] for name in replaced
+            ):
+                self._put(self._read, id(copy[0]), (*copy[:4], self.time, *copy[5:]))
 
     def _belongs_to(self, copy: _Copy, stored: bytes) -> bool:
         return copy[3] == stored and not (self._replaced and self._is_released(copy))
@@ -139,6 +174,9 @@ class Copies:
                 is_held = sys.getrefcount(copy[0]) > 2 + (identity in others)
                 if not (is_held or _has_changed(copy)) or self._is_released(copy):
                     del copies[identity]
+        self._reads.clear()
+        for identity, copy in self._read.items():
+            self._reads.setdefault(copy[3], []).append(identity)
         self.size = sum(copy[-1] for copies in (self._read, self._own) for copy in copies.values())
         self._sweep_size = max(SWEEP_BYTES, self.size * 3 // 2)
 

@@ -12,6 +12,10 @@ from typing import Any
 from .outbox import Outcome, Status
 
 FORMAT = 1
+RANDOM_HINT = (
+    "If the machine uses random numbers or ids: those of the test host differ from production's, "
+    "and `statehouse module run COMPONENT --replay FILE` reproduces them"
+)
 _CRASHES = ("trapped", "exhausted")
 
 

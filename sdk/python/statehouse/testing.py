@@ -22,7 +22,7 @@ from .instance import Globals
 from .machine import DESCRIBE, TYPED_ERROR, Function, Machine, RefusedError
 from .migration import FailedRow, Migration
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
-from .replay import Ending, Input, Recording, ReplayError, read_recording
+from .replay import RANDOM_HINT, Ending, Input, Recording, ReplayError, read_recording
 from .table import Table, check_names
 from .values import Event
 
@@ -484,11 +484,11 @@ class Host:
             except RefusedError as refused:
                 ending = Ending(refused.message.encode(), refused.code)
             except CrashError as crash:
-                raise ReplayError(f"{path}: {played} crashed: {crash}") from crash.__cause__
+                raise ReplayError(f"{path}: {played} crashed: {crash}\n{RANDOM_HINT}") from crash.__cause__
             if compare and played.ending and not ending.matches(played.ending):
                 raise ReplayError(
                     f"{path}: {played} had {played.ending} in production, and now has {ending}; "
-                    "if that is intended, pass `compare=False`"
+                    f"if that is intended, pass `compare=False`. {RANDOM_HINT}"
                 )
         return host
 

@@ -160,12 +160,15 @@ def test_a_crash_fails_with_its_cause(tmp_path: Path) -> None:
     with pytest.raises(ReplayError, match=r"the input 41\.0 .*split.* crashed") as raised:
         play(tmp_path, content, compare=False)
     assert isinstance(raised.value.__cause__, ZeroDivisionError)
+    raised.match("random numbers.*statehouse module run")
 
 
 def test_another_outcome_fails_unless_the_comparison_is_off(tmp_path: Path) -> None:
     for value, now in [("6", 'the answer {"left":3'), (None, 'the refusal "unknown"')]:
         content = text_of(row(NAME, value), HALVED)
-        with pytest.raises(ReplayError, match=f"in production, and now has {now}"):
+        with pytest.raises(
+            ReplayError, match=f"in production, and now has {now}.*random numbers.*module run"
+        ):
             play(tmp_path, content)
         play(tmp_path, content, compare=False)
 

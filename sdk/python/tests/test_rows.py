@@ -113,6 +113,7 @@ def run(load: Load, body: str, **more: object) -> tuple[Host, Any]:
         "a = t['a']; a.balance = 5; history[0] = a",
         "t['a'].tags.clear(); pay(1)",
         "pay(1, stores=False)",
+        "t['a'].tags.append('x'); t['a'] = replace(t['a'], balance=t['a'].balance + 1)",
         "t['a'].balance = 5; attempt(t.clear)",
         "deep[0]['k'][0].count += 1",
         "deep[0]['k'][1].value.points.append(2)",
@@ -139,6 +140,10 @@ def test_a_change_in_place_that_is_not_stored_crashes(load: Load, body: str) -> 
         ("a = t['a']; history[0] = a; a.balance = 5; t['a'] = a", {"a": 5}),
         ("a = Account(0)\nfor k in 'ab': a.balance += 1; t[k] = a", {"a": 1, "b": 2}),
         ("b = t.get('b', Account(0)); b.balance += 1; t['b'] = b; t.get('c', [])", {"a": 100, "b": 1}),
+        ("a = t['a']; a.tags.clear(); t['a'] = replace(a, balance=t['a'].balance + 1)", {"a": 101}),
+        ("a = t['a']; a.balance = 5; t['a'] = replace(t['a'], balance=a.balance)", {"a": 5}),
+        ("t['a'].tags.clear(); t['a']; t['a'] = Account(0, ['new'])", {"a": 0}),
+        ("a = t['a']; a.balance = 5; attempt(lambda: pay(500)); t['a'] = a", {"a": 5}),
         ("former = t['a']; pay(1); t['a'] = former", {"a": 100}),
         ("attempt(lambda: pay(500, stores=False))", {"a": 100}),
         ("a = t['a']; attempt(lambda: pay(500)); a.balance += 1; t['a'] = a", {"a": 101}),
@@ -207,6 +212,28 @@ def test_an_inner_command_has_all_of_its_effects_or_none(load: Load, refuses: bo
     assert [each.event for each in host.events] == [*map(module.Ping, [1, 3] if refuses else [1, 2, 3])]
     assert host.rows(module.ended) == {1 if refuses else 2: ["held"]}
     assert [timer.id for timer in host.outbox] == ([1] if refuses else [1, 2])
+
+
+@pytest.mark.parametrize("ending", ["pass", "t['a'] = a"])
+def test_a_refused_inner_command_restores_its_arguments(load: Load, ending: str) -> None:
+    body = f"""
+        class Short(Refusal):
+            account: Account
+        @command
+        def change(account, parts) -> None:
+            account.balance = parts.pop("k")[0].count = 0
+            account.tags.clear()
+            t["a"] = account
+            raise Short(account)
+        a = t["a"]
+        try:
+            change(a, parts=deep[0])
+        except Short as short:
+            assert short.account == Account(0)
+        {ending}
+    """
+    host, module = run(load, body)
+    assert host.rows(module.t) == {"a": module.Account(100, ["new"])}
 
 
 def test_a_refusal_after_a_message_is_no_crash_unless_it_is_caught(load: Load) -> None:

@@ -66,6 +66,9 @@ test("a change that is not stored fails with the table, the key and the remedy",
     () => [spend(ann()), accounts.clear({ start: "b" })],
     () => [spend(ann()), readMuch()],
     () => inner.run(() => spend(ann())),
+    () => [spend(ann()), store("ann", ann())],
+    () => [ann().tags.pop(), store("ann", { ...ann(), balance: ann().balance + 1n })],
+    () => Object.assign(ann().limits, { pen: 2 }),
     () => [spend(ann()), refused(() => [accounts.delete("ann"), accounts.clear()])],
   ]) {
     assert.throws(
@@ -90,6 +93,10 @@ test("a change that is stored, deleted, taken back or made to a copy passes", ()
     [() => [1n, 2n].map((balance) => store(`${balance}`, Object.assign(row, { balance }))), [1n, 2n, 100n]],
     [() => store("ann", [spend(ann()), readMuch()][0]), [70n, 100n]],
     [() => refused(() => spend(ann())), [100n]],
+    [() => store("ann", [spend(ann()), refused(() => store("ann", spend(ann())))][0]), [70n]],
+    [() => store("ann", { ...spend(ann()), tags: ann().tags }), [70n]],
+    [() => [spend(ann())].map(({ balance }) => store("ann", { ...ann(), balance })), [70n]],
+    [() => [spend(ann()), ann(), store("ann", fresh())], [100n]],
     [() => store("ann", spend([ann(), refused(() => store("ann", spend(ann())))][0])), [70n]],
   ]) {
     assert.deepEqual(
@@ -127,6 +134,7 @@ test("a change is found in every kind of type", () => {
 
 test("changes to two values of one row do not overwrite each other", () => {
   const expected = /row ann of the table accounts was read twice/;
+  assert.throws(() => play(() => [spend(ann()), inner.run(() => store("ann", spend(ann())))]), expected);
   assert.throws(() => play(() => [ann(), ann()].map(spend).map((each) => store("ann", each))), expected);
   assert.throws(() => play(() => [ann(), ann()].map((each) => store("ann", spend(each)))), expected);
 });
@@ -285,4 +293,55 @@ test("two tables with one name are refused, unless they belong to two modules", 
   assert.throws(() => play(() => twin.get("ann")), expected);
   const has = query({ returns: t.bool }, () => twin.has("ann"));
   assert.equal(play(ann).host.upgrade({ has }).call(has), true);
+});
+
+test("a property on a container is refused", () => {
+  const put = (type, value) => play(() => table("rows", t.u8, type).set(0, value));
+  for (const [type, value] of [
+    [t.map(t.string, t.u8), new Map()],
+    [t.flags("goods", ["pen"]), new Set()],
+    [t.list(t.u32), [1]],
+    [t.tuple(t.u32), [1]],
+    [t.result(t.u32, t.none), { tag: "ok", value: 1 }],
+  ]) {
+    assert.throws(() => put(type, Object.assign(value, { pen: 2 })), /property "pen"/);
+  }
+  put(t.list(t.string), "ab".match(/(a)b/));
+  put(
+    t.map(t.u8, t.u8),
+    new (class extends Map {
+      fallback = 0;
+    })(),
+  );
+});
+
+test("delete returns whether the row existed, which need not be an answer", () => {
+  play(() => assert.deepEqual([accounts.delete("ann"), accounts.delete("ann")], [true, false]));
+  const [drop, wrong] = [command({}, () => accounts.delete("ann")), command({}, () => true)];
+  const host = play(ann).host.upgrade({ drop, wrong });
+  assert.deepEqual([host.call(drop), host.call(drop), host.read(ann)], [undefined, undefined, undefined]);
+  assert.throws(() => host.call(wrong), /none is declared/);
+});
+
+test("a refused inner call restores its arguments, but not its refusal", () => {
+  const change = command({}, ({ account }) => {
+    account.note = account.tags.pop();
+    account.limits.set("week", account.limits.get("day").fill(2));
+    throw Account.refusal(store("ann", spend(account)));
+  });
+  for (const stores of [true, false]) {
+    const { host } = play(() => {
+      const account = ann();
+      let steps = 0;
+      for (const _ of account.limits) {
+        assert.equal(++steps, 1);
+        assert.throws(
+          () => change.run(Object.freeze({ account })),
+          ({ data }) => data.balance === 70n,
+        );
+      }
+      if (stores) store("ann", account);
+    });
+    assert.deepEqual(host.read(ann), fresh());
+  }
 });

@@ -101,13 +101,14 @@ test("a crash fails with its cause", () => {
     (error) =>
       error instanceof ReplayError &&
       /the input 41\.0 .*split.* crashed/.test(error.message) &&
+      /random numbers.*statehouse module run/.test(error.message) &&
       error.cause instanceof RangeError,
   );
 });
 
 test("another outcome fails unless the comparison is off", () => {
   for (const [value, expected] of [
-    ["6", /in production, and now has the answer {"left":3/],
+    ["6", /in production, and now has the answer {"left":3.*random numbers.*statehouse module run/],
     [null, /in production, and now has the refusal "unknown"/],
   ]) {
     const content = textOf(row(NAME, value), HALVED);
