@@ -19,9 +19,9 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::etcd::{client_urls, get, with_metadata};
 use crate::harness::cluster::{ports, serve};
-use crate::harness::process::{Node, channel, directory, free_ports, offline, page, run_with, serve_command};
+use crate::harness::process::{Node, channel, directory, offline, page, run_with, serve_command};
 use crate::harness::wait::Wait;
-use crate::operations;
+use crate::operations::{self, free_address};
 
 /// Time limit for a node to become ready.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -47,11 +47,6 @@ fn a_node_whose_address_nobody_can_know_does_not_start() {
     refused.failed(2, &["http://0.0.0.0:2379", "names no computer"]);
     start(&["--etcd-advertise", "http://a:2379"]).failed(2, &["--etcd-advertise", "add --etcd"]);
     assert!(directory.path().read_dir().expect("a directory").next().is_none(), "files were left");
-}
-
-/// An address with a free port.
-fn free_address() -> String {
-    format!("127.0.0.1:{}", free_ports(1)[0])
 }
 
 #[tokio::test(flavor = "multi_thread")]

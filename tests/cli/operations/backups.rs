@@ -40,6 +40,7 @@ fn restore_drill() {
     let (location, [a, b, c]) = (path(new.path(), "backups"), three_nodes(old.path()));
     let (counter, notes) = (component("counter"), component("notes"));
     a.run(["machine", "create", "sum", "--module", &counter, "--init", "40", "--set", "leases_max=77"]).ok();
+    a.run(["machine", "create", "tally", "--module", &counter, "--init", "7"]).ok();
     // At least one of them has no replica on the node that takes the backup.
     for name in ["notes-1", "notes-2"] {
         a.run(["machine", "create", name, "--module", &notes, "--replicas", "1", "--init", "milk=2"]).ok();
@@ -57,8 +58,10 @@ fn restore_drill() {
     offline(&["restore", &location, "--data-dir", &path(new.path(), "x"), "--name", "x", "--keep-history"])
         .ok();
     let x = start(new.path(), "x", &[]);
-    assert_eq!(backup["machines"].as_array().unwrap().len(), 4);
-    for machine in backup["machines"].as_array().unwrap() {
+    assert_eq!(backup["machines"].as_array().unwrap().len(), 5);
+    // A new leader extends leases at once, with a batch that changes the hash.
+    let has_leases = |machine: &Value| machine["name"] == "kv" || machine["name"] == "sum";
+    for machine in backup["machines"].as_array().unwrap().iter().filter(|machine| !has_leases(machine)) {
         let shown = x.run(["machine", "show", machine["name"].as_str().unwrap(), "--json"]);
         assert!(shown.ok().contains(machine["hash"].as_str().unwrap()), "{machine} became {}", shown.text());
     }

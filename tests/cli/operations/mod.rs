@@ -63,7 +63,7 @@ fn path(root: &Path, name: &str) -> String {
 
 /// An address on which nothing listens, with a port that the system chose. Its host is one that no other
 /// test uses, so that the port stays free.
-fn free_address() -> String {
+pub fn free_address() -> String {
     let [a, b, c, ..] = statehouse::time::seed().to_be_bytes();
     let listener = std::net::TcpListener::bind(format!("127.{}.{b}.{}:0", a | 1, c % 254 + 1)).unwrap();
     listener.local_addr().unwrap().to_string()

@@ -201,8 +201,8 @@ impl Tenant for Upgrades {
     }
 
     fn is_settled(&self) -> bool {
-        // The history stays.
-        let is_left = |key: &[u8]| key.starts_with(b"V") && key != b"Vh";
+        // The history, the seed and the isolation stay.
+        let is_left = |key: &[u8]| key.starts_with(b"V") && !matches!(key, b"Vh" | b"Vr" | b"Vi");
         let is_clean =
             |subject: &Subject| !subject.reference.state.rows.rows().any(|(_, key, _)| is_left(key));
         self.pending == 0 && self.subjects.values().all(is_clean)
