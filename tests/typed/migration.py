@@ -12,12 +12,12 @@ from pathlib import Path
 
 ROWS = 11_000
 NOTES = Path(__file__).resolve().parents[2] / "guests/notes/notes.component.wasm"
-# For each library's machine: the key of the row that fails, and the beginning of the reason.
+# For each library's machine: the beginning of the reason for the row that fails.
 FAILURES = {
-    "rust-ledger": ('"eve"', "from version 1 to 2"),
-    "go-ledger": ('"eve"', "from version 1 to 2"),
-    "python-ledger": ('"eve"', "the conversion to version 2 failed: ValueError"),
-    "ts-ledger": ("eve", "the conversion to version 2 failed"),
+    "rust-ledger": "from version 1 to 2",
+    "go-ledger": "from version 1 to 2",
+    "python-ledger": "the conversion to version 2 failed: ValueError",
+    "ts-ledger": "the conversion to version 2 failed",
 }
 
 
@@ -38,8 +38,7 @@ def main(machine: str, address: str, component: str) -> None:
             sys.exit(f"the conversion is not done after 120 s: {report}")
         time.sleep(0.1)
     answers.append(json.loads(node("call", machine, "account", "9999")))
-    key, prefix = FAILURES[machine]
-    failures = [{"key": key, "reason": f"{prefix}: the balance is negative"}]
+    failures = [{"key": '"eve"', "reason": f"{FAILURES[machine]}: the balance is negative"}]
     counts = {"converted": str(ROWS), "failed": "1", "failures": failures}
     if report != [{"table": "accounts", "version": 2, "done": True, **counts}] or answers != [{"cents": 999_900}] * 2:
         sys.exit(f"unexpected report or answers: {report} {answers}")

@@ -16,12 +16,12 @@ def to_cents(euros: S32) -> Account:
     return Account(euros * 100)
 
 
-accounts = Table("accounts", key=str, value=S32).with_version(2, Account, to_cents)
+former = Table("accounts", key=str, value=S32)
+accounts = former.with_version(2, Account, to_cents)
 
 
 @on_upgrade
 def fill(rows: S32) -> None:
-    former = Table("accounts", key=str, value=S32)
     for euros in range(rows):
         former[str(euros)] = euros
     former["eve"] = -1

@@ -4,7 +4,7 @@ import { onUpgrade, query, t, table } from "./statehouse/guest.js";
 const Account = t.record("account-row", { cents: t.u32 });
 const former = table("accounts", t.string, t.s32);
 
-export const accounts = table("accounts", t.string, t.s32).withVersion(2, Account, (euros) => {
+export const accounts = former.withVersion(2, Account, (euros) => {
   if (euros < 0) throw new Error("the balance is negative");
   return { cents: euros * 100 };
 });
