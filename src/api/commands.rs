@@ -13,11 +13,11 @@ use super::auth::Caller;
 use super::in_flight::{InFlight, StreamLimits, cutoff};
 use super::{GrpcResult, ServiceContext, refused};
 use crate::error::Error;
-use crate::node::Node;
 use crate::node::types::{Applied, Consistency, QueryResponse};
+use crate::node::{Node, StreamOrder};
 use crate::proto::v1::commands_server::Commands;
 use crate::proto::v1::{self, apply_stream_response, query_stream_response};
-use crate::proto::{LEADER, convert, status};
+use crate::proto::{LEADER, UNORDERED, convert, status};
 use crate::trace::{self, TraceContext};
 
 /// Bytes that a request counts against the limit of its stream, in addition to its payload.
@@ -157,13 +157,16 @@ impl Commands for CommandsService {
         let client = self.client(requests.extensions());
         let entries = StreamEntries::of_call();
         let mut addressee = StreamMachine::default();
+        let (mut order, is_ordered) = (StreamOrder::default(), !requests.metadata().contains_key(UNORDERED));
         let begin = move |request: v1::ApplyStreamRequest| {
             let v1::ApplyStreamRequest { id, command, numbered, idempotency_key, name_leader, .. } = request;
             let bytes = command.len() + idempotency_key.as_ref().map_or(0, String::len) + REQUEST_BYTES;
             let trace = request.traceparent.parse().ok();
             let machine = addressee.follow(&request.machine);
             let leader_of = machine.as_ref().ok().filter(|_| name_leader).cloned();
+            let ordered_in = machine.as_ref().ok().filter(|_| is_ordered).cloned();
             let applying = apply(client.clone(), machine, command, numbered, idempotency_key, trace);
+            let applying = order.follow(ordered_in, applying);
             (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied, leader_of)))
         };
         let cutoff = cutoff(&self.0, requests.extensions().get());

@@ -17,15 +17,16 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tonic::{Status, Streaming};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Status, Streaming};
 
 use super::credentials::{Connection, Token};
 use super::stream::{answered_of, applied_of};
 use super::{ANSWER_BYTES_MAX, Client, Peer};
 use crate::error::Error;
-use crate::proto::status;
 use crate::proto::v1;
 use crate::proto::v1::commands_client::CommandsClient;
+use crate::proto::{UNORDERED, status};
 use crate::time::Clock;
 
 /// A stream is opened after this many calls within [`IDLE_TIME`].
@@ -67,6 +68,8 @@ impl StreamRequest for v1::ApplyStreamRequest {
         requests: Requests<Self>,
     ) -> Result<Streaming<Self::Response>, Status> {
         let mut client = CommandsClient::new(connection).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let mut requests = Request::new(requests);
+        requests.metadata_mut().insert(UNORDERED, MetadataValue::from_static("true"));
         Ok(client.apply_stream(requests).await?.into_inner())
     }
 

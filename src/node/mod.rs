@@ -95,4 +95,5 @@ pub(crate) use self::machines::UpgradeOptions;
 pub(crate) use self::modules::Deletion;
 pub(crate) use self::outboxes::Repair;
 pub(crate) use self::outboxes::destinations::origin;
+pub(crate) use self::router::stream_order::StreamOrder;
 pub(crate) use self::rpc::{ReplayAnswer, ReplayQuery};

@@ -27,6 +27,9 @@ pub mod v1 {
 /// for clients. The client can send it the next commands directly.
 pub const LEADER: &str = "statehouse-leader";
 
+/// Header of a stream whose commands may be applied in any order.
+pub(crate) const UNORDERED: &str = "statehouse-unordered";
+
 /// Header of a stream of watches: the name of a machine whose id the client wants.
 pub(crate) const MACHINE_NAME: &str = "statehouse-machine-name";
 /// Header with the id of a watched machine: in the response, and in the request that resumes the watch.

@@ -49,12 +49,15 @@ mod outbox_commands;
 mod quotas;
 mod refusals;
 mod released;
+mod repetitions;
 mod sessions;
 mod settings;
 mod shared_streams;
+mod silent_connections;
 mod soak;
 mod speculation;
 mod stock_toolchains;
+mod stream_order;
 mod terminal;
 #[path = "../../src/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "the tests inside the crate use the rest of it")]

@@ -3,12 +3,13 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 
 use crate::backup::step;
 use crate::catalog::removed;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, GroupId, Index, NodeId, ReplicaId, Revision};
+use crate::machine::batch::Act;
 use crate::machine::outcome::Outcome;
 use crate::net::{AdmissionError, BulkSource, DataAge, FileId, HandshakeRefusal, PeerHandler};
 use crate::node::cluster::rollback_guard::KnownCounters;
@@ -51,15 +52,24 @@ impl PeerHandler for NodePeerHandler {
     }
 
     fn ask(&self, from: NodeId, request: Bytes) -> BoxFuture<'static, Bytes> {
-        let node = self.node();
-        Box::pin(async move {
-            let answer = match (node, RpcMethod::read(request)) {
+        let (node, question) = (self.node(), RpcMethod::read(request));
+        let is_command = match &question {
+            Ok(RpcMethod::Propose(propose)) => matches!(propose.operation.act, Some(Act::Command(_))),
+            _ => false,
+        };
+        let mut answering: BoxFuture<'static, Bytes> = Box::pin(async move {
+            let answer = match (node, question) {
                 (None, _) => Err(Error::NotLeader { leader: None }),
                 (_, Err(why)) => Err(why),
                 (Some(node), Ok(question)) => node.answer(from, question).await,
             };
             encode_reply(answer)
-        })
+        });
+        // The first poll proposes a command. Tasks begin in any order, which would reorder a client's stream.
+        if is_command && let Some(answer) = answering.as_mut().now_or_never() {
+            return Box::pin(std::future::ready(answer));
+        }
+        answering
     }
 
     fn task_died(&self, name: &str) {
@@ -188,6 +198,7 @@ impl NodeParts {
             RpcMethod::Explain(group) => {
                 Ok(RpcResult::Explained(self.consistency.explain_here(GroupId(group)).await?))
             }
+            RpcMethod::Accounts(query) => Box::pin(self.router.accounts_here(query)).await,
             RpcMethod::Watch(words) => self.watches.watch_for_other(words).await,
             RpcMethod::Compare(question) => {
                 Ok(RpcResult::Compared(self.consistency.compare_here(question).await?))

@@ -10,10 +10,14 @@
 //! - `find`: finds machines by name; `wait`: waits until a replica is up to date
 //! - `catalog`: changes the catalog, and waits for its changes; `groups`: the Raft groups on this node
 //! - `disk_full`: refuses operations that a full disk has no room for; `rehearsal`: tests upgrades first
+//! - `readiness`: asks replicas whether they can serve, and transfers leaderships to them
 //! - `module_switch`: keeps the module of an upgrade from being deleted
 //! - `stored_outcome`: reads the outcome of a sequence number or an idempotency key
+//! - `stream_order`: keeps the order of a stream's commands
+//! - `accounts`: reads and compares the accounts that machines keep of their messages
 //! - `host_codes`, `compiling`: the errors that clients get
 
+mod accounts;
 mod catalog;
 mod compiling;
 mod disk_full;
@@ -21,8 +25,10 @@ mod find;
 mod groups;
 mod host_codes;
 mod module_switch;
+mod readiness;
 mod rehearsal;
 mod stored_outcome;
+pub(super) mod stream_order;
 mod wait;
 
 use std::sync::Arc;
@@ -140,6 +146,7 @@ impl Router {
     pub async fn route(&self, group: GroupId, operation: &Operation) -> Result<OutcomeWithReason, Error> {
         let _inside = self.lifecycle.enter()?;
         if self.context.net.is_none() {
+            stream_order::turn(group, false, || Leader::Here).await?;
             return self.propose_here(group, operation).await;
         }
         let mut doubt = None;
@@ -170,13 +177,15 @@ impl Router {
         let timeout = Duration::from_millis(self.config.leader_wait_ms);
         let (mut place, mut hint, mut hops) = (None, None, 0);
         loop {
-            let leader = self.leader_of(group, hint.take());
+            let named = hint.take();
+            let leader = stream_order::turn(group, doubt.is_some(), || self.leader_of(group, named)).await?;
             let tried = match leader {
                 Leader::Here => self.propose_here(group, operation).await,
                 // Boxed, so that the futures of all commands stay small.
                 Leader::At(node) => Box::pin(self.propose_at(node, group, operation.clone())).await,
                 Leader::Unknown => Err(Error::NotLeader { leader: None }),
             };
+            stream_order::note_attempt(group, tried.as_ref().err());
             match tried {
                 Err(Error::NotLeader { leader: named }) => {
                     let elsewhere = |node: &NodeId| leader != Leader::At(*node) && *node != self.id;
