@@ -170,6 +170,13 @@ impl Resident {
         self.plans.clear();
     }
 
+    /// Like [`forget`](Self::forget), but rebuilds the instance at once.
+    pub(crate) fn reload(&mut self, applied_state: &AppliedState, history: &dyn History) -> Result<(), Halt> {
+        self.forget();
+        self.instance = Some(self.rebuild_as(applied_state, history, 1)?.0);
+        Ok(())
+    }
+
     /// Drops the instance, because its last batch must not take effect yet. The next batch rebuilds it.
     pub fn drop_instance(&mut self) {
         self.instance = None;

@@ -3,6 +3,7 @@
 //! Must never send a request or wake a Raft group: checks run often, and must answer without a majority.
 
 mod guards;
+mod lag;
 mod outboxes;
 mod seeds;
 mod zones;
@@ -82,6 +83,7 @@ impl Health {
             ("peers", self.unreachable_peers()),
             ("machines", self.unavailable_machines()),
             ("halted", self.halted_machines()),
+            ("lag", self.lagging_replicas()),
             ("disk", self.low_disk()),
             ("disk_speed", self.slow_disk()),
             ("tasks", self.dead_tasks()),
@@ -130,6 +132,7 @@ impl Health {
             metrics.disk_used_percent.set(100 - (space.free_bytes / (space.total_bytes / 100).max(1)) as i64);
         }
         metrics.certificate_expiry.set(self.first_expiry(&self.tls_in_use()).map_or(0, |(at, _)| at));
+        metrics.apply_lag.set(self.lags().first().map_or(0.0, |(_, lag_ms)| *lag_ms as f64 / 1e3));
         metrics.dead_task_count.set(metrics.dead_tasks.names().len() as i64);
     }
 

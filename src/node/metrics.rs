@@ -138,6 +138,8 @@ pub struct HealthMetrics {
     pub certificate_expiry: Gauge,
     pub dead_tasks: DeadTasks,
     pub dead_task_count: Gauge,
+    pub apply_lag: Gauge<f64, std::sync::atomic::AtomicU64>,
+    pub appends_ignored: Counter,
     pub backup_interval: Gauge,
     pub backup_last_success: Gauge,
     pub backup_failures: Counter,
@@ -183,6 +185,9 @@ impl HealthMetrics {
             "Until when this node has archived the log; 0 if it does not archive",
             &self.backup_archived_until,
         );
+        let (lag, ignored) = (self.apply_lag.clone(), self.appends_ignored.clone());
+        registry.register("apply_lag_seconds", "The longest wait of a committed entry on this node", lag);
+        registry.register("appends_ignored", "Appends that followers with a full backlog ignored", ignored);
         let gaps = self.backup_archive_gaps.clone();
         registry.register("backup_archive_gaps", "Gaps in the archived log", gaps);
         registry.register("backup_failures", "Scheduled backups that failed", self.backup_failures.clone());

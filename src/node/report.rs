@@ -28,8 +28,8 @@ use super::rpc::{RpcMethod, RpcResult};
 use super::types::{Behind, DiskUse, HealthCheck, NodeOverview, NodeReport, ReplicaLog, ReplicaReport};
 use crate::catalog::Catalog;
 use crate::error::{Error, Fault};
-use crate::id::{GroupId, Index, NodeId, ReplicaId};
-use crate::machine::versions::Safeguards;
+use crate::id::{GroupId, Index, NodeId};
+use crate::machine::versions::{Safeguards, unconverted_rows};
 use crate::raft::{GroupStatus, Role, Survey};
 use crate::storage::directory::Directory;
 
@@ -206,9 +206,13 @@ impl Reports {
 
     /// The state of this node's replica in the log of its group.
     pub async fn replica_log(&self, group: GroupId) -> Result<ReplicaLog, Error> {
+        let status = self.router.group_status(group).await;
+        // Raft also counts the entries that a halted replica skips. The halt is read last, so that the report
+        // has every halt up to its index.
+        let published = self.registry.replica_of(group).map(|replica| replica.read_state().applied.index);
         let machine = self.registry.by_group(group);
         let halted = machine.and_then(|machine| machine.info().replica).and_then(|replica| replica.halted);
-        let Some(status) = self.router.group_status(group).await else {
+        let Some(status) = status else {
             let why = halted.unwrap_or_else(|| "it is not open there yet".into());
             return Err(Error::Unavailable(why));
         };
@@ -218,7 +222,7 @@ impl Reports {
             start: status.start.0,
             last: status.last.0,
             committed: status.committed.0,
-            applied: status.applied.0,
+            applied: status.applied.min(published.unwrap_or_default()).0,
             asleep: !status.awake,
             halted,
         })
@@ -250,9 +254,10 @@ impl Reports {
             let kept = safeguards.kept_at(open.replica.time_ms(&state, &context.clock));
             let (kept_bytes, has_guard_alarm) =
                 (kept.map_or(0, |kept| kept.bytes), safeguards.alarm.is_some());
+            let unconverted_rows = unconverted_rows(&*state.view).unwrap_or_default();
             (
                 name.clone(),
-                MachineUsage { kept_bytes, has_guard_alarm, ..usage },
+                MachineUsage { kept_bytes, has_guard_alarm, unconverted_rows, ..usage },
                 open.outbox_status(&state).ok().flatten(),
             )
         });
@@ -306,16 +311,10 @@ fn role(status: &GroupStatus) -> &'static str {
 
 /// For each other node, the largest number of entries that one of its replicas lacks, of the groups led here.
 fn behind(catalog: &Catalog, groups: &[(GroupId, GroupStatus)]) -> Vec<Behind> {
-    let node_of = |group: GroupId, replica: ReplicaId| match group {
-        GroupId::CATALOG => catalog.nodes.values().find(|n| n.replica() == replica).map(|n| n.node()),
-        group => {
-            catalog.machine_of(group)?.replicas.iter().find(|r| r.replica() == replica).map(|r| r.node())
-        }
-    };
     let mut most: BTreeMap<NodeId, u64> = BTreeMap::new();
     for (group, status) in groups {
         for (replica, Index(matched)) in &status.matched {
-            let Some(node) = node_of(*group, *replica) else { continue };
+            let Some(node) = catalog.node_of(*group, *replica) else { continue };
             let lacks = status.last.0.saturating_sub(*matched);
             most.entry(node).and_modify(|most| *most = lacks.max(*most)).or_insert(lacks);
         }
@@ -338,7 +337,7 @@ fn size(directory: &Path) -> u64 {
 mod tests {
     use super::*;
     use crate::catalog::{MachineRecord, NodeRecord, ReplicaRecord};
-    use crate::node::cluster::plan::tests::status;
+    use crate::raft::plan::tests::status;
 
     fn leads(group: GroupId, last: u64, matched: &[(u64, u64)]) -> (GroupId, GroupStatus) {
         (group, GroupStatus { last: Index(last), ..status(&[], &[], matched) })

@@ -124,7 +124,10 @@ impl ConsistencyChecker {
             }
         };
         match tokio::time::timeout(INSTALL_TIMEOUT, installing).await {
-            Ok(true) => Ok(replica.read_state().applied.index),
+            Ok(true) => match replica.halted() {
+                None => Ok(replica.read_state().applied.index),
+                Some(why) => Err(still_halted(&why)),
+            },
             Ok(false) | Err(_) => Err(still_halted("the snapshot was received but not installed")),
         }
     }

@@ -6,6 +6,8 @@
 
 mod halt;
 mod speculation;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -117,6 +119,8 @@ pub struct Applier {
     passed_over: Index,
     /// How often the entry after `applied_state` was tried again after a fault.
     retries: u32,
+    /// Whether such an attempt is in progress. The replica stays halted for all others meanwhile.
+    is_retrying: bool,
     /// The last term in which this replica has applied an entry as its leader.
     led_term: Option<Term>,
     /// The result of the next entry, if it has run before its commit.
@@ -144,6 +148,20 @@ impl From<Fault> for ApplyError {
     }
 }
 
+impl From<Halt> for ApplyError {
+    fn from(halt: Halt) -> ApplyError {
+        match halt {
+            Halt::Fault(fault) => fault.into(),
+            Halt::NeedsVerdict { offset } => ApplyError::NeedsVerdict(offset),
+            Halt::Lacks(module) => ApplyError::Lacks(module),
+            Halt::Unfit(why) => ApplyError::Halt(format!("this node cannot run its component: {why}")),
+            Halt::CannotRestore(why) | Halt::CannotSave(why) => {
+                ApplyError::Halt(format!("its instance cannot be rebuilt: {why}"))
+            }
+        }
+    }
+}
+
 impl Applier {
     /// An applier for a machine whose state is at `applied_state`, with `view` as its current tables.
     pub fn new(
@@ -167,6 +185,7 @@ impl Applier {
             was_retried: false,
             passed_over: Index(0),
             retries: 0,
+            is_retrying: false,
             led_term: None,
             speculation: None,
         }
@@ -181,6 +200,11 @@ impl Applier {
     /// again before a restart.
     pub fn passed(&self) -> Index {
         self.applied_state.index.max(self.passed_over)
+    }
+
+    /// Whether the next entry waits for an exhaustion decision.
+    pub fn awaits_decision(&self) -> bool {
+        self.verdicts.is_awaited()
     }
 
     /// Drops the instance of the last batch. If there `is_time`, also prepares the instance for the next.
@@ -226,7 +250,7 @@ impl Applier {
     pub fn resume(&mut self, replica: &Replica, context: &NodeContext) {
         replica.set_lacks(None);
         while let Some(committed) = self.stalled.pop_front() {
-            if let Some(why) = replica.halted() {
+            if let Some(why) = replica.halted().filter(|_| !(self.is_retrying && replica.awaits_retry())) {
                 self.passed_over = committed.entry.index;
                 refuse(committed.waiters, &halted_here(&why));
                 continue;
@@ -439,11 +463,10 @@ impl Applier {
             return;
         }
         let is_new_term = self.led_term.replace(term) != Some(term);
+        let has_inherited = is_new_term && replica.outbox.inherit(&*self.view);
         let queued = outbox::queued_by(writes);
-        // The task reports a fault when it reads the outbox itself.
-        let has_outbox = || !matches!(outbox::summary(&*self.view), Ok(None));
-        if (queued.is_some() || is_new_term && has_outbox())
-            && replica.outbox.report(term, queued.into_iter().flatten(), outbox::hops_after(operations))
+        if (queued.is_some() || has_inherited)
+            && replica.outbox.report(term, queued.into_iter().flatten(), operations)
         {
             context.background_tasks.submit(BackgroundTask::Deliver(self.group, term));
         }
@@ -471,15 +494,7 @@ impl Applier {
             (executor, _) => executor.apply(&self.applied_state, index, batch, view, &replay),
         };
         replica.usage.lock().fuel += take_fuel_used();
-        let mut applied = applied.map_err(|halt| match halt {
-            Halt::Fault(fault) => fault.into(),
-            Halt::NeedsVerdict { offset } => ApplyError::NeedsVerdict(offset),
-            Halt::Lacks(module) => ApplyError::Lacks(module),
-            Halt::Unfit(why) => ApplyError::Halt(format!("this node cannot run its component: {why}")),
-            Halt::CannotRestore(why) | Halt::CannotSave(why) => {
-                ApplyError::Halt(format!("its instance cannot be rebuilt: {why}"))
-            }
-        })?;
+        let mut applied = applied?;
         let refused = match self.verdicts.permit(index, replica.leading_term(), applied.one_by_one) {
             Permission::Granted => {
                 self.was_retried = self.executor.plans().of(index).budget_factor > 1;

@@ -9,8 +9,11 @@
 //! waits for milliseconds on Linux, whatever their priority. So replicas with long commands have workers of
 //! their own, and those with many short ones do not wait behind them. `headroom` pauses them.
 //!
-//! Counts decide, because on a busy computer a light pass can take long too. Only the thread and the
-//! time of a batch depend on this, never its result.
+//! Only a leader's pace slows the machine's clients. A follower that gives way just falls behind, so one that
+//! lags gets the normal priority back.
+//!
+//! Counts decide which replicas are heavy, because on a busy computer a light pass can take long too. Only
+//! the thread and the time of a batch depend on this, never its result.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -39,6 +42,10 @@ const LONG_FUEL_MIN: u64 = 1_000_000;
 
 /// How long a replica stays heavy, and how long a light one counts as active.
 const MEMORY_MS: u64 = 2_000;
+
+/// A follower that lags this much does not give way for [`EXEMPT_MS`].
+const FOLLOWER_LAG_MS_MAX: u64 = 1_000;
+const EXEMPT_MS: u64 = 30_000;
 
 /// The work in one pass of a worker over a replica.
 pub(super) struct Pass {
@@ -113,7 +120,10 @@ impl Fairness {
             return Some(replica);
         }
         let now_ms = clock.elapsed_ns() / 1_000_000;
-        if now_ms >= heavy_until_ms || !self.has_light_neighbour(replica.group, now_ms) {
+        if now_ms >= heavy_until_ms
+            || !self.has_light_neighbour(replica.group, now_ms)
+            || is_exempt(&replica, now_ms)
+        {
             return Some(replica);
         }
         let pool = if replica.has_long_commands.load(Ordering::Relaxed) { &self.long } else { &self.bulk };
@@ -124,6 +134,14 @@ impl Fairness {
     pub fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
     }
+}
+
+/// Whether a heavy replica keeps the normal priority, because it lags as a follower or has done so lately.
+pub(super) fn is_exempt(replica: &Replica, now_ms: u64) -> bool {
+    if !replica.is_leader() && replica.lag_ms(now_ms) >= FOLLOWER_LAG_MS_MAX {
+        replica.exempt_until_ms.store(now_ms + EXEMPT_MS, Ordering::Relaxed);
+    }
+    now_ms < replica.exempt_until_ms.load(Ordering::Relaxed)
 }
 
 /// Adds bytes to those that the light rate allows until `until_ms`. Returns the new time, and whether the

@@ -1,7 +1,7 @@
 //! Lets the thread of a client's connection sync the log for a lone command, which saves two hand-offs.
 //!
-//! A command is lone if it is small, needs no follower, has no watchers, and no other command waits. That
-//! thread reads no sockets during the sync, so a series of lone commands without a query has to come first.
+//! That thread reads no sockets during the sync, so a series of lone commands without a query has to come
+//! first. `shortcuts` has the conditions.
 //!
 //! Promises: at most one thread of the runtime waits for the disk. If the disk stalls, another serves the
 //! other connections from the next tick on. Only tasks that Tokio has reserved for the thread wait with it.
@@ -11,22 +11,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tokio::runtime::Handle;
 
+use super::shortcuts;
 use crate::storage::log::{InlineWrite, LogQueue};
-
-/// This many commands of a series go to the log thread.
-const PROBES: u32 = 4;
-
-/// The length of a series. A second client shows only during the probes, when its command can arrive.
-const SERIES: u32 = 256;
-
-/// The size of a lone command's entry.
-pub(super) const ENTRY_BYTES_MAX: usize = 4 << 10;
 
 /// Decides which commands are synced inline.
 #[derive(Default)]
 pub struct InlineSync {
-    /// The runtime of the connections, if its threads may wait for the disk.
-    runtime: OnceLock<Handle>,
+    /// The runtime of the connections with the number of its threads, if they may wait for the disk.
+    runtime: OnceLock<(usize, Handle)>,
     /// The lone commands of this series.
     lone: AtomicU32,
     /// Threads in [`write`](Self::write).
@@ -34,11 +26,9 @@ pub struct InlineSync {
 }
 
 impl InlineSync {
-    /// Allows inline syncs, unless the runtime has only one thread.
+    /// Allows inline syncs on the threads of `runtime`.
     pub fn allow(&self, runtime: Handle) {
-        if runtime.metrics().num_workers() > 1 {
-            self.runtime.get_or_init(|| runtime);
-        }
+        self.runtime.get_or_init(|| (runtime.metrics().num_workers(), runtime));
     }
 
     /// Ends the series, because the node has other requests.
@@ -51,7 +41,8 @@ impl InlineSync {
 
     /// Counts a lone command, and returns whether to sync it inline.
     pub(super) fn admit(&self) -> bool {
-        self.runtime.get().is_some() && self.lone.fetch_add(1, Ordering::Relaxed) % SERIES >= PROBES
+        let Some((threads, _)) = self.runtime.get() else { return false };
+        shortcuts::syncs_inline(self.lone.fetch_add(1, Ordering::Relaxed), *threads)
     }
 
     /// See [`LogQueue::write_inline`].
@@ -65,7 +56,7 @@ impl InlineSync {
     /// During a sync, wakes another thread of the runtime. Only one of Tokio's idle threads polls sockets and
     /// timers, and the others do not notice that it is blocked.
     pub(super) fn tick(&self) {
-        if let Some(runtime) = self.runtime.get().filter(|_| self.writing.load(Ordering::Relaxed) > 0) {
+        if let Some((_, runtime)) = self.runtime.get().filter(|_| self.writing.load(Ordering::Relaxed) > 0) {
             runtime.spawn(async {});
         }
     }
@@ -73,6 +64,7 @@ impl InlineSync {
 
 #[cfg(test)]
 mod tests {
+    use super::shortcuts::{PROBES, SERIES};
     use super::*;
 
     fn with_threads(count: usize) -> InlineSync {

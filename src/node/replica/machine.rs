@@ -512,7 +512,7 @@ fn on_its_way(module: Digest) -> String {
 }
 
 /// Error of a query that used up its budget.
-pub(super) fn exhausted() -> Error {
+pub(in crate::node) fn exhausted() -> Error {
     Error::Guest(
         "the query used up its budget and was stopped: ask for less, or raise `guests.query_fuel` and \
          `guests.query_time_ms`"

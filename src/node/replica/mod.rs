@@ -4,6 +4,7 @@
 //! # Layout
 //! - `raft_loop`: steps all Raft groups, and queues committed entries
 //! - `applier`, `workers`: apply them; `fairness`: at which priority; `headroom`: with which pauses
+//! - `backlog`: measures and bounds the entries that wait; `shortcuts`: when a command saves a hand-off
 //! - `read_time`: the time that queries see; `crash_reasons`: why commands crashed, for their repetitions
 //! - `sweep`: selects the machines that periodic work visits; `sizes`: measures many machines again and again
 //! - `context`: state that these threads share; `background_tasks`: what they leave to others
@@ -14,10 +15,12 @@
 //! - `leader_wait`: holds requests while their group has no leader
 //! - `outbox_signal`: wakes the task that delivers timers, messages and webhooks
 //! - `replay_source`: what resident machines are rebuilt from; `recent`: the last batches and states
+//! - `query_crashes`: the queries that crashed here; `table_versions`: finds rows that a module cannot read
 //! - `recovery`: finishes snapshot installs after a crash
 
 pub(in crate::node) mod applier;
 pub(in crate::node) mod background_tasks;
+mod backlog;
 pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
 pub(in crate::node) mod crash_reasons;
@@ -30,6 +33,7 @@ pub(in crate::node) mod log_holds;
 pub(in crate::node) mod machine;
 pub(in crate::node) mod open;
 mod outbox_signal;
+pub(in crate::node) mod query_crashes;
 mod query_log;
 pub(in crate::node) mod raft_loop;
 pub(in crate::node) mod read_time;
@@ -37,9 +41,11 @@ pub(in crate::node) mod recent;
 pub(in crate::node) mod recovery;
 pub(in crate::node) mod registry;
 pub(in crate::node) mod replay_source;
+mod shortcuts;
 pub(in crate::node) mod sizes;
 pub(in crate::node) mod stored_queries;
 pub(in crate::node) mod sweep;
+mod table_versions;
 pub(in crate::node) mod workers;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -56,9 +62,11 @@ use crate::machine::batch::AppliedState;
 use crate::machine::view::View;
 use crate::node::metrics::MachineUsage;
 use crate::node::replica::applier::Applier;
+use crate::node::replica::backlog::{Backlog, ENTRY_OVERHEAD_BYTES};
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::fairness::Pass;
 use crate::node::replica::outbox_signal::OutboxSignal;
+use crate::node::replica::query_crashes::QueryCrashes;
 use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
 use crate::node::replica::recent::Window;
@@ -133,12 +141,15 @@ pub struct Replica {
     /// The group that orders the machine's inputs.
     pub group: GroupId,
     queue: Mutex<Queue>,
+    backlog: Mutex<Backlog>,
     /// Whether a worker has this replica, or it is queued for one.
     taken: AtomicBool,
     /// A bit for each sweep that knows that the replica has been active.
     sweeps: AtomicU8,
     /// Until this time, on the node's monotonic clock, it counts as heavy: see `fairness`.
     heavy_until_ms: AtomicU64,
+    /// Until this time it does not give way, because it has lagged.
+    exempt_until_ms: AtomicU64,
     /// When a light replica would have applied as many bytes as this one.
     bytes_until_ms: AtomicU64,
     /// Whether the commands of its last pass were long.
@@ -170,11 +181,12 @@ pub struct Replica {
     pub usage: Mutex<MachineUsage>,
     /// Wakes the task that serves the outbox while this replica leads.
     pub(in crate::node) outbox: OutboxSignal,
+    pub(in crate::node) query_crashes: QueryCrashes,
 }
 
 thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_ms, has_long_commands, applier,
     read_state, applied, is_awaited, role, time, applied_term, halted, left_leadership_ms, missing_module,
-    installs, forks, recent, hub, usage, outbox);
+    backlog, exempt_until_ms, installs, forks, recent, hub, usage, query_crashes, outbox);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -200,9 +212,11 @@ impl Replica {
         Replica {
             group,
             queue: Mutex::default(),
+            backlog: Mutex::default(),
             taken: AtomicBool::new(false),
             sweeps: AtomicU8::new(0),
             heavy_until_ms: AtomicU64::new(0),
+            exempt_until_ms: AtomicU64::new(0),
             bytes_until_ms: AtomicU64::new(0),
             has_long_commands: AtomicBool::new(false),
             applier: Mutex::new(applier),
@@ -221,11 +235,17 @@ impl Replica {
             hub,
             usage: Mutex::default(),
             outbox: OutboxSignal::default(),
+            query_crashes: QueryCrashes::default(),
         }
     }
 
     /// Queues a job. Returns true if no worker has the replica, so that the caller must schedule it.
     pub(super) fn push(&self, job: Job) -> bool {
+        let last = job.entries.last().map(|committed| committed.entry.index);
+        if let Some(last) = last.or(job.snapshot.as_ref().map(|snapshot| snapshot.index)) {
+            let sizes = job.entries.iter().map(|committed| committed.entry.data.len() + ENTRY_OVERHEAD_BYTES);
+            self.backlog().add(last, sizes.sum(), job.since_ns / 1_000_000);
+        }
         self.queue.lock().jobs.push(job);
         !self.taken.swap(true, Ordering::AcqRel)
     }
@@ -234,6 +254,19 @@ impl Replica {
     fn push_uncommitted(&self, entry: Entry) -> bool {
         self.queue.lock().uncommitted = Some(Box::new(entry));
         !self.taken.swap(true, Ordering::AcqRel)
+    }
+
+    /// Locks the backlog, without the entries that were applied meanwhile.
+    fn backlog(&self) -> parking_lot::MutexGuard<'_, Backlog> {
+        let mut backlog = self.backlog.lock();
+        backlog.remove_up_to(self.read_state.load().applied.index);
+        backlog
+    }
+
+    /// For how long a committed entry has waited here, `now_ms` after the node's start. Entries that a halted
+    /// replica has skipped do not count.
+    pub(in crate::node) fn lag_ms(&self, now_ms: u64) -> u64 {
+        self.backlog().lag_ms(now_ms)
     }
 
     /// Applies the queued jobs. Returns true if more have arrived, so that the caller must schedule the
@@ -258,8 +291,8 @@ impl Replica {
             // batch.
             applier.recycle_instance(is_time);
         }
-        if let Some(entry) = uncommitted.filter(|_| !others_wait()) {
-            applier.speculate(self, &entry, context);
+        if let Some(entry) = uncommitted {
+            applier.speculate(self, &entry, others_wait(), context);
         }
         drop(applier);
         self.release()
@@ -267,7 +300,7 @@ impl Replica {
 
     /// Whether a job is only a small batch that has already run, and that no watcher needs.
     fn is_quick_to_finish(&self, job: &Job) -> bool {
-        self.hub.present() == 0 && self.try_applier().is_some_and(|applier| applier.is_quick_to_finish(job))
+        self.try_applier().is_some_and(|applier| applier.is_quick_to_finish(self, job))
     }
 
     /// Like [`work`](Self::work), for a thread that must not run a guest or wait for the disk. Leaves the job
@@ -275,7 +308,7 @@ impl Replica {
     fn finish(&self, context: &NodeContext) -> bool {
         if let Some(mut applier) = self.try_applier().filter(|_| context.state.has_room()) {
             let mut queue = self.queue.lock();
-            if matches!(&queue.jobs[..], [job] if applier.is_quick_to_finish(job)) {
+            if matches!(&queue.jobs[..], [job] if applier.is_quick_to_finish(self, job)) {
                 let jobs = std::mem::take(&mut queue.jobs);
                 drop(queue);
                 let _guard = context.metrics.health.dead_tasks.guard("thread that finishes a batch");
@@ -295,10 +328,8 @@ impl Replica {
     }
 
     fn apply(&self, applier: &mut Applier, jobs: Vec<Job>, context: &NodeContext) {
-        let bytes =
-            jobs.iter().flat_map(|job| &job.entries).map(|committed| committed.entry.data.len()).sum();
-        let before = *self.usage.lock();
-        for job in jobs {
+        let (before, mut bytes, mut jobs) = (*self.usage.lock(), 0, jobs.into_iter());
+        while let Some(job) = jobs.next() {
             let waited_ns = context.clock.elapsed_ns() - job.since_ns;
             context.metrics.stages.apply_wait.observe(seconds(waited_ns));
             if let Some(snapshot) = job.snapshot {
@@ -308,8 +339,20 @@ impl Replica {
                 applier.retry(self, context);
                 applier.resume(self, context);
             }
-            job.entries.into_iter().for_each(|committed| applier.apply_next(self, committed, context));
+            let mut entries = job.entries.into_iter();
+            while let Some(committed) = entries.next() {
+                bytes += committed.entry.data.len();
+                applier.apply_next(self, committed, context);
+                if priority::is_low() && fairness::is_exempt(self, context.clock.elapsed_ns() / 1_000_000) {
+                    // Leaves the rest to a worker of normal priority.
+                    let entries = Vec::from_iter(&mut entries);
+                    let rest = Some(Job { snapshot: None, entries, since_ns: job.since_ns });
+                    let rest = rest.filter(|job| !job.entries.is_empty()).into_iter().chain(&mut jobs);
+                    self.queue.lock().jobs.splice(..0, rest);
+                }
+            }
         }
+        self.backlog.lock().note_pass(applier.passed(), applier.awaits_decision());
         let usage = *self.usage.lock();
         let pass = Pass { fuel: usage.fuel - before.fuel, commands: usage.commands - before.commands, bytes };
         context.fairness.note_pass(self, pass, context.clock.elapsed_ns() / 1_000_000);
@@ -356,6 +399,7 @@ impl Replica {
             && self.halt_end().is_none()
         {
             applier.shrink();
+            self.backlog().shrink();
         }
     }
 
@@ -493,9 +537,8 @@ impl Replica {
         }
     }
 
-    /// Resumes service after a snapshot has replaced the state.
-    pub(super) fn installed(&self) {
-        self.serve_again();
+    /// Counts a snapshot that has replaced the state.
+    fn note_install(&self) {
         self.installs.get_or_init(watch::Sender::default).send_modify(|count| *count += 1);
     }
 

@@ -21,7 +21,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use super::{CommittedEntry, Job, Replica, inline_sync};
+use super::shortcuts::{self, AppendFacts};
+use super::{CommittedEntry, Job, Replica};
 use crate::channel::{self, Receiver, Sender};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, ReplicaId, Term};
@@ -32,6 +33,7 @@ use crate::node::replica::context::NodeContext;
 use crate::node::request_tracker;
 use crate::node::rpc::OutcomeWithReason;
 use crate::priority;
+use crate::raft::message::{PeerBody, PeerMessage};
 use crate::raft::{
     ApplyJob, GroupStatus, Input, LogLoad, MembershipStep, MultiRaft, MultiRaftConfig, Output, ProposalId,
     ProposeError, Proposed, ReadError, ReadId, ReadPoint, ReadReady, Role, RoleChange, SnapshotHead, Survey,
@@ -493,6 +495,9 @@ impl RaftLoop {
             }
             RaftRequest::Attach(replica) => drop(self.replicas.insert(replica.group, replica)),
             RaftRequest::Detach(group) => drop(self.replicas.remove(&group)),
+            RaftRequest::Input(Input::Message { group, ref message, .. }) if !self.admit(group, message) => {
+                self.context.metrics.health.appends_ignored.inc();
+            }
             RaftRequest::Input(input) => {
                 self.will_call &= !matches!(input, Input::Due);
                 self.inputs.push(input);
@@ -502,8 +507,9 @@ impl RaftLoop {
 
     fn dispatch(&mut self, shortcut: Shortcut) -> Result<(), Fault> {
         let mut out = std::mem::take(&mut self.out);
-        let (previous, uncommitted) = (self.last_appended, only_proposed(&out));
-        if uncommitted.as_ref().is_some_and(|(group, entry)| self.is_lone(*group, entry, &out)) {
+        let uncommitted = only_proposed(&out);
+        let append = uncommitted.as_ref().and_then(|(group, entry)| self.append_facts(*group, entry, &out));
+        if append.is_some_and(shortcuts::is_lone) {
             self.has_staged = shortcut == Shortcut::Write && self.context.inline_sync.admit();
         } else if !out.proposed.is_empty() || self.waiting.len() > 1 {
             self.context.inline_sync.interrupt();
@@ -521,13 +527,11 @@ impl RaftLoop {
         }
         out.proposed.drain(..).for_each(|proposed| self.place(proposed));
         out.refused.drain(..).for_each(|(id, why)| self.refuse(id, &why));
-        // With a later batch in progress, this thread is needed for that one.
-        let is_last =
-            |job: &ApplyJob| job.entries.iter().any(|it| (job.group, it.index) == self.last_appended);
-        let may_finish = shortcut == Shortcut::Finish && matches!(&out.apply[..], [job] if is_last(job));
+        let is_latest = out.apply.first().is_some_and(|job| commits(job, self.last_appended));
+        let may_finish = shortcut == Shortcut::Finish && shortcuts::may_finish(out.apply.len(), is_latest);
         out.apply.drain(..).for_each(|job| self.apply(job, may_finish));
-        // Speculation costs a wake-up, which a node with several batches in progress cannot spare.
-        if let Some((group, entry)) = uncommitted.filter(|_| !self.in_log.contains_key(&previous))
+        if append.is_some_and(shortcuts::offers_speculation)
+            && let Some((group, entry)) = uncommitted
             && let Some(replica) = self.replicas.get(&group)
             && replica.push_uncommitted(entry)
         {
@@ -600,12 +604,25 @@ impl RaftLoop {
         self.last_appended = (group, index);
     }
 
-    /// Whether the only batch of a step is a lone command: see [`inline_sync`].
-    fn is_lone(&self, group: GroupId, entry: &Entry, out: &Output) -> bool {
-        self.waiting.len() == 1
-            && out.messages.is_empty()
-            && entry.data.len() <= inline_sync::ENTRY_BYTES_MAX
-            && self.replicas.get(&group).is_some_and(|replica| replica.hub().present() == 0)
+    /// Describes the only batch that a step has appended, before the step's output is dispatched.
+    fn append_facts(&self, group: GroupId, entry: &Entry, out: &Output) -> Option<AppendFacts> {
+        let previous = self.last_appended;
+        Some(AppendFacts {
+            entry_bytes: entry.data.len(),
+            waiters: self.waiting.len(),
+            messages: out.messages.len(),
+            watchers: self.replicas.get(&group)?.hub().present(),
+            is_previous_pending: self.in_log.contains_key(&previous)
+                && !out.apply.iter().any(|job| commits(job, previous)),
+        })
+    }
+
+    /// Whether a message is passed to its group: see `backlog`. Empty appends are ignored too, because their
+    /// rejection would make the leader send the entries again at once.
+    fn admit(&self, group: GroupId, message: &PeerMessage) -> bool {
+        let PeerBody::Append { commit, .. } = message.body else { return true };
+        let now_ms = self.context.clock.elapsed_ns() / 1_000_000;
+        self.replicas.get(&group).is_none_or(|replica| replica.backlog().admit(commit, now_ms))
     }
 
     fn refuse(&mut self, id: ProposalId, why: &ProposeError) {
@@ -657,6 +674,11 @@ impl RaftLoop {
             }
         }
     }
+}
+
+/// Whether a job has this entry of a group.
+fn commits(job: &ApplyJob, (group, index): (GroupId, Index)) -> bool {
+    job.group == group && job.entries.iter().any(|entry| entry.index == index)
 }
 
 /// The batch that a step has appended to a log, if there is exactly one.

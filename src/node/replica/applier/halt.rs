@@ -2,11 +2,11 @@
 //! computer, or a snapshot that replaces the state.
 //!
 //! Promises: a halted machine skips entries, but its log keeps them until they are applied. A replica that
-//! leads leaves the leadership to one that is not halted.
+//! leads leaves the leadership to one that is not halted. A replica stays halted during an attempt.
 
 use std::time::Duration;
 
-use super::{Applier, Changed, CommittedEntry, Executor, halted_here, refuse};
+use super::{Applier, ApplyError, Changed, CommittedEntry, Executor, halted_here, refuse};
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::machine::verdicts::Verdicts;
@@ -16,9 +16,11 @@ use crate::node::replica::consistency_check::HashMismatch;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::halt_record::HaltRecord;
 use crate::node::replica::raft_loop::RaftRequest;
+use crate::node::replica::replay_source::ReplaySource;
 use crate::node::replica::{HaltEnd, Replica};
 use crate::raft::{Input, SnapshotHead};
 use crate::storage::snapshot;
+use crate::wasm::instance::take_fuel_used;
 use crate::wasm::rules;
 
 /// Bytes of log entries read at a time when a machine catches up.
@@ -47,6 +49,7 @@ impl Applier {
             refuse(committed.waiters, &halted_here(&note.why));
         }
         self.verdicts = Verdicts::default();
+        replica.backlog().note_pass(self.passed(), false);
         self.report_halted(true, context);
         Ok(())
     }
@@ -75,14 +78,7 @@ impl Applier {
             let why = "the node stopped before this command was applied; the next start applies it";
             return refuse(committed.waiters, &Error::Unknown(why.into()));
         }
-        tracing::error!(%group, %index, why, "the machine halts on this node");
-        replica.halt(why, end);
-        self.report_halted(true, context);
-        if let Some(fault) = context.state.failure() {
-            context.fail(fault);
-        } else if end == HaltEnd::Retry {
-            self.retry_later(context);
-        }
+        self.stop_until(replica, why, end, context);
         refuse(
             committed.waiters,
             &Error::Unknown(format!(
@@ -91,34 +87,66 @@ impl Applier {
         );
     }
 
-    fn retry_later(&mut self, context: &NodeContext) {
-        let pause = RETRY_PAUSE * (1 << self.retries.min(RETRY_DOUBLINGS));
-        self.retries += 1;
-        context.background_tasks.submit(BackgroundTask::Resume(self.group, pause));
+    fn stop_until(&mut self, replica: &Replica, why: &str, end: HaltEnd, context: &NodeContext) {
+        let (group, index) = (self.group, self.applied_state.index.next());
+        tracing::error!(%group, %index, why, "the machine halts on this node");
+        self.is_retrying = false;
+        replica.halt(why, end);
+        self.report_halted(true, context);
+        if let Some(fault) = context.state.failure() {
+            context.fail(fault);
+        } else if end == HaltEnd::Retry {
+            let pause = RETRY_PAUSE * (1 << self.retries.min(RETRY_DOUBLINGS));
+            self.retries += 1;
+            context.background_tasks.submit(BackgroundTask::Resume(group, pause));
+        }
     }
 
     /// Tries again to apply the entries that a fault of this computer left unapplied. If the fault persists,
-    /// the machine halts again.
+    /// the machine stays halted.
     pub fn retry(&mut self, replica: &Replica, context: &NodeContext) {
-        if !replica.awaits_retry() {
+        if !replica.awaits_retry() || !self.rebuild_instance(replica, context) {
             return;
         }
-        if let Executor::Resident(resident) = &mut self.executor {
-            resident.forget();
-        }
-        replica.serve_again();
-        self.report_halted(false, context);
+        self.is_retrying = true;
         let passed_over = self.passed_over;
         if let Err(why) = self.catch_up(replica, context) {
             // A snapshot that is about to be installed may have replaced the log.
             self.passed_over = passed_over;
-            replica.halt(&why.to_string(), HaltEnd::Retry);
-            self.report_halted(true, context);
-            self.retry_later(context);
-        } else if replica.halted().is_none() {
+            self.stop_until(replica, &why.to_string(), HaltEnd::Retry, context);
+        }
+        self.end_retry(replica, context);
+        if replica.halted().is_none() {
             self.retries = 0;
             tracing::info!(group = %self.group, index = %self.applied_state.index, "the machine runs again");
         }
+    }
+
+    /// Resumes service if an attempt is in progress, and its fault has not recurred.
+    fn end_retry(&mut self, replica: &Replica, context: &NodeContext) {
+        if std::mem::take(&mut self.is_retrying) && replica.awaits_retry() {
+            replica.serve_again();
+            self.report_halted(false, context);
+        }
+    }
+
+    /// Rebuilds a resident machine's instance, so that a replica without memory for it does not seem to run.
+    /// Returns false if that has halted the machine.
+    fn rebuild_instance(&mut self, replica: &Replica, context: &NodeContext) -> bool {
+        let Executor::Resident(resident) = &mut self.executor else { return true };
+        let rebuilt = resident.reload(&self.applied_state, &ReplaySource::of(context, self.group));
+        replica.usage.lock().fuel += take_fuel_used();
+        let (why, end) = match rebuilt.map_err(ApplyError::from) {
+            Err(ApplyError::Fault(fault)) => (fault.to_string(), HaltEnd::Retry),
+            Err(ApplyError::Halt(why)) => (why, HaltEnd::Snapshot),
+            // The next batch fetches a missing module.
+            _ => return true,
+        };
+        match context.is_interrupted() {
+            true => replica.end(&why),
+            false => self.stop_until(replica, &why, end, context),
+        }
+        false
     }
 
     /// Halts the machine because its state hash differs from the leader's.
@@ -142,6 +170,8 @@ impl Applier {
     /// Replaces the state with a staged snapshot, then applies the entries that were skipped since.
     pub fn install(&mut self, replica: &Replica, snapshot: &SnapshotHead, context: &NodeContext) {
         let (group, index) = (self.group, snapshot.index);
+        let begun_ns = context.clock.elapsed_ns();
+        replica.backlog().install_ms = u64::MAX;
         if !replica.ended() {
             match self.try_install(replica, snapshot, context).and_then(|()| self.catch_up(replica, context))
             {
@@ -151,12 +181,14 @@ impl Applier {
                         on this node");
                     let why_halted = format!("the snapshot at index {index} was not installed: {why}");
                     replica.halt(&why_halted, HaltEnd::Snapshot);
+                    self.report_halted(true, context);
                     if let Error::Fault(fault) = why {
                         context.fail(fault);
                     }
                 }
             }
         }
+        replica.backlog().install_ms = (context.clock.elapsed_ns() - begun_ns) / 1_000_000;
         context.incoming.lock().remove(&group);
     }
 
@@ -186,18 +218,19 @@ impl Applier {
         match &mut self.executor {
             // The rows are the whole state.
             Executor::Stored(_) => context.snapshots.remove_all(self.group)?,
-            Executor::Resident(resident) => {
-                resident.forget();
-                context.snapshots.remove_before(self.group, snapshot.index)?;
-            }
+            Executor::Resident(_) => context.snapshots.remove_before(self.group, snapshot.index)?,
         }
         self.effect_history.forget();
         if let Some(on_change) = &self.on_change {
             on_change(Changed::All)?;
         }
+        let runs = self.rebuild_instance(replica, context);
         self.publish_at(replica, snapshot.term, false, context);
-        replica.installed();
-        context.raft_loop.send(RaftRequest::Input(Input::Halted { group: self.group, halted: false }));
+        if runs {
+            replica.serve_again();
+            context.raft_loop.send(RaftRequest::Input(Input::Halted { group: self.group, halted: false }));
+        }
+        replica.note_install();
         Ok(())
     }
 
@@ -212,6 +245,7 @@ impl Applier {
             at = entries.last().ok_or_else(lacks)?.index;
             for entry in entries {
                 self.apply_next(replica, CommittedEntry { entry, waiters: Vec::new() }, context);
+                self.end_retry(replica, context);
             }
         }
         Ok(())
