@@ -407,15 +407,7 @@ export class Machine {
    */
   apply(host, position, input) {
     const context = new Context(position);
-    /** @type {Call} */
-    const call = {
-      host,
-      event: this.event,
-      exported: this.exported,
-      tables: this.tables,
-      time: position.time,
-      isQuery: false,
-    };
+    const call = this.#newCall(host, position, false);
     const answer = during(call, () => {
       switch (input.tag) {
         case "command":
@@ -450,15 +442,18 @@ export class Machine {
     if (request.length === DESCRIBE.length && request.every((byte, at) => byte === DESCRIBE.charCodeAt(at))) {
       return this.wit;
     }
-    const call = {
-      host,
-      event: this.event,
-      exported: this.exported,
-      tables: this.tables,
-      time: position.time,
-      isQuery: true,
-    };
+    const call = this.#newCall(host, position, true);
     return during(call, () => this.#dispatch("query", request, new Context(position)));
+  }
+
+  /**
+   * @param {Host} host
+   * @param {Position} position
+   * @param {boolean} isQuery
+   * @returns {Call}
+   */
+  #newCall(host, { time }, isQuery) {
+    return { host, event: this.event, exported: this.exported, tables: this.tables, time, isQuery };
   }
 
   /**

@@ -81,7 +81,9 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/lint/calls.go" <- "sdk-go/lint/calls.go",
     "statehouse/lint/globals.go" <- "sdk-go/lint/globals.go",
     "statehouse/lint/lint.go" <- "sdk-go/lint/lint.go",
+    "statehouse/lint/overwrites.go" <- "sdk-go/lint/overwrites.go",
     "statehouse/lint/rows.go" <- "sdk-go/lint/rows.go",
+    "statehouse/lint/types.go" <- "sdk-go/lint/types.go",
     "statehouse/lint/cmd/main.go" <- "sdk-go/lint/cmd/main.go",
 };
 

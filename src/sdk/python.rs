@@ -18,10 +18,10 @@ macro_rules! with_library {
         with_library!(@ $($own),*;
             "README.md", "py.typed", "__init__.py", "atomic.py", "calls.py", "classes.py", "clock.py",
             "codec.py", "component.py", "context.py", "copies.py", "cursor.py", "describe.py", "hints.py",
-            "instance.py", "machine.py", "migration.py", "order.py", "outbox.py", "replay.py", "sources.py",
-            "syntax.py", "table.py", "testing.py", "values.py", "client/__init__.py", "client/ambiguity.py",
-            "client/batch.py", "client/calls.py", "client/lease.py", "client/session.py",
-            "client/transport.py", "client/watch.py")
+            "instance.py", "machine.py", "migration.py", "order.py", "outbox.py", "repeat.py", "replay.py",
+            "sources.py", "syntax.py", "table.py", "testing.py", "values.py", "client/__init__.py",
+            "client/ambiguity.py", "client/batch.py", "client/calls.py", "client/lease.py",
+            "client/session.py", "client/transport.py", "client/watch.py")
     };
     (@ $($own:expr),*; $readme:literal, $($file:literal),*) => {
         &[

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -111,6 +112,9 @@ func TestARowThatIsChangedInPlaceMustBeStored(t *testing.T) {
 var (
 	ids            []int
 	currency       string
+	once           sync.Once
+	rate           int
+	balances       = map[int]int{}
 	known, squares = map[int]bool{}, map[int]int{}
 )
 
@@ -124,6 +128,7 @@ func square(n int) int {
 func TestStateInAGlobalEndsTheTest(t *testing.T) {
 	guest.Reset()
 	clear(known)
+	clear(balances)
 	rows := guest.NewTable[int, int]("rows")
 	guest.Command("next()", func(*guest.Context) int { ids = append(ids, 1); return len(ids) }, "")
 	guest.Command("later()", func(ctx *guest.Context) { ctx.After(0, guest.Call("next")) }, "")
@@ -136,8 +141,18 @@ func TestStateInAGlobalEndsTheTest(t *testing.T) {
 	}, "")
 	guest.Command("memo()", func(ctx *guest.Context) int { n, _ := rows.Get(ctx, 1); rows.Set(ctx, 1, n+square(3)); return n }, "")
 	guest.Command("draw()", func(*guest.Context) []int { return []int{square(2), rand.Int(), time.Now().Nanosecond()} }, "")
+	guest.Query("rate()", func(view *guest.View) int { n, _ := rows.Get(view, 1); once.Do(func() { rate = n }); return rate }, "")
+	guest.Command("overdraw()", func(ctx *guest.Context) *Failure {
+		if _, ok := balances[1]; !ok {
+			balances[1], _ = rows.Get(ctx, 1)
+		}
+		balances[1] -= 50
+		return &Failure{Closed: true}
+	}, "")
 	for part, test := range map[string]func(*guesttest.Host){
 		"a global such as ids":   func(h *guesttest.Host) { h.Command("next") },
+		"the global rate":        func(h *guesttest.Host) { h.Query("rate") },
+		"such as balances":       func(h *guesttest.Host) { h.Command("overdraw") },
 		"next ran twice":         func(h *guesttest.Host) { h.Command("later"); h.Advance(time.Second) },
 		"the global currency":    func(h *guesttest.Host) { h.Command("configure", "EUR") },
 		"a global such as known": func(h *guesttest.Host) { h.Query("cached") },

@@ -46,12 +46,12 @@ func (s *source) canFail(function ast.Node) bool {
 	if results.NumFields() == 0 {
 		return false
 	}
-	pointer, ok := results.List[len(results.List)-1].Type.(*ast.StarExpr)
+	pointer, ok := s.resolve(results.List[len(results.List)-1].Type, ast.Unparen).(*ast.StarExpr)
 	if !ok {
 		return false
 	}
-	name, isOwn := pointer.X.(*ast.Ident)
-	return results.NumFields() > 1 || !isOwn || s.failures[name.Name] || s.receiverOf(function) == "Atomic"
+	name, isOwn := s.resolve(pointer.X, ast.Unparen).(*ast.Ident)
+	return results.NumFields() > 1 || !isOwn || s.isFailure(name) || s.receiverOf(function) == "Atomic"
 }
 
 // receiverOf returns the function of package guest that a function literal is given to, or "".

@@ -39,8 +39,10 @@ type source struct {
 	functions map[string][]*ast.FuncDecl
 	// variables has the first value of each package variable, or nil.
 	variables map[string]ast.Expr
-	// failures has the types that embed wit.Failure.
-	failures map[string]bool
+	// types has the package's types by name.
+	types map[string]*ast.TypeSpec
+	// contexts has the spellings of the first parameter's type in commands. One may be an alias in another package.
+	contexts map[string]bool
 	mistakes []string
 }
 
@@ -61,7 +63,8 @@ func Check(folder string, testFiles ...string) (Report, error) {
 	}
 	s := &source{
 		positions: token.NewFileSet(), parents: map[ast.Node]ast.Node{}, imports: map[string]string{},
-		functions: map[string][]*ast.FuncDecl{}, variables: map[string]ast.Expr{}, failures: map[string]bool{},
+		functions: map[string][]*ast.FuncDecl{}, variables: map[string]ast.Expr{},
+		types: map[string]*ast.TypeSpec{}, contexts: map[string]bool{},
 	}
 	for _, entry := range entries {
 		name := entry.Name()
@@ -76,10 +79,12 @@ func Check(folder string, testFiles ...string) (Report, error) {
 	}
 	declarations := s.declarations()
 	for _, d := range declarations {
+		s.noteContext(d)
 		s.checkParameters(d)
 	}
 	s.checkInnerCalls(declarations)
 	s.checkRows(declarations)
+	s.checkOverwrites(declarations)
 	return Report{s.mistakes, s.globals(declarations)}, nil
 }
 
@@ -96,10 +101,10 @@ func (s *source) add(file *ast.File) {
 	})
 	for _, spec := range file.Imports {
 		imported := stringOf(spec.Path)
-		if spec.Name != nil {
-			s.imports[spec.Name.Name] = imported
-		} else {
+		if spec.Name == nil {
 			s.imports[path.Base(strings.TrimSuffix(strings.TrimRight(imported, "0123456789"), "/v"))] = imported
+		} else if s.imports[spec.Name.Name] != guestPath {
+			s.imports[spec.Name.Name] = imported
 		}
 	}
 	for function := range all[*ast.FuncDecl](file) {
@@ -122,10 +127,8 @@ func (s *source) add(file *ast.File) {
 		}
 	}
 	for spec := range all[*ast.TypeSpec](file) {
-		for field := range all[*ast.Field](spec) {
-			if _, name := s.imported(field.Type); name == "Failure" && field.Names == nil {
-				s.failures[spec.Name.Name] = true
-			}
+		if s.enclosing(spec) == nil {
+			s.types[spec.Name.Name] = spec
 		}
 	}
 }
@@ -178,19 +181,42 @@ func (s *source) report(node ast.Node, format string, arguments ...any) {
 
 // imported returns the package's path and the name in an expression such as guest.NewTable[K, V] or *guest.Context.
 func (s *source) imported(expression ast.Expr) (from, name string) {
-	switch e := expression.(type) {
-	case *ast.StarExpr:
-		return s.imported(e.X)
-	case *ast.IndexExpr:
-		return s.imported(e.X)
-	case *ast.IndexListExpr:
-		return s.imported(e.X)
+	switch e := s.named(expression).(type) {
 	case *ast.SelectorExpr:
 		if qualifier, ok := e.X.(*ast.Ident); ok && qualifier.Obj == nil && s.imports[qualifier.Name] != "" {
 			return s.imports[qualifier.Name], e.Sel.Name
 		}
+	case *ast.Ident:
+		_, isVariable := s.variables[e.Name]
+		isOwn := e.Obj != nil || isVariable || s.types[e.Name] != nil || s.functions[e.Name] != nil
+		if !isOwn && e.IsExported() && s.imports["."] != "" {
+			return s.imports["."], e.Name
+		}
 	}
 	return "", ""
+}
+
+// operand returns the x of an expression like *x, (x) or x[i], at any depth.
+func operand(expression ast.Expr) ast.Expr {
+	switch e := ast.Unparen(expression).(type) {
+	case *ast.StarExpr:
+		return operand(e.X)
+	case *ast.IndexExpr:
+		return operand(e.X)
+	case *ast.IndexListExpr:
+		return operand(e.X)
+	default:
+		return e
+	}
+}
+
+// rootOf returns the name with which an expression like cache.rows[key] begins, or nil.
+func rootOf(place ast.Expr) *ast.Ident {
+	if field, ok := operand(place).(*ast.SelectorExpr); ok {
+		return rootOf(field.X)
+	}
+	name, _ := operand(place).(*ast.Ident)
+	return name
 }
 
 // guestName returns the name of package guest that an expression refers to, or "".
@@ -234,12 +260,6 @@ func (s *source) isOfLibrary(expression ast.Expr) bool {
 	}
 	call, ok := value.(*ast.CallExpr)
 	return ok && isAmong(s.guestName(call.Fun), "NewTable WithVersion NewEvents NewRemote")
-}
-
-// isContext reports whether an expression is a parameter of the type *guest.Context.
-func (s *source) isContext(expression ast.Expr) bool {
-	field, ok := declarationOf(expression).(*ast.Field)
-	return ok && s.guestName(field.Type) == "Context"
 }
 
 // enclosing returns the innermost function around a node, or nil.

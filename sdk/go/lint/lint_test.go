@@ -21,6 +21,18 @@ type Failure struct{ wit.Failure }
 var rows = guest.NewTable[int, Row]("rows")
 var cache, last = map[int]int{}, 0
 
+type Alias = guest.Context
+type Pointer = *Alias
+type Refusal = *Failure
+type unit struct{ ctx Pointer }
+type reader struct{ ctx *guest.View }
+type wrapper struct{ *guest.Context }
+
+var once sync.Once
+
+func (u unit) store(n int) { rows.Set(u.ctx, 1, Row{N: n}) }
+func aliased(ctx *Alias) Refusal { unit{ctx}.store(1); return &Failure{} }
+func init() { guest.Command("aliased()", aliased, "") }
 func (r *Row) add() { r.N++ }
 func save(ctx *guest.Context, r Row) { rows.Set(ctx, 1, r) }
 func late(ctx *guest.Context) (int, *Failure) { save(ctx, Row{}); return 0, &Failure{} }
@@ -32,6 +44,8 @@ func early(ctx *guest.Context) *Failure {
 }
 func init() { guest.Command("late()", late, ""); guest.Command("early()", early, "") }
 `
+
+const get = "r, _ := rows.Get(ctx, 1); "
 
 // check checks a package whose command f has this signature and body.
 func check(t *testing.T, signature, body string) lint.Report {
@@ -71,7 +85,6 @@ func TestSwappedParametersAreRefused(t *testing.T) {
 }
 
 func TestAChangedFieldMustBeStored(t *testing.T) {
-	const get = "r, _ := rows.Get(ctx, 1); "
 	wantMistakes(t, "a row of rows, which is never stored", map[string]bool{
 		get + "r.N -= 30; return r, nil":                                   true,
 		get + "r.Tags = append(r.Tags, 1)":                                 true,
@@ -110,7 +123,13 @@ func TestAnErrorAfterAChangeMustBePassedOnOrUndone(t *testing.T) {
 
 func TestFunctionsThatMayChangeAGlobalAreListed(t *testing.T) {
 	for body, want := range map[string]map[string]lint.Global{
-		"cache[target] = 1":                      {"f": {Name: "cache"}},
+		"cache[target] = 1":                                   {"f": {Name: "cache"}},
+		get + "once.Do(func() { last = r.N })":                {"f": {Name: "last", HoldsState: true}},
+		get + "n := r.N; if last == 0 { last = n }":           {"f": {Name: "last", HoldsState: true}},
+		get + "if _, ok := cache[1]; !ok { cache[1] = r.N }":  {"f": {Name: "cache", HoldsState: true}},
+		get + "once.Do(func() { last = 7 })":                  {"f": {Name: "last"}},
+		get + "last = 0; if last == 0 { last = r.N }":         {"f": {Name: "last"}},
+		get + "if cache[r.N] == 0 { cache[r.N] = r.N * r.N }": {"f": {Name: "cache"}},
 		"last = target":                          {"f": {Name: "last", HoldsState: true}},
 		"last++; rand.Int()":                     {"f": {Name: "last", HoldsState: true}},
 		"cache[1] = 1; rand.Int()":               nil,
@@ -120,4 +139,59 @@ func TestFunctionsThatMayChangeAGlobalAreListed(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", body, got, want)
 		}
 	}
+}
+
+func TestAContextIsFoundUnderAnyName(t *testing.T) {
+	wantMistakes(t, "never stored", map[string]bool{
+		"_ = func(c *Alias) { r, _ := rows.Get(c, 1); r.N++ }":                         true,
+		"_ = func(u *unit) { r, _ := rows.Get(u.ctx, 1); r.N++ }":                      true,
+		"u := &unit{ctx}; c := u.ctx; var r, _ = rows.Get(c, 1); r.N++":                true,
+		"w := wrapper{ctx}; r, _ := rows.Get(w, 1); r.N++":                             true,
+		"w := wrapper{ctx}; r, _ := rows.Get(w.Context, 1); r.N++":                     true,
+		"u := unit{ctx}; r, _ := rows.Get(u.ctx, 1); r.N++; u.store(r.N)":              false,
+		"_ = func(v reader) { r, _ := rows.Get(v.ctx, 1); r.N++ }":                     false,
+		"type Cycle = *Cycle; var c Cycle; rows.Get(c, 1)":                             false,
+		`guest.Command("g()", func(c *other.C) { r, _ := rows.Get(c, 1); r.N++ }, "")`: true,
+	})
+	wantMistakes(t, "aliased can fail", map[string]bool{"aliased(ctx)": true, "return r, aliased(ctx)": false})
+}
+
+func TestAChangeInAPageMustBeStored(t *testing.T) {
+	const page = "p := rows.Page(ctx, nil, 9); "
+	wantMistakes(t, "never stored", map[string]bool{
+		page + "for i := range p { p[i].Value.N++ }":                         true,
+		page + "p[0].Value.add(); n = len(p)":                                true,
+		page + "for _, r := range p { r.Value.N++ }":                         true,
+		page + "p[0].Value.N++; rows.Set(ctx, p[0].Key, p[0].Value)":         false,
+		page + "p[0].Value.N++; for _, r := range p { save(ctx, r.Value) }":  false,
+		page + "r := &p[0]; p[0].Value.N++; save(ctx, r.Value)":              false,
+		page + "for _, r := range p { r.Value.N++; l = append(l, r.Value) }": false,
+		page + "p[0], p[1] = p[1], p[0]":                                     false,
+	})
+}
+
+func TestTwoCopiesOfARowMustNotOverwriteEachOther(t *testing.T) {
+	const a, b = "a, ok := rows.Get(ctx, sourceID); ", "b, found := rows.Get(ctx, target); "
+	const debit, credit = "a.N -= 3; rows.Set(ctx, sourceID, a); ", "b.add(); rows.Set(ctx, target, b); "
+	const refuse, move = " { return r, &Failure{target} }; ", debit + credit
+	keys := func(source, target string) string {
+		return strings.NewReplacer("sourceID", source, "target", target).Replace(a + b + move)
+	}
+	wantMistakes(t, "a and b are copies of one row of rows", map[string]bool{
+		a + b + move: true,
+		a + b + "if !ok || !found || a.N < 3" + refuse + move:              true,
+		a + b + "rows.Set(ctx, sourceID, a-3); rows.Set(ctx, target, b+3)": true,
+		keys("1", "1"):                   true,
+		keys("target.From", "target.To"): true,
+		keys("1", "2"):                   false,
+		keys("target", "target+1"):       false,
+		"target.check(); " + keys("target.From", "target.To"):     false,
+		a + debit + b + credit:                                    false,
+		a + debit + debit:                                         false,
+		"if sourceID == target" + refuse + a + b + move:           false,
+		"validate(sourceID, target); " + a + b + move:             false,
+		a + b + "if !a.IsBuyer || b.IsBuyer" + refuse + move:      false,
+		a + b + "if !ok || found" + refuse + move:                 false,
+		a + b + debit + "b, _ = rows.Get(ctx, target); " + credit: false,
+	})
 }

@@ -13,22 +13,31 @@ func (s *source) checkRows(declarations []declaration) {
 	for _, d := range declarations {
 		answering[d.function] = true
 	}
-	for call := range all[*ast.CallExpr](s.files...) {
-		table := s.tableOf(call, "Get All Scan Page")
+	for value := range all[ast.Expr](s.files...) {
 		var target ast.Expr
-		switch read := s.parents[call].(type) {
+		switch read := s.parents[value].(type) {
 		case *ast.AssignStmt:
-			target = read.Lhs[0]
+			if at := slices.Index(read.Rhs, value); at >= 0 {
+				target = read.Lhs[at]
+			}
+		case *ast.ValueSpec:
+			if at := slices.Index(read.Values, value); at >= 0 {
+				target = read.Names[at]
+			}
 		case *ast.RangeStmt:
 			target = read.Value
+			if name, ok := value.(*ast.Ident); ok && s.tableOf(s.firstValue(name), "All Scan Page") != "" {
+				value = s.firstValue(name)
+			}
 		}
+		table := s.tableOf(value, "Get All Scan Page")
 		if row, ok := target.(*ast.Ident); ok && table != "" {
-			function := s.enclosing(call)
+			function := s.enclosing(row)
 			// A variable of an outer function may be stored there.
-			if declared := declarationOf(row); declared == nil || declared.Pos() < function.Pos() {
+			if declared := declarationOf(row); declared == nil || function == nil || declared.Pos() < function.Pos() {
 				continue
 			}
-			if change := s.lostChange(row, table, function, answering[function]); change != nil {
+			if change := s.lostChange(row, value, function, answering[function]); change != nil {
 				s.report(change, "this changes a copy of a row of %s, which is never stored: call %[1]s.Set afterwards, "+
 					"or change a guest.Copy if the table should not change", table)
 			}
@@ -37,9 +46,13 @@ func (s *source) checkRows(declarations []declaration) {
 }
 
 // tableOf returns the table in a call like table.Get(ctx, key) with one of these methods, or "".
-func (s *source) tableOf(call *ast.CallExpr, methods string) string {
+func (s *source) tableOf(node ast.Node, methods string) string {
+	call, ok := node.(*ast.CallExpr)
+	if !ok {
+		return ""
+	}
 	method, ok := call.Fun.(*ast.SelectorExpr)
-	if !ok || !isAmong(method.Sel.Name, methods) || !s.isOfLibrary(method.X) || !slices.ContainsFunc(call.Args, s.isContext) {
+	if !ok || !isAmong(method.Sel.Name, methods) || !s.isOfLibrary(method.X) || !slices.ContainsFunc(call.Args, s.hasContext) {
 		return ""
 	}
 	return method.X.(*ast.Ident).Name
@@ -47,7 +60,8 @@ func (s *source) tableOf(call *ast.CallExpr, methods string) string {
 
 // lostChange returns the last change of a row if nothing stores it. If the function answers a client, returning the row
 // does not pass it on.
-func (s *source) lostChange(row *ast.Ident, table string, function ast.Node, answers bool) (change ast.Node) {
+func (s *source) lostChange(row *ast.Ident, read, function ast.Node, answers bool) (change ast.Node) {
+	table, isPage := s.tableOf(read, readers), s.tableOf(read, "Page") != ""
 	if _, isParameter := declarationOf(row).(*ast.Field); isParameter && !answers {
 		return nil
 	}
@@ -60,8 +74,12 @@ func (s *source) lostChange(row *ast.Ident, table string, function ast.Node, ans
 		if !isVariable(name, row) || name == row || change != nil && name.Pos() < change.End() {
 			continue
 		}
-		place := s.withFields(name)
-		parent, isWhole := s.parents[place], place == name
+		var whole ast.Expr = name
+		if isPage {
+			whole = s.valueInPage(name)
+		}
+		place := s.withFields(whole)
+		parent, isWhole := s.parents[place], place == whole
 		_, isAddress := parent.(*ast.UnaryExpr)
 		if isAddress {
 			parent = s.parents[parent]
@@ -72,7 +90,7 @@ func (s *source) lostChange(row *ast.Ident, table string, function ast.Node, ans
 		case s.enclosing(name) != function, isWhole && isAddress && !isReturned:
 			// A closure or a pointer can store the row at any later time.
 			return nil
-		case name.Pos() < row.Pos():
+		case name.Pos() < row.Pos(), isInCall && isNamed(call.Fun, "len") && !s.isPassedWithContext(name):
 		case slices.Contains(assigned(parent), place):
 			if !isWhole {
 				change = parent
@@ -88,9 +106,20 @@ func (s *source) lostChange(row *ast.Ident, table string, function ast.Node, ans
 	return change
 }
 
-// withFields returns the longest expression like name.a.b that begins with a name.
-func (s *source) withFields(name *ast.Ident) (place ast.Expr) {
-	for place = name; ; {
+// valueInPage returns as much of page[i].Value or row.Value as follows a name.
+func (s *source) valueInPage(place ast.Expr) ast.Expr {
+	if item, ok := s.parents[place].(*ast.IndexExpr); ok && item.X == place {
+		place = item
+	}
+	if field, ok := s.parents[place].(*ast.SelectorExpr); ok && field.Sel.Name == "Value" {
+		return field
+	}
+	return place
+}
+
+// withFields returns the longest expression like place.a.b that begins with a place.
+func (s *source) withFields(place ast.Expr) ast.Expr {
+	for {
 		field, ok := s.parents[place].(*ast.SelectorExpr)
 		if !ok || field.X != place {
 			return place
@@ -103,7 +132,11 @@ func (s *source) withFields(name *ast.Ident) (place ast.Expr) {
 func (s *source) isPassedWithContext(node ast.Node) bool {
 	for ; typeOf(node) == nil; node = s.parents[node] {
 		call, ok := node.(*ast.CallExpr)
-		if ok && slices.ContainsFunc(call.Args, s.isContext) && s.tableOf(call, readers+" Emit") == "" {
+		if !ok || s.tableOf(call, readers+" Emit") != "" {
+			continue
+		}
+		method, isMethod := call.Fun.(*ast.SelectorExpr)
+		if slices.ContainsFunc(call.Args, s.hasContext) || isMethod && s.hasContext(method.X) && !s.isContext(method.X) {
 			return true
 		}
 	}

@@ -33,17 +33,23 @@ _DATA_MODULES: Final = frozenset(
 
 
 class GlobalError(RuntimeError):
-    """A call changed a global that the test host cannot reset."""
+    """A call changed a global that the test host cannot reset, or that would mislead the next command."""
+
+
+@functools.cache
+def _is_of_test(module: str) -> bool:
+    file = os.path.basename(file_of(sys.modules.get(module)))
+    is_test = file.startswith(("test_", "conftest.")) or file.endswith("_test.py")
+    return is_test or module.partition(".")[0] in ("_pytest", "mock", "unittest")
 
 
 @functools.cache
 def _is_outside(module: str) -> bool:
     """Whether the state of a module's functions and objects is none of the machine's."""
-    package, file = module.partition(".")[0], os.path.basename(file_of(sys.modules.get(module)))
+    package = module.partition(".")[0]
     if package in sys.stdlib_module_names:
         return package not in _DATA_MODULES
-    is_test = file.startswith(("test_", "conftest.")) or file.endswith("_test.py")
-    return is_test or package in ("_pytest", "mock") or module.startswith(f"{__package__}.")
+    return _is_of_test(module) or module.startswith(f"{__package__}.")
 
 
 class Globals:
@@ -51,6 +57,10 @@ class Globals:
 
     def __init__(self, modules: Sequence[types.ModuleType]) -> None:
         self.tables: list[Table[Any, Any]] = []
+        self.has_patches = False
+        """Whether they refer to a mock or a function of a test, which may count its calls."""
+        self._modules = modules
+        self._contents = collections.defaultdict[str, list[object]](list)
         self._own = {module.__name__ for module in modules}
         self._resets: list[Callable[[], object]] = []
         self._iterators: list[tuple[str, object, object]] = []
@@ -64,11 +74,20 @@ class Globals:
             self._save_dict(vars(module))
             members = [(name, value) for name, value in vars(module).items() if not name.endswith("__")]
             pending += [(f"{module.__name__}.{name}", value) for name, value in members]
+        for name, value in pending:
+            self._contents[name].append(value)
         while pending:
             name, value = pending.popleft()
             if type(value) not in _ATOMS and id(value) not in seen:
                 seen[id(value)] = value
-                pending += [(name, part) for part in self._save(name, value) if type(part) not in _ATOMS]
+                parts = list(self._save(name, value))
+                self._contents[name] += parts
+                pending += [(name, part) for part in parts if type(part) not in _ATOMS]
+
+    def changed(self) -> list[str]:
+        """Returns the names of the globals that have left this state."""
+        now = Globals(self._modules)._contents
+        return [name for name, parts in now.items() if not _are_same(self._contents[name], parts)]
 
     def restore_after(self, run: Callable[[], T]) -> T:
         """Runs a function, then returns to this state. Raises `GlobalError`."""
@@ -104,6 +123,7 @@ class Globals:
             return self._save_class(value) if value.__module__ in self._own else ()
         module = str(value.__module__ if cls is types.FunctionType else cls.__module__)
         if issubclass(cls, types.ModuleType) or (module not in self._own and _is_outside(module)):
+            self.has_patches |= _is_of_test(module)
             return ()
         if cls is types.FunctionType:
             return [vars(value), value.__defaults__, value.__kwdefaults__, value.__closure__]
@@ -114,6 +134,7 @@ class Globals:
         if cls is _CACHE and (before := value.cache_info()).maxsize is not None:
             # Unlike that of an unbounded cache, its dict is part of a linked list and must not be touched.
             self._resets.append(lambda: value.cache_info().misses == before.misses or value.cache_clear())
+            self._contents[name] += gc.get_referents(value)
             return [vars(value)]
         self._save_content(value)
         if cls.__dictoffset__ or cls is threading.local:

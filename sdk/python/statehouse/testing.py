@@ -13,7 +13,7 @@ from datetime import timedelta
 from types import ModuleType
 from typing import Any, Concatenate, Literal, NoReturn, ParamSpec, TypeVar, overload
 
-from . import clock, context, migration, order, sources
+from . import clock, context, migration, order, repeat, sources
 from .calls import Remote
 from .codec import OWN, STRICT
 from .context import Context, TooManyLeasesError, UnknownLeaseError, milliseconds
@@ -756,9 +756,17 @@ class Host:
             lambda: self._run(machine, lambda ctx: machine.lease_ended(ctx, lease, keys), _Origin(), True),
         )
 
-    def _as_on_node(self, machine: _Program, run: Callable[[], T]) -> T:
+    def _as_on_node(
+        self,
+        machine: _Program,
+        run: Callable[[], T],
+        check: Callable[[Globals, Callable[[], T]], T] | None = None,
+    ) -> T:
         with clock.set_to(self._time_ms):
-            return Globals(machine.modules).restore_after(run) if self.fresh_globals else run()
+            if not self.fresh_globals:
+                return run()
+            before = Globals(machine.modules)
+            return before.restore_after(lambda: check(before, run) if check else run())
 
     def _run(
         self, machine: _Program, step: Callable[[Context], bytes], origin: _Origin, may_write: bool
@@ -768,7 +776,7 @@ class Host:
         outer, context.current = context.current, call
         try:
             ctx = Context(machine.event, self._index, self._time_ms, self._revision + may_write)
-            answer = self._as_on_node(machine, lambda: step(ctx))
+            answer = self._as_on_node(machine, lambda: step(ctx), repeat.run_checked if may_write else None)
             call.check("bytes of an answer", len(answer), VALUE_BYTES_MAX)
             if call.trap:  # On a node, the machine cannot catch it.
                 raise _Trap(call.trap)

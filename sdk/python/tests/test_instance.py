@@ -108,3 +108,56 @@ def test_only_the_machine_has_the_logs_clock_and_utc(load: Load, top: str, secon
             assert min(datetime.datetime.now().year, time.gmtime().tm_year) > 2000
     finally:
         time.tzset()
+
+
+ROWS = """
+import secrets, uuid
+t = Table("t", key=int, value=list[int])
+class No(Refusal):
+  left: int
+@on_create
+def create() -> None: t[0] = [10]
+@command
+def overdraw() -> None:
+  cached = row()
+  cached[0] -= 50
+  raise No(cached[0])
+"""
+
+
+@pytest.mark.parametrize("body", ["overdraw()", "try: overdraw()\n  except No: return row()[0]"])
+@pytest.mark.parametrize(
+    "cache",
+    [
+        "g = {}\ndef row(): return g.setdefault(0, t[0])",
+        "g = None\ndef row(): global g; g = g or [t[0][0]]; return g",
+        "g = row = functools.cache(lambda: t[0])",
+        "g = row = functools.lru_cache(lambda: t[0])",
+    ],
+)
+def test_a_cached_row_that_a_refusal_has_changed_fails_by_name(load: Load, cache: str, body: str) -> None:
+    module = load(machine(ROWS + cache, body))
+    with pytest.raises(CrashError, match=r"keeps state in the global `machine\d+\.g`:"):
+        Host(module).call(module.f)
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "t[1] = [random.randrange(2**60), secrets.randbits(60), uuid.uuid4().node, time.time_ns()]",
+        "t[1] = [random.Random().randrange(2**60)]",
+        "g.clear(); g.update(t.items())",
+        "ctx.after(ctx.grant(5), call(overdraw))",
+    ],
+)
+def test_memoization_and_scratch_space_are_no_state(load: Load, step: str) -> None:
+    top = ROWS + "g = {}\ndouble = functools.cache(lambda n: 2 * n)"
+    module = load(machine(top, f"{step}; t[0] = [double(t[0][0])]; return t[0][0]"))
+    host = Host(module)
+    assert [host.call(module.f), host.call(module.f)] == [20, 40]
+
+
+def test_a_command_that_may_call_a_mock_runs_once(load: Load) -> None:
+    module = load(machine(ROWS + "g = functools.cache(abs)", "return g(t[0][0]) + price()"))
+    module.price = Mock(side_effect=[5])
+    assert Host(module).call(module.f) == 15

@@ -244,6 +244,17 @@ test("the test host finds counters and caches in globals", () => {
   assert.equal(play(() => ++count, read, { checkGlobals: false }).answer, "3");
 });
 
+test("the test host finds a cached row that a refusal has changed", () => {
+  for (const fail of [(step) => refuse(step()), refused]) {
+    let cached;
+    const overdraw = () => {
+      cached ??= ann();
+      spend(cached);
+    };
+    assert.throws(() => play(() => fail(overdraw)), { name: "GlobalStateError" });
+  }
+});
+
 test("clocks, random numbers and pure memoization are no state, and a line is printed once", (context) => {
   const log = context.mock.method(console, "log", () => {});
   const squares = new Map();

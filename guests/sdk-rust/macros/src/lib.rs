@@ -5,6 +5,7 @@ mod derive;
 mod lost_changes;
 mod machine;
 mod members;
+mod overwrites;
 mod remote;
 mod tables;
 

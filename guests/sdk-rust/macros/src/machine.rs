@@ -10,7 +10,7 @@ use syn::{
 };
 
 use crate::members::{Field, Label, Passing, Record, check_unique, docs, is_name};
-use crate::{atomic, lost_changes, tables};
+use crate::{atomic, lost_changes, overwrites, tables};
 
 /// The purposes of a machine's functions.
 #[derive(Clone, Copy, PartialEq)]
@@ -94,7 +94,9 @@ pub fn expand(options: TokenStream, module: TokenStream) -> Result<TokenStream> 
         declarations = tables::declarations(items);
         for item in functions_in(items) {
             let has_role = functions.iter().any(|function| function.label.ident == item.sig.ident);
-            errors.extend(lost_changes::check(item, has_role));
+            let Some(context) = lost_changes::context_of(item) else { continue };
+            errors.extend(lost_changes::check(item, context.clone(), has_role));
+            overwrites::guard(item, context);
         }
     }
     make_atomic(items, &functions);

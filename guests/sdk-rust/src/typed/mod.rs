@@ -4,6 +4,9 @@
 #![doc = include_str!("../../README.md")]
 
 mod context;
+#[cfg(feature = "strict")]
+#[doc(hidden)]
+pub mod copies;
 mod interface;
 mod journal;
 mod key;

@@ -130,7 +130,7 @@ impl<K: Key, V: Type> Table<K, V> {
         _view.map().claim(&[self.name.as_bytes(), &[0]].concat(), self.declaration);
     }
 
-    fn value(&self, key: &[u8], stored: &[u8]) -> V {
+    pub(super) fn value(&self, key: &[u8], stored: &[u8]) -> V {
         self.read(stored)
             .unwrap_or_else(|reason| unreadable(self.name, &self.key_text(key), "value", &reason))
     }
