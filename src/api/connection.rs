@@ -33,9 +33,9 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Flow-control window of all requests of a connection together.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Interval of HTTP/2 pings on a connection.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// A connection whose client does not answer a ping within this time is closed.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Requests of a connection that a client may cancel before the server has accepted them; one more closes the
 /// connection. The library's own limit of 20 is reached by a program that gives up on a few calls at once.
 /// This many are canceled together only by a client that does nothing else, and take less than 10 MB.

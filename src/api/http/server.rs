@@ -16,14 +16,14 @@ use axum::serve::Listener;
 use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
 use super::connections::{Connections, HttpConnection};
 use super::v1::{self, ApiGuard, HttpApi};
-use crate::api::connection::{FIRST_REQUEST_GRACE, close_port};
+use crate::api::connection::{FIRST_REQUEST_GRACE, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, close_port};
 use crate::api::socket::{ClientSocket, EXPIRY_GRACE};
 use crate::api::transport::write_coalescing::CoalescingStream;
 use crate::api::{Port, ServiceContext};
@@ -71,6 +71,11 @@ async fn serve_connection(socket: ClientSocket, handler: Arc<Handler>) {
     let call = service_fn(move |request| handler.clone().answer(request));
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(HEAD_BYTES_MAX);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(CoalescingStream::new(socket)), call));
     let ended = tokio::select! {
         ended = &mut connection => ended,

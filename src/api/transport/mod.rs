@@ -14,6 +14,8 @@
 //!   on the points at which `FuturesUnordered` yields.
 //! - `linger` closes a connection without a reset. It is needed as long as hyper drops the socket right after
 //!   shutting it down.
+//! - `opening` closes silent connections. It is needed as long as hyper starts its timers only after the
+//!   preface.
 //! - `unary` and `streaming` frame messages without tonic's buffers. Their headers, frames and trailers must
 //!   equal tonic's. A unit test compares those of `streaming`.
 //!
@@ -30,6 +32,7 @@
 mod authority;
 pub mod call_executor;
 mod linger;
+mod opening;
 pub mod streaming;
 pub mod unary;
 pub mod write_coalescing;

@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::Requests;
 use super::linger::Linger;
+use super::opening::OpeningDeadline;
 use crate::api::socket::ClientSocket;
 use crate::fd_limit::ConnectionPermit;
 
@@ -35,6 +36,7 @@ pub struct CoalescingStream<S = ClientSocket> {
     stream: S,
     protocol: Protocol,
     requests: Requests,
+    opening: OpeningDeadline,
     /// Buffered bytes; those from `written` on are still to be written.
     kept: Vec<u8>,
     written: usize,
@@ -60,6 +62,7 @@ impl<S> CoalescingStream<S> {
             stream,
             protocol: Protocol::Unknown,
             requests: Requests::default(),
+            opening: OpeningDeadline::default(),
             kept: Vec::new(),
             written: 0,
             is_within: false,
@@ -159,7 +162,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for CoalescingStream<S> {
         let CoalescingStream { stream, requests, .. } = &mut *self;
         let read = requests.poll_read(Pin::new(stream), context, into);
         self.hear(&into.filled()[before..]);
-        read
+        self.opening.check(read, &into.filled()[before..], context)
     }
 }
 

@@ -1,0 +1,52 @@
+//! Connections whose clients stop before their first request.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use crate::harness::cluster::{ports, serve};
+use crate::harness::process::{Node, directory};
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The header of a record of TLS, without its content.
+const HALF_HANDSHAKE: &[u8] = b"\x16\x03\x01\x02\x00";
+
+fn connect(address: &str, bytes: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(180))).unwrap();
+    stream.write_all(bytes).unwrap();
+    stream
+}
+
+#[test]
+fn every_port_closes_a_connection_that_stops_early_but_not_one_between_requests() {
+    let directory = directory();
+    let nodes = [("plain", None), ("secure", Some("--auto-tls"))].map(|(name, flag)| {
+        let ports = [ports()];
+        let mut command = serve(&directory.path().join(name), 0, &ports);
+        command.args(["--http", "127.0.0.1:0", "--etcd", "127.0.0.1:0"]).args(flag);
+        (Node::start(&mut command), ports[0].peer.to_string())
+    });
+    let mut used = connect(&nodes[0].0.http, b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n");
+    let plain: &[&[u8]] = &[b"", b"P", &PREFACE[..18], PREFACE, b"GET / HTTP/1.1\r\n"];
+    let secure: &[&[u8]] = &[b"", HALF_HANDSHAKE];
+    let mut silent = Vec::new();
+    for ((node, peer), openings) in nodes.iter().zip([plain, secure]) {
+        for (port, address) in
+            [("gRPC", &node.client), ("HTTP", &node.http), ("etcd", &node.etcd[0]), ("peer", peer)]
+        {
+            let address = address.trim_start_matches("https://");
+            silent.extend(openings.iter().map(|bytes| (port, bytes, connect(address, bytes))));
+        }
+    }
+    for (port, bytes, mut stream) in silent {
+        let ended = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+        assert!(
+            matches!(ended, Ok(_) | Err(ErrorKind::ConnectionReset)),
+            "{port} after {bytes:?}: {ended:?}"
+        );
+    }
+    used.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").unwrap();
+    let responses = std::io::read_to_string(used).unwrap();
+    assert_eq!(responses.matches("200 OK").count(), 2, "{responses}");
+}
