@@ -109,6 +109,19 @@ impl ClusterVersion {
     pub(crate) const SECRET_SEEDS: ClusterVersion = ClusterVersion(9);
     /// From this one on, an idempotency key recognizes its command after a compatible upgrade.
     pub(crate) const STABLE_KEYS: ClusterVersion = ClusterVersion(9);
+    /// From this one on, a new node gets no vote before its zone is known, and the catalog ignores outdated
+    /// reports that a replica has left.
+    pub(crate) const SAFE_MOVES: ClusterVersion = ClusterVersion(9);
+    /// From this one on, timers, messages and replies have the limits of their users and of their batch, and
+    /// refused ticks are counted.
+    pub(crate) const DEFERRED_LIMITS: ClusterVersion = ClusterVersion(9);
+    /// From this one on, a repeated upgrade has no effect, and a rollback keeps the host's counters.
+    pub(crate) const REPETITIONS: ClusterVersion = ClusterVersion(9);
+    /// From this one on, a guard also counts crashed queries and unconverted rows, and the refused end of a
+    /// lease with keys is a crash.
+    pub(crate) const GUARDED_QUERIES: ClusterVersion = ClusterVersion(9);
+    /// From this one on, machines keep accounts of their messages, and a backup is a consistent cut.
+    pub(crate) const ACCOUNTS: ClusterVersion = ClusterVersion(9);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::ISOLATION;
 

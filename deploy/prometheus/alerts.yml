@@ -179,6 +179,30 @@ groups:
             `statehouse machine show {{ $labels.machine }}` names the last crash, and the node's log has its trace.
             Fix the component, and run `statehouse machine upgrade`.
 
+      - alert: StatehouseQueryCrashes
+        expr: max by (job, machine) (rate(statehouse_machine_query_traps_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queries of the machine {{ $labels.machine }} keep crashing."
+          description: The node's log has a trace. Fix the component, and run `statehouse machine upgrade`.
+
+      - alert: StatehouseUnconvertedRows
+        expr: max by (job, machine) (statehouse_machine_unconverted_rows) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last migration of the machine {{ $labels.machine }} could not convert some rows."
+          description: Run `statehouse doctor`, and upgrade to a module that converts them.
+
+      - alert: StatehouseSaveFailed
+        expr: max by (job, machine) (statehouse_machine_save_failed) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The resident machine {{ $labels.machine }} cannot save its state, so its log grows."
+          description: The node's log has the reason.
+
       # The gauge stays at 1 until the machine's next upgrade, rollback or confirmation.
       - alert: StatehouseGuardFired
         expr: max by (job, machine) (statehouse_machine_guard_alarm) > 0
@@ -187,7 +211,7 @@ groups:
           summary: "The new module of the machine {{ $labels.machine }} crashed, and the guard of its upgrade has fired."
           description: >-
             `statehouse machine history {{ $labels.machine }}` shows whether the previous module runs again, and the node's
-            log has the traces. Upgrade to a fixed module, or run `statehouse machine confirm {{ $labels.machine }}`.
+            log has the traces. Upgrade to a fixed module; `statehouse doctor` names the other remedies.
 
       - alert: StatehouseOutboxFailed
         expr: max by (job, machine) (statehouse_machine_outbox_failed) > 0

@@ -10,10 +10,11 @@
 //! - `section`: the custom section that carries an interface in a component
 //! - `encode`: checks JSON against types, and writes its canonical form; `scan`: the tokens of JSON
 //! - `sample`: generates arguments; `compare`: finds the changes that break clients
-//! - `row_key`: shows the keys of tables
+//! - `row_key`: shows the keys of tables; `migrations`: reads the progress of their conversion
 
 mod compare;
 mod encode;
+pub(crate) mod migrations;
 mod model;
 mod parse;
 mod print;
@@ -29,7 +30,7 @@ pub(crate) use self::compare::breaking_changes;
 pub(crate) use self::model::{
     Case, Definition, DefinitionKind, Field, Function, FunctionKind, Interface, Type,
 };
-pub(crate) use self::row_key::row_key_text;
+pub(crate) use self::row_key::{row_key_parts, row_key_text};
 pub(crate) use self::sample::Sampler;
 
 /// The query that a guest library answers with the WIT of its machine.

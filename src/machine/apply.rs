@@ -20,6 +20,7 @@ use super::batch::{Act, AppliedState, Batch, Create, Operation, SequenceInfo, Up
 use super::chain;
 use super::guest::{Ending, Guest, Input, Instance};
 use super::lease::LeaseCounts;
+use super::outbox::DeferredWork;
 use super::outcome::{Context, HostCode, Outcome, OutcomeAt};
 use super::overlay::{Overlay, Write};
 use super::session::{self, DedupDecision};
@@ -29,7 +30,7 @@ use super::versions::{Safeguards, Tally, VersionAct, VersionStep};
 use super::view::{Table, View};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision};
-use crate::machine::call::{CallState, LogLine};
+use crate::machine::call::{CallState, LogLevel, LogLine};
 use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::plan::{BatchPlan, Overrun};
 
@@ -222,6 +223,7 @@ pub(super) struct BatchRun<'a> {
     pub(super) settings: Settings,
     pub(super) safeguards: Safeguards,
     pub(super) tally: Tally,
+    pub(super) deferred: DeferredWork,
     /// Whether each input gets a fresh instance, once that is known.
     pub(super) isolation: Option<bool>,
     /// The offset of the next input.
@@ -259,6 +261,7 @@ impl<'a> BatchRun<'a> {
             settings: applied_state.settings,
             safeguards: Safeguards::default(),
             tally: Tally::default(),
+            deferred: DeferredWork::default(),
             isolation: None,
             offset: 0,
             call_state: Some(CallState::for_batch(view, &AppliedState { term_began, ..*applied_state })),
@@ -275,6 +278,8 @@ impl<'a> BatchRun<'a> {
         self.safeguards = Safeguards::of_batch(self.host_rows().0)?;
         let had_safeguards = self.safeguards != Safeguards::default();
         self.safeguards.expire(self.time_ms);
+        let (version, is_resident) = (self.version, self.is_resident());
+        self.call_state().set_rules(version, is_resident);
         self.call_state().read_owners()?;
         self.call_state().expect_inputs(batch.operations.len());
         for operations in batch.operations.chunks(PREFETCHED_OPERATIONS) {
@@ -342,6 +347,7 @@ impl<'a> BatchRun<'a> {
         let call_state = self.call_state();
         call_state.set_user(operation.input_user());
         call_state.set_quota(quota.copied().unwrap_or_default());
+        self.deferred.has_begun = false;
     }
 
     /// The outcome of an operation, at the current index and revision.
@@ -438,12 +444,16 @@ impl<'a> BatchRun<'a> {
         let Some(module) = upgrade.module().filter(|_| self.is_alone) else {
             return Ok(Outcome::Host(HostCode::Invalid));
         };
+        if let Some(first) = self.repeat_upgrade(upgrade)? {
+            return Ok(first);
+        }
         let argument = upgrade.argument.clone();
+        self.call_state().set_owner(None);
         let outcome = self.input(Input::Upgraded { previous: previous.to_string(), argument })?;
-        if matches!(outcome, Outcome::Ok(_)) {
+        if let Outcome::Ok(answer) = &outcome {
             self.module = Some(module);
             if self.version >= ClusterVersion::ROLLBACKS {
-                self.safeguard(upgrade, previous)?;
+                self.safeguard(upgrade, previous, answer)?;
             }
         }
         Ok(outcome)
@@ -546,6 +556,9 @@ impl<'a> BatchRun<'a> {
         let call_state = self.call_state.as_mut().expect("the call state is back after every call");
         self.notes.extend(call_state.take_log_lines().into_iter().map(|line| Note::Line(offset, line)));
         match ending {
+            Ending::Answer(_) if call_state.is_over_timer_quota() => {
+                Ok(self.undo(HostCode::TooManyUserLeases))
+            }
             Ending::Answer(answer) => {
                 if !self.is_resident() && !self.call_state().charge_rows()? {
                     return Ok(self.undo(HostCode::UserStateFull));
@@ -575,9 +588,19 @@ impl<'a> BatchRun<'a> {
         }
     }
 
+    /// Notes why the last input counts as a crash.
+    pub(super) fn note_reason(&mut self, why: String) {
+        self.notes.push(Note::Ended(self.offset - 1, why));
+    }
+
     /// Notes that the last input, which no client sent, has crashed.
     pub(super) fn note_crash(&mut self, kind: &'static str, code: HostCode) {
         self.notes.push(Note::Unattended(self.offset - 1, kind, code));
+    }
+
+    /// Adds a warning of the host to the log lines of the last input.
+    pub(super) fn note_warning(&mut self, message: String) {
+        self.notes.push(Note::Line(self.offset - 1, LogLine { level: LogLevel::Warn, message }));
     }
 
     /// Calls the guest in the instance that the runner has for this input. Also returns whether the call

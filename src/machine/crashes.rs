@@ -67,10 +67,23 @@ impl Crashes {
 
 impl BatchRun<'_> {
     /// Runs an input that no client sent, and records it if it crashes.
+    ///
+    /// The end of a lease is not repeated, so a refusal leaves the lease's keys behind for good. It counts as
+    /// a crash if there are any.
     pub(super) fn unattended_input(&mut self, source: Source, input: Input) -> Result<Outcome, Abort> {
+        let has_keys = matches!(&input, Input::LeaseEnded { keys, .. } if !keys.is_empty());
         let outcome = self.input(input)?;
-        let Outcome::Host(code @ (HostCode::Trapped | HostCode::Exhausted)) = outcome else {
-            return Ok(outcome);
+        let code = match &outcome {
+            Outcome::Host(code @ (HostCode::Trapped | HostCode::Exhausted)) => *code,
+            Outcome::Refused(refusal) if has_keys && self.version >= ClusterVersion::GUARDED_QUERIES => {
+                self.tally.crashes += 1;
+                self.note_reason(format!(
+                    "the end of a lease with keys was refused with code {}: {:.200}",
+                    refusal.code, refusal.message
+                ));
+                HostCode::Trapped
+            }
+            _ => return Ok(outcome),
         };
         self.note_crash(source.name(), code);
         if self.version >= ClusterVersion::MESSAGES {

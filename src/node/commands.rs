@@ -3,11 +3,15 @@
 //! Must never put an idempotency key into the log before all nodes know keys: a replica of an earlier release
 //! would ignore it, and apply a repetition again. The same holds for the fingerprint that goes with a key.
 
+mod crashes;
+mod samples;
+
 use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
 
+use self::samples::QuerySamples;
 use super::background;
 use super::base::Base;
 use super::config::NodeConfig;
@@ -34,6 +38,7 @@ pub(in crate::node) struct Commands {
     catalog: Arc<LocalCatalog>,
     lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
+    pub query_samples: QuerySamples,
 }
 
 impl Commands {
@@ -44,6 +49,7 @@ impl Commands {
             catalog: base.catalog.clone(),
             lifecycle: base.lifecycle.clone(),
             router: router.clone(),
+            query_samples: QuerySamples::new(),
         }
     }
 
@@ -185,12 +191,16 @@ impl Commands {
         self.context.metrics.queries.inc();
         self.context.inline_sync.interrupt();
         self.router.wait_consistent(&parts.replica, consistency).await?;
+        let (asked, now_ms) = ((requester.name(), &*request), self.context.clock.elapsed_ns() / 1_000_000);
+        self.query_samples.offer(parts.replica.group, asked, now_ms);
         if let QueryExecutor::Stored(queries) = &parts.queries {
-            let short = self.config.short_query_budget();
-            let asked = (requester.name(), &*request);
-            let answered = queries.query(&parts.replica, &self.context, asked, short);
+            let answered = {
+                let (state, short) = (parts.replica.read_state(), self.config.short_query_budget());
+                let answered = queries.query(&parts.replica, &state, &self.context, asked, short);
+                answered.inspect_err(|why| self.report_failure(&found, &state.applied, why))
+            };
             if let Some(answered) = answered.map_err(|why| self.lifecycle.stop_after_fault(why))? {
-                self.context.fairness.note_light(&parts.replica, self.context.clock.elapsed_ns() / 1_000_000);
+                self.context.fairness.note_light(&parts.replica, now_ms);
                 return Ok(answered);
             }
             // The first try may have held this thread for milliseconds: other tasks come first.
@@ -219,8 +229,9 @@ impl Commands {
             && context
                 .fairness
                 .has_light_neighbour(machine.record.group(), context.clock.elapsed_ns() / 1_000_000);
+        let (applied, queried) = (machine.serving()?.replica.read_state().applied, machine.clone());
         let run = move || {
-            let parts = machine.serving()?;
+            let parts = queried.serving()?;
             let (context, request) = (&context, (requester.name(), &*request));
             match &parts.queries {
                 QueryExecutor::Stored(queries) => {
@@ -237,7 +248,7 @@ impl Commands {
             Err(Error::Fault(_)) if self.context.is_interrupted() => {
                 Err(Error::Unavailable("the node is stopping; the query was not answered".into()))
             }
-            answered => answered,
+            answered => answered.inspect_err(|why| self.report_failure(&machine, &applied, why)),
         }
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::background;
 use super::base::Base;
 use super::machines::Machines;
 use super::modules::{Modules, Quorum};
@@ -21,7 +22,7 @@ use super::router::Router;
 use crate::error::Error;
 use crate::id::{Digest, GroupId};
 use crate::machine::outcome::Outcome;
-use crate::machine::versions::{History, Rollback, Safeguards, VersionAct};
+use crate::machine::versions::{History, Rollback, Safeguards, VersionAct, progress_row};
 use crate::thread_safe::thread_safe;
 use crate::time::Clock;
 
@@ -97,7 +98,7 @@ impl SafeguardTasks {
     }
 
     /// Carries out the rollback of a guard that has fired, or records that it is impossible.
-    async fn roll_back(&self, machine: &Machine, history: &History) -> Result<(), Error> {
+    async fn roll_back(&self, machine: &Arc<Machine>, history: &History) -> Result<(), Error> {
         let (group, name) = (machine.record.group(), &machine.record.name);
         let failure = Rollback { last_index: history.last_index(), by_guard: true, ..Rollback::default() };
         let switched = match history.previous() {
@@ -113,10 +114,11 @@ impl SafeguardTasks {
         }
     }
 
-    async fn switch(&self, machine: &Machine, module: Digest, rollback: Rollback) -> Result<(), Error> {
+    async fn switch(&self, machine: &Arc<Machine>, module: Digest, rollback: Rollback) -> Result<(), Error> {
         let (group, name) = (machine.record.group(), &machine.record.name);
         self.modules.find_module(module).await?;
         self.modules.wait_replicas_compiled(module, &machine.record, Quorum::Majority).await?;
+        self.check_readable(machine.clone(), module).await?;
         let operation = VersionAct::Rollback(Rollback { module: module.0.to_vec(), ..rollback }).into();
         let applied = self.router.propose_here(group, &operation).await?.applied;
         let Outcome::Ok(_) = applied.outcome else {
@@ -127,5 +129,22 @@ impl SafeguardTasks {
         tracing::warn!(machine = name, %module, index = %applied.index, "the guard has returned to the \
             previous module, because the new one crashed");
         self.machines.note_upgraded(Requester::NONE, group, module).await
+    }
+
+    /// Fails if `module` cannot read the machine's rows: a return to it would stop the whole machine.
+    async fn check_readable(&self, machine: Arc<Machine>, module: Digest) -> Result<(), Error> {
+        if progress_row(&*machine.serving()?.replica.read_state().view)?.is_none() {
+            return Ok(());
+        }
+        self.modules.compile_module(self.router.id(), module).await?;
+        let search = move || machine.serving()?.rows_too_new_for(module);
+        match background::blocking("examining the versions of tables", search).await? {
+            Ok(None) => Ok(()),
+            Ok(Some(rows)) => Err(Error::Invalid(format!("it cannot read {rows}"))),
+            Err(Error::Fault(_)) if self.context.is_interrupted() => {
+                Err(Error::Unavailable("the node is stopping".into()))
+            }
+            Err(why) => Err(why),
+        }
     }
 }

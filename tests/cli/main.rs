@@ -47,6 +47,7 @@ mod module_outbox;
 mod operations;
 mod outbox_commands;
 mod quotas;
+mod reference;
 mod refusals;
 mod released;
 mod repetitions;

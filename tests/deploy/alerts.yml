@@ -322,6 +322,35 @@ tests:
                 Fix the component, and run `statehouse machine upgrade`.
       - {alertname: StatehouseUnattendedCrash, eval_time: 140m, exp_alerts: []}
 
+  # The queries, the migration and the snapshots of orders fail.
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_machine_query_traps_total{job="statehouse", instance="a", machine="orders"}', values: "0+1x20"}
+      - {series: 'statehouse_machine_unconverted_rows{job="statehouse", instance="a", machine="orders"}', values: "3x20"}
+      - {series: 'statehouse_machine_save_failed{job="statehouse", instance="a", machine="orders"}', values: "1x20"}
+    alert_rule_test:
+      - alertname: StatehouseQueryCrashes
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: orders}
+            exp_annotations:
+              summary: Queries of the machine orders keep crashing.
+              description: The node's log has a trace. Fix the component, and run `statehouse machine upgrade`.
+      - alertname: StatehouseUnconvertedRows
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: orders}
+            exp_annotations:
+              summary: The last migration of the machine orders could not convert some rows.
+              description: Run `statehouse doctor`, and upgrade to a module that converts them.
+      - alertname: StatehouseSaveFailed
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, machine: orders}
+            exp_annotations:
+              summary: The resident machine orders cannot save its state, so its log grows.
+              description: The node's log has the reason.
+
   # Two replicas report the guard of orders, which an operator confirms after five minutes.
   - interval: 1m
     input_series:
@@ -338,7 +367,7 @@ tests:
               summary: The new module of the machine orders crashed, and the guard of its upgrade has fired.
               description: >-
                 `statehouse machine history orders` shows whether the previous module runs again, and the node's
-                log has the traces. Upgrade to a fixed module, or run `statehouse machine confirm orders`.
+                log has the traces. Upgrade to a fixed module; `statehouse doctor` names the other remedies.
       - {alertname: StatehouseGuardFired, eval_time: 10m, exp_alerts: []}
 
   # An operator drops the failed entries of orders after ten minutes.

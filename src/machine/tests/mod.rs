@@ -67,16 +67,23 @@ scripts! {
     fork
     timers
     timer_failures
+    refused_ticks
+    deferred_work
+    quota_deferred
     outbox_control
     outbox_limits
     messages_sent
     messages_received
+    message_accounts
     webhooks
     crashes
     resident_outbox
     rollbacks
     guards
+    guarded_failures
     resident_rollbacks
+    repeated_upgrades
+    rollback_effects
 }
 
 #[test]

@@ -8,6 +8,8 @@
 //! | --- | --- |
 //! | `Vh` | the `History` |
 //! | `Vs` | the `Safeguards`, while there are any |
+//! | `Va` | the request and the answer of the last upgrade |
+//! | `Vt` | the `Effects` since the kept state, or those of the rollback to it |
 //! | `Vu` generation table key | an undo row: the value of that key before the upgrade |
 //! | `Vm` number | a chunk of the state that a resident guest saved for the upgrade |
 //!
@@ -17,22 +19,30 @@
 //! # Layout
 //! - `history`: the list of changes; `safeguards`: the kept state and the guard
 //! - `undo`: the undo rows; `memory`: the kept state of a resident guest
+//! - `upgrade`: sets up the safeguards, and recognizes a repeated upgrade
+//! - `effects`: counts the outbox entries and idempotency keys that a rollback affects
+//! - `failures`: has the guard count crashed queries and unconverted rows
 //! - `steps`: the operations
 
+mod effects;
+mod failures;
 mod history;
 pub(super) mod memory;
 mod safeguards;
 mod steps;
 mod undo;
+mod upgrade;
 
 use prost::Message;
 
+pub(crate) use self::effects::Effects;
+pub(crate) use self::failures::{CrashedQueries, PROGRESS_KEYS, progress_row, unconverted_rows};
 pub(crate) use self::history::{CHANGES_MAX, Cause, History};
 pub(crate) use self::safeguards::{GuardAlarm, KeptState, Safeguards, wants_step};
 pub(super) use self::steps::Tally;
 pub use self::steps::VersionStep;
 pub(crate) use self::steps::{Rollback, VersionAct};
-pub(crate) use self::undo::{KeyChange, changed_keys};
+pub(crate) use self::undo::{KeptView, KeyChange, changed_keys};
 use crate::error::{Error, Fault, REPAIR};
 
 /// How long the state before an upgrade is kept, unless the upgrade names a time.

@@ -107,6 +107,9 @@ pub(crate) struct Safeguards {
     /// The key at which their deletion goes on. `None` if all are deleted.
     #[prost(bytes = "vec", optional, tag = "6")]
     pub(super) delete_from: Option<Vec<u8>>,
+    /// The unconverted rows that the guard has counted, or that had failed before its upgrade.
+    #[prost(uint32, tag = "12")]
+    pub(super) unconverted_rows: u32,
 }
 
 impl Safeguards {
@@ -147,6 +150,11 @@ impl Safeguards {
     /// Whether the leader must propose the guard's rollback.
     pub(crate) fn has_guard_fired(&self) -> bool {
         self.guard.is_some_and(|guard| guard.has_fired())
+    }
+
+    /// Whether the guard has fired, or does so with these further crashes.
+    pub(in crate::machine) fn fires_with(&self, crashes: u32) -> bool {
+        self.guard.is_some_and(|guard| guard.crashes.saturating_add(crashes) >= guard.crashes_max)
     }
 
     /// The time from which the leader must propose a step; 0 for at once.

@@ -2,13 +2,15 @@
 
 use prost::Message;
 
+use super::effects::Effects;
+use super::failures::CrashedQueries;
 use super::history::{Cause, History, ModuleChange, digest};
-use super::safeguards::{Guard, GuardAlarm, KeptState, Restoration, Safeguards};
+use super::safeguards::{Guard, GuardAlarm, Restoration, Safeguards};
 use super::undo;
 use crate::error::Fault;
-use crate::id::Digest;
+use crate::id::{ClusterVersion, Digest};
 use crate::machine::apply::{Abort, BatchRun, done};
-use crate::machine::batch::{Act, Operation, Upgrade};
+use crate::machine::batch::{Act, Operation};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::random::SeededCreate;
 use crate::machine::view::View;
@@ -17,7 +19,7 @@ use crate::machine::view::View;
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct VersionStep {
-    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12")]
     pub(crate) step: Option<VersionAct>,
 }
 
@@ -42,6 +44,9 @@ pub(crate) enum VersionAct {
     /// Turns isolation on or off. From cluster version 9 on.
     #[prost(bool, tag = "6")]
     Isolate(bool),
+    /// Has the guard count queries that crashed at one replica. From cluster version 9 on.
+    #[prost(message, tag = "12")]
+    CrashedQueries(CrashedQueries),
 }
 
 /// The parameters of [`VersionAct::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
@@ -53,7 +58,7 @@ pub(crate) struct Rollback {
     /// The index of the last change of the module, so that a repetition does not go further back.
     #[prost(uint64, tag = "2")]
     pub last_index: u64,
-    /// Whether to return to the kept state too. The answer is then its [`KeptState`].
+    /// Whether to return to the kept state too. The answer is then its [`KeptState`](super::KeptState).
     #[prost(bool, tag = "3")]
     pub with_state: bool,
     /// Whether the module is `builtin:kv`, which is compacted at a fork.
@@ -99,30 +104,15 @@ pub(in crate::machine) struct Tally {
 }
 
 impl BatchRun<'_> {
-    /// Records an upgrade that has succeeded, and replaces the safeguards of the one before.
-    pub(in crate::machine) fn safeguard(&mut self, upgrade: &Upgrade, previous: Digest) -> Result<(), Fault> {
-        self.record_change(Cause::Upgrade, &upgrade.module, previous)?;
-        self.safeguards.discard_state();
-        self.safeguards.kept = (upgrade.keep_ms > 0).then(|| KeptState {
-            index: self.index.0,
-            time_ms: self.time_ms,
-            until_ms: self.time_ms.saturating_add(upgrade.keep_ms),
-            module: previous.0.to_vec(),
-            generation: self.safeguards.discarded + 1,
-            leases: self.before.leases.live,
-            sessions: self.before.leases.sessions,
-            ..KeptState::default()
-        });
-        self.safeguards.guard = (upgrade.guard_ms > 0).then(|| Guard {
-            until_ms: self.time_ms.saturating_add(upgrade.guard_ms),
-            crashes_max: upgrade.guard_crashes.max(1),
-            crashes: 0,
-        });
-        Ok(())
-    }
-
     /// Adds a change to the history, and ends the guard of the module before it.
-    fn record_change(&mut self, cause: Cause, module: &[u8], previous: Digest) -> Result<(), Fault> {
+    pub(super) fn record_change(
+        &mut self,
+        cause: Cause,
+        module: &[u8],
+        previous: Digest,
+    ) -> Result<(), Fault> {
+        let version = self.version;
+        let names_state = cause == Cause::StateRollback && version >= ClusterVersion::REPETITIONS;
         let change = ModuleChange {
             index: self.index.0,
             time_ms: self.time_ms,
@@ -131,9 +121,10 @@ impl BatchRun<'_> {
             previous: previous.0.to_vec(),
             cause: cause as i32,
             fallback: Vec::new(),
+            kept_index: self.safeguards.kept.as_ref().filter(|_| names_state).map(|kept| kept.index),
         };
         let (overlay, _) = self.host_rows();
-        History::of_batch(overlay)?.record(change, overlay);
+        History::of_batch(overlay)?.record(change, version, overlay);
         (self.safeguards.guard, self.safeguards.alarm) = (None, None);
         Ok(())
     }
@@ -156,6 +147,7 @@ impl BatchRun<'_> {
                 Some(restoration) => self.restore_rows(restoration)?,
                 None => self.delete_rows()?,
             },
+            Some(VersionAct::CrashedQueries(crashed)) => return Ok(self.count_crashed_queries(crashed)?),
             Some(VersionAct::Seed(seed)) => return Ok(self.set_seed(seed)),
             Some(VersionAct::Isolate(is_on)) => return Ok(self.isolate(*is_on)),
             Some(VersionAct::Rollback(_) | VersionAct::Create(_)) | None => {
@@ -198,8 +190,9 @@ impl BatchRun<'_> {
 
     /// Restores the next rows. After the last, the machine forks as after the restore of a backup.
     fn restore_rows(&mut self, restoration: Restoration) -> Result<(), Abort> {
+        let version = self.version;
         let (overlay, leases) = self.host_rows();
-        if let Some(next) = undo::restore(overlay, restoration.kept.generation, &restoration.next)? {
+        if let Some(next) = undo::restore(overlay, &restoration.kept, &restoration.next, version)? {
             self.safeguards.restoration = Some(Restoration { next, ..restoration });
             return Ok(());
         }
@@ -223,6 +216,7 @@ impl BatchRun<'_> {
 
     /// Ends a batch: counts its inputs, and keeps the former values of the rows that it has written.
     pub(in crate::machine) fn write_safeguards(&mut self, is_switch: bool) -> Result<(), Fault> {
+        self.count_unconverted_rows(is_switch)?;
         let (mut safeguards, tally) = (std::mem::take(&mut self.safeguards), self.tally);
         // The crash of a migration is not one of the guarded module.
         if let Some(guard) = safeguards.guard.as_mut().filter(|_| !is_switch) {
@@ -230,6 +224,9 @@ impl BatchRun<'_> {
         }
         if let Some(kept) = &mut safeguards.kept {
             kept.commands += tally.commands;
+            if self.version >= ClusterVersion::REPETITIONS {
+                Effects::count_webhooks(self.host_rows().0, kept)?;
+            }
             undo::record(self.host_rows().0, kept)?;
         }
         safeguards.write(self.host_rows().0)?;

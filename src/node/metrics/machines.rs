@@ -28,12 +28,18 @@ pub struct MachineUsage {
     pub exhausted: u64,
     /// The inputs among `traps` and `exhausted` that no client sent.
     pub unattended_crashes: u64,
+    pub query_traps: u64,
+    pub query_exhausted: u64,
     pub fuel: u64,
     pub state_bytes: u64,
     pub watches: u64,
     /// The bytes of the state that is kept from before the last upgrade.
     pub kept_bytes: u64,
     pub has_guard_alarm: bool,
+    /// The rows that the last migration could not convert.
+    pub unconverted_rows: u32,
+    /// Whether a resident guest has failed to write its last snapshot.
+    pub has_failed_save: bool,
 }
 
 impl MachineUsage {
@@ -62,7 +68,7 @@ impl MachineUsage {
 /// The name of a metric, its help, and its value.
 type Definition<T = MachineUsage> = (&'static str, &'static str, fn(&T) -> u64);
 
-const COUNTERS: [Definition; 6] = [
+const COUNTERS: [Definition; 8] = [
     ("machine_commands", "Commands that the replica has applied", |usage| usage.commands),
     ("machine_refusals", "Commands that the machine or the host refused", |usage| usage.refusals),
     ("machine_traps", "Inputs that trapped", |usage| usage.traps),
@@ -70,13 +76,17 @@ const COUNTERS: [Definition; 6] = [
     ("machine_unattended_crashes", "Timers, messages and ends of leases that crashed", |usage| {
         usage.unattended_crashes
     }),
+    ("machine_query_traps", "Queries that trapped at this replica", |usage| usage.query_traps),
+    ("machine_query_exhausted", "Queries that used up their budget", |usage| usage.query_exhausted),
     ("machine_fuel", "Fuel that inputs used; small commands of builtin:kv use none", |usage| usage.fuel),
 ];
-const GAUGES: [Definition; 4] = [
+const GAUGES: [Definition; 6] = [
     ("machine_state_bytes", "Estimated size on disk, as of the last flush", |usage| usage.state_bytes),
     ("machine_watches", "Open watches of the replica", |usage| usage.watches),
     ("machine_kept_state_bytes", "Bytes kept for a rollback of the last upgrade", |usage| usage.kept_bytes),
     ("machine_guard_alarm", "1 if the guard of an upgrade has fired", |usage| usage.has_guard_alarm.into()),
+    ("machine_unconverted_rows", "Rows that the last migration left", |usage| usage.unconverted_rows.into()),
+    ("machine_save_failed", "1 if a resident guest cannot save itself", |usage| usage.has_failed_save.into()),
 ];
 const OUTBOX_GAUGES: [Definition<OutboxStatus>; 8] = [
     ("machine_outbox_timers", "Timers and replies that wait", |outbox| outbox.timers),

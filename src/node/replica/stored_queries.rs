@@ -1,7 +1,5 @@
 //! Queries of stored machines: in parallel, on the published view.
 
-use std::sync::Arc;
-
 use super::machine::{answered, exhausted};
 use super::{ReadState, Replica, query_log};
 use crate::error::Error;
@@ -35,22 +33,23 @@ impl StoredQueries {
     pub fn query(
         &self,
         replica: &Replica,
+        read_state: &ReadState,
         context: &NodeContext,
         (user, request): (&str, &[u8]),
         budget: Budget,
     ) -> Result<Option<QueryResponse>, Error> {
-        let read_state = whole_state(replica)?;
-        let seen = seen(&read_state, replica, context);
+        check_whole(read_state)?;
+        let seen = seen(read_state, replica, context);
         let ending = match read_state.applied.module {
-            Some(module) if is_builtin_kv(module) => self.query_natively(&read_state, seen, request, budget),
+            Some(module) if is_builtin_kv(module) => self.query_natively(read_state, seen, request, budget),
             module => match module.and_then(|module| self.pools.present(module)) {
                 Some(pool) => {
-                    logged(replica, pool.1.query(call_state(&read_state, seen, user), seen, request, budget))
+                    logged(replica, pool.1.query(call_state(read_state, seen, user), seen, request, budget))
                 }
                 None => return Ok(None),
             },
         };
-        finished(&read_state, ending)
+        finished(read_state, ending)
     }
 
     /// Runs a query, and loads the component first if needed. Blocks.
@@ -61,7 +60,8 @@ impl StoredQueries {
         (user, request): (&str, &[u8]),
         budget: Budget,
     ) -> Result<QueryResponse, Error> {
-        let read_state = whole_state(replica)?;
+        let read_state = replica.read_state();
+        check_whole(&read_state)?;
         let module: Digest = read_state
             .applied
             .module
@@ -94,11 +94,9 @@ impl StoredQueries {
     }
 }
 
-/// The published state, unless it is partly rolled back.
-fn whole_state(replica: &Replica) -> Result<Arc<ReadState>, Error> {
-    Some(replica.read_state())
-        .filter(|state| !state.applied.is_rolling_back)
-        .ok_or_else(versions::rolling_back)
+/// Fails if the state is partly rolled back.
+fn check_whole(read_state: &ReadState) -> Result<(), Error> {
+    if read_state.applied.is_rolling_back { Err(versions::rolling_back()) } else { Ok(()) }
 }
 
 fn seen(read_state: &ReadState, replica: &Replica, context: &NodeContext) -> QueryView {

@@ -83,7 +83,11 @@ pub(in crate::node) fn save(
     if resident.saved() >= index {
         return Ok(resident.saved());
     }
-    let pending = resident.save(&parts.replica, context, &read_state)?;
+    let pending = resident.save(&parts.replica, context, &read_state);
+    if matches!(pending, Ok(_) | Err(Error::Guest(_))) {
+        parts.replica.usage.lock().has_failed_save = pending.is_err();
+    }
+    let pending = pending?;
     // The state is flushed first, so that a restart that finds the snapshot finds no older rows.
     checkpoint_changed(context, registry)?;
     pending.finish()?;
