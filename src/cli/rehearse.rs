@@ -18,17 +18,19 @@ use crate::proto::v1::{RehearsalId, RehearsalProgress, StartRehearsalRequest};
 use crate::time::Clock;
 use crate::trial::rehearsal::report::{
     FindingKind, Findings, FunctionCost, MigrationReport, RehearsalFinding, RehearsalReport, RehearsalStage,
+    TriedCalls,
 };
 
 /// The longest value of `--for`: 30 days.
 const FOLLOW_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
 
-/// Try a module on a copy of a machine's state and recent commands, and report what would change
+/// Try a module on a copy of a machine's state, commands, queries and timers, and report what would change
 #[derive(Args, Debug)]
 #[command(
     after_help = "Changes nothing and delivers nothing. Exits with 1 if the module would break clients, \
-    crash, lose or change data, answer differently, or take three times the fuel. Needs the rights `manage` \
-    and `query` on the machine.\n\nExamples:\n  statehouse machine rehearse bank --module bank2.wasm\n  \
+    crash, lose or change data, answer differently, or take three times the fuel, and also if there was no \
+    command to try. Needs the rights `manage` and `query` on the machine.\n\nExamples:\n  \
+    statehouse machine rehearse bank --module bank2.wasm\n  \
     statehouse machine rehearse bank --module bank2.wasm --follow --for 10m"
 )]
 pub struct RehearseCommand {
@@ -73,10 +75,13 @@ impl RehearseCommand {
             drop(client.stop_rehearsal(&id).await);
         }
         let report = report?;
-        let has_passed = report.problems() == 0 && report.interruption.is_none();
+        let has_passed =
+            report.problems() == 0 && report.interruption.is_none() && report.why_inconclusive().is_none();
         if global.json {
             let mut whole = serde_json::to_value(&report)?;
             (whole["problems"], whole["passed"]) = (json!(report.problems()), json!(has_passed));
+            whole["inconclusive"] = json!(report.why_inconclusive());
+            whole["not_tried"] = json!(not_tried(&report));
             output::json(&whole)?;
         } else {
             printer.update(&report)?;
@@ -148,9 +153,14 @@ impl ReportPrinter {
             let recent = count(report.inputs, "recent input");
             output::notice(format_args!("following the log after {recent}; Ctrl-C ends the rehearsal"));
         }
-        for finding in report.findings.0.iter().filter(|finding| finding.is_problem) {
+        let findings = unlogged(report)
+            .map(|(_, calls)| (&calls.findings, "call"))
+            .chain([(&report.findings, "command")]);
+        let findings = findings.flat_map(|(findings, noun)| findings.0.iter().map(move |own| (own, noun)));
+        for (finding, noun) in findings.filter(|(finding, _)| finding.is_problem) {
             if self.announced.insert((finding.kind, finding.group.clone())) {
-                output::notice(format_args!("found: {}", finding_lines(finding).join("\n").trim_start()));
+                let text = finding_lines(finding, noun).join("\n");
+                output::notice(format_args!("found: {}", text.trim_start()));
             }
         }
         if report.skipped_entries > self.skipped_entries {
@@ -182,22 +192,19 @@ fn beginning(report: &RehearsalReport, migration: &MigrationReport) -> Vec<Strin
         Some(why) => format!("\nMigration: fails\n  ! {}", escaped(why)),
         None => format!("\nMigration: changes {keys}, with {fuel} fuel{timers}"),
     });
-    if migration.is_partial {
-        lines.push("  Its further timers did not run, so it may change more.".into());
-    }
-    lines.extend(findings_lines(&migration.findings));
+    lines.extend(findings_lines(&migration.findings, "command"));
     lines
 }
 
 /// The commands, their costs, and the verdict.
 fn ending(report: &RehearsalReport, has_followed: bool) -> Vec<String> {
-    let mut lines = Vec::new();
+    let mut lines = Vec::from_iter(unlogged(report).flat_map(|(title, calls)| call_lines(title, calls)));
     let has_failed = report.migration.as_ref().is_none_or(|migration| migration.failure.is_some());
     if report.inputs > 0 {
         let (inputs, first, last) = (HumanCount(report.inputs), report.first_index, report.last_index);
         let summary = if report.findings.0.is_empty() { ", no differences" } else { "" };
         lines.push(format!("\nInputs: {inputs} compared, from index {first} to {last}{summary}"));
-        lines.extend(findings_lines(&report.findings));
+        lines.extend(findings_lines(&report.findings, "command"));
     } else if !has_failed && report.interruption.is_none() {
         lines.push(match has_followed {
             true => "\nInputs: none arrived".into(),
@@ -211,37 +218,88 @@ fn ending(report: &RehearsalReport, has_followed: bool) -> Vec<String> {
     if report.known_crashes > 0 {
         lines.push(format!("    {} crashed with both modules", count(report.known_crashes, "command")));
     }
-    if report.skipped_entries > 0 {
-        let skipped = HumanCount(report.skipped_entries);
-        lines.push(format!(
-            "    {skipped} entries of the log were skipped, because the rehearsal fell behind"
-        ));
-    }
     lines.extend(cost_lines(&report.costs));
+    let gaps = not_tried(report);
+    if !gaps.is_empty() {
+        lines.push("\nNot tried:".into());
+        lines.extend(gaps.iter().map(|gap| format!("    {}", escaped(gap))));
+    }
     if let Some(why) = &report.interruption {
         lines.push(format!("\nThe rehearsal ended early: {}", escaped(why)));
     }
-    match report.problems() {
-        0 if report.interruption.is_some() => {}
-        0 if report.inputs == 0 => lines.push("\nNo problems found, but no command was tried.".into()),
-        0 => lines.push("\nNo problems found.".into()),
-        problems => lines.push(format!("\n{} found, marked with `!`.", count(problems as u64, "problem"))),
+    match (report.problems() as u64, report.why_inconclusive()) {
+        (0, _) if report.interruption.is_some() => {}
+        (0, Some(why)) => lines.push(format!("\nInconclusive: {why}.")),
+        (0, None) if gaps.is_empty() => lines.push("\nNo problems found.".into()),
+        (0, None) => lines.push("\nNo problems in what was tried.".into()),
+        (problems, _) => lines.push(format!("\n{} found, marked with `!`.", count(problems, "problem"))),
     }
     lines
 }
 
-fn findings_lines(findings: &Findings) -> impl Iterator<Item = String> {
-    findings.0.iter().flat_map(finding_lines)
+/// The calls that were tried besides those of the log, with their titles.
+fn unlogged(report: &RehearsalReport) -> impl Iterator<Item = (&'static str, &TriedCalls)> {
+    let parts = [("Queries", &report.queries), ("Waiting timers, replies and leases", &report.waiting)];
+    parts.into_iter().filter_map(|(title, calls)| Some((title, calls.as_ref().filter(|own| own.tried > 0)?)))
 }
 
-/// A line for the finding, and for a problem its first example.
-fn finding_lines(finding: &RehearsalFinding) -> Vec<String> {
+fn call_lines(title: &str, calls: &TriedCalls) -> Vec<String> {
+    let summary = if calls.findings.0.is_empty() { ", no differences" } else { "" };
+    let mut lines = vec![format!("\n{title}: {} tried{summary}", HumanCount(calls.tried))];
+    lines.extend(findings_lines(&calls.findings, "call"));
+    if calls.known_crashes > 0 {
+        lines.push(format!("    {} crashed with both modules", count(calls.known_crashes, "call")));
+    }
+    lines
+}
+
+/// The parts of the machine about which the report says nothing.
+fn not_tried(report: &RehearsalReport) -> Vec<String> {
+    let mut gaps: Vec<String> = Vec::new();
+    if report.migration.as_ref().is_some_and(|migration| migration.is_partial) {
+        gaps.push("the migration's further timers, so it may change more".into());
+    }
+    match report.queries.as_ref().map(|calls| (calls.tried, calls.untried)) {
+        None => gaps.push("queries".into()),
+        Some((0, 0)) => gaps.push("queries: the module declares none, and no node remembers one".into()),
+        Some((_, 0)) => {}
+        Some((_, untried)) => gaps.push(format!("{} of queries", count(untried, "further call"))),
+    }
+    match report.waiting.as_ref().map(|calls| calls.untried) {
+        None => gaps.push("waiting timers, replies and leases".into()),
+        Some(0) => {}
+        Some(untried) => {
+            gaps.push(format!("{} of the waiting timers, replies and leases", HumanCount(untried)))
+        }
+    }
+    if !report.untried_commands.is_empty() {
+        let names = Vec::from_iter(report.untried_commands.iter().map(String::as_str));
+        gaps.push(format!("commands without a recent call: {}", names.join(", ")));
+    }
+    if report.skipped_entries > 0 {
+        let skipped = HumanCount(report.skipped_entries);
+        gaps.push(format!(
+            "{skipped} entries of the log, which were skipped because the rehearsal fell behind"
+        ));
+    }
+    gaps
+}
+
+fn findings_lines(findings: &Findings, call: &str) -> Vec<String> {
+    findings.0.iter().flat_map(|finding| finding_lines(finding, call)).collect()
+}
+
+/// A line for the finding, and for a problem its first example. `call` is the noun for its inputs.
+fn finding_lines(finding: &RehearsalFinding, call: &str) -> Vec<String> {
     let (mark, group) = (if finding.is_problem { '!' } else { ' ' }, escaped(&finding.group));
-    let mut lines = vec![format!("  {mark} {group}: {}", summary(finding))];
+    let mut lines = vec![format!("  {mark} {group}: {}", summary(finding, call))];
     let Some(example) = finding.examples.first().filter(|_| finding.is_problem) else { return lines };
     let mut add = |label: &str, text: &str| lines.push(format!("      {label:<8}{}", escaped(text)));
-    if let (Some(index), Some(input)) = (example.index, &example.input) {
-        add("input", &format!("{input} at index {index}"));
+    if let Some(input) = &example.input {
+        add(
+            "input",
+            &example.index.map_or_else(|| input.clone(), |index| format!("{input} at index {index}")),
+        );
     }
     if let Some(key) = &example.key {
         add("key", key);
@@ -256,17 +314,17 @@ fn finding_lines(finding: &RehearsalFinding) -> Vec<String> {
     lines
 }
 
-fn summary(finding: &RehearsalFinding) -> String {
+fn summary(finding: &RehearsalFinding, call: &str) -> String {
     let (noun, verb) = match finding.kind {
-        FindingKind::Crash => ("command", "would crash"),
-        FindingKind::Mended => ("command", "would no longer crash"),
+        FindingKind::Crash => (call, "would crash"),
+        FindingKind::Mended => (call, "would no longer crash"),
         FindingKind::Unreadable => ("row", "cannot be converted"),
         FindingKind::DeletedKey => ("key", "would be deleted"),
         FindingKind::AddedKey => ("key", "would be added"),
         FindingKind::Outcome => ("outcome", "would differ"),
         FindingKind::Key => ("row", "would differ"),
-        FindingKind::Event => ("command", "would emit other events"),
-        FindingKind::Outbox => ("command", "would send other timers, messages or webhooks"),
+        FindingKind::Event => (call, "would emit other events"),
+        FindingKind::Outbox => (call, "would send other timers, messages or webhooks"),
     };
     let sorts = [
         ("lost", &finding.lost_fields),

@@ -1,19 +1,25 @@
 //! Shows the keys of typed machines' rows to people.
 //!
 //! An interface does not describe tables, so the types of a key's elements are inferred from their bytes. The
-//! text is only for reading: nothing may parse it.
+//! result is a guess, which is good only for reading and for sample arguments.
 
 /// Returns a key such as `accounts "ann"` or `seats 7`. `None` unless the key is a table's name followed by
 /// strings and by integers of at most 48 bits.
 pub(crate) fn row_key_text(key: &[u8]) -> Option<String> {
+    let (table, elements) = row_key_parts(key)?;
+    Some(elements.iter().fold(table.to_owned(), |text, element| format!("{text} {element}")))
+}
+
+/// Returns the table and the elements of such a key. Strings are in quotes, but not escaped.
+pub(crate) fn row_key_parts(key: &[u8]) -> Option<(&str, Vec<String>)> {
     let end = key.iter().position(|byte| *byte == 0).filter(|end| *end > 0)?;
-    let (mut text, mut rest) = (str::from_utf8(&key[..end]).ok()?.to_owned(), &key[end + 1..]);
+    let (mut elements, mut rest) = (Vec::new(), &key[end + 1..]);
     while !rest.is_empty() {
         let (element, bytes) = integer(rest).or_else(|| string(rest))?;
-        text = format!("{text} {element}");
+        elements.push(element);
         rest = &rest[bytes..];
     }
-    Some(text)
+    Some((str::from_utf8(&key[..end]).ok()?, elements))
 }
 
 fn integer(bytes: &[u8]) -> Option<(String, usize)> {

@@ -17,7 +17,7 @@ use crate::error::{Error, Fault};
 use crate::id::{Digest, Index};
 use crate::machine::apply::{Applied, Note};
 use crate::machine::batch::{Act, AppliedState, Batch};
-use crate::machine::call::CallState;
+use crate::machine::call::{CallState, LogLine};
 use crate::machine::event::{self, Event};
 use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::guest::{Components, Ending, Guest, Input, Instance, QueryView, Unready, World};
@@ -197,6 +197,11 @@ impl Shadow {
         Ok(Some(sink.take()))
     }
 
+    /// Prepares queries of the state after the last batch.
+    pub(crate) fn queries(&self) -> ShadowQueries<'_> {
+        ShadowQueries { shadow: self, reader: Reader::new(Box::new(self.components.clone())) }
+    }
+
     /// Replaces the applied state and some rows, without a batch. A resident guest goes on from its saved
     /// state.
     pub(crate) fn amend(&mut self, applied: AppliedState, writes: Vec<Write>) -> Result<(), Error> {
@@ -213,6 +218,37 @@ impl Shadow {
             resident.forget();
         }
         Ok(())
+    }
+}
+
+/// Runs queries on a shadow.
+pub(crate) struct ShadowQueries<'a> {
+    shadow: &'a Shadow,
+    /// For a resident machine.
+    reader: Reader,
+}
+
+impl ShadowQueries<'_> {
+    /// Runs a user's query at `time_ms`. Also returns the lines that it logged.
+    pub(crate) fn run(
+        &mut self,
+        time_ms: u64,
+        (user, request): (&str, &[u8]),
+    ) -> Result<(Ending, Vec<LogLine>), Error> {
+        let Shadow { applied, rows, components, executor } = self.shadow;
+        if let Executor::Resident(_, journal) = executor {
+            let history = JournalAt { journal, rows };
+            let ended = self.reader.query_for(&history, applied.index, time_ms, (user, request));
+            return Ok((ended.map_err(halted)?.1, self.reader.take_log_lines()));
+        }
+        let Some(Ok(mut guest)) = applied.module.map(|module| components.clone().component(module)) else {
+            return Err(Error::Unavailable("the module of a query is no longer available here".into()));
+        };
+        let time = time_ms.max(applied.time.0);
+        let seen = QueryView { index: applied.index.0, time, revision: applied.revision.0 };
+        let call_state = CallState::for_query(self.shadow.view(), seen, applied).with_user(user);
+        let (mut call_state, ending) = guest.instance()?.query(call_state, seen, request);
+        Ok((ending, call_state.take_log_lines()))
     }
 }
 

@@ -49,7 +49,7 @@ class Shell:
         wait_for(command, self.status.read_text)
         output = self.output.read_text().strip()
         failed = self.status.read_text().strip() != "0"
-        must_fail = bool(re.search(r"^error|^\d+ problems? found", expected, re.MULTILINE))
+        must_fail = bool(re.search(r"^error|problems? found, marked", expected, re.MULTILINE))
         assert failed == must_fail, f"{command} exited with {self.status.read_text()}{output}"
         assert matches(expected, output), f"{command} printed:\n{output}"
         # A reader is slower than a node's start.

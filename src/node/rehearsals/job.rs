@@ -1,5 +1,5 @@
-//! The thread of one rehearsal: migrates the present state, then compares the recent batches and the new
-//! ones.
+//! The thread of one rehearsal: migrates the present state and tries queries and waiting inputs on it, then
+//! compares the recent batches and the new ones.
 //!
 //! The copies of a machine pin a view of the database, and keep their writes in memory. To bound both, a
 //! rehearsal that follows the log regularly starts again from the present state.
@@ -27,6 +27,8 @@ const KEPT_BYTES_MAX: usize = 128 << 20;
 const VIEW_AGE_MS_MAX: u64 = 60_000;
 /// The longest time for which the recent batches are compared.
 const RECENT_MS_MAX: u64 = 300_000;
+/// The longest time for which queries and waiting inputs are tried.
+const UNLOGGED_MS_MAX: u64 = 120_000;
 /// A rehearsal that is this far behind the log skips to the present.
 const LAG_MS_MAX: u64 = 10_000;
 /// The bytes of the log that are read at once.
@@ -73,13 +75,15 @@ impl RehearsalJob {
     /// cannot go on.
     fn migrate_and_compare(&mut self) -> Result<Option<Copies>, Error> {
         let present = self.present_state()?;
-        let (migration, comparison) = self.candidate.upgrade(present, self.context.clock.now().wall_ms)?;
+        let time_ms = self.context.clock.now().wall_ms;
+        let (migration, comparison) = self.candidate.upgrade(present, time_ms)?;
         self.report.migration = Some(migration);
-        if comparison.is_none() {
-            return Ok(None);
-        }
-        drop(comparison);
+        let Some(comparison) = comparison else { return Ok(None) };
         self.enter(RehearsalStage::Recent);
+        let (mut report, end_ms) = (self.report.clone(), self.now_ms() + UNLOGGED_MS_MAX);
+        let is_over = || self.is_stopped() || self.now_ms() > end_ms;
+        comparison.try_unlogged(&self.candidate, time_ms, &is_over, &mut report)?;
+        self.report = report;
 
         let (oldest, batches) = self.past()?;
         let history = self.history()?;

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, watch};
 use self::job::RehearsalJob;
 use super::background;
 use super::base::Base;
+use super::commands::Commands;
 use super::config::NodeConfig;
 use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
@@ -40,8 +41,8 @@ use super::types::Consistency;
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, NodeId};
 use crate::interface::breaking_changes;
-use crate::trial::rehearsal::Candidate;
 use crate::trial::rehearsal::report::RehearsalReport;
+use crate::trial::rehearsal::{Candidate, QuerySample};
 
 /// The most rehearsals that run on a node at the same time.
 const RUNNING_MAX: usize = 2;
@@ -66,6 +67,7 @@ pub(in crate::node) struct Rehearsals {
     lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
     modules: Arc<Modules>,
+    commands: Arc<Commands>,
     known: Mutex<BTreeMap<u64, Arc<RehearsalState>>>,
     /// Begins with the time, so that a client cannot take a rehearsal after a restart for its own.
     next_number: AtomicU64,
@@ -117,7 +119,12 @@ impl Drop for StopGuard {
 }
 
 impl Rehearsals {
-    pub fn new(base: &Base, router: &Arc<Router>, modules: &Arc<Modules>) -> Rehearsals {
+    pub fn new(
+        base: &Base,
+        router: &Arc<Router>,
+        modules: &Arc<Modules>,
+        commands: &Arc<Commands>,
+    ) -> Rehearsals {
         Rehearsals {
             id: base.id,
             config: base.config.clone(),
@@ -128,6 +135,7 @@ impl Rehearsals {
             lifecycle: base.lifecycle.clone(),
             router: router.clone(),
             modules: modules.clone(),
+            commands: commands.clone(),
             known: Mutex::default(),
             next_number: AtomicU64::new(base.context.clock.now().wall_ms.saturating_mul(1_000)),
         }
@@ -152,9 +160,9 @@ impl Rehearsals {
                 world.name()
             )));
         }
-        let order =
-            RehearsalOrder { module: module.0.to_vec(), argument, user: requester.name().into(), follow };
-        let (nodes, mut failure) = self.suitable_nodes(&machine).await;
+        let (nodes, queries, mut failure) = self.suitable_nodes(&machine).await;
+        let user = requester.name().into();
+        let order = RehearsalOrder { module: module.0.to_vec(), argument, user, follow, queries };
         for node in nodes {
             match self.call(node, name, RehearsalStep::Start(order.clone())).await {
                 Ok(answer) => return Ok((node, answer.number)),
@@ -165,9 +173,12 @@ impl Rehearsals {
         Err(failure.unwrap_or_else(|| Error::Unavailable(format!("no node has a replica of {name:?}"))))
     }
 
-    /// The nodes whose replicas have at least half of the longest past, the leader last. Also returns an
-    /// error of a node that did not answer.
-    async fn suitable_nodes(self: &Arc<Self>, machine: &Machine) -> (Vec<NodeId>, Option<Error>) {
+    /// The nodes whose replicas have at least half of the longest past, the leader last. Also returns the
+    /// recent queries of all replicas, and an error of a node that did not answer.
+    async fn suitable_nodes(
+        self: &Arc<Self>,
+        machine: &Machine,
+    ) -> (Vec<NodeId>, Vec<QuerySample>, Option<Error>) {
         let probe = async |node: NodeId| {
             (node, self.call(node, &machine.record.name, RehearsalStep::Probe(())).await)
         };
@@ -178,10 +189,11 @@ impl Rehearsals {
                 Err(why) => failure = Some(why),
             }
         }
+        let queries = probed.iter_mut().flat_map(|(_, answer)| std::mem::take(&mut answer.queries)).collect();
         let longest = probed.iter().map(|(_, answer)| answer.past_entries).max().unwrap_or_default();
         probed.retain(|(_, answer)| answer.past_entries * 2 >= longest);
         probed.sort_by_key(|(_, answer)| (answer.is_leader, longest - answer.past_entries));
-        (probed.into_iter().map(|(node, _)| node).collect(), failure)
+        (probed.into_iter().map(|(node, _)| node).collect(), queries, failure)
     }
 
     /// Takes a step on this or another node.
@@ -246,6 +258,7 @@ impl Rehearsals {
 
     async fn probe(&self, name: &str) -> Result<RehearsalAnswer, Error> {
         let (machine, context) = (self.caught_up(name).await?, self.context.clone());
+        let queries = self.commands.query_samples.of(machine.record.group());
         let probe = move || {
             let open = machine.serving()?;
             let start = match &open.queries {
@@ -253,7 +266,8 @@ impl Rehearsals {
                 QueryExecutor::Stored(_) => open.past(&context, None)?.applied.index,
             };
             let past_entries = open.replica.read_state().applied.index.0.saturating_sub(start.0);
-            Ok(RehearsalAnswer { past_entries, is_leader: open.replica.is_leader(), ..Default::default() })
+            let is_leader = open.replica.is_leader();
+            Ok(RehearsalAnswer { past_entries, is_leader, queries, ..Default::default() })
         };
         background::run("rehearsal", probe).await?
     }
@@ -306,7 +320,7 @@ impl Rehearsals {
         machine: Arc<Machine>,
         order: RehearsalOrder,
     ) -> Result<(), Error> {
-        let RehearsalOrder { module, argument, user, follow } = order;
+        let RehearsalOrder { module, argument, user, follow, queries } = order;
         let module = digest_of(&module)?;
         let present = machine.serving()?.replica.read_state().applied.module.unwrap_or(machine.module);
         let (before, after) =
@@ -319,6 +333,11 @@ impl Rehearsals {
             breaking_changes: before
                 .as_ref()
                 .map_or(Vec::new(), |own| breaking_changes(own, after.as_deref())),
+            untried_commands: after
+                .iter()
+                .flat_map(|own| &own.commands)
+                .map(|own| own.name.clone())
+                .collect(),
             ..RehearsalReport::default()
         };
         state.publish(&report);
@@ -334,6 +353,8 @@ impl Rehearsals {
             argument,
             user,
             is_typed: before.is_some(),
+            interface: after,
+            queries,
         };
         let (context, registry) = (self.context.clone(), self.registry.clone());
         let job = RehearsalJob { context, registry, group: record.group(), state, candidate, follow, report };

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use prost::Message;
 
+use crate::trial::rehearsal::QuerySample;
+
 /// The parameters of [`RpcMethod::Rehearsal`](super::RpcMethod::Rehearsal).
 #[derive(Clone, PartialEq, Message)]
 pub struct RehearsalCall {
@@ -41,6 +43,9 @@ pub struct RehearsalOrder {
     /// Whether to go on with new commands.
     #[prost(bool, tag = "4")]
     pub follow: bool,
+    /// Recent queries of all replicas. Release 0.3.0 ignores them.
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) queries: Vec<QuerySample>,
 }
 
 /// The parameters of [`RehearsalStep::Poll`].
@@ -70,4 +75,7 @@ pub struct RehearsalAnswer {
     pub report: String,
     #[prost(uint64, tag = "5")]
     pub sequence: u64,
+    /// For a probe: recent queries of the replica.
+    #[prost(message, repeated, tag = "6")]
+    pub(crate) queries: Vec<QuerySample>,
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::report::{FindingExample, FindingKind, RehearsalReport, quote, quote_key};
+use super::report::{BAD_CALLS, FindingExample, FindingKind, LEASE_ENDS, RehearsalReport, quote, quote_key};
 use super::values::{self, Fields};
 use crate::error::Fault;
 use crate::interface::BAD_CALL_CODE;
 use crate::machine::apply::Note;
-use crate::machine::call::LogLevel;
+use crate::machine::call::{LogLevel, LogLine};
 use crate::machine::event::{Event, EventKind};
 use crate::machine::guest::Input;
 use crate::machine::outbox::{self, Entry, Kind, Origin};
@@ -41,7 +41,12 @@ pub(super) fn compare(
         if report.inputs == 1 {
             report.first_index = record.context.index;
         }
-        let mut subject = Subject { record, function: function_of(record, is_typed), report };
+        let is_bad = is_typed && [pair.0, pair.1].into_iter().flatten().all(|own| is_bad_call(&own.outcome));
+        let function = if is_bad { BAD_CALLS } else { function_of(record, is_typed) };
+        if !is_bad {
+            report.untried_commands.remove(function_of(record, true));
+        }
+        let mut subject = Subject { record, function, report };
         let has_crashed = [pair.0, pair.1].map(|own| own.is_some_and(InputRecord::has_crashed));
         let outcomes = || {
             let text = |own: Option<&InputRecord>, run: &Run| own.map(|own| outcome_text(own, &run.batch));
@@ -167,7 +172,12 @@ impl Subject<'_> {
     }
 }
 
-fn compare_outcomes(old: &Outcome, new: &Outcome, is_typed: bool) -> Option<Fields> {
+/// Whether a typed machine does not know the function or its arguments.
+pub(super) fn is_bad_call(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Refused(refusal) if refusal.code == BAD_CALL_CODE)
+}
+
+pub(super) fn compare_outcomes(old: &Outcome, new: &Outcome, is_typed: bool) -> Option<Fields> {
     match (old, new) {
         (Outcome::Ok(old), Outcome::Ok(new)) => values::compare(Some(old), Some(new)),
         (Outcome::Refused(old), Outcome::Refused(new)) if old.code == new.code => {
@@ -212,14 +222,23 @@ fn event_text(event: &Event) -> String {
 
 /// Describes an outcome. A crash is explained by the guest's last error, or else by the host's reason.
 pub(super) fn outcome_text(record: &InputRecord, batch: &ShadowBatch) -> String {
-    let logged = batch.notes.iter().rev().find_map(|note| match note {
-        Note::Line(offset, line) if *offset == record.context.offset && line.level == LogLevel::Error => {
-            Some(line.message.replace('\n', " "))
-        }
+    let lines = batch.notes.iter().filter_map(|note| match note {
+        Note::Line(offset, line) if *offset == record.context.offset => Some(line),
         _ => None,
     });
-    let reason = || reason_text(record.reason.as_deref().unwrap_or_default());
-    match &record.outcome {
+    describe_outcome(&record.outcome, record.reason.as_deref(), lines)
+}
+
+/// The same for any call, with the host's reason and the lines that the guest logged.
+pub(super) fn describe_outcome<'a>(
+    outcome: &Outcome,
+    reason: Option<&str>,
+    mut lines: impl DoubleEndedIterator<Item = &'a LogLine>,
+) -> String {
+    let logged =
+        lines.rfind(|line| line.level == LogLevel::Error).map(|line| line.message.replace('\n', " "));
+    let reason = || reason_text(reason.unwrap_or_default());
+    match outcome {
         Outcome::Ok(answer) => quote(answer),
         Outcome::Refused(refusal) => {
             format!("refused with code {}: {}", refusal.code, quote(refusal.message.as_bytes()))
@@ -239,10 +258,10 @@ pub(super) fn reason_text(reason: &str) -> String {
 }
 
 /// The function that an input calls, or else its kind.
-fn function_of(record: &InputRecord, is_typed: bool) -> &str {
+pub(super) fn function_of(record: &InputRecord, is_typed: bool) -> &str {
     match (&record.input, &record.origin) {
-        (Input::Command(call), _) if is_typed => called_function(call).unwrap_or("(bad calls)"),
-        (Input::LeaseEnded { .. }, _) => "(ends of leases)",
+        (Input::Command(call), _) if is_typed => called_function(call).unwrap_or(BAD_CALLS),
+        (Input::LeaseEnded { .. }, _) => LEASE_ENDS,
         (_, Origin::Timer(_)) => "(timers)",
         (_, Origin::Reply(_)) => "(replies)",
         (_, Origin::Machine(_)) => "(messages)",
@@ -251,7 +270,7 @@ fn function_of(record: &InputRecord, is_typed: bool) -> &str {
 }
 
 /// The name in a call of the form `{"NAME":ARGUMENTS}`.
-fn called_function(call: &[u8]) -> Option<&str> {
+pub(super) fn called_function(call: &[u8]) -> Option<&str> {
     let rest = call.trim_ascii_start().strip_prefix(b"{")?.trim_ascii_start().strip_prefix(b"\"")?;
     let end = rest.iter().take(NAME_BYTES_MAX).position(|byte| *byte == b'"')?;
     str::from_utf8(&rest[..end]).ok()

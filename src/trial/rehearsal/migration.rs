@@ -5,21 +5,18 @@
 
 use std::ops::ControlFlow;
 
-use serde::Deserialize;
-
 use super::inputs::{outcome_text, reason_text};
 use super::report::{FindingExample, FindingKind, MigrationReport, quote, quote_key};
 use super::values::{self, Fields};
-use super::{Candidate, StateAt};
+use super::{Candidate, StateAt, batch_of};
 use crate::error::{Error, Fault};
-use crate::id::ClusterVersion;
+use crate::interface::migrations::{TableMigration, table_migrations};
 use crate::machine::apply::Note;
-use crate::machine::batch::{Act, AppliedState, Batch, Operation, Upgrade};
-use crate::machine::call::CallState;
-use crate::machine::guest::{Ending, QueryView, World};
+use crate::machine::batch::{Act, AppliedState, Operation, Upgrade};
 use crate::machine::lease::LeaseCounts;
 use crate::machine::outbox::{self, Entry, Ids, Kind, Step};
 use crate::machine::outcome::Outcome;
+use crate::machine::versions::{PROGRESS_KEYS, progress_row};
 use crate::machine::view::{Table, View};
 use crate::trial::shadow::Shadow;
 
@@ -31,9 +28,6 @@ const TIMER_DELAY_MS_MAX: u64 = 10_000;
 const TIMERS_MAX: u64 = 1_000;
 const FUEL_MAX: u64 = 1_000_000_000;
 const WRITTEN_BYTES_MAX: usize = 16 << 20;
-
-/// The query that the guest libraries answer with the progress of their migrations.
-const MIGRATIONS_QUERY: &[u8] = br#"{"$migrations":{}}"#;
 
 /// Upgrades a copy of `state`. Returns the copy unless the upgrade itself fails.
 pub(super) fn run(
@@ -54,10 +48,15 @@ pub(super) fn run(
     if report.failure.is_some() {
         return Ok((report, None));
     }
+    // The timers of a paused machine, such as a restored copy, will run once it is resumed.
+    let is_paused = outbox::summary(&*shadow.view())?.is_some_and(|summary| summary.is_paused);
+    let pause = |is_paused| batch_of(Step::Pause(is_paused).into(), time_ms);
+    shadow.apply(shadow.applied().index.next(), &pause(false))?;
     run_timers(&mut shadow, last_id + ID_GAP, &mut report)?;
+    shadow.apply(shadow.applied().index.next(), &pause(is_paused))?;
     compare_rows(&shadow, &*state.view, candidate.is_typed, &mut report)?;
-    if report.timers > 0 && candidate.world == World::Stored {
-        add_unreadable_rows(candidate, &shadow, &mut report)?;
+    if shadow.written(Table::Store).any(|(key, _)| is_bookkeeping(key)) {
+        add_unreadable_rows(&*shadow.view(), &mut report)?;
     }
 
     let upgraded = *shadow.applied();
@@ -77,9 +76,7 @@ fn step(
     time_ms: u64,
     report: &mut MigrationReport,
 ) -> Result<(), Error> {
-    let (operations, version) = (vec![operation], ClusterVersion::NEWEST.0);
-    let batch = Batch { time_ms, operations, begins_term: false, version };
-    let done = shadow.apply(shadow.applied().index.next(), &batch)?;
+    let done = shadow.apply(shadow.applied().index.next(), &batch_of(operation, time_ms))?;
     report.fuel += done.inputs.iter().map(|record| record.fuel).sum::<u64>();
     let failed = done.inputs.iter().find(|record| !matches!(record.outcome, Outcome::Ok(_)));
     report.failure = failed.map(|record| outcome_text(record, &done));
@@ -96,10 +93,9 @@ fn step(
 
 /// Fires the timers whose ids are above `after`, in the order of their ids.
 fn run_timers(shadow: &mut Shadow, mut after: u64, report: &mut MigrationReport) -> Result<(), Error> {
-    let is_paused = outbox::summary(&*shadow.view())?.is_some_and(|summary| summary.is_paused);
     while let Some(timer) = next_timer(shadow, after)? {
         let is_spent = report.fuel >= FUEL_MAX || shadow.kept_bytes() >= WRITTEN_BYTES_MAX;
-        if is_paused || is_spent || report.timers >= TIMERS_MAX {
+        if is_spent || report.timers >= TIMERS_MAX {
             report.is_partial = true;
             break;
         }
@@ -156,44 +152,23 @@ fn compare_rows(
 
 /// Whether the key is one in which a guest library records the progress of its migrations.
 pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
-    key.starts_with(b"\0") && key.ends_with(b"migrations")
+    PROGRESS_KEYS.contains(&key)
 }
 
-/// A guest library's report on the migration of one table.
-#[derive(Deserialize)]
-struct TableProgress {
-    table: String,
-    failures: Vec<RowFailure>,
-}
-
-#[derive(Deserialize)]
-struct RowFailure {
-    key: serde_json::Value,
-    reason: String,
-}
-
-/// Reports the rows that the new module's library has skipped. Other modules refuse the query.
-fn add_unreadable_rows(
-    candidate: &Candidate,
-    shadow: &Shadow,
-    report: &mut MigrationReport,
-) -> Result<(), Fault> {
-    let Ok(mut guest) = (candidate.components)().component(candidate.module) else {
-        return Err(Fault::new("the module of a rehearsal is no longer available"));
-    };
-    let applied = shadow.applied();
-    let seen = QueryView { index: applied.index.0, time: applied.time.0, revision: applied.revision.0 };
-    let call_state = CallState::for_query(shadow.view(), seen, applied);
-    let (_, Ending::Answer(answer)) = guest.instance()?.query(call_state, seen, MIGRATIONS_QUERY) else {
-        return Ok(());
-    };
-    for TableProgress { table, failures } in serde_json::from_slice::<Vec<_>>(&answer).unwrap_or_default() {
-        for RowFailure { key, reason } in failures {
-            let key = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
-            report.findings.add(FindingKind::Unreadable, &quote(table.as_bytes()), Fields::whole(), || {
+/// Reports the rows that the new module's library has skipped.
+fn add_unreadable_rows(view: &dyn View, report: &mut MigrationReport) -> Result<(), Fault> {
+    for migration in table_migrations(&progress_row(view)?.unwrap_or_default()) {
+        let TableMigration { table, failed, failures, .. } = migration;
+        // The library lists only the first rows.
+        let mut unlisted = failed.saturating_sub(failures.len() as u64);
+        for (key, reason) in failures {
+            let example = || {
                 let (key, after) = (Some(quote(key.as_bytes())), Some(quote(reason.as_bytes())));
                 FindingExample { key, after, ..FindingExample::default() }
-            });
+            };
+            let table = quote(table.as_bytes());
+            let finding = report.findings.add(FindingKind::Unreadable, &table, Fields::whole(), example);
+            finding.count = finding.count.saturating_add(std::mem::take(&mut unlisted));
         }
     }
     Ok(())

@@ -7,22 +7,27 @@
 //! # Layout
 //! - `migration`: upgrades a shadow, and runs the timers that the upgrade sets
 //! - `inputs`: compares the records of a batch; `values`: compares two values, field by field
+//! - `queries`: compares the answers to queries; `waiting`: tries timers, replies and ends of leases early
 //! - `report`: the findings, as `machine rehearse --json` prints them
 
 mod inputs;
 mod migration;
+mod queries;
 pub(crate) mod report;
 mod values;
+mod waiting;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::queries::QuerySample;
 use self::report::{MigrationReport, RehearsalReport};
 use super::shadow::Shadow;
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, Index};
-use crate::machine::batch::{Act, AppliedState, Batch};
+use crate::interface::Interface;
+use crate::machine::batch::{Act, AppliedState, Batch, Operation};
 use crate::machine::guest::{Components, World};
 use crate::machine::versions::History;
 use crate::machine::view::View;
@@ -37,6 +42,10 @@ pub(crate) struct Candidate {
     pub user: String,
     /// Whether commands are calls of named functions.
     pub is_typed: bool,
+    /// The interface of the new module, if it has one.
+    pub interface: Option<Arc<Interface>>,
+    /// Queries that clients have sent.
+    pub queries: Vec<QuerySample>,
 }
 
 /// A machine's state at one index.
@@ -115,6 +124,20 @@ impl ModuleComparison {
         Ok(inputs::compare(&before, &after, self.is_typed, report)?)
     }
 
+    /// Tries the calls that the log does not have: queries, and the inputs that wait for their time. That
+    /// spoils the copies for further batches.
+    pub(crate) fn try_unlogged(
+        self,
+        candidate: &Candidate,
+        time_ms: u64,
+        is_over: &dyn Fn() -> bool,
+        report: &mut RehearsalReport,
+    ) -> Result<(), Error> {
+        report.queries = Some(queries::compare(&self, candidate, time_ms, is_over)?);
+        report.waiting = Some(waiting::compare(self, time_ms, is_over)?);
+        Ok(())
+    }
+
     /// The approximate memory of the writes of both copies.
     pub(crate) fn kept_bytes(&self) -> usize {
         self.present.kept_bytes() + self.upgraded.kept_bytes()
@@ -129,4 +152,15 @@ pub(crate) fn replaces_machine(index: Index, batch: &Batch, history: &History) -
         Some(_) => batch.version < ClusterVersion::ROLLBACKS.0 || is_recorded(),
         None => batch.operations.iter().any(|op| op.creation().is_some() || op.act == Some(Act::Fork(()))),
     }
+}
+
+/// The first letters of a command or query, which in most encodings name its function.
+pub(crate) fn first_word(call: &[u8]) -> &[u8] {
+    let mut words = call[..call.len().min(64)].split(|byte| !byte.is_ascii_alphabetic() && *byte != b'-');
+    words.find(|word| !word.is_empty()).unwrap_or_default()
+}
+
+/// A batch that only a rehearsal applies.
+fn batch_of(operation: Operation, time_ms: u64) -> Batch {
+    Batch { time_ms, operations: vec![operation], begins_term: false, version: ClusterVersion::NEWEST.0 }
 }

@@ -13,6 +13,9 @@ const COST_FACTOR_MIN: u64 = 3;
 /// The most functions or tables that a report names. Further ones count as [`OTHERS`].
 const GROUPS_MAX: usize = 50;
 const OTHERS: &str = "(others)";
+/// The groups of inputs that run no command.
+pub(super) const LEASE_ENDS: &str = "(ends of leases)";
+pub(super) const BAD_CALLS: &str = "(bad calls)";
 const EXAMPLES_MAX: usize = 3;
 /// The most fields of each sort that a finding names.
 pub(super) const FIELDS_MAX: usize = 10;
@@ -32,6 +35,12 @@ pub(crate) struct RehearsalReport {
     pub breaking_changes: Vec<String>,
     /// The upgrade of the present state.
     pub migration: Option<MigrationReport>,
+    /// Queries of the present state. Absent if that step was not reached, and from nodes of release 0.3.0.
+    pub queries: Option<TriedCalls>,
+    /// The same for timers, replies and ends of leases, which were tried before their time.
+    pub waiting: Option<TriedCalls>,
+    /// The commands of the new interface that none of the compared inputs has run.
+    pub untried_commands: BTreeSet<String>,
     /// The number of inputs that were compared.
     pub inputs: u64,
     /// The batches of the first and the last of them.
@@ -45,6 +54,18 @@ pub(crate) struct RehearsalReport {
     pub skipped_entries: u64,
     /// Why the rehearsal ended early.
     pub interruption: Option<String>,
+}
+
+/// The results of calls that are not from the log.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TriedCalls {
+    pub tried: u64,
+    /// The number of those that crash with both modules.
+    pub known_crashes: u64,
+    /// The number of further calls, which were left out.
+    pub untried: u64,
+    pub findings: Findings,
 }
 
 /// How far a rehearsal is.
@@ -146,14 +167,14 @@ impl FunctionCost {
 pub(crate) struct Findings(pub Vec<RehearsalFinding>);
 
 impl Findings {
-    /// Counts a difference, and keeps it if it is among the first of its sort.
+    /// Counts a difference, and keeps it if it is among the first of its sort. Returns its finding.
     pub(super) fn add(
         &mut self,
         kind: FindingKind,
         group: &str,
         fields: Fields,
         example: impl FnOnce() -> FindingExample,
-    ) {
+    ) -> &mut RehearsalFinding {
         let is_problem =
             !fields.is_harmless() && !matches!(kind, FindingKind::AddedKey | FindingKind::Mended);
         let find = |group: &str| {
@@ -176,7 +197,7 @@ impl Findings {
             position
         });
         let finding = &mut self.0[position];
-        finding.count += 1;
+        finding.count = finding.count.saturating_add(1);
         for (known, found) in [
             (&mut finding.lost_fields, fields.lost),
             (&mut finding.added_fields, fields.added),
@@ -191,6 +212,7 @@ impl Findings {
         if finding.examples.len() < EXAMPLES_MAX {
             finding.examples.push(example());
         }
+        finding
     }
 
     fn problems(&self) -> usize {
@@ -205,8 +227,24 @@ impl RehearsalReport {
             |own: &MigrationReport| usize::from(own.failure.is_some()) + own.findings.problems();
         self.breaking_changes.len()
             + self.migration.as_ref().map_or(0, of_migration)
+            + self.queries.iter().chain(&self.waiting).map(|calls| calls.findings.problems()).sum::<usize>()
             + self.findings.problems()
             + self.costs.iter().filter(|cost| cost.is_problem()).count()
+    }
+
+    /// Why it would mean nothing if there are no problems. `None` if enough was tried.
+    pub(crate) fn why_inconclusive(&self) -> Option<&'static str> {
+        let mut groups =
+            self.costs.iter().map(|cost| &cost.function).chain(self.findings.0.iter().map(|own| &own.group));
+        if groups.all(|group| group == LEASE_ENDS || group == BAD_CALLS) {
+            Some("no command was compared. Send typical commands first, or use `--follow`")
+        } else if self.migration.as_ref().is_none_or(|own| own.is_partial && own.timers == 0) {
+            Some("none of the migration's timers ran")
+        } else if self.queries.iter().chain(&self.waiting).any(|own| own.tried == 0 && own.untried > 0) {
+            Some("the time for queries and waiting inputs ran out. Try again when the node is less busy")
+        } else {
+            None
+        }
     }
 
     pub(super) fn add_cost(&mut self, function: &str, fuel_before: u64, fuel_after: u64) {

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::report::{FIELDS_MAX, quote};
+use crate::interface::migrations::split_version;
 
 /// How a value differs from a former one. Fields are named by their paths, such as `items[].price`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,13 +79,6 @@ fn note(paths: &mut Vec<String>, path: String) {
     if paths.len() < FIELDS_MAX && !paths.contains(&path) {
         paths.push(path);
     }
-}
-
-/// Splits off the `vN:` with which the guest libraries begin the rows of a table's later versions.
-fn split_version(value: &[u8]) -> (&[u8], &[u8]) {
-    let digits = value.iter().skip(1).take_while(|byte| byte.is_ascii_digit()).count();
-    let has_version = value.starts_with(b"v") && digits > 0 && value.get(1 + digits) == Some(&b':');
-    value.split_at(if has_version { digits + 2 } else { 0 })
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ fn planted_faults_are_caught_a_good_version_passes_and_the_machine_does_not_chan
         assert_eq!(done.code, 1, "{variant:?}: {done:?}");
         assert_has(done.text(), parts);
     }
-    assert_has(rehearse(Variant::Good).ok(), &["(added: currency)", "No problems found."]);
+    assert_has(rehearse(Variant::Good).ok(), &["(added: currency)", "call: postpone\n\nNo problems in"]);
     assert_eq!(position(), before);
 
     run(&node, &format!("machine rehearse t --module {}", component("counter"))).failed(1, &["its world"]);
@@ -115,6 +115,8 @@ fn a_resident_machine_is_rehearsed_from_its_saved_state_also_after_a_restart() {
     let report = run(&node, &format!("machine rehearse r --module {copy} --json")).json();
     assert!(report["passed"] == true && report["inputs"].as_u64() > Some(0), "{report}");
     assert_eq!(run(&node, "query r sum").ok(), "42");
+    let with_query = run(&node, &format!("machine rehearse r --module {copy}"));
+    assert_has(with_query.ok(), &["Queries: 1 tried, no differences", "No problems found."]);
 }
 
 #[test]
