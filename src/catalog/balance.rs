@@ -22,6 +22,9 @@ pub(crate) struct NodePlacement {
     /// Whether it has been silent for so long that its replicas are rebuilt elsewhere.
     #[prost(bool, tag = "2")]
     pub is_lost: bool,
+    /// Whether it has joined a cluster with zones, and has yet to report its own. It gets no vote before.
+    #[prost(bool, tag = "3")]
+    pub is_zone_pending: bool,
 }
 
 /// What the balancing of a machine needs besides its record. Most machines have none.
@@ -38,6 +41,22 @@ pub(crate) struct MachinePlacement {
     /// Why a replica is leaving.
     #[prost(enumeration = "MoveReason", tag = "4")]
     pub reason: i32,
+    /// How often a replica has stopped leaving: see [`Departure`].
+    #[prost(uint64, tag = "5")]
+    pub reversals: u64,
+}
+
+/// A leader's report that a leaving replica is no longer in its group.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Departure {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub replica: u64,
+    /// The machine's reversals that the leader knew. After another one the report has no effect, because the
+    /// replica may vote again.
+    #[prost(uint64, tag = "3")]
+    pub reversals: u64,
 }
 
 /// Why a replica or a leadership moves.
@@ -165,11 +184,14 @@ pub(crate) enum BalanceChange {
     /// Goes on with a join or a removal of a node that concerns too many machines for one command.
     #[prost(message, tag = "126")]
     Continue(()),
+    /// Lets the replica's node delete it. From [`ClusterVersion::SAFE_MOVES`] on.
+    #[prost(message, tag = "127")]
+    Departed(Departure),
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
 struct BalanceCommand {
-    #[prost(oneof = "BalanceChange", tags = "120, 121, 122, 123, 124, 125, 126")]
+    #[prost(oneof = "BalanceChange", tags = "120, 121, 122, 123, 124, 125, 126, 127")]
     change: Option<BalanceChange>,
 }
 
@@ -182,7 +204,11 @@ impl BalanceChange {
     /// Decodes the command. `None` if the bytes are another command, or the cluster's version is too low.
     pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<BalanceChange>, ChangeError> {
         let change = BalanceCommand::decode(bytes).ok().and_then(|command| command.change);
-        Ok(if store.version()? >= ClusterVersion::BALANCING { change } else { None })
+        let needed = match change {
+            Some(BalanceChange::Departed(_)) => ClusterVersion::SAFE_MOVES,
+            _ => ClusterVersion::BALANCING,
+        };
+        Ok(if store.version()? >= needed { change } else { None })
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {
@@ -204,6 +230,11 @@ impl BalanceChange {
                 }
             }
             BalanceChange::Continue(()) => machines::follow_nodes(store)?,
+            BalanceChange::Departed(Departure { group, replica, reversals }) => {
+                if store.machine_placement(group)?.reversals == reversals {
+                    machines::replica_gone(store, group, replica)?;
+                }
+            }
         }
         Ok(Bytes::new())
     }
@@ -226,9 +257,9 @@ fn update_node(store: &mut Store, update: NodeUpdate) -> Result<(), ChangeError>
         return Ok(());
     }
     let present = store.node_placement(update.node)?;
+    let is_zone_pending = present.is_zone_pending && update.zone.is_none();
     let (zone, is_lost) = (update.zone.unwrap_or(present.zone), update.is_lost.unwrap_or(present.is_lost));
-    let key = keys::key(keys::NODE_PLACEMENTS, &update.node.to_be_bytes());
-    store.put_unless_empty(key, &NodePlacement { zone, is_lost })?;
+    store.put_node_placement(update.node, &NodePlacement { zone, is_lost, is_zone_pending })?;
     spread_voters(store)
 }
 
@@ -245,7 +276,7 @@ fn begin_move(store: &mut Store, load: &Load, wanted: ReplicaMove) -> Result<(),
     }
     mark_leaving(&mut record, from);
     match record.replicas.iter_mut().find(|replica| replica.node == to) {
-        Some(replica) => replica.leaving = false,
+        Some(replica) => machines::keep(store, group, replica)?,
         None => {
             let replica = store.next_id(keys::LAST_REPLICA)?;
             record.replicas.push(ReplicaRecord { replica, node: to, leaving: false });

@@ -164,6 +164,16 @@ impl Catalog {
         self.node_placements.get(&node).is_some_and(|placement| placement.is_lost)
     }
 
+    /// Whether a node has joined a cluster with zones, and has yet to report its own.
+    pub(crate) fn is_zone_pending(&self, node: NodeId) -> bool {
+        self.node_placements.get(&node).is_some_and(|placement| placement.is_zone_pending)
+    }
+
+    /// How often a replica of a machine has stopped leaving.
+    pub(crate) fn reversals(&self, group: GroupId) -> u64 {
+        self.placements.get(&group).map_or(0, |placement| placement.reversals)
+    }
+
     /// The former replicas of a machine whose nodes may still have their data.
     pub(crate) fn leftovers(&self, group: GroupId) -> &[ReplicaRecord] {
         self.placements.get(&group).map_or(&[], |placement| &placement.leftovers)

@@ -65,7 +65,7 @@ pub(super) fn fill(
     let before = record.staying();
     while !record.restoring && record.staying() < record.replicas_wanted as usize {
         if let Some(former) = record.replicas.iter_mut().find(|it| it.leaving && load.is_usable(it.node)) {
-            former.leaving = false;
+            keep(store, record.group, former)?;
             continue;
         }
         let Some(node) = load.place(record, &store.machine_placement(record.group)?.leftovers) else { break };
@@ -73,6 +73,15 @@ pub(super) fn fill(
         record.replicas.push(ReplicaRecord { replica, node, leaving: false });
     }
     Ok(record.staying() > before)
+}
+
+/// Lets a replica stay that was leaving.
+pub(super) fn keep(store: &mut Store, group: u64, replica: &mut ReplicaRecord) -> Result<(), ChangeError> {
+    replica.leaving = false;
+    if store.version()? >= ClusterVersion::SAFE_MOVES {
+        store.change_placement(group, |placement| placement.reversals += 1)?;
+    }
+    Ok(())
 }
 
 /// Replaces the replicas on nodes that are leaving, and adds those that machines lack. From

@@ -10,6 +10,7 @@
 //! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `destinations`, `balance`: the
 //!   changes to each; `placement`: chooses nodes for replicas
 //! - `cache`: the in-memory copy of the catalog on each node; `copies`: makes the next one
+//! - `wanted`: the membership that each group is to have
 
 mod access;
 mod balance;
@@ -26,10 +27,11 @@ mod record;
 mod store;
 #[cfg(test)]
 mod tests;
+mod wanted;
 
 pub(crate) use self::balance::{
-    BalanceChange, BalanceSettings, DeletedReplicas, LeaderPin, MoveReason, NodeUpdate, ReplicaCount,
-    ReplicaMove, ReplicaMoves,
+    BalanceChange, BalanceSettings, DeletedReplicas, Departure, LeaderPin, MoveReason, NodeUpdate,
+    ReplicaCount, ReplicaMove, ReplicaMoves,
 };
 pub use self::cache::Catalog;
 pub(crate) use self::copies::SpareCopies;

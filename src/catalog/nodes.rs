@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::balance::NodePlacement;
 use super::keys;
 use super::machines;
 use super::placement::spread_voters;
@@ -41,7 +42,15 @@ pub(super) fn add(store: &mut Store, context: Context, asked: NodeRecord) -> Res
             }
         }
         None => {
-            let voter = voters(&nodes) < VOTERS_MAX;
+            // A vote in an unknown zone could give that zone half of the votes.
+            let is_zone_pending = store.version()? >= ClusterVersion::SAFE_MOVES && has_zones(store, &nodes)?;
+            if is_zone_pending {
+                store.put_node_placement(
+                    asked.node,
+                    &NodePlacement { is_zone_pending, ..NodePlacement::default() },
+                )?;
+            }
+            let voter = voters(&nodes) < VOTERS_MAX && !is_zone_pending;
             let replica = store.next_id(keys::LAST_REPLICA)?;
             NodeRecord { replica, joined_ms: context.time, voter, leaving: false, ..asked }
         }
@@ -92,6 +101,10 @@ fn check_distinct(
         }
     }
     Ok(())
+}
+
+fn has_zones(store: &Store, nodes: &[NodeRecord]) -> Result<bool, ChangeError> {
+    nodes.iter().try_fold(false, |any, node| Ok(any || !store.node_placement(node.node)?.zone.is_empty()))
 }
 
 fn voters(nodes: &[NodeRecord]) -> usize {
@@ -187,7 +200,7 @@ fn promote_learners(store: &mut Store) -> Result<(), ChangeError> {
     let mut waiting: Vec<_> = nodes.into_iter().filter(|node| !node.voter && !node.leaving).collect();
     waiting.sort_by_key(|node| node.replica);
     for mut node in waiting.into_iter().take(free) {
-        node.voter = true;
+        node.voter = !store.node_placement(node.node)?.is_zone_pending;
         store.put_node(&node)?;
     }
     Ok(())

@@ -42,12 +42,13 @@ impl Load {
     }
 
     /// Chooses the node for the next replica of `machine`, and counts it. Of the nodes with neither a replica
-    /// nor `leftovers` of the machine, it prefers those that are not lost, then the zone with the fewest of
-    /// the machine's replicas, then the node with the fewest replicas, then the lowest id.
+    /// nor `leftovers` of the machine, it prefers those that are not lost and have reported their zones, then
+    /// the zone with the fewest of the machine's replicas, then the emptiest node, then the lowest id.
     pub(super) fn place(&mut self, machine: &MachineRecord, leftovers: &[ReplicaRecord]) -> Option<u64> {
         let is_free = |node: &u64| machine.replicas.iter().chain(leftovers).all(|other| other.node != *node);
         let node = self.by_node.keys().copied().filter(is_free).min_by_key(|node| {
-            (!self.is_usable(*node), self.zone_mates(machine, *node), self.by_node[node].replicas, *node)
+            let Candidate { replicas, placement } = &self.by_node[node];
+            (placement.is_lost, placement.is_zone_pending, self.zone_mates(machine, *node), *replicas, *node)
         })?;
         self.by_node.get_mut(&node)?.replicas += 1;
         Some(node)
@@ -80,6 +81,7 @@ pub(super) fn spread_voters(store: &mut Store) -> Result<(), ChangeError> {
     for record in store.nodes()?.into_iter().filter(|record| !record.leaving) {
         nodes.push((store.node_placement(record.node)?, record));
     }
+    nodes.retain(|(placement, _)| !placement.is_zone_pending);
     let has_vacancy = nodes.iter().filter(|(_, record)| record.voter).count() < nodes.len().min(VOTERS_MAX);
     if !has_vacancy && nodes.iter().all(|(placement, _)| placement.zone.is_empty() && !placement.is_lost) {
         return Ok(());
@@ -124,7 +126,10 @@ mod tests {
     fn voters(zones: &str) -> String {
         let node = |(replica, zone): (u64, char)| {
             let (is_lost, zone) = (zone.is_uppercase(), zone.to_ascii_lowercase().into());
-            (NodePlacement { zone, is_lost }, NodeRecord { replica, ..NodeRecord::default() })
+            (
+                NodePlacement { zone, is_lost, is_zone_pending: false },
+                NodeRecord { replica, ..NodeRecord::default() },
+            )
         };
         let mut voters = choose_voters(&Vec::from_iter((1..).zip(zones.chars()).map(node)));
         voters.sort_unstable();

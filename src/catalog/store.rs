@@ -132,7 +132,7 @@ impl Store<'_> {
     pub(super) fn tombstone_node(&mut self, record: &NodeRecord) -> Result<(), ChangeError> {
         let id = record.node.to_be_bytes();
         self.call_state.delete(keys::key(keys::NODES, &id))?;
-        self.put_unless_empty(keys::key(keys::NODE_PLACEMENTS, &id), &NodePlacement::default())?;
+        self.put_node_placement(record.node, &NodePlacement::default())?;
         for MachinePlacement { group, .. } in self.all(keys::MACHINE_PLACEMENTS)? {
             self.change_placement(group, |placement| {
                 placement.leftovers.retain(|leftover| leftover.node != record.node);
@@ -142,6 +142,14 @@ impl Store<'_> {
             })?;
         }
         Ok(self.call_state.set(keys::key(keys::REMOVED_NODES, &id), record.name.clone().into_bytes())?)
+    }
+
+    pub(super) fn put_node_placement(
+        &mut self,
+        node: u64,
+        placement: &NodePlacement,
+    ) -> Result<(), ChangeError> {
+        self.put_unless_empty(keys::key(keys::NODE_PLACEMENTS, &node.to_be_bytes()), placement)
     }
 
     pub(super) fn node_placement(&self, node: u64) -> Result<NodePlacement, ChangeError> {

@@ -97,7 +97,8 @@ impl Client {
     /// Transfers the leadership of a machine's group, or of the catalog's, to a node.
     ///
     /// # Errors
-    /// `NotFound` for the machine or the node; `Invalid` if the node cannot lead it.
+    /// `NotFound` for the machine or the node; `Invalid` if the node has no vote; `FailedPrecondition` if its
+    /// replica is halted or leaving; `Unavailable` if that does not answer or catch up in time.
     pub async fn transfer_leader(&self, machine: Option<&str>, to: &str) -> Result<(), Error> {
         let call =
             |channel, message| async move { MembersClient::new(channel).transfer_leader(message).await };

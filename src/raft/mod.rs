@@ -28,6 +28,7 @@
 //! - `group`: one group around the engine's node: what is written, sent and applied, and when; in its folder
 //!   elections, membership changes, read indexes, snapshots, transfers, idle and parked groups, commit
 //!   broadcasts and thrifty replication
+//! - `plan`: the next step from a group's membership to the wanted one
 //! - `wake_queue`: wakes many sleeping groups in turn
 //! - `early_messages`: the first messages of groups that are about to open
 //! - `unsynced`: messages that wait for the log thread
@@ -46,6 +47,7 @@ pub mod input;
 pub mod message;
 pub mod multi_raft;
 pub mod output;
+pub(crate) mod plan;
 
 #[cfg(test)]
 mod cluster_tests;

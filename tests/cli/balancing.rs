@@ -1,5 +1,7 @@
 //! Clusters that grow, shrink and lose zones: balance, pinned leaders, zones, repair, the number of replicas.
 
+mod moves;
+
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,9 +32,13 @@ struct Site {
 impl Site {
     /// Starts the first three nodes. `zones` has a letter for each node, or is empty.
     fn start(zones: &'static str) -> Site {
+        Site::start_first(3, zones)
+    }
+
+    fn start_first(nodes: usize, zones: &'static str) -> Site {
         let ports = [(); 5].map(|()| ports());
         let mut site = Site { nodes: Default::default(), ports, zones, directory: directory() };
-        (0..3).for_each(|number| site.start_nodes(&[number]));
+        (0..nodes).for_each(|number| site.start_nodes(&[number]));
         WAIT.until("the cluster can balance", || site.run("balance set --settle-time 0s").code == 0);
         site
     }

@@ -10,17 +10,17 @@ use crate::harness::process::{Node, memory_bytes, write_file};
 use crate::harness::wait::Wait;
 
 /// Bytes that the node can still allocate while it is short of memory: less than the guest needs.
-const SLACK_BYTES: u64 = 100 << 20;
+pub const SLACK_BYTES: u64 = 100 << 20;
 
 /// Limits the private memory of a node's process to what it has now and `slack`, or ends the limit.
-fn limit_memory(node: &Node, slack: Option<u64>) {
+pub fn limit_memory(node: &Node, slack: Option<u64>) {
     let pid = node.pid();
     let current = slack.map(|slack| memory_bytes(node.process.0.id(), "VmData") + slack);
     prlimit(Some(pid), Resource::Data, Rlimit { current, maximum: None }).expect("our own child");
 }
 
 /// Creates a guest that takes 187 MiB for each command, and refuses the command if it does not get them.
-fn large() -> Vec<u8> {
+pub fn large() -> Vec<u8> {
     let apply = "(if (local.get $case) (then
             (if (i32.eq (i32.const -1) (memory.grow (i32.const 3000))) (then
                 (return (call $refuse (i32.const 1) (i32.const 0) (i32.const 0)))))))

@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::id::ClusterVersion;
+use crate::raft::plan::Goal;
 
 impl Bench {
-    /// A cluster of the newest version, with a node for each letter in the zone of that name.
+    /// A cluster of the first version with zones, with a node for each letter in the zone of that name.
     fn in_zones(zones: &str) -> Bench {
         let mut bench = Bench::of_nodes(zones.len() as u64);
         bench.change(Change::RaiseVersion(ClusterVersion::BALANCING.0));
@@ -103,6 +104,71 @@ fn fewer_replicas_spare_the_pinned_one_and_end_in_different_zones() {
     bench.change(Change::RemoveMachine(1));
     bench.create("m", 1);
     assert!(bench.copy.placements.is_empty());
+}
+
+#[test]
+fn a_late_report_does_not_delete_a_replica_that_has_returned_since() {
+    let mut bench = Bench::in_zones("abcde");
+    bench.create_ready(3);
+    let replica = bench.replica_on(1);
+    let departed = |reversals| BalanceChange::Departed(Departure { group: 1, replica, reversals });
+    assert_refused(bench.operation(Operation::command(departed(0).command())), RefusalCode::Malformed);
+    bench.change(Change::RaiseVersion(ClusterVersion::SAFE_MOVES.0));
+    bench.begin_move(1, 4);
+    bench.change(Change::RemoveNode(4));
+    bench.gone(1, bench.replica_on(4));
+    bench.begin_move(1, 5);
+    bench.balance(departed(0));
+    assert_eq!(bench.places("m"), [(1, true), (2, false), (3, false), (5, false)]);
+    bench.balance(departed(bench.copy.reversals(GroupId(1))));
+    assert_eq!(bench.places("m"), [(2, false), (3, false), (5, false)]);
+}
+
+#[test]
+fn no_zone_has_a_second_vote_while_nodes_join_and_leave() {
+    let mut bench = Bench::in_zones("abc");
+    bench.change(Change::RaiseVersion(ClusterVersion::SAFE_MOVES.0));
+    let voters = |bench: &Bench| {
+        let wanted = bench.copy.wanted(GroupId::CATALOG).unwrap().into_iter();
+        String::from_iter(wanted.filter(|it| it.goal == Goal::Voter).map(|it| it.zone.unwrap_or("-".into())))
+    };
+    let zone =
+        |node, zone: &str| BalanceChange::Node(NodeUpdate { node, zone: Some(zone.into()), is_lost: None });
+    bench.create_ready(3);
+    bench.add_node(4);
+    bench.add_node(5);
+    assert_eq!(voters(&bench), "abc");
+    bench.balance(zone(4, "a"));
+    assert_eq!(voters(&bench), "abc");
+    bench.change(Change::RemoveNode(1));
+    assert_eq!(voters(&bench), "bca");
+    bench.balance(zone(5, ""));
+    assert_eq!(voters(&bench), "bca-");
+}
+
+#[test]
+fn a_repeated_command_changes_nothing() {
+    let mut bench = Bench::in_zones("abcde");
+    bench.change(Change::RaiseVersion(ClusterVersion::SAFE_MOVES.0));
+    bench.create_ready(3);
+    let count = |replicas| BalanceChange::Replicas(ReplicaCount { group: 1, replicas, silent: Vec::new() });
+    for command in [
+        BalanceChange::Move(ReplicaMoves(vec![ReplicaMove { group: 1, from: 1, to: 4, reason: 0 }]))
+            .command(),
+        count(5).command(),
+        count(2).command(),
+        BalanceChange::Pin(LeaderPin { group: 1, node: 2 }).command(),
+        BalanceChange::Configure(BalanceSettings { paused: Some(true), ..BalanceSettings::default() })
+            .command(),
+        Change::RemoveNode(2).command(),
+        Change::PromoteNode(5).command(),
+    ] {
+        let [first, second] = [command.clone(), command].map(|command| {
+            assert!(matches!(bench.operation(Operation::command(command)), Outcome::Ok(_)));
+            bench.copy.clone()
+        });
+        assert_eq!(first, second);
+    }
 }
 
 #[test]

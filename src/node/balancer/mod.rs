@@ -25,7 +25,6 @@ pub(crate) use self::operator::{BalanceReport, MoveReport};
 use self::rounds::Rounds;
 use super::background;
 use super::base::Base;
-use super::cluster::plan::has_caught_up;
 use super::config::NodeConfig;
 use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
@@ -38,6 +37,7 @@ use super::rpc::{LeaderMoves, LoadReport, RpcResult, Transfer, Transfers};
 use crate::catalog::{BalanceChange, NodeUpdate};
 use crate::error::Error;
 use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
+use crate::raft::plan::Readiness;
 
 /// Pause between two looks at the nodes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -97,7 +97,8 @@ impl Balancer {
         let zone = self.config.zone.as_deref();
         let is_due = {
             let catalog = self.catalog.load();
-            catalog.version() >= ClusterVersion::BALANCING && catalog.zone_of(self.id) != zone
+            catalog.version() >= ClusterVersion::BALANCING
+                && (catalog.zone_of(self.id) != zone || catalog.is_zone_pending(self.id))
         };
         let update =
             || NodeUpdate { node: self.id.0, zone: Some(zone.unwrap_or_default().into()), is_lost: None };
@@ -118,16 +119,21 @@ impl Balancer {
         }
         let balancer = self.clone();
         let measure = move || balancer.meter.lock().report(&balancer.registry.all(), &balancer.context);
-        Ok(background::blocking("measuring the machines", measure).await?)
+        let report = background::blocking("measuring the machines", measure).await?;
+        let reached =
+            self.peers.members().into_iter().filter(|it| it.reachable).map(|it| it.node.0).collect();
+        Ok(LoadReport { reached, ..report })
     }
 
-    /// Transfers leaderships of this node. Commands wait during a transfer, so it leaves out those whose
-    /// target lags.
+    /// Transfers leaderships of this node, except those whose targets are not ready.
     pub async fn transfer_here(&self, Transfers(transfers): Transfers) -> RpcResult {
         let transfer = |Transfer { group, to }| async move {
             let (group, to) = (GroupId(group), ReplicaId(to));
-            if self.router.group_status(group).await.is_some_and(|status| has_caught_up(&status, to))
-                && let Err(why) = self.router.transfer_here(group, to).await
+            if let Some(status) = self.router.group_status(group).await
+                && self.router.readiness(&status, to).await == Readiness::Ready
+                // An operator may have placed the leader since the round was planned.
+                && self.catalog.load().pinned(group) != Some(self.id)
+                && let Err(why) = self.router.transfer_to_ready(group, to).await
             {
                 tracing::debug!(%group, %to, %why, "cannot transfer a leadership for balance");
             }

@@ -94,7 +94,20 @@ pub struct PlannedMove {
 /// Returns the moves to begin now, at most one for each machine.
 pub fn plan(nodes: &[PlannedNode], machines: &[PlannedMachine], allowance: Allowance) -> Vec<PlannedMove> {
     let mut round = Round::new(nodes, machines, allowance);
+    // A move without a leader or a receiver makes no progress, and must not delay the others.
+    let mut stalled_senders = Vec::new();
+    for machine in machines.iter().filter(|machine| !machine.leaving.is_empty()) {
+        let receiver = machine.replicas.last().copied().filter(|node| round.serves(*node));
+        let Some((sender, receiver)) = machine.leader.zip(receiver) else { continue };
+        round.take_move_slot(receiver);
+        // A halted receiver is held. Its move may wait for long, and must not delay the sender's repairs.
+        match machine.held.contains(&receiver) {
+            true => stalled_senders.push(sender),
+            false => round.take_move_slot(sender),
+        }
+    }
     (0..machines.len()).for_each(|machine| round.repair(machine));
+    stalled_senders.into_iter().for_each(|node| round.take_move_slot(node));
     if !allowance.is_settled {
         return round.moves;
     }
@@ -185,15 +198,12 @@ impl<'a> Round<'a> {
             has_moved: vec![false; machines.len()],
             moves: Vec::new(),
         };
-        for machine in machines.iter().filter(|machine| !machine.leaving.is_empty()) {
-            // A move without a leader or a receiver makes no progress, and must not delay the others.
-            let receiver = machine.replicas.last().copied().filter(|node| round.serves(*node));
-            for node in machine.leader.zip(receiver).into_iter().flat_map(<[usize; 2]>::from) {
-                round.move_slots[node] = round.move_slots[node].saturating_sub(1);
-            }
-        }
         round.counts = round.totals(Duty::Replica, Measure::Count);
         round
+    }
+
+    fn take_move_slot(&mut self, node: usize) {
+        self.move_slots[node] = self.move_slots[node].saturating_sub(1);
     }
 
     fn serves(&self, node: usize) -> bool {

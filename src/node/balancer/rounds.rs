@@ -43,6 +43,8 @@ pub struct Rounds {
     balancer: Arc<Balancer>,
     /// Each node, with the time since which it has looked so. All nodes keep this, because any may lead next.
     nodes: BTreeMap<NodeId, (NodeSight, u64)>,
+    /// The nodes that this one cannot reach although others can, with the time of the last such report.
+    reached_by_others: BTreeMap<NodeId, u64>,
     /// The settings at the last round, and whether the nodes had settled.
     planned_with: Option<(BalanceSettings, bool)>,
     next_round_ms: u64,
@@ -54,8 +56,9 @@ pub struct Rounds {
 
 impl Rounds {
     pub fn new(balancer: Arc<Balancer>) -> Rounds {
-        let (nodes, planned_with, next_round_ms, round, figures, credit) = Default::default();
-        Rounds { balancer, nodes, planned_with, next_round_ms, round, figures, credit }
+        let (nodes, reached_by_others, planned_with, next_round_ms, round, figures, credit) =
+            Default::default();
+        Rounds { balancer, nodes, reached_by_others, planned_with, next_round_ms, round, figures, credit }
     }
 
     /// Looks at the nodes, and runs a round if one is due.
@@ -69,7 +72,6 @@ impl Rounds {
             self.figures = HashMap::new();
             return Ok(());
         }
-        self.mark_lost_nodes(&settings).await?;
         let now_ms = self.balancer.now_ms();
         let is_settled = self.nodes.values().all(|(_, since_ms)| now_ms >= since_ms + settings.settle_ms());
         let is_new = self.planned_with.replace((settings, is_settled)) != Some((settings, is_settled));
@@ -96,13 +98,28 @@ impl Rounds {
         }
     }
 
-    /// Records in the catalog which nodes have been silent for too long, and which have returned.
-    async fn mark_lost_nodes(&mut self, settings: &BalanceSettings) -> Result<(), Error> {
+    /// Records in the catalog which nodes have been silent for too long, and which have returned. Most of the
+    /// reachable nodes must report the silence, so that one broken link loses no node.
+    async fn mark_lost_nodes(
+        &mut self,
+        settings: &BalanceSettings,
+        reports: &BTreeMap<NodeId, LoadReport>,
+    ) -> Result<(), Error> {
         let (balancer, now_ms) = (&self.balancer, self.balancer.now_ms());
+        let witnesses = self.nodes.values().filter(|((is_reachable, ..), _)| *is_reachable).count();
+        self.reached_by_others.retain(|node, _| matches!(self.nodes.get(node), Some(((false, ..), _))));
         for (node, ((is_reachable, ..), since_ms)) in &self.nodes {
+            let reaching = reports.values().filter(|report| report.reached.contains(&node.0)).count();
+            let is_reached = *is_reachable || 2 * reaching >= witnesses;
+            if is_reached && !is_reachable && self.reached_by_others.insert(*node, now_ms).is_none() {
+                let node = balancer.catalog.node_name(*node);
+                tracing::warn!(node, "cannot reach a node that others reach: check the network to it");
+            }
+            let silent_since_ms = self.reached_by_others.get(node).unwrap_or(since_ms);
+            let is_overdue = now_ms >= silent_since_ms + settings.repair_after_ms()
+                && 2 * (reports.len() - reaching) > witnesses;
             let was_lost = balancer.catalog.load().is_lost(*node);
-            let is_overdue = !settings.paused() && now_ms >= since_ms + settings.repair_after_ms();
-            let is_lost = !is_reachable && (was_lost || is_overdue);
+            let is_lost = !is_reached && (was_lost || is_overdue);
             if is_lost == was_lost {
                 continue;
             }
@@ -113,7 +130,6 @@ impl Rounds {
                 true => tracing::warn!(node, "a node is lost: its replicas are rebuilt on other nodes"),
                 false => tracing::info!(node, "a lost node has returned"),
             }
-            self.next_round_ms = 0;
         }
         Ok(())
     }
@@ -121,6 +137,7 @@ impl Rounds {
     /// Returns whether anything is moving.
     async fn run_round(&mut self, settings: &BalanceSettings, is_settled: bool) -> Result<bool, Error> {
         let reports = if settings.paused() { BTreeMap::new() } else { self.collect_reports().await };
+        self.mark_lost_nodes(settings, &reports).await?;
         let (catalog, now_ms) = (self.balancer.catalog.load_full(), self.balancer.now_ms());
         let allowance = self.allowance(settings, is_settled, now_ms);
         let mut figures = std::mem::take(&mut self.figures);

@@ -5,7 +5,7 @@
 //! them; later ones are forwarded to it. A group that no other node can lead stays with this node until the
 //! end. Afterwards, its requests wait where they arrive, as always without a leader.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +13,7 @@ use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
 use super::ClusterMembership;
-use super::plan::{self, Wanted};
-use crate::id::{GroupId, NodeId, ReplicaId};
+use crate::id::{GroupId, ReplicaId};
 use crate::node::replica::Replica;
 use crate::raft::Role;
 
@@ -53,40 +52,30 @@ impl ClusterMembership {
     }
 
     /// Transfers one leadership. Commands wait meanwhile, so a replica that has `failed` to take over is
-    /// tried again only if there is no other. Returns whether the group had a replica to take over.
-    async fn hand_over(&self, replica: Arc<Replica>, failed: &Mutex<HashSet<(GroupId, ReplicaId)>>) -> bool {
+    /// tried again only if there is no other. Returns whether another attempt can be of use.
+    async fn hand_over(
+        &self,
+        replica: Arc<Replica>,
+        failed: &Mutex<HashMap<GroupId, Vec<ReplicaId>>>,
+    ) -> bool {
         let group = replica.group;
         let Some(status) = self.router.group_status(group).await else { return false };
         if status.standing.role != Role::Leader {
             return false;
         }
-        let (tried, untried): (Vec<_>, Vec<_>) = (self.reachable_replicas(group).into_iter())
-            .partition(|other| failed.lock().contains(&(group, other.replica)));
-        let Some(to) = plan::successor(&untried, &status).or_else(|| plan::successor(&tried, &status)) else {
+        let tried = failed.lock().get(&group).cloned().unwrap_or_default();
+        let Some(to) = self.router.successor(&status, &tried).await else {
             tracing::debug!(%group, "no other replica can lead the group now");
-            return false;
+            let catalog = self.catalog.load();
+            let mut nodes =
+                status.membership.voters.iter().filter_map(|id| catalog.node_of(group, ReplicaId(*id)));
+            return nodes.any(|node| node != self.id && self.peers.is_reachable(node));
         };
-        if let Err(why) = self.router.transfer_here(group, to).await {
+        if let Err(why) = self.router.transfer_to_ready(group, to).await {
             tracing::info!(%group, %to, %why, "cannot transfer the group's leadership");
-            failed.lock().insert((group, to));
+            failed.lock().entry(group).or_default().push(to);
         }
         // Check the group again in any case: the new leader may be about to stop too.
         true
-    }
-
-    /// The replicas of a group on other nodes that can be reached.
-    pub(super) fn reachable_replicas(&self, group: GroupId) -> Vec<Wanted> {
-        let Some(net) = &self.context.net else { return Vec::new() };
-        let heard = net.counters().peers.into_iter().filter(|peer| peer.connected && !peer.silent);
-        let heard: Vec<NodeId> = heard.map(|peer| peer.node).collect();
-        let catalog = self.catalog.load();
-        let replicas: Vec<(NodeId, ReplicaId)> = match catalog.machine_of(group) {
-            None => catalog.nodes.values().map(|node| (node.node(), node.replica())).collect(),
-            Some(record) => {
-                record.replicas.iter().map(|replica| (replica.node(), replica.replica())).collect()
-            }
-        };
-        let reachable = replicas.into_iter().filter(|(node, _)| heard.contains(node));
-        reachable.map(|(_, replica)| Wanted { replica, voter: true }).collect()
     }
 }

@@ -61,9 +61,15 @@ impl ClusterMembership {
         Ok(self.peers.members())
     }
 
+    /// The id of the node that has this name now. An outdated catalog may know a former node of that name.
+    async fn confirmed_id(&self, name: &str) -> Result<u64, Error> {
+        self.router.confirm_catalog().await?;
+        Ok(self.catalog.member(name)?.node)
+    }
+
     /// Starts the removal of a node from the cluster: its replicas move to other nodes first.
     pub async fn remove_member(&self, requester: &Requester, name: &str) -> Result<(), Error> {
-        let node = self.catalog.member(name)?.node;
+        let node = self.confirmed_id(name).await?;
         self.router.change_catalog(requester, Change::RemoveNode(node)).await.map(drop)
     }
 
@@ -95,7 +101,7 @@ impl ClusterMembership {
 
     /// Makes a node a voter in the catalog's group.
     pub async fn promote_member(&self, requester: &Requester, name: &str) -> Result<(), Error> {
-        let node = self.catalog.member(name)?.node;
+        let node = self.confirmed_id(name).await?;
         self.router.change_catalog(requester, Change::PromoteNode(node)).await.map(drop)
     }
 

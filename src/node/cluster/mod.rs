@@ -3,7 +3,7 @@
 //! # Layout
 //! - [`join`]: makes a data directory part of a cluster; `members`: adds, changes and removes nodes
 //! - `reconcile`: opens and closes this node's replicas to match the catalog
-//! - `replication_controller`: changes groups to what the catalog wants; `plan`: the next step to that
+//! - `replication_controller`: changes groups to what the catalog wants
 //! - `rollback_guard`: detects nodes with an old copy of their data
 //! - `version`: raises the cluster's version once every node supports the next one
 //! - `drain`: transfers leaderships before the node stops
@@ -11,7 +11,6 @@
 mod drain;
 pub(in crate::node) mod join;
 mod members;
-pub(in crate::node) mod plan;
 pub(in crate::node) mod reconcile;
 pub(in crate::node) mod replication_controller;
 pub(in crate::node) mod rollback_guard;

@@ -4,30 +4,33 @@
 //! One task handles all groups that this node leads. It checks a group when its record or its leader
 //! has changed, and periodically as long as the membership is not as wanted: all other groups cost nothing.
 //! If the replica that leads is halted, it transfers the leadership.
+//!
+//! Promises: no step rests on an outdated copy of the catalog, or on the membership that a deposed leader
+//! knows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use tokio::sync::oneshot;
 
-use super::ClusterMembership;
-use super::plan::{self, MembershipPlan, Wanted};
-use crate::catalog::{Catalog, Change, ReplicaGone};
-use crate::id::{GroupId, ReplicaId};
+use crate::catalog::{BalanceChange, Catalog, Change, Departure, ReplicaGone};
+use crate::id::{ClusterVersion, GroupId, ReplicaId};
 use crate::node::base::Base;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::local_catalog::LocalCatalog;
 use crate::node::machines::Machines;
+use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::replica::registry::Registry;
 use crate::node::requester::Requester;
 use crate::node::router::Router;
-use crate::raft::{GroupStatus, MembershipStep};
-use crate::time;
+use crate::raft::plan::{self, Goal, MembershipPlan, Wanted};
+use crate::raft::{GroupStatus, MembershipStep, Role};
 
 /// Pause between two checks of a group that is not yet as wanted.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
@@ -49,16 +52,11 @@ pub(in crate::node) struct ReplicationController {
     lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
     machines: Arc<Machines>,
-    membership: Arc<ClusterMembership>,
+    peers: Arc<Peers>,
 }
 
 impl ReplicationController {
-    pub fn new(
-        base: &Base,
-        router: &Arc<Router>,
-        machines: &Arc<Machines>,
-        membership: &Arc<ClusterMembership>,
-    ) -> ReplicationController {
+    pub fn new(base: &Base, router: &Arc<Router>, machines: &Arc<Machines>) -> ReplicationController {
         ReplicationController {
             context: base.context.clone(),
             registry: base.registry.clone(),
@@ -66,7 +64,7 @@ impl ReplicationController {
             lifecycle: base.lifecycle.clone(),
             router: router.clone(),
             machines: machines.clone(),
-            membership: membership.clone(),
+            peers: base.peers.clone(),
         }
     }
 
@@ -123,9 +121,13 @@ impl ReplicationController {
             }
             return false;
         }
-        let Some(mut status) = self.router.group_status(group).await else { return false };
+        let Some(status) = self.router.group_status(group).await else { return false };
+        if replica.halted().is_some() {
+            self.leave_leadership(replica, &status).await;
+            return false;
+        }
         let catalog = self.catalog.load_full();
-        let Some(wanted) = wanted(&catalog, group) else { return true };
+        let Some(wanted) = catalog.wanted(group) else { return true };
         let read_state = replica.read_state();
         if let (Some(record), Some(module)) = (catalog.machine_of(group), read_state.applied.module)
             && record.module != module.0
@@ -140,50 +142,94 @@ impl ReplicationController {
             }
             return false;
         }
-        if let Some(gone) = gone(&catalog, group, &status) {
-            let change = Change::ReplicaGone(ReplicaGone { group: group.0, replica: gone.0 });
-            if let Err(why) = self.router.change_catalog(Requester::NONE, change).await {
-                tracing::debug!(%group, %why, "cannot record in the catalog that a replica is gone; retrying \
-                    later");
-            }
-            return false;
-        }
-        if replica.halted().is_some() {
-            self.leave_leadership(replica, &wanted, &status).await;
-            return false;
-        }
-        let reachable = self.membership.reachable_replicas(group);
-        status.matched.retain(|(id, _)| reachable.iter().any(|other| other.replica == *id));
-        if awaits_successor(&catalog, group) {
-            return false;
-        }
+        let must_wait = awaits_successor(&catalog, group);
         // Other tasks need a copy of the catalog that nobody holds.
         drop(catalog);
-        match plan::next(&wanted, &status) {
-            MembershipPlan::Done => true,
-            MembershipPlan::Wait => false,
-            MembershipPlan::Change(steps) => {
-                self.change(group, steps).await;
-                false
-            }
-            MembershipPlan::HandOver(to) => {
-                if let Err(why) = self.router.transfer_here(group, to).await {
+        let members = &status.membership;
+        match wanted.iter().find(|it| it.goal == Goal::Removed && !plan::is_member(members, it.replica)) {
+            Some(gone) => self.report_gone(replica, &wanted, &status, gone.replica).await,
+            None if must_wait => {}
+            None if plan::is_reached(&wanted, members) => return true,
+            None => self.take_step(replica, &wanted, &status).await,
+        }
+        false
+    }
+
+    async fn take_step(&self, replica: &Replica, wanted: &[Wanted], status: &GroupStatus) {
+        // The catalog's many learners have no part in the plan.
+        let matters =
+            |it: &&Wanted| it.goal != Goal::Learner || status.membership.voters.contains(&it.replica.0);
+        let others = Vec::from_iter(
+            wanted.iter().filter(matters).map(|it| it.replica).filter(|id| *id != status.replica),
+        );
+        let ask = |id: ReplicaId| async move { (id, self.router.readiness(status, id).await) };
+        let asked = Vec::from_iter(others.into_iter().map(ask));
+        let (group, step) = (replica.group, plan::next(wanted, status, &join_all(asked).await));
+        let is_due = step != MembershipPlan::Wait && self.confirm(replica, wanted, status).await;
+        match step {
+            MembershipPlan::Change(steps) if is_due => self.change(group, steps).await,
+            MembershipPlan::HandOver(to) if is_due => {
+                if let Err(why) = self.router.transfer_to_ready(group, to).await {
                     tracing::debug!(%group, %to, %why, "cannot transfer the group's leadership; retrying \
                         later");
                 }
-                false
             }
+            _ => {}
+        }
+    }
+
+    /// Asks majorities of the catalog and of the group whether `wanted` and `status` are up to date.
+    async fn confirm(&self, replica: &Replica, wanted: &[Wanted], status: &GroupStatus) -> bool {
+        let (group, router) = (replica.group, &self.router);
+        let catalog_leader = self.catalog.replica.role().and_then(|role| role.leader);
+        // Without this check, each group would wait for a timeout, and delay the halted leaders.
+        if !catalog_leader.is_some_and(|node| self.peers.is_reachable(node)) {
+            router.wake_if_orphaned(GroupId::CATALOG);
+            return false;
+        }
+        let confirming = async {
+            router.wait_applied(replica, status.last).await?;
+            router.confirm_catalog().await?;
+            router.read_point(group, false).await
+        };
+        if let Err(why) = confirming.await {
+            tracing::debug!(%group, %why, "cannot confirm the next change of the membership; retrying later");
+            return false;
+        }
+        let present = router.group_status(group).await;
+        status.standing.role == Role::Leader
+            && present.is_some_and(|present| plan::still_holds(status, &present))
+            && self.catalog.load().wanted(group).is_some_and(|present| present == wanted)
+            && replica.halted().is_none()
+    }
+
+    /// Records in the catalog that a replica has left the group. Its node then deletes it.
+    async fn report_gone(&self, replica: &Replica, wanted: &[Wanted], status: &GroupStatus, gone: ReplicaId) {
+        let group = replica.group;
+        let reversals = self.catalog.load().reversals(group);
+        if !self.confirm(replica, wanted, status).await {
+            return;
+        }
+        // The removal of a node is never reversed.
+        let command =
+            match group != GroupId::CATALOG && self.catalog.load().version() >= ClusterVersion::SAFE_MOVES {
+                true => BalanceChange::Departed(Departure { group: group.0, replica: gone.0, reversals })
+                    .command(),
+                false => Change::ReplicaGone(ReplicaGone { group: group.0, replica: gone.0 }).command(),
+            };
+        if let Err(why) = self.router.command_catalog(Requester::NONE, command).await {
+            tracing::debug!(%group, %why, "cannot record that a replica is gone; retrying later");
         }
     }
 
     /// Has another replica lead in place of this one, which is halted.
-    async fn leave_leadership(&self, replica: &Replica, wanted: &[Wanted], status: &GroupStatus) {
+    async fn leave_leadership(&self, replica: &Replica, status: &GroupStatus) {
         let (group, clock) = (replica.group, &self.context.clock);
         if !replica.may_leave_leadership(clock.now()) {
             return;
         }
-        let Some(to) = plan::random_successor(wanted, status, time::seed()) else { return };
-        match self.router.transfer_here(group, to).await {
+        let Some(to) = self.router.successor(status, &[]).await else { return };
+        match self.router.transfer_to_ready(group, to).await {
             Ok(()) => replica.left_leadership(clock.now()),
             Err(why) => tracing::debug!(%group, %to, %why, "cannot transfer the leadership of a halted \
                 replica; retrying later"),
@@ -203,41 +249,10 @@ impl ReplicationController {
     }
 }
 
-/// The replicas that the catalog wants in a group; `None` if there is no such group.
-fn wanted(catalog: &Catalog, group: GroupId) -> Option<Vec<Wanted>> {
-    if group != GroupId::CATALOG {
-        let replicas = catalog.machine_of(group)?.replicas.iter().filter(|replica| !replica.leaving);
-        return Some(replicas.map(|r| Wanted { replica: r.replica(), voter: true }).collect());
-    }
-    // A node that is being removed stays in the catalog's group until it has no machines.
-    let busy = |node| catalog.machines.values().any(|m| m.replicas.iter().any(|r| r.node == node));
-    let nodes = catalog.nodes.values().filter(|node| !node.leaving || busy(node.node));
-    Some(nodes.map(|node| Wanted { replica: node.replica(), voter: node.voter }).collect())
-}
-
 /// Whether a machine lacks a replica that a node will take once it has deleted its former one. No replica may
 /// leave the group before.
 fn awaits_successor(catalog: &Catalog, group: GroupId) -> bool {
     let will_take = |node| catalog.nodes.get(&node).is_some_and(|it| !it.leaving) && !catalog.is_lost(node);
     catalog.machine_of(group).is_some_and(|record| record.staying() < record.replicas_wanted as usize)
         && catalog.leftovers(group).iter().any(|leftover| will_take(leftover.node()))
-}
-
-/// A replica that has left the group, but is still in the catalog.
-fn gone(catalog: &Catalog, group: GroupId, status: &GroupStatus) -> Option<ReplicaId> {
-    let members = &status.membership;
-    let is_member = |replica: &ReplicaId| {
-        [&members.voters, &members.learners, &members.voters_outgoing, &members.learners_next]
-            .into_iter()
-            .any(|ids| ids.contains(&replica.0))
-    };
-    let leaving: Vec<ReplicaId> = if group == GroupId::CATALOG {
-        let busy = |node| catalog.machines.values().any(|m| m.replicas.iter().any(|r| r.node == node));
-        let nodes = catalog.nodes.values().filter(|node| node.leaving && !busy(node.node));
-        nodes.map(|node| node.replica()).collect()
-    } else {
-        let replicas = catalog.machine_of(group)?.replicas.iter().filter(|replica| replica.leaving);
-        replicas.map(|replica| replica.replica()).collect()
-    };
-    leaving.into_iter().find(|replica| !is_member(replica))
 }

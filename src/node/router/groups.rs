@@ -1,4 +1,4 @@
-//! Reads the status of the Raft groups on this node, and transfers their leadership.
+//! Reads the status of the Raft groups on this node, and finds or elects their leaders.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +7,7 @@ use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::Router;
-use crate::error::Error;
-use crate::id::{GroupId, NodeId, ReplicaId};
+use crate::id::{GroupId, NodeId};
 use crate::node::replica::Replica;
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::rpc::{RpcMethod, RpcResult};
@@ -47,13 +46,6 @@ impl Router {
         if replica.role().and_then(|role| role.leader).is_none_or(|leader| !self.peers.is_reachable(leader)) {
             self.context.raft_loop.send(RaftRequest::Input(Input::Wake(group)));
         }
-    }
-
-    /// Transfers the leadership of a group that this node leads to another replica.
-    pub async fn transfer_here(&self, group: GroupId, to: ReplicaId) -> Result<(), Error> {
-        let (waiter, reply) = oneshot::channel();
-        self.context.raft_loop.send(RaftRequest::Transfer { group, to, waiter });
-        reply.await.unwrap_or_else(|_| Err(Error::Unavailable("the node is stopping".into())))
     }
 
     /// Campaigns in a new group until it has a leader. The other founders open the group at about the same

@@ -23,6 +23,9 @@ pub struct LoadReport {
     pub unfit: Vec<u64>,
     #[prost(bool, tag = "6")]
     pub is_disk_low: bool,
+    /// The nodes that this one reaches. Release 0.3.0 names none.
+    #[prost(uint64, repeated, tag = "7")]
+    pub reached: Vec<u64>,
 }
 
 /// Transfers of leaderships.

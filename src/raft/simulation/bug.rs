@@ -53,4 +53,15 @@ pub(in crate::raft) enum Bug {
     DenyMemoryAlone,
     /// A membership change found in the log at startup is not written as the group's membership.
     ForgetLateChange,
+    /// A move gives the new replica its vote in one change, and takes that of the old one in another.
+    PromoteThenRemove,
+    /// A replica counts as ready once it has stored the log.
+    TrustMatched,
+}
+
+impl Bug {
+    /// Whether only a run with moves can find it.
+    pub(super) fn needs_moves(self) -> bool {
+        matches!(self, Bug::PromoteThenRemove | Bug::TrustMatched)
+    }
 }

@@ -34,6 +34,7 @@ impl World {
     pub(super) fn change_members_or_lose_a_disk(&mut self, victim: NodeId) {
         match self.coming {
             Coming::Nobody => {}
+            Coming::Anybody if self.moves.are_planned() => {}
             Coming::Anybody => self.change_membership(),
             // An unreliable state and a lost disk would be two losses at the same time.
             Coming::Successors
@@ -70,7 +71,7 @@ impl World {
         self.propose_change(leader, group, steps);
     }
 
-    fn propose_change(&mut self, leader: NodeId, group: GroupId, steps: Vec<MembershipStep>) {
+    pub(super) fn propose_change(&mut self, leader: NodeId, group: GroupId, steps: Vec<MembershipStep>) {
         let id = self.next_proposal(leader);
         self.queue_input(leader, Input::ChangeMembership { group, id, steps });
     }

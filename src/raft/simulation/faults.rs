@@ -18,7 +18,7 @@ pub(super) struct Faults {
 }
 
 /// Events that must all happen in a run over many seeds, in alphabetical order.
-const KINDS: [&str; 67] = [
+const KINDS: [&str; 72] = [
     "acknowledged",
     "all asleep",
     "asleep",
@@ -53,9 +53,14 @@ const KINDS: [&str; 67] = [
     "membership refused",
     "message after a pause",
     "message held",
+    "move by joint change",
+    "move of a leader",
+    "move waits beside a halted replica",
     "news kept back",
     "out of memory",
     "overtaken message",
+    "parked",
+    "parked group resumed",
     "passed over",
     "pause",
     "pause between clock and work",

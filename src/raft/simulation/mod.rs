@@ -14,7 +14,7 @@
 //!   [`state`]: the machine
 //! - [`workload`]: an interface for other workloads on the cluster
 //! - [`divergence`]: replicas whose states differ; [`halted`]: replicas that wait for another state
-//! - [`memory`]: nodes that lack memory for a command
+//! - [`memory`]: nodes that lack memory for a command; [`moves`]: replicas that move by the real plans
 //! - [`oracle`]: the invariants; [`bug`]: injected bugs, to check that the simulation finds them
 
 mod bug;
@@ -25,6 +25,7 @@ mod divergence;
 mod faults;
 mod halted;
 mod memory;
+mod moves;
 mod network;
 mod node;
 mod oracle;
@@ -37,12 +38,13 @@ mod world;
 pub(in crate::raft) use bug::Bug;
 
 use crate::id::NodeId;
+use catalog::Coming;
 use divergence::Damage;
 use faults::Faults;
 use world::World;
 
 /// Random numbers that can be repeated from a seed (splitmix64).
-pub(crate) struct Rng(u64);
+pub(crate) struct Rng(pub(crate) u64);
 
 impl Rng {
     pub(crate) fn next(&mut self) -> u64 {
@@ -91,8 +93,15 @@ fn run(seed: u64, record: bool) -> World {
 
 fn run_with(seed: u64, bug: Option<Bug>, record: bool) -> World {
     let mut world = World::new(seed, bug, record);
+    // By the seed itself, so that the other runs draw the same numbers.
+    if world.coming == Coming::Anybody
+        && bug.map_or(seed % 8 >= 4 && !FOUND.contains(&seed), Bug::needs_moves)
+    {
+        world.plan_moves();
+    }
     world.trouble(4_000);
     world.heal();
+    world.finish_moves();
     world.rest_and_wake();
     world
 }
@@ -108,7 +117,10 @@ pub(crate) fn seeds(count: u64) -> Vec<u64> {
 
 #[test]
 fn acknowledged_commands_survive_whatever_happens_to_nodes_disks_and_messages() {
-    let seeds = seeds(500);
+    let mut seeds = seeds(480);
+    if let [_, .., last] = seeds[..] {
+        seeds.extend(FOUND.into_iter().filter(|seed| *seed > last));
+    }
     let mut total = Faults::default();
     for &seed in &seeds {
         let world = run(seed, false);
@@ -162,11 +174,6 @@ fn a_seed_repeats_output_for_output() {
 /// too.
 const FOUND: [u64; 10] = [2, 17, 220, 227, 247, 456, 561, 608, 1012, 3783];
 
-#[test]
-fn seeds_that_once_found_a_fault_find_it_no_more() {
-    FOUND.iter().for_each(|&seed| drop(run(seed, false)));
-}
-
 /// The message with which `work` panics, if it does.
 fn panic_of(work: impl FnOnce() + std::panic::UnwindSafe) -> Option<String> {
     let panic = std::panic::catch_unwind(work).err()?;
@@ -200,12 +207,25 @@ fn the_simulation_finds_known_mistakes() {
         (Bug::DenyMemoryAlone, "another replica applied it with other outcomes"),
         (Bug::ForgetLateChange, "starts with an outdated membership of group"),
     ];
+    cases.into_iter().for_each(|(bug, expected)| assert_found(bug, expected, |_| true));
+}
+
+#[test]
+fn the_simulation_finds_known_mistakes_of_moves() {
+    let can_move_within_a_zone = |seed: &u64| {
+        let world = World::new(*seed, None, false);
+        world.coming == Coming::Anybody && world.ids.len() > 3
+    };
+    assert_found(Bug::PromoteThenRemove, "a step lowers the tolerance", can_move_within_a_zone);
+    assert_found(Bug::TrustMatched, "gets a duty but cannot serve", can_move_within_a_zone);
+}
+
+/// Checks that a run with one of the suitable seeds fails with the `expected` message.
+fn assert_found(bug: Bug, expected: &str, is_suitable: impl Fn(&u64) -> bool) {
     const SEEDS_MAX: u64 = 1_000;
-    for (bug, expected) in cases {
-        let said_with = |seed: u64| panic_of(|| drop(run_with(seed, Some(bug), false)));
-        let finds = |seed: &u64| said_with(*seed).is_some_and(|said| said.contains(expected));
-        let seed = (1..=SEEDS_MAX).find(finds);
-        assert!(seed.is_some(), "{bug:?} is not found in {SEEDS_MAX} seeds");
-        println!("{bug:?} is found by seed {}", seed.unwrap_or_default());
-    }
+    let said_with = |seed: u64| panic_of(|| drop(run_with(seed, Some(bug), false)));
+    let finds = |seed: &u64| said_with(*seed).is_some_and(|said| said.contains(expected));
+    let seed = (1..=SEEDS_MAX).filter(is_suitable).find(finds);
+    assert!(seed.is_some(), "{bug:?} is not found in {SEEDS_MAX} seeds");
+    println!("{bug:?} is found by seed {}", seed.unwrap_or_default());
 }

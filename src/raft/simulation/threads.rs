@@ -186,8 +186,10 @@ impl World {
     /// Sometimes has the leader of a group send a beacon to a replica that waits for a decision: the leader
     /// may have completed the command, and has no reason to write anything.
     fn ask_for_beacon(&mut self, id: NodeId) {
-        let life = self.life(id);
-        let is_open = |group: &GroupId| life.multi_raft.group_status(*group).is_some();
+        let life = self.nodes[&id].life.as_ref().unwrap();
+        let is_open = |group: &GroupId| {
+            life.multi_raft.group_status(*group).is_some() && !self.has_moved_away(id, *group)
+        };
         let mut stalled = life.stalled.iter();
         let waiting = stalled.find(|(group, stalled)| stalled.verdicts.is_awaited() && is_open(group));
         if let Some(group) = waiting.map(|(group, _)| *group)
@@ -231,7 +233,7 @@ impl World {
 
     /// Calls the Raft core of a node, and handles its output.
     pub(super) fn call(&mut self, id: NodeId) {
-        let now = self.nodes[&id].now(self.now_ms);
+        let (now, parked) = (self.nodes[&id].now(self.now_ms), self.parked_groups(id));
         let life = self.life(id);
         let held = life.held.take();
         let after_pause = held.is_some();
@@ -247,6 +249,9 @@ impl World {
         if life.multi_raft.holds_messages() {
             self.faults.count("message held");
         }
+        let parked_now = self.parked_groups(id);
+        self.faults.count_times("parked", parked_now.saturating_sub(parked));
+        self.faults.count_times("parked group resumed", parked.saturating_sub(parked_now));
         if after_pause {
             self.faults.count_times("message after a pause", out.messages.len() as u64);
         }
@@ -259,6 +264,14 @@ impl World {
                 self.oracle.started_with(group, applied, &status.membership);
             }
         }
+    }
+
+    fn parked_groups(&self, id: NodeId) -> u64 {
+        if !self.config.always_parks {
+            return 0;
+        }
+        let life = self.nodes[&id].life.as_ref().unwrap();
+        self.groups.iter().filter(|group| life.multi_raft.is_parked(**group)).count() as u64
     }
 
     fn follow(&mut self, id: NodeId, out: Output) {
@@ -281,7 +294,9 @@ impl World {
                 self.faults.count("cut log");
             }
             if let Some((index, membership)) = &write.membership {
+                let before = self.oracle.members(write.group).voters.clone();
                 self.oracle.membership(write.group, *index, membership);
+                self.moves.assert_checked(write.group, before, self.oracle.members(write.group));
             }
         }
         for (group, index) in out.unwanted {

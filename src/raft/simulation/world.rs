@@ -10,6 +10,7 @@ use crate::raft::input::{Input, ProposalId};
 use crate::raft::simulation::catalog::{Coming, Lost, first_log};
 use crate::raft::simulation::disk::Disk;
 use crate::raft::simulation::faults::{Faults, Plot};
+use crate::raft::simulation::moves::Moves;
 use crate::raft::simulation::network::Network;
 use crate::raft::simulation::node::{Life, SimNode};
 use crate::raft::simulation::oracle::Oracle;
@@ -36,6 +37,7 @@ pub(super) struct World {
     /// Planned faults, with their times.
     pub(super) plots: Vec<(u64, Plot)>,
     pub(super) coming: Coming,
+    pub(super) moves: Moves,
     pub(super) lost: Option<Lost>,
     /// The log with which every group starts.
     pub(super) first_log: GroupLog,
@@ -130,6 +132,7 @@ impl World {
             only_read: None,
             plots: Vec::new(),
             coming,
+            moves: Moves::default(),
             lost: None,
             first_log,
             oracle,
@@ -318,6 +321,7 @@ impl World {
         self.move_snapshots();
         self.listen();
         self.replace_lost();
+        self.tend_moves();
         self.tend_halted();
         self.tend_short_of_memory();
         for id in self.ids.clone() {

@@ -254,3 +254,15 @@ fn moves_stop_when_the_bytes_of_a_round_are_used_up() {
         assert_eq!(model.round().len(), moves);
     }
 }
+
+#[test]
+fn moves_to_halted_replicas_do_not_delay_a_repair() {
+    let mut model = Model::new(0..5);
+    for machine in model.add(8, &[0, 1, 3]) {
+        (machine.leaving, machine.held) = (vec![2], vec![0, 1, 2, 3]);
+    }
+    model.add(1, &[0, 1, 4]);
+    model.set([4], Condition::Lost);
+    let planned = model.round()[0];
+    assert_eq!((planned.reason, planned.from, planned.to), (MoveReason::Repair, 4, 2));
+}
