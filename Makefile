@@ -69,6 +69,10 @@ test-races: prepare ## run the host's tests while threads pause at random (ARGS=
 test-races-short: prepare ## the part of test-races in which nodes stop, and watches and sessions move
 	tests/races/run --test cluster -- shutdown:: watches:: sessions::
 
+.PHONY: test-system
+test-system: prepare ## move money through failures, rollbacks and restores for SYSTEM_MINUTES=10, and print counts
+	SYSTEM_MINUTES=$(or $(SYSTEM_MINUTES),10) $(CARGO_TEST) --test lockstep system:: -- --nocapture
+
 .PHONY: test-interpreter
 test-interpreter: prepare ## compare compiled guests with wasmtime's interpreter (compiles wasmtime again)
 	$(CARGO_TEST) --features pulley --lib also_in_code

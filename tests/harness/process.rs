@@ -21,9 +21,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for a command, or a node's start. Both may compile a module.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// A command that runs the program, without the settings of the user who runs the tests.
+/// A command that runs the program, without the settings of the user who runs the tests. `TESTED_PROGRAM`
+/// names another program than this build's, such as a release.
 pub fn program() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_statehouse"));
+    let path = std::env::var_os("TESTED_PROGRAM").filter(|path| !path.is_empty());
+    let mut command = Command::new(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_statehouse").into()));
     for name in ["ENDPOINTS", "LOG", "CA", "CLIENT_CERT", "CLIENT_KEY"] {
         command.env_remove(format!("STATEHOUSE_{name}"));
     }
@@ -131,7 +133,7 @@ fn wait_within(child: &mut Child, timeout: Duration) -> ExitStatus {
 }
 
 /// Waits for a process to end. After `timeout` kills it and returns `None`.
-fn wait_or_kill(child: &mut Child, timeout: Duration) -> Option<ExitStatus> {
+pub fn wait_or_kill(child: &mut Child, timeout: Duration) -> Option<ExitStatus> {
     let deadline = Instant::now() + timeout;
     loop {
         if let Some(status) = child.try_wait().expect("our own child") {
@@ -291,6 +293,7 @@ impl Drop for NodeLog {
         }
         if reader.is_finished()
             && let Ok(log) = reader.join()
+            && !log.is_empty()
         {
             let log = String::from_utf8_lossy(&log);
             let lines: Vec<&str> = log.lines().collect();

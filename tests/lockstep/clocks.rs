@@ -7,12 +7,12 @@ use std::process::Command;
 /// The clock shift of each node, in seconds, and the library that applies it.
 pub struct Clocks {
     library: PathBuf,
-    pub shifts_s: [i64; super::cluster::NODES],
+    pub shifts_s: Vec<i64>,
 }
 
 impl Clocks {
     /// Builds the library in `directory`, with the C compiler that RocksDB needs too.
-    pub fn shifted(directory: &Path, shifts_s: [i64; super::cluster::NODES]) -> Clocks {
+    pub fn shifted(directory: &Path, shifts_s: Vec<i64>) -> Clocks {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lockstep/clock.c");
         let library = directory.join("clock.so");
         let mut cc = Command::new("cc");

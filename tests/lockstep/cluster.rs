@@ -1,4 +1,4 @@
-//! A cluster of three processes of the program under test. Each node has its own addresses within
+//! A cluster of processes of the program under test. Each node has its own addresses within
 //! 127.0.0.0/8, so that it restarts on the same ones and no other program can have taken its port.
 //!
 //! Unlike the clusters of `harness`, its nodes reach each other through proxies, and can have wrong clocks.
@@ -29,7 +29,7 @@ use crate::harness::wait::Wait;
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 pub const WAIT: Wait = Wait::up_to(WAIT_TIMEOUT).every_ms(10);
 
-/// Nodes of a cluster.
+/// Nodes of a cluster that does not grow.
 pub const NODES: usize = 3;
 
 /// The name of the machine under test.
@@ -58,6 +58,7 @@ struct Member {
     host: String,
     /// The host that other nodes use, where the proxies of `links` listen.
     advertised: String,
+    zone: Option<String>,
     process: Option<Node>,
     id: Option<NodeId>,
 }
@@ -71,11 +72,21 @@ impl Cluster {
     /// Starts a cluster whose clocks are shifted by `shifts_s` seconds.
     pub async fn start_with_clocks(shifts_s: [i64; NODES]) -> Cluster {
         let directory = directory();
-        let clocks = Clocks::shifted(directory.path(), shifts_s);
+        let clocks = Clocks::shifted(directory.path(), shifts_s.into());
         Cluster::start_in(directory, Some(clocks)).await
     }
 
     async fn start_in(directory: TempDir, clocks: Option<Clocks>) -> Cluster {
+        let mut cluster = Cluster::new(directory, NODES, clocks).await;
+        for node in 0..NODES {
+            cluster.begin(&[node]);
+        }
+        cluster.settle().await;
+        cluster
+    }
+
+    /// Prepares the addresses and links of up to ten nodes, and starts none.
+    pub async fn new(directory: TempDir, nodes: usize, clocks: Option<Clocks>) -> Cluster {
         let cluster = CLUSTERS.fetch_add(1, Ordering::Relaxed);
         let id = std::process::id() as usize;
         let host = |node| format!("127.{}.{}.{}", 1 + id / 250 % 250, 1 + id % 250, 1 + cluster * 20 + node);
@@ -84,22 +95,28 @@ impl Cluster {
             data: directory.path().join(format!("n{}", node + 1)),
             host: host(node),
             advertised: host(10 + node),
+            zone: None,
             process: None,
             id: None,
         };
-        let members: Vec<Member> = (0..NODES).map(member).collect();
+        let members: Vec<Member> = (0..nodes).map(member).collect();
         let links = Links::default();
         for (node, member) in members.iter().enumerate() {
             let listens: SocketAddr = format!("{}:{PEER_PORT}", member.host).parse().expect("an address");
             let advertised = format!("{}:{PEER_PORT}", member.advertised);
             links.open(node, &advertised, listens).await.expect("no other program uses the address");
         }
-        let mut cluster = Cluster { members, links, clocks, directory: Some(directory) };
-        for node in 0..NODES {
-            cluster.begin(&[node]);
-        }
-        cluster.settle().await;
-        cluster
+        Cluster { members, links, clocks, directory: Some(directory) }
+    }
+
+    /// Takes effect at the node's next start.
+    pub fn set_zone(&mut self, node: usize, zone: String) {
+        self.members[node].zone = Some(zone);
+    }
+
+    /// Takes effect at the node's next start.
+    pub fn shift_clock(&mut self, node: usize, shift_s: i64) {
+        self.clocks.as_mut().expect("the cluster has clocks of its own").shifts_s[node] = shift_s;
     }
 
     /// Waits until all nodes are members, and creates the machine.
@@ -141,7 +158,7 @@ impl Cluster {
     pub fn begin_on_full_disk(&self, node: usize, file_bytes_max: u64) -> tokio::process::Child {
         let mut command = Command::new("sh");
         let limited = format!("ulimit -f {}; trap '' XFSZ; exec \"$0\" \"$@\"", file_bytes_max / 512);
-        command.args(["-c", &limited, env!("CARGO_BIN_EXE_statehouse")]);
+        command.args(["-c", &limited]).arg(program().get_program());
         self.serve(node, &mut command);
         let log = std::fs::File::create(self.members[node].data.with_extension("log")).expect("writable");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
@@ -170,14 +187,15 @@ impl Cluster {
         command.args(["serve", "--json", "--name", &member.name, "--advertise", &member.advertised]);
         command.args(["--client", &self.address(node)]);
         command.args(["--peer", &format!("{}:{PEER_PORT}", member.host)]);
-        command.args(["--http", &format!("{}:{HTTP_PORT}", member.host)]);
+        command.args(["--http", &self.http_address(node)]);
+        command.args(member.zone.iter().flat_map(|zone| ["--zone", zone]));
         command.arg("--data-dir").arg(&member.data);
-        if node == 0 && member.id.is_none() {
-            command.args(["--bootstrap", "--no-machine"]);
-        } else {
-            let others = (0..NODES).filter(|&other| other != node && (other == 0 || member.id.is_some()));
-            let others: Vec<String> = others.map(|other| self.address(other)).collect();
+        let others = self.with_data().into_iter().filter(|&other| other != node);
+        let others: Vec<String> = others.map(|other| self.address(other)).collect();
+        if !others.is_empty() {
             command.args(["--join", &others.join(",")]);
+        } else if !member.data.exists() {
+            command.args(["--bootstrap", "--no-machine"]);
         }
     }
 
@@ -192,6 +210,10 @@ impl Cluster {
     /// The address on which a node serves clients.
     pub fn address(&self, node: usize) -> String {
         format!("{}:{CLIENT_PORT}", self.members[node].host)
+    }
+
+    pub fn http_address(&self, node: usize) -> String {
+        format!("{}:{HTTP_PORT}", self.members[node].host)
     }
 
     /// A client of all nodes.
@@ -229,7 +251,17 @@ impl Cluster {
 
     /// The running nodes.
     pub fn running(&self) -> Vec<usize> {
-        (0..NODES).filter(|&node| self.members[node].process.is_some()).collect()
+        (0..self.members.len()).filter(|&node| self.members[node].process.is_some()).collect()
+    }
+
+    /// The nodes that have a data directory, whether they run or not.
+    pub fn with_data(&self) -> Vec<usize> {
+        (0..self.members.len()).filter(|&node| self.members[node].data.exists()).collect()
+    }
+
+    /// Waits until a node has stopped by itself.
+    pub fn wait_for_end(&mut self, node: usize) {
+        self.members[node].process.take().expect("the node was running").end();
     }
 
     /// Kills nodes with SIGKILL: signals all of them before it waits for the first.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use statehouse::error::Error;
 
 use super::cluster::{Cluster, MACHINE, NODES, WAIT, WAIT_TIMEOUT};
 use super::links::Cut;
@@ -131,6 +132,11 @@ async fn cut(cluster: &Cluster, load: &Load, ways: &[(usize, usize)], random: &m
 
 pub async fn transfer(cluster: &Cluster, to: usize) {
     let name = cluster.name(to).to_owned();
-    cluster.client().transfer_leader(Some(MACHINE), &name).await.expect("the leader can be changed");
+    let is_accepted = async || match cluster.client().transfer_leader(Some(MACHINE), &name).await {
+        // The node has not applied the log yet.
+        Err(Error::Unavailable(_)) => false,
+        result => result.map(|_| true).expect("the leader can be changed"),
+    };
+    WAIT.until_async("the node can take over", is_accepted).await;
     WAIT.until_async("leadership is transferred", async || cluster.leader().await == to).await;
 }

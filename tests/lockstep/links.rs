@@ -9,6 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -60,10 +61,14 @@ impl Links {
         tokio::spawn(async move {
             while let Ok((near, from)) = listener.accept().await {
                 let Ok(to) = near.local_addr() else { continue };
-                // A process that has ended needs no connection.
-                if let Some(from) = owner(&processes, from, to) {
-                    tokio::spawn(pass(near, listens, (from, node), state.clone()));
-                }
+                let (processes, state) = (processes.clone(), state.clone());
+                // On a busy computer, the search takes long enough to make the other links time out.
+                tokio::task::spawn_blocking(move || {
+                    // A process that has ended needs no connection.
+                    if let Some(from) = owner(&processes, from, to) {
+                        tokio::spawn(pass(near, listens, (from, node), state));
+                    }
+                });
             }
         });
         Ok(())
@@ -135,13 +140,16 @@ fn owner(processes: &Mutex<BTreeMap<usize, u32>>, from: SocketAddr, to: SocketAd
 
 /// The inode of the socket that is connected from `from` to `to`, from `/proc/net/tcp`.
 fn socket_inode(from: SocketAddr, to: SocketAddr) -> Option<String> {
-    let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux lists its sockets");
-    let (from, to) = (kernel_form(from), kernel_form(to));
-    table.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let found = fields.get(1) == Some(&from.as_str()) && fields.get(2) == Some(&to.as_str());
-        found.then(|| fields.get(9).map(|inode| inode.to_string()))?
-    })
+    /// The table, and when its reading began. Connections that arrive together share one reading.
+    static TABLE: Mutex<(String, Option<Instant>)> = Mutex::new((String::new(), None));
+    let asked = Some(Instant::now());
+    let (table, read) = &mut *TABLE.lock();
+    if *read < asked {
+        *read = Some(Instant::now());
+        *table = std::fs::read_to_string("/proc/net/tcp").expect("Linux lists its sockets");
+    }
+    let (_, fields) = table.split_once(&format!("{} {}", kernel_form(from), kernel_form(to)))?;
+    fields.split_whitespace().nth(6).map(String::from)
 }
 
 fn kernel_form(address: SocketAddr) -> String {

@@ -6,9 +6,12 @@
 //!
 //! runs more cycles than `make test` does. The seed determines the sequence of faults; the timing of the
 //! processes is up to the operating system.
+//!
+//! `system` adds uploaded machines, changes of membership and the operator's remedies.
 
 #![cfg(target_os = "linux")]
 
+mod broken_link;
 mod clocks;
 mod cluster;
 mod faults;
@@ -19,6 +22,7 @@ mod links;
 mod load;
 mod observers;
 mod sessions;
+mod system;
 
 use std::collections::BTreeMap;
 use std::fs;

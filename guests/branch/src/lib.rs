@@ -1,0 +1,164 @@
+//! A branch of a bank, for the test of the whole system in `tests/lockstep/system`.
+//!
+//! Each message and each webhook moves one coin. The branch detects no duplicates of its own, so its books
+//! show every input that the host loses or repeats.
+
+use std::hint::black_box;
+use std::time::Duration;
+
+use statehouse_guest::typed::{Context, Status, Table, Type, View, machine, remote};
+
+/// The test makes further versions by patching the last byte.
+static MARKER: [u8; 16] = *b"branch-version:0";
+
+const PROVIDER: &str = "provider";
+const HAS_ROOM: &str = "the outbox has room";
+
+const BOOKS: Table<String, i32> = Table::new("books");
+/// The coins that each standing order has yet to send.
+const REMAINING: Table<String, i32> = Table::new("remaining");
+const BALLAST: Table<u32, String> = Table::new("ballast");
+
+/// A request to the payment provider, which answers with the order if it has taken the coin.
+#[derive(Type)]
+enum Request {
+    Pay(String),
+    /// Makes the outcome of an order final: the provider takes no coin for it afterwards.
+    Close(String),
+}
+
+#[remote]
+trait Peer {
+    fn credit(number: i32);
+}
+
+/// Returns the new value.
+fn add(ctx: &Context, item: &str, amount: i32) -> i32 {
+    let value = BOOKS.get(ctx, item).unwrap_or(0) + amount;
+    BOOKS.set(ctx, item, value);
+    value
+}
+
+fn book(ctx: &Context, from: &str, to: &str, coins: i32) {
+    add(ctx, from, -coins);
+    add(ctx, to, coins);
+}
+
+#[machine(package = "example:branch")]
+pub mod branch {
+    use super::*;
+
+    #[init]
+    fn init(ctx: &Context, coins: i32, ballast: u32) {
+        add(ctx, "balance", coins);
+        (0..ballast).for_each(|row| BALLAST.set(ctx, row, "x".repeat(1_000)));
+    }
+
+    #[upgrade]
+    fn upgrade(ctx: &Context) {
+        add(ctx, "upgrades", 1);
+    }
+
+    /// Sends a coin to another branch.
+    #[command]
+    fn transfer(ctx: &Context, to: &str) {
+        add(ctx, "balance", -1);
+        send(ctx, to);
+    }
+
+    /// Sends a coin after a delay.
+    #[command]
+    fn postpone(ctx: &Context, to: &str, ms: u32) {
+        book(ctx, "balance", "held", 1);
+        ctx.after(Duration::from_millis(ms.into()), Machine::release(to)).expect(HAS_ROOM);
+    }
+
+    /// Sends one of the coins after each interval.
+    #[command]
+    fn spread(ctx: &Context, order: &str, to: &str, coins: i32, ms: u32) {
+        book(ctx, "balance", "held", coins);
+        REMAINING.set(ctx, order, coins);
+        ctx.every(Duration::from_millis(ms.into()), Machine::tick(order, to)).expect(HAS_ROOM);
+    }
+
+    /// Pays a coin to the provider. The coin returns if the provider does not take it.
+    #[command]
+    fn pay(ctx: &Context, order: &str) {
+        book(ctx, "balance", "held", 1);
+        add(ctx, "payments", 1);
+        ctx.post(PROVIDER, &Request::Pay(order.into()), Some(Machine::paid(order, false))).expect(HAS_ROOM);
+    }
+
+    /// Receives a coin. Each sender numbers its coins.
+    #[command]
+    fn credit(ctx: &Context, number: i32) {
+        let sender = ctx.sender().expect("only branches send coins");
+        add(ctx, "balance", 1);
+        add(ctx, &format!("received from {sender}"), 1);
+        let last = format!("last from {sender}");
+        if add(ctx, &last, 1) != number {
+            add(ctx, &format!("jumps from {sender}"), 1);
+            BOOKS.set(ctx, last, number);
+        }
+    }
+
+    #[task]
+    fn release(ctx: &Context, to: &str) {
+        add(ctx, "held", -1);
+        send(ctx, to);
+    }
+
+    #[task]
+    fn tick(ctx: &Context, order: &str, to: &str) {
+        release(ctx, to);
+        match REMAINING.get(ctx, order).expect("a cancelled timer does not fire") {
+            1 => {
+                REMAINING.delete(ctx, order);
+                ctx.cancel(ctx.timer().expect("the task is a timer"));
+            }
+            coins => REMAINING.set(ctx, order, coins - 1),
+        }
+    }
+
+    #[task]
+    fn credited(ctx: &Context) {
+        add(ctx, "awaited replies", -1);
+        if !matches!(ctx.outcome().expect("the task is a reply").status, Status::Answered | Status::Unknown) {
+            add(ctx, "wrong replies", 1);
+        }
+    }
+
+    #[task]
+    fn paid(ctx: &Context, order: &str, is_closing: bool) {
+        let outcome = ctx.outcome().expect("the task is a reply");
+        match outcome.status {
+            Status::Answered if outcome.body == order.as_bytes() => book(ctx, "held", "paid", 1),
+            Status::Answered if is_closing && outcome.body.is_empty() => book(ctx, "held", "balance", 1),
+            Status::Answered => _ = add(ctx, "wrong replies", 1),
+            Status::Refused | Status::Denied if !is_closing => book(ctx, "held", "balance", 1),
+            _ => {
+                let reply = Some(Machine::paid(order, true));
+                ctx.post(PROVIDER, &Request::Close(order.into()), reply).expect(HAS_ROOM);
+            }
+        }
+    }
+
+    /// All items of the books. A missing one is zero.
+    #[query]
+    fn books(view: &View) -> Vec<(String, i32)> {
+        BOOKS.iter(view).collect()
+    }
+
+    #[query]
+    fn version(_view: &View) -> u8 {
+        black_box(&MARKER)[MARKER.len() - 1] - b'0'
+    }
+
+    /// Every second message asks for a reply.
+    fn send(ctx: &Context, to: &str) {
+        let number = add(ctx, &format!("sent to {to}"), 1);
+        let reply = (number % 2 == 0).then(Machine::credited);
+        add(ctx, "awaited replies", reply.is_some().into());
+        ctx.send(to, Peer::credit(number), reply).expect(HAS_ROOM);
+    }
+}

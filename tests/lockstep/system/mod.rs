@@ -1,0 +1,218 @@
+//! The test of the whole system: machines of `guests/branch` move coins by commands, timers, messages and
+//! webhooks, while nodes fail and an operator applies the manual's remedies. The total must be exact, or
+//! differ by exactly the amount that a command has announced.
+//!
+//! A round takes each of the [`STEPS`] once, in random order. `make test` runs one round, and
+//!
+//!     make test-system SYSTEM_MINUTES=60 SYSTEM_SEED=7
+//!
+//! continues for that time. `SYSTEM_STEPS=restore,kill` selects steps by parts of their names. The seed
+//! determines the steps and their choices; the timing of the processes is up to the operating system.
+//!
+//! To add a feature, write a function like those in `remedies`, and list it in [`STEPS`].
+//!
+//! # Layout
+//! - `customers` send commands, `provider` receives webhooks, and `operator` runs the command line
+//! - `outages`, `membership` and `remedies` have the steps
+//! - `audit` compares the machines' books with the records of the customers and the provider
+
+mod audit;
+mod customers;
+mod membership;
+mod operator;
+mod outages;
+mod provider;
+mod remedies;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use self::audit::Books;
+use self::customers::Customers;
+use self::operator::Operator;
+use self::provider::Provider;
+use crate::clocks::Clocks;
+use crate::cluster::Cluster;
+use crate::harness::process::{component, directory, write_file};
+use crate::harness::random::Random;
+use crate::harness::wait::Wait;
+use crate::{alone, from_environment};
+
+/// A name and an action. The action may leave an outage behind: the customers must be served in spite of it,
+/// and then it is repaired.
+type Step = (&'static str, fn(&mut System));
+
+const STEPS: &[Step] = &[
+    ("kill a node", outages::kill),
+    ("kill all nodes", outages::kill_all),
+    ("freeze a node", outages::freeze),
+    ("partition", outages::partition),
+    ("set a clock", outages::set_clock),
+    ("add a node", membership::add),
+    ("remove a node", membership::remove),
+    ("roll back code", remedies::roll_back_code),
+    ("roll back state", remedies::roll_back_state),
+    ("restore a machine", remedies::restore_machine),
+    ("restore a backup", remedies::restore_backup),
+    ("restore an archive", remedies::restore_archive),
+];
+
+const MACHINES: [&str; 4] = ["north", "east", "south", "west"];
+/// The coins with which each machine begins.
+const COINS: i64 = 1_000_000;
+/// The versions of the guest, which behave alike.
+const VERSIONS: u8 = 3;
+
+/// Node `n` is in zone `n % ZONES`. Each zone has one or two members.
+const ZONES: usize = 3;
+const NODES_MAX: usize = 2 * ZONES;
+
+/// Some waits include compilations, and most checks start a process.
+const WAIT: Wait = Wait::up_to(Duration::from_secs(300)).every_ms(200);
+
+/// The pause between steps after the first round, which leaves the computer usable during a long run.
+const PAUSE: Duration = Duration::from_secs(3);
+
+/// Counts events for the report.
+#[derive(Clone, Default)]
+struct Counts(Arc<Mutex<BTreeMap<String, i64>>>);
+
+impl Counts {
+    fn add(&self, event: &str, count: i64) {
+        *self.0.lock().entry(event.into()).or_default() += count;
+    }
+}
+
+struct System {
+    customers: Customers,
+    cluster: Cluster,
+    provider: Provider,
+    operator: Operator,
+    /// The effects of the operator's commands on the books.
+    expected: Books,
+    /// Only for choices that do not depend on timing, so that a seed repeats them.
+    random: Random,
+    counts: Counts,
+    directory: PathBuf,
+}
+
+impl System {
+    async fn start(mut random: Random, counts: Counts) -> System {
+        let temporary = directory();
+        let directory = temporary.path().to_owned();
+        let shifts_s = (0..NODES_MAX).map(|_| outages::clock_shift_s(&mut random)).collect();
+        let mut cluster =
+            Cluster::new(temporary, NODES_MAX, Some(Clocks::shifted(&directory, shifts_s))).await;
+        (0..NODES_MAX).for_each(|node| cluster.set_zone(node, format!("zone-{}", node % ZONES)));
+        (0..ZONES).for_each(|node| cluster.begin(&[node]));
+        let addresses = (0..NODES_MAX).map(|node| cluster.http_address(node)).collect();
+        let mut system = System {
+            customers: Customers::new(addresses, &mut random, &counts),
+            provider: Provider::start(counts.clone()).await,
+            operator: Operator::new(&directory, random.fork(), counts.clone()),
+            expected: Books::default(),
+            cluster,
+            random,
+            counts,
+            directory,
+        };
+        system.avoid(&[]);
+        system.deploy();
+        membership::settle(&mut system);
+        system.customers.resume();
+        system
+    }
+
+    fn deploy(&mut self) {
+        let (url, machines) = (&self.provider.url, MACHINES.join(" "));
+        self.operator.change(&format!("destination set provider {url} --machine {machines}"));
+        let module = self.module(0);
+        // Backups read small machines together, and the others one after another.
+        for (machine, ballast) in MACHINES.into_iter().zip([0, 0, 100, 100]) {
+            let init = format!(r#"{{"coins":{COINS},"ballast":{ballast}}}"#);
+            let create =
+                format!("machine create {machine} --module {module} --init {init} --set delivery_attempts=2");
+            self.operator.change_unless(&create, &["ALREADY_EXISTS"]);
+        }
+    }
+
+    /// Writes a version of the guest to the operator's directory. Returns the file's name.
+    fn module(&self, version: u8) -> String {
+        const MARKER: &[u8] = b"branch-version:0";
+        let mut bytes = std::fs::read(component("branch")).expect("the component is committed");
+        let marker = bytes.windows(MARKER.len()).position(|window| window == MARKER).expect("a marker");
+        bytes[marker + MARKER.len() - 1] += version;
+        let name = format!("branch-{version}.wasm");
+        write_file(&self.directory, &name, bytes);
+        name
+    }
+
+    /// Lets the operator use all running nodes but these. The customers always try all nodes.
+    fn avoid(&mut self, nodes: &[usize]) {
+        let usable = self.cluster.running().into_iter().filter(|node| !nodes.contains(node));
+        self.operator.endpoints = usable.map(|node| self.cluster.address(node)).collect();
+    }
+
+    fn one_in(&mut self, cases: u64) -> bool {
+        self.random.below(cases) == 0
+    }
+
+    fn take(&mut self, (name, action): Step) {
+        self.operator.note(&format!("step: {name}"));
+        action(self);
+        self.customers.wait_for_orders(2);
+        outages::repair(self);
+        self.counts.add(&format!("steps: {name}"), 1);
+    }
+}
+
+/// Prints the counts at the end, and after a failure the command that repeats the run.
+struct Report {
+    counts: Counts,
+    command: String,
+}
+
+impl Drop for Report {
+    fn drop(&mut self) {
+        self.counts.0.lock().iter().for_each(|(event, count)| eprintln!("{count:9} {event}"));
+        if std::thread::panicking() {
+            eprintln!("to repeat this: {}", self.command);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_total_is_exact_or_differs_as_announced() {
+    let _alone = alone().await;
+    let seed = from_environment("SYSTEM_SEED").unwrap_or_else(|| statehouse::time::seed() % 1_000_000);
+    let minutes = from_environment("SYSTEM_MINUTES").unwrap_or(0);
+    let parts = std::env::var("SYSTEM_STEPS").unwrap_or_default();
+    let mut steps = STEPS.to_vec();
+    steps.retain(|(name, _)| parts.split(',').any(|part| name.contains(part)));
+    assert!(!steps.is_empty(), "SYSTEM_STEPS is {parts:?}, which is part of no step's name");
+    let command =
+        format!("make test-system SYSTEM_SEED={seed} SYSTEM_MINUTES={minutes} SYSTEM_STEPS='{parts}'");
+    eprintln!("{command}");
+    let (report, begun) = (Report { counts: Counts::default(), command }, Instant::now());
+    let mut system = System::start(Random::new(seed), report.counts.clone()).await;
+    for number in 0.. {
+        if number >= steps.len() && begun.elapsed().as_secs() >= minutes * 60 {
+            break;
+        }
+        if number % steps.len() == 0 {
+            system.random.shuffle(&mut steps);
+        }
+        if number >= steps.len() {
+            tokio::time::sleep(PAUSE).await;
+        }
+        let step = steps[number % steps.len()];
+        eprintln!("{:5} s  {}", begun.elapsed().as_secs(), step.0);
+        system.take(step);
+    }
+    system.audit();
+    system.count_totals();
+}

@@ -1,0 +1,124 @@
+//! The receiver of the webhooks: a payment provider that keeps correct books behind an unreliable proxy.
+//!
+//! It takes at most one coin for each order, as the manual advises for senders that may be restored.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::Counts;
+
+/// The treatment of a payment's webhook. `ValueEnum` lists the variants, which take turns.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Treatment {
+    Accept,
+    Decline,
+    /// Takes the coin, and closes the first connection without a response.
+    Disconnect,
+    /// Like `Disconnect`, and answers all further attempts with 404.
+    Vanish,
+    /// Answers the first attempt with 429.
+    Throttle,
+    /// Takes the coin, and answers with 500 until the webhook is kept as failed.
+    Fail,
+}
+
+struct Webhook {
+    request: Value,
+    treatment: Treatment,
+    attempts: u32,
+}
+
+#[derive(Default)]
+struct Records {
+    /// By their idempotency keys.
+    webhooks: HashMap<String, Webhook>,
+    /// Whether the coin was taken, for each order that is decided.
+    orders: HashMap<String, bool>,
+    reused_keys: Vec<String>,
+}
+
+impl Records {
+    /// Returns the status with any headers, and the body. `None` closes the connection.
+    fn respond(&mut self, key: String, request: Value, counts: &Counts) -> Option<(&'static str, String)> {
+        let treatments = <Treatment as clap::ValueEnum>::value_variants();
+        let treatment = treatments[self.webhooks.len() % treatments.len()];
+        let new = Webhook { request: request.clone(), treatment, attempts: 0 };
+        let webhook = self.webhooks.entry(key.clone()).or_insert(new);
+        webhook.attempts += 1;
+        if webhook.request != request {
+            self.reused_keys.push(format!("{key} for {} and {request}", webhook.request));
+        }
+        let mut decide = |order: &str, takes| *self.orders.entry(order.into()).or_insert(takes);
+        if let Some(order) = request["close"].as_str() {
+            counts.add("webhook requests: after an unknown outcome", 1);
+            return Some(("200 OK", if decide(order, false) { order.into() } else { String::new() }));
+        }
+        let order = request["pay"].as_str().expect("the guest has two requests");
+        counts.add(&format!("webhook requests: {:?}", webhook.treatment), 1);
+        let status = match (webhook.treatment, webhook.attempts) {
+            (Treatment::Throttle, 1) => "429 Too Many Requests\r\nRetry-After: 1",
+            (treatment, _) if !decide(order, !matches!(treatment, Treatment::Decline)) => {
+                "402 Payment Required"
+            }
+            (Treatment::Disconnect | Treatment::Vanish, 1) => return None,
+            (Treatment::Vanish, _) => "404 Not Found",
+            (Treatment::Fail, 1..=2) => "500 Internal Server Error",
+            _ => return Some(("200 OK", order.into())),
+        };
+        Some((status, String::new()))
+    }
+}
+
+pub struct Provider {
+    pub url: String,
+    records: Arc<Mutex<Records>>,
+}
+
+impl Provider {
+    /// Serves until the test's runtime ends.
+    pub async fn start(counts: Counts) -> Provider {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}/", listener.local_addr().expect("a bound address"));
+        let records = Arc::<Mutex<Records>>::default();
+        let provider = Provider { url, records: records.clone() };
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(serve(stream, records.clone(), counts.clone()));
+            }
+        });
+        provider
+    }
+
+    /// The coins that the provider has taken from a machine.
+    pub fn taken_from(&self, machine: &str) -> i64 {
+        let records = self.records.lock();
+        records.orders.iter().filter(|(order, is_taken)| **is_taken && order.starts_with(machine)).count()
+            as i64
+    }
+
+    /// The idempotency keys that came with different requests.
+    pub fn reused_keys(&self) -> Vec<String> {
+        self.records.lock().reused_keys.clone()
+    }
+}
+
+/// Answers one request. Returns `None` if either side closes the connection before that.
+async fn serve(stream: TcpStream, records: Arc<Mutex<Records>>, counts: Counts) -> Option<()> {
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while !head.ends_with("\r\n\r\n") {
+        stream.read_line(&mut head).await.ok().filter(|&bytes| bytes > 0)?;
+    }
+    let header = |name: &str| head.lines().find_map(|line| line.strip_prefix(name)).expect("a header");
+    let mut body = vec![0; header("content-length: ").parse().expect("a length")];
+    stream.read_exact(&mut body).await.ok()?;
+    let request = serde_json::from_slice(&body).expect("the guest posts JSON");
+    let (status, body) = records.lock().respond(header("idempotency-key: ").into(), request, &counts)?;
+    let response =
+        format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(response.as_bytes()).await.ok()
+}
