@@ -12,7 +12,9 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet};
 const ROOT: &str = "proto";
 
 /// Messages that nodes also send each other. The crate defines their types itself, with the same tags.
-const SHARED: [&str; 22] = [
+const SHARED: [&str; 26] = [
+    "MessageEffects",
+    "PairEffect",
     "NodeReport",
     "HealthCheck",
     "Behind",
@@ -34,6 +36,8 @@ const SHARED: [&str; 22] = [
     "HistoryEntry",
     "LostKeys",
     "LostKey",
+    "ExternalEffects",
+    "OutboxEffects",
     "RollbackPreview",
 ];
 
@@ -73,7 +77,7 @@ const SERVED_RAW: [&str; 2] = ["KV", "Watch"];
 /// Services that have gained methods since a release. Their server traits have defaults, so that
 /// implementations written for that release still compile. Not for services that stream responses: tonic's
 /// defaults change the signatures of those methods.
-const EXTENDED: [&str; 3] = ["Machines", "Members", "Modules"];
+const EXTENDED: [&str; 4] = ["Backups", "Machines", "Members", "Modules"];
 
 type Done = Result<(), Box<dyn error::Error>>;
 

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use prost::Message;
 use tonic::{Request, Response};
 
 use super::{GrpcResult, ServiceContext, audit, refused};
 use crate::backup::messages::{ExportRequest, ImportRequest, RestoreMachine, StepResponse};
 use crate::backup::{self, BackupEndpoint, ImportStep};
 use crate::proto::v1::backups_server::Backups;
+use crate::proto::v1::{ReadAccountsRequest, ReadAccountsResponse};
 
 /// Implements the gRPC service `Backups`.
 pub struct BackupsService(pub Arc<ServiceContext>);
@@ -17,6 +19,13 @@ impl Backups for BackupsService {
     async fn export(&self, request: Request<ExportRequest>) -> GrpcResult<StepResponse> {
         let step = backup::step(request.into_inner().step).map_err(refused)?;
         self.0.node.export(step).await.map(Response::new).map_err(refused)
+    }
+
+    async fn read_accounts(&self, request: Request<ReadAccountsRequest>) -> GrpcResult<ReadAccountsResponse> {
+        let (found, unchecked) =
+            self.0.node.accounts_with(request.into_inner().machines).await.map_err(refused)?;
+        let accounts = found.iter().map(|accounts| accounts.encode_to_vec().into()).collect();
+        Ok(Response::new(ReadAccountsResponse { accounts, unchecked }))
     }
 
     async fn import(&self, request: Request<ImportRequest>) -> GrpcResult<StepResponse> {

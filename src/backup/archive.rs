@@ -11,13 +11,11 @@ use super::messages::{Coverage, HoldLogs, LogPosition, Manifest, ReadLog, SavedM
 use super::repository::{Inventory, REQUESTS_MAX, Repository, SegmentName, coverage_object};
 use super::save::{SaveOptions, wanted};
 use super::schedule::{OnEvent, ScheduleEvent};
-use super::{BackupEndpoint, ExportStep, HELD_LOGS_MAX, PIECE_BYTES};
+use super::{BackupEndpoint, ExportStep, HELD_LOGS_MAX, LOG_BYTES_MAX, PIECE_BYTES};
 use crate::error::Error;
 
 /// Pause between two reads of the log.
 pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(5);
-/// A machine is saved again when this much of its log was archived. A restore holds the log in memory.
-const LOG_BYTES_MAX: u64 = 1 << 30;
 /// The clock counts as set back if it shows this much less than before. The clocks of nodes differ a little.
 const CLOCK_STEP_MS: u64 = 1_000;
 /// A program that stands by holds the log for an archive that is at most this far behind.
@@ -250,7 +248,7 @@ impl ArchivedLog {
             let Some(last) = segment.entries.last().map(|entry| entry.index) else {
                 return Ok((self.bytes > LOG_BYTES_MAX).then_some(group));
             };
-            let name = SegmentName { cluster, group, first: self.last + 1, last };
+            let name = SegmentName { cluster, group, first: self.last + 1, last, is_tail: false };
             route.repository.objects.put(&name.object(), segment.encode_to_vec().into()).await?;
             (self.last, self.bytes) = (last, self.bytes + segment.encoded_len() as u64);
             // Nodes of release 0.2.0 do not send the applied index.

@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use super::lock::{self, locked};
 use super::messages::Manifest;
 use super::repository::{
-    Repository, SegmentName, chunk_object, chunks_of, coverage_object, ids, manifest_object,
+    Repository, SegmentName, TAILS, chunk_object, chunks_of, coverage_object, ids, manifest_object,
 };
 use crate::error::Error;
 use crate::time;
@@ -81,6 +81,8 @@ impl Repository {
         segments.retain(|name| {
             oldest_index.get(&(name.cluster, name.group)).is_none_or(|index| name.last <= *index)
         });
+        let (tails, needed) = (self.segments_in(TAILS).await?, inventory.tails());
+        segments.extend(tails.into_iter().filter(|tail| !needed.contains(tail)));
         self.delete(segments.iter().map(SegmentName::object).collect()).await?;
         let (stored, needed) = (self.chunks().await?, chunks_of(&inventory.backups));
         self.delete(stored.difference(&needed).map(|hash| chunk_object(hash)).collect()).await?;

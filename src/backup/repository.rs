@@ -2,10 +2,11 @@
 //!
 //! | name | content |
 //! | --- | --- |
-//! | `backups/ID.manifest` | a [`Manifest`], written last |
+//! | `backups/ID.manifest` | a [`Manifest`] with its [`Cut`], written last |
 //! | `backups/ID.coverage` | its [`Coverage`], rewritten as long as the archived log continues it |
 //! | `chunks/HH/HASH` | a part of a state or a component, which backups share |
 //! | `log/CLUSTER-GROUP/FIRST-LAST` | a [`LogSegment`] with the entries of these indexes |
+//! | `tails/CLUSTER-GROUP/FIRST-LAST` | the same, for a cut |
 //! | `locks/NAME/HOLDER`, `backups/HOLDER.reader` | see `lock` |
 //!
 //! Must never delete an object with another name.
@@ -17,12 +18,17 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use prost::Message;
 
+use super::cut::{Cut, decode_manifest};
 use super::messages::{Content, Coverage, LogSegment, Manifest};
 use super::store::Objects;
 use crate::error::Error;
 
 /// Requests to the store that run at the same time.
 pub(super) const REQUESTS_MAX: usize = 8;
+/// The folder of the segments that belong to cuts.
+pub(super) const TAILS: &str = "tails";
+
+type Decoder<M> = fn(Bytes) -> Result<M, prost::DecodeError>;
 
 /// The backups in a directory or in S3.
 pub struct Repository {
@@ -38,41 +44,57 @@ pub(crate) struct Inventory {
     pub unreadable: Vec<(String, Error)>,
     /// By the id of the backup.
     pub(super) coverage: HashMap<String, Coverage>,
+    /// By the id of the backup. Backups of one machine, and those before cluster version 9, have none.
+    pub(super) cuts: HashMap<String, Cut>,
     /// The errors of the coverage that cannot be read.
     pub(super) coverage_errors: Vec<Error>,
 }
 
 impl Inventory {
+    /// The segments that the cuts need.
+    pub(super) fn tails(&self) -> HashSet<SegmentName> {
+        self.cuts.values().flat_map(|cut| cut.tails.iter().copied()).collect()
+    }
+
     /// The errors of all objects that cannot be read.
     pub fn errors(&self) -> impl Iterator<Item = &Error> {
         self.unreadable.iter().map(|(_, why)| why).chain(&self.coverage_errors)
     }
 }
 
-/// Identifies an archived part of a machine's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// Identifies a stored part of a machine's log.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub(super) struct SegmentName {
+    #[prost(fixed64, tag = "1")]
     pub cluster: u64,
+    #[prost(uint64, tag = "2")]
     pub group: u64,
+    #[prost(uint64, tag = "3")]
     pub first: u64,
+    #[prost(uint64, tag = "4")]
     pub last: u64,
+    /// Whether it belongs to a cut, not to the archive.
+    #[prost(bool, tag = "5")]
+    pub is_tail: bool,
 }
 
 impl SegmentName {
     pub fn object(&self) -> String {
-        let SegmentName { cluster, group, first, last } = self;
-        format!("log/{cluster:016x}-{group}/{first:020}-{last:020}")
+        let SegmentName { cluster, group, first, last, is_tail } = self;
+        let folder = if *is_tail { TAILS } else { "log" };
+        format!("{folder}/{cluster:016x}-{group}/{first:020}-{last:020}")
     }
 
     fn parse(object: &str) -> Option<SegmentName> {
         let parts: Vec<&str> = object.split(['/', '-']).collect();
-        let ["log", cluster, group, first, last] = parts[..] else { return None };
+        let [folder, cluster, group, first, last] = parts[..] else { return None };
         let cluster = u64::from_str_radix(cluster, 16).ok()?;
         let name = SegmentName {
             cluster,
             group: group.parse().ok()?,
             first: first.parse().ok()?,
             last: last.parse().ok()?,
+            is_tail: folder == TAILS,
         };
         (name.object() == object).then_some(name)
     }
@@ -115,6 +137,11 @@ impl Repository {
         &self.objects.location
     }
 
+    /// Runs `work`, and keeps pruning from deleting anything meanwhile.
+    pub(crate) async fn reading<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        super::lock::reading(&self.objects, Box::pin(async { Ok(work.await) })).await
+    }
+
     /// All backups that can be read, the oldest first. [`verify`](Repository::verify) reports the others.
     pub async fn backups(&self) -> Result<Vec<Manifest>, Error> {
         Ok(self.inventory().await?.backups)
@@ -126,14 +153,17 @@ impl Repository {
         let manifests = Vec::from_iter(ids(&listed, ".manifest").map(str::to_owned));
         let known: HashSet<&str> = ids(&listed, ".manifest").collect();
         let covered = ids(&listed, ".coverage").filter(|id| known.contains(id)).map(str::to_owned).collect();
-        for (id, read) in self.messages(manifests, manifest_object).await {
+        for (id, read) in self.messages(manifests, manifest_object, decode_manifest).await {
             match read {
-                Ok(manifest) => inventory.backups.push(manifest),
+                Ok((manifest, cut)) => {
+                    inventory.cuts.extend(cut.map(|cut| (manifest.id(), cut)));
+                    inventory.backups.push(manifest);
+                }
                 Err(why) => inventory.unreadable.push((id, why)),
             }
         }
         inventory.backups.sort_by_key(|backup| backup.time_ms);
-        for (id, read) in self.messages(covered, coverage_object).await {
+        for (id, read) in self.messages(covered, coverage_object, Coverage::decode).await {
             match read {
                 Ok(coverage) => drop(inventory.coverage.insert(id, coverage)),
                 Err(why) => inventory.coverage_errors.push(why),
@@ -143,13 +173,14 @@ impl Repository {
     }
 
     /// Reads an object for each id. Leaves out those that were pruned since they were listed.
-    async fn messages<M: Message + Default>(
+    async fn messages<M>(
         &self,
         ids: Vec<String>,
         object: fn(&str) -> String,
+        decode: Decoder<M>,
     ) -> Vec<(String, Result<M, Error>)> {
         let reads = stream::iter(ids).map(|id| async move {
-            let read = self.message(object(&id)).await;
+            let read = self.message(object(&id), decode).await;
             (id, read)
         });
         let mut read: Vec<_> = reads.buffered(REQUESTS_MAX).collect().await;
@@ -179,17 +210,21 @@ impl Repository {
 
     /// The names of all archived segments, those of each machine in the order of their first index.
     pub(super) async fn segments(&self) -> Result<Vec<SegmentName>, Error> {
-        Ok(self.objects.list("log").await?.iter().filter_map(|(name, _)| SegmentName::parse(name)).collect())
+        self.segments_in("log").await
+    }
+
+    pub(super) async fn segments_in(&self, folder: &str) -> Result<Vec<SegmentName>, Error> {
+        Ok(self.objects.list(folder).await?.iter().filter_map(|(name, _)| SegmentName::parse(name)).collect())
     }
 
     pub(super) async fn segment(&self, name: SegmentName) -> Result<LogSegment, Error> {
-        let segment: LogSegment = self.message(name.object()).await?;
+        let segment: LogSegment = self.message(name.object(), LogSegment::decode).await?;
         let is_as_named = segment.entries.iter().map(|entry| entry.index).eq(name.first..=name.last);
         if is_as_named { Ok(segment) } else { Err(self.objects.damaged(&name.object())) }
     }
 
-    async fn message<M: Message + Default>(&self, name: String) -> Result<M, Error> {
-        M::decode(self.objects.get(&name).await?).map_err(|_| self.objects.damaged(&name))
+    async fn message<M>(&self, name: String, decode: Decoder<M>) -> Result<M, Error> {
+        decode(self.objects.get(&name).await?).map_err(|_| self.objects.damaged(&name))
     }
 
     pub(super) async fn delete(&self, names: Vec<String>) -> Result<(), Error> {

@@ -4,14 +4,17 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
-use prost::Message;
 
 use super::chunks::{ChunkWriter, PENDING_BYTES_MAX};
+use super::cut::encode_manifest;
+use super::host_rows::HostRows;
 use super::lock::{self, locked};
 use super::messages::{Content, Cursor, Manifest, ReadMachine, SavedMachine, SavedModule, StepResponse};
 use super::repository::{Repository, chunks_of, manifest_object};
+use super::tails::{NeededEntries, TailWriter};
 use super::{BackupEndpoint, ExportStep, OnProgress, describe};
 use crate::error::Error;
+use crate::id::ClusterVersion;
 use crate::time::{self, Clock};
 
 /// The machines that are asked for at the same time. Large ones are then copied one after another.
@@ -20,7 +23,7 @@ const MACHINES_AT_A_TIME: usize = 32;
 /// What to back up.
 #[derive(Clone, Debug, Default)]
 pub struct SaveOptions {
-    /// Only this machine and its module.
+    /// Only this machine and its modules.
     pub machine: Option<String>,
     /// Afterwards, delete all but this many backups of the cluster, or of the machine.
     pub keep: Option<usize>,
@@ -79,7 +82,7 @@ pub(super) async fn save_for(
     let SaveContext { holder, log, damaged } = context;
     let work = async {
         let mut manifest = wanted(cluster, options).await?;
-        let inventory = repository.inventory().await?;
+        let mut inventory = repository.inventory().await?;
         let mut warnings = Vec::from_iter(inventory.errors().map(ToString::to_string));
         let newest_ms = inventory.backups.last().map_or(0, |backup| backup.time_ms);
         let before = inventory.backups.into_iter().rfind(|backup| backup.is_in_series_with(&manifest));
@@ -91,18 +94,26 @@ pub(super) async fn save_for(
         }
         let (chunks, has_bulk_steps) =
             (ChunkWriter::new(repository, progress, listed, intact), manifest.has_bulk_steps());
-        let saver =
-            Saver { cluster, holder, log, progress, chunks, has_bulk_steps, large: Default::default() };
-        saver.machines(&mut manifest, &before).await?;
-        saver.modules(&mut manifest, &before).await?;
+        let (needed, large) = (NeededEntries::new(manifest.cluster), Default::default());
+        let saver = Saver { cluster, holder, log, progress, chunks, has_bulk_steps, large, needed };
         manifest.interim = matches!(log, LogUse::Interim(_));
+        let (former_cut, mut cut) = (inventory.cuts.remove(&before.id()), None);
+        let has_accounts = ClusterVersion(manifest.cluster_version) >= ClusterVersion::ACCOUNTS;
+        // An interim backup keeps earlier states, which it cannot bring to a cut unless they had one.
+        if has_accounts && manifest.only.is_empty() && (former_cut.is_some() || !manifest.interim) {
+            let writer = TailWriter { saver: &saver, repository, held: Default::default() };
+            cut = Some(writer.save(&mut manifest, &before, former_cut.unwrap_or_default()).await?);
+        } else {
+            saver.machines(&mut manifest, &before).await?;
+        }
+        saver.modules(repository, &mut manifest, &before).await?;
         manifest.archives_log = !matches!(log, LogUse::None);
         if manifest.interim && adds_nothing(&manifest, &before) {
             return Ok(Summary { manifest: before, added_bytes: saver.chunks.added_bytes(), warnings });
         }
         // Later than its states and than all other backups, even if this computer's clock is behind.
         manifest.time_ms = manifest.time_ms.max(newest_ms + 1).max(Clock::start().now().wall_ms);
-        repository.objects.put(&manifest_object(&manifest.id()), manifest.encode_to_vec().into()).await?;
+        repository.objects.put(&manifest_object(&manifest.id()), encode_manifest(&manifest, cut)).await?;
         if let Some(keep) = options.keep.filter(|_| !manifest.interim) {
             warnings.extend(repository.prune(&manifest, keep).await?);
         }
@@ -128,10 +139,13 @@ pub(super) async fn wanted(cluster: &impl BackupEndpoint, options: &SaveOptions)
     Ok(Manifest { only: name.clone(), rules: None, destinations: Default::default(), ..manifest })
 }
 
-struct Saver<'a, C> {
-    cluster: &'a C,
-    holder: u64,
-    log: LogUse<'a>,
+/// Copies states and components.
+pub(super) struct Saver<'a, C> {
+    pub cluster: &'a C,
+    pub holder: u64,
+    pub log: LogUse<'a>,
+    /// The entries on which the copied states depend. Those of an unchanged state precede the backup.
+    pub needed: NeededEntries,
     progress: OnProgress<'a>,
     chunks: ChunkWriter<'a>,
     has_bulk_steps: bool,
@@ -140,13 +154,13 @@ struct Saver<'a, C> {
 }
 
 /// Why a machine or a module was not saved.
-enum SaveError {
+pub(super) enum SaveError {
     Read(Error),
     Write(Error),
 }
 
 impl<C: BackupEndpoint> Saver<'_, C> {
-    async fn machines(&self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
+    pub async fn machines(&self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
         let former: &HashMap<_, _> =
             &before.machines.iter().map(|machine| (machine.group, machine)).collect();
         let save = |machine: SavedMachine| async move {
@@ -184,7 +198,7 @@ impl<C: BackupEndpoint> Saver<'_, C> {
         Ok(())
     }
 
-    async fn machine(
+    pub async fn machine(
         &self,
         machine: &SavedMachine,
         former: Option<&SavedMachine>,
@@ -212,34 +226,42 @@ impl<C: BackupEndpoint> Saver<'_, C> {
             _large = Some(self.large.lock().await);
             opened = open(false).await.map_err(SaveError::Read)?;
         }
+        let mut rows = HostRows::default();
+        rows.feed(&opened.data);
         let state = match opened.cursor {
-            Some(cursor) => Some(self.copy(&machine.name, cursor).await?),
+            Some(cursor) => Some(self.copy(&machine.name, cursor, Some(&mut rows)).await?),
             None if opened.checksum.is_empty() => former.and_then(|former| former.state.clone()),
             None => Some(self.store_small(&machine.name, &opened).await?),
         };
+        let accounts = rows.accounts(&machine.name).map_err(|why| SaveError::Read(why.into()))?;
+        self.needed.add(accounts.sources());
         // A copy, because the response may share a large network buffer.
         Ok(SavedMachine { head: Bytes::copy_from_slice(&opened.head), state, ..machine.clone() })
     }
 
-    async fn modules(&self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
+    async fn modules(
+        &self,
+        repository: &Repository,
+        manifest: &mut Manifest,
+        before: &Manifest,
+    ) -> Result<(), Error> {
         // Listed again, because a machine may have been upgraded before it was read.
         let present = describe(self.cluster).await?;
         (manifest.modules, manifest.wall_ms) = (present.modules, present.wall_ms);
         if !manifest.only.is_empty() && matches!(self.log, LogUse::None) {
-            let used = manifest
-                .machines
-                .first()
-                .map(SavedMachine::head)
-                .transpose()?
-                .and_then(|applied_state| applied_state.module);
-            manifest.modules.retain(|module| used.is_some_and(|used| used.0 == *module.digest));
+            let mut used = BTreeSet::new();
+            for machine in &manifest.machines {
+                used.extend(machine.head()?.module.map(|module| module.0.to_vec()));
+                used.append(&mut HostRows::read(repository, machine).await?.rollback_modules()?);
+            }
+            manifest.modules.retain(|module| used.contains(&module.digest[..]));
         }
         for SavedModule { digest, label, component } in &mut manifest.modules {
             let former = before.modules.iter().find(|former| former.digest == *digest);
             *component = former.and_then(|former| former.component.clone());
             if !self.has(component).await {
                 let opened = self.cluster.export(ExportStep::Module(digest.clone())).await?;
-                let copied = self.copy(label, opened.cursor.unwrap_or_default()).await;
+                let copied = self.copy(label, opened.cursor.unwrap_or_default(), None).await;
                 *component = Some(copied.map_err(|(SaveError::Read(why) | SaveError::Write(why))| why)?);
             }
         }
@@ -263,12 +285,20 @@ impl<C: BackupEndpoint> Saver<'_, C> {
     }
 
     /// Stores the data of a transfer.
-    async fn copy(&self, name: &str, mut cursor: Cursor) -> Result<Content, SaveError> {
+    async fn copy(
+        &self,
+        name: &str,
+        mut cursor: Cursor,
+        mut rows: Option<&mut HostRows>,
+    ) -> Result<Content, SaveError> {
         let (mut pending, mut sum, mut chunks) = (BytesMut::new(), blake3::Hasher::new(), Vec::new());
         loop {
             let piece = self.cluster.export(ExportStep::Read(cursor)).await.map_err(SaveError::Read)?;
             cursor.offset += piece.data.len() as u64;
             sum.update(&piece.data);
+            if let Some(rows) = &mut rows {
+                rows.feed(&piece.data);
+            }
             pending.extend_from_slice(&piece.data);
             (self.progress)(name, piece.data.len() as u64);
             let is_last = piece.data.is_empty();

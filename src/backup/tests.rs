@@ -38,7 +38,7 @@ async fn fill(repository: &Repository, backups: &[Manifest], segments: &[(u64, u
     for &(first, last) in segments {
         let entries =
             (first..=last).map(|index| ArchivedEntry { index, ..ArchivedEntry::default() }).collect();
-        let name = SegmentName { cluster: 1, group: 1, first, last }.object();
+        let name = SegmentName { cluster: 1, group: 1, first, last, is_tail: false }.object();
         repository.objects.put(&name, LogSegment { entries }.encode_to_vec().into()).await.unwrap();
     }
 }
@@ -76,6 +76,7 @@ async fn pruning_keeps_other_clusters_and_the_log_after_the_oldest_backup() {
         group: 1,
         first,
         last,
+        is_tail: false,
     });
     for name in segments {
         repository.objects.put(&name.object(), Bytes::new()).await.unwrap();

@@ -35,7 +35,7 @@ impl DataObject {
 
 fn data_objects(inventory: &Inventory, segments: &SegmentIndex) -> Vec<DataObject> {
     let chunks = chunks_of(&inventory.backups).into_iter().map(DataObject::Chunk);
-    chunks.chain(segments.all().map(DataObject::Segment)).collect()
+    chunks.chain(segments.all().chain(inventory.tails()).map(DataObject::Segment)).collect()
 }
 
 impl Repository {

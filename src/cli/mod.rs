@@ -9,19 +9,22 @@
 //!   under churn
 //! - `auth`, `user`, `role`: users, their roles and their tokens
 //! - `upgrade`, `rollback`: the subcommands of `machine` that change its module
+//! - `machine_delete`: deletes a machine; `external_effects`: prints how that or a rollback affects others
 //! - `balance`: the moves of leaders and replicas between nodes
 //! - `outbox`, `destination`: timers, messages and webhooks, and the addresses of webhooks
 //! - `module`, `machine`, `member`, `call`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`,
 //!   `doctor`: send requests to a node; `typed`: reads calls of typed machines and prints their answers
 //! - `backup`, `restore`, `recover`: save a cluster and bring it back; `import_etcd`: imports keys from etcd
+//! - `restore_preview`, `message_effects`: find and show the messages that are lost or repeated
 //! - `completions`, `man`, `compile_module`: for shells, for packages, and for a node's own use
 //! - `input`: parses arguments and files; `output`: formats results; `telemetry`: sets up the log and traces
 //! - `explain`: prints why a replica halted; `settings`: parses and prints the settings of machines;
 //!   `tls`: the options for certificates
 //! - `log_filter`: parses `--log`; `secrets`: keeps secrets out of error messages
-//! - `progress`: shows that a long step is still running
+//! - `progress`: shows that a long step is still running; `atomic_file`: replaces a file whole
 
 mod apply;
+mod atomic_file;
 mod audit;
 mod auth;
 mod backup;
@@ -35,6 +38,7 @@ mod dev;
 mod doctor;
 mod exit;
 mod explain;
+mod external_effects;
 mod generate;
 mod import_etcd;
 mod input;
@@ -44,9 +48,11 @@ mod lease_id;
 mod lifecycle;
 mod log_filter;
 mod machine;
+mod machine_delete;
 mod machine_rows;
 mod man;
 mod member;
+mod message_effects;
 mod module;
 mod outbox;
 mod output;
@@ -56,6 +62,7 @@ mod recover;
 mod rehearse;
 mod replay;
 mod restore;
+mod restore_preview;
 mod role;
 mod rollback;
 mod secrets;

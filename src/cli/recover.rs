@@ -7,7 +7,8 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::input::confirmation::confirm;
-use super::{Global, lifecycle, output};
+use super::{Global, lifecycle, message_effects, output};
+use crate::node::types::MessageEffects;
 use crate::node::{Recovery, SurvivingMachine};
 
 /// Make a new cluster from one stopped node, when the majority of the nodes is lost for good
@@ -34,7 +35,12 @@ impl Recover {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         lifecycle::prepare_for(&self.data_dir)?;
         let recovery = Recovery::examine(&self.data_dir)?;
-        if global.json { output::json(&as_json(&recovery)) } else { print(&recovery) }?;
+        // Damage in one machine must not keep the others from being recovered.
+        let effects = recovery
+            .message_effects()
+            .unwrap_or_else(|why| MessageEffects { pairs: Vec::new(), unchecked: vec![why.to_string()] });
+        if global.json { output::json(&as_json(&recovery, &effects)) } else { print(&recovery) }?;
+        super::backup::warn(&message_effects::lines(&effects));
         if self.dry_run {
             return Ok(());
         }
@@ -81,7 +87,7 @@ fn print(recovery: &Recovery) -> std::io::Result<()> {
         .try_for_each(|name| output::line(format_args!("The node {name} will be removed.")))
 }
 
-fn as_json(recovery: &Recovery) -> Value {
+fn as_json(recovery: &Recovery, effects: &MessageEffects) -> Value {
     let machines = recovery.machines.iter().map(|machine| {
         json!({
             "name": machine.name,
@@ -98,5 +104,6 @@ fn as_json(recovery: &Recovery) -> Value {
         "machines": machines.collect::<Value>(),
         "lost_machines": lost.collect::<Value>(),
         "removed_nodes": recovery.removed_nodes,
+        "messages": message_effects::as_json(effects),
     })
 }

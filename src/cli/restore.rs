@@ -1,5 +1,6 @@
 //! `statehouse restore`: brings a backup into a running cluster, or into a new data directory.
 
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use ::time::OffsetDateTime;
@@ -8,11 +9,14 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::backup::{cluster_id, progress, warn};
-use super::{Global, Usage, lifecycle, output, serve};
-use crate::backup::{self, Repository, RestoreOptions, RestorePoint, Restored};
+use super::input::confirmation::confirm;
+use super::restore_preview::preview;
+use super::{Global, Usage, lifecycle, message_effects, output, serve};
+use crate::backup::{self, Repository, RestoreOptions, RestorePlan, RestorePoint, Restored};
 use crate::catalog;
 use crate::node::Node;
 use crate::node::config::{CompileIn, NodeConfig};
+use crate::node::types::MessageEffects;
 use crate::wasm::compile::CompileLimits;
 
 /// Restore a backup into a running cluster, or begin a new cluster from it
@@ -20,7 +24,8 @@ use crate::wasm::compile::CompileLimits;
 #[command(
     after_help = "Without --id, --to or --to-index, restores the newest backup and the log that was archived \
         after it. Existing machines, destinations and users are never replaced. The outbox of a restored \
-        machine is paused.\n\nExamples:\n  statehouse restore \
+        machine is paused. If messages between machines would be lost or repeated, the command says so \
+        first, and asks on a terminal.\n\nExamples:\n  statehouse restore \
         /var/backups/statehouse --data-dir /var/lib/statehouse --name a\n  statehouse restore \
         s3://backups/production --machine kv --as kv-before --to 2026-12-24T18:30:00Z"
 )]
@@ -55,6 +60,12 @@ pub struct Restore {
     /// Name of the new cluster's first node [default: node-1]
     #[arg(long, value_name = "NAME", requires = "data_dir", value_parser = serve::node_name)]
     name: Option<String>,
+    /// Only show which messages between machines would be lost or repeated
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
 }
 
 fn time_ms(text: &str) -> Result<u64, String> {
@@ -70,42 +81,86 @@ impl Restore {
         self.new_name.as_deref().map_or(Ok(()), catalog::check_name).map_err(Usage)?;
         let point = self
             .id
+            .clone()
             .map(RestorePoint::Backup)
             .or(self.to.map(RestorePoint::Time))
             .or(self.to_index.map(RestorePoint::Index));
         let options = RestoreOptions {
             point: point.unwrap_or_default(),
-            machine: self.machine.map(|name| (name.clone(), self.new_name.unwrap_or(name))),
+            machine: self.machine.clone().map(|name| (name.clone(), self.new_name.clone().unwrap_or(name))),
             keep_history: self.keep_history,
             cluster: self.cluster,
         };
         let repository = Repository::open(&self.location)?;
-        let Some(data_dir) = self.data_dir else {
-            let restored =
-                backup::restore(&global.client()?, &repository, &options, &progress(global)).await?;
-            return print(global, &repository, &restored);
-        };
-        // Before the directory is created.
-        options.select(&repository, &repository.inventory().await?)?;
-        let name = self.name.as_deref().unwrap_or(lifecycle::NODE_NAME);
-        let node = new_node(&data_dir, name).await?;
-        let restored =
-            node.all_or_nothing(backup::restore(&node, &repository, &options, &progress(global))).await;
-        node.shutdown().await;
-        print(global, &repository, &restored?)?;
-        if !global.json {
-            lifecycle::explain_how_to_start(&std::path::absolute(&data_dir)?, name);
+        repository.reading(Box::pin(self.restore(global, &repository, &options))).await?
+    }
+
+    async fn restore(
+        &self,
+        global: &Global,
+        repository: &Repository,
+        options: &RestoreOptions,
+    ) -> anyhow::Result<()> {
+        self.data_dir.as_deref().map_or(Ok(()), check_unused)?;
+        let mut plan = RestorePlan::new(repository, options).await?;
+        let mut running = None;
+        if self.data_dir.is_none() {
+            let client = global.client()?;
+            let present = backup::describe(&client).await?;
+            // A dry run comes before the deletion of the machines that are to be replaced.
+            if !self.dry_run {
+                plan.check_fits(&present)?;
+            }
+            running = Some((client, present));
+        }
+        let effects = preview(&mut plan, running.as_ref(), &progress(global)).await?;
+        if self.dry_run {
+            return print_preview(global, &plan, &effects);
+        }
+        self.announce(&effects).await?;
+        if let Some((client, _)) = &running {
+            let restored = plan.restore(client, &progress(global)).await?;
+            print(global, repository, &restored, &effects)?;
+        } else if let Some(data_dir) = &self.data_dir {
+            let name = self.name.as_deref().unwrap_or(lifecycle::NODE_NAME);
+            let node = new_node(data_dir, name).await?;
+            let restored = node.all_or_nothing(plan.restore(&node, &progress(global))).await;
+            node.shutdown().await;
+            print(global, repository, &restored?, &effects)?;
+            if !global.json {
+                lifecycle::explain_how_to_start(&std::path::absolute(data_dir)?, name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the messages that will be lost or repeated. Scripts go on without a question.
+    async fn announce(&self, effects: &MessageEffects) -> anyhow::Result<()> {
+        let lines = message_effects::lines(effects);
+        warn(&lines);
+        if !lines.is_empty() && !self.yes && std::io::stdin().is_terminal() {
+            // On another thread, so that the mark which keeps pruning away is renewed.
+            let is_confirmed = tokio::task::spawn_blocking(|| confirm("Restore nevertheless?")).await??;
+            anyhow::ensure!(is_confirmed, "nothing was restored");
         }
         Ok(())
     }
 }
 
+fn check_unused(data_dir: &Path) -> Result<(), Usage> {
+    let problem = if data_dir.join("unfinished").exists() {
+        "has the data of a restore or recovery that did not finish: empty it, or give an empty directory"
+    } else if data_dir.join("identity").exists() {
+        "has the data of a node: give an empty directory"
+    } else {
+        return Ok(());
+    };
+    Err(Usage(format!("{} {problem}", data_dir.display())))
+}
+
 /// Begins a cluster of one node without sockets.
-async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
-    if data_dir.join("identity").exists() {
-        let text = format!("{} has the data of a node: give an empty directory", data_dir.display());
-        return Err(Usage(text).into());
-    }
+pub async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
+    check_unused(data_dir)?;
     lifecycle::prepare_for(data_dir)?;
     let compile_in = CompileIn::Process(lifecycle::THIS_PROGRAM.into());
     let mut config = NodeConfig { bootstrap: true, compile_in, ..NodeConfig::new(data_dir, name) };
@@ -116,7 +171,24 @@ async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
     Ok(Node::open(config).await?)
 }
 
-fn print(global: &Global, repository: &Repository, restored: &Restored) -> anyhow::Result<()> {
+fn print_preview(global: &Global, plan: &RestorePlan, effects: &MessageEffects) -> anyhow::Result<()> {
+    warn(&plan.warnings);
+    let (id, mut lines) = (plan.backup.id(), message_effects::lines(effects));
+    if lines.is_empty() {
+        lines.push("no message between machines will be lost or repeated".into());
+    }
+    global.print(
+        json!({ "backup": id, "messages": message_effects::as_json(effects), "warnings": plan.warnings }),
+        format_args!("in a restore from backup {id}:\n{}", lines.join("\n")),
+    )
+}
+
+fn print(
+    global: &Global,
+    repository: &Repository,
+    restored: &Restored,
+    effects: &MessageEffects,
+) -> anyhow::Result<()> {
     let Restored { backup, cluster, machines, users, destinations, warnings } = restored;
     let paused = Vec::from_iter(machines.iter().filter(|it| it.outbox_paused).map(|machine| &machine.name));
     let (cluster, location) = (format!("{cluster:016x}"), repository.location());
@@ -135,6 +207,7 @@ fn print(global: &Global, repository: &Repository, restored: &Restored) -> anyho
             "users": users,
             "destinations": destinations,
             "paused_outboxes": paused,
+            "messages": message_effects::as_json(effects),
             "warnings": warnings,
         }))?);
     }

@@ -38,6 +38,10 @@ impl BatchRun<'_> {
     /// The value at which a counter continues that stands at `last`.
     pub(super) fn skip(&self, last: u64, per_ms: u64) -> u64 {
         let by_clock = self.time_ms.saturating_mul(per_ms);
+        if self.before.is_rolling_back && self.version >= ClusterVersion::ACCOUNTS {
+            // A rollback keeps the counters, so no later value was used, whatever the clock shows.
+            return by_clock.max(last + 1);
+        }
         let is_clock_ahead = self.time_ms > self.before.time.0 && by_clock > last;
         // A gap on top of a right clock would let this fork overtake the next restore of an older backup.
         if is_clock_ahead { by_clock } else { by_clock.max(last + GAP_MIN) }

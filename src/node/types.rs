@@ -1,5 +1,6 @@
 //! Requests, responses and status types of a node, shared by the library and the gRPC API.
 
+mod message_effects;
 mod outbox;
 mod versions;
 
@@ -9,12 +10,13 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
 
+pub use self::message_effects::{MessageEffects, PairEffect};
 pub use self::outbox::{
     OutboxChange, OutboxEntry, OutboxObstacle, OutboxPage, OutboxStatus, OutboxSweep, UnattendedCrashes,
 };
 pub use self::versions::{
-    AlarmStatus, GuardStatus, HistoryEntry, KeptStateStatus, LostKey, LostKeys, RollbackPreview,
-    VersionStatus,
+    AlarmStatus, ExternalEffects, GuardStatus, HistoryEntry, KeptStateStatus, LostKey, LostKeys,
+    OutboxEffects, RollbackPreview, VersionStatus,
 };
 use crate::error::Error;
 use crate::id::{

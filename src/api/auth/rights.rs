@@ -65,6 +65,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
             ),
             // A preview lists keys, so the audit log has it as it has a change.
             (Need::OfMachine, &["PreviewRollback", "Rollback", "Confirm"], &["History"]),
+            (Need::OfMachine, &[], &["DescribeRollback", "PreviewDelete"]),
             (Need::NewMachine, &["Create"], &[]),
             (ADMINISTER, &["Reseed"], &["Explain"]),
         ],
@@ -98,7 +99,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
     // A rehearsal shows a machine's data, so the audit log has its start as it has a change.
     ("statehouse.v1.Rehearsals", &[(Need::OfMachine, &["Start"], &["Poll", "Stop"])]),
     ("statehouse.v1.Destinations", &[(ADMINISTER, &["Set", "Rotate", "Remove"], &["List"])]),
-    ("statehouse.v1.Backups", &[(ADMINISTER, &["Import"], &["Export"])]),
+    ("statehouse.v1.Backups", &[(ADMINISTER, &["Import"], &["Export", "ReadAccounts"])]),
     ("statehouse.v1.Nodes", &[(Need::User, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),
     (
         "statehouse.v1.Users",

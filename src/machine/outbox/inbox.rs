@@ -1,8 +1,8 @@
 //! The receiver's side of messages: applies each once, and keeps its outcome until the sender has it.
 //!
 //! A delivery always begins with the sender's first unsettled message to this receiver, and leaves none out.
-//! So the receiver needs no numbers of its own: it applies the messages whose id is above the last one that
-//! it has seen, and the first id of a delivery acknowledges all outcomes before it.
+//! So the receiver applies the messages whose id is above the last one that it has seen, and the first id of
+//! a delivery acknowledges all outcomes before it.
 //!
 //! Each sender has one row in `Table::Leases`: `Oi`, its name, a zero, and the time of its outbox's first
 //! use. A machine that is deleted and created again is thus a new sender.
@@ -10,16 +10,20 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::accounts::{LogPoint, counts_as_applied};
 use super::calls::Origin;
 use super::entry::{Entry, Kind, Receipt, Receipts, Status};
+use super::numbers::NumberSet;
 use super::rows::{self, Due};
 use super::{PAYLOAD_BYTES_MAX, user_of};
 use crate::error::Fault;
+use crate::id::ClusterVersion;
 use crate::machine::apply::{Abort, BatchRun};
 use crate::machine::crashes::Source;
 use crate::machine::outcome::Outcome;
 use crate::machine::view::{Table, View};
 
+pub(super) const INBOX: [u8; 2] = *b"Oi";
 /// The receiver leaves the remaining messages of a delivery for the next once its answers have this size.
 const ANSWERS_BYTES: usize = 256 << 10;
 
@@ -42,6 +46,12 @@ pub struct Delivery {
     /// How many messages, each caused by the one before, have led to these. See `chain`.
     #[prost(uint32, tag = "5")]
     pub(crate) hops: u32,
+    /// The number of each message; 0 or missing if it has none. See `accounts`.
+    #[prost(uint64, repeated, tag = "6")]
+    pub(crate) numbers: Vec<u64>,
+    /// An entry of the sender's log by which it had sent the messages.
+    #[prost(message, optional, tag = "7")]
+    pub(crate) source: Option<LogPoint>,
 }
 
 /// One message of a delivery.
@@ -57,12 +67,56 @@ pub(crate) struct Envelope {
 
 /// The state of one sender's messages.
 #[derive(Clone, PartialEq, Eq, Message)]
-struct Inbox {
+pub(crate) struct Inbox {
     #[prost(uint64, tag = "1")]
-    last_id: u64,
+    pub last_id: u64,
     /// The outcomes that are not acknowledged, in the order of their ids.
     #[prost(message, repeated, tag = "2")]
-    kept: Vec<Receipt>,
+    pub kept: Vec<Receipt>,
+    /// The numbers of the messages that were applied, once one with a number has arrived.
+    #[prost(message, optional, tag = "3")]
+    pub applied: Option<NumberSet>,
+    /// The last id before that message.
+    #[prost(uint64, tag = "4")]
+    pub id_before_numbers: u64,
+    #[prost(message, optional, tag = "5")]
+    pub source: Option<LogPoint>,
+}
+
+impl Inbox {
+    /// The id of the last message without a number; 0 if there was none.
+    pub(crate) fn last_unnumbered_id(&self) -> u64 {
+        if self.applied.is_some() { self.id_before_numbers } else { self.last_id }
+    }
+
+    /// Records the outcome of a new message. A number proves that the cluster has version 9.
+    fn record(&mut self, number: u64, receipt: Receipt) {
+        if number > 0 {
+            self.id_before_numbers = self.last_unnumbered_id();
+            let applied = self.applied.get_or_insert_default();
+            if counts_as_applied(&receipt) {
+                applied.push(number);
+            }
+        }
+        self.last_id = receipt.id;
+        self.kept.push(receipt);
+    }
+
+    /// The outcome of a message whose id is not above the last one.
+    fn outcome(&self, message: &Envelope, number: u64) -> Receipt {
+        if let Ok(position) = self.kept.binary_search_by_key(&message.id, |receipt| receipt.id) {
+            return self.kept[position].clone();
+        }
+        // Only a sender that was restored or rolled back still waits for an outcome that it has acknowledged.
+        let (status, text) = match self.applied.as_ref().and_then(|applied| applied.contains(number)) {
+            Some(true) => {
+                (Status::Unknown, "it was applied before the sender's restore, and its answer is gone")
+            }
+            Some(false) => (Status::Failed, "it was not applied, and later messages have passed it"),
+            None => (Status::Unknown, "it was sent before the sender's restore"),
+        };
+        Receipt::new(message.id, status, text)
+    }
 }
 
 impl Delivery {
@@ -80,6 +134,7 @@ impl Delivery {
                 break;
             }
             let wants_answer = entry.reply.is_some();
+            delivery.numbers.push(entry.number);
             delivery.messages.push(Envelope { id: entry.id, command: entry.payload, wants_answer });
         }
         Ok(delivery)
@@ -105,29 +160,29 @@ impl Delivery {
 impl BatchRun<'_> {
     /// Applies [`Act::Deliver`](crate::machine::batch::Act::Deliver).
     pub(in crate::machine) fn deliver(&mut self, delivery: &Delivery) -> Result<Outcome, Abort> {
-        let key = [b"Oi", delivery.sender.as_bytes(), &[0], &delivery.since_ms.to_be_bytes()].concat();
+        let key = [&INBOX[..], delivery.sender.as_bytes(), &[0], &delivery.since_ms.to_be_bytes()].concat();
         let mut inbox: Inbox =
             rows::decode(self.host_rows().0.get(Table::Leases, &key)?.unwrap_or_default())?;
         let first_id = delivery.messages.first().map_or(0, |message| message.id);
         inbox.kept.retain(|receipt| receipt.id >= first_id);
         let (mut receipts, mut bytes) = (Vec::with_capacity(delivery.messages.len()), 0);
-        for message in &delivery.messages {
+        for (position, message) in delivery.messages.iter().enumerate() {
+            let number = delivery.numbers.get(position).copied().unwrap_or(0);
             if message.id > inbox.last_id {
-                inbox.last_id = message.id;
-                inbox.kept.push(self.receive(delivery, message)?);
-            }
-            let receipt = match inbox.kept.binary_search_by_key(&message.id, |receipt| receipt.id) {
-                Ok(position) => inbox.kept[position].clone(),
-                // Only a sender that was restored still waits for an outcome that it has acknowledged.
-                Err(_) => {
-                    Receipt::new(message.id, Status::Unknown, "it was sent before the sender's restore")
+                if !self.may_run_deferred() {
+                    break;
                 }
-            };
+                inbox.record(number, self.receive(delivery, message)?);
+            }
+            let receipt = inbox.outcome(message, number);
             bytes += receipt.body.len();
             receipts.push(receipt);
             if bytes >= ANSWERS_BYTES {
                 break;
             }
+        }
+        if self.version >= ClusterVersion::ACCOUNTS {
+            inbox.source = LogPoint::latest(inbox.source, delivery.source);
         }
         self.host_rows().0.put(Table::Leases, key, Some(inbox.encode_to_vec().into()));
         Ok(Outcome::Ok(Receipts::from(receipts).encode_to_vec().into()))

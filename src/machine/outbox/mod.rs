@@ -12,23 +12,33 @@
 //! - `entry`: the entries and their outcomes; `rows`: their storage, and the leader's reads
 //! - `calls`: the contract's interface `messages`
 //! - `steps`: the operations that fire timers, end messages and webhooks, and serve operators
+//! - `budget`: limits their work in a batch; `ticks`: reports repeating timers that are refused
 //! - `inbox`: the receiver's side of messages; `chain`: counts messages that cause each other
+//! - `accounts`: the messages that a pair of machines has sent and applied; `numbers`: sets of them
 
+mod accounts;
+mod budget;
 mod calls;
 mod chain;
 mod entry;
 mod inbox;
+mod numbers;
 mod rows;
 mod steps;
+mod ticks;
 
+pub(crate) use self::accounts::{Accounts, LogPoint, PeerAccount};
+pub(super) use self::budget::DeferredWork;
 pub(crate) use self::calls::{Origin, SendFailure};
 pub(crate) use self::chain::hops_after;
 pub(crate) use self::entry::{Entry, Kind, Lane, Receipt, Receipts, Status};
 pub use self::inbox::Delivery;
-pub(crate) use self::inbox::Envelope;
+pub(crate) use self::inbox::{Envelope, Inbox};
+pub(crate) use self::numbers::NumberSet;
 #[cfg(test)]
 pub(crate) use self::rows::Summary;
 pub(crate) use self::rows::{Due, changed_by, due, find, lanes, list, queued_by, summary, write_last_id};
+pub(super) use self::rows::{ENTRY_ROWS, rolled_back};
 pub use self::steps::OutboxStep;
 pub(crate) use self::steps::{Ids, Postponement, Step};
 

@@ -19,6 +19,7 @@ use prost::Message;
 
 use super::entry::{Entry, Kind, Lane};
 use crate::error::{Fault, REPAIR};
+use crate::id::ClusterVersion;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::view::{Direction, Span, Table, View};
 
@@ -26,6 +27,8 @@ const SUMMARY_KEY: &[u8] = b"Oh";
 const WAITING: &[u8] = b"Oe";
 const FAILED: &[u8] = b"Of";
 const QUEUED: &[u8] = b"Oq";
+/// The waiting and the failed entries.
+pub(in crate::machine) const ENTRY_ROWS: Span = Span { start: WAITING, end: Some(b"Og") };
 
 /// The counters of an outbox.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -55,9 +58,33 @@ pub(crate) struct Summary {
     /// Whether no timer fires and nothing is delivered.
     #[prost(bool, tag = "9")]
     pub is_paused: bool,
+    /// The id to which the last fork has skipped. From cluster version 9 on.
+    #[prost(uint64, tag = "10")]
+    pub fork_id: u64,
+    /// The last id that an entry had before that fork.
+    #[prost(uint64, tag = "11")]
+    pub id_before_fork: u64,
+    /// The waiting timers that repeat, and whose last tick was refused. They also count as `retrying`.
+    #[prost(uint64, tag = "30")]
+    pub refused: u64,
+    /// The entries that have an owner.
+    #[prost(uint64, tag = "31")]
+    pub owned: u64,
 }
 
 impl Summary {
+    /// Continues the ids, and the numbers of messages, after `id` at the earliest.
+    pub(super) fn skip_to(&mut self, id: u64) {
+        self.id_before_fork = self.last_used_id();
+        self.last_id = self.last_id.max(id);
+        self.fork_id = self.last_id;
+    }
+
+    /// The last id that an entry has had.
+    pub(super) fn last_used_id(&self) -> u64 {
+        if self.last_id == self.fork_id { self.id_before_fork } else { self.last_id }
+    }
+
     /// Counts an entry that is added (1) or removed (-1).
     fn count(&mut self, entry: &Entry, sign: i64) {
         let counter = match entry.kind() {
@@ -67,7 +94,9 @@ impl Summary {
             Kind::Webhook => &mut self.webhooks,
         };
         *counter = counter.saturating_add_signed(sign);
-        if entry.attempts > 0 && !entry.is_failed {
+        self.owned = self.owned.saturating_add_signed(sign * i64::from(entry.owner.is_some()));
+        if entry.failures() > 0 && !entry.is_failed {
+            self.refused = self.refused.saturating_add_signed(sign * i64::from(entry.refusals() > 0));
             self.retrying = self.retrying.saturating_add_signed(sign);
         }
         self.bytes = self.bytes.saturating_add_signed(sign * entry.bytes() as i64);
@@ -79,6 +108,8 @@ pub(in crate::machine) struct Outbox<'a> {
     pub overlay: &'a mut Overlay,
     /// The batch's timestamp.
     pub now_ms: u64,
+    /// The cluster version whose rules apply.
+    pub version: ClusterVersion,
 }
 
 impl Outbox<'_> {
@@ -105,16 +136,22 @@ impl Outbox<'_> {
     /// Stores an entry, and returns its id. An entry without an id gets the next one.
     pub(super) fn insert(&mut self, mut entry: Entry) -> Result<u64, Fault> {
         entry.due_ms = entry.due_ms.max(self.now_ms);
-        self.update(|summary| {
-            if entry.id == 0 {
+        let is_new = entry.id == 0;
+        let fork_id = self.update(|summary| {
+            if is_new {
                 summary.last_id += 1;
                 entry.id = summary.last_id;
             }
             summary.count(&entry, 1);
+            summary.fork_id
         })?;
+        if is_new {
+            self.number(&mut entry, fork_id)?;
+        }
         if !entry.is_failed {
             self.overlay.put(Table::Leases, queue_key(&entry), Some(Bytes::new()));
         }
+        self.count_for_owner(&entry, 1)?;
         let row = entry.encode_to_vec().into();
         self.overlay.put(Table::Leases, entry_key(entry.is_failed, entry.id), Some(row));
         Ok(entry.id)
@@ -126,7 +163,15 @@ impl Outbox<'_> {
             self.overlay.put(Table::Leases, queue_key(entry), None);
         }
         self.overlay.put(Table::Leases, entry_key(entry.is_failed, entry.id), None);
+        self.count_for_owner(entry, -1)?;
         self.update(|summary| summary.count(entry, -1))
+    }
+
+    fn count_for_owner(&mut self, entry: &Entry, sign: i64) -> Result<(), Fault> {
+        match &entry.owner {
+            Some(owner) if entry.kind() == Kind::Timer => owner.count_timer(self.overlay, sign),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -216,6 +261,19 @@ pub(crate) fn changed_by(writes: &[Write]) -> Result<Vec<(u64, Option<Entry>)>, 
 pub(crate) fn write_last_id(view: &dyn View, last_id: u64) -> Result<Write, Fault> {
     let row = Summary { last_id, ..summary(view)?.unwrap_or_default() }.encode_to_vec();
     Ok(Write { table: Table::Leases, key: SUMMARY_KEY.to_vec(), value: Some(row.into()) })
+}
+
+/// The value that a rollback of the state gives a row of the host. The summary keeps its ids and the time of
+/// its first use, so that a late outcome cannot end another entry.
+pub(in crate::machine) fn rolled_back(
+    key: &[u8],
+    former: Option<Bytes>,
+    present: Option<Bytes>,
+) -> Result<Option<Bytes>, Fault> {
+    let Some(present) = present.filter(|_| key == SUMMARY_KEY) else { return Ok(former) };
+    let Summary { since_ms, last_id, fork_id, id_before_fork, .. } = decode::<Summary>(present)?;
+    let former: Summary = decode(former.unwrap_or_default())?;
+    Ok(Some(Summary { since_ms, last_id, fork_id, id_before_fork, ..former }.encode_to_vec().into()))
 }
 
 fn entry_key(is_failed: bool, id: u64) -> Vec<u8> {

@@ -4,15 +4,19 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::accounts::LogPoint;
 use super::calls::Origin;
 use super::entry::{Entry, Kind, Receipt, Receipts, Status};
 use super::rows::Outbox;
+use super::ticks::Ticks;
 use crate::error::Fault;
+use crate::id::ClusterVersion;
 use crate::machine::apply::{Abort, BatchRun, done};
 use crate::machine::batch::{Act, Operation};
 use crate::machine::crashes::Source;
 use crate::machine::guest::Input;
 use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::quota::Owner;
 
 /// The pause after the first failed attempt. Each further one doubles it.
 const PAUSE_MS_FIRST: u64 = 1_000;
@@ -26,8 +30,11 @@ const IDS_PER_MS: u64 = 1_000;
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct OutboxStep {
-    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub(crate) step: Option<Step>,
+    /// The owners of its entries whose limits have changed since. From cluster version 9 on.
+    #[prost(message, repeated, tag = "30")]
+    pub(crate) owners: Vec<Owner>,
 }
 
 /// The kinds of [`OutboxStep`].
@@ -54,11 +61,14 @@ pub(crate) enum Step {
     /// Treats the outbox as a fork does, in a restore that keeps the history.
     #[prost(message, tag = "7")]
     Fork(()),
+    /// Follows a fork: skips the ids up to this one, which receivers have seen. From cluster version 9 on.
+    #[prost(uint64, tag = "8")]
+    SkipIds(u64),
 }
 
 impl From<Step> for Operation {
     fn from(step: Step) -> Operation {
-        Act::Outbox(OutboxStep { step: Some(step) }).into()
+        Act::Outbox(OutboxStep { step: Some(step), owners: Vec::new() }).into()
     }
 }
 
@@ -79,24 +89,29 @@ pub(crate) struct Postponement {
     pub due_ms: u64,
     #[prost(string, tag = "3")]
     pub reason: String,
-    /// The least pause that the destination asked for.
+    /// The least pause, which the destination asked for or the leader chose.
     #[prost(uint64, tag = "4")]
     pub retry_after_ms: u64,
+    /// Whether no attempt so far got a connection. Ignored before cluster version 9.
+    #[prost(bool, tag = "5")]
+    pub is_unsent: bool,
 }
 
 impl BatchRun<'_> {
     /// Applies [`Act::Outbox`].
     pub(in crate::machine) fn outbox_step(&mut self, step: &OutboxStep) -> Result<Outcome, Abort> {
+        self.deferred.owners.clone_from(&step.owners);
         match &step.step {
             Some(Step::Fire(due)) => due.ids.iter().try_for_each(|id| self.fire(*id))?,
             Some(Step::Settle(ended)) => {
-                ended.receipts.iter().try_for_each(|receipt| self.settle(receipt))?
+                ended.receipts.iter().try_for_each(|receipt| self.settle(receipt, ended.source))?
             }
             Some(Step::Postpone(postponement)) => self.postpone(postponement)?,
             Some(Step::Pause(is_paused)) => self.outbox().update(|summary| summary.is_paused = *is_paused)?,
             Some(Step::Retry(named)) => return Ok(self.change_each(named, retry)?),
             Some(Step::Drop(named)) => return Ok(self.change_each(named, drop_entry)?),
             Some(Step::Fork(())) => self.fork_outbox()?,
+            Some(Step::SkipIds(seen)) => self.outbox().update(|summary| summary.skip_to(*seen))?,
             None => return Ok(Outcome::Host(HostCode::Invalid)),
         }
         Ok(done())
@@ -107,12 +122,18 @@ impl BatchRun<'_> {
     pub(in crate::machine) fn fork_outbox(&mut self) -> Result<(), Fault> {
         let Some(summary) = self.outbox().summary()? else { return Ok(()) };
         let last_id = self.skip(summary.last_id, IDS_PER_MS);
-        self.outbox().update(|summary| (summary.last_id, summary.is_paused) = (last_id, true))
+        let has_accounts = self.version >= ClusterVersion::ACCOUNTS;
+        self.outbox().update(|summary| {
+            if has_accounts {
+                summary.skip_to(last_id);
+            }
+            (summary.last_id, summary.is_paused) = (last_id, true);
+        })
     }
 
     fn outbox(&mut self) -> Outbox<'_> {
-        let now_ms = self.time_ms;
-        Outbox { overlay: self.host_rows().0, now_ms }
+        let (now_ms, version) = (self.time_ms, self.version);
+        Outbox { overlay: self.host_rows().0, now_ms, version }
     }
 
     fn is_paused(&mut self) -> Result<bool, Fault> {
@@ -120,6 +141,9 @@ impl BatchRun<'_> {
     }
 
     fn fire(&mut self, id: u64) -> Result<(), Abort> {
+        if !self.may_run_deferred() {
+            return Ok(());
+        }
         let Some(entry) = self.outbox().find(id)? else { return Ok(()) };
         let is_command = matches!(entry.kind(), Kind::Timer | Kind::Reply);
         if !is_command || entry.is_failed || entry.due_ms > self.time_ms || self.is_paused()? {
@@ -136,6 +160,7 @@ impl BatchRun<'_> {
     /// Applies a timer or reply that is not stored, and stores it unless it succeeds.
     fn run_once(&mut self, entry: Entry) -> Result<(), Abort> {
         let receipt = self.run_command(&entry)?;
+        self.count_lost_task(&entry, &receipt);
         let entry = match receipt.status() {
             Status::Answered => return Ok(()),
             Status::Refused => failed(entry, &receipt),
@@ -152,6 +177,7 @@ impl BatchRun<'_> {
             return Ok(());
         }
         self.outbox().remove(&timer)?;
+        let timer = Entry { ticks: self.count_tick(&timer, &receipt), ..timer };
         let ticks = self.time_ms.saturating_sub(timer.start_ms) / timer.interval_ms + 1;
         let due_ms = timer.start_ms + ticks * timer.interval_ms;
         let timer = match receipt.status() {
@@ -168,6 +194,7 @@ impl BatchRun<'_> {
             Some(receipt) => (Source::Reply, Origin::Reply(receipt.clone())),
             None => (Source::Timer, Origin::Timer(entry.id)),
         };
+        self.charge_owner_of(entry);
         self.command_from(source, origin, entry.id, entry.payload.clone())
     }
 
@@ -180,7 +207,9 @@ impl BatchRun<'_> {
         command: Bytes,
     ) -> Result<Receipt, Abort> {
         self.call_state().set_origin(origin);
+        let command_bytes = command.len();
         let outcome = self.unattended_input(source, Input::Command(command))?;
+        self.count_deferred(command_bytes, &outcome);
         self.call_state().set_origin(Origin::Other);
         Ok(match outcome {
             Outcome::Ok(answer) => Receipt::new(id, Status::Answered, answer),
@@ -201,28 +230,36 @@ impl BatchRun<'_> {
         Entry { attempts, reason, due_ms: self.time_ms + pause_ms, ..entry }
     }
 
-    fn settle(&mut self, receipt: &Receipt) -> Result<(), Abort> {
+    fn settle(&mut self, receipt: &Receipt, source: Option<LogPoint>) -> Result<(), Abort> {
         let is_sent =
             |entry: &Entry| matches!(entry.kind(), Kind::Message | Kind::Webhook) && !entry.is_failed;
         let Some(entry) = self.outbox().find(receipt.id)?.filter(is_sent) else { return Ok(()) };
+        // The receiver keeps the outcome for the next delivery. A later reply could overtake a stored one.
+        if entry.kind() == Kind::Message && !self.may_run_deferred() {
+            return Ok(());
+        }
         self.outbox().remove(&entry)?;
+        let is_applied = self.outbox().confirm(&entry, receipt, source)?;
         match reply_to(&entry, receipt.clone()) {
-            Some(reply) if self.is_paused()? => drop(self.outbox().insert(reply)?),
+            Some(reply) if self.is_paused()? || !self.may_run_deferred() => {
+                self.outbox().insert(reply)?;
+            }
             Some(reply) => self.run_once(reply)?,
-            None if receipt.status() == Status::Answered => {}
+            None if is_applied || receipt.status() == Status::Answered => {}
             None => drop(self.outbox().insert(failed(entry, receipt))?),
         }
         Ok(())
     }
 
     fn postpone(&mut self, postponement: &Postponement) -> Result<(), Fault> {
-        let Postponement { id, due_ms, reason, retry_after_ms } = postponement;
+        let Postponement { id, due_ms, reason, retry_after_ms, is_unsent } = postponement;
         let is_meant =
             |entry: &Entry| entry.kind() == Kind::Webhook && !entry.is_failed && entry.due_ms == *due_ms;
         let Some(entry) = self.outbox().find(*id)?.filter(is_meant) else { return Ok(()) };
         self.outbox().remove(&entry)?;
         let entry = self.after_failure(entry, reason.clone(), RETRY_AFTER_MS_MAX.min(*retry_after_ms));
-        self.outbox().insert(entry).map(drop)
+        let is_unsent = *is_unsent && self.version >= ClusterVersion::DEFERRED_LIMITS;
+        self.outbox().insert(Entry { is_unsent, ..entry }).map(drop)
     }
 
     /// Applies an operator's change to each entry, and answers with the ids of those that it has changed.
@@ -244,12 +281,15 @@ impl BatchRun<'_> {
 }
 
 fn retry(outbox: &mut Outbox, entry: Entry) -> Result<bool, Fault> {
-    if entry.attempts == 0 {
+    if entry.failures() == 0 {
         return Ok(false);
     }
     outbox.remove(&entry)?;
     // The receiver has seen the id of a failed message, and would not apply it again.
     let id = if entry.kind() == Kind::Message { 0 } else { entry.id };
+    let ticks = entry.ticks.map(|ticks| Ticks { refusals: 0, ..ticks });
+    // An attempt may be under way, whose failure will no longer be recorded.
+    let entry = Entry { ticks, is_unsent: false, ..entry };
     outbox.insert(Entry { id, due_ms: 0, attempts: 0, is_failed: false, ..entry })?;
     Ok(true)
 }
@@ -261,7 +301,9 @@ fn drop_entry(outbox: &mut Outbox, entry: Entry) -> Result<bool, Fault> {
     }
     outbox.remove(&entry)?;
     let receipt = Receipt::new(entry.id, Status::Unknown, "an operator dropped it");
-    reply_to(&entry, receipt).map(|reply| outbox.insert(reply)).transpose()?;
+    // With an id of its own, the reply is also safe from a repetition after it has crashed.
+    let id = if outbox.version >= ClusterVersion::DEFERRED_LIMITS { 0 } else { entry.id };
+    reply_to(&entry, receipt).map(|reply| outbox.insert(Entry { id, ..reply })).transpose()?;
     Ok(true)
 }
 
@@ -274,6 +316,7 @@ fn reply_to(sent: &Entry, receipt: Receipt) -> Option<Entry> {
         target: sent.target.clone(),
         created_ms: sent.created_ms,
         receipt: Some(receipt),
+        owner: sent.owner.clone(),
         ..Entry::default()
     })
 }

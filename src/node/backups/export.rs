@@ -172,7 +172,7 @@ impl Backups {
 
     fn begin_export(&self, producer: Producer, archiver: Option<u64>) -> Result<StepResponse, Error> {
         let (pieces, receiver) = mpsc::channel(PIECES_MAX);
-        let begun = self.begin_transfer(Pipe::Export(receiver, archiver))?;
+        let begun = self.begin_transfer(Pipe::Export(receiver, archiver), "")?;
         tokio::spawn(background::run("backup", move || {
             let mut out =
                 BufWriter::with_capacity(PIECE_BYTES, PieceWriter { pieces, sum: blake3::Hasher::new() });

@@ -15,14 +15,14 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
-use super::transfers::{PIECES_MAX, Pipe, interrupted};
-use super::{Backups, batch_of, take_over};
+use super::transfers::{ANY_OFFSET, PIECES_MAX, Pipe, interrupted};
+use super::{Backups, batch_of, take_over, with_accounts};
 use crate::access::{self, Enable, GrantChange, RoleRecord, RulesChange, SECRET_BYTES};
-use crate::backup::ImportStep;
 use crate::backup::messages::{
     Content, Cursor, LogSegment, Piece, RestoreMachine, SavedModule, SavedRules, StepResponse,
 };
 use crate::backup::rows::END_OF_ROWS;
+use crate::backup::{ImportStep, SeenIds};
 use crate::catalog::{Change, Destination, MachineRecord, ReplicaRecord};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
@@ -59,17 +59,30 @@ impl Backups {
     ) -> Result<StepResponse, Error> {
         match step {
             ImportStep::Machine(request) => {
-                return self
-                    .begin_import(|backups, data| backups.import_machine(requester.clone(), request, data));
+                let name = request.machine.as_ref().map(|machine| machine.name.clone()).unwrap_or_default();
+                self.end_earlier_restore(&name).await?;
+                return self.begin_import(&name, |backups, data| {
+                    backups.import_machine(requester.clone(), request, data)
+                });
             }
             ImportStep::Module(module) => {
-                return self
-                    .begin_import(|backups, data| backups.import_module(requester.clone(), module, data));
+                return self.begin_import("", |backups, data| {
+                    backups.import_module(requester.clone(), module, data)
+                });
             }
             ImportStep::Write(piece) => self.take_piece(piece).await?,
             ImportStep::Finish(cursor) => return self.end_import(cursor, true).await,
+            ImportStep::Cancel(cursor) if cursor.offset == ANY_OFFSET => self.transfers.end_any(cursor),
             ImportStep::Cancel(cursor) => drop(self.end_import(cursor, false).await),
-            ImportStep::Rules(rules) => self.import_rules(requester, rules).await?,
+            ImportStep::Rules(rules) => {
+                // It goes on without the client: a repetition would take half of the users for the cluster's
+                // own, and leave authentication off.
+                let (backups, requester, (done, result)) =
+                    (self.clone(), requester.clone(), oneshot::channel());
+                self.lifecycle
+                    .spawn(async move { drop(done.send(backups.import_rules(&requester, rules).await)) });
+                result.await.map_err(|_| interrupted())??
+            }
             ImportStep::Destination(record) => self.import_destination(requester, record).await?,
         }
         Ok(StepResponse::default())
@@ -77,6 +90,7 @@ impl Backups {
 
     fn begin_import<F>(
         self: &Arc<Self>,
+        machine: &str,
         work: impl FnOnce(Arc<Backups>, PieceReader) -> F,
     ) -> Result<StepResponse, Error>
     where
@@ -84,7 +98,7 @@ impl Backups {
     {
         self.router.check_disks()?;
         let ((sender, pieces), (done, result)) = (mpsc::channel(PIECES_MAX), oneshot::channel());
-        let begun = self.begin_transfer(Pipe::Import(sender, result))?;
+        let begun = self.begin_transfer(Pipe::Import(sender, result), machine)?;
         let work = Box::pin(work(self.clone(), PieceReader { pieces, rest: Bytes::new(), has_ended: false }));
         // The client may have gone away.
         self.lifecycle.spawn(async move { drop(done.send(work.await)) });
@@ -150,6 +164,7 @@ impl Backups {
         mut data: PieceReader,
     ) -> Result<StepResponse, Error> {
         let saved = request.machine.unwrap_or_default();
+        let seen = SeenIds::decode(saved.record.clone()).map_err(malformed)?;
         let (applied_state, former) =
             (saved.head()?, MachineRecord::decode(saved.record).map_err(malformed)?);
         let module = applied_state
@@ -188,7 +203,8 @@ impl Backups {
             backups.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
             let mut log = receive_log(applied_state.index, &mut data)?;
             backups.install_state(&header)?;
-            let mark = backups.mark(&header, &log, request.keep_history)?;
+            let mark = backups.mark(&header, &log, request.keep_history, seen)?;
+            let mark = mark.map(|mark| with_accounts(mark, backups.catalog.load().version()));
             backups.write_log(take_over(group, &mut log, replica, mark))?;
             Ok::<_, Error>(log)
         };
@@ -214,7 +230,13 @@ impl Backups {
 
     /// The batch that follows the history of a restored machine: it marks the fork, and pauses the outbox.
     /// Blocks.
-    fn mark(&self, header: &Header, log: &GroupLog, keep_history: bool) -> Result<Option<Batch>, Error> {
+    fn mark(
+        &self,
+        header: &Header,
+        log: &GroupLog,
+        keep_history: bool,
+        seen: SeenIds,
+    ) -> Result<Option<Batch>, Error> {
         let fork = (!keep_history).then(|| self.fork());
         if !self.may_use_outbox(header, log)? {
             return Ok(fork);
@@ -224,6 +246,9 @@ impl Backups {
         // The pause creates a missing outbox. Its ids must then skip those that imported rows may contain.
         batch.operations.push(Step::Pause(true).into());
         batch.operations.extend(keep_history.then(|| Step::Fork(()).into()));
+        if seen.last > 0 && self.catalog.load().version() >= ClusterVersion::ACCOUNTS {
+            batch.operations.push(Step::SkipIds(seen.last).into());
+        }
         Ok(Some(batch))
     }
 

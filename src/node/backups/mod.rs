@@ -173,6 +173,15 @@ fn batch_of(entry: &Entry) -> Bytes {
     if entry.kind == EntryKind::Batch { entry.data.clone() } else { Bytes::new() }
 }
 
+/// Gives the batch that marks a fork the rules of version 9, if the cluster has them.
+fn with_accounts(fork: Batch, version: ClusterVersion) -> Batch {
+    if version < ClusterVersion::ACCOUNTS {
+        fork
+    } else {
+        Batch { version: ClusterVersion::ACCOUNTS.0, ..fork }
+    }
+}
+
 /// Turns a log into that of a group whose only voter is `replica`, and in which all entries are committed.
 /// Appends one entry in a new term, with the batch `fork` if history may have forked. Returns the
 /// write that stores the result.

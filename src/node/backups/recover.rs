@@ -5,22 +5,23 @@
 //! Promises: the directory gets a new cluster id before its data changes, so the old and the new history
 //! never meet; after a crash the node refuses to start until the recovery is repeated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use prost::Message;
 
-use super::take_over;
+use super::{batch_of, take_over, with_accounts};
 use crate::catalog::{Catalog, Change, FOUNDER, MachineRecord, Survivor};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index, LogTime, NodeId, ReplicaId};
-use crate::machine::batch::{AppliedState, Batch, KvModules};
-use crate::machine::outbox;
+use crate::machine::batch::{Act, AppliedState, Batch, KvModules};
+use crate::machine::outbox::{self, Accounts, LogPoint, OutboxStep, Step};
 use crate::machine::view::Table;
 use crate::node::cluster::version::check_supported;
 use crate::node::local_catalog::uncommitted::{foreseen, replay};
 use crate::node::module_cache::builtin::kv_modules;
 use crate::node::replica::open::StartupState;
+use crate::node::types::{MessageEffects, PairEffect};
 use crate::storage::directory::Directory;
 use crate::storage::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
 use crate::storage::log::{LogDb, LogThread};
@@ -42,6 +43,7 @@ pub struct Recovery {
     pub lost_machines: Vec<(String, &'static str)>,
     survivor: Survivor,
     kv_modules: KvModules,
+    version: ClusterVersion,
     found: StartupState,
     log: LogDb,
     state: StateDb,
@@ -117,6 +119,7 @@ impl Recovery {
             lost_machines,
             survivor: Survivor { node: node.0, groups, lost_modules },
             kv_modules: kv_modules(&catalog),
+            version: catalog.version(),
             found,
             log,
             state,
@@ -125,12 +128,60 @@ impl Recovery {
         })
     }
 
+    /// The messages and outcomes that this node has, but whose cause had not reached its replica of the other
+    /// machine. The numbers are estimates, because no module runs here.
+    pub(crate) fn message_effects(&self) -> Result<MessageEffects, Error> {
+        let cluster = self.directory.identity().map(|identity| identity.cluster).unwrap_or_default();
+        let by_group = BTreeMap::from_iter(self.machines.iter().map(|machine| (machine.group.0, machine)));
+        let behind = |source: LogPoint| {
+            let other = *by_group.get(&source.group)?;
+            (source.cluster == cluster && source.index > other.last.0).then_some(&other.name)
+        };
+        let (mut pairs, mut saved) = (BTreeMap::new(), Vec::new());
+        for SurvivingMachine { name, group, .. } in &self.machines {
+            let applied_state = self.found.heads.get(group).copied().unwrap_or_default();
+            let entries = self.found.logs.get(group).into_iter().flat_map(|log| &log.entries);
+            for entry in entries.filter(|entry| entry.index > applied_state.index) {
+                for operation in Batch::read(batch_of(entry))?.operations {
+                    let Some(other) = LogPoint::source_of(&operation).and_then(behind) else { continue };
+                    match operation.act {
+                        Some(Act::Deliver(delivery)) => {
+                            pair_in(&mut pairs, other, name).repeated += delivery.messages.len() as u64
+                        }
+                        Some(Act::Outbox(OutboxStep { step: Some(Step::Settle(ended)), .. })) => {
+                            pair_in(&mut pairs, name, other).lost += ended.receipts.len() as u64
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            let accounts = Accounts::read(&*self.state.view(*group), name)?;
+            saved.push(Accounts { saved_ms: Some(applied_state.time.0), ..accounts });
+        }
+        // The saved states count only where one is ahead of the other machine's whole log.
+        let mut ahead = BTreeSet::new();
+        for state in &saved {
+            ahead.extend(state.sources().filter_map(behind).map(|other| (&state.name, other)));
+        }
+        for PairEffect { sender, receiver, lost, repeated, .. } in PairEffect::of_restore(&saved, &[]) {
+            if ahead.contains(&(&sender, &receiver)) || ahead.contains(&(&receiver, &sender)) {
+                let pair = pair_in(&mut pairs, &sender, &receiver);
+                (pair.lost, pair.repeated) = (pair.lost + lost, pair.repeated + repeated);
+            }
+        }
+        let is_uncounted =
+            self.version < ClusterVersion::ACCOUNTS && saved.iter().any(|it| !it.peers.is_empty());
+        let unchecked = is_uncounted.then(|| format!("the cluster has version {}", self.version));
+        Ok(MessageEffects { pairs: pairs.into_values().collect(), unchecked: Vec::from_iter(unchecked) })
+    }
+
     /// Makes the node a cluster of its own. This cannot be undone.
     pub fn recover(mut self) -> Result<(), Error> {
         self.directory.mark_unfinished("its recovery was interrupted: run `statehouse recover` again")?;
         self.directory.begin_new_cluster(time::seed(), FOUNDER.0)?;
         let mut writes = vec![self.stage_catalog()?];
         let fork = Batch::compacting_fork(Clock::start().now().wall_ms, self.kv_modules);
+        let fork = with_accounts(fork, self.version);
         for SurvivingMachine { group, replica, .. } in self.machines {
             writes.push(take_over(group, &mut self.found.take(group).0, replica, Some(fork.clone())));
         }
@@ -172,6 +223,16 @@ impl Recovery {
     }
 }
 
+fn pair_in<'a>(
+    pairs: &'a mut BTreeMap<[String; 2], PairEffect>,
+    sender: &str,
+    receiver: &str,
+) -> &'a mut PairEffect {
+    pairs
+        .entry([sender, receiver].map(str::to_owned))
+        .or_insert_with(|| PairEffect::new(sender, receiver, false))
+}
+
 fn imports_messages(modules: &Modules, module: Digest) -> bool {
     modules.load(module).is_ok_and(|bytes| validate::imports(&bytes, "messages"))
 }
@@ -207,3 +268,44 @@ fn surviving(
 }
 
 const INCOMPLETE: &str = "this node had not received its state";
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::machine::outbox::{Delivery, Envelope, Receipt, Receipts};
+    use crate::{Node, NodeConfig};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn messages_and_outcomes_whose_cause_is_missing_are_announced() {
+        let directory = tempfile::tempdir().unwrap();
+        let node = Node::open(NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "test") })
+            .await
+            .unwrap();
+        for name in ["a", "z"] {
+            node.create_machine(name, node.builtin("kv").await.unwrap(), Bytes::new()).await.unwrap();
+        }
+        node.shutdown().await;
+        drop(node);
+
+        let mut recovery = Recovery::examine(directory.path()).unwrap();
+        let (a, z) = (recovery.machines[0].clone(), recovery.machines[1].clone());
+        let cluster = recovery.directory.identity().unwrap().cluster;
+        let mut batch = Batch::default();
+        for index in [a.last.0, a.last.0 + 1] {
+            let source = Some(LogPoint { cluster, group: a.group.0, index });
+            let delivery = Delivery { source, messages: vec![Envelope::default(); 2], ..Delivery::default() };
+            batch.operations.push(Act::Deliver(delivery).into());
+            batch.operations.push(
+                Step::Settle(Receipts { source, ..Receipts::from(vec![Receipt::default(); 3]) }).into(),
+            );
+        }
+        let log = recovery.found.logs.get_mut(&z.group).unwrap();
+        let (term, data) = (log.hard_state.term, batch.encode_to_vec().into());
+        log.entries.push(Entry { index: z.last.next(), term, kind: EntryKind::Batch, data });
+        let repeated = PairEffect { repeated: 2, ..PairEffect::new("a", "z", false) };
+        let lost = PairEffect { lost: 3, ..PairEffect::new("z", "a", false) };
+        assert_eq!(recovery.message_effects().unwrap().pairs, [repeated, lost]);
+    }
+}

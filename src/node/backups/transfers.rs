@@ -10,8 +10,10 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Backups;
-use crate::backup::messages::{Cursor, StepResponse};
+use crate::backup::ImportStep;
+use crate::backup::messages::{Cursor, ImportRequest, StepResponse};
 use crate::error::Error;
+use crate::node::rpc::RpcMethod;
 use crate::time;
 
 /// A transfer without progress for between one and two of these times ends.
@@ -20,6 +22,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const TRANSFERS_MAX: usize = 16;
 /// The most pieces that wait in a transfer.
 pub const PIECES_MAX: usize = 4;
+/// The random part of a transfer's id. The rest is a hash of the name of the machine that it restores.
+const RANDOM_BITS: u64 = u32::MAX as u64;
+/// The offset of a cursor that stands for any transfer of its machine.
+pub const ANY_OFFSET: u64 = u64::MAX;
+/// How often a restore tries to end an earlier one of the same machine, and the pause in between.
+const CANCELS_MAX: u32 = 50;
+const CANCEL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Connects a transfer to the thread that does its work. The thread ends when this is dropped.
 pub enum Pipe {
@@ -54,6 +63,11 @@ impl Transfers {
         self.0.lock().insert(cursor.transfer, Waiting { offset, pipe, is_idle: false });
     }
 
+    /// Ends the transfers of the cursor's machine that wait for their client.
+    pub fn end_any(&self, cursor: Cursor) {
+        self.0.lock().retain(|id, _| id & !RANDOM_BITS != cursor.transfer);
+    }
+
     /// Ends idle transfers. Runs until it is dropped.
     pub async fn expire(self) {
         loop {
@@ -75,16 +89,51 @@ pub fn interrupted() -> Error {
     )
 }
 
+fn id_prefix(machine: &str) -> u64 {
+    let [a, b, c, d, ..] = *blake3::hash(machine.as_bytes()).as_bytes();
+    u64::from_be_bytes([a, b, c, d, 0, 0, 0, 0])
+}
+
 impl Backups {
-    /// Registers a transfer, and returns the response with its cursor.
-    pub(super) fn begin_transfer(&self, pipe: Pipe) -> Result<StepResponse, Error> {
+    /// Ends an earlier restore of a machine, whose client may have died, and waits until the name is free.
+    /// A restore that has received all its data is never ended.
+    pub(super) async fn end_earlier_restore(&self, machine: &str) -> Result<(), Error> {
+        for _ in 0..CANCELS_MAX {
+            let catalog = self.catalog.load_full();
+            let record = catalog.machines.get(machine).filter(|record| record.restoring);
+            let Some(node) = record.and_then(|record| Some(record.replicas.first()?.node())) else {
+                return Ok(());
+            };
+            let cursor = Cursor { node: node.0, transfer: id_prefix(machine), offset: ANY_OFFSET };
+            if node == self.id {
+                self.transfers.end_any(cursor);
+            } else {
+                let cancel = RpcMethod::Import(ImportRequest { step: Some(ImportStep::Cancel(cursor)) });
+                // The catalog shows the result.
+                let _ = self.router.ask(node, cancel, CANCEL_INTERVAL).await;
+            }
+            tokio::time::sleep(CANCEL_INTERVAL).await;
+        }
+        Err(Error::AlreadyExists(format!(
+            "the machine {machine:?} is being restored already: wait for it, or run `statehouse machine \
+             delete {machine}`"
+        )))
+    }
+
+    /// Registers a transfer, and returns the response with its cursor. `machine` is the one that it
+    /// restores, or empty.
+    pub(super) fn begin_transfer(&self, pipe: Pipe, machine: &str) -> Result<StepResponse, Error> {
         if self.transfers.0.lock().len() >= TRANSFERS_MAX {
             let text = format!(
                 "this node runs {TRANSFERS_MAX} backups and restores, which is the limit: try again later"
             );
             return Err(Error::Overloaded(text));
         }
-        let cursor = Cursor { node: self.id.0, transfer: time::seed(), offset: 0 };
+        let cursor = Cursor {
+            node: self.id.0,
+            transfer: id_prefix(machine) | (time::seed() & RANDOM_BITS),
+            offset: 0,
+        };
         self.transfers.put(cursor, 0, pipe);
         Ok(StepResponse { cursor: Some(cursor), ..StepResponse::default() })
     }

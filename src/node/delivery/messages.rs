@@ -33,8 +33,15 @@ impl Deliveries {
                 delivery.deny();
             }
         }
+        let index = sender.replica.read_state().applied.index;
+        delivery.source = Some(self.router.log_point(sender.replica.group, index));
         let Delivery { is_denied, hops, .. } = delivery;
         let receipts = self.receipts_of(sender, user, &receiver, delivery).await?;
+        if receipts.receipts.is_empty() {
+            return Err(Error::Unavailable(format!(
+                "the machine {receiver:?} takes no messages until its guard has rolled it back"
+            )));
+        }
         self.propose(sender, Step::Settle(Receipts { hops, ..receipts })).await?;
         if is_denied {
             tokio::time::sleep(DENIED_PAUSE).await;
@@ -89,10 +96,13 @@ impl Deliveries {
         self.confirm_leadership(sender, group).await?;
         let requester =
             if self.catalog.has_rules() { &Requester::user(user.into()) } else { Requester::NONE };
-        match self.router.propose(requester, group, Act::Deliver(delivery).into()).await?.outcome {
+        let applied = self.router.propose(requester, group, Act::Deliver(delivery).into()).await?;
+        let source = Some(self.router.log_point(group, applied.index));
+        match applied.outcome {
             Outcome::Ok(answer) => Receipts::decode(answer).map_err(|why| why.to_string()),
             other => Err(format!("{other:?}")),
         }
+        .map(|receipts| Receipts { source, ..receipts })
         .map_err(|why| {
             Error::Unavailable(format!("the machine {receiver:?} did not take the messages: {why}"))
         })

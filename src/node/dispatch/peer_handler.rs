@@ -162,13 +162,12 @@ impl NodeParts {
 
     /// Handles the request of another node.
     async fn answer(&self, from: NodeId, question: RpcMethod) -> Result<RpcResult, Error> {
-        let lifecycle = &self.base.lifecycle;
-        lifecycle.check_alive()?;
+        self.base.lifecycle.check_alive()?;
         // Not counted as in flight: a node that stops does not wait for a compilation.
         let _inside = match question {
             RpcMethod::CompileModule(_) => None,
             // Not done here, but another node may do it.
-            _ => Some(lifecycle.request_tracker.enter().map_err(|_| Error::NotLeader { leader: None })?),
+            _ => Some(self.base.lifecycle.request_tracker.enter().map_err(|_| not_here())?),
         };
         match question {
             RpcMethod::Propose(propose) => self.propose_for_other(propose).await,
@@ -231,6 +230,11 @@ impl NodeParts {
             }
         }
     }
+}
+
+/// The error after which the sender asks another node.
+fn not_here() -> Error {
+    Error::NotLeader { leader: None }
 }
 
 /// The result of a request that returns only an index.

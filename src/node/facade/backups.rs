@@ -4,6 +4,7 @@ use super::Node;
 use crate::backup::messages::StepResponse;
 use crate::backup::{BackupEndpoint, ExportStep, ImportStep, Repository, Schedule, ScheduleEvent};
 use crate::error::Error;
+use crate::machine::outbox::Accounts;
 
 /// Backups and restores.
 impl Node {
@@ -20,6 +21,22 @@ impl Node {
             }
         });
         self.parts.base.lifecycle.tasks.lock().push(task);
+    }
+
+    /// The accounts that a machine keeps of its messages.
+    pub(crate) async fn accounts(&self, machine: &str) -> Result<Accounts, Error> {
+        let machine = self.parts.router.find_ready(machine).await?;
+        self.parts.router.accounts(&machine.record).await
+    }
+
+    /// The accounts of other machines with these, and the reasons why some may be missing.
+    pub(crate) async fn accounts_with(
+        &self,
+        machines: Vec<String>,
+    ) -> Result<(Vec<Accounts>, Vec<String>), Error> {
+        self.parts.base.lifecycle.ready()?;
+        self.parts.router.confirm_catalog().await?;
+        Ok(self.parts.router.accounts_with(machines).await)
     }
 
     /// Runs a restore into this new node. If it does not succeed, the data directory cannot be served. Leases

@@ -61,14 +61,16 @@ impl LogHolds {
         }
     }
 
-    /// Moves the archiver's hold to the entries after `index`.
+    /// Moves the archiver's hold to the entries after `index`. The greatest index ends the hold.
     pub fn advance(&self, group: GroupId, archiver: u64, index: Index, is_standby: bool) {
         let (mut all, now_ms) = (self.holds.lock(), self.now_ms());
         let running_ms = if is_standby { 0 } else { now_ms + RUNNING_MS };
         let holds = all.entry(group).or_default();
         let shared =
             holds.extract_if(.., |hold| hold.archiver == archiver).next().and_then(|hold| hold.shared);
-        add(holds, Hold { archiver, index, end_ms: now_ms + HOLD_MS, running_ms, shared });
+        if index.0 < u64::MAX {
+            add(holds, Hold { archiver, index, end_ms: now_ms + HOLD_MS, running_ms, shared });
+        }
     }
 
     /// The index of the archiver's hold, if it is time to share it with the other replicas.
@@ -143,6 +145,9 @@ mod tests {
         holds.advance(group, 1, Index(15), true);
         assert_eq!((holds.limit(group), holds.archived(group)), (Some(Index(15)), Some(Index(20))));
         assert_eq!(holds.limit(GroupId(2)), None);
+        holds.advance(group, 1, Index(u64::MAX), true);
+        holds.advance(group, 2, Index(u64::MAX), true);
+        assert_eq!(holds.limit(group), None);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! RPC messages between nodes, besides Raft's: our own protobuf, inside the frames of the peer connections.
 
+mod accounts;
 mod balance;
 mod modules;
 mod outbox;
@@ -11,12 +12,14 @@ mod watch;
 use bytes::Bytes;
 use prost::Message;
 
+pub use self::accounts::{AccountsAnswer, AccountsQuery};
 pub use self::balance::{LeaderMoves, LoadReport, Transfers};
 pub use self::modules::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage};
 pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
 pub use self::rehearsal::{RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep};
 pub use self::replay::{ReplayAnswer, ReplayQuery};
-pub use self::versions::{VersionsAnswer, VersionsQuery};
+pub(crate) use self::versions::LocalEffects;
+pub use self::versions::{EffectsOf, VersionsAnswer, VersionsQuery};
 pub use self::watch::{WatchPoll, WatchPollResponse};
 use crate::backup::messages::{ExportRequest, ImportRequest, StepResponse};
 use crate::error::{Error, Fault};
@@ -49,7 +52,7 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29"
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,40"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -144,6 +147,9 @@ pub enum RpcMethod {
     /// Return the stored outcome for an operation's number or key, or `Done`. From cluster version 9 on.
     #[prost(message, tag = "29")]
     StoredOutcome(Propose),
+    /// Read the accounts that machines keep of their messages. From cluster version 9 on.
+    #[prost(message, tag = "40")]
+    Accounts(AccountsQuery),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -391,7 +397,7 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19")]
+    #[prost(oneof = "RpcResult", tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40")]
     pub answer: Option<RpcResult>,
 }
 
@@ -455,6 +461,9 @@ pub enum RpcResult {
     /// The leaders that the balancer has just moved.
     #[prost(message, tag = "19")]
     LeaderMoves(LeaderMoves),
+    /// The accounts of a machine, or the machines that have some.
+    #[prost(message, tag = "40")]
+    Accounts(Box<AccountsAnswer>),
 }
 
 /// An error that is sent to another node.

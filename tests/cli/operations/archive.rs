@@ -7,7 +7,7 @@ use statehouse::backup::timestamp;
 use super::*;
 
 /// A moment between the commands before and after this call, on a clock that is ahead by `shift_s`.
-fn shifted_moment(shift_s: u64) -> String {
+pub(super) fn shifted_moment(shift_s: u64) -> String {
     // Longer than the difference between the log's clock and the wall clock that is not recorded.
     let margin = || std::thread::sleep(Duration::from_millis(30));
     margin();
@@ -22,7 +22,7 @@ fn moment() -> String {
 
 /// Waits until the archive covers a time from `moment` on, with the machines that the cluster has by then.
 #[track_caller]
-fn wait_covered(location: &str, moment: &str) {
+pub(super) fn wait_covered(location: &str, moment: &str) {
     WAIT.until("the archive covers the moment", || {
         let periods = if Path::new(location).exists() { listed(location) } else { return false };
         let mut periods = periods["restorable"].as_array().unwrap().iter();
@@ -30,7 +30,7 @@ fn wait_covered(location: &str, moment: &str) {
     });
 }
 
-fn archiver(node: &Node, location: &str) -> Background {
+pub(super) fn archiver(node: &Node, location: &str) -> Background {
     let archiver =
         Background::start(&mut node.command(["backup", location, "--every", "1h", "--archive-log"]));
     wait_covered(location, &moment());
@@ -300,6 +300,8 @@ fn many_machines_are_archived_through_a_failure_and_a_deletion_and_restored() {
     };
     add(&a, 2);
     let before_deletion = moment();
+    // The deletion waits for a round after that moment only if it has an entry to archive.
+    a.run(["apply", "m2", "add 0"]).ok();
     a.run(["machine", "delete", "m2", "--yes"]).ok();
     wait_covered(&location, &moment());
     assert_eq!([&a, &b, &c, &d].map(|node| metric(node, "backup_archive_gaps_total")), [0; 4]);

@@ -4,11 +4,13 @@
 mod addresses;
 mod archive;
 mod backups;
+mod cuts;
 mod damaged_backups;
 mod forwarding;
 mod full_disk;
 mod health;
 mod locations;
+mod previews;
 mod recovery;
 mod supervisors;
 
