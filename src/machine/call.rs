@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::Fault;
-use crate::id::Revision;
+use crate::id::{ClusterVersion, Revision};
 use crate::machine::batch::AppliedState;
 use crate::machine::event::{EventKind, EventRows};
 use crate::machine::guest::QueryView;
@@ -20,7 +20,7 @@ use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
-use crate::machine::quota::{Owners, Quota};
+use crate::machine::quota::{Owner, Owners, Quota};
 use crate::machine::random::{RandomKey, SecretSeed};
 use crate::machine::settings::{Setting, Settings};
 use crate::machine::state_size;
@@ -135,6 +135,8 @@ struct Usage {
     outbox_changes: u32,
     /// Whether a grant failed because of the user's quota.
     over_lease_quota: bool,
+    /// Whether a timer was set although the user's quota has no room for it.
+    over_timer_quota: bool,
 }
 
 /// The state of one call into a guest: everything that the call may read and change.
@@ -164,6 +166,10 @@ pub struct CallState {
     user: String,
     origin: Origin,
     owners: Owners,
+    /// The cluster version whose rules apply to the batch.
+    version: ClusterVersion,
+    /// Whether the machine is resident, so that the host cannot undo an input that the guest has accepted.
+    is_resident: bool,
     /// In a replay, which lacks the secret seed: the key that the batch had.
     recorded_key: Option<RandomKey>,
     save_to: Option<Box<dyn std::io::Write + Send>>,
@@ -229,10 +235,26 @@ impl CallState {
             user: String::new(),
             origin: Origin::Other,
             owners: Owners::default(),
+            version: ClusterVersion::FIRST,
+            is_resident: false,
             recorded_key: None,
             save_to: None,
             restore_from: None,
         }
+    }
+
+    /// Sets the cluster version of the batch, and the world of the machine.
+    pub(super) fn set_rules(&mut self, version: ClusterVersion, is_resident: bool) {
+        (self.version, self.is_resident) = (version, is_resident);
+    }
+
+    pub(super) fn version(&self) -> ClusterVersion {
+        self.version
+    }
+
+    /// The bytes of the rows, events and entries that the current call has written.
+    pub(super) fn write_bytes(&self) -> usize {
+        self.usage.write_bytes
     }
 
     /// A hint that the batch has about this many inputs.
@@ -362,6 +384,37 @@ impl CallState {
     /// Sets the quota of the next operation.
     pub(super) fn set_quota(&mut self, quota: Quota) {
         self.owners.set_quota(quota);
+    }
+
+    /// Charges the next input, which is a timer, a reply or an upgrade, to `owner`.
+    pub(super) fn set_owner(&mut self, owner: Option<&Owner>) {
+        if self.version >= ClusterVersion::DEFERRED_LIMITS {
+            self.owners.set_owner(owner);
+        }
+    }
+
+    /// The owner of the entries that the current call adds to the outbox.
+    pub(super) fn owner(&self) -> Option<Box<Owner>> {
+        self.owners
+            .owner(&self.user)
+            .filter(|_| self.version >= ClusterVersion::DEFERRED_LIMITS)
+            .map(Box::new)
+    }
+
+    /// Whether the current call may set a timer. Over the user's quota, a stored machine may too, and the
+    /// host undoes its input afterwards. So a guest that expects no failure does not crash.
+    pub(super) fn admit_timer(&mut self) -> Result<bool, Fault> {
+        if self.version < ClusterVersion::DEFERRED_LIMITS || self.may_grant()? {
+            return Ok(true);
+        }
+        self.usage.over_lease_quota |= self.is_resident;
+        self.usage.over_timer_quota = !self.is_resident;
+        Ok(!self.is_resident)
+    }
+
+    /// Whether the host must undo the current call, because it has set too many timers.
+    pub(super) fn is_over_timer_quota(&self) -> bool {
+        self.usage.over_timer_quota
     }
 
     /// Whether the user may have another lease.

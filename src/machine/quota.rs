@@ -14,6 +14,10 @@
 //! A row belongs to the user who wrote its value. A value that an input moves to another key keeps its owner,
 //! or stays without one. `builtin:kv` moves old versions into its history that way, so they count for their
 //! writer until a compaction, even if another user or the end of a lease deleted the key.
+//!
+//! From cluster version 9 on, an entry of the outbox has the [`Owner`] of the input that made it. A timer
+//! counts as a lease, and timers and replies are charged like their owner's commands. Those without an owner,
+//! and upgrades, leave the rows that they rewrite to their former owners.
 
 use std::collections::BTreeMap;
 
@@ -37,6 +41,25 @@ pub struct Quota {
     pub state_bytes_max: Option<u64>,
 }
 
+/// A user with limits, to whom a timer or a reply is charged.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Owner {
+    #[prost(string, tag = "1")]
+    pub user: String,
+    #[prost(message, required, tag = "2")]
+    pub quota: Quota,
+}
+
+impl Owner {
+    /// Counts a timer that is added (1) or removed (-1), if the quota limits leases.
+    pub(super) fn count_timer(&self, overlay: &mut Overlay, sign: i64) -> Result<(), Fault> {
+        if self.quota.leases_max.is_none() {
+            return Ok(());
+        }
+        add(overlay, self.user.as_bytes(), sign, |owned| &mut owned.leases)
+    }
+}
+
 /// The amount of leases and state that a user owns.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct Owned {
@@ -51,6 +74,10 @@ pub(super) struct Owned {
 pub(super) struct Owners {
     /// The quota of the current operation.
     quota: Quota,
+    /// The owner of the current timer or reply. Its input has no user.
+    payer: Option<String>,
+    /// Whether a row that is rewritten keeps its owner.
+    keeps_owners: bool,
     /// Whether any lease may have an owner. If not, none is looked up.
     has_leases: bool,
     /// Whether any row may have an owner.
@@ -61,20 +88,37 @@ impl Owners {
     /// Finds out whether the machine has owners before a batch.
     pub fn read(overlay: &Overlay) -> Result<Owners, Fault> {
         let total = read(overlay, TOTAL_KEY)?;
-        Ok(Owners { quota: Quota::default(), has_leases: total.leases > 0, has_rows: total.bytes > 0 })
+        Ok(Owners { has_leases: total.leases > 0, has_rows: total.bytes > 0, ..Owners::default() })
     }
 
     /// Sets the quota of the next operation.
     pub fn set_quota(&mut self, quota: Quota) {
-        self.quota = quota;
+        (self.quota, self.payer, self.keeps_owners) = (quota, None, false);
         self.has_leases |= quota.leases_max.is_some();
         self.has_rows |= quota.state_bytes_max.is_some();
+    }
+
+    /// Charges the next input, which is a timer, a reply or an upgrade, to `owner`.
+    pub fn set_owner(&mut self, owner: Option<&Owner>) {
+        self.set_quota(owner.map(|owner| owner.quota).unwrap_or_default());
+        (self.payer, self.keeps_owners) = (owner.map(|owner| owner.user.clone()), owner.is_none());
+    }
+
+    /// The owner of the entries that an input of `user` adds to the outbox.
+    pub fn owner(&self, user: &str) -> Option<Owner> {
+        (self.quota != Quota::default())
+            .then(|| Owner { user: self.payer(user).to_owned(), quota: self.quota })
+    }
+
+    /// The user to whom an input of `user` is charged.
+    fn payer<'a>(&'a self, user: &'a str) -> &'a str {
+        self.payer.as_deref().unwrap_or(user)
     }
 
     /// Whether `user` may have another lease.
     pub fn may_grant(&self, overlay: &Overlay, user: &str) -> Result<bool, Fault> {
         let Some(limit) = self.quota.leases_max else { return Ok(true) };
-        Ok(read(overlay, &user_key(user.as_bytes()))?.leases < limit)
+        Ok(read(overlay, &user_key(self.payer(user).as_bytes()))?.leases < limit)
     }
 
     /// Counts a new lease for `user`, if the quota limits leases.
@@ -82,6 +126,7 @@ impl Owners {
         if self.quota.leases_max.is_none() {
             return Ok(());
         }
+        let user = self.payer(user);
         overlay.put(Table::Leases, lease_key(id), Some(user.to_owned().into()));
         add(overlay, user.as_bytes(), 1, |owned| &mut owned.leases)
     }
@@ -108,8 +153,9 @@ impl Owners {
         if !self.has_rows {
             return Ok(true);
         }
+        let user = self.payer(user);
         let writer = self.quota.state_bytes_max.map(|_| Bytes::from(user.to_owned()));
-        let growth = assign_rows(overlay, writer)?;
+        let growth = assign_rows(overlay, writer, self.keeps_owners)?;
         for (owner, &bytes) in growth.iter().filter(|(_, bytes)| **bytes != 0) {
             add(overlay, owner, bytes, |owned| &mut owned.bytes)?;
         }
@@ -124,7 +170,11 @@ impl Owners {
 
 /// Updates the owners of the rows that changed since the savepoint. New values belong to `writer`. Returns
 /// the bytes that each owner has gained or lost.
-fn assign_rows(overlay: &mut Overlay, writer: Option<Bytes>) -> Result<BTreeMap<Bytes, i64>, Fault> {
+fn assign_rows(
+    overlay: &mut Overlay,
+    writer: Option<Bytes>,
+    keeps_owners: bool,
+) -> Result<BTreeMap<Bytes, i64>, Fault> {
     let changes = overlay.changes(Table::Store)?;
     let mut growth = BTreeMap::new();
     let mut former_owners = Vec::with_capacity(changes.len());
@@ -143,10 +193,13 @@ fn assign_rows(overlay: &mut Overlay, writer: Option<Bytes>) -> Result<BTreeMap<
         }
         former_owners.push(owner);
     }
-    for (RowChange { key, after, .. }, former_owner) in changes.iter().zip(former_owners) {
+    for (RowChange { key, before, after }, former_owner) in changes.iter().zip(former_owners) {
         let mut owner = None;
         if let Some(value) = after {
-            owner = removed.get_mut(value).and_then(Vec::pop).unwrap_or_else(|| writer.clone());
+            owner = match keeps_owners && before.is_some() {
+                true => former_owner.clone(),
+                false => removed.get_mut(value).and_then(Vec::pop).unwrap_or_else(|| writer.clone()),
+            };
             if let Some(owner) = &owner {
                 *growth.entry(owner.clone()).or_default() += (key.len() + value.len()) as i64;
             }

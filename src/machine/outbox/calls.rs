@@ -75,17 +75,19 @@ impl CallState {
             return Ok(Err(SendFailure::TooLarge));
         }
         let used = self.outbox().summary()?.map_or(0, |summary| summary.bytes);
-        if used + entry.bytes() > self.outbox_bytes_max() {
+        if used + entry.bytes() > self.outbox_bytes_max()
+            || entry.kind() == Kind::Timer && !self.admit_timer()?
+        {
             return Ok(Err(SendFailure::OutboxFull));
         }
         self.charge_write(entry.bytes() as usize)?;
-        let created_ms = self.time_ms();
-        Ok(Ok(self.outbox().insert(Entry { created_ms, ..entry })?))
+        let (created_ms, owner) = (self.time_ms(), self.owner());
+        Ok(Ok(self.outbox().insert(Entry { created_ms, owner, ..entry })?))
     }
 
     fn outbox(&mut self) -> Outbox<'_> {
-        let now_ms = self.time_ms();
-        Outbox { overlay: self.host_rows().0, now_ms }
+        let (now_ms, version) = (self.time_ms(), self.version());
+        Outbox { overlay: self.host_rows().0, now_ms, version }
     }
 }
 

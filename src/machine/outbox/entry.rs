@@ -6,6 +6,10 @@ use std::fmt;
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
+use super::LogPoint;
+use super::ticks::Ticks;
+use crate::machine::quota::Owner;
+
 /// The bytes that an entry counts besides its payloads. Its two rows take about as many.
 const ENTRY_OVERHEAD_BYTES: usize = 100;
 /// The most of an outcome's body that the reason of a failure quotes.
@@ -73,9 +77,31 @@ pub(crate) struct Entry {
     /// For a reply: the outcome that it carries.
     #[prost(message, optional, tag = "13")]
     pub receipt: Option<Receipt>,
+    /// For a message: its number among those to its receiver; 0 before cluster version 9. See `accounts`.
+    #[prost(uint64, tag = "20")]
+    pub number: u64,
+    /// The user whose limits apply to its command or its reply. From cluster version 9 on.
+    #[prost(message, optional, boxed, tag = "30")]
+    pub owner: Option<Box<Owner>>,
+    /// For a repeating timer: how its last ticks ended. From cluster version 9 on.
+    #[prost(message, optional, tag = "31")]
+    pub ticks: Option<Ticks>,
+    /// For a webhook that has a `reason`: whether no attempt got a connection. From cluster version 9 on.
+    #[prost(bool, tag = "32")]
+    pub is_unsent: bool,
 }
 
 impl Entry {
+    /// The ticks of a repeating timer that were refused in a row.
+    pub(crate) fn refusals(&self) -> u32 {
+        self.ticks.map_or(0, |ticks| ticks.refusals)
+    }
+
+    /// The attempts that have failed or were refused in a row.
+    pub(crate) fn failures(&self) -> u32 {
+        self.attempts.saturating_add(self.refusals())
+    }
+
     /// The bytes that it counts against the setting `outbox_bytes`.
     pub(crate) fn bytes(&self) -> u64 {
         let reply = self.reply.as_ref().map_or(0, Bytes::len);
@@ -156,10 +182,13 @@ pub(crate) struct Receipts {
     /// The hops of the delivery that they end. See `chain`.
     #[prost(uint32, tag = "2")]
     pub hops: u32,
+    /// The entry of the receiver's log that gave the outcomes.
+    #[prost(message, optional, tag = "10")]
+    pub source: Option<LogPoint>,
 }
 
 impl From<Vec<Receipt>> for Receipts {
     fn from(receipts: Vec<Receipt>) -> Receipts {
-        Receipts { receipts, hops: 0 }
+        Receipts { receipts, hops: 0, source: None }
     }
 }

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use prost::Message;
 
 use super::outbox_script::entries;
 use super::properties::Stored;
 use super::script::operation;
 use crate::machine::batch::Batch;
 use crate::machine::outbox::{self, Delivery, Entry, Kind, Lane, Summary};
-use crate::machine::view::MemoryView;
+use crate::machine::quota::Owned;
+use crate::machine::view::{MemoryView, Table, View};
 
 /// The command of a timer or reply.
 const COMMAND: &str = "(set_a_1|trap|refuse_7_no|cancel_[1-6]|send_x_trap_trap|schedule_0_0_trap)(\\+trap)?";
@@ -21,8 +23,8 @@ fn line() -> impl Strategy<Value = String> {
     let status = "(Answered|Refused|Failed|UnknownReceiver|Denied|Unknown)";
     let like = |pattern: String| proptest::string::string_regex(&pattern).expect("a regular expression");
     prop_oneof![
-        4 => like(format!("schedule [1-6]000 (0|0|700) {COMMAND}{ending}")),
-        5 => like(format!("(send|post) (x|xy|y) body( {COMMAND})?{ending}")),
+        4 => like(format!("(!as ann 3 9: )?schedule [1-6]000 (0|0|700) {COMMAND}{ending}")),
+        5 => like(format!("(!as ann 3 9: )?(send|post) (x|xy|y) body( {COMMAND})?{ending}")),
         1 => like(format!("cancel {id}{ending}")),
         5 => like(format!("!fire {id}( {id}){{0,8}}")),
         4 => like(format!("!settle {id} {status} 0 x{{0,9}}(, {id} {status} 0)?")),
@@ -53,7 +55,9 @@ fn recount(view: &MemoryView, stored: Summary) -> Summary {
         timers: count(&[Kind::Timer, Kind::Reply]),
         messages: count(&[Kind::Message]),
         webhooks: count(&[Kind::Webhook]),
-        retrying: waiting.iter().filter(|entry| entry.attempts > 0).count() as u64,
+        retrying: waiting.iter().filter(|entry| entry.failures() > 0).count() as u64,
+        refused: waiting.iter().filter(|entry| entry.refusals() > 0).count() as u64,
+        owned: waiting.iter().chain(&failed).filter(|entry| entry.owner.is_some()).count() as u64,
         failed: failed.len() as u64,
         ..stored
     }
@@ -73,14 +77,21 @@ fn places(view: &MemoryView) -> Vec<(u64, Lane, u64)> {
 
 proptest! {
     #[test]
-    fn the_summary_is_a_recount_and_each_waiting_entry_has_one_place(batches in batches()) {
+    fn the_summary_is_a_recount_and_each_waiting_entry_has_one_place(
+        batches in batches(),
+        version in 8..=9u64,
+    ) {
         let (mut machine, mut time_ms) = (Stored::created(), 1_000);
         for (seconds, lines) in batches {
             time_ms += seconds * 1_000;
             let before = places(&machine.view);
-            let applied = machine.apply(&batch(time_ms, &lines));
+            let applied = machine.apply(&Batch { version, ..batch(time_ms, &lines) });
             let summary = outbox::summary(&machine.view).unwrap().unwrap_or_default();
             prop_assert_eq!(summary, recount(&machine.view, summary));
+            let all = [false, true].into_iter().flat_map(|is_failed| entries(&machine.view, is_failed));
+            let timers = all.filter(|entry| entry.kind() == Kind::Timer && entry.owner.is_some()).count();
+            let owned = machine.view.get(Table::Leases, b"uann").unwrap().unwrap_or_default();
+            prop_assert!(timers <= 3 && Owned::decode(&owned[..]).unwrap().leases == timers as u64);
 
             let (waiting, failed) = (entries(&machine.view, false), entries(&machine.view, true));
             let expected = Vec::from_iter(waiting.iter().map(|entry| (entry.id, entry.lane(), entry.due_ms)));

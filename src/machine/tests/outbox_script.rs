@@ -47,7 +47,13 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
         "!postpone" => {
             let [id, due_ms, retry_after_ms, reason] = words(rest);
             let (id, due_ms, retry_after_ms) = (number(id), number(due_ms), number(retry_after_ms));
-            Step::Postpone(Postponement { id, due_ms, reason: reason.to_owned(), retry_after_ms })
+            Step::Postpone(Postponement {
+                id,
+                due_ms,
+                reason: reason.to_owned(),
+                retry_after_ms,
+                is_unsent: false,
+            })
         }
         "!deliver" | "!deny" => return Some(Act::Deliver(delivery(rest, name == "!deny")).into()),
         "!limit-outbox" => {
@@ -95,7 +101,7 @@ pub(super) fn answer_text(operation: &Operation, outcome: &Outcome) -> Option<St
     let Outcome::Ok(answer) = outcome else { return None };
     match operation.act.as_ref()? {
         Act::Deliver(_) => Some(receipts_text(&Receipts::decode(answer.clone()).expect("outcomes").receipts)),
-        Act::Outbox(OutboxStep { step: Some(Step::Retry(_) | Step::Drop(_)) }) => {
+        Act::Outbox(OutboxStep { step: Some(Step::Retry(_) | Step::Drop(_)), .. }) => {
             Some(format!("changed {:?}", Ids::decode(answer.clone()).expect("ids").ids))
         }
         _ => None,
@@ -156,6 +162,8 @@ pub(super) fn row_text(key: &[u8], value: Option<&[u8]>) -> String {
             format!("place of {} in {lane} at {}", from_end(8), from_end(16))
         }
         b'i' => format!("inbox of {} since {}", text_of(&key[2..key.len() - 9]), from_end(8)),
+        b'n' => format!("sent to {}", text_of(&key[2..])),
+        b'a' => format!("confirmed by {}", text_of(&key[2..])),
         _ => panic!("a row of outboxes that no script knows: {key:?}"),
     };
     let Some(row) = value else { return format!("{name} gone") };
@@ -170,7 +178,7 @@ pub(super) fn row_text(key: &[u8], value: Option<&[u8]>) -> String {
             let InboxRow { last_id, kept } = InboxRow::decode(row).expect("an inbox");
             format!("last {last_id}, kept {}", receipts_text(&kept))
         }
-        b'q' => return name,
+        b'q' | b'n' | b'a' => return name,
         _ => entry_text(&Entry::decode(row).expect("an entry")),
     };
     format!("{name}: {content}")
@@ -178,7 +186,7 @@ pub(super) fn row_text(key: &[u8], value: Option<&[u8]>) -> String {
 
 /// Leaves out the counters that are 0.
 fn summary_text(summary: &Summary) -> String {
-    let Summary { since_ms, last_id, bytes, timers, messages, webhooks, retrying, failed, is_paused } =
+    let Summary { since_ms, last_id, bytes, timers, messages, webhooks, retrying, failed, is_paused, .. } =
         *summary;
     let mut text = format!("since {since_ms}, last {last_id}, bytes {bytes}");
     let names = ["timers", "messages", "webhooks", "retrying", "failed"];
@@ -199,6 +207,8 @@ fn entry_text(entry: &Entry) -> String {
         (entry.interval_ms > 0).then(|| format!("every {} from {}", entry.interval_ms, entry.start_ms)),
         entry.reply.as_ref().map(|reply| format!("reply {}", quoted(reply))),
         entry.receipt.as_ref().map(|receipt| format!("with [{}]", receipt_text(receipt))),
+        entry.owner.as_ref().map(|owner| format!("of {}", owner.user)),
+        (entry.refusals() > 0).then(|| format!("refusals {}", entry.refusals())),
         (!entry.reason.is_empty()).then(|| format!("attempts {} ({})", entry.attempts, entry.reason)),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(" ")

@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use super::pace::Pace;
 use crate::error::Fault;
-use crate::machine::outbox::{Due, Lane, STEP_ENTRIES_MAX};
+use crate::machine::outbox::{Due, Lane};
 
 /// The most requests of one machine to one destination at the same time.
-const WEBHOOKS_MAX: usize = 16;
+pub(super) const WEBHOOKS_MAX: usize = 16;
 /// The least time between two scans of a lane that look further ahead than this.
 const HORIZON_MS: u64 = 1_000;
 /// The pause of a lane after a job has failed. Each further failure doubles it.
@@ -37,6 +38,7 @@ struct LaneState {
     horizon_ms: u64,
     /// The first entry of each job that is under way.
     running: Vec<u64>,
+    pace: Pace,
     /// The jobs that have failed in a row, and the end of the pause after them.
     failures: u32,
     resume_ms: u64,
@@ -96,14 +98,15 @@ impl Schedule {
         (state_ms, now_ms): (u64, u64),
         mut scan: impl FnMut((u64, u64), usize) -> Result<Vec<Due>, Fault>,
     ) -> Result<Vec<Vec<Due>>, Fault> {
+        let Some(state) = self.lanes.get_mut(lane) else { return Ok(Vec::new()) };
         let (jobs_max, job_entries) = match lane {
-            Lane::Timers | Lane::Machine(_) => (1, STEP_ENTRIES_MAX),
+            Lane::Timers | Lane::Machine(_) => (1, state.pace.entries_max()),
             Lane::Destination(_) => (WEBHOOKS_MAX, 1),
         };
         // The end of a job plans the next visit.
-        let Some(state) = self.lanes.get_mut(lane).filter(|state| state.running.len() < jobs_max) else {
+        if state.running.len() >= jobs_max {
             return Ok(Vec::new());
-        };
+        }
         let until_ms = if now_ms < state.horizon_ms { state.horizon_ms } else { u64::MAX };
         if until_ms == u64::MAX {
             state.horizon_ms = now_ms + HORIZON_MS;
@@ -120,6 +123,9 @@ impl Schedule {
         let jobs = due.chunks(job_entries).take(jobs_max - state.running.len());
         let jobs: Vec<Vec<Due>> = jobs.map(<[Due]>::to_vec).collect();
         state.running.extend(jobs.iter().map(|job| job[0].id));
+        if let Some(job) = jobs.first() {
+            state.pace.start(job.len(), now_ms);
+        }
         state.hops = state.next_hops.take_if(|_| !jobs.is_empty()).unwrap_or(state.hops);
         match later.first() {
             Some(next) => self.plan(lane, next.due_ms),
@@ -134,6 +140,9 @@ impl Schedule {
     pub fn finish(&mut self, lane: &Lane, id: u64, is_success: bool, now_ms: u64) {
         let Some(state) = self.lanes.get_mut(lane) else { return };
         state.running.retain(|running| *running != id);
+        if is_success {
+            state.pace.finish(now_ms);
+        }
         let pause_ms = match is_success {
             true => (state.hops > FAST_HOPS_MAX).then_some(CHAIN_PAUSE_MS),
             false => Some((PAUSE_MS_FIRST << state.failures.min(10)).min(PAUSE_MS_MAX)),

@@ -121,8 +121,8 @@ fn over_quota(code: HostCode, machine: &str, charged: Option<(String, Quota)>) -
     let (user, quota) = charged.unwrap_or_default();
     let why = match (code, quota) {
         (HostCode::TooManyUserLeases, Quota { leases_max: Some(limit), .. }) => format!(
-            "the user {user:?} may have {limit} leases and sessions in {machine:?}: end some, or raise the \
-             limit with `statehouse user limit --leases`"
+            "the user {user:?} may have {limit} leases and sessions in {machine:?}, including timers: end \
+             some, or raise the limit with `statehouse user limit --leases`"
         ),
         (HostCode::UserStateFull, Quota { state_bytes_max: Some(limit), .. }) => format!(
             "the user {user:?} may have {limit} bytes of state in {machine:?}, so the command was not \
