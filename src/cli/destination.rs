@@ -123,6 +123,11 @@ impl SetDestination {
             timeout_ms: self.attempt_timeout.as_millis() as u64,
         };
         let changed = client.with_timeout(self.timeout).set_destination(request).await?;
+        if is_generated && !changed.created && !global.json {
+            output::notice(
+                "The destination keeps its secret. For a new one, run `statehouse destination rotate`.",
+            );
+        }
         print(global, &changed, (is_generated && changed.created).then_some(secret))
     }
 

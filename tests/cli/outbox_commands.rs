@@ -100,7 +100,7 @@ fn entries_are_listed_retried_and_dropped_in_pages_through_a_node_without_a_repl
     run(&node, "outbox drop a --all").failed(1, &["nothing was dropped", "--yes"]);
     assert_eq!(run(&node, "outbox drop a --all --yes").ok(), "dropped 2401");
     let left = run(&node, "outbox list a --json").json();
-    assert_eq!((ids(&left), &left["entries"][0]["kind"]), (vec![asked], &json!("reply")));
+    assert_eq!((ids(&left), &left["entries"][0]["kind"]), (vec![asked + 1], &json!("reply")));
     run(&node, "outbox resume a").ok();
     wait_count(&node, "bytes", 0);
 
@@ -195,9 +195,10 @@ fn a_secret_is_printed_once_kept_and_rotated() {
     run(&node, "destination rotate pay --finish").failed(1, &["only one secret"]);
     let newer = run(&node, "destination rotate pay").ok().to_owned();
     assert_eq!(run(&node, "destination list --json").json()[0]["secrets"], 2);
-    rotate().failed(1, &["two secrets", "--finish"]);
-    assert_eq!(run(&node, "destination rotate pay --finish").ok(), "");
+    rotate().failed(1, &["two secrets", "--finish", "If that secret is lost"]);
     std::fs::write(&file, newer).unwrap();
+    assert_eq!(rotate().ok(), "", "a repetition succeeds");
+    assert_eq!(run(&node, "destination rotate pay --finish").ok(), "");
     rotate().failed(1, &["has this secret already"]);
 
     run(&node, "destination remove pay").ok();

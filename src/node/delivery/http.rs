@@ -13,17 +13,29 @@ use bytes::{Bytes, BytesMut};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::{Client, ClientBuilder, Response, StatusCode, Url, redirect};
 
+use super::masking::{self, SECRET_BYTES_MAX};
+use super::throttle::Condition;
 use crate::catalog::Destination;
 use crate::error::Error;
 use crate::machine::outbox::{RESPONSE_BYTES_MAX, Status};
 use crate::time::Clock;
 
 /// The result of one request.
-pub(super) enum Attempt {
+pub(super) struct Attempt {
+    pub reach: Reach,
+    pub condition: Condition,
+    /// The result in words.
+    pub reason: String,
+}
+
+/// How far a request got.
+pub(super) enum Reach {
+    /// There was no connection, so the request has certainly not arrived.
+    Unsent,
+    /// A later attempt may succeed. The destination asked for a pause of at least `retry_after_ms`.
+    Failed { retry_after_ms: u64 },
     /// The destination gave a final response.
     Ended { status: Status, code: u16, body: Bytes },
-    /// A later attempt may succeed. The destination asked for a pause of at least `retry_after_ms`.
-    Failed { reason: String, retry_after_ms: u64 },
 }
 
 /// The clients for all destinations.
@@ -59,11 +71,14 @@ impl Clients {
             .header("webhook-signature", signature)
             .header("idempotency-key", id);
         let attempt = match request.body(body).send().await {
-            Ok(response) => read(response, clock).await,
+            Ok(response) => read(response, destination, clock).await,
             Err(why) => Err(why),
         };
-        attempt
-            .unwrap_or_else(|why| Attempt::Failed { reason: reason_of(why, destination), retry_after_ms: 0 })
+        attempt.unwrap_or_else(|why| Attempt {
+            reach: if why.is_connect() { Reach::Unsent } else { Reach::Failed { retry_after_ms: 0 } },
+            condition: Condition::Silent,
+            reason: reason_of(why, destination),
+        })
     }
 }
 
@@ -97,25 +112,37 @@ fn sign(secrets: &[Vec<u8>], id: &str, timestamp: &str, body: &[u8]) -> String {
     secrets.iter().map(signature).collect::<Vec<_>>().join(" ")
 }
 
-async fn read(mut response: Response, clock: Clock) -> reqwest::Result<Attempt> {
+async fn read(mut response: Response, destination: &Destination, clock: Clock) -> reqwest::Result<Attempt> {
     let code = response.status();
+    let asked = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+    let retry_after_ms = asked.and_then(|value| retry_after_ms(value, clock.now().wall_ms)).unwrap_or(0);
+    let condition = match code.as_u16() {
+        410 => Condition::Gone,
+        429 | 502..=504 => Condition::Overloaded(retry_after_ms),
+        500..=599 if retry_after_ms > 0 => Condition::Overloaded(retry_after_ms),
+        _ => Condition::Working,
+    };
+    let reason = format!("the destination responded with {code}");
     if is_temporary(code) {
-        let asked = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-        let retry_after_ms = asked.and_then(|value| retry_after_ms(value, clock.now().wall_ms)).unwrap_or(0);
-        return Ok(Attempt::Failed {
-            reason: format!("the destination responded with {code}"),
-            retry_after_ms,
-        });
+        return Ok(Attempt { reach: Reach::Failed { retry_after_ms }, condition, reason });
     }
-    let mut body = BytesMut::new();
-    while body.len() < RESPONSE_BYTES_MAX
+    // A secret may begin just before the end of the part that is kept.
+    let (mut body, bytes_max) = (BytesMut::new(), RESPONSE_BYTES_MAX + SECRET_BYTES_MAX);
+    while body.len() < bytes_max
         && let Some(chunk) = response.chunk().await?
     {
-        body.extend_from_slice(&chunk);
+        body.extend_from_slice(&chunk[..chunk.len().min(bytes_max - body.len())]);
     }
+    let mut body = masking::mask(&body, destination, code.is_success());
     body.truncate(RESPONSE_BYTES_MAX);
-    let status = if code.is_success() { Status::Answered } else { Status::Refused };
-    Ok(Attempt::Ended { status, code: code.as_u16(), body: body.freeze() })
+    let status = match code.as_u16() {
+        200..=299 => Status::Answered,
+        // Services also send these after they have carried out a POST, to point to its result.
+        302 | 303 => Status::Unknown,
+        _ => Status::Refused,
+    };
+    let reach = Reach::Ended { status, code: code.as_u16(), body: body.into() };
+    Ok(Attempt { reach, condition, reason })
 }
 
 /// Whether the same request may get another status later. Services answer 409 while an earlier request with

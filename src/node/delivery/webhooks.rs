@@ -1,136 +1,155 @@
-//! Posts webhooks to their destinations, within the node's limits on requests, and logs each result.
+//! Posts webhooks to their destinations, and logs each result.
+//!
+//! Promises: a webhook that may have arrived in an earlier attempt ends only as `answered` or `unknown`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::{OnceCell, Semaphore};
+use bytes::Bytes;
 
-use super::http::{Attempt, Clients};
-use super::{Deliveries, Sender, check_room, is_held};
+use super::gates::Gate;
+use super::http::{Attempt, Clients, Reach};
+use super::{Deliveries, Sender, check_room, is_held, throttle};
 use crate::catalog::Destination;
 use crate::error::Error;
-use crate::fd_limit;
-use crate::machine::outbox::{self, Due, Entry, Postponement, Receipt, Receipts, Status, Step};
+use crate::machine::outbox::{
+    self, Due, Entry, Kind, Lane, Postponement, RESPONSE_BYTES_MAX, Receipt, Receipts, Status, Step,
+};
 use crate::node::background;
+use crate::time;
 
-/// The most requests of a node at the same time, if it may open enough files.
-const REQUESTS_MAX: usize = 256;
-/// One destination gets at most this part of them, so that one that hangs leaves room for the others.
-const DESTINATION_SHARE: usize = 4;
 /// The pause before a result is proposed again. Giving up would repeat the request.
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(100);
-
-/// The node's HTTP clients, and the permits for requests.
-pub(super) struct Poster {
-    /// Created for the first webhook, because that reads the system's certificates.
-    clients: OnceCell<Clients>,
-    requests_max: usize,
-    requests: Semaphore,
-    by_destination: Mutex<HashMap<String, Arc<Semaphore>>>,
-}
-
-impl Default for Poster {
-    fn default() -> Poster {
-        let requests_max = fd_limit::for_webhooks(REQUESTS_MAX);
-        let requests = Semaphore::new(requests_max);
-        Poster { clients: OnceCell::new(), requests_max, requests, by_destination: Mutex::default() }
-    }
-}
-
-impl Poster {
-    fn permits_of(&self, destination: &str) -> Arc<Semaphore> {
-        let mut all = self.by_destination.lock();
-        all.retain(|_, permits| Arc::strong_count(permits) > 1);
-        let new = || Arc::new(Semaphore::new(self.requests_max / DESTINATION_SHARE));
-        all.entry(destination.to_owned()).or_insert_with(new).clone()
-    }
-}
 
 impl Deliveries {
     /// Makes one attempt of a webhook.
     pub(super) async fn post(&self, sender: &Sender, name: String, due: Due) -> Result<(), Error> {
-        let Some(step) = self.attempt(sender, &name, due).await? else { return Ok(()) };
-        while let Err(why) = self.propose(sender, step.clone()).await {
-            if !sender.is_leading() {
-                return Err(why);
-            }
+        let forks = sender.replica.forks();
+        let step = match self.usable_destination(sender, &name) {
+            Some(_) => self.attempt(sender, &name, due).await?,
+            None => Box::pin(self.refuse(sender, &name, due)).await?,
+        };
+        let Some(step) = step else { return Ok(()) };
+        // Another leader may have made another attempt, and after a rollback the id may be another entry's.
+        while sender.is_leading()
+            && sender.replica.forks() == forks
+            && Box::pin(self.propose(sender, step.clone())).await.is_err()
+        {
             tokio::time::sleep(PROPOSAL_PAUSE).await;
         }
         Ok(())
     }
 
-    /// Sends the request, and returns the step that records its result. `None` if it is no longer due.
+    /// Sends the request, and returns the step that records its result. `None` if the entry or its
+    /// destination has changed meanwhile.
     async fn attempt(&self, sender: &Sender, name: &str, due: Due) -> Result<Option<Step>, Error> {
-        check_room(sender)?;
-        let permits = self.poster.permits_of(name);
-        let _of_destination = permits.acquire().await;
-        let _of_node = self.poster.requests.acquire().await;
-        let is_admitted = |destination: &Arc<Destination>| destination.admits(&sender.record.name);
-        if !self.destination(name).as_ref().is_some_and(is_admitted) {
-            // It may just have been set through another node.
-            self.router.confirm_catalog().await?;
+        let create = || async { background::blocking("creating HTTP clients", Clients::new).await? };
+        let clients = self.clients.get_or_try_init(create).await?;
+        let gate = self.gates.of(name);
+        report_obstacles(sender, name, gate.clone());
+        let permit = self.gates.enter(name, &gate).await;
+        let Some(destination) = self.usable_destination(sender, name) else { return Ok(None) };
+        let Some(entry) = still_due(sender, name, due)? else { return Ok(None) };
+        let id = webhook_id(sender, &entry);
+        // Boxed, so that the futures of waiting webhooks stay small.
+        let attempt =
+            Box::pin(clients.post(&destination, &id, entry.payload.clone(), self.context.clock)).await;
+        permit.finish(&destination, attempt.condition, &attempt.reason);
+        if !matches!(attempt.reach, Reach::Ended { .. }) && gate.take_warning() {
+            let (machine, reason) = (&sender.record.name, &attempt.reason);
+            tracing::warn!(machine, destination = name, id = due.id, reason, "a webhook failed");
         }
-        let Some(entry) = still_due(sender, due)? else { return Ok(None) };
-        let attempt = match self.destination(name) {
-            Some(destination) if is_admitted(&destination) => {
-                let create = || async { background::blocking("creating HTTP clients", Clients::new).await? };
-                let clients = self.poster.clients.get_or_try_init(create).await?;
-                clients
-                    .post(&destination, &webhook_id(sender, &entry), entry.payload, self.context.clock)
-                    .await
-            }
-            unusable => return Ok(Some(settle(refusal(&entry, unusable.is_some())))),
+        Ok(Some(step_after(attempt, &entry, may_have_arrived(sender, &entry))))
+    }
+
+    /// The step that ends a webhook whose destination does not exist, or does not admit its machine.
+    async fn refuse(&self, sender: &Sender, name: &str, due: Due) -> Result<Option<Step>, Error> {
+        // It may just have been set through another node.
+        self.router.confirm_catalog().await?;
+        let (status, why) = match self.catalog.load().destinations.get(name) {
+            Some(destination) if destination.admits(&sender.record.name) => return Ok(None),
+            Some(_) => (Status::Denied, format!("the destination {name:?} is not open to this machine")),
+            None => (Status::UnknownReceiver, format!("no destination is called {name:?}")),
         };
-        Ok(Some(match attempt {
-            Attempt::Ended { status, code, body } => {
-                settle(Receipt { code: code.into(), ..Receipt::new(due.id, status, body) })
-            }
-            Attempt::Failed { reason, retry_after_ms } => {
-                tracing::warn!(
-                    machine = sender.record.name,
-                    destination = name,
-                    id = due.id,
-                    reason,
-                    "a webhook failed"
-                );
-                Step::Postpone(Postponement { id: due.id, due_ms: due.due_ms, reason, retry_after_ms })
-            }
+        Ok(still_due(sender, name, due)?.map(|entry| match may_have_arrived(sender, &entry) {
+            true => settle(in_doubt(entry.id, &why, &[])),
+            false => settle(Receipt::new(entry.id, status, why)),
         }))
     }
 
-    fn destination(&self, name: &str) -> Option<Arc<Destination>> {
-        self.catalog.load().destinations.get(name).cloned()
+    /// The destination with this name, if it admits the sender.
+    pub(super) fn usable_destination(&self, sender: &Sender, name: &str) -> Option<Arc<Destination>> {
+        self.catalog.load().destinations.get(name).filter(|found| found.admits(&sender.record.name)).cloned()
     }
 }
 
-/// The entry, unless an operator has changed it or paused the outbox while it waited for a permit.
-fn still_due(sender: &Sender, due: Due) -> Result<Option<Entry>, Error> {
+/// Lets operators see the obstacles of a destination, while the sender has webhooks for it.
+fn report_obstacles(sender: &Sender, name: &str, gate: Arc<Gate>) {
+    let (replica, lane) = (Arc::downgrade(&sender.replica), Lane::Destination(name.to_owned()));
+    let check = move || {
+        let obstacle = gate.obstacle()?;
+        let state = replica.upgrade()?.read_state();
+        // A view that cannot be read shows elsewhere.
+        let waiting = outbox::due(&*state.view, &lane, (0, u64::MAX), 1).ok()?;
+        (!waiting.is_empty()).then_some(obstacle)
+    };
+    sender.replica.outbox.set_check(Lane::Destination(name.to_owned()), Arc::new(check));
+}
+
+/// The entry, unless an operator has changed it or paused the outbox while it waited.
+fn still_due(sender: &Sender, name: &str, due: Due) -> Result<Option<Entry>, Error> {
+    check_room(sender)?;
     let state = sender.replica.read_state();
     if is_held(sender, &state)? {
         return Ok(None);
     }
-    Ok(outbox::find(&*state.view, due.id)?.filter(|entry| entry.due_ms == due.due_ms))
+    let is_same =
+        |entry: &Entry| entry.kind() == Kind::Webhook && entry.target == name && entry.due_ms == due.due_ms;
+    Ok(outbox::find(&*state.view, due.id)?.filter(is_same))
+}
+
+/// Whether an earlier attempt may have reached the destination.
+///
+/// The log has only the ends of attempts, because their starts would cost each webhook another commit. So any
+/// entry is in doubt that is older than the leader's term, which also begins anew after a restart or a
+/// restore, or older than the last rollback of the state, which sets `term_began` too.
+fn may_have_arrived(sender: &Sender, entry: &Entry) -> bool {
+    !entry.reason.is_empty() && !entry.is_unsent
+        || sender.replica.outbox.is_inherited(entry.id)
+        || entry.created_ms < sender.replica.read_state().applied.term_began.0
+}
+
+/// The step that records an attempt.
+fn step_after(Attempt { reach, reason, .. }: Attempt, entry: &Entry, is_in_doubt: bool) -> Step {
+    let (asked_ms, is_unsent) = match reach {
+        Reach::Unsent => (0, !is_in_doubt),
+        Reach::Failed { retry_after_ms } => (retry_after_ms, false),
+        Reach::Ended { status, code, body } => {
+            // Only the machine gets the body. Without a reply, it would become the reason in listings.
+            let body = if entry.reply.is_some() { body } else { Bytes::new() };
+            return settle(match status {
+                Status::Unknown => in_doubt(entry.id, &reason, &body),
+                Status::Refused if is_in_doubt => in_doubt(entry.id, &reason, &body),
+                _ => Receipt { code: code.into(), ..Receipt::new(entry.id, status, body) },
+            });
+        }
+    };
+    let retry_after_ms = throttle::retry_pause_ms(entry.attempts, asked_ms, time::seed());
+    Step::Postpone(Postponement { id: entry.id, due_ms: entry.due_ms, reason, retry_after_ms, is_unsent })
+}
+
+/// The outcome of a webhook that ends without success, but may have had an effect.
+fn in_doubt(id: u64, reason: &str, response: &[u8]) -> Receipt {
+    let mut text = format!("{reason}, but an attempt may have taken effect");
+    if !response.is_empty() {
+        text = format!("{text}: {}", String::from_utf8_lossy(response));
+        text.truncate(text.floor_char_boundary(RESPONSE_BYTES_MAX));
+    }
+    Receipt::new(id, Status::Unknown, text)
 }
 
 fn settle(receipt: Receipt) -> Step {
     Step::Settle(Receipts::from(vec![receipt]))
-}
-
-/// The outcome of a webhook whose destination does not exist, or does not admit its machine.
-fn refusal(entry: &Entry, exists: bool) -> Receipt {
-    let name = &entry.target;
-    let (status, why) = match exists {
-        true => (Status::Denied, format!("the destination {name:?} is not open to this machine")),
-        false => (Status::UnknownReceiver, format!("no destination is called {name:?}")),
-    };
-    match entry.reason.is_empty() {
-        true => Receipt::new(entry.id, status, why),
-        false => {
-            Receipt::new(entry.id, Status::Unknown, format!("{why}, but an earlier attempt may have arrived"))
-        }
-    }
 }
 
 /// The key against duplicates. It is the same in every attempt, also after a restore. The time tells apart

@@ -3,8 +3,9 @@
 //! A node examines only the machines that it leads, so each problem is reported once.
 
 use super::{Health, listed};
+use crate::machine::outbox::summary;
 use crate::node::replica::machine::Machine;
-use crate::node::types::{HealthCheck, OutboxStatus, UnattendedCrashes};
+use crate::node::types::{HealthCheck, OutboxObstacle, OutboxStatus, UnattendedCrashes};
 
 /// An older crash is not reported.
 const CRASH_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
@@ -15,6 +16,8 @@ const USED_PERCENT_MAX: u64 = 80;
 struct Examined {
     name: String,
     outbox: OutboxStatus,
+    /// The repeating timers whose last tick was refused.
+    refused: u64,
     crash: Option<UnattendedCrashes>,
 }
 
@@ -26,9 +29,10 @@ struct Rule {
     problem: fn(&Examined) -> Option<String>,
 }
 
-const RULES: [Rule; 5] = [
+const RULES: [Rule; 6] = [
     Rule { name: "crashes", fails: true, problem: crashed },
     Rule { name: "outbox_failed", fails: true, problem: failed },
+    Rule { name: "outbox_refused", fails: true, problem: refused },
     Rule { name: "outbox_blocked", fails: true, problem: blocked },
     Rule { name: "outbox_paused", fails: false, problem: paused },
     Rule { name: "outbox_size", fails: false, problem: nearly_full },
@@ -64,9 +68,11 @@ impl Health {
         };
         // A view that cannot be read shows elsewhere.
         let (outbox, crash) = (open.outbox_status(&state).ok()?, open.crashes().ok()?.filter(is_current));
+        let refused = summary(&*state.view).ok()?.map_or(0, |summary| summary.refused);
         (outbox.is_some() || crash.is_some()).then(|| Examined {
             name: machine.record.name.clone(),
             outbox: outbox.unwrap_or_default(),
+            refused,
             crash,
         })
     }
@@ -90,10 +96,22 @@ fn failed(Examined { name, outbox, .. }: &Examined) -> Option<String> {
     })
 }
 
+fn refused(Examined { name, refused, .. }: &Examined) -> Option<String> {
+    (*refused > 0).then(|| {
+        format!(
+            "{name} refuses the ticks of repeating timers ({refused}): see `statehouse outbox list {name} \
+             --waiting`, then fix the module or run `statehouse outbox drop`"
+        )
+    })
+}
+
 fn blocked(Examined { name, outbox, .. }: &Examined) -> Option<String> {
-    let obstacle = outbox.obstacles.first()?;
+    let (obstacle, others) = outbox.obstacles.split_first()?;
+    let others = listed(others.iter().map(OutboxObstacle::lane).collect());
+    let others = others.map(|lanes| format!(", and so are its {lanes}")).unwrap_or_default();
     Some(format!(
-        "the {} of {name} are blocked ({}): remove the cause; see `statehouse outbox list {name} --waiting`",
+        "the {} of {name} are blocked ({}){others}: remove the cause; see `statehouse outbox list {name} \
+         --waiting`",
         obstacle.lane(),
         obstacle.reason
     ))

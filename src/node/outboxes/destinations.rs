@@ -67,7 +67,15 @@ impl Destinations {
             }
             ([present], Some(secret)) => vec![present.clone(), secret],
             ([_, newer], None) => vec![newer.clone()],
-            (_, Some(_)) => return refuse("has two secrets already: first end its rotation with --finish"),
+            // A repetition, whose first run may not have reached all nodes.
+            ([_, newer], Some(secret)) if *newer == secret => former.secrets.clone(),
+            (_, Some(_)) => {
+                return refuse(
+                    "has two secrets already. If the receiver has the newer one, end the rotation with \
+                     --finish. If that secret is lost, return to the receiver's with `statehouse destination \
+                     set --secret-file`",
+                );
+            }
             (_, None) => return refuse("has only one secret: there is no rotation to finish"),
         };
         self.change(setting(Destination { secrets, ..Destination::clone(&former) })?).await

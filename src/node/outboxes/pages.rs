@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::error::Fault;
-use crate::machine::outbox::{self, Entry, Lane, STEP_ENTRIES_MAX};
+use crate::machine::outbox::{self, Entry, Kind, Lane, STEP_ENTRIES_MAX};
 use crate::machine::view::View;
 use crate::node::rpc::{EntryQuery, SweepQuery};
 use crate::node::types::{OutboxChange, OutboxEntry, OutboxSweep};
@@ -46,13 +46,24 @@ fn describe(entry: Entry, obstacles: &BTreeMap<Lane, String>) -> OutboxEntry {
         failed: entry.is_failed,
         time_ms: entry.due_ms,
         interval_ms: entry.interval_ms,
-        attempts: entry.attempts,
+        attempts: entry.failures(),
+        reason: reason_of(&entry).to_owned(),
         obstacle: obstacle.cloned().unwrap_or_default(),
         payload: Bytes::copy_from_slice(&entry.payload[..entry.payload.len().min(SHOWN_BYTES_MAX)]),
         payload_bytes: entry.payload.len() as u64,
         created_at_ms: entry.created_ms,
         target: entry.target,
-        reason: entry.reason,
+    }
+}
+
+/// The reason of an entry without the response of its destination, which release 0.3.0 stored with any
+/// secrets that it quoted.
+fn reason_of(entry: &Entry) -> &str {
+    match entry.reason.split_once(':') {
+        Some((refusal, _)) if entry.kind() == Kind::Webhook && refusal.starts_with("refused with code") => {
+            refusal
+        }
+        _ => &entry.reason,
     }
 }
 
@@ -71,7 +82,7 @@ pub(super) fn select(view: &dyn View, query: SweepQuery) -> Result<OutboxChange,
             if entry.id > end {
                 return ControlFlow::Break(());
             }
-            if entry.attempts > 0 || !attempted_only {
+            if entry.failures() > 0 || !attempted_only {
                 ids.push(entry.id);
                 count += 1;
             }

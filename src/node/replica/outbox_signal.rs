@@ -4,12 +4,19 @@
 //! contains them is published.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::id::Term;
-use crate::machine::outbox::Lane;
+use crate::machine::batch::{Act, Operation};
+use crate::machine::outbox::{self, Lane, OutboxStep, Step};
+use crate::machine::view::View;
+
+/// Finds out why a lane makes no progress, if it makes none.
+pub(in crate::node) type LaneCheck = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The link between a leading replica and its delivery task.
 #[derive(Default)]
@@ -17,6 +24,8 @@ pub(in crate::node) struct OutboxSignal {
     state: Mutex<SignalState>,
     /// Wakes the task when the outbox, the replica's role or its halt changes.
     changed: Notify,
+    /// The outbox's last id when this replica last began to lead.
+    inherited_id: AtomicU64,
 }
 
 #[derive(Default)]
@@ -27,6 +36,8 @@ struct SignalState {
     queued: HashMap<Lane, NewEntries>,
     /// Why lanes make no progress. Only the leader knows it.
     obstacles: BTreeMap<Lane, String>,
+    /// For obstacles that come and go while the task sleeps.
+    checks: BTreeMap<Lane, LaneCheck>,
 }
 
 /// The earliest due time of a lane's new entries, and their least [hops](crate::machine::outbox::hops_after).
@@ -34,19 +45,47 @@ struct SignalState {
 pub(in crate::node) struct NewEntries {
     pub due_ms: u64,
     pub hops: u32,
+    /// Whether an operator has retried entries.
+    pub is_retry: bool,
 }
 
 impl OutboxSignal {
+    /// Notes the entries that exist at the start of a term. Returns whether the machine has an outbox.
+    pub(super) fn inherit(&self, view: &dyn View) -> bool {
+        // The task reports a fault when it reads the outbox itself.
+        let last_id = outbox::summary(view).map_or(Some(u64::MAX), |found| found.map(|found| found.last_id));
+        self.inherited_id.store(last_id.unwrap_or(0), Ordering::Release);
+        last_id.is_some()
+    }
+
+    /// Whether a former leader may have acted on an entry.
+    pub fn is_inherited(&self, id: u64) -> bool {
+        id <= self.inherited_id.load(Ordering::Acquire)
+    }
+
     /// Reports a change in `term`, which this replica leads. Returns true if the caller must start the task.
-    pub(super) fn report(&self, term: Term, queued: impl Iterator<Item = (Lane, u64)>, hops: u32) -> bool {
+    pub(super) fn report(
+        &self,
+        term: Term,
+        queued: impl Iterator<Item = (Lane, u64)>,
+        operations: &[Operation],
+    ) -> bool {
+        let hops = outbox::hops_after(operations);
+        let is_retry = operations.iter().any(|operation| {
+            matches!(operation.act, Some(Act::Outbox(OutboxStep { step: Some(Step::Retry(_)), .. })))
+        });
         let mut state = self.state.lock();
         let is_first = state.term != Some(term);
         if is_first {
             *state = SignalState { term: Some(term), ..SignalState::default() };
         }
         for (lane, due_ms) in queued {
-            let known = state.queued.entry(lane).or_insert(NewEntries { due_ms, hops });
-            *known = NewEntries { due_ms: due_ms.min(known.due_ms), hops: hops.min(known.hops) };
+            let known = state.queued.entry(lane).or_insert(NewEntries { due_ms, hops, is_retry });
+            *known = NewEntries {
+                due_ms: due_ms.min(known.due_ms),
+                hops: hops.min(known.hops),
+                is_retry: is_retry || known.is_retry,
+            };
         }
         drop(state);
         self.wake();
@@ -80,8 +119,23 @@ impl OutboxSignal {
         };
     }
 
+    /// Sets the check that runs whenever the obstacles are read.
+    pub fn set_check(&self, lane: Lane, check: LaneCheck) {
+        self.state.lock().checks.insert(lane, check);
+    }
+
+    /// Forgets a lane that is empty.
+    pub fn forget(&self, lane: &Lane) {
+        let mut state = self.state.lock();
+        state.obstacles.remove(lane);
+        state.checks.remove(lane);
+    }
+
     /// The lanes that make no progress, with the reasons. They are current only while this replica leads.
     pub fn obstacles(&self) -> BTreeMap<Lane, String> {
-        self.state.lock().obstacles.clone()
+        let state = self.state.lock();
+        let (recorded, checks) = (state.obstacles.clone(), state.checks.clone());
+        drop(state);
+        checks.into_iter().filter_map(|(lane, check)| Some((lane, check()?))).chain(recorded).collect()
     }
 }

@@ -80,7 +80,10 @@ fn a_restored_sender_repeats_nothing_and_its_new_messages_arrive() {
     apply(&node, "a", "send b add 100");
     node.run(["outbox", "resume", "a"]).ok();
     wait_drained(&node, "a");
-    assert_eq!(log(&node, "a"), ["reply 1 unknown 0 it was sent before the sender's restore"]);
+    assert_eq!(
+        log(&node, "a"),
+        ["reply 1 unknown 0 it was applied before the sender's restore, and its answer is gone"]
+    );
     assert_eq!(ask(&node, "b", "count"), "131");
 }
 

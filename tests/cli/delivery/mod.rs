@@ -1,7 +1,10 @@
 //! Timers, messages and webhooks on real nodes, with the guest `courier`.
 
+mod destinations;
+mod doubts;
+mod limits;
 mod messages;
-mod receiver;
+pub mod receiver;
 mod released;
 mod timers;
 mod webhooks;
@@ -19,6 +22,17 @@ const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
 fn create(node: &Node, name: &str) {
     let courier = component("courier");
     node.run(["machine", "create", name, "--module", &courier, "--init", name, "--timeout", "600"]).ok();
+}
+
+/// Writes the courier with an empty custom section, which gives it another digest, and returns its path.
+fn other_courier(node: &Node) -> String {
+    let bytes = [std::fs::read(component("courier")).unwrap(), vec![0, 2, 1, b'x']].concat();
+    write_file(node.directory(), "courier.wasm", bytes)
+}
+
+/// Opens a destination to some machines. Its attempts outlast every wait of a test.
+fn open(node: &Node, name: &str, url: &str, machines: &str) {
+    node.run(["destination", "set", name, url, "--machine", machines, "--timeout", "5m"]).ok();
 }
 
 fn one_node(machines: &[&str]) -> Node {
