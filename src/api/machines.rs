@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::id::Index;
 use crate::machine::settings::Settings;
 use crate::node::UpgradeOptions;
-use crate::node::types::RollbackPreview;
+use crate::node::types::{ExternalEffects, RollbackPreview};
 use crate::proto::v1;
 use crate::proto::v1::machines_server::Machines;
 
@@ -155,6 +155,7 @@ impl Machines for MachinesService {
         let node = caller.through(&self.0.node);
         if !force {
             node.check_compatible(&name, module).await.map_err(refused)?;
+            node.check_upgrade(&name, module).await.map_err(refused)?;
         }
         let options = UpgradeOptions { keep_ms, guard_ms, guard_crashes };
         let upgraded = node.upgrade_with(&name, module, argument, options).await.map_err(refused)?;
@@ -239,6 +240,26 @@ impl Machines for MachinesService {
         audit::note_details(format_args!("isolated: {isolated}"));
         let index = caller.through(&self.0.node).isolate_machine(&name, isolated).await.map_err(refused)?;
         Ok(Response::new(v1::IsolateMachineResponse { index: index.0 }))
+    }
+
+    async fn describe_rollback(
+        &self,
+        request: Request<v1::DescribeRollbackRequest>,
+    ) -> GrpcResult<ExternalEffects> {
+        let caller = Caller::of(request.extensions());
+        let v1::DescribeRollbackRequest { name } = request.into_inner();
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        Ok(Response::new(self.0.node.describe_rollback(&name).await.map_err(refused)?))
+    }
+
+    async fn preview_delete(
+        &self,
+        request: Request<v1::PreviewDeleteRequest>,
+    ) -> GrpcResult<ExternalEffects> {
+        let caller = Caller::of(request.extensions());
+        let v1::PreviewDeleteRequest { name } = request.into_inner();
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        Ok(Response::new(self.0.node.preview_deletion(&name).await.map_err(refused)?))
     }
 
     async fn delete(

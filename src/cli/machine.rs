@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -11,7 +10,7 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use super::balance::ReplicasCommand;
-use super::input::confirmation::confirm;
+use super::machine_delete::DeleteCommand;
 use super::progress::Progress;
 use super::rehearse::RehearseCommand;
 use super::replay::ReplayCommand;
@@ -174,16 +173,7 @@ pub enum Machine {
         #[arg(value_name = "FILE|-")]
         file: PathBuf,
     },
-    /// Delete a machine with its state and history; its module is kept
-    #[command(after_help = "Asks first if standard input and standard error are a terminal.\n\n\
-            Examples:\n  statehouse machine delete notes\n  statehouse machine delete notes --yes")]
-    Delete {
-        /// Name of the machine
-        name: String,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
-    },
+    Delete(DeleteCommand),
 }
 
 impl Machine {
@@ -234,19 +224,9 @@ impl Machine {
             Machine::Export { name, no_trailer } => machine_rows::export(&client, &name, !no_trailer).await,
             Machine::Import { name, file } => {
                 machine_rows::import(&client, &name, &file, global.json).await?;
-                seed_imported(&client, &name).await;
                 Box::pin(Machine::Show { name }.run(global)).await
             }
-            Machine::Delete { name, yes } => {
-                if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
-                    // Report a mistyped name before asking.
-                    client.machine(&name).await?;
-                    let question = format!("Delete the machine {name:?} with all its state and history?");
-                    anyhow::ensure!(confirm(&question)?, "the machine {name:?} was not deleted");
-                }
-                client.delete_machine(&name).await?;
-                global.print_if_json(json!({ "deleted": name }))
-            }
+            Machine::Delete(command) => command.run(global, &client).await,
         }
     }
 }
@@ -317,16 +297,6 @@ impl CreateCommand {
         let nothing = RangeRequest { key: vec![0], ..RangeRequest::default() };
         let asked = client.query(&self.name, nothing.to_envelope(), Consistency::Linearizable).await?;
         Ok(asked.revision == Revision::FIRST)
-    }
-}
-
-/// Gives an imported machine a seed, since an export has none. Clusters of earlier releases cannot.
-async fn seed_imported(client: &Client, name: &str) {
-    if let Err(why) = client.seed_random(name).await {
-        output::notice(format_args!(
-            "warning: the random numbers of {name} can be predicted until `statehouse machine seed-random \
-             {name}` succeeds: {why}"
-        ));
     }
 }
 

@@ -10,12 +10,16 @@ use serde_json::{Value, json};
 use super::input::confirmation::confirm;
 use super::progress::Progress;
 use super::replay::counted;
-use super::{Global, output};
+use super::{Global, external_effects, output};
 use crate::client::Client;
+use crate::error::Error;
 use crate::id::LogTime;
 use crate::interface::row_key_text;
 use crate::json::bytes_json;
-use crate::node::types::{AlarmStatus, HistoryEntry, LostKey, LostKeys, RollbackPreview, VersionStatus};
+use crate::machine::versions::Cause;
+use crate::node::types::{
+    AlarmStatus, ExternalEffects, HistoryEntry, LostKey, LostKeys, RollbackPreview, VersionStatus,
+};
 use crate::proto::v1;
 
 /// The subcommands of `machine` that follow an upgrade.
@@ -30,7 +34,7 @@ pub enum VersionCommand {
     },
     /// Return a machine to its previous module, and with --state to the state before the upgrade
     #[command(after_help = "Without --state, nothing is lost: the previous module continues on the present \
-            state, and receives no input. Each further rollback goes further back.\n\n\
+            state, and receives no input. A second one in a row needs --index, and goes further back.\n\n\
             --state discards all that the machine has done since its last upgrade. It first shows the loss, \
             and asks. Sessions end, watches must start again, and the outbox is paused.\n\nExamples:\n  \
             statehouse machine rollback bank\n  \
@@ -69,8 +73,8 @@ pub struct RollbackOptions {
         value_parser = clap::value_parser!(u32).range(0..=1_000)
     )]
     limit: u32,
-    /// Roll back only if the last change in `machine history` has this index. The command can then be
-    /// repeated without going further back
+    /// Roll back only if the last change in `machine history` has this index. A repetition of the command
+    /// then succeeds without an effect
     #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
     index: Option<u64>,
 }
@@ -122,11 +126,13 @@ fn history(global: &Global, response: v1::MachineHistoryResponse) -> anyhow::Res
 impl RollbackOptions {
     async fn run(self, global: &Global, client: &Client) -> anyhow::Result<()> {
         let (name, with_state) = (&self.name, self.state);
-        if let Some(index) = self.index
-            && client.machine_history(name).await?.versions.unwrap_or_default().last_index != index
-        {
+        let history = client.machine_history(name).await?;
+        let last_index = history.versions.as_ref().map_or(0, |status| status.last_index);
+        match self.index {
             // Nothing more can be lost: the node reports this rollback as done already, or refuses it.
-            return self.roll_back(global, client, index, None).await;
+            Some(index) if index != last_index => return self.roll_back(global, client, index, None).await,
+            None if !self.dry_run => self.check_first(&history)?,
+            _ => {}
         }
         let request = v1::PreviewRollbackRequest { name: name.clone(), with_state, limit: self.limit };
         let preview = client.preview_rollback(&request).await?;
@@ -144,8 +150,38 @@ impl RollbackOptions {
             let is_confirmed = is_terminal && confirm(&format!("Discard these changes of {name:?}?"))?;
             anyhow::ensure!(is_confirmed, "nothing was rolled back: confirm on a terminal, or give --yes");
         }
-        let index = self.index.unwrap_or(preview.versions.last_index);
-        self.roll_back(global, client, index, Some(&preview)).await
+        self.roll_back(global, client, last_index, Some(&preview)).await
+    }
+
+    /// Refuses a rollback that follows another one, because a script may only be trying again.
+    fn check_first(&self, history: &v1::MachineHistoryResponse) -> anyhow::Result<()> {
+        let ([.., undone, last], Some(status)) = (&history.entries[..], &history.versions) else {
+            return Ok(());
+        };
+        let remedy = match self.state {
+            true if last.cause == Cause::StateRollback.name() => {
+                let repeat = self.command_line(undone.index);
+                format!("it has no kept state left; {repeat} waits for that rollback, and shows its effects")
+            }
+            false if last.cause != Cause::Upgrade.name() => match short(&status.previous_module) {
+                "" => "it has no previous module left".to_owned(),
+                module => format!("{} goes further back, to {module}", self.command_line(last.index)),
+            },
+            _ => return Ok(()),
+        };
+        Err(Error::FailedPrecondition(format!(
+            "the machine {:?} was already rolled back at index {}, {}, so nothing was changed: {remedy}",
+            self.name,
+            last.index,
+            time(last.time_ms)
+        ))
+        .into())
+    }
+
+    /// The command that undoes the change at this index.
+    fn command_line(&self, index: u64) -> String {
+        let state_option = if self.state { " --state" } else { "" };
+        format!("`statehouse machine rollback {}{state_option} --index {index}`", self.name)
     }
 
     async fn roll_back(
@@ -156,8 +192,7 @@ impl RollbackOptions {
         preview: Option<&RollbackPreview>,
     ) -> anyhow::Result<()> {
         let (name, with_state) = (&self.name, self.state);
-        let state_option = if with_state { " --state" } else { "" };
-        let repeat = format!("`statehouse machine rollback {name}{state_option} --index {last_index}`");
+        let repeat = self.command_line(last_index);
         let progress =
             Progress::start("rolling the machine back, once its replicas have compiled the module");
         let request = v1::RollbackMachineRequest { name: name.clone(), with_state, last_index };
@@ -173,49 +208,76 @@ impl RollbackOptions {
         let unfinished =
             || format!("the rollback is in the log, and finishes by itself; {repeat} waits for it");
         let status = client.wait_rolled_back(name).await.with_context(unfinished)?;
-        let outbox = match with_state {
-            true => client.machine_message(name).await.with_context(unfinished)?.outbox,
-            false => None,
-        };
-        drop(progress);
-        let is_paused = outbox.is_some_and(|outbox| outbox.paused);
-        if global.json {
-            let mut result = json!({
+        let mut report = RollbackReport {
+            json: json!({
                 "name": name,
                 "module": done.module,
                 "index": done.index,
+                "repeated": preview.is_none(),
                 "versions": status_json(&status),
                 "preview": preview.map(|preview| preview_json(preview, with_state)),
-            });
-            if with_state {
-                result["lost_commands"] = json!(done.lost_commands);
-                result["outbox_paused"] = json!(is_paused);
-            }
-            return Ok(output::json(&result)?);
-        }
-        output::line(format_args!("{name} runs {} from index {} on", done.module, done.index))?;
+            }),
+            lines: vec![format!("{name} runs {} from index {} on", done.module, done.index)],
+        };
         if with_state {
-            let lost = done.lost_commands.map(|count| format!("; {} lost", counted(count, "command")));
-            output::line(format_args!(
-                "it has its state from before the upgrade{}",
-                lost.unwrap_or_default()
-            ))?;
-            output::line("its sessions have ended, and its watchers must read the state again")?;
+            let outbox = client.machine_message(name).await.with_context(unfinished)?.outbox;
+            report.add_loss(done.lost_commands);
+            report.add_effects(client.describe_rollback(name).await, preview);
+            report.add_outbox(name, outbox.is_some_and(|outbox| outbox.paused));
         } else if let Some(kept) = &status.kept_state {
-            output::line(format_args!(
+            report.lines.push(format!(
                 "its state is unchanged; `statehouse machine rollback {name} --state` can still return to \
                  the one before index {} until {}",
                 kept.index,
                 time(kept.until_ms)
-            ))?;
+            ));
         }
+        drop(progress);
+        global.print(report.json, report.lines.join("\n"))
+    }
+}
+
+/// The result of a rollback, in both forms.
+struct RollbackReport {
+    json: Value,
+    lines: Vec<String>,
+}
+
+impl RollbackReport {
+    fn add_loss(&mut self, commands: Option<u64>) {
+        self.json["lost_commands"] = json!(commands);
+        let lost = commands.map(|count| format!("; {} lost", counted(count, "command"))).unwrap_or_default();
+        self.lines.push(format!("it has its state from before the upgrade{lost}"));
+        self.lines.push("its sessions have ended, and its watchers must read the state again".into());
+    }
+
+    fn add_effects(&mut self, effects: Result<ExternalEffects, Error>, preview: Option<&RollbackPreview>) {
+        match effects {
+            Ok(mut effects) => {
+                if let Some(expected) = preview.and_then(|preview| preview.effects.as_ref()) {
+                    external_effects::attribute(&mut effects, expected);
+                }
+                self.json["effects"] = external_effects::as_json(&effects);
+                self.lines.extend(external_effects::lines(&effects));
+                if preview.is_none() {
+                    self.lines.extend(external_effects::total_lines(&effects));
+                }
+            }
+            Err(why) => {
+                self.json["effects_unknown"] = json!(why.to_string());
+                self.lines.push(format!("its effects on timers, messages and webhooks are unknown: {why}"));
+            }
+        }
+    }
+
+    fn add_outbox(&mut self, name: &str, is_paused: bool) {
+        self.json["outbox_paused"] = json!(is_paused);
         if is_paused {
-            output::line(format_args!(
+            self.lines.push(format!(
                 "its outbox is paused, because entries may have been delivered already: review `statehouse \
                  outbox list {name}`, then run `statehouse outbox resume {name}`"
-            ))?;
+            ));
         }
-        Ok(())
     }
 }
 
@@ -233,6 +295,10 @@ fn preview_lines(name: &str, preview: &RollbackPreview, with_state: bool) -> Vec
         match &preview.lost_keys {
             Some(lost) => lines.extend(key_lines(lost, preview.keys_withheld)),
             None => lines.push("keys      none to list: the machine keeps its state in its memory".into()),
+        }
+        match &preview.effects {
+            Some(effects) => lines.extend(external_effects::lines(effects)),
+            None => lines.push("warning: the node's release cannot count messages and webhooks".into()),
         }
     }
     lines.extend(warnings(preview));
@@ -287,6 +353,7 @@ fn preview_json(preview: &RollbackPreview, with_state: bool) -> Value {
         "breaking_changes": preview.breaking_changes,
         "lost_commands": kept.map(|kept| kept.commands),
         "lost_keys": preview.lost_keys.as_ref().map(keys_json),
+        "effects": preview.effects.as_ref().map(external_effects::as_json),
     })
 }
 

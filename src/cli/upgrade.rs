@@ -22,7 +22,8 @@ use crate::proto::v1;
 #[command(
     after_help = "Every replica switches at the same index of the log. The new component receives the \
         argument as an input; if it refuses or fails, the machine keeps its present module and state. Prints \
-        the new component's answer. `machine rollback` undoes an upgrade.\n\nExamples:\n  \
+        the new component's answer. A repetition with the same module and argument changes nothing. \
+        `machine rollback` undoes an upgrade.\n\nExamples:\n  \
         statehouse machine upgrade notes --module notes2.component.wasm\n  \
         statehouse machine upgrade bank --module bank2.component.wasm --guard 10m --keep 7d\n  \
         statehouse machine upgrade orders --module orders2.component.wasm --argument 'currency=EUR'"
@@ -37,7 +38,7 @@ pub struct UpgradeCommand {
     /// arguments of `upgrade` as a JSON object or as NAME=VALUE words
     #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
     argument: Option<OsString>,
-    /// Upgrade a typed machine even if the new interface would break its clients
+    /// Upgrade even if the new interface would break clients, or the module has just fired a guard
     #[arg(long)]
     force: bool,
     /// How long the former state is kept for `machine rollback --state`: 24h by default, at most 30d; 0 keeps
@@ -59,6 +60,8 @@ impl UpgradeCommand {
         let module = resolve(client, &module).await?;
         let interface = typed::module_interface(client, &name, &module).await?;
         let hook = interface.as_ref().and_then(|interface| interface.upgrade.as_ref());
+        // Only for the notices. The upgrade reports a machine that is missing or forbidden.
+        let before = client.machine_message(&name).await.ok().and_then(|machine| machine.versions);
         let request = v1::UpgradeMachineRequest {
             name,
             module,
@@ -88,10 +91,24 @@ impl UpgradeCommand {
         }
         // Scripts read the answer from standard output.
         if let Some(versions) = &versions {
+            before.iter().flat_map(|before| changes(before, versions)).for_each(output::notice);
             ways_back(&machine.name, versions).into_iter().for_each(output::notice);
         }
         Ok(())
     }
+}
+
+/// Says whether an upgrade was a repetition, and whether it has discarded a kept state.
+fn changes(before: &VersionStatus, after: &VersionStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    if before.last_index == after.last_index {
+        lines.push(format!("this upgrade was already done at index {}", after.last_index));
+    }
+    let kept_index = |status: &VersionStatus| status.kept_state.as_ref().map(|kept| kept.index);
+    if let Some(index) = kept_index(before).filter(|index| Some(*index) != kept_index(after)) {
+        lines.push(format!("the state from before index {index} is no longer kept"));
+    }
+    lines
 }
 
 /// Says how an upgrade can be undone, and until when.
@@ -102,6 +119,12 @@ fn ways_back(name: &str, status: &VersionStatus) -> Vec<String> {
         lines.push(format!("`statehouse machine rollback {name}` returns to the code of {previous}"));
     }
     lines.push(match &status.kept_state {
+        Some(kept) if kept.index != status.last_index => format!(
+            "`statehouse machine rollback {name} --state` still returns to the code and state before the \
+             earlier upgrade at index {}, until {}",
+            kept.index,
+            output::time(LogTime(kept.until_ms))
+        ),
         Some(kept) => format!(
             "`statehouse machine rollback {name} --state` returns to the former code and state until {}",
             output::time(LogTime(kept.until_ms))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::session::retry::Retry;
 use super::{Client, RetryPolicy};
 use crate::error::Error;
-use crate::node::types::{RollbackPreview, VersionStatus};
+use crate::node::types::{ExternalEffects, RollbackPreview, VersionStatus};
 use crate::proto::v1;
 use crate::proto::v1::machines_client::MachinesClient;
 
@@ -76,6 +76,26 @@ impl Client {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// The effects that the rollback of a machine's state has had.
+    pub(crate) async fn describe_rollback(&self, name: &str) -> Result<ExternalEffects, Error> {
+        let attempt = |client: Client| async move {
+            let message = v1::DescribeRollbackRequest { name: name.into() };
+            let call = |channel, message| async move {
+                MachinesClient::new(channel).describe_rollback(message).await
+            };
+            client.call(RetryPolicy::Always, message, call).await
+        };
+        self.with_retries("reading the effects of the rollback", attempt).await
+    }
+
+    /// The effects that the deletion of a machine would have.
+    pub(crate) async fn preview_deletion(&self, name: &str) -> Result<ExternalEffects, Error> {
+        let message = v1::PreviewDeleteRequest { name: name.into() };
+        let call =
+            |channel, message| async move { MachinesClient::new(channel).preview_delete(message).await };
+        self.call(RetryPolicy::Always, message, call).await
     }
 
     /// Ends a machine's guard, clears its alarm, and discards its kept state. A repetition could confirm a

@@ -34,7 +34,7 @@ use super::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
 use super::overlay::Overlay;
 use super::quota::Quota;
 use super::settings::{InForce, Settings};
-use super::view::{Table, View};
+use super::view::{Span, Table, View};
 use crate::error::{Fault, REPAIR};
 use crate::id::ClusterVersion;
 
@@ -45,6 +45,8 @@ const COMMAND_STEP_ENTRIES: usize = 2;
 /// The bytes that a key counts besides its answer. Its two rows take about as many.
 pub(crate) const KEY_OVERHEAD_BYTES: u64 = 160;
 
+/// The records of all keys.
+pub(super) const RECORD_ROWS: Span = Span { start: b"i", end: Some(b"j") };
 const QUEUE_KEY: &[u8] = b"c";
 
 /// The stored form of a key.
@@ -274,7 +276,7 @@ fn id_of(user: &str, key: &str) -> [u8; 32] {
 }
 
 fn record_key(id: &[u8]) -> Vec<u8> {
-    [b"i".as_slice(), id].concat()
+    [RECORD_ROWS.start, id].concat()
 }
 
 fn entry_key(position: u64) -> Vec<u8> {

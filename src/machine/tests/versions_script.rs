@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `!safe-upgrade MODULE KEEP GUARD CRASHES: ACTIONS` | an upgrade that keeps the state, or is guarded |
 //! | `!rollback MODULE INDEX`, `!rollback-state …`, `!rollback-guard …` | `INDEX` names the last change |
-//! | `!confirm`, `!continue` | the other steps |
+//! | `!confirm`, `!continue`, `!crashed-queries INDEX COUNT` | the other steps |
 //! | `!create-seeded BYTE: ACTIONS`, `!seed BYTE`, `!isolate 1` | the secret seed; isolation |
 
 use prost::Message;
@@ -13,7 +13,9 @@ use super::guest::{short, text_of};
 use crate::id::Digest;
 use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::Outcome;
-use crate::machine::versions::{History, KeptState, Rollback, Safeguards, VersionAct};
+use crate::machine::versions::{
+    CrashedQueries, Effects, History, KeptState, Rollback, Safeguards, VersionAct,
+};
 use crate::machine::view::Table;
 
 pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
@@ -36,6 +38,9 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
         }
         ("!seed", &[byte]) => VersionAct::Seed(module(byte)).into(),
         ("!isolate", &[flag]) => VersionAct::Isolate(flag == 1).into(),
+        ("!crashed-queries", &[last_index, count]) => {
+            VersionAct::CrashedQueries(CrashedQueries { last_index, count: count as u32 }).into()
+        }
         ("!confirm", []) => VersionAct::Confirm(()).into(),
         ("!continue", []) => VersionAct::Continue(()).into(),
         _ => return None,
@@ -65,6 +70,16 @@ pub(super) fn row_text(key: &[u8], value: Option<&[u8]>) -> String {
             let (cause, previous) = (last.cause().name(), history.previous().map(|module| module.0[0]));
             let modules = (last.previous[0], last.module[0]);
             format!("history: {cause} {modules:?} by {:?}, previous {previous:?}", last.user)
+        }
+        (b'a', _) => "last upgrade".to_owned(),
+        (b't', Some(row)) => {
+            let effects = Effects::decode(row).expect("effects");
+            let entries = effects.entries.iter().map(|it| {
+                let (kind, counts) = (it.kind().name(), [it.sent(), it.repeated, it.discarded]);
+                format!("{kind} {:?} sent, repeated, discarded {counts:?}", it.target)
+            });
+            let keys = format!("effects: {} keys, partial: {}", effects.keys, effects.is_partial);
+            Vec::from_iter([keys].into_iter().chain(entries)).join("; ")
         }
         (b'r', Some(row)) => format!("seed {}", row[0]),
         (b'i', _) => format!("isolated: {}", value.is_some()),

@@ -4,7 +4,7 @@ use prost::{Enumeration, Message};
 
 use super::decode;
 use crate::error::Fault;
-use crate::id::Digest;
+use crate::id::{ClusterVersion, Digest};
 use crate::machine::overlay::Overlay;
 use crate::machine::view::{Table, View};
 
@@ -54,6 +54,10 @@ pub(crate) struct ModuleChange {
     /// The digest of the module to which a rollback returns after this change; empty if there is none.
     #[prost(bytes = "vec", tag = "7")]
     pub fallback: Vec<u8>,
+    /// For a rollback of the state: the index of the upgrade before which that state was kept. From cluster
+    /// version 9 on.
+    #[prost(uint64, optional, tag = "8")]
+    pub kept_index: Option<u64>,
 }
 
 /// The latest changes of a machine's module, oldest first. Its creation is not among them.
@@ -72,7 +76,7 @@ impl History {
         decode(overlay.get(Table::Leases, KEY)?)
     }
 
-    /// The module to which a rollback of the code returns. Repeated rollbacks go further back.
+    /// The module to which a rollback of the code returns. Each rollback goes further back.
     pub(crate) fn previous(&self) -> Option<Digest> {
         digest(&self.changes.last()?.fallback)
     }
@@ -83,10 +87,11 @@ impl History {
     }
 
     /// Adds a change, and writes the row.
-    pub(super) fn record(mut self, mut change: ModuleChange, overlay: &mut Overlay) {
+    pub(super) fn record(mut self, mut change: ModuleChange, version: ClusterVersion, overlay: &mut Overlay) {
         change.fallback = match change.cause() {
-            // An upgrade that is repeated after an unknown outcome must not hide the previous module.
+            // An upgrade to the present module must not hide the previous one.
             Cause::Upgrade if change.module != change.previous => change.previous.clone(),
+            _ if version >= ClusterVersion::REPETITIONS => self.fallback_after(&change),
             _ => {
                 let arrival = self.changes.iter().rfind(|earlier| earlier.module == change.module);
                 arrival.map(|earlier| earlier.fallback.clone()).unwrap_or_default()
@@ -95,6 +100,25 @@ impl History {
         self.changes.push(change);
         self.changes.drain(..self.changes.len().saturating_sub(CHANGES_MAX));
         overlay.put(Table::Leases, KEY.to_vec(), Some(self.encode_to_vec().into()));
+    }
+
+    /// The module before the latest upgrade that no rollback has undone; empty if there is none.
+    fn fallback_after(&self, last: &ModuleChange) -> Vec<u8> {
+        let (mut changes, mut rollbacks) = (self.changes.iter().chain([last]).rev(), 0);
+        while let Some(change) = changes.next() {
+            match change.cause() {
+                Cause::Upgrade if change.module == change.previous => {}
+                Cause::Upgrade if rollbacks == 0 => return change.previous.clone(),
+                Cause::Upgrade => rollbacks -= 1,
+                Cause::Rollback | Cause::Guard => rollbacks += 1,
+                // It has undone all changes from the upgrade of its state on.
+                Cause::StateRollback => {
+                    let index = change.kept_index.unwrap_or(change.index);
+                    changes.find(|earlier| earlier.cause() == Cause::Upgrade && earlier.index <= index);
+                }
+            }
+        }
+        Vec::new()
     }
 }
 

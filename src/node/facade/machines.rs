@@ -80,7 +80,7 @@ impl Node {
     /// Upgrades a machine to another module, on every replica from the same log index on. The new component
     /// receives `argument`, and its answer is returned. If it refuses or fails, the machine keeps its present
     /// component, and nothing has changed. The former state is kept for 24 hours, for `statehouse machine
-    /// rollback --state`.
+    /// rollback --state`. A repetition of the last upgrade returns its answer, and changes nothing.
     ///
     /// # Errors
     /// `NotFound` for the machine or the module; `Invalid` if the module has another world, if a replica

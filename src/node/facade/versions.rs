@@ -2,8 +2,8 @@
 
 use super::Node;
 use crate::error::Error;
-use crate::id::Index;
-use crate::node::types::{HistoryEntry, RollbackPreview, VersionStatus};
+use crate::id::{Digest, Index};
+use crate::node::types::{ExternalEffects, HistoryEntry, RollbackPreview, VersionStatus};
 use crate::node::versions::RolledBack;
 
 /// Histories and rollbacks.
@@ -40,6 +40,21 @@ impl Node {
         last_index: u64,
     ) -> Result<RolledBack, Error> {
         self.parts.versions.roll_back(&self.requester, machine, with_state, last_index).await
+    }
+
+    /// The effects that the rollback of a machine's state has had.
+    pub(crate) async fn describe_rollback(&self, machine: &str) -> Result<ExternalEffects, Error> {
+        self.parts.versions.describe_rollback(machine).await
+    }
+
+    /// The effects that the deletion of a machine would have.
+    pub(crate) async fn preview_deletion(&self, machine: &str) -> Result<ExternalEffects, Error> {
+        self.parts.versions.preview_deletion(machine).await
+    }
+
+    /// Refuses an upgrade that would undo the work of the last one's safeguards.
+    pub(crate) async fn check_upgrade(&self, machine: &str, module: Digest) -> Result<(), Error> {
+        self.parts.versions.check_upgrade(machine, module).await
     }
 
     /// Ends a machine's guard, clears its alarm, and discards its kept state.

@@ -4,6 +4,8 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::MessageEffects;
+
 /// The ways back from a machine's last upgrade.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 #[non_exhaustive]
@@ -183,4 +185,46 @@ pub struct RollbackPreview {
     /// Whether the keys are only counted, because the user may not read the whole machine.
     #[prost(bool, tag = "6")]
     pub keys_withheld: bool,
+    /// Present for a rollback of the state, unless a replica of an earlier release has answered.
+    #[prost(message, optional, tag = "7")]
+    pub effects: Option<ExternalEffects>,
+}
+
+/// The effects of a rollback of the state, or of a deletion, on other machines, destinations and clients.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+#[non_exhaustive]
+pub struct ExternalEffects {
+    /// The messages that are lost or repeated, by pair of machines.
+    #[prost(message, required, tag = "1")]
+    pub messages: MessageEffects,
+    /// The affected entries of the outbox, by kind and target.
+    #[prost(message, repeated, tag = "2")]
+    pub outbox: Vec<OutboxEffects>,
+    /// The idempotency keys that are forgotten, so that their commands can be applied again.
+    #[prost(uint64, tag = "3")]
+    pub idempotency_keys: u64,
+    /// Whether there may be more entries or keys than were counted.
+    #[prost(bool, tag = "4")]
+    pub partial: bool,
+}
+
+/// The effects on the entries of one kind for one target.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+#[non_exhaustive]
+pub struct OutboxEffects {
+    /// `timer`, `message`, `webhook` or `reply`.
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    /// The receiver or the destination; empty for timers, and for all targets after the first 100.
+    #[prost(string, tag = "2")]
+    pub target: String,
+    /// The webhooks that were made since the upgrade, and have ended. The machine forgets them.
+    #[prost(uint64, tag = "3")]
+    pub sent: u64,
+    /// The timers, replies and webhooks that return, though they were tried or ended since the upgrade.
+    #[prost(uint64, tag = "4")]
+    pub repeated: u64,
+    /// The waiting and failed entries that vanish. An attempt of them may have arrived.
+    #[prost(uint64, tag = "5")]
+    pub discarded: u64,
 }

@@ -5,7 +5,9 @@
 //!
 //! # Layout
 //! - `reading`: describes the history, the safeguards and the changed keys from a replica's state
+//! - `effects`: the effects of a rollback or a deletion outside the machine
 
+mod effects;
 mod reading;
 
 use std::sync::Arc;
@@ -26,13 +28,13 @@ use super::replica::machine::Machine;
 use super::replica::registry::Registry;
 use super::requester::Requester;
 use super::router::Router;
-use super::rpc::{RpcMethod, VersionsAnswer, VersionsQuery};
+use super::rpc::{EffectsOf, RpcMethod, VersionsAnswer, VersionsQuery};
 use super::types::{Consistency, HistoryEntry, ModuleInfo, RollbackPreview, VersionStatus, World};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index};
 use crate::interface::breaking_changes;
 use crate::machine::outcome::{HostCode, Outcome};
-use crate::machine::versions::{self, Cause, KeptState, Rollback, VersionAct};
+use crate::machine::versions::{self, Cause, History, KeptState, Rollback, VersionAct};
 use crate::thread_safe::thread_safe;
 
 /// How long the description of a machine waits for a replica. Operators also describe machines without one.
@@ -87,6 +89,20 @@ impl Versions {
         Ok((status, history))
     }
 
+    /// Refuses an upgrade that would undo the work of the last one's safeguards.
+    pub async fn check_upgrade(&self, name: &str, module: Digest) -> Result<(), Error> {
+        let version = self.catalog.load().version();
+        if version < ClusterVersion::ROLLBACKS {
+            return Ok(());
+        }
+        let status = self.read(&*self.find(name).await?, VersionsQuery::default()).await?.status;
+        let Some(harm) = harm_of_upgrade(&status, &module.to_string(), version) else { return Ok(()) };
+        Err(Error::FailedPrecondition(format!(
+            "the machine {name:?} was not upgraded, because {harm}: see `statehouse machine history {name}`, \
+             and give --force to upgrade anyway"
+        )))
+    }
+
     /// Describes a rollback without doing it. With the state, it lists up to `keys_max` keys.
     pub async fn preview(
         &self,
@@ -101,11 +117,14 @@ impl Versions {
         }
         let found = self.find(name).await?;
         let keys_max = (with_state && found.world == World::Stored).then_some(keys_max);
-        let answer = self.read(&found, VersionsQuery { keys_max, ..VersionsQuery::default() }).await?;
+        let step = if with_state { EffectsOf::NextRollback } else { EffectsOf::Nothing };
+        let query = VersionsQuery { keys_max, effects_of: step as i32, ..VersionsQuery::default() };
+        let answer = self.read(&found, query).await?;
         let target = self.target(name, &answer.status, with_state).await?;
         let present = self.modules.module_interface(digest(&answer.status.module)?).await?;
         let former = self.modules.module_interface(target.digest).await?;
         let changes = present.map(|present| breaking_changes(&present, former.as_deref()));
+        let effects = self.compare(answer.effects).await;
         Ok(RollbackPreview {
             versions: answer.status,
             module: target.digest.to_string(),
@@ -113,6 +132,7 @@ impl Versions {
             breaking_changes: changes.unwrap_or_default(),
             lost_keys: answer.lost_keys,
             keys_withheld: false,
+            effects,
         })
     }
 
@@ -134,6 +154,9 @@ impl Versions {
         let module = self.target(name, &seen.status, with_state).await?.digest;
         // The machine keeps serving meanwhile. A replica that compiled at the rollback's index would not.
         self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
+        if !with_state {
+            self.read(&found, VersionsQuery { checks_rows: true, ..VersionsQuery::default() }).await?;
+        }
         let is_kv = builtin::is_kv(&self.catalog.load(), module);
         let rollback =
             Rollback { module: module.0.to_vec(), last_index, with_state, is_kv, ..Rollback::default() };
@@ -286,6 +309,10 @@ impl Versions {
         self.router
             .wait_consistent(replica, query.min_index.map_or(Consistency::Linearizable, local))
             .await?;
+        if query.checks_rows {
+            let machine = machine.clone();
+            background::blocking("examining the versions of tables", move || check_rows(&machine)).await??;
+        }
         let state = replica.read_state();
         let now_ms = replica.time_ms(&state, &self.context.clock);
         let is_kv = state.applied.module.is_some_and(|module| builtin::is_kv(&self.catalog.load(), module));
@@ -303,6 +330,51 @@ pub(crate) struct RolledBack {
     pub lost_commands: Option<u64>,
 }
 
+/// Fails if the previous module cannot read a machine's rows. Blocks.
+fn check_rows(machine: &Machine) -> Result<(), Error> {
+    let (name, open) = (&machine.record.name, machine.serving()?);
+    let Some(module) = History::read(&*open.replica.read_state().view)?.previous() else { return Ok(()) };
+    let Some(rows) = open.rows_too_new_for(module)? else { return Ok(()) };
+    Err(Error::FailedPrecondition(format!(
+        "the machine {name:?} was not rolled back, because its previous module cannot read {rows}: add \
+         --state, or upgrade to a corrected module. `statehouse machine upgrade {name} --module {module} \
+         --force` returns to that code anyway"
+    )))
+}
+
+/// Why a machine should not be upgraded to `module`, if there is a reason.
+fn harm_of_upgrade(status: &VersionStatus, module: &str, version: ClusterVersion) -> Option<String> {
+    if let Some(alarm) = status.alarm.as_ref().filter(|alarm| alarm.module == module) {
+        return Some(format!("this module fired its guard at index {}", alarm.index));
+    }
+    // From that version on, the machine itself holds on to a state that it needs.
+    let kept = status.kept_state.as_ref().filter(|_| version < ClusterVersion::REPETITIONS)?;
+    let is_repeated = status.module == module && kept.module != module;
+    (is_repeated || kept.index != status.last_index || status.alarm.is_some()).then(|| {
+        let cause = if is_repeated { "it runs this module already" } else { "its last upgrade went wrong" };
+        format!("{cause}, and the upgrade would discard the state from before index {}", kept.index)
+    })
+}
+
 fn digest(text: &str) -> Result<Digest, Error> {
     text.parse().map_err(|_| Error::Unavailable(format!("a replica names the module {text:?}: try again")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::types::KeptStateStatus;
+
+    #[test]
+    fn a_cluster_of_version_8_refuses_the_upgrades_that_would_discard_a_needed_state() {
+        let kept_state = Some(KeptStateStatus { index: 5, module: "a".into(), ..KeptStateStatus::default() });
+        let upgraded = VersionStatus { module: "b".into(), last_index: 5, kept_state, ..Default::default() };
+        let rolled_back = VersionStatus { module: "a".into(), last_index: 6, ..upgraded.clone() };
+        for (status, module, is_refused) in
+            [(&upgraded, "b", true), (&upgraded, "c", false), (&rolled_back, "c", true)]
+        {
+            assert_eq!(harm_of_upgrade(status, module, ClusterVersion::ROLLBACKS).is_some(), is_refused);
+            assert_eq!(harm_of_upgrade(status, module, ClusterVersion::REPETITIONS), None);
+        }
+    }
 }

@@ -7,10 +7,13 @@ use bytes::Bytes;
 use crate::catalog::MachineRecord;
 use crate::error::Fault;
 use crate::machine::isolation::is_isolated;
-use crate::machine::versions::{self, CHANGES_MAX, History, KeptState, KeyChange, Safeguards};
+use crate::machine::outbox::Accounts;
+use crate::machine::versions::{
+    self, CHANGES_MAX, Effects, History, KeptState, KeptView, KeyChange, Safeguards,
+};
 use crate::machine::view::View;
 use crate::node::replica::ReadState;
-use crate::node::rpc::{VersionsAnswer, VersionsQuery};
+use crate::node::rpc::{EffectsOf, LocalEffects, VersionsAnswer, VersionsQuery};
 use crate::node::types::{
     AlarmStatus, GuardStatus, HistoryEntry, KeptStateStatus, LostKey, LostKeys, VersionStatus,
 };
@@ -37,6 +40,7 @@ impl Reading<'_> {
         let (history, safeguards) = (History::read(view)?, Safeguards::read(view)?);
         let mut answer =
             VersionsAnswer { status: self.status(&history, &safeguards)?, ..VersionsAnswer::default() };
+        answer.effects = self.effects(query.effects_of(), &history, &safeguards)?.map(Box::new);
         if query.with_history {
             answer.history = self.entries(history, &answer.status.module);
         }
@@ -45,6 +49,28 @@ impl Reading<'_> {
             answer.lost_keys = Some(lost_keys(view, kept, prefix, keys_max as usize)?);
         }
         Ok(answer)
+    }
+
+    fn effects(
+        &self,
+        step: EffectsOf,
+        history: &History,
+        safeguards: &Safeguards,
+    ) -> Result<Option<LocalEffects>, Fault> {
+        let (view, name) = (&*self.state.view, &self.record.name);
+        let (counts, after) = match (step, safeguards.kept_at(self.now_ms)) {
+            _ if safeguards.is_rolling_back() => return Ok(None),
+            (EffectsOf::Nothing, _) | (EffectsOf::NextRollback, None) => return Ok(None),
+            (EffectsOf::NextRollback, Some(kept)) => {
+                (Effects::of_rollback(view, kept)?, Some(Accounts::read(&KeptView::new(view, kept), name)?))
+            }
+            (EffectsOf::LastRollback, _) => match Effects::of_last_change(view, history)? {
+                Some(counts) => (counts, Some(Accounts::read(view, name)?)),
+                None => return Ok(None),
+            },
+            (EffectsOf::Deletion, _) => (Effects::of_deletion(view)?, None),
+        };
+        Ok(Some(LocalEffects { counts, present: Accounts::read(view, name)?, after }))
     }
 
     fn status(&self, history: &History, safeguards: &Safeguards) -> Result<VersionStatus, Fault> {

@@ -1,5 +1,7 @@
 //! Changing a running machine: rehearsals, rollbacks, guards, replays, and the removal of modules.
 
+mod effects;
+mod failures;
 mod modules;
 mod rehearse;
 mod replay;
@@ -16,7 +18,7 @@ pub fn run(node: &Node, line: &str) -> Done {
 }
 
 /// Uploads a guest's component with another digest, and returns that.
-fn push_copy(node: &Node, directory: &Path, guest: &str) -> String {
+pub fn push_copy(node: &Node, directory: &Path, guest: &str) -> String {
     let (path, bytes) = (directory.join(format!("{guest}-2.wasm")), std::fs::read(component(guest)).unwrap());
     // An empty custom section.
     std::fs::write(&path, [&bytes[..], b"\0\x05\x04copy"].concat()).unwrap();

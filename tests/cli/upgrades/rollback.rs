@@ -75,11 +75,33 @@ fn a_guard_returns_to_the_previous_code_and_raises_an_alarm_until_it_is_confirme
 
     let keys = "changed accounts \"ann\"\n  deleted accounts \"bob\"";
     assert_has(run(&node, "machine rollback t --state --dry-run").ok(), &[keys]);
+    run(&node, &upgrade).failed(1, &["this module fired its guard", "--force"]);
     run(&node, "machine confirm t").ok();
     assert!(!run(&node, "status").ok().contains("guard"));
     let gauges = ["guard_alarm{machine=\"t\"} 0\n", "kept_state_bytes{machine=\"t\"} 0\n"];
     assert_has(&node.page("/metrics").1, &gauges);
     run(&node, "machine rollback t --state --yes").failed(1, &["no kept state"]);
+}
+
+#[test]
+fn the_kept_state_outlasts_a_repeated_upgrade_and_the_upgrade_after_a_rollback() {
+    let node = Node::temporary(&[]).with_machine("t", &component("tariff"));
+    run(&node, "call t open account=ann email=a@b").ok();
+    let faulty = variants::write(node.directory(), Variant::DroppedField);
+    let upgrade = format!("machine upgrade t --module {faulty} --guard 10m");
+    run(&node, &upgrade).ok();
+    let first = history(&node, "t");
+    assert_has(&run(&node, &upgrade).stderr, &["was already done"]);
+    assert_eq!(history(&node, "t"), first);
+
+    run(&node, "machine rollback t").ok();
+    assert_has(&run(&node, &upgrade).stderr, &["before the earlier upgrade"]);
+    run(&node, "machine rollback t --state --yes").ok();
+    assert_eq!(run(&node, "call t email account=ann").ok(), "a@b");
+
+    run(&node, &upgrade).ok();
+    let next = run(&node, &format!("machine upgrade t --module {}", component("tariff")));
+    assert_has(&next.stderr, &["is no longer kept"]);
 }
 
 #[test]
@@ -108,7 +130,9 @@ fn a_rollback_of_the_code_keeps_the_state_and_can_be_repeated_through_a_node_wit
     assert_eq!(run(&node, "call t charge account=ann amount=100").ok(), "1");
     assert_eq!(run(&node, "machine show t --json").json()["module"], *second);
 
-    let further = run(&node, "machine rollback t");
+    let next = format!("machine rollback t --index {}", history(&node, "t")["versions"]["last_index"]);
+    run(&node, "machine rollback t").failed(1, &["was already rolled back", &next]);
+    let further = run(&node, &next);
     further.ok();
     assert_has(&further.stderr, &["warning: the rollback breaks clients", "close"]);
     run(&node, &format!("machine rollback t --index {index}")).failed(1, &["was not rolled back"]);
@@ -225,6 +249,7 @@ fn rollbacks_need_the_right_to_manage_and_keys_the_right_to_query_and_both_are_a
     for line in ["rollback kv --state --dry-run", "rollback kv --state --yes --index 1", "confirm kv"] {
         run(&bob, &format!("machine {line}")).failed(1, &["manage the machine \"kv\""]);
     }
+    run(&bob, "machine delete kv --dry-run").failed(1, &["manage the machine \"kv\""]);
     assert_has(run(&ann, "machine rollback kv --state --dry-run").ok(), &["added   private"]);
     let counted = run(&eve, "machine rollback kv --state --yes");
     counted.ok();
@@ -242,7 +267,10 @@ fn rollbacks_need_the_right_to_manage_and_keys_the_right_to_query_and_both_are_a
     };
     assert_eq!(methods("ann", "Ok"), ["PreviewRollback"]);
     assert_eq!(methods("eve", "Ok"), ["PreviewRollback", "Rollback", "Confirm"]);
-    assert_eq!(methods("bob", "PermissionDenied"), ["PreviewRollback", "Rollback", "Confirm"]);
+    assert_eq!(
+        methods("bob", "PermissionDenied"),
+        ["PreviewRollback", "Rollback", "Confirm", "PreviewDelete"]
+    );
     assert_has(&text, &["guarded for 60000 ms", "keys listed: 1", "commands lost: 1"]);
 }
 

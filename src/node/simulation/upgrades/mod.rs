@@ -98,7 +98,8 @@ fn draw_request(world: World, state: &State, now_ms: u64, rng: &mut Rng) -> Opti
     Some(match rng.below(60) {
         0..5 => Act::Upgrade(Upgrade {
             module: vec![1 + rng.below(4) as u8; 32],
-            argument: draw_input(world, rng).into(),
+            // The lease shows how often a repeated upgrade has run.
+            argument: if rng.one_in(3) { draw_input(world, rng).into() } else { "grant 100000".into() },
             keep_ms: rng.below(5) * 4_000,
             guard_ms: rng.below(3) * 4_000,
             guard_crashes: 1 + rng.below(3) as u32,
@@ -201,8 +202,9 @@ impl Tenant for Upgrades {
     }
 
     fn is_settled(&self) -> bool {
-        // The history, the seed and the isolation stay.
-        let is_left = |key: &[u8]| key.starts_with(b"V") && !matches!(key, b"Vh" | b"Vr" | b"Vi");
+        // The history with its last upgrade and effects, the seed and the isolation stay.
+        let is_left =
+            |key: &[u8]| key.starts_with(b"V") && !matches!(key, b"Va" | b"Vt" | b"Vh" | b"Vr" | b"Vi");
         let is_clean =
             |subject: &Subject| !subject.reference.state.rows.rows().any(|(_, key, _)| is_left(key));
         self.pending == 0 && self.subjects.values().all(is_clean)
@@ -220,7 +222,7 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Vec<(&'static str, u64)> {
 #[test]
 fn rollbacks_and_guards_keep_their_promises_whatever_happens() {
     /// The number of names in the counts.
-    const KINDS: usize = 7;
+    const KINDS: usize = 9;
     super::assert_frequent(seeds(30), KINDS, 5, run);
 }
 

@@ -10,7 +10,9 @@ use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::machine::random::SEED_ROW;
 use crate::machine::tests::guest::{Memory, text_of};
-use crate::machine::versions::{KeptState, Rollback, Safeguards, VersionAct, VersionStep};
+use crate::machine::versions::{
+    CHANGES_MAX, History, KeptState, Rollback, Safeguards, VersionAct, VersionStep,
+};
 use crate::machine::view::{Table, View};
 use crate::node::simulation::Counts;
 
@@ -18,6 +20,8 @@ use crate::node::simulation::Counts;
 #[derive(Clone)]
 struct Contents {
     module: Digest,
+    /// The modules to which rollbacks return, the next one last.
+    earlier: Vec<Digest>,
     data: Memory,
     /// The number of leases that the guest has granted itself.
     timers: u64,
@@ -30,6 +34,12 @@ pub(super) struct Oracle {
     kept: Option<(Contents, u64)>,
     /// The end of the guard's time, and the crashes that are left until it fires.
     guard: Option<(u64, u32)>,
+    /// The last change if it is an upgrade, and whether it left the module as it was.
+    last_upgrade: Option<(Upgrade, bool)>,
+    /// Whether a guard has failed since the last change.
+    has_alarm: bool,
+    /// The index of the last change.
+    last_index: u64,
     /// While the state is rolled back: the revision before.
     lost_revision: Option<Revision>,
     time_ms: u64,
@@ -42,12 +52,15 @@ pub(super) struct Oracle {
 impl Oracle {
     pub fn new() -> Oracle {
         let module = State::created().applied.module.expect("it is created");
-        let present = Contents { module, data: Memory::new(), timers: 0, commands: 0 };
+        let present = Contents { module, earlier: Vec::new(), data: Memory::new(), timers: 0, commands: 0 };
         let counts = Counts::default();
         Oracle {
             present,
             kept: None,
             guard: None,
+            last_upgrade: None,
+            has_alarm: false,
+            last_index: 0,
             lost_revision: None,
             time_ms: 0,
             seed: None,
@@ -68,6 +81,11 @@ impl Oracle {
         assert_eq!(safeguards.has_guard_fired(), matches!(self.guard, Some((_, 0))), "the guard miscounts");
         assert_eq!(safeguards.kept_at(self.time_ms).is_some(), self.kept.is_some(), "a state is kept or not");
         assert_eq!(state.applied.module, Some(self.present.module));
+        let history = History::read(&*state.rows).expect("memory has no faults");
+        self.last_index = history.last_index();
+        if history.previous().is_some() || history.changes.len() < CHANGES_MAX {
+            assert_eq!(history.previous(), self.present.earlier.last().copied(), "the previous module");
+        }
         assert_eq!(state.rows.get(Table::Leases, SEED_ROW).expect("memory has no faults"), self.seed);
         assert_eq!(is_isolated(&*state.rows).expect("memory has no faults"), self.is_isolated);
         if state.applied.is_rolling_back {
@@ -105,28 +123,74 @@ impl Oracle {
                 (VersionAct::Rollback(rollback), _) => {
                     self.counts.add("stale rollback");
                     // The guard of an upgrade to the same module may have none to return to.
-                    self.guard.take_if(|(_, left)| *left == 0 && rollback.module.is_empty());
+                    let gives_up = rollback.module.is_empty() && rollback.last_index == self.last_index;
+                    let failed = self.guard.take_if(|(_, left)| *left == 0 && gives_up);
+                    self.has_alarm |= failed.is_some();
                 }
-                (VersionAct::Confirm(()), _) => (self.kept, self.guard) = (None, None),
+                (VersionAct::Confirm(()), _) => (self.kept, self.guard, self.has_alarm) = (None, None, false),
                 (VersionAct::Seed(seed), _) => self.seed = Some(seed.clone()),
                 (VersionAct::Isolate(is_on), Outcome::Ok(_)) => self.is_isolated = *is_on,
-                (VersionAct::Continue(()) | VersionAct::Create(_) | VersionAct::Isolate(_), _) => {}
+                (
+                    VersionAct::Continue(())
+                    | VersionAct::Create(_)
+                    | VersionAct::CrashedQueries(_)
+                    | VersionAct::Isolate(_),
+                    _,
+                ) => {}
             },
             _ => {}
         }
     }
 
     fn upgrade(&mut self, upgrade: &Upgrade) {
+        let module = upgrade.module().expect("a digest");
+        let (is_same, last) = (module == self.present.module, self.last_upgrade.take());
+        if let Some((first, was_same)) = &last
+            && is_same
+            && first.argument == upgrade.argument
+            && !(*was_same && self.kept.is_none() && upgrade.keep_ms > 0)
+        {
+            self.counts.add("repeated upgrade");
+            if first.keep_ms != upgrade.keep_ms {
+                self.keep_longer(upgrade);
+            }
+            if (first.guard_ms, first.guard_crashes) != (upgrade.guard_ms, upgrade.guard_crashes) {
+                self.start_guard(upgrade);
+            }
+            self.last_upgrade = Some((upgrade.clone(), *was_same));
+            return;
+        }
         self.counts.add("upgrade");
-        self.kept = (upgrade.keep_ms > 0).then(|| (self.present.clone(), self.time_ms + upgrade.keep_ms));
-        self.guard =
-            (upgrade.guard_ms > 0).then_some((self.time_ms + upgrade.guard_ms, upgrade.guard_crashes));
-        self.present.module = upgrade.module().expect("a digest");
+        let is_suspect = last.is_none() || self.has_alarm || matches!(self.guard, Some((_, 0)));
+        if self.kept.as_ref().is_some_and(|(kept, _)| is_suspect || is_same && kept.module != module) {
+            self.counts.add("upgrade that leaves the kept state");
+        } else {
+            self.kept = Some((self.present.clone(), 0));
+        }
+        self.keep_longer(upgrade);
+        if !is_same {
+            self.present.earlier.push(self.present.module);
+            (self.present.module, self.guard) = (module, None);
+        }
+        self.start_guard(upgrade);
+        (self.last_upgrade, self.has_alarm) = (Some((upgrade.clone(), is_same)), false);
         self.run(&upgrade.argument);
+    }
+
+    fn keep_longer(&mut self, upgrade: &Upgrade) {
+        let kept = self.kept.take().filter(|_| upgrade.keep_ms > 0);
+        self.kept = kept.map(|(kept, until_ms)| (kept, until_ms.max(self.time_ms + upgrade.keep_ms)));
+    }
+
+    fn start_guard(&mut self, upgrade: &Upgrade) {
+        if upgrade.guard_ms > 0 && !matches!(self.guard, Some((_, 0))) {
+            self.guard = Some((self.time_ms + upgrade.guard_ms, upgrade.guard_crashes));
+        }
     }
 
     fn roll_back(&mut self, rollback: &Rollback, answer: &[u8], first: &OutcomeAt) {
         let guard = self.guard.take();
+        (self.last_upgrade, self.has_alarm) = (None, false);
         if rollback.with_state {
             self.counts.add("rollback with state");
             let (kept, _) = self.kept.take().expect("a state is kept");
@@ -137,7 +201,7 @@ impl Oracle {
         }
         assert!(!rollback.by_guard || matches!(guard, Some((_, 0))), "a guard fires too early");
         self.counts.add(if rollback.by_guard { "rollback by a guard" } else { "rollback" });
-        self.present.module = rollback.module().expect("a digest");
+        self.present.module = self.present.earlier.pop().expect("an earlier module");
     }
 
     /// Carries out an input of the scripted guest.
