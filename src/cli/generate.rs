@@ -11,6 +11,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::atomic_file::replace;
 use super::input::text;
 use super::{Global, output};
 use crate::id::Digest;
@@ -107,9 +108,7 @@ fn write(directory: &Path, files: &BTreeMap<String, String>) -> anyhow::Result<(
     }
     for (path, text) in files {
         let file = directory.join(path);
-        let parent = file.parent().unwrap_or(directory);
-        std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
-        std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
+        replace(&file, text.as_bytes()).with_context(|| format!("cannot write {}", file.display()))?;
     }
     for (path, written) in listed.iter().filter(|(path, _)| !files.contains_key(*path)) {
         let file = directory.join(path);
@@ -120,7 +119,7 @@ fn write(directory: &Path, files: &BTreeMap<String, String>) -> anyhow::Result<(
     let list: String =
         files.iter().map(|(path, text)| format!("{} {path}\n", digest(text.as_bytes()))).collect();
     let file = directory.join(LIST);
-    std::fs::write(&file, list).with_context(|| format!("cannot write {}", file.display()))
+    replace(&file, list.as_bytes()).with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// The digests in a folder's list, by path. Ignores paths that lead out of the folder.

@@ -18,14 +18,16 @@ use crate::backup::messages::{Content, Piece, ReadMachine, RestoreMachine, Saved
 use crate::backup::{BackupEndpoint, ExportStep, ImportStep, PIECE_BYTES, rows};
 use crate::catalog::MachineRecord;
 use crate::client::Client;
-use crate::id::{Digest, Index, Revision};
+use crate::id::{ClusterVersion, Digest, Index, Revision};
 use crate::json::bytes_json;
 use crate::machine::batch::AppliedState;
 use crate::machine::call::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::machine::lease::LeaseCounts;
+use crate::machine::random::SEED_ROW;
 use crate::machine::settings::{Setting, Settings};
 use crate::machine::view::Table;
 use crate::node::types::{MachineInfo, World};
+use crate::time;
 
 /// Fails unless the state of the module's machines is a map that makes sense without their leases.
 async fn check_module(client: &Client, module: Digest) -> anyhow::Result<()> {
@@ -105,7 +107,9 @@ pub async fn import(client: &Client, name: &str, file: &Path, as_json: bool) -> 
     let (module, head, record) =
         header.ok_or_else(|| Usage("the input is empty: give the output of `machine export`".into()))?;
     check_module(client, module).await?;
-    let (mut spooled, state) = spool(&mut lines)?;
+    // An export has no seed. It goes with the rows, so that no interruption leaves the machine without one.
+    let has_seed = client.status().await?.cluster_version >= ClusterVersion::SECRET_SEEDS;
+    let (mut spooled, state) = spool(&mut lines, has_seed)?;
     lines.warn(as_json);
     let machine = SavedMachine {
         name: name.into(),
@@ -121,10 +125,23 @@ pub async fn import(client: &Client, name: &str, file: &Path, as_json: bool) -> 
         let bytes = (&mut spooled).take(PIECE_BYTES as u64).read_to_end(&mut data)?;
         if bytes == 0 {
             client.import(ImportStep::Finish(cursor)).await?;
+            if !has_seed {
+                seed_later(client, name).await;
+            }
             return Ok(());
         }
         client.import(ImportStep::Write(Piece { cursor: Some(cursor), data: data.into() })).await?;
         cursor.offset += bytes as u64;
+    }
+}
+
+/// Gives an imported machine a seed if the cluster has reached that version meanwhile, or else warns.
+async fn seed_later(client: &Client, name: &str) {
+    if let Err(why) = client.seed_random(name).await {
+        output::notice(format_args!(
+            "warning: the random numbers of {name} can be predicted until `statehouse machine seed-random \
+             {name}` succeeds: {why}"
+        ));
     }
 }
 
@@ -167,13 +184,16 @@ fn header(line: Found) -> Result<(Digest, AppliedState, MachineRecord), Usage> {
 }
 
 /// Writes the rows to a temporary file, because a restore begins with their size and checksum.
-fn spool(lines: &mut ExportLines) -> anyhow::Result<(File, Content)> {
+fn spool(lines: &mut ExportLines, has_seed: bool) -> anyhow::Result<(File, Content)> {
     let mut out = BufWriter::new(tempfile::tempfile().context("cannot create a temporary file")?);
     let mut last = None;
     while let Some((key, value)) = lines.next_with(|_, line| row(line, last.as_ref()))? {
         rows::write(&mut out, Table::Store, &key, &value)
             .context("cannot write a temporary file in TMPDIR")?;
         last = Some(key);
+    }
+    if has_seed {
+        rows::write(&mut out, Table::Leases, SEED_ROW, &time::secret())?;
     }
     out.write_all(&[rows::END_OF_ROWS])?;
     let (mut file, mut sum) = (out.into_inner()?, blake3::Hasher::new());

@@ -62,20 +62,22 @@ impl New {
 /// Writes a project into a new directory, and returns the paths of its files.
 fn write(directory: &Path, project: &Project) -> anyhow::Result<Vec<String>> {
     let texts = files_of(project)?;
-    if let Err(error) = std::fs::create_dir(directory) {
-        if error.kind() == std::io::ErrorKind::AlreadyExists {
-            bail!("{} already exists: choose another name, or remove it", directory.display());
-        }
-        return Err(error).with_context(|| format!("cannot create {}", directory.display()));
+    if directory.symlink_metadata().is_ok() {
+        bail!("{} already exists: choose another name, or remove it", directory.display());
     }
-    let mut files = Vec::new();
+    // The project appears whole or not at all, so that an interrupted command can be repeated.
+    let uncreated = || format!("cannot create {}", directory.display());
+    let place = std::path::absolute(directory).with_context(uncreated)?;
+    let temporary = tempfile::tempdir_in(place.parent().unwrap_or(&place)).with_context(uncreated)?;
+    let (unfinished, mut files) = (temporary.path().join("project"), Vec::new());
     for (path, text) in texts {
-        let file = directory.join(&path);
+        let file = unfinished.join(&path);
         let parent = file.parent().unwrap_or(directory);
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
         files.push(path);
     }
+    std::fs::rename(&unfinished, directory).with_context(uncreated)?;
     Ok(files)
 }
 

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -13,6 +12,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::project::{Language, Project};
+use crate::cli::atomic_file::replace;
 use crate::cli::input::text;
 use crate::cli::{Global, output};
 use crate::id::Digest;
@@ -245,16 +245,6 @@ fn go_import(directory: &Path) -> anyhow::Result<String> {
         manifest.lines().find_map(|line| line.trim().strip_prefix("module")?.split_whitespace().next());
     let module = module.context("go.mod has no line `module PATH`")?.trim_matches('"');
     Ok(format!("\"{}", Path::new(module).join(directory.strip_prefix(root)?).join("").display()))
-}
-
-/// Replaces a file atomically, and creates its folder if necessary.
-fn replace(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    file.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let unfinished = file.with_extension("update.tmp");
-    let mut written = fs::File::create(&unfinished)?;
-    written.write_all(bytes)?;
-    written.sync_all()?;
-    fs::rename(unfinished, file)
 }
 
 #[cfg(test)]

@@ -1,0 +1,58 @@
+//! Kills a command after a node has carried out one of its requests, before it has the response.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use crate::harness::process::Process;
+use crate::harness::wait::Wait;
+
+/// The type and the flag of the HTTP/2 frame that ends a gRPC response.
+const HEADERS: u8 = 1;
+const END_STREAM: u8 = 1;
+
+/// Runs a command with a proxy for the node at `address`, and kills it at the end of the response with this
+/// number, from 1. Returns false if the command ends before that.
+pub fn interrupt(command: &mut Command, address: &str, response: i64) -> bool {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    command.env("STATEHOUSE_ENDPOINTS", listener.local_addr().unwrap().to_string());
+    let mut process = Process(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let left = Arc::new(AtomicI64::new(response));
+    Wait::up_to(Duration::from_secs(600)).every_ms(5).until("the command ends or is held", || {
+        if let Ok((client, _)) = listener.accept() {
+            connect(client, TcpStream::connect(address).unwrap(), left.clone()).unwrap();
+        }
+        left.load(Ordering::SeqCst) <= 0 || process.0.try_wait().unwrap().is_some()
+    });
+    left.load(Ordering::SeqCst) <= 0
+}
+
+fn connect(mut client: TcpStream, mut node: TcpStream, left: Arc<AtomicI64>) -> io::Result<()> {
+    client.set_nonblocking(false)?;
+    client.set_nodelay(true)?;
+    node.set_nodelay(true)?;
+    let (from, to) = (node.try_clone()?, client.try_clone()?);
+    // Both threads end when the command does, often with an error.
+    thread::spawn(move || pass_responses(from, to, &left).ok());
+    thread::spawn(move || io::copy(&mut client, &mut node).and(node.shutdown(Shutdown::Both)).ok());
+    Ok(())
+}
+
+fn pass_responses(mut node: TcpStream, mut client: TcpStream, left: &AtomicI64) -> io::Result<()> {
+    loop {
+        let mut frame = vec![0; 9];
+        node.read_exact(&mut frame)?;
+        let length = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]);
+        frame.resize(9 + length as usize, 0);
+        node.read_exact(&mut frame[9..])?;
+        if frame[3] == HEADERS && frame[4] & END_STREAM != 0 && left.fetch_sub(1, Ordering::SeqCst) <= 1 {
+            return Ok(());
+        }
+        client.write_all(&frame)?;
+    }
+}
