@@ -60,6 +60,13 @@ fn a_zone_that_fails_during_moves_stops_no_machine() {
     site.start_nodes(&[3]);
     WAIT.until("n2 is gone", || site.run("member remove n2").stderr.contains("there are n0, n1, n3"));
     machines.iter().for_each(|machine| site.wait_verified(machine, 3));
+
+    // The failure may miss the moment between two changes, but the leaders' logs show whether there was one.
+    let logs = [0, 1].map(|number| site.nodes[number].take().unwrap().stop()).concat();
+    let is_promotion = |line: &&str| line.contains("AddVoter") && !line.contains(r#""group":"0""#);
+    let promotions = Vec::from_iter(logs.lines().filter(is_promotion));
+    assert!(promotions.len() >= machines.len(), "{promotions:#?}");
+    assert!(promotions.iter().all(|line| line.contains("AddLearner")), "{promotions:#?}");
 }
 
 /// A new replica that had only stored the log got the leadership, halted, and removed the one that worked.
