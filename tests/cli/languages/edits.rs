@@ -1,7 +1,7 @@
 //! One edit of a typed project under `module dev`: prints the time from the save to the first answer.
 //!
 //! Measure with an optimized program and one test at a time:
-//! `cargo test --release --test cli languages::edited -- --ignored --nocapture --test-threads 1`.
+//! `cargo test --release --test cli languages::edits -- --ignored --nocapture --test-threads 1`.
 
 use std::time::Instant;
 
