@@ -28,21 +28,24 @@ impl Books {
 }
 
 impl System {
-    /// Expects the lost and repeated `messages` that a command has announced.
-    pub fn accept_announcement(&mut self, messages: &Value) {
+    /// Expects the lost and repeated `messages` that a command has announced. A preview must also separate
+    /// them from those of earlier commands.
+    pub fn accept_announcement(&mut self, messages: &Value, is_preview: bool) {
         for pair in messages["pairs"].as_array().into_iter().flatten() {
             assert_eq!(pair["exact"], true, "{messages}");
             let [sender, receiver] = ["sender", "receiver"].map(|key| pair[key].as_str().expect("a name"));
-            let [lost, repeated, lost_before, repeated_before] =
-                ["lost", "repeated", "lost_before", "repeated_before"]
-                    .map(|key| pair[key].as_i64().expect("a count"));
-            let received = format!("received from {sender}");
-            let before = self.expected.get(receiver, &received);
-            assert_eq!(repeated_before - lost_before, before, "the sum of earlier announcements for {pair}");
-            self.expected.add(receiver, &received, repeated - lost);
-            self.expected.add(receiver, &format!("jumps from {sender}"), (lost + repeated).min(1));
-            self.counts.add("messages: announced as lost", lost);
-            self.counts.add("messages: announced as repeated", repeated);
+            let [lost, repeated] = ["lost", "repeated"].map(|kind| {
+                let count = |key: &str| pair[key].as_i64().expect("a count");
+                let item = format!("{kind} from {sender}");
+                let new =
+                    count(kind) + count(&format!("{kind}_before")) - self.announced.get(receiver, &item);
+                assert!(!is_preview || new == count(kind), "{new} are newly {kind}, against {pair}");
+                self.announced.add(receiver, &item, new);
+                self.counts.add(&format!("messages: announced as {kind}"), new);
+                new
+            });
+            self.expected.add(receiver, &format!("received from {sender}"), repeated - lost);
+            self.expected.add(receiver, &format!("jumps from {sender}"), ((lost, repeated) != (0, 0)).into());
         }
     }
 

@@ -94,6 +94,8 @@ struct System {
     operator: Operator,
     /// The effects of the operator's commands on the books.
     expected: Books,
+    /// The messages that commands have announced as lost or repeated, by their receivers.
+    announced: Books,
     /// Only for choices that do not depend on timing, so that a seed repeats them.
     random: Random,
     counts: Counts,
@@ -115,6 +117,7 @@ impl System {
             provider: Provider::start(counts.clone()).await,
             operator: Operator::new(&directory, random.fork(), counts.clone()),
             expected: Books::default(),
+            announced: Books::default(),
             cluster,
             random,
             counts,

@@ -54,7 +54,8 @@ pub fn roll_back_state(system: &mut System) {
     outages::perhaps(system);
     let former = upgrade(system, machine);
     let rollback = format!("machine rollback {machine} --state --yes");
-    let announcement = if system.one_in(2) {
+    let is_at_rest = system.one_in(2);
+    let announcement = if is_at_rest {
         come_to_rest(system);
         let preview =
             system.operator.announcement(&format!("{rollback} --dry-run"), "/preview/effects/messages");
@@ -71,7 +72,9 @@ pub fn roll_back_state(system: &mut System) {
     };
     assert_eq!(version(system, machine), former, "the version of {machine} after its rollback");
     system.expected.add(machine, "upgrades", -1);
-    audit_return(system, machine, &mark, &announcement);
+    system.accept_announcement(&announcement, is_at_rest);
+    system.customers.repeat_since(&mark, machine);
+    system.audit();
 }
 
 fn last_index(system: &mut System, machine: &str) -> Value {
@@ -89,7 +92,9 @@ pub fn restore_machine(system: &mut System) {
     let preview = system.operator.announcement(&format!("{restore} --dry-run"), "/messages");
     system.operator.change_afresh(&restore, |operator| delete(operator, &[machine]));
     membership::settle(system);
-    audit_return(system, machine, &saved.mark, &preview);
+    system.accept_announcement(&preview, true);
+    system.customers.repeat_since(&saved.mark, machine);
+    system.audit();
 }
 
 pub fn restore_backup(system: &mut System) {
@@ -116,13 +121,6 @@ fn choose_machine(system: &mut System) -> &'static str {
 fn come_to_rest(system: &mut System) {
     system.customers.wait_for_orders(3);
     outages::repair(system);
-    system.audit();
-}
-
-/// Checks that a machine's return to a moment after `mark` has the announced effects on `messages`.
-fn audit_return(system: &mut System, machine: &str, mark: &Mark, messages: &Value) {
-    system.accept_announcement(messages);
-    system.customers.repeat_since(mark, machine);
     system.audit();
 }
 
