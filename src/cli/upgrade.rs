@@ -38,7 +38,7 @@ pub struct UpgradeCommand {
     /// arguments of `upgrade` as a JSON object or as NAME=VALUE words
     #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
     argument: Option<OsString>,
-    /// Upgrade even if the new interface would break clients, or the module has just fired a guard
+    /// Upgrade even if the module would break clients, cannot read the rows, or has just fired a guard
     #[arg(long)]
     force: bool,
     /// How long the former state is kept for `machine rollback --state`: 24h by default, at most 30d; 0 keeps
@@ -61,7 +61,10 @@ impl UpgradeCommand {
         let interface = typed::module_interface(client, &name, &module).await?;
         let hook = interface.as_ref().and_then(|interface| interface.upgrade.as_ref());
         // Only for the notices. The upgrade reports a machine that is missing or forbidden.
-        let before = client.machine_message(&name).await.ok().and_then(|machine| machine.versions);
+        let before = client.machine_message(&name).await.ok();
+        let is_paused =
+            before.as_ref().and_then(|machine| machine.outbox.as_ref()).is_some_and(|outbox| outbox.paused);
+        let before = before.and_then(|machine| machine.versions);
         let request = v1::UpgradeMachineRequest {
             name,
             module,
@@ -77,11 +80,15 @@ impl UpgradeCommand {
         let mut machine = machine.ok_or_else(|| Error::Unknown("an answer without a machine".into()))?;
         let versions = machine.versions.take();
         let machine = MachineInfo::try_from(machine)?;
+        if is_paused {
+            output::notice(pause_warning(&machine.name, guard.is_some()));
+        }
         if global.json {
             return Ok(output::json(&json!({
                 "machine": machine_json(&machine),
                 "answer": bytes_json(&answer),
                 "versions": versions.as_ref().map(rollback::status_json),
+                "outbox_paused": is_paused,
             }))?);
         }
         output::line(format_args!("{} runs {}", machine.name, machine.module))?;
@@ -96,6 +103,14 @@ impl UpgradeCommand {
         }
         Ok(())
     }
+}
+
+fn pause_warning(name: &str, has_guard: bool) -> String {
+    let guard = if has_guard { ", and the guard may end without having seen them" } else { "" };
+    format!(
+        "warning: the outbox of {name} is paused, so migrations and timers do not run{guard}: run \
+         `statehouse outbox resume {name}`"
+    )
 }
 
 /// Says whether an upgrade was a repetition, and whether it has discarded a kept state.

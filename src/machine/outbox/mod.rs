@@ -6,7 +6,7 @@
 //!
 //! Promises: a timer fires once, and never before its time on the log's clock. A message is applied at most
 //! once, and after the earlier ones to its receiver. An entry ends only by success, by a reply to the
-//! machine, or by an operator's decision.
+//! machine, or by an operator's decision, apart from the timer of a migration whose module no longer runs.
 //!
 //! # Layout
 //! - `entry`: the entries and their outcomes; `rows`: their storage, and the leader's reads
@@ -40,7 +40,7 @@ pub(crate) use self::rows::Summary;
 pub(crate) use self::rows::{Due, changed_by, due, find, lanes, list, queued_by, summary, write_last_id};
 pub(super) use self::rows::{ENTRY_ROWS, rolled_back};
 pub use self::steps::OutboxStep;
-pub(crate) use self::steps::{Ids, Postponement, Step};
+pub(crate) use self::steps::{Ids, Postponement, Step, is_limit};
 
 /// The largest command or body of an entry, and the largest answer that returns to a sender.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -50,6 +50,9 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const DELAY_MS_MAX: u64 = 3_650 * 24 * 60 * 60 * 1_000;
 /// The most entries that one operation fires, delivers or changes.
 pub(crate) const STEP_ENTRIES_MAX: usize = 1_000;
+
+/// The command of the timers with which guest libraries convert rows. `docs/encoding.md` defines it.
+pub(crate) const MIGRATION_STEP: &[u8] = br#"{"$migrate":{}}"#;
 
 /// The user as whom a machine sends messages, in a cluster with users.
 pub(crate) fn user_of(machine: &str) -> String {

@@ -160,6 +160,10 @@ impl BatchRun<'_> {
     /// Applies a timer or reply that is not stored, and stores it unless it succeeds.
     fn run_once(&mut self, entry: Entry) -> Result<(), Abort> {
         let receipt = self.run_command(&entry)?;
+        if self.is_obsolete_step(&entry, &receipt) {
+            self.note_warning("a migration has stopped, because the present module does not have it".into());
+            return Ok(());
+        }
         self.count_lost_task(&entry, &receipt);
         let entry = match receipt.status() {
             Status::Answered => return Ok(()),
@@ -195,7 +199,16 @@ impl BatchRun<'_> {
             None => (Source::Timer, Origin::Timer(entry.id)),
         };
         self.charge_owner_of(entry);
-        self.command_from(source, origin, entry.id, entry.payload.clone())
+        let receipt = self.command_from(source, origin, entry.id, entry.payload.clone())?;
+        if entry.attempts == 0 && receipt.status() == Status::Failed && is_limit(&receipt.body) {
+            let owner = entry.owner.as_ref().map(|owner| format!(" of {}", owner.user)).unwrap_or_default();
+            self.note_warning(format!(
+                "the {} {}{owner} is blocked: {receipt}",
+                entry.kind().name(),
+                entry.id
+            ));
+        }
+        Ok(receipt)
     }
 
     /// Applies the command of the entry `id`, which is this machine's or its sender's.
@@ -324,6 +337,13 @@ fn reply_to(sent: &Entry, receipt: Receipt) -> Option<Entry> {
 /// The entry after an attempt that a repetition would not change.
 fn failed(entry: Entry, receipt: &Receipt) -> Entry {
     Entry { attempts: entry.attempts + 1, reason: receipt.to_string(), is_failed: true, due_ms: 0, ..entry }
+}
+
+/// Whether the reason of a failed attempt is a limit of the machine or of a user.
+pub(crate) fn is_limit(reason: &[u8]) -> bool {
+    [HostCode::StateFull, HostCode::UserStateFull]
+        .into_iter()
+        .any(|code| reason_of(code).as_bytes() == reason)
 }
 
 /// The reason for a host code. It is replicated, so its wording must stay.

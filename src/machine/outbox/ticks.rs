@@ -3,7 +3,8 @@
 
 use prost::Message;
 
-use super::entry::{Entry, Receipt, Status};
+use super::MIGRATION_STEP;
+use super::entry::{Entry, Kind, Receipt, Status};
 use crate::id::ClusterVersion;
 use crate::machine::apply::BatchRun;
 
@@ -25,6 +26,13 @@ pub(crate) struct Ticks {
 }
 
 impl BatchRun<'_> {
+    /// Whether a timer is the step of a migration that the present module does not have, as after a rollback
+    /// of the code. The next upgrade starts the migration again.
+    pub(super) fn is_obsolete_step(&self, entry: &Entry, receipt: &Receipt) -> bool {
+        let is_step = entry.kind() == Kind::Timer && entry.payload == MIGRATION_STEP;
+        is_step && receipt.code == UNDECODABLE && self.version >= ClusterVersion::DEFERRED_LIMITS
+    }
+
     /// Counts a timer that does not repeat, or a reply, for the guard, if a typed machine has refused it
     /// because its task was renamed or has other parameters.
     pub(super) fn count_lost_task(&mut self, entry: &Entry, receipt: &Receipt) {

@@ -3,7 +3,8 @@
 //! A node examines only the machines that it leads, so each problem is reported once.
 
 use super::{Health, listed};
-use crate::machine::outbox::summary;
+use crate::machine::outbox::{Entry, Lane, due, find, is_limit, summary};
+use crate::machine::view::View;
 use crate::node::replica::machine::Machine;
 use crate::node::types::{HealthCheck, OutboxObstacle, OutboxStatus, UnattendedCrashes};
 
@@ -11,6 +12,8 @@ use crate::node::types::{HealthCheck, OutboxObstacle, OutboxStatus, UnattendedCr
 const CRASH_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// An outbox that has used more of its limit causes a warning.
 const USED_PERCENT_MAX: u64 = 80;
+/// This many of the next timers and replies are searched for one that a limit blocks.
+const SEARCHED_TIMERS_MAX: usize = 1_000;
 
 /// A machine that has an outbox or a recent crash.
 struct Examined {
@@ -18,6 +21,8 @@ struct Examined {
     outbox: OutboxStatus,
     /// The repeating timers whose last tick was refused.
     refused: u64,
+    /// A timer or reply whose last attempt exceeded a limit.
+    limited: Option<Entry>,
     crash: Option<UnattendedCrashes>,
 }
 
@@ -29,11 +34,12 @@ struct Rule {
     problem: fn(&Examined) -> Option<String>,
 }
 
-const RULES: [Rule; 6] = [
+const RULES: [Rule; 7] = [
     Rule { name: "crashes", fails: true, problem: crashed },
     Rule { name: "outbox_failed", fails: true, problem: failed },
     Rule { name: "outbox_refused", fails: true, problem: refused },
     Rule { name: "outbox_blocked", fails: true, problem: blocked },
+    Rule { name: "outbox_limited", fails: true, problem: limited },
     Rule { name: "outbox_paused", fails: false, problem: paused },
     Rule { name: "outbox_size", fails: false, problem: nearly_full },
 ];
@@ -69,13 +75,22 @@ impl Health {
         // A view that cannot be read shows elsewhere.
         let (outbox, crash) = (open.outbox_status(&state).ok()?, open.crashes().ok()?.filter(is_current));
         let refused = summary(&*state.view).ok()?.map_or(0, |summary| summary.refused);
+        let has_retries = outbox.as_ref().is_some_and(|outbox| outbox.retrying > 0 && outbox.timers > 0);
+        let limited = if has_retries { find_limited(&*state.view) } else { None };
         (outbox.is_some() || crash.is_some()).then(|| Examined {
             name: machine.record.name.clone(),
             outbox: outbox.unwrap_or_default(),
             refused,
+            limited,
             crash,
         })
     }
+}
+
+fn find_limited(view: &dyn View) -> Option<Entry> {
+    let next = due(view, &Lane::Timers, (0, u64::MAX), SEARCHED_TIMERS_MAX).ok()?;
+    let mut entries = next.into_iter().filter_map(|place| find(view, place.id).ok().flatten());
+    entries.find(|entry| is_limit(entry.reason.as_bytes()))
 }
 
 fn crashed(Examined { name, crash, .. }: &Examined) -> Option<String> {
@@ -114,6 +129,17 @@ fn blocked(Examined { name, outbox, .. }: &Examined) -> Option<String> {
          --waiting`",
         obstacle.lane(),
         obstacle.reason
+    ))
+}
+
+fn limited(Examined { name, limited, .. }: &Examined) -> Option<String> {
+    let entry = limited.as_ref()?;
+    Some(format!(
+        "the {} {} of {name} is blocked, because {}: see `statehouse outbox list {name} --waiting` and the \
+         node's log, raise the limit, then run `statehouse outbox retry`",
+        entry.kind().name(),
+        entry.id,
+        entry.reason
     ))
 }
 

@@ -1,4 +1,4 @@
-//! Finds rows whose version is too new for a module, so that a machine does not return to such a module.
+//! Finds rows whose version is too new for a module, so that a machine does not switch to such a module.
 //!
 //! The row of progress names the tables that have versions. The module itself says which versions it knows:
 //! on an empty store, its library reports those that it declares.
@@ -27,6 +27,19 @@ impl OpenMachine {
         }
         let declared = self.declared_tables(module)?;
         Ok(find_newer_rows(&*self.replica.read_state().view, &declared)?)
+    }
+
+    /// The same for an upgrade to `module`. It ignores the tables whose versions the present module lacks
+    /// too, so that an abandoned table does not hinder every later upgrade.
+    pub(in crate::node) fn rows_lost_with(&self, module: Digest) -> Result<Option<String>, Error> {
+        let state = self.replica.read_state();
+        let Some(present) = state.applied.module.filter(|present| *present != module) else {
+            return Ok(None);
+        };
+        let (in_use, mut declared) = (self.declared_tables(present)?, self.declared_tables(module)?);
+        let recorded = table_migrations(&progress_row(&*state.view)?.unwrap_or_default());
+        declared.extend(recorded.into_iter().filter(|own| in_use.iter().all(|used| used.table != own.table)));
+        Ok(find_newer_rows(&*state.view, &declared)?)
     }
 
     fn declared_tables(&self, module: Digest) -> Result<Vec<TableMigration>, Error> {

@@ -7,7 +7,7 @@ use crate::machine::versions::Effects;
 use crate::node::types::{HistoryEntry, LostKeys, VersionStatus};
 
 /// The parameters of [`RpcMethod::Versions`](super::RpcMethod::Versions).
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub struct VersionsQuery {
     #[prost(uint64, tag = "1")]
     pub group: u64,
@@ -26,6 +26,9 @@ pub struct VersionsQuery {
     /// Fail if the previous module cannot read the machine's rows. Release 0.3.0 ignores it.
     #[prost(bool, tag = "6")]
     pub checks_rows: bool,
+    /// Fail if an upgrade to this module would make rows unreadable. Release 0.3.0 ignores it.
+    #[prost(string, optional, tag = "7")]
+    pub next_module: Option<String>,
 }
 
 /// The step whose effects a [`VersionsQuery`] asks for.
@@ -62,4 +65,7 @@ pub struct VersionsAnswer {
     pub lost_keys: Option<LostKeys>,
     #[prost(message, optional, boxed, tag = "4")]
     pub(crate) effects: Option<Box<LocalEffects>>,
+    /// Whether any table has had a version above 1. Release 0.3.0 does not say.
+    #[prost(bool, tag = "5")]
+    pub has_table_versions: bool,
 }

@@ -89,13 +89,21 @@ impl Versions {
         Ok((status, history))
     }
 
-    /// Refuses an upgrade that would undo the work of the last one's safeguards.
+    /// Refuses an upgrade that would undo the work of the last one's safeguards, or make rows unreadable.
     pub async fn check_upgrade(&self, name: &str, module: Digest) -> Result<(), Error> {
         let version = self.catalog.load().version();
         if version < ClusterVersion::ROLLBACKS {
             return Ok(());
         }
-        let status = self.read(&*self.find(name).await?, VersionsQuery::default()).await?.status;
+        let found = self.find(name).await?;
+        let VersionsAnswer { status, has_table_versions, .. } =
+            self.read(&found, VersionsQuery::default()).await?;
+        // The upgrade itself refuses a module of another world.
+        if has_table_versions && self.modules.find_module(module).await?.world == found.world {
+            self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
+            let next_module = Some(module.to_string());
+            self.read(&found, VersionsQuery { next_module, ..VersionsQuery::default() }).await?;
+        }
         let Some(harm) = harm_of_upgrade(&status, &module.to_string(), version) else { return Ok(()) };
         Err(Error::FailedPrecondition(format!(
             "the machine {name:?} was not upgraded, because {harm}: see `statehouse machine history {name}`, \
@@ -313,10 +321,15 @@ impl Versions {
             let machine = machine.clone();
             background::blocking("examining the versions of tables", move || check_rows(&machine)).await??;
         }
+        if let Some(module) = &query.next_module {
+            let (machine, module) = (machine.clone(), digest(module)?);
+            let check = move || check_next_module(&machine, module);
+            background::blocking("examining the versions of tables", check).await??;
+        }
         let state = replica.read_state();
         let now_ms = replica.time_ms(&state, &self.context.clock);
         let is_kv = state.applied.module.is_some_and(|module| builtin::is_kv(&self.catalog.load(), module));
-        let read = move || Reading { record: &machine.record, state: &state, now_ms, is_kv }.answer(query);
+        let read = move || Reading { record: &machine.record, state: &state, now_ms, is_kv }.answer(&query);
         let answer = background::blocking("reading a machine's history", read).await?;
         answer.map_err(|fault| self.lifecycle.stop_after_fault(fault.into()))
     }
@@ -339,6 +352,17 @@ fn check_rows(machine: &Machine) -> Result<(), Error> {
         "the machine {name:?} was not rolled back, because its previous module cannot read {rows}: add \
          --state, or upgrade to a corrected module. `statehouse machine upgrade {name} --module {module} \
          --force` returns to that code anyway"
+    )))
+}
+
+/// Fails if an upgrade to `module` would make a machine's rows unreadable. Blocks.
+fn check_next_module(machine: &Machine, module: Digest) -> Result<(), Error> {
+    let Some(rows) = machine.serving()?.rows_lost_with(module)? else { return Ok(()) };
+    let name = &machine.record.name;
+    Err(Error::FailedPrecondition(format!(
+        "the machine {name:?} was not upgraded, because the module cannot read {rows}: use one that has this \
+         version, or see `statehouse machine rollback {name} --state --dry-run`. If the module does not use \
+         the table, give --force"
     )))
 }
 

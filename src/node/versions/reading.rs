@@ -35,12 +35,13 @@ pub(super) struct Reading<'a> {
 
 impl Reading<'_> {
     /// Answers a query, without the labels of modules. Blocks.
-    pub fn answer(&self, query: VersionsQuery) -> Result<VersionsAnswer, Fault> {
+    pub fn answer(&self, query: &VersionsQuery) -> Result<VersionsAnswer, Fault> {
         let view = &*self.state.view;
         let (history, safeguards) = (History::read(view)?, Safeguards::read(view)?);
         let mut answer =
             VersionsAnswer { status: self.status(&history, &safeguards)?, ..VersionsAnswer::default() };
         answer.effects = self.effects(query.effects_of(), &history, &safeguards)?.map(Box::new);
+        answer.has_table_versions = versions::progress_row(view)?.is_some();
         if query.with_history {
             answer.history = self.entries(history, &answer.status.module);
         }

@@ -35,7 +35,10 @@ pub(super) fn compare(
     // The last input that wrote each key; `None` if a crash explains the difference.
     let mut writers: BTreeMap<&[u8], Option<&InputRecord>> = BTreeMap::new();
     for pair in pairs(&before.batch.inputs, &after.batch.inputs) {
-        let Some(record) = pair.0.or(pair.1) else { continue };
+        // The upgrade replaces the present module's migration, so its steps have no counterpart.
+        let Some(record) = pair.0.or(pair.1).filter(|record| !super::migration::is_step(record)) else {
+            continue;
+        };
         report.inputs += 1;
         report.last_index = record.context.index;
         if report.inputs == 1 {

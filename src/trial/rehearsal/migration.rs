@@ -13,12 +13,13 @@ use crate::error::{Error, Fault};
 use crate::interface::migrations::{TableMigration, table_migrations};
 use crate::machine::apply::Note;
 use crate::machine::batch::{Act, AppliedState, Operation, Upgrade};
+use crate::machine::guest::Input;
 use crate::machine::lease::LeaseCounts;
-use crate::machine::outbox::{self, Entry, Ids, Kind, Step};
+use crate::machine::outbox::{self, Entry, Ids, Kind, MIGRATION_STEP, Origin, Step};
 use crate::machine::outcome::Outcome;
 use crate::machine::versions::{PROGRESS_KEYS, progress_row};
 use crate::machine::view::{Table, View};
-use crate::trial::shadow::Shadow;
+use crate::trial::shadow::{InputRecord, Shadow};
 
 /// How far ahead the ids of the migration's timers and leases are.
 const ID_GAP: u64 = 1_000_000_000_000;
@@ -148,6 +149,45 @@ fn compare_rows(
         });
     }
     Ok(())
+}
+
+/// Whether an input is a step of a guest library's migration.
+pub(super) fn is_step(record: &InputRecord) -> bool {
+    matches!(record.origin, Origin::Timer(_))
+        && matches!(&record.input, Input::Command(own) if *own == MIGRATION_STEP)
+}
+
+/// Counts the timers that such steps have set in a batch, and that the upgraded copy will not set: before the
+/// first entry of another input, and after it.
+pub(super) fn ids_of_steps(
+    inputs: &[InputRecord],
+    present: &Shadow,
+    upgraded: &Shadow,
+) -> Result<[u64; 2], Fault> {
+    let (mut counts, mut is_after) = ([0u64; 2], false);
+    for record in inputs {
+        let has_added = outbox::changed_by(&record.writes)?.iter().any(|(_, entry)| entry.is_some());
+        match record.origin {
+            Origin::Timer(id) if is_step(record) => {
+                // The repetition of an upgrade leaves its migration running.
+                let runs_in_both = present.applied().module == upgraded.applied().module
+                    && outbox::find(&*upgraded.view(), id)?.is_some();
+                counts[usize::from(is_after)] += u64::from(has_added && !runs_in_both);
+            }
+            _ => is_after |= has_added,
+        }
+    }
+    Ok(counts)
+}
+
+/// Leaves the next `count` ids of a copy's outbox unused.
+pub(super) fn skip_ids(shadow: &mut Shadow, count: u64) -> Result<(), Error> {
+    if count == 0 {
+        return Ok(());
+    }
+    let last_id = outbox::summary(&*shadow.view())?.map_or(0, |summary| summary.last_id);
+    let (applied, ahead) = (*shadow.applied(), outbox::write_last_id(&*shadow.view(), last_id + count)?);
+    shadow.amend(applied, vec![ahead])
 }
 
 /// Whether the key is one in which a guest library records the progress of its migrations.

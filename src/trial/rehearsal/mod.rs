@@ -120,7 +120,12 @@ impl ModuleComparison {
             return Ok(());
         }
         let before = inputs::Run { batch: self.present.apply(index, batch)?, view: self.present.view() };
-        let after = inputs::Run { batch: self.upgraded.apply(index, batch)?, view: self.upgraded.view() };
+        // Other entries must get the same ids in the copy that does not run the present module's migration.
+        let [early, late] = migration::ids_of_steps(&before.batch.inputs, &self.present, &self.upgraded)?;
+        migration::skip_ids(&mut self.upgraded, early)?;
+        let done = self.upgraded.apply(index, batch)?;
+        migration::skip_ids(&mut self.upgraded, late)?;
+        let after = inputs::Run { batch: done, view: self.upgraded.view() };
         Ok(inputs::compare(&before, &after, self.is_typed, report)?)
     }
 

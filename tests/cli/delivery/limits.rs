@@ -29,6 +29,22 @@ fn a_timer_has_the_present_limits_of_its_user() {
 }
 
 #[test]
+fn a_timer_that_a_limit_blocks_reaches_doctor_and_log() {
+    let node = Node::audited(&[]);
+    create(&node, "a");
+    let root = enable(&node);
+    let ann = add(&node, &root, "ann", &[&["command", "--machine", "a"]]);
+    let as_root = |line: &str| run_as(&node, &root, &Vec::from_iter(line.split(' ')));
+    let is_reported = || as_root("doctor").text().contains("the timer 1 of a is blocked");
+    as_root("user limit ann --state-bytes 10").ok();
+    run_as(&node, &ann, &["apply", "a", "after 0 note hello"]).ok();
+    WAIT.until("the doctor names the timer", is_reported);
+    as_root("user limit ann --state-bytes 2KiB").ok();
+    WAIT.until("the timer fires", || !is_reported());
+    assert_has(&node.stop(), &["the timer 1 of ann is blocked: the command would exceed a limit"]);
+}
+
+#[test]
 fn large_timers_that_are_due_together_all_fire_in_several_batches() {
     let node = one_node(&["a"]);
     let index = || run(&node, "apply a mend --json").json()["index"].as_u64().unwrap();

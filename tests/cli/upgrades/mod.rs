@@ -2,6 +2,7 @@
 
 mod effects;
 mod failures;
+mod migrations;
 mod modules;
 mod rehearse;
 mod replay;
