@@ -128,6 +128,48 @@ impl<'a> RestorePlan<'a> {
         }
     }
 
+    /// Warns of the webhooks to these destinations. One that has ended leaves no trace to count.
+    pub fn warn_of_webhooks(&mut self, destinations: &[String]) {
+        if !destinations.is_empty() {
+            self.warnings.push(format!(
+                "any webhooks to {} that were made after the restored state are forgotten, and may be \
+                 repeated under new ids. Those that wait in that state will be sent again when the outbox \
+                 is resumed: check them first with `statehouse outbox list`",
+                listed(destinations)
+            ));
+        }
+    }
+
+    /// A line for each of the `senders` with waiting messages whose receivers will not exist.
+    pub fn missing_receivers(&self, senders: &[Accounts], present: Option<&Manifest>) -> Vec<String> {
+        let mut existing: HashSet<&String> = self.machines.iter().map(|it| &it.saved.name).collect();
+        existing.extend(present.into_iter().flat_map(|it| &it.machines).map(|it| &it.name));
+        let mut lines = Vec::new();
+        for sender in senders {
+            let (mut missing, mut count) = (Vec::new(), 0);
+            for (receiver, account) in &sender.peers {
+                if !account.waiting.is_empty() && !existing.contains(receiver) {
+                    missing.push(receiver.clone());
+                    count += account.waiting.len();
+                }
+            }
+            if count > 0 {
+                lines.push(format!(
+                    "{count} of the waiting messages of {:?} may have been applied by machines that do not \
+                     exist: {}. Restore those too, or drop the messages",
+                    sender.name,
+                    listed(&missing)
+                ));
+            }
+        }
+        lines
+    }
+
+    /// Whether one machine is restored without the rest of its cluster.
+    pub fn is_partial(&self) -> bool {
+        self.options.machine.is_some() || !self.backup.only.is_empty()
+    }
+
     /// Whether a machine gets another name.
     pub fn is_copy(&self) -> bool {
         self.options.machine.as_ref().is_some_and(|(name, new_name)| name != new_name)

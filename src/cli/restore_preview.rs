@@ -1,14 +1,16 @@
 //! Finds the messages that a restore would lose or repeat, without changing the cluster.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use anyhow::Context;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use prost::Message;
 
 use super::lifecycle::NODE_NAME;
 use super::restore::new_node;
 use crate::backup::messages::Manifest;
 use crate::backup::{OnProgress, RestorePlan};
+use crate::catalog::Destination;
 use crate::client::Client;
 use crate::id::ClusterVersion;
 use crate::machine::outbox::Accounts;
@@ -17,7 +19,7 @@ use crate::node::types::{MessageEffects, PairEffect};
 const READS_AT_A_TIME: usize = 8;
 
 /// Compares the planned machines with each other, and with the other machines of a running cluster. Adds the
-/// ids that those have seen to the plan.
+/// ids that those have seen to the plan, and the warning about webhooks.
 pub async fn preview(
     plan: &mut RestorePlan<'_>,
     running: Option<&(Client, Manifest)>,
@@ -28,15 +30,17 @@ pub async fn preview(
         _ => Default::default(),
     };
     plan.skip_ids_seen_by(&others);
+    let present = running.map(|(_, present)| present);
+    let destinations = open_destinations(plan, present)?;
+    plan.warn_of_webhooks(&destinations);
     let plan = &*plan;
     if plan.is_copy() {
         // The count of its waiting messages does not depend on the others.
         unchecked.clear();
     }
     let has_accounts = others.iter().any(|other| !other.peers.is_empty());
-    let joins_others =
-        plan.machines.len() == 1 && running.is_some() && (plan.is_copy() || !others.is_empty());
-    if plan.is_consistent && !has_accounts && !joins_others {
+    let joins_others = plan.machines.len() == 1 && !others.is_empty();
+    if plan.is_consistent && !has_accounts && !joins_others && !plan.is_partial() {
         return Ok(MessageEffects { pairs: Vec::new(), unchecked });
     }
     let reads = stream::iter(0..plan.machines.len()).map(|at| plan.saved_accounts(&plan.machines[at]));
@@ -57,11 +61,25 @@ pub async fn preview(
         unchecked.push(format!("cannot replay the log in {} (TMPDIR): {why:#}", directory.display()));
         return Ok(MessageEffects { pairs: Vec::new(), unchecked });
     }
-    let pairs = match plan.is_copy() {
+    unchecked.extend(plan.missing_receivers(&earlier, present));
+    let pairs = match plan.is_copy() && running.is_some() {
         true => earlier.iter().flat_map(PairEffect::of_copy).collect(),
         false => PairEffect::of_restore(&earlier, &others),
     };
     Ok(MessageEffects { pairs, unchecked })
+}
+
+/// The destinations of the backup and of the `present` cluster that are open to a restored machine.
+fn open_destinations(plan: &RestorePlan<'_>, present: Option<&Manifest>) -> anyhow::Result<Vec<String>> {
+    let mut open = BTreeSet::new();
+    for (name, record) in present.into_iter().chain([&plan.backup]).flat_map(|it| &it.destinations) {
+        let destination = Destination::decode(&record[..])
+            .with_context(|| format!("cannot decode the destination {name:?}"))?;
+        if plan.machines.iter().any(|machine| destination.admits(&machine.saved.name)) {
+            open.insert(destination.name);
+        }
+    }
+    Ok(Vec::from_iter(open))
 }
 
 /// The accounts of the machines that the restore leaves as they are, and the reasons why some are missing.

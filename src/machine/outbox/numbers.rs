@@ -56,6 +56,13 @@ impl NumberSet {
         self.count_between(after, u64::MAX).saturating_sub(shared.sum())
     }
 
+    /// The greatest member above both horizons that `other` has too; 0 if there is none.
+    pub(crate) fn last_shared_with(&self, other: &NumberSet) -> u64 {
+        let ends = self.ranges().chain(other.ranges()).map(|(_, last)| last);
+        let is_shared = |end: &u64| self.contains(*end) == Some(true) && other.contains(*end) == Some(true);
+        ends.filter(is_shared).max().unwrap_or(0)
+    }
+
     fn count_between(&self, after: u64, until: u64) -> u64 {
         self.ranges().map(|(before, last)| last.min(until).saturating_sub(before.max(after))).sum()
     }

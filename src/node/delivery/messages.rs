@@ -81,6 +81,9 @@ impl Deliveries {
             Ok(machine) => machine.record.group(),
             Err(Error::NotFound(_)) if !self.catalog.load().machines.contains_key(receiver) => {
                 // A sender without the right does not learn whether the machine exists.
+                if !delivery.is_denied {
+                    check_sent_after_fork(sender, receiver, &delivery)?;
+                }
                 let receipt = |id| match delivery.is_denied {
                     true => delivery.denial(id),
                     false => Receipt::new(
@@ -107,4 +110,17 @@ impl Deliveries {
             Error::Unavailable(format!("the machine {receiver:?} did not take the messages: {why}"))
         })
     }
+}
+
+/// Keeps messages from before a fork waiting for a missing receiver. It may have applied them in the sender's
+/// lost history, and may be restored next.
+fn check_sent_after_fork(sender: &Sender, receiver: &str, delivery: &Delivery) -> Result<(), Error> {
+    let fork_id = outbox::summary(&*sender.replica.read_state().view)?.map_or(0, |summary| summary.fork_id);
+    let Some(message) = delivery.messages.first().filter(|it| it.id <= fork_id) else { return Ok(()) };
+    Err(Error::Unavailable(format!(
+        "no machine is called {receiver:?}, but it may have applied message {id} before the sender was \
+         restored or rolled back: restore it too, or run `statehouse outbox drop {name} {id}`",
+        id = message.id,
+        name = sender.record.name
+    )))
 }

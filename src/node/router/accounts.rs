@@ -43,7 +43,11 @@ impl Router {
         }
         let others = self.read_accounts(names, &own, &mut unchecked).await;
         let pairs = match earlier {
-            Some(earlier) => PairEffect::of_rollback(present, earlier, &others),
+            Some(earlier) => {
+                let again = self.read_accounts(own.into(), &[], &mut unchecked).await.pop();
+                let later = again.unwrap_or_else(|| present.clone());
+                PairEffect::of_rollback([present, later], earlier, &others)
+            }
             None => PairEffect::of_deletion(&present, &others),
         };
         MessageEffects { pairs, unchecked }

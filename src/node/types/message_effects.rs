@@ -32,7 +32,7 @@ pub struct PairEffect {
     /// Messages that the receiver will lack, and that will not be delivered again.
     #[prost(uint64, tag = "3")]
     pub lost: u64,
-    /// Messages that the receiver has applied, and that the sender will not know to have sent.
+    /// Messages that the receiver has applied, and that the sender has forgotten or ended as not applied.
     #[prost(uint64, tag = "4")]
     pub repeated: u64,
     /// Further lost ones that remain from earlier restores, rollbacks and deletions.
@@ -72,16 +72,28 @@ impl PairEffect {
         compared.filter(|pair| pair.totals() != (0, 0)).collect()
     }
 
-    /// The same for one machine whose `present` state shows which differences exist already.
-    pub(crate) fn of_rollback(present: Accounts, earlier: Accounts, others: &[Accounts]) -> Vec<PairEffect> {
-        let existing = PairEffect::of_restore(&[present], others);
+    /// The same for one machine whose `present` state shows which differences exist already. That state is
+    /// read before and after the `others`: a message in flight looks like a difference in only one of them.
+    pub(crate) fn of_rollback(
+        present: [Accounts; 2],
+        earlier: Accounts,
+        others: &[Accounts],
+    ) -> Vec<PairEffect> {
+        let goes_back = earlier != present[0];
+        let existing = present.map(|state| PairEffect::of_restore(&[state], others));
         let mut pairs = PairEffect::of_restore(&[earlier], others);
         for pair in &mut pairs {
-            let found = existing.binary_search_by(|other| other.names().cmp(&pair.names()));
-            let (before, after) = (found.map_or((0, 0), |at| existing[at].totals()), pair.totals());
-            (pair.lost_before, pair.repeated_before) = (before.0.min(after.0), before.1.min(after.1));
-            (pair.lost, pair.repeated) = (after.0 - pair.lost_before, after.1 - pair.repeated_before);
+            let after = pair.totals();
+            let before = existing.iter().fold(after, |least, existing| {
+                let found = existing.binary_search_by(|other| other.names().cmp(&pair.names()));
+                let totals = found.map_or((0, 0), |at| existing[at].totals());
+                (least.0.min(totals.0), least.1.min(totals.1))
+            });
+            (pair.lost_before, pair.repeated_before) = before;
+            (pair.lost, pair.repeated) =
+                if goes_back { (after.0 - before.0, after.1 - before.1) } else { (0, 0) };
         }
+        pairs.retain(|pair| pair.totals() != (0, 0));
         pairs
     }
 
@@ -121,7 +133,7 @@ impl PairEffect {
         let inboxes = &receiver.peers.get(&sender.name).unwrap_or(&no_account).inboxes;
         let inbox = inboxes.get(&sender.since_ms).unwrap_or(&no_inbox);
         let mut pair = PairEffect::new(&sender.name, &receiver.name, true);
-        pair.count(account, inbox.applied.as_ref().unwrap_or(&NumberSet::default()));
+        pair.count(account, inbox.applied.as_ref().unwrap_or(&NumberSet::default()), inbox.last_id);
 
         // Messages without numbers leave only their ids, which also count the sender's other entries.
         pair.estimate(0, inbox.last_unnumbered_id().saturating_sub(sender.last_id));
@@ -144,13 +156,24 @@ impl PairEffect {
     }
 
     /// Compares the messages with numbers. A gap below the last number of a side existed before.
-    fn count(&mut self, account: &PeerAccount, applied: &NumberSet) {
+    /// `seen_id` is the last id that has reached the receiver.
+    fn count(&mut self, account: &PeerAccount, applied: &NumberSet, seen_id: u64) {
         let (sent, confirmed) = (&account.sent.numbers, &account.confirmed.numbers);
         let horizon = sent.horizon.max(confirmed.horizon).max(applied.horizon);
         self.lost = confirmed.count_missing_in(applied, horizon.max(applied.last()));
         self.lost_before = confirmed.count_missing_in(applied, horizon) - self.lost;
         self.repeated = applied.count_missing_in(sent, horizon.max(sent.last()));
         self.repeated_before = applied.count_missing_in(sent, horizon) - self.repeated;
+
+        // An applied message that is neither confirmed nor in flight has ended as not applied, or was
+        // dropped. That difference existed before if the two agree on a later message.
+        let unconfirmed = |after: u64| {
+            applied.count_missing_in(confirmed, after).saturating_sub(applied.count_missing_in(sent, after))
+        };
+        let recent = unconfirmed(horizon.max(applied.last_shared_with(confirmed)));
+        let in_flight = account.waiting.iter().filter(|id| **id <= seen_id).count() as u64;
+        self.repeated += recent.saturating_sub(in_flight);
+        self.repeated_before += unconfirmed(horizon).saturating_sub(recent);
 
         // Up to the horizon, only the totals are known.
         let (at_sender, at_receiver) = (confirmed.count_to(horizon), applied.count_to(horizon));
@@ -179,9 +202,11 @@ mod tests {
         Accounts { name: name.to_owned(), since_ms: 7, last_id: 20, peers, saved_ms: None }
     }
 
+    /// The messages after the last confirmed one wait. Their ids are their numbers.
     fn sender(sent: impl IntoIterator<Item = u64>, confirmed: impl IntoIterator<Item = u64>) -> Accounts {
         let mut account = PeerAccount::default();
         (account.sent.numbers, account.confirmed.numbers) = (NumberSet::of(sent), NumberSet::of(confirmed));
+        account.waiting = (account.confirmed.numbers.last() + 1..=account.sent.numbers.last()).collect();
         state("a", "z", account)
     }
 
@@ -190,7 +215,8 @@ mod tests {
     }
 
     fn receiver(applied: impl IntoIterator<Item = u64>) -> Accounts {
-        with_inbox(Inbox { applied: Some(NumberSet::of(applied)), ..Inbox::default() })
+        let applied = NumberSet::of(applied);
+        with_inbox(Inbox { last_id: applied.last(), applied: Some(applied), ..Inbox::default() })
     }
 
     fn figures(pairs: Vec<PairEffect>) -> Option<([u64; 4], bool)> {
@@ -210,10 +236,27 @@ mod tests {
     }
 
     #[test]
+    fn an_applied_message_that_the_sender_has_ended_otherwise_counts() {
+        assert_eq!(restored(receiver([1, 2]), sender(1..=4, [1, 3])), Some(([1, 1, 0, 0], true)));
+        assert_eq!(restored(receiver(1..=4), sender(1..=4, [1, 3])), Some(([0, 0, 0, 1], true)));
+    }
+
+    #[test]
     fn an_earlier_loss_neither_hides_a_repetition_nor_counts_again() {
         assert_eq!(restored(sender(1..=4, 1..=4), receiver([1, 4, 5, 6])), Some(([0, 2, 2, 0], true)));
-        let again = PairEffect::of_rollback(receiver([1, 4]), receiver([1]), &[sender(1..=4, 1..=4)]);
+        let present = [receiver([1, 4]), receiver([1, 4])];
+        let again = PairEffect::of_rollback(present, receiver([1]), &[sender(1..=4, 1..=4)]);
         assert_eq!(figures(again), Some(([1, 0, 2, 0], true)));
+    }
+
+    #[test]
+    fn messages_that_arrive_during_the_comparison_are_no_earlier_loss() {
+        let compared = |earlier| {
+            let present = [receiver([1, 4]), receiver([1, 4, 5, 6])];
+            figures(PairEffect::of_rollback(present, earlier, &[sender(1..=5, 1..=5)]))
+        };
+        assert_eq!(compared(receiver([1])), Some(([2, 0, 2, 0], true)));
+        assert_eq!(compared(receiver([1, 4])), Some(([0, 0, 2, 0], true)));
     }
 
     #[test]

@@ -90,7 +90,12 @@ fn a_webhook_that_a_rollback_or_a_restore_brings_back_is_in_doubt() {
     assert!(resume("a").starts_with("reply 1 answered"));
     run(&node, "machine rollback a --state --yes").ok();
     assert_unknown(&resume("a"), "404");
-    node.run(["restore", location, "--machine", "a", "--as", "copy"]).ok();
+    for option in ["--dry-run", "--as=copy"] {
+        let done = node.run(["restore", location, "--machine", "a", option]);
+        done.ok();
+        let parts = ["webhooks to \"pay\"", "are forgotten", "will be sent again"];
+        assert!(parts.iter().all(|part| done.stderr.contains(part)), "{}", done.stderr);
+    }
     assert_unknown(&resume("copy"), "404");
 }
 

@@ -81,6 +81,38 @@ fn a_message_that_waits_again_fails_only_if_it_was_not_applied() {
 }
 
 #[test]
+fn a_restored_message_waits_for_its_receiver_and_a_refunded_one_is_announced() {
+    let root = directory();
+    let node = bank(root.path());
+    let [sender, receiver] = ["sender", "receiver"].map(|name| path(root.path(), name));
+    node.run(["outbox", "pause", "a"]).ok();
+    node.run(["apply", "a", "pay z 1"]).ok();
+    node.run(["backup", &sender, "--machine", "a"]).ok();
+    assert_eq!(balances(&node, ["a", "z"]), [99, 101]);
+    node.run(["backup", &receiver, "--machine", "z"]).ok();
+    let restore_sender_alone = || {
+        for machine in ["z", "a"] {
+            node.run(["machine", "delete", machine, "--yes"]).ok();
+        }
+        let done = node.run(["restore", &sender]);
+        done.ok();
+        assert_has(&done.stderr, &["1 of the waiting messages of \"a\"", "do not exist: \"z\""]);
+    };
+    restore_sender_alone();
+    node.run(["outbox", "resume", "a"]).ok();
+    WAIT.until("the lane is blocked", || node.run(["outbox", "list", "a"]).ok().contains("outbox drop a 1"));
+    assert!(pairs(&node.run(["restore", &receiver, "--json"]).json()).is_empty());
+    assert_eq!(balances(&node, ["a", "z"]), [99, 101]);
+
+    // Another machine of the receiver's name does not understand the message, so the sender refunds it.
+    restore_sender_alone();
+    node.run(["machine", "create", "z", "--module", &component("counter"), "--timeout", "600"]).ok();
+    assert_eq!(balances(&node, ["a"]), [100]);
+    assert_eq!(replace(&node, &receiver, "z"), ["a>z 0+0 1+0"]);
+    assert_eq!(balances(&node, ["a", "z"]), [100, 101]);
+}
+
+#[test]
 fn the_backup_of_one_machine_can_be_rolled_back_in_a_new_cluster() {
     let root = directory();
     let (node, location) = (with_counter(root.path(), "a", &[]), path(root.path(), "backups"));
