@@ -65,6 +65,19 @@ fn a_read_on_any_replica_wakes_the_group() {
     }
 }
 
+/// Seed 72 of the system test: a node whose replica of the catalog is a learner never became ready.
+#[test]
+fn a_restarted_learner_finds_its_sleeping_leader() {
+    let mut cluster = asleep();
+    let term = cluster.status(1).standing.term;
+    cluster.restart(4);
+    cluster.read(4, 1, false);
+    cluster.tick(5);
+    assert_eq!(cluster.answered(), [1]);
+    cluster.tick(SLEEP_AFTER as u64 + 10);
+    assert!((1..=4).all(|node| !cluster.status(node).awake && cluster.status(node).standing.term == term));
+}
+
 #[test]
 fn those_asleep_choose_another_leader_when_its_node_falls_silent() {
     let mut cluster = asleep();

@@ -82,15 +82,16 @@ impl Group {
         }
     }
 
-    /// Has a voter that knows no leader ask the others at some ticks: after its start, they may be asleep. It
-    /// sends the request of a pre-vote, which a leader answers with a heartbeat, but does not campaign.
+    /// Has a member that knows no leader ask the others at some ticks: after its start, they may be asleep.
+    /// It sends the request of a pre-vote, which a leader answers with a heartbeat, but does not campaign. A
+    /// learner has no other way to wake the leader.
     pub(super) fn look_for_leader(&self, context: &mut StepContext) {
         const INTERVAL_TICKS: usize = 3;
         let raft = &self.node.raft;
         let is_unled =
             raft.state == StateRole::Follower && raft.leader_id == raft::INVALID_ID && raft.term > 0;
         let is_due = raft.election_elapsed % INTERVAL_TICKS == 1 && self.unsynced.is_empty();
-        if !(is_unled && is_due && raft.promotable()) {
+        if !(is_unled && is_due && raft.prs().get(raft.id).is_some()) {
             return;
         }
         let (log, (commit, commit_term)) = (&raft.raft_log, raft.raft_log.commit_info());
