@@ -34,7 +34,7 @@ pub enum VersionCommand {
     },
     /// Return a machine to its previous module, and with --state to the state before the upgrade
     #[command(after_help = "Without --state, nothing is lost: the previous module continues on the present \
-            state, and receives no input. A second one in a row needs --index, and goes further back.\n\n\
+            state, and receives no input. A second one goes further back, unless it has the same --index.\n\n\
             --state discards all that the machine has done since its last upgrade. It first shows the loss, \
             and asks. Sessions end, watches must start again, and the outbox is paused.\n\nExamples:\n  \
             statehouse machine rollback bank\n  \
@@ -131,7 +131,7 @@ impl RollbackOptions {
         match self.index {
             // Nothing more can be lost: the node reports this rollback as done already, or refuses it.
             Some(index) if index != last_index => return self.roll_back(global, client, index, None).await,
-            None if !self.dry_run => self.check_first(&history)?,
+            None if !self.dry_run => self.check_repetition(&history)?,
             _ => {}
         }
         let request = v1::PreviewRollbackRequest { name: name.clone(), with_state, limit: self.limit };
@@ -153,8 +153,8 @@ impl RollbackOptions {
         self.roll_back(global, client, last_index, Some(&preview)).await
     }
 
-    /// Refuses a rollback that follows another one, because a script may only be trying again.
-    fn check_first(&self, history: &v1::MachineHistoryResponse) -> anyhow::Result<()> {
+    /// Refuses a rollback that is done already, and announces one that goes further back.
+    fn check_repetition(&self, history: &v1::MachineHistoryResponse) -> anyhow::Result<()> {
         let ([.., undone, last], Some(status)) = (&history.entries[..], &history.versions) else {
             return Ok(());
         };
@@ -165,7 +165,20 @@ impl RollbackOptions {
             }
             false if last.cause != Cause::Upgrade.name() => match short(&status.previous_module) {
                 "" => "it has no previous module left".to_owned(),
-                module => format!("{} goes further back, to {module}", self.command_line(last.index)),
+                module if last.cause == Cause::Guard.name() => {
+                    format!("{} goes further back, to {module}", self.command_line(last.index))
+                }
+                module => {
+                    output::notice(format!(
+                        "warning: {name} was already rolled back at index {}, and now goes further back, to \
+                         {module}. `statehouse machine upgrade {name} --module {}` returns; a script that \
+                         may retry gives --index",
+                        last.index,
+                        short(&last.module),
+                        name = self.name
+                    ));
+                    return Ok(());
+                }
             },
             _ => return Ok(()),
         };

@@ -130,11 +130,9 @@ fn a_rollback_of_the_code_keeps_the_state_and_can_be_repeated_through_a_node_wit
     assert_eq!(run(&node, "call t charge account=ann amount=100").ok(), "1");
     assert_eq!(run(&node, "machine show t --json").json()["module"], *second);
 
-    let next = format!("machine rollback t --index {}", history(&node, "t")["versions"]["last_index"]);
-    run(&node, "machine rollback t").failed(1, &["was already rolled back", &next]);
-    let further = run(&node, &next);
+    let further = run(&node, "machine rollback t");
     further.ok();
-    assert_has(&further.stderr, &["warning: the rollback breaks clients", "close"]);
+    assert_has(&further.stderr, &["goes further back", "warning: the rollback breaks clients", "close"]);
     run(&node, &format!("machine rollback t --index {index}")).failed(1, &["was not rolled back"]);
     assert_eq!(
         column(&node, "t", "cause"),
