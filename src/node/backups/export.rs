@@ -163,7 +163,13 @@ impl Backups {
     async fn export_module(&self, digest: &[u8]) -> Result<StepResponse, Error> {
         let (digest, cache) = (digest_of(digest)?, self.module_cache.clone());
         if !cache.has(digest) {
-            self.modules.fetch_module(digest, &self.peers.other_nodes()).await?;
+            self.modules.fetch_module(digest, &self.peers.other_nodes()).await.map_err(|why| match why {
+                Error::Unavailable(why) => Error::Unavailable(format!(
+                    "cannot get the module {digest} from any node ({why}): start the nodes that are down, or \
+                     push the module again, or delete it"
+                )),
+                why => why,
+            })?;
         }
         let producer: Producer =
             Box::new(move |out| Ok(out.write_all(&cache.bytes(digest)?).map_err(not_copied)?));

@@ -107,6 +107,12 @@ impl Reconciler {
             return self.context.fail(fault);
         }
         let (mut readying, mut located) = (HashMap::new(), LocatedNodes::default());
+        // Before any replica opens: once they have moved here, the nodes with the modules may leave.
+        tokio::select! {
+            biased;
+            () = self.modules.fetch_missing() => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
         loop {
             changes.mark_unchanged();
             let changed = self.catalog.take_changed_groups();

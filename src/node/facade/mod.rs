@@ -359,6 +359,7 @@ impl Node {
             tasks.push(lifecycle.spawn(parts.controller.clone().run()));
             tasks.push(lifecycle.spawn(parts.balancer.clone().run()));
             tasks.push(lifecycle.spawn(parts.reconciler.clone().report_deleted()));
+            tasks.push(lifecycle.spawn(parts.modules.clone().keep_fetching_missing()));
             tasks.push(lifecycle.spawn_to_end(parts.membership.clone().advance_counter()));
             tasks.push(lifecycle.spawn(parts.disk_upkeep.clone().send_disk_alarms()));
         }

@@ -1,5 +1,5 @@
-//! Replicates the bytes of modules: to a majority of the nodes before the catalog names a module, and to
-//! every node that has a machine of it before that machine applies anything.
+//! Replicates the bytes of modules: to a majority of the nodes before the catalog names a module, to every
+//! node that has a machine of it before that machine applies anything, and then to all other nodes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,6 +22,9 @@ const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause before a node that cannot be reached is asked again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Pause between two searches for modules that this node lacks.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Attempts in a row to resume an interrupted download without progress, before the next node is asked.
 const RESUMES_MAX: u32 = 5;
@@ -56,6 +59,36 @@ impl Modules {
         }
     }
 
+    /// Fetches the catalog's modules that this node lacks, from the nodes that it can reach. A module that no
+    /// machine runs would otherwise leave with the nodes that stored it, though rollbacks and backups need
+    /// it.
+    pub async fn fetch_missing(self: &Arc<Self>) {
+        let digests = Vec::from_iter(self.catalog.load().modules.keys().copied());
+        for digest in digests {
+            let mut nodes = self.peers.other_nodes();
+            nodes.retain(|node| self.peers.is_reachable(*node));
+            if nodes.is_empty() || self.module_cache.has(digest) {
+                continue;
+            }
+            let fetched = self.fetch_module(digest, &nodes).await;
+            // It may have been deleted meanwhile.
+            let modules = self.clone();
+            let sweep = move || modules.sweep(&BTreeSet::from([digest]));
+            let swept = background::blocking("removing modules", sweep).await;
+            if let Err(why) = fetched.and(swept.unwrap_or_else(|fault| Err(fault.into()))) {
+                tracing::warn!(%digest, %why, "cannot copy a module from the other nodes; retrying later");
+            }
+        }
+    }
+
+    /// Repeats [`fetch_missing`](Self::fetch_missing) until it is dropped.
+    pub async fn keep_fetching_missing(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(SEARCH_INTERVAL).await;
+            self.fetch_missing().await;
+        }
+    }
+
     /// Copies a module from this node to others, until a majority has it.
     ///
     /// # Errors
@@ -82,7 +115,7 @@ impl Modules {
             )));
         }
         // The other nodes get it too, but this call does not wait for them. A node that misses it fetches it
-        // when needed.
+        // later.
         self.lifecycle.spawn(async move {
             let rest = async { while asking.next().await.is_some() {} };
             let _ = tokio::time::timeout(SPREAD_TIMEOUT, rest).await;

@@ -136,3 +136,19 @@ fn a_replica_with_a_backlog_leads_only_when_it_has_applied_it() {
     lead(site.first(), "slow", "n2");
     assert_eq!(site.run("balance show --json").json()["pinned"], 1);
 }
+
+/// Seed 72 of the system test: only the removed node had a module that no machine ran, and every backup
+/// failed.
+#[test]
+fn an_unused_module_outlives_the_node_that_stored_it() {
+    let mut site = Site::start_first(1, "");
+    site.create("m", counting(1), 1);
+    let unused = write_file(site.directory.path(), "unused.wasm", counting(2));
+    site.run(&format!("module push {unused}")).ok();
+    site.start_nodes(&[1]);
+    site.run("member remove n0").ok();
+    let leaving = site.nodes[0].take();
+    WAIT.until("n0 is gone", || site.run("member remove n0").stderr.contains("there are n1"));
+    drop(leaving);
+    site.run(&format!("backup {}/backups", site.directory.path().display())).ok();
+}
