@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::run;
 use crate::harness::process::{Node, assert_has, component, write_file};
 use crate::harness::wait::Wait;
-use crate::text::{guest_text, stored};
+use crate::text::{component_of, guest_text, stored};
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
 
@@ -37,7 +37,8 @@ fn second_version() -> Vec<u8> {
             (call $set (i32.const 220) (i32.const 3) (i32.const 223) (i32.const 4))
             (call $timer (i32.const 15) (i64.const 0))))
         (call $ok)";
-    stored(&guest_text(items, apply, "(call $answer (i32.const 260) (i32.const 52))"))
+    let query = "(call $answer (i32.const 260) (i32.const 52))";
+    component_of(&guest_text(items, apply, query), &[], "stored-extended")
 }
 
 /// Returns a node whose machine `m` knows no command and no version, and the files of both modules.
