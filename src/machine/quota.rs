@@ -15,7 +15,7 @@
 //! or stays without one. `builtin:kv` moves old versions into its history that way, so they count for their
 //! writer until a compaction, even if another user or the end of a lease deleted the key.
 //!
-//! From cluster version 9 on, an entry of the outbox has the [`Owner`] of the input that made it. A timer
+//! From cluster version 9 on, an entry of the outbox has the `Owner` of the input that made it. A timer
 //! counts as a lease, and timers and replies are charged like their owner's commands. Those without an owner,
 //! and upgrades, leave the rows that they rewrite to their former owners.
 
