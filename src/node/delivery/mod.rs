@@ -267,7 +267,7 @@ impl Deliveries {
     }
 
     /// The present limits of the owners of a step's entries, where they differ from those in the entries. A
-    /// user who was removed keeps the former limits.
+    /// removed user keeps the former limits.
     fn changed_owners(&self, sender: &Sender, step: &Step) -> Result<Vec<Owner>, Fault> {
         let state = sender.replica.read_state();
         let ids = match step {

@@ -111,8 +111,8 @@ fn still_due(sender: &Sender, name: &str, due: Due) -> Result<Option<Entry>, Err
 /// Whether an earlier attempt may have reached the destination.
 ///
 /// The log has only the ends of attempts, because their starts would cost each webhook another commit. So any
-/// entry is in doubt that is older than the leader's term, which also begins anew after a restart or a
-/// restore, or older than the last rollback of the state, which sets `term_began` too.
+/// entry from before the leader's term is in doubt. A restart, a restore and a rollback of the state also
+/// reset `term_began`.
 fn may_have_arrived(sender: &Sender, entry: &Entry) -> bool {
     !entry.reason.is_empty() && !entry.is_unsent
         || sender.replica.outbox.is_inherited(entry.id)
