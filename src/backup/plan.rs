@@ -55,6 +55,8 @@ pub(crate) struct MachinePlan {
     is_certain: bool,
     /// Of the entries after the backup's own cut.
     dependencies: Vec<Dependency>,
+    /// The machines that its log shows to have exchanged messages, itself included.
+    pub participants: HashSet<String>,
     /// The senders of deliveries that name no source, as those of release 0.3.0.
     untraced_senders: HashSet<String>,
     /// The index and the time of the first entry after the time that the archive covers.
@@ -65,6 +67,16 @@ impl MachinePlan {
     /// Whether entries are applied to the saved state.
     pub fn replays_log(&self) -> bool {
         !self.segments.is_empty()
+    }
+
+    fn note_participants(&mut self, batch: &Batch) {
+        for operation in &batch.operations {
+            if let Some(Act::Deliver(delivery)) = &operation.act {
+                self.participants.extend([delivery.sender.clone(), self.saved.name.clone()]);
+            } else if LogPoint::source_of(operation).is_some() {
+                self.participants.insert(self.saved.name.clone());
+            }
+        }
     }
 }
 
@@ -234,6 +246,7 @@ impl RestorePlanner<'_> {
                 }
                 (plan.end, plan.time_ms) = (entry.index, if wall_ms == 0 { plan.time_ms } else { wall_ms });
                 is_reached = plan.end == index_max;
+                plan.note_participants(&batch);
                 if entry.index > least {
                     self.note_dependencies(&mut plan, &batch);
                 }

@@ -45,7 +45,9 @@ pub async fn preview(
     }
     let reads = stream::iter(0..plan.machines.len()).map(|at| plan.saved_accounts(&plan.machines[at]));
     let mut earlier: Vec<Accounts> = reads.buffered(READS_AT_A_TIME).try_collect().await?;
-    let named: HashSet<&String> = earlier.iter().chain(&others).flat_map(|it| it.peers.keys()).collect();
+    let mut named: HashSet<&String> = earlier.iter().chain(&others).flat_map(|it| it.peers.keys()).collect();
+    // The first message of a pair may have followed the saved states.
+    named.extend(plan.machines.iter().flat_map(|machine| &machine.participants));
     let takes_part = |state: &Accounts| match plan.is_copy() {
         true => state.peers.values().any(|peer| peer.sent.first_id.is_some() || !peer.waiting.is_empty()),
         false => !state.peers.is_empty() || named.contains(&state.name),

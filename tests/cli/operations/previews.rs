@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::archive::archiver;
-use super::cuts::{balances, bank, send};
+use super::cuts::{balances, bank, open_account, send};
 use super::*;
 use crate::harness::process::{assert_has, write_file};
 
@@ -59,6 +59,19 @@ fn the_total_changes_by_the_announced_messages_also_after_an_earlier_restore() {
     send(&node, "a", "times 3 pay z 1");
     assert_eq!(replace(&node, &location, "a"), ["a>z 0+3 3+0", "z>a 0+0 0+1"]);
     assert_eq!(balances(&node, ["a", "z"]), [92, 109]);
+}
+
+#[test]
+fn a_receiver_whose_first_message_is_in_the_archived_log_loses_nothing() {
+    let root = directory();
+    let (node, location) = (bank(root.path()), path(root.path(), "backups"));
+    let running = archiver(&node, &location);
+    send(&node, "a", "pay z 1");
+    running.signal(Signal::TERM);
+    running.succeeds();
+    open_account(&node, "m");
+    send(&node, "m", "pay a 1");
+    assert_eq!(pairs(&node.run(["restore", &location, "--dry-run", "--json"]).json()), ["m>a 1+0 0+0"]);
 }
 
 #[test]
