@@ -71,8 +71,8 @@ impl RestorePlan<'_> {
     pub(crate) fn check_fits(&self, present: &Manifest) -> Result<(), Error> {
         check_version(self.backup.cluster_version, present.cluster_version)?;
         let taken: HashSet<&String> = present.machines.iter().map(|machine| &machine.name).collect();
-        let names = self.machines.iter().map(|machine| &machine.saved.name);
-        let names = Vec::from_iter(names.filter(|name| taken.contains(name)).cloned());
+        let names = self.machines.iter().map(|machine| machine.saved.name.clone());
+        let (names, missing): (Vec<String>, Vec<String>) = names.partition(|name| taken.contains(name));
         let Some((name, others)) = names.split_first() else { return Ok(()) };
         let others = if others.is_empty() {
             String::new()
@@ -81,8 +81,33 @@ impl RestorePlan<'_> {
         };
         Err(Error::AlreadyExists(format!(
             "the cluster has a machine {name:?} already: delete it first, or restore beside it with \
-             --machine NAME --as NEW. {others}Nothing was restored"
+             --machine NAME --as NEW. {others}Nothing was restored{}",
+            self.describe_missing(&missing, present)
         )))
+    }
+
+    /// Names the parts of the backup that a cluster lacks, so that an interrupted restore does not pass for a
+    /// finished one. Empty if there are none.
+    fn describe_missing(&self, machines: &[String], present: &Manifest) -> String {
+        let mut parts = Vec::new();
+        if !machines.is_empty() {
+            parts.push(format!("machines ({})", listed(machines)));
+        }
+        if self.backup.destinations.keys().any(|name| !present.destinations.contains_key(name)) {
+            parts.push("destinations".to_owned());
+        }
+        let has_users = |it: &Manifest| it.rules.as_ref().is_some_and(|rules| !rules.users.is_empty());
+        if has_users(&self.backup) && !has_users(present) {
+            parts.push("users".to_owned());
+        }
+        if parts.is_empty() || self.is_partial() {
+            return String::new();
+        }
+        format!(
+            ", and the cluster lacks {} of the backup. If a restore was interrupted, delete the machines \
+             that it has finished, and run it again",
+            parts.join(" and ")
+        )
     }
 
     /// Restores only the machines at these positions of the plan.

@@ -241,6 +241,7 @@ fn clients_that_die_hold_up_neither_messages_nor_the_next_restore() {
     let begin = ImportStep::Machine(RestoreMachine { machine, keep_history: false });
     runtime.block_on(BackupEndpoint::import(&client, begin)).unwrap();
     WAIT.until("the name is taken", || node.run(["machine", "list", "--json"]).ok().contains("\"z\""));
+    node.run(["restore", &location]).failed(1, &["\"a\" already", "lacks machines (\"z\")", "run it again"]);
     node.run(["restore", &location, "--machine", "z"]).ok();
     assert_eq!(balances(&node, ["a", "z"]), [99, 101]);
 }
