@@ -259,7 +259,10 @@ impl Machines for MachinesService {
         let caller = Caller::of(request.extensions());
         let v1::PreviewDeleteRequest { name } = request.into_inner();
         caller.check(&self.0.node, Right::Manage, &name)?;
-        Ok(Response::new(self.0.node.preview_deletion(&name).await.map_err(refused)?))
+        let mut effects = self.0.node.preview_deletion(&name).await.map_err(refused)?;
+        // A pair shows that its receiver exists. The counts of the outbox have the same messages.
+        effects.messages.pairs.retain(|pair| caller.sees(&self.0.node, &pair.receiver));
+        Ok(Response::new(effects))
     }
 
     async fn delete(

@@ -8,6 +8,7 @@ use super::run;
 use crate::delivery::receiver::{Receiver, response};
 use crate::harness::process::{Node, assert_has, component};
 use crate::harness::wait::Wait;
+use crate::users::{add, enable, run_as};
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
 
@@ -76,4 +77,20 @@ fn rollbacks_and_deletions_name_the_work_that_has_left_the_machine_and_that_wait
     assert_eq!(effects["outbox"], json!([entries("message", "e", [0, 0, 2])]));
     assert_eq!(messages_from(&effects, "d")[0], 2);
     assert_has(&run(&node, "machine delete e --yes").stderr, &["timers    1 unfinished and discarded"]);
+}
+
+#[test]
+fn the_preview_of_a_deletion_does_not_reveal_the_machines_of_other_users() {
+    let node = Node::temporary(&[]).with_kv().with_machine("d", &component("courier"));
+    run(&node, "outbox pause d").ok();
+    node.run(["apply", "d", "send kv add 1"]).ok();
+    let root = enable(&node);
+    let ann = add(&node, &root, "ann", &[&["manage", "--machine", "d"]]);
+    let preview = |token: &str| {
+        run_as(&node, token, &["machine", "delete", "d", "--dry-run", "--json"]).json()["effects"].take()
+    };
+    assert_eq!(messages_from(&preview(&root), "d"), json!([1, 0]));
+    let effects = preview(&ann);
+    assert_eq!(effects["messages"]["pairs"], json!([]));
+    assert_eq!(effects["outbox"], json!([entries("message", "kv", [0, 0, 1])]));
 }
