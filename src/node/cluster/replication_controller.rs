@@ -3,7 +3,7 @@
 //!
 //! One task handles all groups that this node leads. It checks a group when its record or its leader
 //! has changed, and periodically as long as the membership is not as wanted: all other groups cost nothing.
-//! If the replica that leads is halted, it transfers the leadership.
+//! If the replica that leads is halted, or was elected with a long backlog, it transfers the leadership.
 //!
 //! Promises: no step rests on an outdated copy of the catalog, or on the membership that a deposed leader
 //! knows.
@@ -40,6 +40,9 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the node that creates a machine may take before the group's leader finishes the creation.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A new leader whose backlog has waited this long hands over to a replica that is ready.
+const NEW_LEADER_LAG_MS_MAX: u64 = 2_000;
 
 /// Groups that are handled at the same time, so that one without a majority does not delay the others.
 const AT_A_TIME: usize = 64;
@@ -124,6 +127,10 @@ impl ReplicationController {
         let Some(status) = self.router.group_status(group).await else { return false };
         if replica.halted().is_some() {
             self.leave_leadership(replica, &status).await;
+            return false;
+        }
+        if has_inherited_backlog(replica, &status) {
+            self.hand_over_if_lagging(replica, &status).await;
             return false;
         }
         let catalog = self.catalog.load_full();
@@ -236,6 +243,20 @@ impl ReplicationController {
         }
     }
 
+    /// Has a ready replica lead in place of this one, if commands would wait long for its backlog.
+    async fn hand_over_if_lagging(&self, replica: &Replica, status: &GroupStatus) {
+        let (group, lag_ms) = (replica.group, replica.lag_ms(self.context.clock.elapsed_ns() / 1_000_000));
+        if lag_ms < NEW_LEADER_LAG_MS_MAX {
+            return;
+        }
+        let Some(to) = self.router.ready_voter(status).await else { return };
+        match self.router.transfer_to_ready(group, to).await {
+            Ok(()) => tracing::info!(%group, %to, lag_ms, "a lagging replica has transferred its leadership"),
+            Err(why) => tracing::debug!(%group, %to, %why, "cannot transfer the leadership of a lagging \
+                replica; retrying later"),
+        }
+    }
+
     async fn change(&self, group: GroupId, steps: Vec<MembershipStep>) {
         tracing::info!(%group, ?steps, "changing the group's membership");
         let (waiter, reply) = oneshot::channel();
@@ -247,6 +268,13 @@ impl ReplicationController {
             Ok(Err(_)) | Err(_) => tracing::debug!(%group, "the membership change takes long"),
         }
     }
+}
+
+/// Whether a leader has applied no entry of its term, and more than the empty one that begins the term waits.
+/// Elections compare only the stored logs.
+fn has_inherited_backlog(replica: &Replica, status: &GroupStatus) -> bool {
+    let state = replica.read_state();
+    state.term < status.standing.term && state.applied.index.next() < status.last
 }
 
 /// Whether a machine lacks a replica that a node will take once it has deleted its former one. No replica may

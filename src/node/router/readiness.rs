@@ -99,6 +99,20 @@ impl Router {
         lagging.into_iter().max().map(|(_, id)| id)
     }
 
+    /// Finds another voter that is ready now and keeps its vote, for a leader that lags.
+    pub async fn ready_voter(&self, status: &GroupStatus) -> Option<ReplicaId> {
+        for &voter in &status.membership.voters {
+            let id = ReplicaId(voter);
+            if id != status.replica
+                && !self.is_losing_vote(status.standing.group, id)
+                && self.poll_readiness(status, id, 0).await == Readiness::Ready
+            {
+                return Some(id);
+            }
+        }
+        None
+    }
+
     fn is_losing_vote(&self, group: GroupId, replica: ReplicaId) -> bool {
         let wanted = self.catalog.load().wanted(group).unwrap_or_default();
         wanted.iter().any(|it| it.replica == replica && it.goal != Goal::Voter)

@@ -1,13 +1,29 @@
 //! Followers that fall behind: their priority, their limit and their reports.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Rig, command, entry, until};
+use crate::catalog::BalanceSettings;
 use crate::id::{Index, Term};
+use crate::node::replica::Replica;
 use crate::node::replica::backlog::BYTES_MAX;
 use crate::node::replica::fairness::Fairness;
 use crate::raft::Role;
 use crate::{channel, priority};
+
+/// Keeps a replica from applying entries until the result is dropped.
+async fn block_applier(replica: &Arc<Replica>) -> std::sync::mpsc::Sender<()> {
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let ((hold, held), blocked) = (tokio::sync::oneshot::channel(), replica.clone());
+    std::thread::spawn(move || {
+        let _applier = blocked.applier();
+        hold.send(()).unwrap();
+        released.recv().unwrap_err();
+    });
+    held.await.unwrap();
+    release
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_heavy_follower_that_lags_leaves_the_workers_of_low_priority() {
@@ -50,14 +66,7 @@ async fn a_follower_with_a_full_backlog_takes_no_entries_stops_no_majority_and_r
     let log = async || slow.node.parts.reports.replica_log(replica.group).await.unwrap();
     let problem = || slow.node.checks().into_iter().find(|check| check.name == "lag").unwrap().problem;
 
-    let (release, released) = std::sync::mpsc::channel::<()>();
-    let ((hold, held), blocked) = (tokio::sync::oneshot::channel(), replica.clone());
-    std::thread::spawn(move || {
-        let _applier = blocked.applier();
-        hold.send(()).unwrap();
-        released.recv().unwrap_err();
-    });
-    held.await.unwrap();
+    let release = block_applier(&replica).await;
     let first = add().await;
     until("the follower has the entry", async || log().await.committed >= first.0).await;
     // As if that entry were large.
@@ -77,6 +86,30 @@ async fn a_follower_with_a_full_backlog_takes_no_entries_stops_no_majority_and_r
     let last = add().await;
     drop(release);
     until("it catches up", async || replica.read_state().applied.index >= last && problem().is_empty()).await;
+    for rig in &rigs {
+        rig.node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_is_elected_with_a_backlog_hands_over_to_a_ready_one() {
+    let rigs = Rig::three("courier").await;
+    let (first, slow) = (&rigs[0].node, rigs[2].machine().0);
+    let pause = BalanceSettings { paused: Some(true), ..BalanceSettings::default() };
+    first.configure_balance(pause).await.unwrap();
+    let release = block_applier(&slow).await;
+    let unapplied = first.apply("m", "add 1".into()).await.unwrap().index;
+    let status = rigs[2].node.parts.router.group_status(slow.group).await.unwrap();
+
+    // Like an election, this transfer does not ask whether its target is ready.
+    let elect = async || first.parts.router.transfer_to_ready(slow.group, status.replica).await.is_ok();
+    let leads_anew = |rig: &Rig| rig.machine().0.leading_term() > Some(status.standing.term);
+    until("the slow replica campaigns", elect).await;
+    until("a ready replica leads", async || leads_anew(&rigs[0]) || leads_anew(&rigs[1])).await;
+    until("a command is answered", async || first.apply("m", "add 1".into()).await.is_ok()).await;
+    assert!(slow.read_state().applied.index < unapplied);
+
+    drop(release);
     for rig in &rigs {
         rig.node.shutdown().await;
     }
