@@ -21,6 +21,9 @@ pub(super) struct Cut {
     /// The segments with these entries. An interim backup also relies on the archived log.
     #[prost(message, repeated, tag = "2")]
     pub tails: Vec<SegmentName>,
+    /// Groups that were deleted before the cut. States go on naming them, which need not move the next cut.
+    #[prost(uint64, repeated, tag = "3")]
+    pub deleted: Vec<u64>,
 }
 
 /// A further field of a stored manifest. [`Manifest`] is released, and cannot gain one.
@@ -64,6 +67,24 @@ pub(super) fn lower_to_cut(ends: &mut HashMap<u64, u64>, logs: &[(u64, &[Depende
     }
 }
 
+/// Lowers a cut until it has all or none of the entries that depend on each group without an end. Such a
+/// machine was deleted before it was saved, so the order of its messages is unknown.
+pub(super) fn lower_around_unsaved(ends: &mut HashMap<u64, u64>, logs: &[(u64, &[Dependency])]) {
+    loop {
+        let known = ends.len();
+        for (group, dependencies) in logs {
+            let end = ends[group];
+            for entry in dependencies.iter().filter(|entry| entry.index > end) {
+                ends.entry(entry.source_group).or_insert(0);
+            }
+        }
+        if ends.len() == known {
+            return;
+        }
+        lower_to_cut(ends, logs);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -80,5 +101,15 @@ mod tests {
         let mut ends = HashMap::from([(1, 10), (2, 10), (3, 10)]);
         lower_to_cut(&mut ends, &logs);
         assert_eq!(ends, HashMap::from([(1, 6), (2, 5), (3, 10)]));
+    }
+
+    #[test]
+    fn the_messages_of_an_unsaved_machine_are_kept_or_left_out_together() {
+        let on = |index, source_group| Dependency { index, wall_ms: 0, source_group, source_index: 1 };
+        let logs: [(u64, &[Dependency]); 2] =
+            [(1, &[on(2, 97), on(4, 98), on(8, 99)]), (2, &[on(3, 97), on(5, 99), on(6, 98)])];
+        let mut ends = HashMap::from([(1, 7), (2, 10)]);
+        lower_around_unsaved(&mut ends, &logs);
+        assert_eq!((ends[&1], ends[&2]), (3, 4));
     }
 }

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
 use super::coverage::SegmentIndex;
-use super::cut::{Cut, Dependency, lower_to_cut};
+use super::cut::{Cut, Dependency, lower_around_unsaved, lower_to_cut};
 use super::host_rows::HostRows;
 use super::known_indexes::KnownIndexes;
 use super::messages::{ArchivedEntry, Coverage, Manifest, SavedMachine, SavedModule};
@@ -106,14 +106,16 @@ impl<'a> RestorePlan<'a> {
         let uncertain = machines.iter().filter(|machine| !machine.is_certain);
         warnings.extend(planner.shortfall(&Vec::from_iter(uncertain.map(|it| it.saved.name.clone()))));
         if options.machine.is_none() && backup.only.is_empty() {
-            warnings.extend(planner.lower(&mut machines));
+            let mut later = planner.later_groups(&machines);
+            planner.add_unsaved_groups(&machines, &mut later).await?;
+            warnings.extend(planner.lower(&mut machines, later));
         }
         Ok(RestorePlan {
             repository,
             options,
             backup: backup.clone(),
             modules: inventory.backups.iter().flat_map(|backup| backup.modules.clone()).collect(),
-            is_consistent: machines.len() <= 1 || (cut.is_some() && backup.failures.is_empty()),
+            is_consistent: machines.len() <= 1 || planner.starts_from_cut(),
             machines,
             warnings,
         })
@@ -292,9 +294,51 @@ impl RestorePlanner<'_> {
         self.coverage.map_or(0, |coverage| coverage.until_ms).max(self.backup.moment_ms())
     }
 
-    /// Lowers the ends of the logs to a consistent cut. Returns a warning if that leaves out much.
-    fn lower(&self, machines: &mut [MachinePlan]) -> Option<String> {
-        let mut ends: HashMap<u64, u64> = self.later_groups(machines).into_iter().map(|it| (it, 0)).collect();
+    fn starts_from_cut(&self) -> bool {
+        self.cut.is_some() && self.backup.failures.is_empty()
+    }
+
+    /// The last index of a group that the coverage records: 0 without entries, no limit without a coverage.
+    fn covered_index(&self, group: u64) -> u64 {
+        self.coverage.map_or(u64::MAX, |coverage| coverage.last_indexes.get(&group).copied().unwrap_or(0))
+    }
+
+    /// Adds the machines that no backup has, and that exchanged messages both before and after the restore
+    /// point, to the `later` groups. They lived between two rounds of the archiver.
+    async fn add_unsaved_groups(
+        &self,
+        machines: &[MachinePlan],
+        later: &mut HashSet<u64>,
+    ) -> Result<(), Error> {
+        let saved: HashSet<u64> = machines.iter().map(|it| it.saved.group).collect();
+        let mut unsaved: HashSet<u64> =
+            machines.iter().flat_map(|it| &it.dependencies).map(|it| it.source_group).collect();
+        unsaved.retain(|group| !saved.contains(group) && !later.contains(group));
+        if unsaved.is_empty() || !self.starts_from_cut() {
+            return Ok(());
+        }
+        for machine in machines {
+            let (cluster, group) = (self.backup.cluster, machine.saved.group);
+            for &name in self.segments.of(cluster, group) {
+                if name.last <= machine.end || name.first > self.covered_index(group) {
+                    continue;
+                }
+                let segment = self.repository.segment(name).await?;
+                for entry in segment.entries.iter().filter(|entry| entry.index > machine.end) {
+                    let (batch, _) = read_entry(entry)?;
+                    let sources = batch.operations.iter().filter_map(LogPoint::source_of);
+                    let found = sources.filter(|it| it.cluster == cluster && unsaved.contains(&it.group));
+                    later.extend(found.map(|it| it.group));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Lowers the ends of the logs to a consistent cut without the `later` groups. Returns a warning if that
+    /// leaves out much.
+    fn lower(&self, machines: &mut [MachinePlan], later: HashSet<u64>) -> Option<String> {
+        let mut ends: HashMap<u64, u64> = later.into_iter().map(|it| (it, 0)).collect();
         let untraced: HashSet<&String> = machines.iter().flat_map(|it| &it.untraced_senders).collect();
         for machine in machines.iter() {
             // Without sources, only the clocks can give a common moment.
@@ -304,6 +348,9 @@ impl RestorePlanner<'_> {
         }
         let logs = Vec::from_iter(machines.iter().map(|it| (it.saved.group, &it.dependencies[..])));
         lower_to_cut(&mut ends, &logs);
+        if self.starts_from_cut() {
+            lower_around_unsaved(&mut ends, &logs);
+        }
         let mut shortened = Vec::new();
         for machine in machines {
             machine.end = ends[&machine.saved.group];
@@ -336,8 +383,7 @@ impl RestorePlanner<'_> {
         }
         // A machine that no backup has is new if it appears beyond the coverage.
         for machine in machines {
-            let last_index = |coverage: &Coverage| coverage.last_indexes.get(&machine.saved.group).copied();
-            let covered = self.coverage.map_or(u64::MAX, |coverage| last_index(coverage).unwrap_or(0));
+            let covered = self.covered_index(machine.saved.group);
             let beyond =
                 machine.dependencies.iter().filter(|it| it.index > covered || it.wall_ms > self.covered_ms());
             later.extend(beyond.map(|it| it.source_group).filter(|group| *group > greatest));

@@ -1,6 +1,9 @@
 //! Makes a backup a consistent cut: copies the entries on which the saved states of other machines depend,
 //! and then those on which these entries depend. That ends, because each step goes back in time.
 //!
+//! A deleted machine takes its log along, so its dependencies are unknown. The cut then moves past the
+//! deletion: it includes all entries that the other machines have applied by then.
+//!
 //! Must never delay a command or a message. It only has logs kept, and those holds expire.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -71,13 +74,18 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
         self.held.lock().extend(former.indexes.keys());
         self.move_holds(0).await;
         let work = async {
+            let mut expected = groups_of(&manifest.machines);
             self.saver.machines(manifest, before).await?;
             // An interim backup keeps earlier states, and so their cut.
             let (cut, archived) = match self.saver.log {
-                LogUse::Interim(_) => (former, self.repository.segments().await?),
-                _ => (Cut::default(), Vec::new()),
+                LogUse::Interim(_) => {
+                    expected.extend(groups_of(&before.machines));
+                    (former, self.repository.segments().await?)
+                }
+                _ => (Cut { deleted: former.deleted, ..Cut::default() }, Vec::new()),
             };
-            self.complete(manifest, cut, &SegmentIndex::new(archived)).await
+            let missing = &expected - &groups_of(&manifest.machines);
+            self.complete(manifest, cut, missing, &SegmentIndex::new(archived)).await
         };
         let result = tokio::select! {
             never = self.renew_holds() => match never {},
@@ -87,40 +95,58 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
         result
     }
 
+    /// Adds entries and machines until they form a cut. The `missing` groups were deleted, or are unreadable.
     async fn complete(
         &self,
         manifest: &mut Manifest,
         mut cut: Cut,
+        missing: BTreeSet<u64>,
         archive: &SegmentIndex,
     ) -> Result<Cut, Error> {
         let mut saves = HashMap::<u64, u32>::new();
+        let mut pending = BTreeMap::from_iter(missing.into_iter().map(|it| (it, "it is missing".to_owned())));
+        let mut deleted = BTreeSet::from_iter(std::mem::take(&mut cut.deleted));
+        // A machine that was not ready yet has passed for a deleted one.
+        deleted = &deleted - &groups_of(&manifest.machines);
+        let mut named = BTreeSet::new();
         for round in 1.. {
-            let lacking = self.extend(manifest, &mut cut, archive).await?;
+            let mut lacking = self.extend(manifest, &mut cut, archive).await?;
+            lacking.append(&mut pending);
+            named.extend(lacking.keys().copied());
+            lacking.retain(|group, _| !deleted.contains(group));
             if lacking.is_empty() {
                 break;
             }
             let mut present = describe(self.saver.cluster).await?.machines;
-            present.retain(|machine| lacking.contains_key(&machine.group));
-            // The others were deleted.
-            let groups = BTreeSet::from_iter(present.iter().map(|machine| machine.group));
-            manifest
-                .machines
-                .retain(|saved| !lacking.contains_key(&saved.group) || groups.contains(&saved.group));
+            let groups = groups_of(&present);
             present.retain(|machine| !manifest.failures.contains_key(&machine.name));
-            self.held.lock().extend(groups);
+            let gone = Vec::from_iter(lacking.keys().copied().filter(|group| !groups.contains(group)));
+            if let Some(group) = gone.first() {
+                manifest.machines.retain(|saved| groups.contains(&saved.group));
+                if round <= ROUNDS_MAX {
+                    lacking.extend(self.need_applied_entries(&present).await?);
+                    deleted.extend(gone.iter().copied());
+                } else {
+                    let why = "machines are deleted faster than they are saved".to_owned();
+                    manifest.failures.insert(format!("group {group}"), why);
+                }
+            }
+            present.retain(|machine| lacking.contains_key(&machine.group));
+            self.held.lock().extend(groups_of(&present));
             self.move_holds(0).await;
             for machine in present {
                 let count = saves.entry(machine.group).or_default();
                 *count += 1;
-                if *count <= SAVES_MAX && round <= ROUNDS_MAX {
-                    self.save_again(manifest, machine).await?;
-                } else {
-                    let why =
-                        format!("other machines have its later messages, but {}", lacking[&machine.group]);
+                if *count > SAVES_MAX || round > ROUNDS_MAX {
+                    let why = format!("other machines need its later state, but {}", lacking[&machine.group]);
                     manifest.failures.insert(machine.name, why);
+                } else if let Some(why) = self.save_again(manifest, &machine).await? {
+                    // The next round shows whether it was deleted.
+                    pending.insert(machine.group, why);
                 }
             }
         }
+        cut.deleted = deleted.into_iter().filter(|it| manifest.interim || named.contains(it)).collect();
         let saved = saved_indexes(manifest)?;
         let is_needed = |group: &u64, index: u64| saved.get(group).is_some_and(|saved| index > *saved);
         cut.indexes.retain(|group, index| is_needed(group, *index));
@@ -128,19 +154,43 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
         Ok(cut)
     }
 
-    /// Saves the present state of a machine, which has all entries that are needed so far.
-    async fn save_again(&self, manifest: &mut Manifest, machine: SavedMachine) -> Result<(), Error> {
-        match self.saver.machine(&machine, None).await {
+    /// Notes all entries that these machines have applied as needed, without waking idle ones. Returns the
+    /// groups for which it cannot, and why.
+    async fn need_applied_entries(&self, machines: &[SavedMachine]) -> Result<BTreeMap<u64, String>, Error> {
+        self.held.lock().extend(groups_of(machines));
+        let (needed, mut unknown) = (&self.saver.needed, BTreeMap::new());
+        for part in machines.chunks(HELD_LOGS_MAX) {
+            let logs = Vec::from_iter(part.iter().map(|it| LogPosition { group: it.group, after: 0 }));
+            let request = HoldLogs { logs, archiver: self.holder(), standby: true };
+            let applied = self.saver.cluster.export(ExportStep::HoldLogs(request)).await?.applied_indexes;
+            for (at, &SavedMachine { group, .. }) in part.iter().enumerate() {
+                match applied.get(at).copied().unwrap_or(0) {
+                    0 => drop(unknown.insert(group, "none of its replicas has answered".to_owned())),
+                    index => needed.add(std::iter::once(LogPoint { cluster: needed.cluster, group, index })),
+                }
+            }
+        }
+        Ok(unknown)
+    }
+
+    /// Saves the present state of a machine, which has all entries that are needed so far. Returns the reason
+    /// if it cannot be read.
+    async fn save_again(
+        &self,
+        manifest: &mut Manifest,
+        machine: &SavedMachine,
+    ) -> Result<Option<String>, Error> {
+        match self.saver.machine(machine, None).await {
             Ok(saved) => {
                 manifest.time_ms = manifest.time_ms.max(saved.head()?.time.0);
                 manifest.machines.retain(|other| other.name != saved.name);
                 let at = manifest.machines.partition_point(|other| other.name < saved.name);
                 manifest.machines.insert(at, saved);
+                Ok(None)
             }
-            Err(SaveError::Read(why)) => drop(manifest.failures.insert(machine.name, why.to_string())),
-            Err(SaveError::Write(why)) => return Err(why),
+            Err(SaveError::Read(why)) => Ok(Some(why.to_string())),
+            Err(SaveError::Write(why)) => Err(why),
         }
-        Ok(())
     }
 
     /// Extends the cut until it has all needed entries. Returns the groups for which it cannot, and why.
@@ -249,6 +299,10 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
             }
         }
     }
+}
+
+fn groups_of(machines: &[SavedMachine]) -> BTreeSet<u64> {
+    machines.iter().map(|machine| machine.group).collect()
 }
 
 /// The index of each saved state, by group.

@@ -133,6 +133,47 @@ fn a_backup_has_both_sides_of_the_payments_between_its_reads() {
 }
 
 #[test]
+fn a_backup_has_the_payments_of_a_machine_that_is_deleted_between_its_reads() {
+    let root = directory();
+    let node = bank(root.path());
+    let [drained, relayed] = ["drained", "relayed"].map(|it| path(root.path(), it));
+    // No saved state names the deleted machine.
+    open_account(&node, "m");
+    back_up(&node, &drained, false, || {
+        send(&node, "m", "pay a 100");
+        node.run(["machine", "delete", "m", "--yes"]).ok();
+    });
+    // No list of machines has it.
+    back_up(&node, &relayed, false, || {
+        open_account(&node, "m");
+        send(&node, "a", "pay m 10");
+        send(&node, "m", "pay z 10");
+        node.run(["machine", "delete", "m", "--yes"]).ok();
+    });
+    let found = [&drained, &relayed].map(|location| restored(&node, &[location.as_str()], ["a", "z"]));
+    assert_eq!(found, [[200, 100], [190, 110]]);
+}
+
+#[test]
+fn an_archive_restores_all_or_no_payments_of_a_machine_that_it_has_missed() {
+    let root = directory();
+    let (node, location) = (bank(root.path()), path(root.path(), "backups"));
+    let first = archiver(&node, &location);
+    first.signal(Signal::TERM);
+    first.succeeds();
+    open_account(&node, "m");
+    send(&node, "m", "pay a 5");
+    let moment = shifted_moment(0);
+    send(&node, "m", "pay z 7");
+    node.run(["machine", "delete", "m", "--yes"]).ok();
+    let second = archiver(&node, &location);
+    second.signal(Signal::TERM);
+    second.succeeds();
+    assert_eq!(restored(&node, &[&location], ["a", "z"]), [105, 107]);
+    assert_eq!(restored(&node, &[&location, "--to", &moment], ["a", "z"]), [100, 100]);
+}
+
+#[test]
 fn an_archive_that_ends_within_a_round_is_restored_to_a_cut() {
     let root = directory();
     let (node, [location, cut_short]) =
