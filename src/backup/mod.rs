@@ -49,6 +49,7 @@ use self::messages::{Manifest, SavedMachine, StepResponse, export_request, impor
 use crate::error::Error;
 use crate::id::ClusterVersion;
 use crate::machine::batch::AppliedState;
+use crate::machine::outbox::Accounts;
 use crate::time::Clock;
 
 /// A step of a backup.
@@ -77,6 +78,16 @@ pub trait BackupEndpoint: Sync {
 
     /// Takes one step of a restore.
     fn import(&self, step: ImportStep) -> impl Future<Output = Result<StepResponse, Error>> + Send;
+
+    /// The accounts of other machines with these, and the reasons why some may be missing.
+    #[doc(hidden)]
+    fn read_accounts(
+        &self,
+        _machines: Vec<String>,
+    ) -> impl Future<Output = Result<(Vec<Accounts>, Vec<String>), Error>> + Send {
+        let why = "only a `Client` or a `Node` can read the ids that other machines have received";
+        std::future::ready(Err(Error::FailedPrecondition(why.into())))
+    }
 }
 
 /// A further field after the record of a machine that is restored. The released messages cannot gain one.

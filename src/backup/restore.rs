@@ -17,6 +17,7 @@ use super::repository::Repository;
 use super::selection::RestoreOptions;
 use super::{BackupEndpoint, ImportStep, OnProgress, PIECE_BYTES, SMALL_STATE_BYTES_MAX, describe};
 use crate::error::Error;
+use crate::id::ClusterVersion;
 
 /// The machines that are restored at the same time. Small ones then share the flushes of the node.
 const MACHINES_AT_A_TIME: usize = 64;
@@ -62,11 +63,32 @@ pub async fn restore(
     options: &RestoreOptions,
     progress: OnProgress<'_>,
 ) -> Result<Restored, Error> {
-    let work = async { RestorePlan::new(repository, options).await?.restore(cluster, progress).await };
+    let work = async {
+        let mut plan = RestorePlan::new(repository, options).await?;
+        plan.skip_ids_seen_in(cluster).await?;
+        plan.restore(cluster, progress).await
+    };
     repository.reading(Box::pin(work)).await?
 }
 
 impl RestorePlan<'_> {
+    /// Has the machines skip the ids that those of a cluster have received, or adds a warning.
+    async fn skip_ids_seen_in(&mut self, cluster: &impl BackupEndpoint) -> Result<(), Error> {
+        let present = describe(cluster).await?;
+        if present.machines.is_empty() || ClusterVersion(present.cluster_version) < ClusterVersion::ACCOUNTS {
+            return Ok(());
+        }
+        self.check_fits(&present)?;
+        let names = Vec::from_iter(self.machines.iter().map(|machine| machine.saved.name.clone()));
+        let read = cluster.read_accounts(names).await;
+        let (others, unchecked) = read.unwrap_or_else(|why| (Vec::new(), vec![why.to_string()]));
+        self.skip_ids_seen_by(&others);
+        for why in unchecked {
+            self.warnings.push(format!("new messages may reuse ids if a clock was set back: {why}"));
+        }
+        Ok(())
+    }
+
     /// Fails unless the machines can be added to a cluster with this description.
     pub(crate) fn check_fits(&self, present: &Manifest) -> Result<(), Error> {
         check_version(self.backup.cluster_version, present.cluster_version)?;

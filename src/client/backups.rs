@@ -52,4 +52,8 @@ impl BackupEndpoint for Client {
         let client = self.clone().with_timeout(if is_long { INSTALL_TIMEOUT } else { self.timeout });
         client.call(RetryPolicy::IfNotDone, ImportRequest { step: Some(step) }, call).await
     }
+
+    async fn read_accounts(&self, machines: Vec<String>) -> Result<(Vec<Accounts>, Vec<String>), Error> {
+        self.accounts_with(machines).await
+    }
 }

@@ -57,4 +57,8 @@ impl BackupEndpoint for Node {
     async fn import(&self, step: ImportStep) -> Result<StepResponse, Error> {
         self.parts.backups.import(&self.requester, step).await
     }
+
+    async fn read_accounts(&self, machines: Vec<String>) -> Result<(Vec<Accounts>, Vec<String>), Error> {
+        self.accounts_with(machines).await
+    }
 }

@@ -253,6 +253,16 @@ fn a_cut_survives_differing_clocks_and_changes_of_leaders() {
     node.run(["restore", &plain, "--machine", "a"]).ok();
     node.run(["apply", "a", "pay z 20"]).ok();
     assert_eq!(balances(&node, ["a", "z"]), [77, 124]);
+
+    node.run(["machine", "delete", "a", "--yes"]).ok();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = Client::new([node.client.as_str()]).unwrap().with_timeout(TIMEOUT);
+        let options =
+            backup::RestoreOptions { machine: Some(("a".into(), "a".into())), ..Default::default() };
+        backup::restore(&client, &Repository::open(&plain).unwrap(), &options, &|_, _| ()).await.unwrap();
+    });
+    node.run(["apply", "a", "pay z 30"]).ok();
+    assert_eq!(balances(&node, ["a", "z"]), [67, 154]);
 }
 
 #[test]
