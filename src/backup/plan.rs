@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
@@ -17,6 +18,7 @@ use super::repository::{Inventory, REQUESTS_MAX, Repository, SegmentName};
 use super::selection::{RestoreOptions, RestorePoint};
 use super::{SeenIds, timestamp};
 use crate::error::Error;
+use crate::id::Digest;
 use crate::machine::batch::{Act, Batch};
 use crate::machine::outbox::{Accounts, LogPoint};
 use crate::time::WallOffset;
@@ -57,6 +59,8 @@ pub(crate) struct MachinePlan {
     dependencies: Vec<Dependency>,
     /// The machines that its log shows to have exchanged messages, itself included.
     pub participants: HashSet<String>,
+    /// The modules to which its log upgrades it.
+    upgrades: Vec<Digest>,
     /// The senders of deliveries that name no source, as those of release 0.3.0.
     untraced_senders: HashSet<String>,
     /// The index and the time of the first entry after the time that the archive covers.
@@ -126,6 +130,21 @@ impl<'a> RestorePlan<'a> {
         let accounts =
             HostRows::read(self.repository, &machine.saved).await?.accounts(&machine.saved.name)?;
         Ok(Accounts { saved_ms: Some(machine.saved.head()?.time.0), ..accounts })
+    }
+
+    /// Whether the state or the log of a machine has a saved component that passes a test.
+    pub async fn has_component(&self, machine: &MachinePlan, test: fn(&[u8]) -> bool) -> Result<bool, Error> {
+        let mut digests = machine.upgrades.clone();
+        digests.extend(machine.saved.head()?.module);
+        for digest in digests {
+            let module = self.modules.iter().rfind(|module| module.digest[..] == digest.0[..]);
+            let Some(content) = module.and_then(|module| module.component.as_ref()) else { continue };
+            let chunks: Vec<Bytes> = self.repository.read(content).try_collect().await?;
+            if test(&chunks.concat()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Has the machines skip the ids that these other machines have received from them.
@@ -249,6 +268,7 @@ impl RestorePlanner<'_> {
                 (plan.end, plan.time_ms) = (entry.index, if wall_ms == 0 { plan.time_ms } else { wall_ms });
                 is_reached = plan.end == index_max;
                 plan.note_participants(&batch);
+                plan.upgrades.extend(batch.upgrade());
                 if entry.index > least {
                     self.note_dependencies(&mut plan, &batch);
                 }

@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::id::ClusterVersion;
 use crate::machine::outbox::Accounts;
 use crate::node::types::{MessageEffects, PairEffect};
+use crate::wasm::validate;
 
 const READS_AT_A_TIME: usize = 8;
 
@@ -54,7 +55,15 @@ pub async fn preview(
     };
     let replayed =
         (0..earlier.len()).filter(|at| plan.machines[*at].replays_log() && takes_part(&earlier[*at]));
-    let replayed = Vec::from_iter(replayed);
+    let mut replayed = Vec::from_iter(replayed);
+    // A first message that still waits shows neither in the saved state nor in the entries.
+    if let [machine] = &plan.machines[..]
+        && replayed.is_empty()
+        && machine.replays_log()
+        && plan.has_component(machine, |component| validate::imports(component, "messages")).await?
+    {
+        replayed.push(0);
+    }
     if !replayed.is_empty()
         && let Err(why) = replay(plan, replayed, &mut earlier, progress).await
     {

@@ -75,6 +75,20 @@ fn a_receiver_whose_first_message_is_in_the_archived_log_loses_nothing() {
 }
 
 #[test]
+fn a_copy_announces_waiting_messages_that_only_the_archived_log_has() {
+    let root = directory();
+    let (node, location) = (bank(root.path()), path(root.path(), "backups"));
+    let running = archiver(&node, &location);
+    node.run(["outbox", "pause", "a"]).ok();
+    node.run(["apply", "a", "times 2 pay z 1"]).ok();
+    running.signal(Signal::TERM);
+    running.succeeds();
+    let result =
+        node.run(["restore", &location, "--machine", "a", "--as", "b", "--dry-run", "--json"]).json();
+    assert_eq!(result["messages"]["pairs"][0]["repeated"], 2, "{result}");
+}
+
+#[test]
 fn a_message_that_waits_again_fails_only_if_it_was_not_applied() {
     let root = directory();
     let (node, location) = (bank(root.path()), path(root.path(), "backups"));
