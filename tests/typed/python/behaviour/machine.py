@@ -74,6 +74,15 @@ def withdraw(name: str, amount: int) -> None:
 
 
 @command(refuses=False)
+def transfer(payer: str, payee: str, amount: int) -> None:
+    source, target = accounts[payer], accounts[payee]
+    source.balance -= amount
+    target.balance += amount
+    accounts[payer] = source
+    accounts[payee] = target
+
+
+@command(refuses=False)
 def retag_in_place(name: str, tag: str) -> None:
     accounts[name].tags[0] = tag
 

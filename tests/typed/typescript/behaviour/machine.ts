@@ -56,6 +56,19 @@ export const withdraw = command({ args: { name: t.string, amount: t.s64 } }, ({ 
   accounts.set(name, account);
 });
 
+export const transfer = command(
+  { args: { payer: t.string, payee: t.string, amount: t.s64 } },
+  ({ payer, payee, amount }) => {
+    const source = accounts.get(payer);
+    const target = accounts.get(payee);
+    if (!source || !target) return;
+    source.balance -= amount;
+    target.balance += amount;
+    accounts.set(payer, source);
+    accounts.set(payee, target);
+  },
+);
+
 export const retagInPlace = command({ args: { name: t.string, tag: t.string } }, ({ name, tag }) => {
   const account = accounts.get(name);
   if (account) account.tags[0] = tag;

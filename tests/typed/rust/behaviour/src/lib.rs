@@ -80,6 +80,16 @@ pub mod behaviour {
     }
 
     #[command]
+    fn transfer(ctx: &Context, payer: &str, payee: &str, amount: i64) {
+        let mut source = ACCOUNTS.get(ctx, payer).unwrap();
+        let mut target = ACCOUNTS.get(ctx, payee).unwrap();
+        source.balance -= amount;
+        target.balance += amount;
+        ACCOUNTS.set(ctx, payer, source);
+        ACCOUNTS.set(ctx, payee, target);
+    }
+
+    #[command]
     fn take(ctx: &Context<Event>, item: &str, count: i64) -> Result<i64, Failure> {
         let former = left(ctx, item);
         STOCK.set(ctx, item, former - count);
