@@ -137,7 +137,7 @@ test-projects-%: prepare
 .PHONY: test-bindings
 test-bindings: ## check that the C and Go bindings in guests/templates are current
 	tests/guests/install go
-	cargo fmt --check --manifest-path guests/bindings/Cargo.toml
+	cargo fmt --check --manifest-path guests/tools/bindings/Cargo.toml
 	$(BINDINGS) -- --check
 
 .PHONY: test-typed
@@ -260,7 +260,7 @@ fmt: ## format the code, and wrap long comments and messages
 GO_PATH := PATH="$$($${STATEHOUSE_TOOLS:-$(TOOLS)}/guests/py/bin/go env GOROOT)/bin:$$PATH"
 # Runs the generator of the templates' bindings.
 BINDINGS := $(GO_PATH) CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/bindings" \
-	cargo run --locked --manifest-path guests/bindings/Cargo.toml
+	cargo run --locked --manifest-path guests/tools/bindings/Cargo.toml
 
 .PHONY: bindings
 bindings: ## regenerate the C and Go bindings in guests/templates from wit/machine.wit

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds the Rust guests: core modules by cargo, components by the tool in componentize/.
+# Builds the Rust guests: core modules by cargo, components by the tool in tools/componentize.
 #
 #   guests/build.sh           builds all but sqlite, and writes NAME/NAME.component.wasm beside each source
 #   guests/build.sh kv        builds one

@@ -1,6 +1,6 @@
 //! Tests timers, messages and webhooks in the test host, with the machine `courier`.
 
-#[path = "../../courier/src/lib.rs"]
+#[path = "../../../guests/courier/src/lib.rs"]
 mod courier;
 
 use std::io::{Read, Write};
@@ -35,7 +35,7 @@ fn log(host: &TestHost) -> Vec<String> {
 
 #[test]
 fn the_scenario_has_the_same_output_as_in_module_run() {
-    courier(&[]).play(include_str!("../../courier/scenario.txt"));
+    courier(&[]).play(include_str!("../../../guests/courier/scenario.txt"));
 }
 
 #[test]
