@@ -87,7 +87,20 @@ pub struct Identity {
 
 /// The lock of a data directory. Released when the last clone is dropped, also if the process is killed.
 #[derive(Clone, Debug)]
-pub struct DirectoryLock(#[expect(dead_code, reason = "held for its `Drop`")] Arc<File>);
+pub struct DirectoryLock(
+    #[cfg_attr(not(test), expect(dead_code, reason = "held for its `Drop`"))] Arc<LockedFile>,
+);
+
+#[derive(Debug)]
+struct LockedFile(File);
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        // Closing is not enough while another thread starts a process, which has a copy of the descriptor
+        // until it runs its program.
+        let _ = self.0.unlock();
+    }
+}
 
 /// Address of another node, as given to a node that joins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -272,7 +285,7 @@ impl Directory {
         make_root(root).map_err(failed("creating it"))?;
         // Before anything is written or removed: a directory that was named by mistake stays as it is.
         refuse_leftover_data(root)?;
-        let lock = take_lock(root)?;
+        let lock = LockedFile(take_lock(root)?);
         remove_leftovers(root).map_err(failed("removing incomplete files"))?;
         let (stored_format, mut identity) = read_identity(root)?.unzip();
         let format = stored_format.unwrap_or(FORMAT).max(FORMAT);
@@ -560,6 +573,15 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         Directory::open(place.path(), "n1").unwrap().establish(identity()).unwrap();
         place
+    }
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_directory_locked() {
+        let place = established();
+        let directory = Directory::open(place.path(), "n1").unwrap();
+        let _inherited = directory.lock.0.0.try_clone().unwrap();
+        drop(directory);
+        Directory::open(place.path(), "n1").unwrap();
     }
 
     #[test]
