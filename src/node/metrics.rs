@@ -108,6 +108,11 @@ impl Stages {
         self.log_write_ns.load(Ordering::Relaxed)
     }
 
+    /// The size of all synced writes to the log since the start.
+    pub(super) fn logged_bytes(&self) -> u64 {
+        self.log_bytes.get()
+    }
+
     fn register(&self, registry: &mut Registry) {
         let Stages { command, forward, commit, apply_wait, read_point, log_write, log_bytes, .. } =
             self.clone();

@@ -179,7 +179,9 @@ fn a_node_on_a_nearly_full_disk_spends_nothing_that_it_does_not_need() {
     let _disk = SmallDisk::mount(&data, "48m");
     prepare(&data);
     let node = Node::serve(&data, &[]);
-    // Longer than a node waits until it preallocates its log's files, which would not fit.
+    // More bytes and more time than a node waits for until it preallocates its log's files, which would not
+    // fit.
+    run_with(&mut node.command(["kv", "put", "large", "-"]), &vec![b'x'; 256 << 10]).ok();
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(3) {
         node.run(["kv", "put", "key", "value"]).ok();

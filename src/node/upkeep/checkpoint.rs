@@ -24,8 +24,13 @@ use crate::node::replica::recent::RecentUpkeep;
 use crate::node::replica::registry::Registry;
 use crate::node::replica::sweep::{Sweep, Sweeper, Visit};
 
-/// The log's files are preallocated this long after the start, when the initial load is over.
+/// The log's files are preallocated this long after the start at the earliest, when the initial load is over.
 const LAY_OUT_AFTER_MS: u64 = 1_000;
+
+/// Preallocation writes tens of megabytes, which a node that soon stops again does not need. So it waits
+/// until the node has logged this much, or has run for this long.
+const LAY_OUT_AFTER_BYTES: u64 = 128 << 10;
+const LAY_OUT_LATEST_MS: u64 = 60_000;
 
 /// Event history is checked once in this many rounds.
 const RETENTION_ROUNDS: u32 = 5;
@@ -63,6 +68,10 @@ pub fn start(
     PeriodicThread::start("checkpointer", context, move |stopping| checkpointer.round(stopping))
 }
 
+fn is_preallocation_due(uptime_ms: u64, logged_bytes: u64) -> bool {
+    uptime_ms >= if logged_bytes < LAY_OUT_AFTER_BYTES { LAY_OUT_LATEST_MS } else { LAY_OUT_AFTER_MS }
+}
+
 struct Checkpointer {
     flush_bytes: u64,
     flush_interval_ms: u64,
@@ -96,7 +105,7 @@ impl Checkpointer {
         self.rounds = self.rounds.wrapping_add(1);
         self.context.state.drop_replaced()?;
         let now_ms = self.context.clock.now().monotonic_ms;
-        if !self.laid_out && now_ms >= LAY_OUT_AFTER_MS {
+        if !self.laid_out && is_preallocation_due(now_ms, self.context.metrics.stages.logged_bytes()) {
             self.laid_out = true;
             self.context.log.preallocate();
         }
@@ -233,5 +242,11 @@ mod tests {
         };
         tokio::time::timeout(Duration::from_secs(60), checks).await.expect("the idle machine has its turn");
         node.shutdown().await;
+    }
+
+    #[test]
+    fn the_log_is_preallocated_after_a_second_under_load_and_otherwise_after_a_minute() {
+        assert!(!is_preallocation_due(999, 1 << 20) && is_preallocation_due(1_000, 1 << 20));
+        assert!(!is_preallocation_due(59_999, 1 << 10) && is_preallocation_due(60_000, 0));
     }
 }
