@@ -16,7 +16,7 @@ use statehouse::proto::v1::modules_client::ModulesClient;
 use tonic::{Code, Request};
 use tonic_types::StatusExt;
 
-use crate::harness::process::{Node, channel, component, directory};
+use crate::harness::process::{Node, channel, component, directory, write_file};
 use crate::harness::wait::SOON;
 
 /// Time limit for each wait.
@@ -230,7 +230,11 @@ async fn health_and_reflection_are_served() {
 #[tokio::test]
 async fn a_stopping_node_loses_no_answer_that_it_gave() {
     let directory = directory();
-    let (node, client) = node_with_sum(&directory).await;
+    let data = directory.path().join("data");
+    // After `stop_wait_ms`, a node closes its connections without the remaining answers.
+    let config = write_file(directory.path(), "node.toml", "[limits]\nstop_wait_ms = 600_000\n");
+    let node = Node::serve(&data, &["--config", &config]).with_machine("sum", &component("counter"));
+    let client = Client::connect([&node.client]).await.unwrap();
     let (sender, mut answers) = client.apply_stream().await.unwrap();
     tokio::spawn(async move {
         // Sends until the node closes the stream.
@@ -259,7 +263,7 @@ async fn a_stopping_node_loses_no_answer_that_it_gave() {
     let (code, stderr) = node.end();
     assert_eq!(code, Some(0), "{stderr}");
 
-    let node = Node::serve(directory.path(), &[]);
+    let node = Node::serve(&data, &[]);
     let client = Client::connect([&node.client]).await.unwrap();
     let sum = number(&client.apply("sum", "0").await.unwrap().outcome);
     assert!(sum >= acknowledged, "{acknowledged} commands were acknowledged, but the sum is {sum}");
