@@ -2,7 +2,10 @@
 
 mod text;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
 
 pub use self::text::*;
 use super::compile::Compiler;
@@ -30,10 +33,16 @@ pub fn engine() -> &'static Engine {
     })
 }
 
-/// Inspects, compiles in process and loads.
+/// Inspects, compiles in process and loads. Each component is compiled once for all tests.
 pub fn load(bytes: &[u8]) -> LoadedComponent {
-    let inspected = inspect(bytes, &Limits::default(), &Compiler::InProcess).unwrap();
-    load_compiled(&Compiler::InProcess.compile(&inspected.component).unwrap(), inspected.world).unwrap()
+    type Compiled = Arc<OnceLock<(Vec<u8>, World)>>;
+    static COMPILED: Mutex<BTreeMap<Vec<u8>, Compiled>> = Mutex::new(BTreeMap::new());
+    let compiled = COMPILED.lock().entry(bytes.to_vec()).or_default().clone();
+    let (code, world) = compiled.get_or_init(|| {
+        let inspected = inspect(bytes, &Limits::default(), &Compiler::InProcess).unwrap();
+        (Compiler::InProcess.compile(&inspected.component).unwrap(), inspected.world)
+    });
+    load_compiled(code, *world).unwrap()
 }
 
 pub fn load_compiled(compiled: &[u8], world: World) -> Result<LoadedComponent, LoadError> {

@@ -257,8 +257,10 @@ fn a_write_in_a_query_traps() {
 
 #[test]
 fn a_start_function_that_loops_traps_every_call() {
-    let items = "(func $forever (loop (br 0))) (start $forever)";
-    let module = load(&stored(&guest_text(items, "(call $ok)", "(call $ok)")));
+    // The constants cost fuel, but no time.
+    let constants = "(drop (i32.const 0))".repeat(100);
+    let items = format!("(func $forever (loop {constants} (br 0))) (start $forever)");
+    let module = load(&stored(&guest_text(&items, "(call $ok)", "(call $ok)")));
     let error = module.try_instance().unwrap_err().to_string();
     assert!(error.contains("fuel"), "{error}");
     let mut instance = module.guest([0; 32], GuestSettings::default()).instance().unwrap();

@@ -4,6 +4,7 @@
 //! Promises: messages of bounded length, whatever is in the module.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 /// Maximum number of reasons in one message, and of names in one reason. A gRPC status has room for some
 /// kilobytes.
@@ -181,21 +182,18 @@ fn short(name: &str) -> Cow<'_, str> {
 /// Joins all reasons in one line. Imports that are refused for the same reason are listed together.
 fn reasons(all: &[Rejected]) -> String {
     let mut texts: Vec<String> = Vec::new();
-    let mut reported: Vec<&str> = Vec::new();
+    let mut unreported: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for rejected in all {
+        if let Rejected::Import { name, why } = rejected {
+            unreported.entry(why.as_str()).or_default().push(short(name).into_owned());
+        }
+    }
     for rejected in all {
         let Rejected::Import { why, .. } = rejected else {
             texts.push(rejected.to_string());
             continue;
         };
-        if reported.contains(&why.as_str()) {
-            continue;
-        }
-        reported.push(why);
-        let named = |other: &'_ Rejected| match other {
-            Rejected::Import { name, why: reason } if reason == why => Some(short(name).into_owned()),
-            _ => None,
-        };
-        let names: Vec<String> = all.iter().filter_map(named).collect();
+        let Some(names) = unreported.remove(why.as_str()) else { continue };
         texts.push(match names.len() {
             1 => rejected.to_string(),
             _ => format!("the imports {} are not allowed: {why}", listed(&names, ", ", "others")),
@@ -245,9 +243,11 @@ mod tests {
         let long = "é".repeat(50_000);
         let one = import(&long, "no").to_string();
         assert!(one.contains("... (100000 bytes)") && one.len() < 200, "{one}");
-        let same = Rejected::Several((0..20_000).map(|_| import(&long, "no")).collect()).to_string();
+        // With long names only, a list would have 2 GB.
+        let name = |n: usize| if n < 100 { long.as_str() } else { &long[..2 * NAME_BYTES_MAX] };
+        let same = Rejected::Several((0..20_000).map(|n| import(name(n), "no")).collect()).to_string();
         assert!(same.contains("and 19994 others are not allowed: no") && same.len() < 2_000, "{same}");
-        let other = (0..20_000).map(|n| import(&long, &n.to_string())).collect();
+        let other = (0..20_000).map(|n| import(name(n), &n.to_string())).collect();
         let other = Rejected::Several(other).to_string();
         assert!(other.contains("and 19994 more reasons") && other.len() < 2_000, "{other}");
     }
