@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Cursor as Memory;
 
 use crate::kv::messages::KeyValue;
+use crate::trial::check::Rng;
 use prost::Message;
 
 use super::etcd::{BUCKETS, Checksum, EtcdFile, KEYS, LEASES, Lease, Living, Revision, checksum};
@@ -12,18 +13,8 @@ use super::*;
 
 type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A pseudo-random generator that gives the same numbers in every run.
-struct Numbers(u64);
-
-impl Numbers {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end
-    }
-
-    fn bytes(&mut self, length: u64) -> Vec<u8> {
-        (0..length).map(|_| self.below(256) as u8).collect()
-    }
+fn random_bytes(rng: &mut Rng, length: usize) -> Vec<u8> {
+    (0..length).map(|_| rng.number() as u8).collect()
 }
 
 fn write(buckets: &BTreeMap<Vec<u8>, Entries>) -> Vec<u8> {
@@ -45,28 +36,28 @@ fn read(database: &Database<Vec<u8>>, name: &[u8]) -> Result<Option<Entries>, Er
 }
 
 /// Buckets of many shapes: no, one and many entries, short and long keys, values larger than a page.
-fn shapes(numbers: &mut Numbers) -> BTreeMap<Vec<u8>, Entries> {
-    let shape = |count: u64, key_max: u64, value_max: u64, numbers: &mut Numbers| -> Entries {
+fn shapes(rng: &mut Rng) -> BTreeMap<Vec<u8>, Entries> {
+    let shape = |count: u64, key_max: usize, value_max: usize, rng: &mut Rng| -> Entries {
         let pair = |_| {
-            let key = 1 + numbers.below(key_max);
-            let value = numbers.below(value_max);
-            (numbers.bytes(key), numbers.bytes(value))
+            let key = 1 + rng.below(key_max);
+            let value = rng.below(value_max);
+            (random_bytes(rng, key), random_bytes(rng, value))
         };
         (0..count).map(pair).collect()
     };
     BTreeMap::from([
         (b"a none".to_vec(), Entries::new()),
-        (b"b one".to_vec(), shape(1, 10, 10, numbers)),
-        (b"c many".to_vec(), shape(20_000, 12, 30, numbers)),
-        (b"d long keys".to_vec(), shape(60, 9_000, 10, numbers)),
-        (b"e long values".to_vec(), shape(30, 10, 50_000, numbers)),
-        (b"f mixed".to_vec(), shape(600, 1_500, 3_000, numbers)),
+        (b"b one".to_vec(), shape(1, 10, 10, rng)),
+        (b"c many".to_vec(), shape(20_000, 12, 30, rng)),
+        (b"d long keys".to_vec(), shape(60, 9_000, 10, rng)),
+        (b"e long values".to_vec(), shape(30, 10, 50_000, rng)),
+        (b"f mixed".to_vec(), shape(600, 1_500, 3_000, rng)),
     ])
 }
 
 #[test]
 fn written_pairs_are_read_in_order_and_found_by_key() {
-    let buckets = shapes(&mut Numbers(1));
+    let buckets = shapes(&mut Rng::of(1));
     let database = Database::open(write(&buckets)).unwrap();
     for (name, entries) in &buckets {
         assert_eq!(read(&database, name).unwrap().as_ref(), Some(entries), "{}", name.escape_ascii());
@@ -141,8 +132,8 @@ fn a_small_bucket_may_lie_within_its_value() {
 
 #[test]
 fn damage_gives_errors_and_never_a_panic_or_an_endless_walk() {
-    let mut numbers = Numbers(2);
-    let buckets = shapes(&mut numbers);
+    let mut rng = Rng::of(2);
+    let buckets = shapes(&mut rng);
     let whole = write(&buckets);
     let (mut refused, mut unharmed) = (0, 0);
     for round in 0..200 {
@@ -150,22 +141,22 @@ fn damage_gives_errors_and_never_a_panic_or_an_endless_walk() {
         match round % 4 {
             // Flip a bit near the head of a page.
             0 => {
-                let page = numbers.below(file.len() as u64 / 4_096) as usize;
-                file[page * 4_096 + numbers.below(200) as usize] ^= 1 << numbers.below(8);
+                let page = rng.below(file.len() / 4_096);
+                file[page * 4_096 + rng.below(200)] ^= 1 << rng.below(8);
             }
             // Replace a page by another.
             1 => {
-                let pages = file.len() as u64 / 4_096;
-                let (from, to) = (numbers.below(pages) as usize, numbers.below(pages) as usize);
+                let pages = file.len() / 4_096;
+                let (from, to) = (rng.below(pages), rng.below(pages));
                 file.copy_within(from * 4_096..(from + 1) * 4_096, to * 4_096);
             }
             // Cut off the end.
-            2 => file.truncate(numbers.below(whole.len() as u64) as usize),
+            2 => file.truncate(rng.below(whole.len())),
             // Change the element of a page to refer to another page.
             _ => {
-                let page = 2 + numbers.below(file.len() as u64 / 4_096 - 2) as usize;
-                let other = numbers.below(file.len() as u64 / 4_096);
-                let place = page * 4_096 + 24 + 16 * numbers.below(3) as usize;
+                let page = 2 + rng.below(file.len() / 4_096 - 2);
+                let other = rng.below(file.len() / 4_096) as u64;
+                let place = page * 4_096 + 24 + 16 * rng.below(3);
                 file[place..place + 8].copy_from_slice(&other.to_le_bytes());
             }
         }

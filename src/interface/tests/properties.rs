@@ -4,29 +4,23 @@ use serde_json::Value;
 
 use super::{assert_survives_printing, command};
 use crate::interface::{Function, Interface, Sampler};
+use crate::trial::check::Rng;
 
 const SEEDS: u64 = 200;
 
 const NAMES: [&str; 8] = ["a", "a-type", "from", "list", "constructor", "HTTP-url", "v2", "ok"];
 const KEYS: [&str; 9] = ["string", "u8", "u16", "u32", "u64", "s8", "s16", "s32", "s64"];
 
-/// A repeatable source of random numbers (xorshift).
-struct Random(u64);
+/// Generates interfaces and damage from a seed.
+struct Random(Rng);
 
 impl Random {
     fn new(seed: u64) -> Random {
-        Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
-    fn number(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
+        Random(Rng::of(seed))
     }
 
     fn below(&mut self, end: usize) -> usize {
-        (self.number() >> 16) as usize % end
+        self.0.below(end)
     }
 
     /// Returns a type that may refer to the first `defined` names, by their aliases `t0`, `t1` and so on.

@@ -1,27 +1,16 @@
 //! Runs the planner on simulated clusters until it has no more moves.
 
 use super::*;
+use crate::trial::check::Rng;
 
 /// The machines of the large cluster, unless `PLANNER_MACHINES` names another number.
 const MACHINES_DEFAULT: usize = 10_000;
-
-/// A seeded source of numbers (xorshift).
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) as usize % bound
-    }
-}
 
 struct Model {
     nodes: Vec<PlannedNode>,
     machines: Vec<PlannedMachine>,
     allowance: Allowance,
-    dice: Dice,
+    rng: Rng,
 }
 
 impl Model {
@@ -30,7 +19,7 @@ impl Model {
         let nodes = zones.into_iter().map(|zone| PlannedNode { zone, condition: Condition::Up }).collect();
         let allowance =
             Allowance { moves_max: 8, transfers_max: 32, bytes: i64::MAX, is_settled: true, round: 0 };
-        Model { nodes, machines: Vec::new(), allowance, dice: Dice(0x9e37_79b9_7f4a_7c15) }
+        Model { nodes, machines: Vec::new(), allowance, rng: Rng::of(1) }
     }
 
     /// Adds machines with replicas on these nodes. The first leads.
@@ -57,7 +46,7 @@ impl Model {
         self.machines[at].leader = match machine.leader {
             _ if 2 * voters.len() <= machine.replicas.len() => None,
             Some(leader) if voters.contains(&leader) => Some(leader),
-            _ => Some(voters[self.dice.below(voters.len())]),
+            _ => Some(voters[self.rng.below(voters.len())]),
         };
     }
 
@@ -93,7 +82,7 @@ impl Model {
             let machine = &self.machines[at];
             if !machine.leaving.is_empty() && machine.leader.is_some() {
                 received[machine.replicas[machine.replicas.len() - 1]] += 1;
-                if self.dice.below(4) > 0 {
+                if self.rng.below(4) > 0 {
                     self.machines[at].leaving.clear();
                     self.elect(at);
                 }
@@ -160,9 +149,9 @@ fn a_hundred_nodes_in_three_zones_settle_evenly_after_growth_failures_and_return
     model.allowance = Allowance { moves_max: count / 500, transfers_max: count / 125, ..model.allowance };
     for at in 0..count {
         // On the first 75 nodes, one in each zone.
-        let mut replicas = [0, 1, 2].map(|zone| 3 * model.dice.below(25) + zone);
+        let mut replicas = [0, 1, 2].map(|zone| 3 * model.rng.below(25) + zone);
         replicas.rotate_left(at % 3);
-        let (size, place) = (1 + model.dice.below(8) as u64, replicas[0]);
+        let (size, place) = (1 + model.rng.below(8) as u64, replicas[0]);
         let machine = &mut model.add(1, &replicas)[0];
         // One in a hundred is large. As many are busy, but only on the first nodes.
         machine.bytes = if at % 100 == 0 { size * LARGE_BYTES_MIN } else { size << 10 };
