@@ -27,6 +27,9 @@ pub const NODE_NAME: &str = "node-1";
 /// The running program, even after a package has replaced its file with that of another release.
 pub const THIS_PROGRAM: &str = "/proc/self/exe";
 
+/// Names a program that nodes start instead of [`THIS_PROGRAM`] to compile a module.
+const COMPILER_VARIABLE: &str = "STATEHOUSE_COMPILER";
+
 /// The exit code after a second signal.
 const IMPATIENT: u8 = 130;
 
@@ -59,8 +62,14 @@ pub struct Reached {
     pub peer: Option<String>,
 }
 
+/// Where nodes compile modules: in child processes of this program, or of the operator's wrapper around it.
+pub fn compile_in() -> CompileIn {
+    let wrapper = std::env::var_os(COMPILER_VARIABLE).filter(|program| !program.is_empty());
+    CompileIn::Process(wrapper.unwrap_or_else(|| THIS_PROGRAM.into()).into())
+}
+
 /// Builds a node's configuration from the file and flags. `joining` creates the client of the cluster to
-/// join. Modules are compiled in child processes of this program.
+/// join.
 pub fn node_config(
     file: &ConfigFile,
     data_dir: std::path::PathBuf,
@@ -77,7 +86,7 @@ pub fn node_config(
         bootstrap: file.bootstrap.unwrap_or_default(),
         join,
         peer: peer_config(file, listen)?,
-        compile_in: CompileIn::Process(THIS_PROGRAM.into()),
+        compile_in: compile_in(),
         ..NodeConfig::with_settings(data_dir, name, &file.limits, &file.guests, &file.storage)
     })
 }

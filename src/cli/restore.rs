@@ -15,7 +15,7 @@ use super::{Global, Usage, lifecycle, message_effects, output, serve};
 use crate::backup::{self, Repository, RestoreOptions, RestorePlan, RestorePoint, Restored};
 use crate::catalog;
 use crate::node::Node;
-use crate::node::config::{CompileIn, NodeConfig};
+use crate::node::config::NodeConfig;
 use crate::node::types::MessageEffects;
 use crate::wasm::compile::CompileLimits;
 
@@ -162,7 +162,7 @@ fn check_unused(data_dir: &Path) -> Result<(), Usage> {
 pub async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
     check_unused(data_dir)?;
     lifecycle::prepare_for(data_dir)?;
-    let compile_in = CompileIn::Process(lifecycle::THIS_PROGRAM.into());
+    let compile_in = lifecycle::compile_in();
     let mut config = NodeConfig { bootstrap: true, compile_in, ..NodeConfig::new(data_dir, name) };
     // The highest values that the former cluster can have had.
     config.limits.module_bytes_max = 1 << 30;

@@ -3,12 +3,15 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{FromRawFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use super::text::slow_component;
-use crate::harness::process::{Node, component, program, run_with, wait, write_file};
+use crate::harness::compiler;
+use crate::harness::process::{
+    Node, component, directory, program, run_with, serve_command, wait, write_file,
+};
 
 /// Time limit for each wait. Generous, because modules are compiled.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -175,14 +178,27 @@ fn progress_is_shown_on_a_terminal_and_to_nobody_else() {
 
 #[test]
 fn a_push_shows_on_a_terminal_that_the_node_compiles() {
-    let node = Node::temporary(&[]);
-    let file = write_file(node.directory(), "slow.wasm", slow_component(1, 20_000));
+    let root = directory();
+    // The compiler waits for as long as the file `compiler.held` exists.
+    let script = format!(
+        "#!/bin/sh
+while [ -e \"$0.held\" ]; do /bin/sleep 0.05; done
+exec '{}' \"$@\"
+",
+        program().get_program().display()
+    );
+    let wrapper = write_file(root.path(), "compiler", script);
+    let held = write_file(root.path(), "compiler.held", "");
+    std::fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).unwrap();
+    let node = Node::start(serve_command(&root.path().join("data")).env(compiler::VARIABLE, &wrapper));
+    let file = component("notes");
     let mut terminal = Terminal::start(&mut node.command(["module", "push", &file]));
     let message = "the node checks and compiles it";
     let before = terminal.wait_for(message);
-    assert!(before.contains("slow.wasm"), "the file is named first: {before:?}");
+    assert!(before.contains("notes.component.wasm"), "the file is named first: {before:?}");
     // Progress is redrawn during the compilation.
     terminal.wait_for(message);
+    std::fs::remove_file(held).unwrap();
     let (code, shown) = terminal.end();
     assert_eq!(code, Some(0), "{shown:?}");
     let last = shown.trim_end().lines().last().expect("the digest").to_owned();

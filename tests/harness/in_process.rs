@@ -76,6 +76,7 @@ impl Cluster {
             peer: Some(PeerConfig { listen: listen.into(), advertise: None }),
             // Clusters of several tests share this process's address space.
             instances_max: 256,
+            compile_in: super::compiler::compile_in(),
             ..NodeConfig::new(directory.path(), name)
         };
         (self.settings)(&mut config);

@@ -3,10 +3,12 @@
 //! # Layout
 //! - `process`: the program as a real process; `cluster`: three of them; `etcd`: a real etcd beside them
 //! - `in_process`: a cluster of nodes in the test's own process
+//! - `compiler`: compiles each component once for all nodes
 //! - `wait`: polls a condition; `random`: seeded random numbers
 #![allow(dead_code, reason = "each test program and each bench uses a part of it")]
 
 pub mod cluster;
+pub mod compiler;
 pub mod etcd;
 pub mod in_process;
 pub mod process;

@@ -15,6 +15,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
+use super::compiler;
+
 /// Time limit for each wait. Generous, because computers that run tests are busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -25,11 +27,12 @@ const COMPILE_TIMEOUT: Duration = Duration::from_secs(900);
 /// names another program than this build's, such as a release.
 pub fn program() -> Command {
     let path = std::env::var_os("TESTED_PROGRAM").filter(|path| !path.is_empty());
+    let caching = compiler::caching().filter(|_| path.is_none());
     let mut command = Command::new(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_statehouse").into()));
-    for name in ["ENDPOINTS", "LOG", "CA", "CLIENT_CERT", "CLIENT_KEY"] {
+    for name in ["ENDPOINTS", "LOG", "CA", "CLIENT_CERT", "CLIENT_KEY", "COMPILER"] {
         command.env_remove(format!("STATEHOUSE_{name}"));
     }
-    command.env("NO_COLOR", "1");
+    command.env("NO_COLOR", "1").envs(caching.map(|path| (compiler::VARIABLE, path)));
     command.env("STATEHOUSE_CACHE_DIR", concat!(env!("CARGO_TARGET_TMPDIR"), "/cache"));
     command
 }

@@ -12,6 +12,9 @@ pub struct Wait {
 /// For events that need no long compilation. The timeout only ends a test that hangs: it asserts no speed.
 pub const SOON: Wait = Wait::up_to(Duration::from_secs(120));
 
+/// The pause after a slow check grows up to this.
+const BACKOFF_MAX: Duration = Duration::from_millis(400);
+
 impl Wait {
     /// Checks every 20 ms.
     pub const fn up_to(timeout: Duration) -> Wait {
@@ -27,11 +30,14 @@ impl Wait {
     pub fn until_ok<T>(self, goal: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
         let begun = Instant::now();
         loop {
+            let checking = Instant::now();
             match attempt() {
                 Ok(value) => return value,
                 Err(last) => self.check_time(begun, goal, &last),
             }
-            std::thread::sleep(self.interval);
+            // A check that starts a process would otherwise keep a processor busy throughout a long wait.
+            let backoff = (checking.elapsed() * 8).min(begun.elapsed() / 4).min(BACKOFF_MAX);
+            std::thread::sleep(self.interval.max(backoff));
         }
     }
 

@@ -32,7 +32,12 @@ const COUNTER: &[u8] = include_bytes!("../../guests/counter/counter.component.wa
 
 fn config(directory: &tempfile::TempDir) -> NodeConfig {
     // Tests share this process's address space, of which a default node reserves an eighth.
-    NodeConfig { bootstrap: true, instances_max: 256, ..NodeConfig::new(directory.path(), "test") }
+    NodeConfig {
+        bootstrap: true,
+        instances_max: 256,
+        compile_in: harness::compiler::compile_in(),
+        ..NodeConfig::new(directory.path(), "test")
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
