@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use statehouse::client::Client;
 use statehouse::kv::Call;
@@ -24,10 +25,12 @@ impl Writer {
     fn start(node: &Node) -> Writer {
         let (runtime, acknowledged) = (Runtime::new().unwrap(), Arc::new(AtomicU64::new(0)));
         let client = runtime.block_on(Client::connect([&node.client])).unwrap();
+        // A put outlasts each stall.
+        let client = client.with_timeout(Duration::from_secs(3_600));
         let count = acknowledged.clone();
         runtime.spawn(async move {
             let next = || PutRequest::new("k", (count.load(Ordering::SeqCst) + 1).to_string()).to_envelope();
-            while client.apply("kv", next()).await.is_ok() {
+            while client.apply("kv", next()).await.inspect_err(|why| eprintln!("put: {why}")).is_ok() {
                 count.fetch_add(1, Ordering::SeqCst);
             }
         });

@@ -11,8 +11,10 @@ use statehouse::node::Node;
 use super::upgrades::text::{guest_text, stored};
 use super::upgrades::{counts, push};
 use crate::harness::in_process::Cluster;
+use crate::harness::wait::SOON;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// Only ends a test that hangs. Long commands run at a low priority.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Applies a command and returns its outcome, or `None` if a change of the leader left it unknown.
 async fn apply(node: &Node, command: &'static str) -> Option<Outcome> {
@@ -46,10 +48,14 @@ async fn the_current_leader_decides_about_a_command_that_loops() {
         assert!(counted.is_none_or(|outcome| matches!(outcome, Outcome::Ok(_))));
     }
     // The leader stops while all replicas run the command.
-    let leader = (0..3).find(|number| cluster.leads(*number, "m")).expect("one node leads");
+    let leader = SOON.until_some("a node leads", || (0..3).find(|number| cluster.leads(*number, "m")));
     let other = cluster.node((leader + 1) % 3).clone();
     tokio::join!(apply(&other, "loop"), cluster.stop(leader));
-    assert!(matches!(apply(&other, "add").await, Some(Outcome::Ok(_))));
+    let is_counted = async || {
+        let outcome = apply(&other, "add").await;
+        outcome.inspect(|outcome| assert!(matches!(outcome, Outcome::Ok(_)), "{outcome:?}")).is_some()
+    };
+    SOON.until_async("the next leader answers", is_counted).await;
     cluster.start(leader).await;
     cluster.assert_lockstep("m").await;
     cluster.shutdown().await;

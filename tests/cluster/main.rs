@@ -22,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use harness::in_process::{Cluster, get, put, serves};
 use harness::wait::Wait;
+use statehouse::error::Error;
 use statehouse::id::Index;
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
@@ -45,9 +46,17 @@ fn flush_often(config: &mut NodeConfig) {
 async fn outgrow_the_log(node: &Node) {
     let value = "x".repeat(1_000);
     for round in 0..60 {
-        let puts =
-            (0..250).map(|number| node.apply("kv", put(&format!("k{}", round * 250 + number), &value)));
-        futures_util::future::try_join_all(puts).await.unwrap();
+        let key = |number| format!("k{}", round * 250 + number);
+        let is_applied = async || {
+            let puts = (0..250).map(|number| node.apply("kv", put(&key(number), &value)));
+            match futures_util::future::try_join_all(puts).await {
+                Ok(_) => true,
+                // A busy computer can cause an election.
+                Err(Error::Unknown(_) | Error::Unavailable(_)) => false,
+                Err(why) => panic!("{why}"),
+            }
+        };
+        WAIT.until_async("a round of puts is applied", is_applied).await;
     }
 }
 

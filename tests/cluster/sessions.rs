@@ -41,10 +41,14 @@ async fn replicas_return_the_first_outcome_after_a_snapshot_and_after_a_restart(
     let numbered = SequenceInfo { session: opened.session, number: 1, acknowledged: 0 };
     let first = put_numbered(cluster.node(0), numbered, "first").await.unwrap();
     outgrow_the_log(cluster.node(0)).await;
-    let logs = cluster.node(0).replicas("kv").await.unwrap();
-    let cut =
-        logs.iter().filter_map(|replica| replica.log.as_ref().ok()).all(|log| log.start > first.index.0);
-    assert!(cut, "the command is still in a log: {logs:?}");
+    let is_cut = async || {
+        // A log is truncated after a flush, which needs writes. Their fate does not matter.
+        let _ = cluster.node(0).apply("kv", put("filler", &"x".repeat(10_000))).await;
+        let replicas = cluster.node(0).replicas("kv").await.unwrap();
+        let logs = replicas.iter().filter_map(|replica| replica.log.as_ref().ok());
+        logs.filter(|log| log.start > first.index.0).count() == 2
+    };
+    WAIT.until_async("both logs have dropped the command", is_cut).await;
     cluster.start(2).await;
     cluster.assert_lockstep("kv").await;
     let leads = async || {
