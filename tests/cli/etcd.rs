@@ -1,5 +1,11 @@
 //! etcd's API as its clients see it, tested without etcd. `tests/etcd` compares the answers with etcd's.
 
+mod addresses;
+mod import;
+mod large;
+mod shutdown;
+mod three;
+
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -1,5 +1,12 @@
 //! The gRPC API, as clients in other languages rely on it.
 
+mod frames;
+mod leader_hints;
+mod leases_and_watches;
+mod shared_streams;
+mod silent_connections;
+mod stream_order;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -3,6 +3,7 @@
 mod access;
 mod batch;
 mod cluster;
+mod console;
 mod repetitions;
 mod wire;
 

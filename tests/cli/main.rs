@@ -1,72 +1,40 @@
 //! End-to-end tests of the program: real processes, sockets and files, as a user or a script sees them.
 
-mod audit;
 #[path = "../../src/tls/testing.rs"]
 mod authorities;
 mod balancing;
 #[path = "../etcd/calls.rs"]
 #[expect(dead_code, reason = "the comparison with etcd uses the rest of it")]
 mod calls;
-mod compile_cache;
-mod composition;
-mod console;
 mod delivery;
 mod etcd;
-mod etcd_addresses;
-mod etcd_import;
-mod etcd_large;
-mod etcd_shutdown;
-mod etcd_three;
 mod faults;
-mod first_release;
-mod frames;
 mod gallery;
 mod grpc;
-mod grpc_leases_and_watches;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod http;
-mod identity;
-mod inline_sync;
-mod input_limits;
-mod instances;
 mod interfaces;
-mod killed_nodes;
-mod kv_export;
-mod kv_handle;
+mod kv;
 mod languages;
-mod leader_hints;
 mod leases;
-mod locks;
-mod machine_interfaces;
-mod many_machines;
-mod memory;
-mod module_check;
-mod module_dev;
-mod module_outbox;
+mod machine;
+mod module;
 mod operations;
 mod outbox_commands;
-mod quotas;
 mod reference;
 mod refusals;
 mod released;
 mod repetitions;
+mod replication;
 mod sessions;
-mod settings;
-mod shared_streams;
-mod silent_connections;
-mod soak;
-mod speculation;
 mod stock_toolchains;
-mod stream_order;
 mod terminal;
 #[path = "../../src/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "the tests inside the crate use the rest of it")]
 mod text;
 mod tls;
 mod traces;
-mod typed_calls;
-mod undone_commands;
 mod upgrades;
 mod user_input;
 mod users;

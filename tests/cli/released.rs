@@ -224,7 +224,7 @@ fn composed_components_and_limits_of_inputs_wait_for_the_last_node() {
     let _lock = lock_peers();
     let data = extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/0bf8cdc"), "cluster");
     let [node, _second] = start_nodes(data.path(), [0, 1]);
-    let file = write_file(data.path(), "composed.wasm", super::composition::composed(2));
+    let file = write_file(data.path(), "composed.wasm", crate::module::composition::composed(2));
     let push = || node.run(["module", "push", &file]);
     let set = || node.run(["machine", "set", "notes", "input_fuel=5000000000"]);
     std::thread::scope(|scope| {

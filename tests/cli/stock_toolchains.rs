@@ -10,8 +10,8 @@ use wit_parser::Resolve;
 
 use super::gallery::plays;
 use super::languages::{new_project, path};
-use super::module_dev::insert;
 use crate::harness::process::{directory, finish, write_file};
+use crate::module::dev::insert;
 
 /// Runs a tool in a project, and checks that it succeeds.
 fn run(project: &Path, tool: &str, arguments: &[&str], environment: &[(&str, &str)]) {

@@ -1,5 +1,6 @@
 //! Users, roles and tokens, on every way into a node.
 
+mod audit;
 mod logins;
 mod strangers;
 mod streams;

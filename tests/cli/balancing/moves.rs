@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{Site, WAIT};
 use crate::harness::cluster::lead;
 use crate::harness::process::{Node, write_file};
-use crate::memory::{SLACK_BYTES, large, limit_memory};
+use crate::replication::memory::{SLACK_BYTES, large, limit_memory};
 use crate::text::{guest_text, stored};
 
 /// A guest that counts to `turns` for each command.

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::{in_project, lock_target, new_typed_project, path};
 use crate::harness::process::{directory, program};
-use crate::module_dev::{Dev, insert};
+use crate::module::dev::{Dev, insert};
 
 /// Makes `deposit` add 1 more, twice, by inserting `addition` after the text `place` in `file`.
 fn edit_twice(language: &str, file: &str, place: &str, addition: &str) {

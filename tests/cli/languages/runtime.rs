@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{build, lock_target, new_project};
 use crate::harness::process::{Node, assert_has, directory, finish, program, run_with, write_file};
-use crate::module_dev::insert;
+use crate::module::dev::insert;
 
 /// Lines to insert into the machine's project.
 struct Lines {

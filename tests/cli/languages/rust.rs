@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::{append, build_command, copy_fixture, lock_target, new_project, plays_its_scenario, try_build};
 use crate::harness::process::{Done, assert_has, directory, finish, program, run_with, write_file};
-use crate::module_dev::insert;
+use crate::module::dev::insert;
 
 /// Flags that the fixture `rust/crates` requires.
 const FLAGS: &str = "--cfg=users_flag";

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::compile_cache::variant;
 use crate::harness::cluster::{ThreeNodes, lead};
 use crate::harness::process::{Done, Node, component, directory, json_lines, write_file};
 use crate::harness::wait::Wait;
+use crate::module::compile_cache::variant;
 use crate::users::{add, enable, run_as};
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(100);

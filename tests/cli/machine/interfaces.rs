@@ -9,8 +9,8 @@ use std::process::Command;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::users::{add, enable, join, run_as};
 use crate::harness::process::{Done, Node, component, directory, offline, run_with, write_file};
+use crate::users::{add, enable, join, run_as};
 
 const FIRST: &str = "\
 /// Keeps notes.

@@ -14,10 +14,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::compile_cache::{entries, variant};
-use super::languages;
 use crate::harness::process::{Done, component, directory, program, run_with, wait};
 use crate::harness::wait::Wait;
+use crate::languages;
+use crate::module::compile_cache::{entries, variant};
 
 /// Time limit for each step. A first build may compile a language's standard library on a busy computer.
 const TIMEOUT: Duration = Duration::from_secs(900);
@@ -318,7 +318,7 @@ fn checks_follow_the_upgrade_and_a_save_cancels_them() {
     assert_eq!([dev.next("checked")["passed"].clone(), dev.next("checked")["passed"].clone()], [true, true]);
     assert_eq!(entries(&project.root.path().join("cache")).len(), 2, "the optimised and the plain code");
 
-    project.write("machine.bin", include_bytes!("../../guests/bad/globals/globals.component.wasm"));
+    project.write("machine.bin", include_bytes!("../../../guests/bad/globals/globals.component.wasm"));
     dev.next("upgraded");
     dev.next("checked");
     let checked = dev.next("checked");
@@ -329,7 +329,7 @@ fn checks_follow_the_upgrade_and_a_save_cancels_them() {
 #[test]
 fn settings_apply_to_a_new_machine_to_a_resumed_one_and_to_the_checks() {
     let project = Scripted::new("notes", "stored");
-    project.write("machine.bin", fs::read(super::input_limits::guest(project.root.path())).unwrap());
+    project.write("machine.bin", fs::read(crate::machine::input_limits::guest(project.root.path())).unwrap());
     project.write("scenario.txt", "apply burn\n");
     let mut dev = project.start(&["--set", "input_fuel=1000000", "--set", "history_age=90m"]);
     dev.next("created");

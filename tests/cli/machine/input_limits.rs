@@ -4,9 +4,9 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::text::{guest_text, stored};
 use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
 use crate::harness::process::{Node, directory, offline, program, run_with, write_file};
+use crate::text::{guest_text, stored};
 
 /// Writes a guest whose command `burn` takes about 20,000,000 of fuel, and `write` writes 20 MiB. `loop`
 /// never ends.

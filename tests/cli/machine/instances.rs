@@ -1,9 +1,9 @@
 //! The globals and the random numbers of a machine's instances.
 
-use super::text::{guest_text, stored};
-use super::users::{add, enable, join, run_as};
 use crate::harness::process::{Node, assert_has, directory, program, run_with, write_file};
 use crate::harness::wait::SOON;
+use crate::text::{guest_text, stored};
+use crate::users::{add, enable, join, run_as};
 
 const DICE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/bad/randomness/randomness.component.wasm");
 const SIDES: &str = "4294967295";

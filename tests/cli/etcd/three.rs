@@ -15,7 +15,7 @@ use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use super::etcd::{open_stream, said, watch_of, with_metadata};
+use crate::etcd::{open_stream, said, watch_of, with_metadata};
 use crate::harness::cluster::{ThreeNodes, wait_for_replicas};
 use crate::harness::process::{channel, page};
 use crate::harness::wait::Wait;

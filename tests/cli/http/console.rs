@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::authorities::Authority;
+use crate::authorities::Authority;
 use crate::harness::process::{Node, component, directory, run_with};
 use crate::users::{PASSWORD, add, run_as};
 

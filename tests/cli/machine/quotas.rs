@@ -14,9 +14,9 @@ use statehouse::proto::etcd::v3lockpb::LockRequest;
 use statehouse::proto::etcd::v3lockpb::lock_client::LockClient;
 use tonic::Code;
 
-use super::users::{add, enable, join, run_as};
 use crate::etcd::{kv_client, with_metadata};
 use crate::harness::process::{Node, channel, component, directory, run_with};
+use crate::users::{add, enable, join, run_as};
 
 fn put() -> PutRequest {
     PutRequest::new("k", "v")

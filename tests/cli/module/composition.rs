@@ -2,8 +2,8 @@
 
 use wasmparser::{Parser, Payload};
 
-use super::text::{component_of, guest_text_with_memory, section, stored};
 use crate::harness::process::{Node, directory, offline, program, run_with, write_file};
+use crate::text::{component_of, guest_text_with_memory, section, stored};
 
 const WORLDS: &str = "package test:composed;
     interface letters { capitalize: func(text: list<u8>) -> list<u8>; }

@@ -1,8 +1,8 @@
 //! Machines that ask for the user of a request.
 
-use super::text::{component_of, guest_text};
-use super::users::{add, enable, join, run_as};
 use crate::harness::process::{Node, directory, write_file};
+use crate::text::{component_of, guest_text};
+use crate::users::{add, enable, join, run_as};
 
 /// Creates a guest that answers with the user; `$tell` returns the text at 200, if there is one. A query that
 /// is not empty returns the creator.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, prlimit};
 
-use super::text::{guest_text, stored};
 use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
 use crate::harness::process::{Node, memory_bytes, write_file};
 use crate::harness::wait::Wait;
+use crate::text::{guest_text, stored};
 
 /// Bytes that the node can still allocate while it is short of memory: less than the guest needs.
 pub const SLACK_BYTES: u64 = 100 << 20;

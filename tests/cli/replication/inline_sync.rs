@@ -58,7 +58,7 @@ fn value(node: &Node) -> u64 {
 fn node_that_syncs_inline() -> (TempDir, Node, Writer) {
     let root = directory();
     let library = root.path().join("disk.so");
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/inline_sync.c");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/replication/inline_sync.c");
     run_with(Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library), b"").ok();
     let mut serve = serve_command(&root.path().join("data"));
     serve.current_dir(root.path());

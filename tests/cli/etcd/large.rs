@@ -9,7 +9,7 @@ use statehouse::kv::messages::{
 use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use tonic::transport::Channel;
 
-use super::etcd::{everything, kv_client};
+use crate::etcd::{everything, kv_client};
 use crate::harness::process::Node;
 
 /// Twelve keys of this size are 6 MB.

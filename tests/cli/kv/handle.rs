@@ -10,11 +10,11 @@ use statehouse::kv::messages::{Compare, Event, EventType, KeyValue, PutRequest, 
 use statehouse::node::types::{KeySpan, WatchSpec};
 use tokio::time::timeout;
 
-use super::sessions::Between;
-use super::users;
 use crate::harness::cluster::ThreeNodes;
 use crate::harness::process::Node;
 use crate::harness::wait::Wait;
+use crate::sessions::Between;
+use crate::users;
 
 /// Time limit of each request and wait. Generous, because computers that run tests are busy.
 const TIMEOUT: Duration = Duration::from_secs(60);

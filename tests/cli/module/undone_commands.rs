@@ -8,7 +8,7 @@ use statehouse::machine::settings::Settings;
 use statehouse::trial::{Host, Inspected, START_MS, engine};
 use statehouse::wasm::{Codegen, Compiler};
 
-use super::text::{guest_text, stored};
+use crate::text::{guest_text, stored};
 
 /// Stores each command, and answers with the command before it, which it caches. A fresh instance has none.
 fn caching() -> Vec<u8> {
