@@ -43,10 +43,10 @@ demo: prepare ## start three nodes, upload a typed machine, kill and restart the
 .PHONY: test
 test: build-tests ## run the tests that need no other servers, clients or languages than Rust and C
 	tests/guests/install rust c
-	$(CARGO_TEST) --lib --bins $(addprefix --test ,$(filter-out cli cluster lockstep,$(TESTS)))
+	$(CARGO_TEST) --workspace --lib --bins $(addprefix --test ,$(filter-out cli cluster lockstep,$(TESTS)))
 	printf '%s\n' "--test cli -- --test-threads $${RUST_TEST_THREADS:-$$(($$(nproc) + 2))}" \
-		'--test cluster --test lockstep' | xargs -L 1 -P 2 $(CARGO_TEST)
-	$(CARGO_TEST) --doc
+		'--test cluster --test lockstep' | xargs -L 1 -P 2 $(CARGO_TEST) --workspace
+	$(CARGO_TEST) --workspace --doc
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --locked --manifest-path guests/Cargo.toml \
 		--workspace --exclude componentize
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh --check
@@ -75,7 +75,7 @@ test-system: prepare ## move money through failures, rollbacks and restores for 
 
 .PHONY: test-interpreter
 test-interpreter: prepare ## compare compiled guests with wasmtime's interpreter (compiles wasmtime again)
-	$(CARGO_TEST) --features pulley --lib also_in_code
+	$(CARGO_TEST) --package statehouse-internal-runtime --features pulley --lib also_in_code
 
 .PHONY: test-clients
 test-clients: prepare ## compare with a real etcd, and run etcd's clients: etcdctl, Go, Python, Node, Rust, Java, curl
@@ -105,7 +105,7 @@ test-rust: prepare ## the part of test-guests for Rust
 .PHONY: test-go
 test-go: prepare ## the part for Go
 	tests/guests/install go
-	files=$$($(GO_PATH) gofmt -l src guests/templates tests/cli tests/released) && [ -z "$$files" ] || \
+	files=$$($(GO_PATH) gofmt -l src/toolchain/go guests/templates tests/cli) && [ -z "$$files" ] || \
 		{ echo "run gofmt -w on: $$files"; exit 1; }
 	. tests/guests/go-env.sh && $(GUEST_TESTS) $(OF_GO)
 
@@ -161,7 +161,7 @@ test-peers: ## lint the comparison with Valkey and PostgreSQL, which is a packag
 	cargo clippy --locked --manifest-path benches/versus_peers/Cargo.toml -- -D warnings
 
 .PHONY: test-crate
-test-crate: prepare ## package the crate, build the package in an empty folder, and run the demo with it
+test-crate: prepare ## package the crates, build the packages in an empty folder, and run the demo with that build
 	.ci/crate
 
 .PHONY: test-upgrade
@@ -171,13 +171,6 @@ test-upgrade-%: prepare
 	tests/released/build $* "$$CARGO_TARGET_DIR/released"
 	$(TESTED_BUILD)
 	tests/released/upgrade "$$CARGO_TARGET_DIR/released/$*" "$$CARGO_TARGET_DIR/debug/statehouse"
-
-.PHONY: test-compatible
-test-compatible: $(RELEASES:%=test-compatible-%) ## compare the library's public items, also the hidden ones, with those of each release
-
-test-compatible-%:
-	@.ci/prepare compatible
-	.ci/compatible $*
 
 .PHONY: test-s3
 test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
@@ -226,33 +219,31 @@ bench: prepare ## run the benchmarks (criterion's reports are in target/criterio
 .PHONY: lint
 lint: ## check the formatting, clippy's lints, and the dependencies (licences, sources, duplicate crates)
 	@.ci/prepare lint
-	cargo fmt --check
-	cargo fmt --check --manifest-path guests/Cargo.toml --all
+	cargo fmt --check --all
 	cargo fmt --check --manifest-path benches/versus_peers/Cargo.toml
-	cargo clippy --locked --all-targets -- -D warnings
-	cargo clippy --locked --lib --no-default-features -- -D warnings
-	cargo clippy --locked --test public_paths --no-default-features -- -D warnings
-	$(TOOLS)/bin/cargo-deny --locked check --hide-inclusion-graph bans licenses sources
-	shellcheck .ci/compatible .ci/crate .ci/prepare .ci/rocksdb .ci/run .ci/suites tests/guests/go-env.sh tests/released/build \
-		guests/quickjs/build src/cli/module/build/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
+	cargo clippy --locked --workspace --all-targets -- -D warnings
+	tests/released/check-client
+	$(TOOLS)/bin/cargo-deny --locked --workspace check --hide-inclusion-graph bans licenses sources
+	shellcheck $(addprefix .ci/,crate prepare rocksdb run suites) $(addprefix tests/released/,build check-client) \
+		tests/guests/go-env.sh tests/harness/compiler.sh tests/races/run \
+		guests/quickjs/build src/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
 	shellcheck --external-sources benches/versus_peers/run
 	$(TOOLS)/ruff/bin/ruff check --no-cache $(addprefix tests/released/,library make projects upgrade) tests/typed/*.py \
-		tests/typed/run tests/typed/rust/run benches/instances.py
+		tests/typed/run tests/typed/rust/run benches/instances.py deploy/bill-of-materials
 
 .PHONY: audit
 audit: ## look for known vulnerabilities of the dependencies (downloads their database from GitHub)
 	@.ci/prepare lint
-	$(TOOLS)/bin/cargo-deny --locked check advisories
+	$(TOOLS)/bin/cargo-deny --locked --workspace check advisories
 
 .PHONY: doc
 doc: prepare ## build the library's documentation, and fail on broken links
-	RUSTDOCFLAGS='-D warnings --cfg internals' cargo doc --locked --no-deps --lib
-	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --lib
+	RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps --lib
 
+# With --all, cargo also formats the workspace in guests, on which the tests depend.
 .PHONY: fmt
 fmt: ## format the code, and wrap long comments and messages
-	cargo fmt
-	cargo fmt --manifest-path guests/Cargo.toml --all
+	cargo fmt --all
 	cargo fmt --manifest-path benches/versus_peers/Cargo.toml
 	.ci/wrap $$(git ls-files '*.rs')
 

@@ -36,8 +36,8 @@
 
 // Without the feature `server`, the links to its items have no target.
 #![cfg_attr(not(feature = "server"), allow(rustdoc::broken_intra_doc_links))]
-// The modules that a client shares with nodes have items that only nodes use.
-#![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
+// Without it, nothing uses the imports for the command line.
+#![cfg_attr(not(feature = "server"), allow(unused_imports))]
 
 // The documented interface. docs/architecture.md describes the modules behind it.
 pub use self::client::{
@@ -48,7 +48,7 @@ pub use self::error::Error;
 pub use self::id::{Digest, Index, Revision};
 pub use self::machine::outcome::{Outcome, Refusal};
 pub use self::machine::settings::Settings;
-pub use self::node::types::{
+pub use self::messages::{
     Applied, Consistency, KeySpan, MachineInfo, ModuleInfo, QueryResponse, WatchSpec, Watched,
 };
 pub use self::tls::TlsFiles;
@@ -56,122 +56,37 @@ pub use self::tls::TlsFiles;
 pub use self::{
     api::{Running, Server},
     config::{Limits, Listen},
+    messages::Push,
     node::Node,
     node::config::{CompileIn, Join, NodeConfig, PeerConfig},
-    node::types::Push,
     node::watches::Watch,
     service::{Service, ServiceOptions},
 };
 
-#[path = "../embedded/kv/mod.rs"]
-pub mod kv;
+#[doc(inline)]
+pub use statehouse_internal_core::kv;
 pub mod types;
 
-// The other public modules stay for the programs of earlier releases. `--cfg internals` shows them to
-// rustdoc, so that `make doc` checks their links and `make test-compatible` their items. New modules are
-// private.
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod access;
-mod address;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod client;
-mod diagnosis;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod error;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod id;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod machine;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod proto;
-mod thread_safe;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod time;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod tls;
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod trace;
-
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod api;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod backup;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod bbolt;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod catalog;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod channel;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod cli;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod config;
-#[cfg(feature = "server")]
-mod fd_limit;
-#[cfg(feature = "server")]
-mod interface;
-#[cfg(feature = "server")]
-mod json;
-#[cfg(feature = "server")]
-mod limit;
-#[cfg(feature = "server")]
-mod native_kv;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod net;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod node;
-#[cfg(feature = "server")]
-mod priority;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod raft;
-#[cfg(feature = "server")]
-mod sdk;
-#[cfg(feature = "server")]
-mod service;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod storage;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod trial;
-#[cfg(feature = "server")]
-mod wakeup;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod wasm;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod watch;
-
-// Of these three modules, a client needs only the types of requests and responses.
-#[cfg(not(feature = "server"))]
-mod backup {
-    pub mod messages;
-}
-/// The requests and responses of a node. The node itself needs the feature `server`.
-#[cfg(not(feature = "server"))]
-#[cfg_attr(not(internals), doc(hidden))]
-pub mod node {
-    mod divergence;
-    pub mod types;
-}
-#[cfg(not(feature = "server"))]
-mod watch {
-    mod filter;
-    pub use self::filter::{KeySpan, Selection};
-}
-
-// The former names of modules, for programs that use them.
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use crate::channel as inbox;
+pub mod cli;
+mod released;
+#[doc(hidden)]
+pub use self::released::*;
+
+// The other modules of the internal crates.
+use statehouse_internal_client::{address, diagnosis, messages};
+#[cfg(feature = "server")]
+use {
+    statehouse_internal_core::construct,
+    statehouse_internal_runtime::{interface, json},
+    statehouse_internal_server::{fd_limit, service},
+    statehouse_internal_toolchain as toolchain,
+};
+
+/// Tests the examples in the documentation of the client that need a node.
+#[cfg(doctest)]
+#[doc = include_str!("client/doc_examples/client.md")]
+#[doc = include_str!("client/doc_examples/diagnosis.md")]
+#[doc = include_str!("client/doc_examples/session.md")]
+struct ClientExamples;

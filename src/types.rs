@@ -16,7 +16,7 @@ pub use crate::machine::batch::SequenceInfo;
 pub use crate::machine::event::EventKind;
 pub use crate::machine::outcome::HostCode;
 pub use crate::machine::settings::InForce;
-pub use crate::node::types::{
+pub use crate::messages::{
     Behind, Contact, Difference, DiskUse, Explanation, HealthCheck, JoinRequest, JoinResponse, JoinTarget,
     LeaseInfo, LeasePage, MemberInfo, NodeOverview, NodeReport, NodeStatus, Opened, OperationInfo,
     ReplicaInfo, ReplicaLog, ReplicaReport, Selection, Side, Verified, VerifiedReplica, WatchEvent,

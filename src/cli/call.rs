@@ -7,12 +7,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
 
-use super::input::text;
 use super::query::Freshness;
 use super::{Global, Usage, output, payload, typed};
 use crate::client::{Client, SessionOptions};
 use crate::interface::{Function, FunctionKind, Type};
-use crate::node::types::{Applied, Consistency};
+use crate::messages::{Applied, Consistency};
+use crate::toolchain::terminal::text;
 
 /// Call a command or query of a typed machine
 #[derive(Debug, Args)]

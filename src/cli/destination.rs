@@ -11,11 +11,11 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::input::text;
 use super::{Global, Usage, duration, output};
 use crate::client::Client;
 use crate::proto::v1::{self, ChangeDestinationResponse, DestinationHeader};
 use crate::time;
+use crate::toolchain::terminal::text;
 
 /// Begins the text of a secret, by the Standard Webhooks convention.
 const SECRET_PREFIX: &str = "whsec_";

@@ -34,7 +34,7 @@ impl Doctor {
 
 /// Prints one line for each problem.
 pub fn print(findings: &[Finding]) -> std::io::Result<()> {
-    for Finding { node, check } in findings {
+    for Finding { node, check, .. } in findings {
         let problem = output::printable_lines(&check.problem);
         output::line(format_args!("{:9} {node}: {problem}", check.verdict()))?;
     }
@@ -42,7 +42,7 @@ pub fn print(findings: &[Finding]) -> std::io::Result<()> {
 }
 
 pub fn problems_json(findings: &[Finding]) -> Value {
-    let problem = |Finding { node, check }: &Finding| {
+    let problem = |Finding { node, check, .. }: &Finding| {
         let verdict = check.verdict();
         json!({ "node": node, "check": check.name, "verdict": verdict, "problem": check.problem })
     };

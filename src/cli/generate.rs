@@ -12,11 +12,11 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::atomic_file::replace;
-use super::input::text;
 use super::{Global, output};
 use crate::id::Digest;
 use crate::interface::Interface;
-use crate::sdk::Sdk;
+use crate::toolchain::generate::Sdk;
+use crate::toolchain::terminal::text;
 
 /// The list of generated files, one on each line after its digest.
 const LIST: &str = ".statehouse-generated";

@@ -9,7 +9,7 @@ use super::{AlreadyPrinted, Global, duration, lease_id, output};
 use crate::client::Client;
 use crate::error::Error;
 use crate::json::bytes_json;
-use crate::node::types::LeaseInfo;
+use crate::messages::LeaseInfo;
 
 /// Grant, renew, revoke and show leases of a machine
 #[derive(Debug, Args)]

@@ -20,12 +20,10 @@ use crate::fd_limit;
 use crate::node::Node;
 use crate::node::config::{CompileIn, Join, NodeConfig, PeerConfig};
 use crate::service::{Service, ServiceOptions, StartError};
+use crate::toolchain::compiler::THIS_PROGRAM;
 
 /// The default name of a node.
 pub const NODE_NAME: &str = "node-1";
-
-/// The running program, even after a package has replaced its file with that of another release.
-pub const THIS_PROGRAM: &str = "/proc/self/exe";
 
 /// Names a program that nodes start instead of [`THIS_PROGRAM`] to compile a module.
 const COMPILER_VARIABLE: &str = "STATEHOUSE_COMPILER";

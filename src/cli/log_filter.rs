@@ -2,11 +2,29 @@
 //!
 //! The library reads any unknown word as the name of a module, and turns off all modules that a filter does
 //! not name. So a misspelled level would silence the log, errors included.
+//!
+//! The target of an event begins with the name of its crate. Filters name modules as `statehouse::MODULE`,
+//! whichever crate has them.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 use super::Usage;
+
+/// The crates `statehouse-internal-*`.
+const CRATES: [&str; 7] = ["client", "consensus", "core", "disk", "runtime", "server", "toolchain"];
+
+/// Names in filters, and the modules that they also select.
+const ALIASES: [(&str, &str); 6] = [
+    // Raft itself is pure: the loop that drives it logs its events.
+    ("raft", "node::replica::raft_loop"),
+    // The modules of release 0.3.0 that log and have moved.
+    ("cli::module::compiler", "compiler"),
+    ("node::cluster::rollback_guard", "node::cluster::stale_directory"),
+    ("node::delivery", "node::outbox::delivery"),
+    ("node::router::rehearsal", "node::router::handover_check"),
+    ("node::safeguards", "node::upgrades::safeguards"),
+];
 
 /// Parses a filter. Modules that it says nothing about have the level `default`.
 pub fn parse(text: &str, default: &str) -> Result<EnvFilter, Usage> {
@@ -16,7 +34,21 @@ pub fn parse(text: &str, default: &str) -> Result<EnvFilter, Usage> {
              info, debug and trace, or a module with its level, such as `statehouse::raft=debug`"
         ))
     };
-    EnvFilter::try_new(directives(text, default).map_err(refused)?).map_err(|why| refused(why.to_string()))
+    let directives = directives(text, default).map_err(refused)?;
+    let expanded: Vec<String> = directives.split(',').flat_map(for_all_crates).collect();
+    EnvFilter::try_new(expanded.join(",")).map_err(|why| refused(why.to_string()))
+}
+
+/// Repeats a directive that names one of our modules for each target that the module may have.
+fn for_all_crates(directive: &str) -> Vec<String> {
+    let mut directives = vec![directive.to_owned()];
+    let Some(path) = directive.strip_prefix("statehouse::") else { return directives };
+    let alias =
+        ALIASES.iter().find_map(|(name, module)| Some(format!("{module}{}", path.strip_prefix(name)?)));
+    for path in alias.as_deref().into_iter().chain([path]) {
+        directives.extend(CRATES.map(|name| format!("statehouse_internal_{name}::{path}")));
+    }
+    directives
 }
 
 fn directives(text: &str, default: &str) -> Result<String, String> {

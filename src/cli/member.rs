@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{Global, output};
 use crate::address::host_and_port;
-use crate::node::types::MemberInfo;
+use crate::messages::MemberInfo;
 
 /// List, add, update, promote and remove nodes of the cluster, and transfer leaderships
 #[derive(Debug, Subcommand)]

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::output;
-use crate::node::types::{MessageEffects, PairEffect};
+use crate::messages::{MessageEffects, PairEffect};
 
 /// The field `messages` of a command's JSON.
 pub fn as_json(effects: &MessageEffects) -> Value {

@@ -7,27 +7,23 @@
 //! # Layout
 //! - `serve`, `dev`: run a node; `lifecycle`: ties its start and stop to signals; `soak`: runs a cluster
 //!   under churn
-//! - `auth`, `user`, `role`: users, their roles and their tokens
-//! - `upgrade`, `rollback`: the subcommands of `machine` that change its module
-//! - `machine_delete`: deletes a machine; `external_effects`: prints how that or a rollback affects others
+//! - `users`: users, their roles and their tokens
 //! - `balance`: the moves of leaders and replicas between nodes
 //! - `outbox`, `destination`: timers, messages and webhooks, and the addresses of webhooks
 //! - `module`, `machine`, `member`, `call`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`,
 //!   `doctor`: send requests to a node; `typed`: reads calls of typed machines and prints their answers
-//! - `backup`, `restore`, `recover`: save a cluster and bring it back; `import_etcd`: imports keys from etcd
-//! - `restore_preview`, `message_effects`: find and show the messages that are lost or repeated
+//! - `backups`: saves a cluster and brings it back; `import_etcd`: imports keys from etcd
+//! - `message_effects`: shows the messages that are lost or repeated
 //! - `completions`, `man`, `compile_module`: for shells, for packages, and for a node's own use
 //! - `input`: parses arguments and files; `output`: formats results; `telemetry`: sets up the log and traces
-//! - `explain`: prints why a replica halted; `settings`: parses and prints the settings of machines;
-//!   `tls`: the options for certificates
+//! - `settings`: parses and prints the settings of machines; `tls`: the options for certificates
 //! - `log_filter`: parses `--log`; `secrets`: keeps secrets out of error messages
-//! - `progress`: shows that a long step is still running; `atomic_file`: replaces a file whole
+//! - `atomic_file`: replaces a file whole
 
 mod apply;
 mod atomic_file;
 mod audit;
-mod auth;
-mod backup;
+mod backups;
 mod balance;
 mod call;
 mod client_urls;
@@ -37,8 +33,6 @@ mod destination;
 mod dev;
 mod doctor;
 mod exit;
-mod explain;
-mod external_effects;
 mod generate;
 mod import_etcd;
 mod input;
@@ -48,23 +42,13 @@ mod lease_id;
 mod lifecycle;
 mod log_filter;
 mod machine;
-mod machine_delete;
-mod machine_rows;
 mod man;
 mod member;
 mod message_effects;
 mod module;
 mod outbox;
 mod output;
-mod progress;
 mod query;
-mod recover;
-mod rehearse;
-mod replay;
-mod restore;
-mod restore_preview;
-mod role;
-mod rollback;
 mod secrets;
 mod serve;
 mod session;
@@ -75,8 +59,7 @@ mod status;
 mod telemetry;
 mod tls;
 mod typed;
-mod upgrade;
-mod user;
+mod users;
 mod watch;
 
 use std::ffi::OsString;
@@ -89,14 +72,18 @@ use clap::builder::Resettable;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde_json::{Value, json};
 
+use self::backups::{backup, recover, restore};
 pub use self::exit::ExitCode;
 use self::input::{duration, password, payload};
+use self::users::{auth, role, user};
 use crate::address;
 use crate::client::Client;
 use crate::config::{self, CLIENT_ADDRESS};
 use crate::proto::status as wire_status;
 use crate::time;
 use crate::tls::TlsFiles;
+use crate::toolchain::terminal::Usage;
+use crate::toolchain::terminal::progress;
 use crate::trace::TraceContext;
 
 /// Statehouse runs your state machine, compiled to WebAssembly, on a replicated log.
@@ -223,11 +210,6 @@ enum Command {
     #[command(hide = true)]
     CompleteNames(completions::CompleteNames),
 }
-
-/// An argument that can be parsed but is wrong. The command exits with 2.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Usage(String);
 
 /// A failure that was already printed as data. The command exits with 1.
 #[derive(Debug, thiserror::Error)]

@@ -4,7 +4,6 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use bytes::Bytes;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -13,18 +12,12 @@ use super::AlreadyPrinted;
 use crate::id::{Index, LogTime, Revision};
 use crate::json::bytes_json;
 use crate::machine::outcome::{HostCode, Outcome};
-pub(crate) use crate::trial::script::printable;
+pub use crate::toolchain::terminal::output::{answer, host_code, notice, printable, printable_lines};
 
 /// Writes one line to standard output.
 pub fn line(text: impl std::fmt::Display) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{text}").map_err(unwritten)
-}
-
-/// Prints a message to standard error. Write errors are ignored, because a node must not stop when its
-/// terminal is closed.
-pub fn notice(text: impl std::fmt::Display) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
 /// Adds context to a write error. Its kind stays the same, because a closed pipe is not a failure.
@@ -130,11 +123,6 @@ pub fn explained_outcome(
     if as_hex { Ok(line(hex::encode(answer))?) } else { Ok(raw(answer)?) }
 }
 
-/// Escapes text but keeps its lines.
-pub fn printable_lines(text: &str) -> String {
-    text.lines().map(|line| printable(line.as_bytes())).collect::<Vec<_>>().join("\n")
-}
-
 /// Like [`printable`], but valid JSON stays valid and keeps its value.
 pub fn printable_json(bytes: &[u8]) -> String {
     let is_json = |text: &&str| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
@@ -151,21 +139,6 @@ pub fn printable_json(bytes: &[u8]) -> String {
     line
 }
 
-/// Returns the guest's answer.
-///
-/// # Errors
-/// A message about the refusal or failure.
-pub fn answer(outcome: &Outcome) -> anyhow::Result<&Bytes> {
-    match outcome {
-        Outcome::Ok(answer) => Ok(answer),
-        Outcome::Refused(refusal) => {
-            let message = printable(refusal.message.as_bytes());
-            Err(anyhow::anyhow!("refused with code {}: {message}", refusal.code))
-        }
-        Outcome::Host(code) => Err(anyhow::anyhow!("{}; nothing was changed", host_code(*code).1)),
-    }
-}
-
 fn outcome_json(outcome: &Outcome, index: Index, revision: Revision, as_hex: bool) -> Value {
     let mut value = json!({ "index": index.0, "revision": revision.0 });
     match outcome {
@@ -179,38 +152,6 @@ fn outcome_json(outcome: &Outcome, index: Index, revision: Revision, as_hex: boo
     value
 }
 
-/// Returns the name of a host code and a description.
-pub fn host_code(code: HostCode) -> (&'static str, &'static str) {
-    match code {
-        HostCode::Trapped => ("trapped", "the guest trapped (the node's log says where)"),
-        HostCode::Exhausted => {
-            ("exhausted", "the guest used up its budget: its stack, or the machine's setting `input_fuel`")
-        }
-        HostCode::NotCreated => ("not-created", "the machine was not created"),
-        HostCode::UnknownLease => ("unknown-lease", "there is no such lease"),
-        HostCode::Invalid => ("invalid", "the machine's state does not allow this"),
-        HostCode::LeaseInUse => ("lease-in-use", "the lease id is in use, or was given before"),
-        HostCode::TooManyLeases => ("too-many-leases", "the machine has reached its limit `leases_max`"),
-        HostCode::UnknownSession => {
-            ("unknown-session", "the session has ended; the command was not applied now")
-        }
-        HostCode::TooManySessions => {
-            ("too-many-sessions", "the machine has reached its limit `sessions_max`")
-        }
-        HostCode::NumberPassed => {
-            ("number-passed", "the outcome of this number was acknowledged and is no longer stored")
-        }
-        HostCode::NumberAhead => ("number-ahead", "the number is beyond the session's window"),
-        HostCode::StateFull => ("state-full", "the machine's state has reached its limit `state_bytes_max`"),
-        HostCode::TooManyUserLeases => ("too-many-user-leases", "the user has reached the limit on leases"),
-        HostCode::UserStateFull => ("user-state-full", "the user has reached the limit on bytes of state"),
-        HostCode::ForeignSession => ("foreign-session", "the session belongs to another user"),
-        HostCode::KeyReused => ("key-reused", "the idempotency key was used for another command"),
-        HostCode::TooManyKeys => ("too-many-keys", "the user's idempotency keys have reached their limit"),
-        HostCode::RollingBack => ("rolling-back", "the machine's state is being rolled back"),
-    }
-}
-
 /// Formats a time to the second: `2026-11-21T04:40:00Z`.
 pub fn time(at: LogTime) -> String {
     let seconds = at.0 / 1_000;
@@ -222,6 +163,8 @@ pub fn time(at: LogTime) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::machine::outcome::Refusal;
 

@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 
 use super::{Global, Usage, output, payload, typed};
 use crate::id::Index;
-use crate::node::types::Consistency;
+use crate::messages::Consistency;
 
 /// Query a machine
 #[derive(Debug, Args)]

@@ -6,8 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::audit::{self, NodeAudit};
-use super::backup::NodeBackups;
-use super::input::text;
+use super::backups::backup::NodeBackups;
 use super::lifecycle::{self, Daemon, StoppedEarly};
 use super::telemetry::Collector;
 use super::tls::{self, NodeTls};
@@ -17,6 +16,7 @@ use crate::api::{self, Server};
 use crate::client::Client;
 use crate::config::{self, ConfigFile, EtcdListen, Listen};
 use crate::node::config::NodeConfig;
+use crate::toolchain::terminal::text;
 
 /// Run a node
 #[derive(Debug, Default, Args)]
@@ -170,7 +170,7 @@ impl Serve {
             started => started?,
         };
         if let Some(path) = &self.rescue_token {
-            super::auth::write_rescue_token(&daemon.node, path)?;
+            super::users::auth::write_rescue_token(&daemon.node, path)?;
         }
         if let Some((repository, schedule)) = backups {
             daemon.node.schedule_backups(repository, schedule);

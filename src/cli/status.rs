@@ -9,7 +9,7 @@ use super::{Global, balance, doctor, machine, member, output};
 use crate::client::RemoteStatus;
 use crate::diagnosis::{self, lag, upgrade_advice};
 use crate::id::ClusterVersion;
-use crate::node::types::{DiskUse, MachineInfo, NodeOverview, NodeReport};
+use crate::messages::{DiskUse, MachineInfo, NodeOverview, NodeReport};
 use crate::proto::v1::BalanceStatus;
 
 /// The text lists the machines up to this number. The problems name those that need attention.

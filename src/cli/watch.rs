@@ -14,7 +14,7 @@ use super::{Global, output};
 use crate::client::Client;
 use crate::id::Revision;
 use crate::machine::event::EventKind;
-use crate::node::types::{KeySpan, Selection, WatchEvent, WatchEvents, WatchSpec, Watched};
+use crate::messages::{KeySpan, Selection, WatchEvent, WatchEvents, WatchSpec, Watched};
 
 /// The module whose values are decoded.
 const KV: &str = "builtin:kv";

@@ -1,6 +1,6 @@
 //! End-to-end tests of the program: real processes, sockets and files, as a user or a script sees them.
 
-#[path = "../../src/tls/testing.rs"]
+#[path = "../../src/client/tls/testing.rs"]
 mod authorities;
 mod balancing;
 #[path = "../etcd/calls.rs"]
@@ -30,7 +30,7 @@ mod replication;
 mod sessions;
 mod stock_toolchains;
 mod terminal;
-#[path = "../../src/wasm/testing/text.rs"]
+#[path = "../../src/runtime/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "the tests inside the crate use the rest of it")]
 mod text;
 mod tls;

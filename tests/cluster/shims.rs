@@ -17,7 +17,7 @@ use super::WAIT;
 use super::upgrades::text;
 use crate::harness::in_process::{Cluster, serves};
 
-const WORLD: &str = include_str!("../../src/wasm/testing/wasi.wit");
+const WORLD: &str = include_str!("../../src/runtime/wasm/testing/wasi.wit");
 
 /// Address of a shim's results in the guest's memory. The 8 bytes before it have the time of the input or
 /// query.

@@ -8,7 +8,7 @@ use statehouse::node::types::{Consistency, Push};
 
 use crate::harness::in_process::{Cluster, serves};
 
-#[path = "../../src/wasm/testing/text.rs"]
+#[path = "../../src/runtime/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "other tests use the rest of it")]
 pub mod text;
 

@@ -12,7 +12,7 @@
 #![cfg(target_os = "linux")]
 
 mod answer;
-#[path = "../../src/tls/testing.rs"]
+#[path = "../../src/client/tls/testing.rs"]
 #[expect(dead_code, reason = "the tests of the command line use more of it")]
 mod authorities;
 mod calls;

@@ -1,5 +1,5 @@
 //! Code that was written for the first release still compiles and works. These are the cases that additions
-//! have broken; `make test-compatible` compares all public items.
+//! have broken; `tests/public_paths.rs` uses all public items.
 
 use std::panic::catch_unwind;
 

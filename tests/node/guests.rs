@@ -14,7 +14,7 @@ use crate::harness::in_process;
 pub use crate::harness::in_process::copy;
 use crate::harness::wait::{SOON, Wait};
 
-#[path = "../../src/wasm/testing/text.rs"]
+#[path = "../../src/runtime/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "the tests inside the crate use the rest of it")]
 mod text;
 

@@ -9,7 +9,7 @@ use statehouse::storage::state::{StateDb, StateSizes};
 use super::guests::*;
 
 /// The interfaces of WASI 0.2 that the guest imports.
-const WORLD: &str = include_str!("../../src/wasm/testing/wasi.wit");
+const WORLD: &str = include_str!("../../src/runtime/wasm/testing/wasi.wit");
 
 /// Creates a guest that answers each command with the wall clock (seconds, nanoseconds), the monotonic clock
 /// and a random number, stores these, and prints a line. Before it prints, it looks for an environment, a

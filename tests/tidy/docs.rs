@@ -5,7 +5,7 @@ use std::path::Path;
 
 const GUIDES: [&str; 3] = ["CONTRIBUTING.md", "docs/architecture.md", "docs/decisions.md"];
 /// A name that begins with one of these is a path in the repository.
-const FOLDERS: [&str; 8] = ["src/", "sdk/", "tests/", "guests/", "proto/", "wit/", "docs/", "embedded/"];
+const FOLDERS: [&str; 7] = ["src/", "sdk/", "tests/", "guests/", "proto/", "wit/", "docs/"];
 /// The header of the tables that lead through the source.
 const WALK_HEADER: &str = "| file | functions | what happens |";
 

@@ -15,193 +15,53 @@ const TYPE_NAMES_MAX: usize = 2;
 /// Minimum length of a reason.
 const REASON_CHARS_MIN: usize = 8;
 
-/// The modules that each top-level module of the crate may use, besides itself. A name with `::` is one file
-/// of a module.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("thread_safe", &[]),
-    ("id", &[]),
-    ("address", &[]),
-    ("json", &[]),
-    ("interface", &["json"]),
-    ("sdk", &["interface"]),
-    ("limit", &[]),
-    ("error", &["id"]),
-    ("time", &[]),
-    ("trace", &["id"]),
-    ("channel", &[]),
-    ("wakeup", &[]),
-    ("priority", &[]),
-    ("fd_limit", &[]),
-    // Requests and answers of the key-value machine: the machine's own files.
-    ("kv", &[]),
-    ("tls", &["error", "time"]),
-    ("access", &[]),
-    ("config", &["id", "address", "error", "time", "tls"]),
-    ("machine", &["id", "error", "kv"]),
-    // Runs that machine with the code of its component.
-    ("native_kv", &["id", "error", "kv", "time", "machine"]),
-    ("storage", &["id", "error", "time", "channel", "priority", "config", "machine"]),
-    ("wasm", &["id", "interface", "limit", "error", "time", "priority", "config", "machine"]),
-    // Runs a single machine in memory, without disks, sockets or the log. Only the command line uses it.
-    ("trial", &["id", "json", "interface", "error", "time", "machine", "wasm"]),
-    ("raft", &["id", "error", "time", "machine", "storage::entry"]),
-    (
-        "net",
-        &[
-            "id",
-            "address",
-            "error",
-            "time",
-            "tls",
-            "channel",
-            "machine",
-            "storage::entry",
-            "raft::message",
-            "raft::output",
-        ],
-    ),
-    ("watch", &["id", "limit", "error", "time", "config", "machine", "storage", "raft", "net"]),
-    ("catalog", &["id", "access", "error", "time", "config", "machine", "storage", "raft", "net"]),
-    ("backup", &["id", "error", "time", "machine"]),
-    (
-        "node",
-        &[
-            "thread_safe",
-            "backup",
-            "id",
-            "access",
-            "limit",
-            "error",
-            "time",
-            "tls",
-            "trace",
-            "channel",
-            "wakeup",
-            "priority",
-            "fd_limit",
-            "kv",
-            "config",
-            "machine",
-            "interface",
-            "native_kv",
-            "trial",
-            "storage",
-            "wasm",
-            "raft",
-            "net",
-            "watch",
-            "catalog",
-        ],
-    ),
-    // Of the node, messages need only the types of its requests and responses.
-    ("proto", &["backup", "id", "access", "error", "tls", "kv", "machine", "node::types"]),
-    ("diagnosis", &["node::types"]),
-    // Uses nothing else of the crate.
-    ("bbolt", &["kv"]),
-    (
-        "client",
-        &[
-            "thread_safe",
-            "backup",
-            "id",
-            "access",
-            "address",
-            "error",
-            "time",
-            "tls",
-            "trace",
-            "kv",
-            "machine",
-            "node::types",
-            "proto",
-            "diagnosis",
-        ],
-    ),
-    (
-        "api",
-        &[
-            "backup",
-            "id",
-            "access",
-            "address",
-            "json",
-            "limit",
-            "error",
-            "time",
-            "tls",
-            "trace",
-            "fd_limit",
-            "bbolt",
-            "kv",
-            "config",
-            "machine",
-            "watch",
-            "catalog",
-            "node",
-            "proto",
-            "wakeup",
-            "interface",
-        ],
-    ),
-    ("service", &["error", "time", "config", "node", "api"]),
-    (
-        "cli",
-        &[
-            "backup",
-            "id",
-            "access",
-            "address",
-            "json",
-            "error",
-            "time",
-            "tls",
-            "trace",
-            "fd_limit",
-            "bbolt",
-            "kv",
-            "config",
-            "machine",
-            // Checks a component before it is pushed, as a node does.
-            "wasm::compile",
-            "wasm::validate",
-            "wasm::Codegen",
-            "wasm::Compiler",
-            "wasm::OPTIONAL_IMPORTS",
-            "wasm::describe",
-            "wasm::link",
-            "wasm::preinit",
-            "wasm::traps",
-            "trial",
-            "sdk",
-            "interface",
-            "catalog",
-            "node",
-            "api",
-            "client",
-            "proto",
-            "diagnosis",
-            "service",
-        ],
-    ),
-    ("main", &["cli"]),
-    // Only re-exports.
-    ("types", &["*"]),
-    // Declares every module.
-    ("lib", &["*"]),
+/// The folders of `src` that are crates with several top-level modules. Cargo enforces their order.
+const CRATES: [&str; 6] = ["client", "consensus", "core", "disk", "runtime", "server"];
+
+/// The top-level modules of each crate, from the top down. Each may use those of later layers.
+const LAYERS: &[&[&[&str]]] = &[
+    &[
+        &["machine", "kv_requests", "entry"],
+        &["error"],
+        &["id", "kv", "time", "channel", "priority", "limit", "thread_safe", "construct"],
+    ],
+    &[&["raft"]],
+    &[&["storage"]],
+    &[&["trial"], &["wasm", "native_kv"], &["interface"], &["json"]],
+    &[&["client"], &["proto", "diagnosis"], &["messages", "access", "address", "tls", "trace"]],
+    &[
+        &["service"],
+        &["api"],
+        &["node"],
+        &["watch", "catalog"],
+        &["net", "backup", "bbolt", "config", "wakeup", "fd_limit"],
+    ],
 ];
 
-/// The files and folders of `src/node`, from the top down. Each may use those of later layers.
+/// Modules of lower crates that a module must not use, although Cargo would allow it.
+const FORBIDDEN: [(&str, &[&str]); 8] = [
+    ("api", &["raft", "storage", "wasm", "trial", "net", "client"]),
+    ("backup", &["raft", "storage", "wasm", "trial", "client"]),
+    ("catalog", &["wasm", "trial", "proto", "client"]),
+    ("cli", &["raft", "storage", "net", "watch"]),
+    ("machine", &["time", "channel", "priority"]),
+    ("net", &["storage", "wasm", "trial", "proto", "client"]),
+    ("node", &["proto", "client"]),
+    ("watch", &["wasm", "trial", "proto", "client"]),
+];
+
+/// The files and folders of `src/server/node`, from the top down. Each may use those of later layers.
 const NODE_LAYERS: &[&[&str]] = &[
-    &["mod"],
+    &["mod", "outbox::mod"],
     &["facade"],
     &["dispatch", "startup"],
     &["parts"],
     &["threads"],
     &["backups", "balancer"],
     &["cluster"],
-    &["users", "outboxes", "versions", "safeguards", "rehearsals", "replays"],
+    &["users", "outbox::operator", "upgrades"],
     &["report"],
-    &["machines", "leases", "watches", "consistency", "health", "delivery"],
+    &["machines", "leases", "watches", "consistency", "health", "outbox::delivery"],
     &["modules"],
     &["upkeep"],
     &["commands"],
@@ -213,11 +73,11 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["module_cache"],
     &NODE_SHARED,
 ];
-/// The lowest layer of `src/node`. Its files may also use each other.
-const NODE_SHARED: [&str; 9] =
-    ["config", "disk", "types", "requester", "rpc", "divergence", "background", "request_tracker", "metrics"];
+/// The lowest layer of `src/server/node`. Its files may also use each other.
+const NODE_SHARED: [&str; 7] =
+    ["config", "disk", "requester", "rpc", "background", "request_tracker", "metrics"];
 /// The only folder that may add methods to `Node`.
-const NODE_FACADE: &str = "src/node/facade/";
+const NODE_FACADE: &str = "src/server/node/facade/";
 
 /// An item of an external library, and the only files that may name it.
 struct Foreign {
@@ -231,24 +91,23 @@ struct Foreign {
 }
 
 /// The files that use the Raft engine.
-const DRIVES_THE_ENGINE: [&str; 5] = [
-    "src/raft/group",
-    "src/raft/log_cache",
-    "src/raft/membership",
-    "src/raft/message",
-    "src/raft/startup_check",
+const DRIVES_THE_ENGINE: [&str; 4] = [
+    "src/consensus/raft/group",
+    "src/consensus/raft/log_cache",
+    "src/consensus/raft/message",
+    "src/consensus/raft/startup_check",
 ];
 
 const FOREIGN: [Foreign; 13] = [
     Foreign {
         path: &["object_store"],
-        only_in: &["src/backup/store.rs"],
+        only_in: &["src/server/backup/store.rs"],
         tests_may: false,
         instead: "go through backup::store",
     },
     Foreign {
         path: &["rocksdb"],
-        only_in: &["src/storage/db.rs", "src/storage/db/"],
+        only_in: &["src/disk/storage/db.rs", "src/disk/storage/db/"],
         tests_may: false,
         instead: "go through storage::db",
     },
@@ -266,35 +125,40 @@ const FOREIGN: [Foreign; 13] = [
     },
     Foreign {
         path: &["wasmtime", "Config"],
-        only_in: &["src/wasm/engine.rs"],
+        only_in: &["src/runtime/wasm/engine.rs"],
         tests_may: false,
         instead: "settings of the engine affect what machines compute: keep them in wasm/engine.rs",
     },
     Foreign {
         path: &["wasmtime"],
-        only_in: &["src/wasm/"],
+        only_in: &["src/runtime/wasm/"],
         tests_may: false,
         instead: "go through crate::wasm",
     },
     Foreign {
         path: &["tonic"],
-        only_in: &["src/api/", "src/client", "src/cli/", "src/proto/"],
+        only_in: &["src/server/api/", "src/client/client", "src/cli/", "src/client/proto/"],
         tests_may: true,
         instead: "go through api or client",
     },
     Foreign {
         path: &["*", "Instant", "now"],
-        only_in: &["src/time.rs"],
+        only_in: &["src/core/time.rs"],
         tests_may: true,
         instead: "use time::Clock",
     },
     Foreign {
         path: &["*", "SystemTime", "now"],
-        only_in: &["src/time.rs", "guests/bad/clock/"],
+        only_in: &["src/core/time.rs", "guests/bad/clock/"],
         tests_may: true,
         instead: "use time::Clock",
     },
-    Foreign { path: &["getrandom"], only_in: &["src/time.rs"], tests_may: true, instead: "use time::seed" },
+    Foreign {
+        path: &["getrandom"],
+        only_in: &["src/core/time.rs"],
+        tests_may: true,
+        instead: "use time::seed",
+    },
     Foreign {
         path: &["rand"],
         only_in: &["guests/bad/randomness/"],
@@ -309,7 +173,7 @@ const FOREIGN: [Foreign; 13] = [
     },
     Foreign {
         path: &["anyhow"],
-        only_in: &["src/cli/", "src/cli.rs", "src/main.rs"],
+        only_in: &["src/cli/", "src/toolchain/", "src/main.rs"],
         tests_may: true,
         instead: "use an error enum: callers act on its kinds",
     },
@@ -392,15 +256,26 @@ pub fn repeated_type_names(sources: &[Source]) -> Vec<Finding> {
     repeated.map(finding).collect()
 }
 
-/// The top-level module of the crate that a file belongs to.
-pub fn top_module(path: &str) -> Option<String> {
-    let first = path.strip_prefix("src/")?.split('/').next()?;
-    Some(first.strip_suffix(".rs").unwrap_or(first).to_owned())
+/// The path of a file below `src`, without the folder of one of the [`CRATES`].
+fn in_crate(path: &str) -> Option<&str> {
+    let path = path.strip_prefix("src/")?;
+    Some(path.split_once('/').filter(|(first, _)| CRATES.contains(first)).map_or(path, |(_, rest)| rest))
 }
 
-/// The modules that a module may use; `None` if the table has no row for it.
-pub fn arrows_of(module: &str) -> Option<&'static [&'static str]> {
-    ARROWS.iter().find(|(name, _)| *name == module).map(|(_, may)| *may)
+/// The top-level module that a file belongs to.
+fn top_module(path: &str) -> Option<&str> {
+    Some(in_crate(path)?.split('/').next()?.trim_end_matches(".rs"))
+}
+
+/// The positions of a module's crate and layer in [`LAYERS`].
+fn place_of(module: &str) -> Option<(usize, usize)> {
+    let layer_in = |layers: &[&[&str]]| layers.iter().position(|layer| layer.contains(&module));
+    LAYERS.iter().enumerate().find_map(|(at, layers)| Some((at, layer_in(layers)?)))
+}
+
+/// The entry of [`NODE_LAYERS`] for a path below `node`. The two halves of `outbox` are in different layers.
+fn node_part(path: &[&str]) -> String {
+    path[..if path[0] == "outbox" { path.len().min(2) } else { 1 }].join("::")
 }
 
 /// The directory of the modules that a file declares.
@@ -530,8 +405,12 @@ impl Findings<'_> {
     fn arrows(&mut self) {
         let source = self.source;
         let Some(module) = top_module(&source.path) else { return };
-        let Some(may) = arrows_of(&module) else { return };
-        let inside = source.path.matches('/').count() - usize::from(source.path.ends_with("/mod.rs"));
+        let Some(path) = in_crate(&source.path) else { return };
+        let is_layered = source.path != format!("src/{path}") && !["lib", "build"].contains(&module);
+        if is_layered && place_of(module).is_none() {
+            self.add(1, "arrow", format!("add {module} to LAYERS in tests/tidy/rules.rs"));
+        }
+        let inside = path.split('/').count() - usize::from(path.ends_with("/mod.rs"));
         for Path { line, parts } in source.paths() {
             let supers = parts.iter().take_while(|part| **part == "super").count();
             let target = match parts[0] {
@@ -539,27 +418,23 @@ impl Findings<'_> {
                 "super" if supers >= inside => &parts[supers..],
                 _ => continue,
             };
-            let Some(name) = target.first().filter(|name| arrows_of(name).is_some()) else { continue };
-            let with_file = target.get(1).map(|file| format!("{name}::{file}"));
-            let allowed = *name == module
-                || may.contains(&"*")
-                || may.contains(name)
-                || with_file.is_some_and(|file| may.contains(&file.as_str()));
-            if !allowed && !source.in_tests(line) {
-                let message = format!(
-                    "{module} must not use {}: it may use {may:?} (ARROWS in tests/tidy/rules.rs)",
-                    target.join("::")
-                );
+            let Some(name) = target.first().filter(|name| **name != module) else { continue };
+            let places = place_of(module).zip(place_of(name));
+            let is_above = places.is_some_and(|(own, other)| own.0 == other.0 && other.1 <= own.1);
+            let is_forbidden = FORBIDDEN.iter().any(|(user, used)| *user == module && used.contains(name));
+            if (is_above || is_forbidden) && !source.in_tests(line) {
+                let message =
+                    format!("{module} must not use {name} (LAYERS and FORBIDDEN in tests/tidy/rules.rs)");
                 self.add(line, "arrow", message);
             }
         }
     }
 
-    /// Dependencies between the parts of `src/node`.
+    /// Dependencies between the parts of `src/server/node`.
     fn node_arrows(&mut self) {
         let source = self.source;
-        let Some(inside) = source.path.strip_prefix("src/node/") else { return };
-        let part = inside.split('/').next().unwrap_or(inside).trim_end_matches(".rs");
+        let Some(inside) = source.path.strip_prefix("src/server/node/") else { return };
+        let part = &*node_part(&Vec::from_iter(inside.trim_end_matches(".rs").split('/')));
         let layer_of = |name: &str| NODE_LAYERS.iter().position(|layer| layer.contains(&name));
         let Some(layer) = layer_of(part) else {
             if part != "simulation" {
@@ -568,7 +443,7 @@ impl Findings<'_> {
             return;
         };
         let own = directory_of_submodules(&source.path);
-        let own: Vec<&str> = own.split('/').skip(1).collect();
+        let own: Vec<&str> = own.split('/').skip(2).collect();
         for Path { line, parts } in source.paths() {
             let supers = parts.iter().take_while(|part| **part == "super").count();
             let target = match parts[0] {
@@ -578,7 +453,7 @@ impl Findings<'_> {
             };
             let other = match target[..] {
                 ["node", "Node", ..] | ["Node", ..] => "facade",
-                ["node", other, ..] => other,
+                ["node", _, ..] => &*node_part(&target[1..]),
                 _ => continue,
             };
             let is_below = layer_of(other).is_none_or(|other| other > layer) || NODE_SHARED.contains(&other);
@@ -593,7 +468,7 @@ impl Findings<'_> {
     /// A method of `Node` can call every part, so the order of the parts would not hold for it.
     fn node_methods(&mut self) {
         let source = self.source;
-        if !source.path.starts_with("src/node/") || source.path.starts_with(NODE_FACADE) {
+        if !source.path.starts_with("src/server/node/") || source.path.starts_with(NODE_FACADE) {
             return;
         }
         for (at, token) in source.tokens.iter().enumerate() {
@@ -609,10 +484,7 @@ impl Findings<'_> {
         let Some(module) = top_module(&source.path) else { return };
         for Path { line, parts } in source.paths() {
             let in_tests = source.in_tests(line);
-            if PURE.contains(&module.as_str())
-                && !in_tests
-                && IMPURE.iter().any(|impure| parts.starts_with(impure))
-            {
+            if PURE.contains(&module) && !in_tests && IMPURE.iter().any(|impure| parts.starts_with(impure)) {
                 let message = format!("{module} is pure: it must not use {}", parts.join("::"));
                 self.add(line, "library", message);
                 continue;

@@ -148,10 +148,15 @@ impl Source {
     fn find_test_spans(&self) -> Vec<(usize, usize)> {
         let mut spans = Vec::new();
         for at in 0..self.tokens.len() {
-            if !self.starts_with(at, &["#", "[", "cfg", "(", "test", ")", "]"]) {
+            if !self.starts_with(at, &["#", "[", "cfg", "("]) {
                 continue;
             }
-            let mut item = at + 7;
+            let mut item = self.closing(at + 1) + 1;
+            // The feature `testing` also compiles such code for the tests of other crates.
+            let has = |word: &str| self.tokens[at..item].iter().any(|token| token.text == word);
+            if !has("test") || has("not") {
+                continue;
+            }
             while self.starts_with(item, &["#", "["]) {
                 item = self.closing(item + 1) + 1;
             }

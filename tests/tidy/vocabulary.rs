@@ -1,7 +1,7 @@
 //! Keeps one vocabulary in identifiers: refuses retired words, and variables that are named after the former
 //! names of their types.
 //!
-//! `guests` is not checked, because any change of its source changes the committed components.
+//! `guests` and `sdk` are not checked, because any change of their source changes the committed components.
 
 use super::rules::{Finding, words};
 use super::source::Source;
@@ -105,7 +105,9 @@ fn retired_for_type(source: &Source, at: usize) -> Option<String> {
 #[test]
 fn identifiers_have_no_retired_words() {
     let sources = super::project_sources();
-    let checked = sources.iter().filter(|source| !source.path.starts_with("guests/"));
+    let checked = sources
+        .iter()
+        .filter(|source| !["guests/", "sdk/"].iter().any(|folder| source.path.starts_with(folder)));
     let found: Vec<String> = checked.flat_map(findings).map(|finding| finding.to_string()).collect();
     assert!(found.is_empty(), "{} findings:\n{}\n", found.len(), found.join("\n"));
 }

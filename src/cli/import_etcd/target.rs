@@ -27,7 +27,7 @@ use crate::cli::output;
 use crate::client::{ApplyAnswers, ApplySender, Client, is_temporary};
 use crate::error::Error;
 use crate::machine::lease::TTL_MS_MAX;
-use crate::node::types::{Applied, Consistency};
+use crate::messages::{Applied, Consistency};
 use crate::time::Clock;
 
 /// Maximum size of all unanswered puts. A larger put is sent alone.

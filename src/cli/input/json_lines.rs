@@ -5,8 +5,8 @@ use std::io::{BufRead, BufReader, Read};
 use anyhow::Context;
 
 use super::object::{self, Found};
-use super::text;
 use crate::cli::Usage;
+use crate::toolchain::terminal::text;
 
 /// Maximum size of a line: enough for the largest value with every byte escaped.
 const LINE_BYTES_MAX: u64 = 32 << 20;

@@ -2,7 +2,6 @@
 //!
 //! # Layout
 //! - `payload`: arguments that stand for bytes: `TEXT`, `@FILE` or `-`
-//! - `text`: text files as editors and shells save them
 //! - `object`: JSON objects, with errors that name the place and the expected value; `json_lines`: one on
 //!   each line; `export_lines`: those of an export, between its header and its trailer
 //! - `password`: passwords, without showing them; `confirmation`: yes or no
@@ -17,4 +16,3 @@ pub mod json_lines;
 pub mod object;
 pub mod password;
 pub mod payload;
-pub mod text;

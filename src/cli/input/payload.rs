@@ -13,8 +13,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::text;
 use crate::cli::Usage;
+use crate::toolchain::terminal::text;
 
 /// Help text for arguments that are values.
 pub const VALUE_HELP: &str = "\

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::super::input::text;
 use super::super::settings::{self, Assignment};
 use super::super::{AlreadyPrinted, Global, Usage, output, payload, typed};
-use super::compiler;
-use crate::cli::progress::{self, Progress};
 use crate::interface::{FunctionKind, Interface, Sampler, breaking_changes};
 use crate::machine::batch::Operation;
+use crate::toolchain::compiler;
+use crate::toolchain::terminal::progress::{self, Progress};
+use crate::toolchain::terminal::text;
 use crate::trial::Inspected;
 use crate::trial::check::certificate::certify_compiled;
 use crate::trial::check::generate::{Rng, make_typed};

@@ -1,4 +1,4 @@
-//! Reads a module's file, unless it is too large, and writes it.
+//! Reads a module's file, unless it is too large.
 
 use std::fs::File;
 use std::io::Read;
@@ -24,13 +24,6 @@ pub async fn read_for_upload(client: &Client, path: &Path) -> anyhow::Result<Vec
         client.check_module_size(bytes).await?;
     }
     read_up_to(path, UPLOAD_BYTES_MAX)
-}
-
-/// Replaces the file atomically, so that an incomplete component is never uploaded.
-pub fn write(file: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-    let unfinished = file.with_extension("wasm.unfinished");
-    std::fs::write(&unfinished, bytes).with_context(|| format!("cannot write {}", unfinished.display()))?;
-    std::fs::rename(&unfinished, file).with_context(|| format!("cannot write {}", file.display()))
 }
 
 fn read_up_to(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8>> {

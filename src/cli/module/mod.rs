@@ -1,28 +1,23 @@
 //! `statehouse module`: creates, builds, tests and uploads components.
 //!
 //! # Layout
-//! - `new`: writes a project from `templates`; `build`: builds its component; `project`: reads its language
-//!   and world; `update`: replaces its copy of the guest library
+//! - `new`: writes a project; `build`: builds its component; `update`: replaces its copy of the guest library
 //! - `run`: runs a component in memory; `check`: tests whether it is deterministic
 //! - `dev`: runs a project on a local node, and upgrades it at each save
-//! - `compiler`: compiles for these commands, with the user's cache
 //! - `interface`: puts an interface into a component
-//! - `file`: reads and writes a module's file
+//! - `file`: reads a module's file
 //! - `delete`: deletes modules that nothing needs; `digest`: completes a shortened digest
 //! - here: uploads, lists and shows the modules of a cluster
 
 mod build;
 mod check;
-mod compiler;
 mod delete;
 mod dev;
 mod digest;
 mod file;
 mod interface;
 mod new;
-mod project;
 mod run;
-mod templates;
 mod update;
 
 use std::path::{Path, PathBuf};
@@ -35,11 +30,11 @@ use serde_json::{Value, json};
 
 pub(super) use self::dev::LOG_FILTER as DEV_LOG_FILTER;
 pub(super) use self::digest::DigestPrefix;
-pub(super) use self::interface::read_interface;
-use super::progress::Progress;
 use super::{ExitCode, Global, output};
 use crate::client::Client;
-use crate::node::types::ModuleInfo;
+use crate::messages::ModuleInfo;
+pub(super) use crate::toolchain::project_interface::read_interface;
+use crate::toolchain::terminal::progress::Progress;
 
 /// Create, build, test, upload, list and delete components
 #[derive(Debug, Subcommand)]

@@ -9,10 +9,10 @@ use anyhow::{Context, bail};
 use clap::Args;
 use serde_json::json;
 
-use super::project::{FILE, Language, Project, ProjectWorld, check_name};
-use super::templates;
 use crate::cli::{Global, Usage, output};
-use crate::sdk::Sdk;
+use crate::toolchain::generate::Sdk;
+use crate::toolchain::project::{FILE, Language, Project, ProjectWorld, check_name};
+use crate::toolchain::templates;
 
 /// Placeholders in templates, for the project's name and for its world.
 const NAME: &str = "machine-name";

@@ -15,12 +15,13 @@ pub use self::pausing::paused_notices;
 use super::input::confirmation::confirm;
 use super::{Global, duration, output};
 use crate::client::Client;
+use crate::construct;
 use crate::error::Error;
 use crate::id::LogTime;
 use crate::json::bytes_json;
 use crate::machine::outbox::STEP_ENTRIES_MAX;
+use crate::messages::{OutboxChange, OutboxEntry, OutboxStatus, OutboxSweep, UnattendedCrashes};
 use crate::node::Repair;
-use crate::node::types::{OutboxChange, OutboxEntry, OutboxStatus, OutboxSweep, UnattendedCrashes};
 use crate::proto::v1::{ChangeOutboxRequest, ListOutboxRequest};
 
 /// The part of a payload that a table shows.
@@ -274,7 +275,7 @@ pub fn status_json(status: &OutboxStatus) -> Value {
 }
 
 pub fn crashes_json(crashes: &UnattendedCrashes) -> Value {
-    let UnattendedCrashes { count, kind, index, time_ms, module } = crashes;
+    let UnattendedCrashes { count, kind, index, time_ms, module, .. } = crashes;
     let time = output::time(LogTime(*time_ms));
     json!({ "count": count, "kind": kind, "index": index, "time": time, "module": module })
 }
@@ -331,7 +332,7 @@ impl Repairer<'_> {
     }
 
     async fn sweep(&self, failed_only: bool) -> anyhow::Result<()> {
-        let (mut next, mut count) = (Some(OutboxSweep { failed_only, ..OutboxSweep::default() }), 0);
+        let (mut next, mut count) = (Some(construct!(OutboxSweep { failed_only })), 0);
         while next.is_some() {
             let change = self.send(Vec::new(), next, count).await?;
             (next, count) = (change.next, count + change.ids.len());

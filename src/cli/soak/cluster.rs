@@ -13,9 +13,9 @@ use tempfile::TempDir;
 use super::report::Report;
 use super::writers::Writers;
 use crate::error::Error;
+use crate::messages::{Consistency, ReplicaLog};
 use crate::node::Node;
 use crate::node::config::{CompileIn, Join, NodeConfig, PeerConfig};
-use crate::node::types::{Consistency, ReplicaLog};
 use crate::time::Clock;
 
 pub const MACHINE: &str = "soak";

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::cluster::{Cluster, MACHINE};
 use crate::error::Error;
 use crate::machine::outcome::Outcome;
-use crate::node::types::Consistency;
+use crate::messages::Consistency;
 
 #[derive(Default)]
 pub struct Writers {

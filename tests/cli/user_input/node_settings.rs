@@ -64,3 +64,19 @@ fn no_filter_of_the_log_hides_warnings_by_accident() {
     }
     run_with(&mut serve("verbose"), b"").failed(2, &["STATEHOUSE_LOG", "verbose", "error, warn, info"]);
 }
+
+#[test]
+fn a_filter_of_the_log_selects_its_module_in_any_crate() {
+    use std::os::unix::fs::PermissionsExt;
+    let directory = directory();
+    Node::serve(directory.path(), &[]).kill();
+    for (module, target) in
+        [("raft", "::raft_loop"), ("storage", "_disk::storage"), ("node", "_server::node")]
+    {
+        std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755)).unwrap();
+        let filter = format!("off,statehouse::{module}=debug");
+        let log = Node::start(serve_command(directory.path()).env("STATEHOUSE_LOG", filter)).stop();
+        let events: Vec<&str> = log.lines().filter(|line| line.contains("\"target\"")).collect();
+        assert!(!events.is_empty() && events.iter().all(|event| event.contains(target)), "{module}: {log}");
+    }
+}

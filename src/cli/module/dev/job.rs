@@ -10,7 +10,7 @@ use rustix::fs::Mode;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group, umask};
 use tokio::process::{Child, Command};
 
-use crate::cli::module::compiler::this_program;
+use crate::toolchain::compiler::this_program;
 
 /// Time for the tools of a cancelled job to clean up, before they are killed.
 const GRACE: Duration = Duration::from_secs(1);

@@ -7,13 +7,14 @@ use tokio::task::JoinHandle;
 
 use super::report::{Deployed, Reporter};
 use crate::catalog::REPLICAS_DEFAULT;
-use crate::cli::module::{compiler, file};
+use crate::cli::module::file;
 use crate::cli::typed;
 use crate::error::Error;
 use crate::id::{Digest, Revision};
 use crate::machine::settings::Settings;
+use crate::messages::{KeySpan, Push, WatchSpec, Watched};
 use crate::node::Node;
-use crate::node::types::{KeySpan, Push, WatchSpec, Watched};
+use crate::toolchain::compiler;
 use crate::wasm::compile::LocalCompiler;
 use crate::wasm::validate;
 

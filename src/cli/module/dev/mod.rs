@@ -33,8 +33,6 @@ use self::report::Reporter;
 use self::session::DevSession;
 use self::sources::Sources;
 use self::workspace::Workspace;
-use super::compiler;
-use super::project::{Language, Project};
 use crate::address::host_and_port;
 use crate::api::Server;
 use crate::catalog;
@@ -45,6 +43,8 @@ use crate::cli::signals::Signals;
 use crate::cli::{ExitCode, Global, Usage, payload};
 use crate::client::Client;
 use crate::config::{CLIENT_ADDRESS, ConfigFile, Listen};
+use crate::toolchain::compiler;
+use crate::toolchain::project::{Language, Project};
 use crate::wasm::compile::CompileLimits;
 
 /// The default filter of the log: the node's warnings, and every line that the machine prints.

@@ -12,7 +12,7 @@ use crate::id::{Digest, Revision};
 use crate::interface::{Field, Function, Interface, Sampler};
 use crate::json::bytes_json;
 use crate::machine::event::EventKind;
-use crate::node::types::WatchEvent;
+use crate::messages::WatchEvent;
 use crate::time::Clock;
 
 /// The effect of a build on the machine.

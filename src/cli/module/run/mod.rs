@@ -23,13 +23,13 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
 
-use super::super::input::text;
 use super::super::settings::{self, Assignment};
 use super::super::{Global, Usage, output, payload, typed};
-use super::compiler;
 use crate::interface::Interface;
 use crate::machine::batch::Operation;
 use crate::machine::settings::Settings;
+use crate::toolchain::compiler;
+use crate::toolchain::terminal::text;
 use crate::trial::host::{HostImage, TrialModule};
 use crate::trial::script::{Ending, Line, Said};
 use crate::trial::{Host, Inspected, START_MS, engine};

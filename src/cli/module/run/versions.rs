@@ -6,20 +6,21 @@ use std::rc::Rc;
 use anyhow::bail;
 use serde_json::{Value, json};
 
-use super::super::super::input::text;
-use super::super::super::replay::{counted, range_text};
 use super::super::super::{Usage, output, typed};
-use super::super::{compiler, file};
+use super::super::file;
 use super::Prompt;
 use super::command::{bytes, print_notes};
+use crate::cli::machine::replay::{counted, range_text};
 use crate::interface::breaking_changes;
 use crate::json::bytes_json;
 use crate::machine::guest::Input;
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::{HostCode, Outcome};
+use crate::toolchain::compiler;
+use crate::toolchain::terminal::text;
 use crate::trial::Inspected;
 use crate::trial::host::TrialModule;
-use crate::trial::replay::{Mismatch, Replay, ReplayCheck};
+use crate::trial::shadow::replay::{Mismatch, Replay, ReplayCheck};
 
 /// The most failed inputs of a replay that are printed.
 const MISMATCHES_MAX: usize = 20;

@@ -11,12 +11,12 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::json;
 
-use super::project::{Language, Project};
 use crate::cli::atomic_file::replace;
-use crate::cli::input::text;
 use crate::cli::{Global, output};
 use crate::id::Digest;
-use crate::sdk::Sdk;
+use crate::toolchain::generate::Sdk;
+use crate::toolchain::project::{Language, Project};
+use crate::toolchain::terminal::text;
 
 /// A line for each released file: the release, the language, the path and the start of the digest.
 const RELEASED: &str = include_str!("released.txt");
@@ -47,7 +47,7 @@ pub struct UpdateLibrary {
 impl UpdateLibrary {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let project = Project::of(&self.directory)?;
-        let _lock = super::build::lock(&self.directory);
+        let _lock = crate::toolchain::project_build::lock(&self.directory);
         let library = LibraryCopy::of(&self.directory, &project)?;
         let changes =
             library.as_ref().map(|library| library.update(self.force)).transpose()?.unwrap_or_default();

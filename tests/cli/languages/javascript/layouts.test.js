@@ -38,7 +38,7 @@ class Folder {
   constructor(files, manager = "npm") {
     const lock = { lockfileVersion: 3, packages: {} };
     this.write({ "app/package.json": { type: "module" }, "app/package-lock.json": lock, ...files });
-    fs.cpSync(join(REPOSITORY, "src/cli/module/build/js"), join(this.root, "app/build/statehouse"), {
+    fs.cpSync(join(REPOSITORY, "src/toolchain/javascript/scripts"), join(this.root, "app/build/statehouse"), {
       recursive: true,
     });
     fs.mkdirSync(join(this.root, "bin"));

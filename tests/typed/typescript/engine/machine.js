@@ -1,9 +1,9 @@
 // The engine with the globals of a build. A query is an expression, which may call `play`.
 
-import { engine } from "../../../../src/cli/module/build/js/guest/quickjs/engine.js";
-import "../../../../src/cli/module/build/js/guest/guards.js";
-import { exportsOf } from "../../../../src/cli/module/build/js/guest/exports.js";
-import { guardIntl } from "../../../../src/cli/module/build/js/guest/intl.js";
+import { engine } from "../../../../src/toolchain/javascript/scripts/guest/quickjs/engine.js";
+import "../../../../src/toolchain/javascript/scripts/guest/guards.js";
+import { exportsOf } from "../../../../src/toolchain/javascript/scripts/guest/exports.js";
+import { guardIntl } from "../../../../src/toolchain/javascript/scripts/guest/intl.js";
 import { play } from "./cases.js";
 
 /** @type {(position: unknown, request: Uint8Array) => string} */

@@ -1,0 +1,174 @@
+//! `statehouse machine upgrade`: switches a machine to another module, and names the ways back.
+
+use std::ffi::OsString;
+
+use clap::Args;
+use serde_json::json;
+
+use super::rollback;
+use super::{machine_json, resolve};
+use crate::cli::input::duration;
+use crate::cli::{Global, output, payload, typed};
+use crate::client::Client;
+use crate::error::Error;
+use crate::id::LogTime;
+use crate::json::bytes_json;
+use crate::machine::versions::KEEP_MS_MAX;
+use crate::messages::{MachineInfo, VersionStatus};
+use crate::proto::v1;
+use crate::toolchain::terminal::progress::Progress;
+
+/// Switch a machine to another module, keeping its state, leases, sessions and history
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Every replica switches at the same index of the log. The new component receives the \
+        argument as an input; if it refuses or fails, the machine keeps its present module and state. Prints \
+        the new component's answer. A repetition with the same module and argument changes nothing. \
+        `machine rollback` undoes an upgrade.\n\nExamples:\n  \
+        statehouse machine upgrade notes --module notes2.component.wasm\n  \
+        statehouse machine upgrade bank --module bank2.component.wasm --guard 10m --keep 7d\n  \
+        statehouse machine upgrade orders --module orders2.component.wasm --argument 'currency=EUR'"
+)]
+pub struct UpgradeCommand {
+    /// Name of the machine
+    name: String,
+    /// The module to run: its digest, a file to push first, or `builtin:kv`
+    #[arg(long, value_name = "DIGEST|FILE|builtin:kv")]
+    module: String,
+    /// An argument for the new component, such as instructions for a migration; for a typed machine, the
+    /// arguments of `upgrade` as a JSON object or as NAME=VALUE words
+    #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
+    argument: Option<OsString>,
+    /// Upgrade even if the module would break clients, cannot read the rows, or has just fired a guard
+    #[arg(long)]
+    force: bool,
+    /// How long the former state is kept for `machine rollback --state`: 24h by default, at most 30d; 0 keeps
+    /// nothing
+    #[arg(long, value_name = "DURATION", value_parser = keep_ms)]
+    keep: Option<u64>,
+    /// Return to the previous module if the new one crashes too often within this time, at most 30d
+    #[arg(long, value_name = "DURATION", value_parser = guard_ms)]
+    guard: Option<u64>,
+    /// The number of crashes at which the guard returns: 3 by default
+    #[arg(long, value_name = "N", requires = "guard", value_parser = clap::value_parser!(u32).range(1..))]
+    guard_crashes: Option<u32>,
+}
+
+impl UpgradeCommand {
+    pub async fn run(self, global: &Global, client: &Client) -> anyhow::Result<()> {
+        let UpgradeCommand { name, module, argument, force, keep, guard, guard_crashes } = self;
+        let argument = payload::read(argument.as_deref().unwrap_or_default(), false)?;
+        let module = resolve(client, &module).await?;
+        let interface = typed::module_interface(client, &name, &module).await?;
+        let hook = interface.as_ref().and_then(|interface| interface.upgrade.as_ref());
+        // Only for the notices. The upgrade reports a machine that is missing or forbidden.
+        let before = client.machine_message(&name).await.ok();
+        let is_paused =
+            before.as_ref().and_then(|machine| machine.outbox.as_ref()).is_some_and(|outbox| outbox.paused);
+        let before = before.and_then(|machine| machine.versions);
+        let request = v1::UpgradeMachineRequest {
+            name,
+            module,
+            argument: typed::hook_input(hook, "--argument", argument)?,
+            force,
+            keep_ms: keep,
+            guard_ms: guard.unwrap_or_default(),
+            guard_crashes: guard_crashes.unwrap_or_default(),
+        };
+        let progress = Progress::start("upgrading the machine, once its replicas have compiled the module");
+        let v1::UpgradeMachineResponse { machine, answer } = client.send_upgrade(request).await?;
+        drop(progress);
+        let mut machine = machine.ok_or_else(|| Error::Unknown("an answer without a machine".into()))?;
+        let versions = machine.versions.take();
+        let machine = MachineInfo::try_from(machine)?;
+        if is_paused {
+            output::notice(pause_warning(&machine.name, guard.is_some()));
+        }
+        if global.json {
+            return Ok(output::json(&json!({
+                "machine": machine_json(&machine),
+                "answer": bytes_json(&answer),
+                "versions": versions.as_ref().map(rollback::status_json),
+                "outbox_paused": is_paused,
+            }))?);
+        }
+        output::line(format_args!("{} runs {}", machine.name, machine.module))?;
+        let is_empty = answer.is_empty() || (interface.is_some() && answer == "null");
+        if !is_empty {
+            output::line(output::printable(&answer))?;
+        }
+        // Scripts read the answer from standard output.
+        if let Some(versions) = &versions {
+            before.iter().flat_map(|before| changes(before, versions)).for_each(output::notice);
+            ways_back(&machine.name, versions).into_iter().for_each(output::notice);
+        }
+        Ok(())
+    }
+}
+
+fn pause_warning(name: &str, has_guard: bool) -> String {
+    let guard = if has_guard { ", and the guard may end without having seen them" } else { "" };
+    format!(
+        "warning: the outbox of {name} is paused, so migrations and timers do not run{guard}: run \
+         `statehouse outbox resume {name}`"
+    )
+}
+
+/// Says whether an upgrade was a repetition, and whether it has discarded a kept state.
+fn changes(before: &VersionStatus, after: &VersionStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    if before.last_index == after.last_index {
+        lines.push(format!("this upgrade was already done at index {}", after.last_index));
+    }
+    let kept_index = |status: &VersionStatus| status.kept_state.as_ref().map(|kept| kept.index);
+    if let Some(index) = kept_index(before).filter(|index| Some(*index) != kept_index(after)) {
+        lines.push(format!("the state from before index {index} is no longer kept"));
+    }
+    lines
+}
+
+/// Says how an upgrade can be undone, and until when.
+fn ways_back(name: &str, status: &VersionStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !status.previous_module.is_empty() {
+        let previous = rollback::short(&status.previous_module);
+        lines.push(format!("`statehouse machine rollback {name}` returns to the code of {previous}"));
+    }
+    lines.push(match &status.kept_state {
+        Some(kept) if kept.index != status.last_index => format!(
+            "`statehouse machine rollback {name} --state` still returns to the code and state before the \
+             earlier upgrade at index {}, until {}",
+            kept.index,
+            output::time(LogTime(kept.until_ms))
+        ),
+        Some(kept) => format!(
+            "`statehouse machine rollback {name} --state` returns to the former code and state until {}",
+            output::time(LogTime(kept.until_ms))
+        ),
+        None => "the former state is not kept".into(),
+    });
+    lines.extend(status.guard.map(|guard| match status.previous_module.is_empty() {
+        true => "warning: the guard can only raise an alarm, because there is no previous module".into(),
+        false => format!(
+            "until {}, the guard returns to the previous code after {}",
+            output::time(LogTime(guard.until_ms)),
+            rollback::crashes(guard.crashes_max)
+        ),
+    }));
+    lines.extend(status.alarm.as_ref().map(|alarm| format!("warning: {}", rollback::alarm_text(alarm))));
+    lines
+}
+
+fn keep_ms(text: &str) -> Result<u64, String> {
+    match if text == "0" { 0 } else { duration::milliseconds(text)? } {
+        ms @ 0..=KEEP_MS_MAX => Ok(ms),
+        _ => Err(format!("a state cannot be kept for {text}: the time may be 0 to 30d")),
+    }
+}
+
+fn guard_ms(text: &str) -> Result<u64, String> {
+    match duration::milliseconds(text)? {
+        ms @ 1..=KEEP_MS_MAX => Ok(ms),
+        _ => Err(format!("a guard of {text}: it may last 1ms to 30d")),
+    }
+}

@@ -1,0 +1,196 @@
+//! `statehouse auth`, `statehouse login` and `statehouse token`: begins to check who sends requests, and
+//! gives out tokens.
+
+use std::io::Write;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use crate::access::ROOT;
+use crate::cli::input::password;
+use crate::cli::{Global, duration, output};
+use crate::id::LogTime;
+use crate::node::Node;
+use crate::proto::v1::change_users_request::Change;
+use crate::proto::v1::{DisableUsers, EnableUsers, Token};
+use crate::time::Clock;
+
+/// How long the token of `serve --rescue-token` is valid.
+const RESCUE_TOKEN_TTL: Duration = Duration::from_hours(1);
+
+/// Begin or end to check who sends requests
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  \
+        statehouse auth enable\n  \
+        statehouse auth status")]
+pub enum Auth {
+    /// Refuse requests of clients that are not users with the right to send them
+    #[command(
+        after_help = "The first user gets the role `root`, which allows everything. The password is read \
+        from STATEHOUSE_PASSWORD, the terminal or standard input.\n\n\
+        Examples:\n  \
+        statehouse auth enable\n  \
+        statehouse auth enable ann < password.txt\n  \
+        statehouse auth enable ann --certificate   # connected with a certificate of ann"
+    )]
+    Enable {
+        /// The first user; an existing one gets the new password
+        #[arg(value_name = "USER", default_value = ROOT)]
+        name: String,
+        /// Ask for no password, because the user has a certificate
+        #[arg(long)]
+        certificate: bool,
+    },
+    /// Accept requests of all clients again; users and roles are kept
+    #[command(after_help = "Examples:\n  statehouse auth disable")]
+    Disable,
+    /// Print whether requests are checked, and which user this client is
+    #[command(after_help = "Examples:\n  statehouse auth status --json")]
+    Status,
+}
+
+impl Auth {
+    pub async fn run(self, global: &Global) -> anyhow::Result<()> {
+        let client = global.client()?;
+        match self {
+            Auth::Enable { name: user, certificate } => {
+                let password = match &global.user {
+                    _ if certificate => String::new(),
+                    // The variable has the password of that other user.
+                    Some(other) if *other != user => password::new(&user)?,
+                    _ => password::of_first_user(&user)?,
+                };
+                let enable = EnableUsers { user, password };
+                changed(global, &client.change_users(Change::Enable(enable)).await?)
+            }
+            Auth::Disable => changed(global, &client.change_users(Change::Disable(DisableUsers {})).await?),
+            Auth::Status => {
+                let (enabled, user) = client.who_am_i().await?;
+                let identity =
+                    user.as_ref().map_or_else(|| "no user".into(), |user| format!("the user {user}"));
+                let text = match enabled {
+                    true => format!("requests are checked; this client is {identity}"),
+                    false => "requests are not checked: every client may do everything".into(),
+                };
+                global.print(json!({ "enabled": enabled, "user": user }), text)
+            }
+        }
+    }
+}
+
+/// Reports a change of users or roles, and the nodes that do not know it yet.
+pub fn changed(global: &Global, late_nodes: &[String]) -> anyhow::Result<()> {
+    if global.json {
+        output::json(&json!({ "done": true, "late_nodes": late_nodes }))?;
+    } else if !late_nodes.is_empty() {
+        let nodes = late_nodes.join(", ");
+        output::notice(format_args!(
+            "warning: cannot reach {nodes}; until then the former rules apply there"
+        ));
+    }
+    Ok(())
+}
+
+/// Writes a token of an administrator to a file that only its owner can read: the way back after a lock-out.
+/// It gives nothing away, because the data directory of a node contains the secret that signs tokens.
+pub fn write_rescue_token(node: &Node, path: &Path) -> anyhow::Result<()> {
+    let rules = node.rules();
+    let administrators = rules.users.values().filter(|user| user.roles.iter().any(|role| role == ROOT));
+    let chosen = administrators.min_by_key(|user| user.name != ROOT).filter(|_| rules.settings.enabled);
+    let Some(user) = chosen.map(|user| &user.name) else {
+        output::notice("warning: --rescue-token writes no token, because users are not enabled");
+        return Ok(());
+    };
+    let expires_ms = Clock::start().now().wall_ms + RESCUE_TOKEN_TTL.as_millis() as u64;
+    let token = rules.issue_token(user, expires_ms, node.cluster()).map_err(anyhow::Error::msg)?;
+    let write = || {
+        let path = std::path::absolute(path)?;
+        // A temporary file has the mode 0600, and renaming it follows no link.
+        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
+        writeln!(file, "{token}")?;
+        file.persist(&path)?;
+        std::io::Result::Ok(path)
+    };
+    let path =
+        write().with_context(|| format!("cannot write the file of --rescue-token, {}", path.display()))?;
+    output::notice(format_args!(
+        "warning: {} has a token of the administrator {user:?}, valid for an hour: set a password with it, \
+         and start the node without --rescue-token the next time",
+        path.display()
+    ));
+    Ok(())
+}
+
+/// Print a token for a user with a password
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The password is read from STATEHOUSE_PASSWORD, the terminal or standard input. Other \
+        commands send the token in STATEHOUSE_TOKEN.\n\n\
+        Examples:\n  \
+        export STATEHOUSE_TOKEN=$(statehouse login ann)\n  \
+        statehouse login ann --expires 8h < password.txt"
+)]
+pub struct Login {
+    /// The user
+    #[arg(value_name = "USER")]
+    name: String,
+    /// How long the token is valid
+    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration::ttl_ms)]
+    expires: u64,
+}
+
+impl Login {
+    pub async fn run(self, global: &Global) -> anyhow::Result<()> {
+        let password = password::of_login(&self.name)?;
+        let ttl = Duration::from_millis(self.expires);
+        let token = global.anonymous()?.login(&self.name, &password, Some(ttl)).await?;
+        print(global, &token)
+    }
+}
+
+/// Issue and revoke tokens, for programs
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:\n  \
+        statehouse token create prometheus --expires 365d > token\n  \
+        statehouse token revoke prometheus")]
+pub enum TokenCommand {
+    /// Print a token for a user
+    #[command(after_help = "Examples:\n  statehouse token create prometheus --expires 365d > token")]
+    Create {
+        /// The user
+        #[arg(value_name = "USER")]
+        name: String,
+        /// How long the token is valid
+        #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration::ttl_ms)]
+        expires: u64,
+    },
+    /// Revoke all tokens of a user
+    #[command(after_help = "Examples:\n  statehouse token revoke prometheus")]
+    Revoke {
+        /// The user
+        #[arg(value_name = "USER")]
+        name: String,
+    },
+}
+
+impl TokenCommand {
+    pub async fn run(self, global: &Global) -> anyhow::Result<()> {
+        let client = global.client()?;
+        match self {
+            TokenCommand::Create { name, expires } => {
+                print(global, &client.issue_token(&name, Some(Duration::from_millis(expires))).await?)
+            }
+            TokenCommand::Revoke { name } => {
+                changed(global, &client.change_users(Change::RevokeTokens(name)).await?)
+            }
+        }
+    }
+}
+
+fn print(global: &Global, token: &Token) -> anyhow::Result<()> {
+    let expires = output::time(LogTime(token.expires_at_ms));
+    global.print(json!({ "token": token.token, "expires_at": expires }), &token.token)
+}

@@ -1,0 +1,40 @@
+//! Calls about the moves of leaders and replicas.
+
+use super::{Client, RetryPolicy};
+use crate::error::Error;
+use crate::proto::v1::balancing_client::BalancingClient;
+use crate::proto::v1::{self, BalanceOptions, BalanceStatus};
+
+impl Client {
+    /// The balancer's settings, and the replicas that are moving.
+    #[doc(hidden)]
+    pub async fn balance(&self) -> Result<BalanceStatus, Error> {
+        let call = |channel, message| async move { BalancingClient::new(channel).get(message).await };
+        self.call(RetryPolicy::Always, v1::GetBalanceRequest {}, call).await
+    }
+
+    /// Changes the settings that `change` has.
+    #[doc(hidden)]
+    pub async fn configure_balance(&self, change: BalanceOptions) -> Result<BalanceStatus, Error> {
+        let call = |channel, message| async move { BalancingClient::new(channel).configure(message).await };
+        self.call(RetryPolicy::Idempotent, change, call).await
+    }
+
+    /// Lets the balancer move a machine's leader again.
+    #[doc(hidden)]
+    pub async fn unpin_leader(&self, machine: &str) -> Result<(), Error> {
+        let call = |channel, message| async move { BalancingClient::new(channel).unpin(message).await };
+        self.call(RetryPolicy::Idempotent, v1::UnpinLeaderRequest { machine: machine.into() }, call)
+            .await
+            .map(drop)
+    }
+
+    /// Sets the number of a machine's replicas. Returns the names of the nodes that are to have one.
+    #[doc(hidden)]
+    pub async fn set_replicas(&self, machine: &str, replicas: u32) -> Result<Vec<String>, Error> {
+        let call =
+            |channel, message| async move { BalancingClient::new(channel).set_replicas(message).await };
+        let message = v1::SetReplicasRequest { machine: machine.into(), replicas };
+        Ok(self.call(RetryPolicy::Idempotent, message, call).await?.nodes)
+    }
+}

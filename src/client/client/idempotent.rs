@@ -1,0 +1,104 @@
+//! Exactly-once commands by an idempotency key that the caller chooses.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Client;
+use super::session::retry::Retry;
+use crate::error::Error;
+use crate::id::ClusterVersion;
+use crate::messages::Applied;
+use crate::proto::v1;
+use crate::time::Clock;
+
+/// How long a command waits for the cluster's version to rise, which a new cluster's does within seconds.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between two checks of the cluster's version.
+const VERSION_PAUSE: Duration = Duration::from_millis(100);
+
+/// Idempotency keys.
+impl Client {
+    /// Sends a command with an idempotency key of 1 to 255 bytes, until it has the outcome or the client's
+    /// time limit is over, if necessary to other nodes.
+    ///
+    /// The command is applied once. Whatever the result, it may be sent again with the same key, also by
+    /// another process of the same user: the answer then has the first outcome, index and revision. The
+    /// machine keeps the key for the time of its setting `idempotency_ttl`, 24 hours by default.
+    ///
+    /// ```no_run
+    /// # use statehouse_internal_client as statehouse;
+    /// # async fn example(client: statehouse::Client) -> Result<(), statehouse::Error> {
+    /// let first = client.apply_idempotent("sum", "5", "order-1042").await?;
+    /// let again = client.apply_idempotent("sum", "5", "order-1042").await?;
+    /// assert_eq!(first, again);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// `Unknown` and `DeadlineExceeded`: this call may have applied the command. All others: it has not.
+    /// Among them are `KeyReused` if the key was used for another command, `LimitReached` if the user's keys
+    /// have no more room, and `FailedPrecondition` while a node runs a release without keys.
+    pub async fn apply_idempotent(
+        &self,
+        machine: &str,
+        command: impl Into<Bytes>,
+        key: &str,
+    ) -> Result<Applied, Error> {
+        Ok(self.apply_idempotent_explained(machine, command.into(), key).await?.0)
+    }
+
+    /// Like [`apply_idempotent`](Client::apply_idempotent), but also returns why the host ended the command.
+    #[doc(hidden)]
+    pub async fn apply_idempotent_explained(
+        &self,
+        machine: &str,
+        command: Bytes,
+        key: &str,
+    ) -> Result<(Applied, Option<String>), Error> {
+        let idempotency_key = Some(key.to_owned());
+        let message = v1::ApplyRequest { machine: machine.into(), command, numbered: None, idempotency_key };
+        let (request, mut tries) = ("the command with an idempotency key", Retry::within(self.timeout));
+        while let Err(why) = self.clone().with_timeout(tries.next()).check_keys_supported().await {
+            tries.again(request, why).await?;
+        }
+        loop {
+            let client = self.clone().with_timeout(tries.next());
+            match tokio::time::timeout(tries.left(), client.apply_message(message.clone())).await {
+                Ok(Ok(mut answer)) => {
+                    let reason = Some(std::mem::take(&mut answer.reason)).filter(|reason| !reason.is_empty());
+                    return Ok((answer.try_into()?, reason));
+                }
+                Ok(Err(why)) => tries.again(request, why).await?,
+                Err(_) => return Err(tries.late_under_way(request)),
+            }
+        }
+    }
+
+    /// Checks that all nodes know idempotency keys. A node of an earlier release would ignore the field, and
+    /// apply each repetition. The cluster's version never falls, so one success is enough.
+    async fn check_keys_supported(&self) -> Result<(), Error> {
+        let (needed, clock) = (ClusterVersion::IDEMPOTENCY_KEYS, Clock::start());
+        while !self.nodes.supports_keys.load(Ordering::Relaxed) {
+            let status = self.status().await.map_err(|why| match why {
+                // No command was sent yet.
+                Error::Unknown(why) | Error::DeadlineExceeded(why) => Error::Unavailable(why),
+                why => why,
+            })?;
+            if status.cluster_version >= needed {
+                self.nodes.supports_keys.store(true, Ordering::Relaxed);
+            } else if Duration::from_nanos(clock.elapsed_ns()) < VERSION_TIMEOUT {
+                tokio::time::sleep(VERSION_PAUSE).await;
+            } else {
+                return Err(Error::FailedPrecondition(format!(
+                    "idempotency keys need the cluster version {needed}, and this cluster has {}: it rises \
+                     once every node is connected and runs a release that supports it",
+                    status.cluster_version
+                )));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,144 @@
+//! Calls about the upgrades of machines: safeguards, histories, rollbacks and confirmations. Also their
+//! seeds and isolation.
+
+use std::time::Duration;
+
+use super::session::retry::Retry;
+use super::{Client, RetryPolicy};
+use crate::error::Error;
+use crate::messages::{ExternalEffects, RollbackPreview, VersionStatus};
+use crate::proto::v1;
+use crate::proto::v1::machines_client::MachinesClient;
+
+/// The pause between two looks at a rollback that is under way.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Client {
+    /// Upgrades a machine. Safeguards other than the default are refused unless the cluster supports them.
+    #[doc(hidden)]
+    pub async fn send_upgrade(
+        &self,
+        message: v1::UpgradeMachineRequest,
+    ) -> Result<v1::UpgradeMachineResponse, Error> {
+        if message.keep_ms.is_some() || message.guard_ms > 0 {
+            // A node of an earlier release would ignore these fields. It does not know this call.
+            self.machine_history(&message.name).await?;
+        }
+        let call = |channel, message| async move { MachinesClient::new(channel).upgrade(message).await };
+        self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await
+    }
+
+    /// A machine's creation, the changes of its module, and the ways back from the last upgrade.
+    #[doc(hidden)]
+    pub async fn machine_history(&self, name: &str) -> Result<v1::MachineHistoryResponse, Error> {
+        let attempt = |client: Client| async move {
+            let message = v1::MachineHistoryRequest { name: name.into() };
+            let call = |channel, message| async move { MachinesClient::new(channel).history(message).await };
+            client.call(RetryPolicy::Always, message, call).await
+        };
+        self.with_retries(&format!("reading the history of {name:?}"), attempt).await.map_err(explain_release)
+    }
+
+    /// Describes a rollback without doing it.
+    #[doc(hidden)]
+    pub async fn preview_rollback(
+        &self,
+        message: &v1::PreviewRollbackRequest,
+    ) -> Result<RollbackPreview, Error> {
+        let attempt = |client: Client| async move {
+            let call = |channel, message| async move {
+                MachinesClient::new(channel).preview_rollback(message).await
+            };
+            client.call(RetryPolicy::Always, message.clone(), call).await
+        };
+        self.with_retries("the preview of the rollback", attempt).await.map_err(explain_release)
+    }
+
+    /// Rolls a machine back. The request names the change to undo, so it is repeated after any temporary
+    /// error. An attempt has no short time limit, because it may wait for compilations.
+    #[doc(hidden)]
+    pub async fn roll_back_machine(
+        &self,
+        message: &v1::RollbackMachineRequest,
+    ) -> Result<v1::RollbackMachineResponse, Error> {
+        let (client, mut tries) = (self.waiting_for_compilers(), Retry::within(self.timeout));
+        loop {
+            let call = |channel, message| async move { MachinesClient::new(channel).rollback(message).await };
+            match client.call(RetryPolicy::IfNotDone, message.clone(), call).await {
+                Ok(response) => return Ok(response),
+                Err(why) => tries.again("the rollback", why).await?,
+            }
+        }
+    }
+
+    /// Waits until no rollback of a machine's state is under way.
+    #[doc(hidden)]
+    pub async fn wait_rolled_back(&self, name: &str) -> Result<VersionStatus, Error> {
+        loop {
+            let status = self.machine_history(name).await?.versions.unwrap_or_default();
+            if !status.rolling_back {
+                return Ok(status);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The effects that the rollback of a machine's state has had.
+    #[doc(hidden)]
+    pub async fn describe_rollback(&self, name: &str) -> Result<ExternalEffects, Error> {
+        let attempt = |client: Client| async move {
+            let message = v1::DescribeRollbackRequest { name: name.into() };
+            let call = |channel, message| async move {
+                MachinesClient::new(channel).describe_rollback(message).await
+            };
+            client.call(RetryPolicy::Always, message, call).await
+        };
+        self.with_retries("reading the effects of the rollback", attempt).await
+    }
+
+    /// The effects that the deletion of a machine would have.
+    #[doc(hidden)]
+    pub async fn preview_deletion(&self, name: &str) -> Result<ExternalEffects, Error> {
+        let message = v1::PreviewDeleteRequest { name: name.into() };
+        let call =
+            |channel, message| async move { MachinesClient::new(channel).preview_delete(message).await };
+        self.call(RetryPolicy::Always, message, call).await
+    }
+
+    /// Ends a machine's guard, clears its alarm, and discards its kept state. A repetition could confirm a
+    /// later upgrade.
+    #[doc(hidden)]
+    pub async fn confirm_upgrade(&self, name: &str) -> Result<(), Error> {
+        let message = v1::ConfirmUpgradeRequest { name: name.into() };
+        let call = |channel, message| async move { MachinesClient::new(channel).confirm(message).await };
+        self.call(RetryPolicy::IfNotDone, message, call).await.map(drop).map_err(explain_release)
+    }
+
+    /// Gives a machine a new secret seed for its random numbers. Returns the index of that change.
+    #[doc(hidden)]
+    pub async fn seed_random(&self, name: &str) -> Result<u64, Error> {
+        let message = v1::SeedRandomRequest { name: name.into() };
+        let call = |channel, message| async move { MachinesClient::new(channel).seed_random(message).await };
+        Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.index)
+    }
+
+    /// Sets whether every call of a machine has a fresh instance. Returns the index of that change.
+    #[doc(hidden)]
+    pub async fn isolate_machine(&self, name: &str, isolated: bool) -> Result<u64, Error> {
+        let message = v1::IsolateMachineRequest { name: name.into(), isolated };
+        let call = |channel, message| async move { MachinesClient::new(channel).isolate(message).await };
+        Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.index)
+    }
+}
+
+/// Adds the remedy to the error of a node that does not know a call.
+fn explain_release(error: Error) -> Error {
+    match error {
+        Error::Invalid(why) if why.contains("does not know this call") => Error::FailedPrecondition(format!(
+            "the node's release has no histories, rollbacks, kept states or guards, so nothing was changed: \
+             upgrade Statehouse on all nodes first ({})",
+            why.trim_end_matches([':', ' '])
+        )),
+        error => error,
+    }
+}

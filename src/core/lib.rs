@@ -1,0 +1,20 @@
+//! The replicated rules of machines, and the ids, errors and clocks that all parts share.
+//!
+//! This crate is internal and promises no compatibility. Programs use the crate `statehouse`.
+
+#[cfg(feature = "server")]
+pub mod channel;
+mod construct;
+pub mod entry;
+pub mod error;
+pub mod id;
+#[path = "embedded/kv/mod.rs"]
+pub mod kv;
+pub mod kv_requests;
+#[cfg(feature = "server")]
+pub mod limit;
+pub mod machine;
+#[cfg(feature = "server")]
+pub mod priority;
+pub mod thread_safe;
+pub mod time;

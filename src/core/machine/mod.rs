@@ -1,0 +1,60 @@
+//! Applies committed batches to machines: the deterministic core.
+//!
+//! Applying a batch is a pure function from (batch, guest, view of the state) to (outcomes, writes, events,
+//! revision, hash). Nothing here reads a clock, a disk, a socket or random numbers: the same inputs give the
+//! same bytes on every replica.
+//!
+//! # Layout
+//! - [`batch`]: the content of a Raft entry, and the applied state of a machine after it
+//! - [`apply`]: applies one batch; `lease_ops` has the lease operations of clients and the clock, `fork`
+//!   those that follow a restore
+//! - [`stored`], [`resident`]: apply batches to machines of each world, in the component that each batch
+//!   needs
+//! - [`verdicts`]: how replicas agree on inputs that run out of fuel or stack; [`plan`]: what they decided
+//! - [`failed_inputs`]: the failed inputs that a resident machine skips in a replay
+//! - [`overlay`]: the writes of a batch so far; [`chain`]: the rolling hash over them; [`state_size`]: the
+//!   size of a machine's state, for its limit; [`quota`]: the leases and bytes of each user
+//! - [`event`], [`lease`], [`session`]: their storage as rows; [`settings`]: the settings of each machine;
+//!   [`retention`]: how much history is kept
+//! - `idempotency`: applies a command with an idempotency key once, and deletes expired keys
+//! - [`outbox`]: timers, messages and webhooks; `crashes`: records crashes of inputs that no client sent
+//! - [`versions`]: the history of upgrades, the state before the last one, rollbacks and guards
+//! - `random`: the secret seed of random numbers; `isolation`: a fresh instance for every call
+//! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
+//! - [`view`]: the state that a batch starts from; `storage` implements it
+//! - [`call`]: everything that one call into a guest may do to the state, with its limits
+//! - [`outcome`]: the results that clients receive
+
+pub mod apply;
+pub mod batch;
+pub mod call;
+pub mod chain;
+pub mod crashes;
+pub mod event;
+pub mod failed_inputs;
+mod fork;
+pub mod guest;
+pub mod idempotency;
+pub mod isolation;
+pub mod lease;
+mod lease_ops;
+pub mod outbox;
+pub mod outcome;
+pub mod overlay;
+pub mod plan;
+pub mod quota;
+pub mod random;
+pub mod resident;
+pub mod retention;
+pub mod session;
+pub mod settings;
+pub mod state_size;
+pub mod stored;
+pub mod verdicts;
+pub mod versions;
+pub mod view;
+
+#[cfg(any(test, feature = "testing"))]
+pub mod scripted_guest;
+#[cfg(test)]
+pub mod tests;

@@ -1,0 +1,248 @@
+//! Counts the leases and the bytes of state that each user with a quota has in a machine.
+//!
+//! The node that receives a request copies the user's [`Quota`] into the operation, so all replicas decide by
+//! the same numbers. Only such operations make a user the owner of a lease or a row. A machine without owners
+//! has none of the rows below. They are in `Table::Leases`, which snapshots of resident machines include.
+//!
+//! | row | meaning |
+//! | --- | --- |
+//! | `g` id | the owner of a lease |
+//! | `r` key | the owner of a row of `Table::Store` |
+//! | `u` name | the `Owned` of a user |
+//! | `t` | the sum of all `u` rows |
+//!
+//! A row belongs to the user who wrote its value. A value that an input moves to another key keeps its owner,
+//! or stays without one. `builtin:kv` moves old versions into its history that way, so they count for their
+//! writer until a compaction, even if another user or the end of a lease deleted the key.
+//!
+//! From cluster version 9 on, an entry of the outbox has the `Owner` of the input that made it. A timer
+//! counts as a lease, and timers and replies are charged like their owner's commands. Those without an owner,
+//! and upgrades, leave the rows that they rewrite to their former owners.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::overlay::{Overlay, RowChange};
+use super::view::Table;
+use crate::error::{Fault, REPAIR};
+
+const TOTAL_KEY: &[u8] = b"t";
+
+/// The limits of a user in each machine.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Quota {
+    /// The most leases, including sessions and the timers that the user's commands start.
+    #[prost(uint64, optional, tag = "1")]
+    pub leases_max: Option<u64>,
+    /// The most bytes of keys and values in a stored machine.
+    #[prost(uint64, optional, tag = "2")]
+    pub state_bytes_max: Option<u64>,
+}
+
+/// A user with limits, to whom a timer or a reply is charged.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Owner {
+    #[prost(string, tag = "1")]
+    pub user: String,
+    #[prost(message, required, tag = "2")]
+    pub quota: Quota,
+}
+
+impl Owner {
+    /// Counts a timer that is added (1) or removed (-1), if the quota limits leases.
+    pub(super) fn count_timer(&self, overlay: &mut Overlay, sign: i64) -> Result<(), Fault> {
+        if self.quota.leases_max.is_none() {
+            return Ok(());
+        }
+        add(overlay, self.user.as_bytes(), sign, |owned| &mut owned.leases)
+    }
+}
+
+/// The amount of leases and state that a user owns.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct Owned {
+    #[prost(uint64, tag = "1")]
+    pub leases: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
+
+/// Records owners during one batch.
+#[derive(Default)]
+pub(super) struct Owners {
+    /// The quota of the current operation.
+    quota: Quota,
+    /// The owner of the current timer or reply. Its input has no user.
+    payer: Option<String>,
+    /// Whether a row that is rewritten keeps its owner.
+    keeps_owners: bool,
+    /// Whether any lease may have an owner. If not, none is looked up.
+    has_leases: bool,
+    /// Whether any row may have an owner.
+    has_rows: bool,
+}
+
+impl Owners {
+    /// Finds out whether the machine has owners before a batch.
+    pub fn read(overlay: &Overlay) -> Result<Owners, Fault> {
+        let total = read(overlay, TOTAL_KEY)?;
+        Ok(Owners { has_leases: total.leases > 0, has_rows: total.bytes > 0, ..Owners::default() })
+    }
+
+    /// Sets the quota of the next operation.
+    pub fn set_quota(&mut self, quota: Quota) {
+        (self.quota, self.payer, self.keeps_owners) = (quota, None, false);
+        self.has_leases |= quota.leases_max.is_some();
+        self.has_rows |= quota.state_bytes_max.is_some();
+    }
+
+    /// Charges the next input, which is a timer, a reply or an upgrade, to `owner`.
+    pub fn set_owner(&mut self, owner: Option<&Owner>) {
+        self.set_quota(owner.map(|owner| owner.quota).unwrap_or_default());
+        (self.payer, self.keeps_owners) = (owner.map(|owner| owner.user.clone()), owner.is_none());
+    }
+
+    /// The owner of the entries that an input of `user` adds to the outbox.
+    pub fn owner(&self, user: &str) -> Option<Owner> {
+        (self.quota != Quota::default())
+            .then(|| Owner { user: self.payer(user).to_owned(), quota: self.quota })
+    }
+
+    /// The user to whom an input of `user` is charged.
+    fn payer<'a>(&'a self, user: &'a str) -> &'a str {
+        self.payer.as_deref().unwrap_or(user)
+    }
+
+    /// Whether `user` may have another lease.
+    pub fn may_grant(&self, overlay: &Overlay, user: &str) -> Result<bool, Fault> {
+        let Some(limit) = self.quota.leases_max else { return Ok(true) };
+        Ok(read(overlay, &user_key(self.payer(user).as_bytes()))?.leases < limit)
+    }
+
+    /// Counts a new lease for `user`, if the quota limits leases.
+    pub fn charge_lease(&self, overlay: &mut Overlay, user: &str, id: u64) -> Result<(), Fault> {
+        if self.quota.leases_max.is_none() {
+            return Ok(());
+        }
+        let user = self.payer(user);
+        overlay.put(Table::Leases, lease_key(id), Some(user.to_owned().into()));
+        add(overlay, user.as_bytes(), 1, |owned| &mut owned.leases)
+    }
+
+    /// Stops counting a lease that has ended.
+    pub fn release_lease(&self, overlay: &mut Overlay, id: u64) -> Result<(), Fault> {
+        if self.has_leases
+            && let Some(owner) = overlay.get(Table::Leases, &lease_key(id))?
+        {
+            overlay.put(Table::Leases, lease_key(id), None);
+            add(overlay, &owner, -1, |owned| &mut owned.leases)?;
+        }
+        Ok(())
+    }
+
+    /// Counts the rows that an input of `user` has written since the savepoint. Returns false if the user's
+    /// bytes have grown beyond what is `allowed` for the limit; the caller then rolls the input back.
+    pub fn charge_rows(
+        &self,
+        overlay: &mut Overlay,
+        user: &str,
+        allowed: impl FnOnce(u64) -> u64,
+    ) -> Result<bool, Fault> {
+        if !self.has_rows {
+            return Ok(true);
+        }
+        let user = self.payer(user);
+        let writer = self.quota.state_bytes_max.map(|_| Bytes::from(user.to_owned()));
+        let growth = assign_rows(overlay, writer, self.keeps_owners)?;
+        for (owner, &bytes) in growth.iter().filter(|(_, bytes)| **bytes != 0) {
+            add(overlay, owner, bytes, |owned| &mut owned.bytes)?;
+        }
+        match (self.quota.state_bytes_max, growth.get(user.as_bytes())) {
+            (Some(limit), Some(1..)) => {
+                Ok(read(overlay, &user_key(user.as_bytes()))?.bytes <= allowed(limit))
+            }
+            _ => Ok(true),
+        }
+    }
+}
+
+/// Updates the owners of the rows that changed since the savepoint. New values belong to `writer`. Returns
+/// the bytes that each owner has gained or lost.
+fn assign_rows(
+    overlay: &mut Overlay,
+    writer: Option<Bytes>,
+    keeps_owners: bool,
+) -> Result<BTreeMap<Bytes, i64>, Fault> {
+    let changes = overlay.changes(Table::Store)?;
+    let mut growth = BTreeMap::new();
+    let mut former_owners = Vec::with_capacity(changes.len());
+    let mut removed: BTreeMap<&Bytes, Vec<Option<Bytes>>> = BTreeMap::new();
+    for RowChange { key, before, .. } in &changes {
+        let mut owner = None;
+        if let Some(value) = before {
+            owner = overlay.get(Table::Leases, &row_key(key))?;
+            if let Some(owner) = &owner {
+                *growth.entry(owner.clone()).or_default() -= (key.len() + value.len()) as i64;
+            }
+            // A row without a value has all its data in the key, so it never counts as moved.
+            if !value.is_empty() {
+                removed.entry(value).or_default().push(owner.clone());
+            }
+        }
+        former_owners.push(owner);
+    }
+    for (RowChange { key, before, after }, former_owner) in changes.iter().zip(former_owners) {
+        let mut owner = None;
+        if let Some(value) = after {
+            owner = match keeps_owners && before.is_some() {
+                true => former_owner.clone(),
+                false => removed.get_mut(value).and_then(Vec::pop).unwrap_or_else(|| writer.clone()),
+            };
+            if let Some(owner) = &owner {
+                *growth.entry(owner.clone()).or_default() += (key.len() + value.len()) as i64;
+            }
+        }
+        if owner != former_owner {
+            overlay.put(Table::Leases, row_key(key), owner);
+        }
+    }
+    Ok(growth)
+}
+
+/// Adds `amount` to a counter of `user` and to the total.
+fn add(
+    overlay: &mut Overlay,
+    user: &[u8],
+    amount: i64,
+    field: fn(&mut Owned) -> &mut u64,
+) -> Result<(), Fault> {
+    for key in [user_key(user), TOTAL_KEY.to_vec()] {
+        let mut owned = read(overlay, &key)?;
+        let counter = field(&mut owned);
+        *counter = counter.checked_add_signed(amount).ok_or_else(damaged)?;
+        overlay.put(Table::Leases, key, (owned != Owned::default()).then(|| owned.encode_to_vec().into()));
+    }
+    Ok(())
+}
+
+fn read(overlay: &Overlay, key: &[u8]) -> Result<Owned, Fault> {
+    Owned::decode(overlay.get(Table::Leases, key)?.unwrap_or_default()).map_err(|_| damaged())
+}
+
+fn damaged() -> Fault {
+    Fault::new(format!("the counters of a user's quota are damaged. {REPAIR}"))
+}
+
+fn lease_key(id: u64) -> Vec<u8> {
+    [b"g".as_slice(), &id.to_be_bytes()].concat()
+}
+
+fn row_key(key: &[u8]) -> Vec<u8> {
+    [b"r".as_slice(), key].concat()
+}
+
+fn user_key(user: &[u8]) -> Vec<u8> {
+    [b"u".as_slice(), user].concat()
+}

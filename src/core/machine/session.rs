@@ -1,0 +1,173 @@
+//! Sessions: numbered commands, each applied at most once. An outcome is kept until the client has
+//! acknowledged it, so that a command that is sent again is answered and not applied again. The rows in
+//! `Table::Leases`:
+//!
+//! | row | meaning |
+//! | --- | --- |
+//! | `s` id | the session: its owner, and the last number that its client has acknowledged |
+//! | `o` id number | the first outcome of a numbered command |
+//!
+//! A session is a lease with numbered commands: it has the lease's id, and ends with it, as do its rows.
+//! Numbers start at 1. The window begins at the first number that is not acknowledged; the commands in it may
+//! arrive in any order. Outcomes below the window are deleted, and commands above it are rejected.
+//!
+//! A session belongs to the user who opened it: another user could take its next number, or read its
+//! outcomes. A session that was opened without a user, or before cluster version 7, belongs to the first user
+//! who sends a command in it.
+//!
+//! The method is that of RIFL (Lee, Park, Kejriwal, Matsushita, Ousterhout: Implementing Linearizability at
+//! Large Scale and Low Latency, SOSP 2015), with the records in the replicated state.
+
+use prost::Message;
+
+use super::batch::SequenceInfo;
+use super::outcome::{HostCode, OutcomeAt, OutcomeRow};
+use super::overlay::Overlay;
+use super::settings::{SESSION_WINDOW_MAX, Settings};
+use super::view::{Span, Table, View};
+use crate::error::{Fault, REPAIR};
+
+/// The stored form of a session.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct SessionState {
+    /// The last acknowledged number. Outcomes up to it are deleted.
+    #[prost(uint64, tag = "1")]
+    pub acknowledged: u64,
+    /// The user that it belongs to; empty if there is none.
+    #[prost(string, tag = "2")]
+    pub owner: String,
+}
+
+/// The decision on a numbered command.
+#[derive(Debug, PartialEq, Eq)]
+pub enum DedupDecision {
+    /// Apply it, then [`keep`] its outcome.
+    Apply,
+    /// It was applied before, with this outcome.
+    Again(OutcomeAt),
+    /// Do not apply it; answer with this code.
+    Refuse(HostCode),
+}
+
+/// Opens the session of a new lease.
+pub fn open(overlay: &mut Overlay, id: u64) {
+    overlay.put(Table::Leases, session_key(id), Some(SessionState::default().encode_to_vec().into()));
+}
+
+/// Returns whether `user` may use the session `id`. With `may_claim`, a session without an owner becomes the
+/// user's. Operations without a user may use any session: the cluster has no users then.
+pub(super) fn admit(overlay: &mut Overlay, id: u64, user: &str, may_claim: bool) -> Result<bool, Fault> {
+    if user.is_empty() {
+        return Ok(true);
+    }
+    let Some(row) = overlay.get(Table::Leases, &session_key(id))? else { return Ok(true) };
+    let mut session = SessionState::decode(row).map_err(|_| damaged())?;
+    if !session.owner.is_empty() {
+        return Ok(session.owner == user);
+    }
+    if may_claim {
+        session.owner = user.to_owned();
+        overlay.put(Table::Leases, session_key(id), Some(session.encode_to_vec().into()));
+    }
+    Ok(true)
+}
+
+/// The owner of the session `id` in a view; empty if there is none.
+pub fn owner_in(view: &dyn View, id: u64) -> Result<String, Fault> {
+    let row = view.get(Table::Leases, &session_key(id))?.unwrap_or_default();
+    Ok(SessionState::decode(row.as_slice()).map_err(|_| damaged())?.owner)
+}
+
+/// What a view knows about the command of `user` with this number. `Apply` means that it has no outcome yet.
+pub fn decision_in(view: &dyn View, numbered: &SequenceInfo, user: &str) -> Result<DedupDecision, Fault> {
+    let Some(row) = view.get(Table::Leases, &session_key(numbered.session))? else {
+        return Ok(DedupDecision::Refuse(HostCode::UnknownSession));
+    };
+    let session = SessionState::decode(row.as_slice()).map_err(|_| damaged())?;
+    if !user.is_empty() && !session.owner.is_empty() && session.owner != user {
+        return Ok(DedupDecision::Refuse(HostCode::ForeignSession));
+    }
+    if numbered.number <= session.acknowledged {
+        return Ok(DedupDecision::Refuse(HostCode::NumberPassed));
+    }
+    match view.get(Table::Leases, &outcome_key(numbered.session, numbered.number))? {
+        Some(row) => OutcomeRow::read(&row).map(DedupDecision::Again).ok_or_else(damaged),
+        None => Ok(DedupDecision::Apply),
+    }
+}
+
+/// Records what the client has acknowledged, and decides on its command. The session's lease must be live.
+pub fn turn(
+    overlay: &mut Overlay,
+    numbered: &SequenceInfo,
+    settings: &Settings,
+) -> Result<DedupDecision, Fault> {
+    let SequenceInfo { session: id, number, acknowledged } = *numbered;
+    let Some(row) = overlay.get(Table::Leases, &session_key(id))? else {
+        return Ok(DedupDecision::Refuse(HostCode::UnknownSession));
+    };
+    if acknowledged >= number {
+        return Ok(DedupDecision::Refuse(HostCode::Invalid));
+    }
+    let mut session = SessionState::decode(row.as_ref()).map_err(|_| damaged())?;
+    let window = settings.in_force().session_window;
+    if acknowledged > session.acknowledged {
+        // All kept outcomes are within the largest window that a session can have had. They are not read
+        // first: deleting a missing row costs less than looking for it.
+        let kept_up_to = acknowledged.min(session.acknowledged.saturating_add(SESSION_WINDOW_MAX));
+        for seen in session.acknowledged + 1..=kept_up_to {
+            overlay.put(Table::Leases, outcome_key(id, seen), None);
+        }
+        session.acknowledged = acknowledged;
+        overlay.put(Table::Leases, session_key(id), Some(session.encode_to_vec().into()));
+    }
+    if number <= session.acknowledged {
+        return Ok(DedupDecision::Refuse(HostCode::NumberPassed));
+    }
+    if let Some(row) = overlay.get(Table::Leases, &outcome_key(id, number))? {
+        return OutcomeRow::read(&row).map(DedupDecision::Again).ok_or_else(damaged);
+    }
+    if number - session.acknowledged > window {
+        return Ok(DedupDecision::Refuse(HostCode::NumberAhead));
+    }
+    Ok(DedupDecision::Apply)
+}
+
+/// Stores the outcome of a command.
+pub fn keep(overlay: &mut Overlay, numbered: &SequenceInfo, first: &OutcomeAt) {
+    let key = outcome_key(numbered.session, numbered.number);
+    overlay.put(Table::Leases, key, Some(OutcomeRow::of(first).encode_to_vec().into()));
+}
+
+/// The ids of all sessions, in ascending order.
+pub fn ids(overlay: &Overlay) -> Result<Vec<u64>, Fault> {
+    let id_of = |key: &[u8]| key[1..].try_into().map(u64::from_be_bytes).map_err(|_| damaged());
+    overlay.map_keys(Table::Leases, Span { start: b"s", end: Some(b"t") }, id_of)?.into_iter().collect()
+}
+
+/// Deletes a session with its outcomes.
+pub fn remove(overlay: &mut Overlay, id: u64) -> Result<(), Fault> {
+    overlay.put(Table::Leases, session_key(id), None);
+    let (start, mut end) = (outcome_key(id, 0), outcome_key(id, u64::MAX));
+    end.push(0);
+    for key in overlay.map_keys(Table::Leases, Span { start: &start, end: Some(&end) }, <[u8]>::to_vec)? {
+        overlay.put(Table::Leases, key, None);
+    }
+    Ok(())
+}
+
+fn damaged() -> Fault {
+    Fault::new(format!("a session row is damaged. {REPAIR}"))
+}
+
+fn session_key(id: u64) -> Vec<u8> {
+    [b"s".as_slice(), &id.to_be_bytes()].concat()
+}
+
+fn outcome_key(id: u64, number: u64) -> Vec<u8> {
+    [b"o".as_slice(), &id.to_be_bytes(), &number.to_be_bytes()].concat()
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `DedupDecision`")]
+pub type Turn = DedupDecision;

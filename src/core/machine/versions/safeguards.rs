@@ -1,0 +1,190 @@
+//! The safeguards of the last upgrade: the state that is kept from before it, and its guard.
+
+use prost::Message;
+
+use super::decode;
+use crate::error::Fault;
+use crate::machine::overlay::{Overlay, Write};
+use crate::machine::view::{Table, View};
+
+const KEY: &[u8] = b"Vs";
+
+/// The state before an upgrade, which exists as the undo rows of one generation.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct KeptState {
+    /// The index of the upgrade.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// The time of the upgrade.
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub until_ms: u64,
+    /// The digest of the module that wrote the state.
+    #[prost(bytes = "vec", tag = "4")]
+    pub module: Vec<u8>,
+    /// The commands that have succeeded since, including timers and messages.
+    #[prost(uint64, tag = "5")]
+    pub commands: u64,
+    /// The keys of the guest's store whose value differs from the kept one.
+    #[prost(uint64, tag = "6")]
+    pub rows: u64,
+    /// The bytes of all undo rows.
+    #[prost(uint64, tag = "7")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "8")]
+    pub generation: u64,
+    /// The number of leases in the state, and of sessions among them.
+    #[prost(uint64, tag = "9")]
+    pub leases: u64,
+    #[prost(uint64, tag = "10")]
+    pub sessions: u64,
+}
+
+/// Counts the crashes after an upgrade.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Guard {
+    #[prost(uint64, tag = "1")]
+    pub until_ms: u64,
+    /// The number of crashes at which the machine returns to its previous module.
+    #[prost(uint32, tag = "2")]
+    pub crashes_max: u32,
+    #[prost(uint32, tag = "3")]
+    pub crashes: u32,
+}
+
+impl Guard {
+    pub fn has_fired(&self) -> bool {
+        self.crashes >= self.crashes_max
+    }
+}
+
+/// The record of a guard that has fired.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct GuardAlarm {
+    /// The index of its rollback.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    /// The digest of the module that crashed.
+    #[prost(bytes = "vec", tag = "3")]
+    pub module: Vec<u8>,
+    #[prost(uint32, tag = "4")]
+    pub crashes: u32,
+    /// Whether the rollback failed, so that the machine still runs that module.
+    #[prost(bool, tag = "5")]
+    pub has_failed: bool,
+}
+
+/// A rollback of the state that is under way.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Restoration {
+    #[prost(message, required, tag = "1")]
+    pub kept: KeptState,
+    /// The next undo row is not before this key.
+    #[prost(bytes = "vec", tag = "2")]
+    pub next: Vec<u8>,
+    #[prost(bool, tag = "3")]
+    pub is_kv: bool,
+}
+
+/// All that protects a machine after its last upgrade.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Safeguards {
+    #[prost(message, optional, tag = "1")]
+    pub(super) kept: Option<KeptState>,
+    #[prost(message, optional, tag = "2")]
+    pub(super) guard: Option<Guard>,
+    /// Stays until the next change of the module, or until an operator confirms it.
+    #[prost(message, optional, tag = "3")]
+    pub alarm: Option<GuardAlarm>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) restoration: Option<Restoration>,
+    /// The undo rows of all generations up to this one are discarded.
+    #[prost(uint64, tag = "5")]
+    pub(super) discarded: u64,
+    /// The key at which their deletion goes on. `None` if all are deleted.
+    #[prost(bytes = "vec", optional, tag = "6")]
+    pub(super) delete_from: Option<Vec<u8>>,
+    /// The unconverted rows that the guard has counted, or that had failed before its upgrade.
+    #[prost(uint32, tag = "12")]
+    pub(super) unconverted_rows: u32,
+}
+
+impl Safeguards {
+    pub fn read(view: &dyn View) -> Result<Safeguards, Fault> {
+        decode(view.get(Table::Leases, KEY)?)
+    }
+
+    pub(in crate::machine) fn of_batch(overlay: &Overlay) -> Result<Safeguards, Fault> {
+        decode(overlay.get(Table::Leases, KEY)?)
+    }
+
+    /// The safeguards after a batch, if it has changed them.
+    pub(super) fn written_by(writes: &[Write]) -> Option<Result<Safeguards, Fault>> {
+        let found = writes.binary_search_by(|write| (write.table, &*write.key).cmp(&(Table::Leases, KEY)));
+        Some(decode(writes[found.ok()?].value.as_ref()))
+    }
+
+    /// Writes the row if it has changed. It is deleted once nothing is left to keep or to do.
+    pub(super) fn write(&self, overlay: &mut Overlay) -> Result<(), Fault> {
+        let is_needed = *self != Safeguards { discarded: self.discarded, ..Safeguards::default() };
+        let row = is_needed.then(|| self.encode_to_vec().into());
+        if overlay.get(Table::Leases, KEY)? != row {
+            overlay.put(Table::Leases, KEY.to_vec(), row);
+        }
+        Ok(())
+    }
+
+    /// The state to which the machine can return at this time.
+    pub fn kept_at(&self, now_ms: u64) -> Option<&KeptState> {
+        self.kept.as_ref().filter(|kept| now_ms < kept.until_ms)
+    }
+
+    /// The guard at this time. One that has fired stays until its rollback is applied.
+    pub fn guard_at(&self, now_ms: u64) -> Option<&Guard> {
+        self.guard.as_ref().filter(|guard| now_ms < guard.until_ms || guard.has_fired())
+    }
+
+    /// Whether the leader must propose the guard's rollback.
+    pub fn has_guard_fired(&self) -> bool {
+        self.guard.is_some_and(|guard| guard.has_fired())
+    }
+
+    /// Whether the guard has fired, or does so with these further crashes.
+    pub(in crate::machine) fn fires_with(&self, crashes: u32) -> bool {
+        self.guard.is_some_and(|guard| guard.crashes.saturating_add(crashes) >= guard.crashes_max)
+    }
+
+    /// The time from which the leader must propose a step; 0 for at once.
+    pub fn next_step_ms(&self) -> Option<u64> {
+        let has_work = self.has_guard_fired() || self.restoration.is_some() || self.delete_from.is_some();
+        if has_work { Some(0) } else { self.kept.as_ref().map(|kept| kept.until_ms) }
+    }
+
+    pub fn is_rolling_back(&self) -> bool {
+        self.restoration.is_some()
+    }
+
+    /// Drops the guard and the kept state if their time is over.
+    pub(in crate::machine) fn expire(&mut self, now_ms: u64) {
+        self.guard = self.guard_at(now_ms).copied();
+        if self.kept_at(now_ms).is_none() {
+            self.discard_state();
+        }
+    }
+
+    /// Gives up the kept state. Later steps delete its rows.
+    pub(super) fn discard_state(&mut self) {
+        if let Some(kept) = self.kept.take() {
+            self.discarded = kept.generation;
+            self.delete_from.get_or_insert_default();
+        }
+    }
+}
+
+/// Whether a batch has left work for which the leader must propose a step at once.
+pub fn wants_step(writes: &[Write]) -> bool {
+    matches!(Safeguards::written_by(writes), Some(Ok(after)) if after.next_step_ms() == Some(0))
+}

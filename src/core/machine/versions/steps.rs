@@ -1,0 +1,237 @@
+//! The operations that roll a machine back, and the bookkeeping of each batch after an upgrade.
+
+use prost::Message;
+
+use super::effects::Effects;
+use super::failures::CrashedQueries;
+use super::history::{Cause, History, ModuleChange, digest};
+use super::safeguards::{Guard, GuardAlarm, Restoration, Safeguards};
+use super::undo;
+use crate::error::Fault;
+use crate::id::{ClusterVersion, Digest};
+use crate::machine::apply::{Abort, BatchRun, done};
+use crate::machine::batch::{Act, Operation};
+use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::random::SeededCreate;
+use crate::machine::view::View;
+
+/// An operation that follows an upgrade, or changes how the module runs.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[non_exhaustive]
+pub struct VersionStep {
+    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12")]
+    #[doc(hidden)]
+    pub step: Option<VersionAct>,
+}
+
+/// The kinds of [`VersionStep`].
+#[derive(Clone, PartialEq, Eq, prost::Oneof)]
+pub enum VersionAct {
+    /// Returns to an earlier module, which receives no input. It is always alone in its batch.
+    #[prost(message, tag = "1")]
+    Rollback(Rollback),
+    /// Ends the guard, clears its alarm, and discards the kept state.
+    #[prost(message, tag = "2")]
+    Confirm(()),
+    /// Restores or deletes a bounded number of undo rows.
+    #[prost(message, tag = "3")]
+    Continue(()),
+    /// Creates the machine with a secret seed, which its first input uses already. From cluster version 9 on.
+    #[prost(message, tag = "4")]
+    Create(Box<SeededCreate>),
+    /// Sets the secret seed. It is always alone in its batch. From cluster version 9 on.
+    #[prost(bytes = "vec", tag = "5")]
+    Seed(Vec<u8>),
+    /// Turns isolation on or off. From cluster version 9 on.
+    #[prost(bool, tag = "6")]
+    Isolate(bool),
+    /// Has the guard count queries that crashed at one replica. From cluster version 9 on.
+    #[prost(message, tag = "12")]
+    CrashedQueries(CrashedQueries),
+}
+
+/// The parameters of [`VersionAct::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Rollback {
+    /// The digest of the module to return to. A guard whose module is gone leaves it empty, and fails.
+    #[prost(bytes = "vec", tag = "1")]
+    pub module: Vec<u8>,
+    /// The index of the last change of the module, so that a repetition does not go further back.
+    #[prost(uint64, tag = "2")]
+    pub last_index: u64,
+    /// Whether to return to the kept state too. The answer is then its [`KeptState`](super::KeptState).
+    #[prost(bool, tag = "3")]
+    pub with_state: bool,
+    /// Whether the module is `builtin:kv`, which is compacted at a fork.
+    #[prost(bool, tag = "4")]
+    pub is_kv: bool,
+    #[prost(bool, tag = "5")]
+    pub by_guard: bool,
+}
+
+impl From<VersionAct> for Operation {
+    fn from(step: VersionAct) -> Operation {
+        Act::Version(VersionStep { step: Some(step) }).into()
+    }
+}
+
+impl Rollback {
+    pub fn module(&self) -> Option<Digest> {
+        digest(&self.module)
+    }
+
+    /// Whether it fits the machine in `view` at this time.
+    pub(in crate::machine) fn is_due(&self, view: &dyn View, now_ms: u64) -> Result<bool, Fault> {
+        Ok(self.fits(&History::read(view)?, &Safeguards::read(view)?, now_ms))
+    }
+
+    fn fits(&self, history: &History, safeguards: &Safeguards, now_ms: u64) -> bool {
+        let target = match self.with_state {
+            true => safeguards.kept_at(now_ms).and_then(|kept| digest(&kept.module)),
+            false => history.previous(),
+        };
+        self.last_index == history.last_index()
+            && !safeguards.is_rolling_back()
+            && (!self.by_guard || safeguards.has_guard_fired() && !self.with_state)
+            && (target.is_some() && target == self.module() || self.by_guard && self.module.is_empty())
+    }
+}
+
+/// The inputs of a batch that the safeguards count.
+#[derive(Clone, Copy, Default)]
+pub(in crate::machine) struct Tally {
+    pub commands: u64,
+    pub crashes: u32,
+}
+
+impl BatchRun<'_> {
+    /// Adds a change to the history, and ends the guard of the module before it.
+    pub(super) fn record_change(
+        &mut self,
+        cause: Cause,
+        module: &[u8],
+        previous: Digest,
+    ) -> Result<(), Fault> {
+        let version = self.version;
+        let names_state = cause == Cause::StateRollback && version >= ClusterVersion::REPETITIONS;
+        let change = ModuleChange {
+            index: self.index.0,
+            time_ms: self.time_ms,
+            user: self.call_state().user().unwrap_or_default().to_owned(),
+            module: module.to_vec(),
+            previous: previous.0.to_vec(),
+            cause: cause as i32,
+            fallback: Vec::new(),
+            kept_index: self.safeguards.kept.as_ref().filter(|_| names_state).map(|kept| kept.index),
+        };
+        let (overlay, _) = self.host_rows();
+        History::of_batch(overlay)?.record(change, version, overlay);
+        (self.safeguards.guard, self.safeguards.alarm) = (None, None);
+        Ok(())
+    }
+
+    /// Applies [`Act::Version`] to a machine that runs `module`.
+    pub(in crate::machine) fn version_step(
+        &mut self,
+        module: Digest,
+        step: &VersionStep,
+    ) -> Result<Outcome, Abort> {
+        match &step.step {
+            Some(VersionAct::Rollback(rollback)) if self.is_alone => {
+                return Ok(self.roll_back(module, rollback)?);
+            }
+            Some(VersionAct::Confirm(())) => {
+                self.safeguards.discard_state();
+                (self.safeguards.guard, self.safeguards.alarm) = (None, None);
+            }
+            Some(VersionAct::Continue(())) => match self.safeguards.restoration.take() {
+                Some(restoration) => self.restore_rows(restoration)?,
+                None => self.delete_rows()?,
+            },
+            Some(VersionAct::CrashedQueries(crashed)) => return Ok(self.count_crashed_queries(crashed)?),
+            Some(VersionAct::Seed(seed)) => return Ok(self.set_seed(seed)),
+            Some(VersionAct::Isolate(is_on)) => return Ok(self.isolate(*is_on)),
+            Some(VersionAct::Rollback(_) | VersionAct::Create(_)) | None => {
+                return Ok(Outcome::Host(HostCode::Invalid));
+            }
+        }
+        Ok(done())
+    }
+
+    /// Switches from the module `present` to an earlier one. For a resident machine, the caller has already
+    /// put an instance of that module in place, or marked the first input as failed.
+    fn roll_back(&mut self, present: Digest, rollback: &Rollback) -> Result<Outcome, Fault> {
+        if !rollback.fits(&History::of_batch(self.host_rows().0)?, &self.safeguards, self.time_ms) {
+            return Ok(Outcome::Host(HostCode::Invalid));
+        }
+        let failure = self.skip_failed_input().or(rollback.module.is_empty().then_some(HostCode::Invalid));
+        let guard = self.safeguards.guard.take_if(|_| rollback.by_guard);
+        if failure.is_none() {
+            let cause = match rollback {
+                Rollback { by_guard: true, .. } => Cause::Guard,
+                Rollback { with_state: true, .. } => Cause::StateRollback,
+                _ => Cause::Rollback,
+            };
+            self.record_change(cause, &rollback.module, present)?;
+            self.module = rollback.module();
+        }
+        if let Some(Guard { crashes, .. }) = guard {
+            let (index, time_ms, module) = (self.index.0, self.time_ms, present.0.to_vec());
+            let has_failed = failure.is_some();
+            self.safeguards.alarm = Some(GuardAlarm { index, time_ms, module, crashes, has_failed });
+        }
+        if let Some(code) = failure {
+            return Ok(Outcome::Host(code));
+        }
+        let Some(kept) = self.safeguards.kept.take_if(|_| rollback.with_state) else { return Ok(done()) };
+        let answer = kept.encode_to_vec().into();
+        self.safeguards.restoration = Some(Restoration { kept, next: Vec::new(), is_kv: rollback.is_kv });
+        Ok(Outcome::Ok(answer))
+    }
+
+    /// Restores the next rows. After the last, the machine forks as after the restore of a backup.
+    fn restore_rows(&mut self, restoration: Restoration) -> Result<(), Abort> {
+        let version = self.version;
+        let (overlay, leases) = self.host_rows();
+        if let Some(next) = undo::restore(overlay, &restoration.kept, &restoration.next, version)? {
+            self.safeguards.restoration = Some(Restoration { next, ..restoration });
+            return Ok(());
+        }
+        (leases.live, leases.sessions) = (restoration.kept.leases, restoration.kept.sessions);
+        self.safeguards.discarded = restoration.kept.generation;
+        self.resume_replaced_state()?;
+        self.fork()?;
+        if restoration.is_kv {
+            self.compact_kv()?;
+        }
+        Ok(())
+    }
+
+    fn delete_rows(&mut self) -> Result<(), Fault> {
+        if let Some(from) = self.safeguards.delete_from.take() {
+            let last = self.safeguards.discarded;
+            self.safeguards.delete_from = undo::delete(self.host_rows().0, last, &from)?;
+        }
+        Ok(())
+    }
+
+    /// Ends a batch: counts its inputs, and keeps the former values of the rows that it has written.
+    pub(in crate::machine) fn write_safeguards(&mut self, is_switch: bool) -> Result<(), Fault> {
+        self.count_unconverted_rows(is_switch)?;
+        let (mut safeguards, tally) = (std::mem::take(&mut self.safeguards), self.tally);
+        // The crash of a migration is not one of the guarded module.
+        if let Some(guard) = safeguards.guard.as_mut().filter(|_| !is_switch) {
+            guard.crashes = guard.crashes.saturating_add(tally.crashes);
+        }
+        if let Some(kept) = &mut safeguards.kept {
+            kept.commands += tally.commands;
+            if self.version >= ClusterVersion::REPETITIONS {
+                Effects::count_webhooks(self.host_rows().0, kept)?;
+            }
+            undo::record(self.host_rows().0, kept)?;
+        }
+        safeguards.write(self.host_rows().0)?;
+        self.safeguards = safeguards;
+        Ok(())
+    }
+}

@@ -1,0 +1,571 @@
+//! Checks JSON against types, and writes its canonical form, which `docs/encoding.md` defines.
+//!
+//! The types direct the reading, so their depth bounds the recursion and no tree of values is built.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::scan::{Scanner, check_nesting, is_number};
+use super::{Case, DefinitionKind, Field, Function, Interface, QUOTED_BYTES_MAX, Type, list, quote, shorten};
+use crate::json::below;
+
+/// The floats that are written as strings.
+const NON_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
+
+impl Interface {
+    /// Hashes the function and the arguments of a command, in a form that no compatible upgrade changes.
+    /// `None` if the bytes are no valid call. Machines store the result, so the form must stay as it is.
+    pub fn fingerprint(&self, command: &[u8]) -> Option<blake3::Hash> {
+        let input = Scanner::new(std::str::from_utf8(command).ok()?);
+        let mut encoder = Encoder { input, output: String::new(), is_for_fingerprint: true };
+        encoder.input.peek().filter(|first| *first == b'{')?;
+        let name = encoder.next_key(0).ok()??;
+        let function = self.commands.iter().find(|function| function.name == name)?;
+        encoder.input.peek().filter(|first| *first == b'{')?;
+        encoder.fields(&function.parameters, "argument").ok()?;
+        let is_whole = encoder.input.eat(b'}') && encoder.input.peek().is_none();
+        is_whole.then(|| blake3::hash(&function.call(&encoder.output)))
+    }
+}
+
+impl Function {
+    /// Checks an object of arguments, and returns the bytes of the call: `{"NAME":{ARGUMENTS}}`. Empty input
+    /// means `{}`.
+    pub fn encode_arguments(&self, json: &[u8]) -> Result<Vec<u8>, String> {
+        self.canonical_arguments(json).map(|arguments| self.call(&arguments))
+    }
+
+    /// Checks an object of arguments, and returns its canonical form: the input of a hook.
+    pub fn canonical_arguments(&self, json: &[u8]) -> Result<String, String> {
+        let text = match std::str::from_utf8(json) {
+            Ok(text) if !text.bytes().take(2).any(|byte| byte == 0) => text.trim_start_matches('\u{feff}'),
+            _ => {
+                return Err(
+                    "the arguments must be JSON in UTF-8, but are binary or in another encoding".into()
+                );
+            }
+        };
+        let text = if text.trim_ascii().is_empty() { "{}" } else { text };
+        transcode(text, |encoder| {
+            if encoder.input.peek() != Some(b'{') {
+                let (names, found) = (names(&self.parameters), encoder.input.found());
+                return Err(format!("expected an object of arguments ({names}), found {found}").into());
+            }
+            encoder.fields(&self.parameters, "argument")
+        })
+        .map_err(Mismatch::into_message)
+    }
+
+    /// Like [`encode_arguments`](Self::encode_arguments), for pairs of a name and a word, as in a query
+    /// string. Strings, characters, base64 and cases without a value have no quotes; all else is JSON.
+    pub fn encode_words<N: AsRef<str>, W: AsRef<str>>(
+        &self,
+        words: impl IntoIterator<Item = (N, W)>,
+    ) -> Result<Vec<u8>, String> {
+        self.canonical_words(words).map(|arguments| self.call(&arguments))
+    }
+
+    fn canonical_words<N: AsRef<str>, W: AsRef<str>>(
+        &self,
+        words: impl IntoIterator<Item = (N, W)>,
+    ) -> Result<String, String> {
+        let mut object = String::from("{");
+        for (name, word) in words {
+            let name = name.as_ref();
+            let index = find_field(&self.parameters, name, "argument")?;
+            let ty = &self.parameters[index].ty;
+            let value = transcode(&word_as_json(ty, word.as_ref()), |encoder| encoder.value(ty));
+            let value = value.map_err(|mismatch| mismatch.inside(name).into_message())?;
+            object.push_str(&format!("{}\"{name}\":{value}", if object.len() > 1 { "," } else { "" }));
+        }
+        object.push('}');
+        self.canonical_arguments(object.as_bytes())
+    }
+
+    /// Like [`encode_words`](Self::encode_words), for a command line. A word is `NAME=VALUE` if `NAME` is a
+    /// parameter. The other words fill the remaining parameters in order.
+    pub fn encode_command_line(&self, words: &[impl AsRef<str>]) -> Result<Vec<u8>, String> {
+        self.canonical_command_line(words).map(|arguments| self.call(&arguments))
+    }
+
+    /// Checks the words of a command line, and returns the canonical object of arguments.
+    pub fn canonical_command_line(&self, words: &[impl AsRef<str>]) -> Result<String, String> {
+        let (mut pairs, mut positional) = (Vec::new(), Vec::new());
+        for word in words.iter().map(AsRef::as_ref) {
+            match word.split_once('=') {
+                Some(pair) if self.parameters.iter().any(|parameter| parameter.name == pair.0) => {
+                    pairs.push(pair)
+                }
+                _ => positional.push(word),
+            }
+        }
+        let is_named = |parameter: &&Field| pairs.iter().any(|(name, _)| *name == parameter.name);
+        let remaining: Vec<&Field> =
+            self.parameters.iter().filter(|parameter| !is_named(parameter)).collect();
+        // Among named arguments, a word of this form is more likely a misspelt name than a value.
+        if !pairs.is_empty()
+            && let Some(name) = positional.iter().find_map(|word| misspelt_name(word))
+        {
+            find_field(&self.parameters, name, "argument")?;
+        }
+        for name in positional.iter().filter_map(|word| misspelt_name(word)) {
+            if let Some(meant) = self.parameters.iter().find(|it| folded(&it.name) == folded(name)) {
+                return Err(format!(
+                    "unknown argument {}: write `{}`. If the whole word is a value, put NAME= before it",
+                    quote(name),
+                    meant.name
+                ));
+            }
+        }
+        if let Some(extra) = positional.get(remaining.len()) {
+            let names = names(&self.parameters);
+            return Err(format!("too many arguments: {} is left over (parameters: {names})", quote(extra)));
+        }
+        pairs.extend(remaining.iter().map(|parameter| parameter.name.as_str()).zip(positional));
+        self.canonical_words(pairs)
+    }
+
+    /// Warns about a word of a command line that looks like `NAME=VALUE`, but is taken as a value.
+    pub fn warning_about(&self, word: &str) -> Option<String> {
+        let name = misspelt_name(word).filter(|name| !name.is_empty())?;
+        self.parameters.iter().all(|parameter| parameter.name != name).then(|| {
+            format!(
+                "{} is no parameter of `{}`, so the whole word is taken as a value. If that is intended, put \
+                 NAME= before it (parameters: {})",
+                quote(name),
+                self.name,
+                names(&self.parameters)
+            )
+        })
+    }
+
+    /// Finds a parameter. The error lists those that exist.
+    pub fn parameter(&self, name: &str) -> Result<&Field, String> {
+        find_field(&self.parameters, name, "argument").map(|index| &self.parameters[index])
+    }
+
+    fn call(&self, arguments: &str) -> Vec<u8> {
+        ["{\"", &self.name, "\":", arguments, "}"].concat().into_bytes()
+    }
+}
+
+/// Returns the name in a word that looks like `NAME=VALUE`. The padding of base64 does not count.
+fn misspelt_name(word: &str) -> Option<&str> {
+    let (name, _) = word.trim_end_matches('=').split_once('=')?;
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)).then_some(name)
+}
+
+/// A name without the case and the separators in which languages differ.
+fn folded(name: &str) -> String {
+    name.replace(['-', '_'], "").to_ascii_lowercase()
+}
+
+/// Adds the quotes that a word of the type `ty` leaves out.
+fn word_as_json<'a>(ty: &Type, word: &'a str) -> Cow<'a, str> {
+    let is_bare = match ty {
+        Type::Option(inner) => return word_as_json(inner, word),
+        Type::String | Type::Char | Type::Bytes => true,
+        Type::F32 | Type::F64 => NON_FINITE.contains(&word),
+        Type::Named(definition) => {
+            matches!(definition.kind, DefinitionKind::Enum(_) | DefinitionKind::Variant(_))
+                && !word.trim_start().starts_with(['{', '"'])
+        }
+        _ => false,
+    };
+    if is_bare { Cow::Owned(json_string(word)) } else { Cow::Borrowed(word) }
+}
+
+/// Runs `read`, which must consume all of `text`, and returns what it wrote.
+fn transcode(text: &str, read: impl FnOnce(&mut Encoder) -> Checked) -> Result<String, Mismatch> {
+    let mut encoder = Encoder {
+        input: Scanner::new(text),
+        output: String::with_capacity(text.len()),
+        is_for_fingerprint: false,
+    };
+    if let Err(mismatch) = read(&mut encoder) {
+        // No type is as deep as the limit, so only refused texts can exceed it.
+        check_nesting(text)?;
+        return Err(mismatch);
+    }
+    match encoder.input.peek() {
+        None => Ok(encoder.output),
+        Some(_) => Err(encoder.syntax_error("the end of the text")),
+    }
+}
+
+/// A value that does not fit its type.
+struct Mismatch {
+    /// Such as `items[1].name`.
+    path: String,
+    message: String,
+}
+
+type Checked = Result<(), Mismatch>;
+
+impl From<String> for Mismatch {
+    fn from(message: String) -> Mismatch {
+        Mismatch { path: String::new(), message }
+    }
+}
+
+impl Mismatch {
+    /// Prepends a step to the path.
+    fn inside(self, step: &str) -> Mismatch {
+        let path = if self.path.is_empty() { step.to_owned() } else { below(step, &self.path) };
+        Mismatch { path, ..self }
+    }
+
+    fn into_message(self) -> String {
+        if self.path.is_empty() { self.message } else { format!("{}: {}", self.path, self.message) }
+    }
+}
+
+/// Reads values and writes their canonical form.
+struct Encoder<'a> {
+    input: Scanner<'a>,
+    output: String,
+    /// Whether fields and flags are sorted by name, and integers of all widths look alike.
+    is_for_fingerprint: bool,
+}
+
+impl<'a> Encoder<'a> {
+    fn value(&mut self, ty: &Type) -> Checked {
+        let start = self.input;
+        let first = self.input.peek();
+        let fits = match (ty, first) {
+            (Type::Option(_), _) if self.input.eat_null() => self.write("null"),
+            (Type::Option(inner), _) => return self.value(inner),
+            (Type::List(item), Some(b'[')) => self.array(|_| Some(item))?.is_some(),
+            (Type::Tuple(types), Some(b'[')) => self.array(|index| types.get(index))? == Some(types.len()),
+            (Type::Map(key, value), Some(b'{')) => return self.map(key, value),
+            (Type::Result(ok, err), Some(b'{')) => self.result(ok.as_deref(), err.as_deref())?,
+            (Type::Named(definition), _) => match (&definition.kind, first) {
+                (DefinitionKind::Record(fields), Some(b'{')) => return self.fields(fields, "field"),
+                (DefinitionKind::Flags(flags), Some(b'[')) => return self.flags(flags),
+                (DefinitionKind::Variant(cases) | DefinitionKind::Enum(cases), _) => self.case(ty, cases)?,
+                _ => false,
+            },
+            _ => match self.input.string()? {
+                Some(text) => self.quoted(ty, &text),
+                None => self.unquoted(ty),
+            },
+        };
+        if fits { Ok(()) } else { Err(format!("expected {}, found {}", expected(ty), start.found()).into()) }
+    }
+
+    /// Writes `text`. Returns `true`, for callers that report whether a value fits.
+    fn write(&mut self, text: &str) -> bool {
+        self.output.push_str(text);
+        true
+    }
+
+    /// Writes a value that was given as a string, if it fits.
+    fn quoted(&mut self, ty: &Type, text: &str) -> bool {
+        match ty {
+            Type::U64 | Type::S64 if self.is_for_fingerprint => self.output.push_str(text),
+            _ => write_string(&mut self.output, text),
+        }
+        match ty {
+            Type::String => true,
+            Type::Char => text.chars().take(2).count() == 1,
+            Type::Bytes => STANDARD.decode(text).is_ok(),
+            Type::U64 | Type::S64 => is_integer_of(ty, text),
+            Type::F32 | Type::F64 => NON_FINITE.contains(&text),
+            _ => false,
+        }
+    }
+
+    /// Reads and writes a number or a boolean, if it fits.
+    fn unquoted(&mut self, ty: &Type) -> bool {
+        let word = self.input.word();
+        match ty {
+            Type::Bool => matches!(word, "true" | "false") && self.write(word),
+            Type::U64 | Type::S64 => self.quoted(ty, word),
+            Type::F32 | Type::F64 => canonical_float(ty, word).is_some_and(|text| self.write(&text)),
+            _ => is_integer_of(ty, word) && self.write(word),
+        }
+    }
+
+    /// Reads an array, and returns its length; `None` if `type_at` has no type for an element.
+    fn array<'t>(&mut self, type_at: impl Fn(usize) -> Option<&'t Type>) -> Result<Option<usize>, Mismatch> {
+        self.output.push('[');
+        let mut length = 0;
+        while self.has_next(length, b']')? {
+            let Some(ty) = type_at(length) else { return Ok(None) };
+            if length > 0 {
+                self.output.push(',');
+            }
+            self.value(ty).map_err(|mismatch| mismatch.inside(&format!("[{length}]")))?;
+            length += 1;
+        }
+        self.output.push(']');
+        Ok(Some(length))
+    }
+
+    /// Reads a record or the arguments of a function. `noun` is the word for one member.
+    fn fields(&mut self, fields: &[Field], noun: &str) -> Checked {
+        let start = self.output.len();
+        let mut values: Vec<(&Field, Option<Range<usize>>)> =
+            fields.iter().map(|field| (field, None)).collect();
+        let mut count = 0;
+        while let Some(name) = self.next_key(count)? {
+            let index = find_field(fields, &name, noun)?;
+            if values[index].1.is_some() {
+                return Err(format!("duplicate {noun} `{name}`").into());
+            }
+            let value_start = self.output.len() - start;
+            self.value(&fields[index].ty).map_err(|mismatch| mismatch.inside(&name))?;
+            values[index].1 = Some(value_start..self.output.len() - start);
+            count += 1;
+        }
+        let written = self.output.split_off(start);
+        self.output.push('{');
+        if self.is_for_fingerprint {
+            values.sort_unstable_by(|a, b| a.0.name.cmp(&b.0.name));
+        }
+        for (Field { name, ty, .. }, range) in values {
+            match (range.map(|range| &written[range]), ty) {
+                (None | Some("null"), Type::Option(_)) => {}
+                (None, _) => return Err(format!("missing {noun} `{name}` of type {}", type_name(ty)).into()),
+                (Some(value), _) => self.write_entry(start, name, value),
+            }
+        }
+        self.output.push('}');
+        Ok(())
+    }
+
+    fn map(&mut self, key_type: &Type, value_type: &Type) -> Checked {
+        let start = self.output.len();
+        let mut entries: Vec<(Cow<str>, Range<usize>)> = Vec::new();
+        let shown = |key: &str| format!("{:?}", &key[..key.floor_char_boundary(QUOTED_BYTES_MAX)]);
+        while let Some(key) = self.next_key(entries.len())? {
+            if *key_type != Type::String && !is_integer_of(key_type, &key) {
+                return Err(
+                    format!("expected a key of type {}, found {}", expected(key_type), shown(&key)).into()
+                );
+            }
+            let value_start = self.output.len() - start;
+            self.value(value_type).map_err(|mismatch| mismatch.inside(&format!("[{}]", shown(&key))))?;
+            entries.push((key, value_start..self.output.len() - start));
+        }
+        entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        if let Some(pair) = entries.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+            return Err(format!("duplicate key {}", shown(&pair[0].0)).into());
+        }
+        let written = self.output.split_off(start);
+        self.output.push('{');
+        for (key, range) in entries {
+            self.write_entry(start, &key, &written[range]);
+        }
+        self.output.push('}');
+        Ok(())
+    }
+
+    /// Adds an entry to the object whose opening brace is at `start`.
+    fn write_entry(&mut self, start: usize, key: &str, value: &str) {
+        if self.output.len() > start + 1 {
+            self.output.push(',');
+        }
+        write_string(&mut self.output, key);
+        self.output.extend([":", value]);
+    }
+
+    fn flags(&mut self, flags: &[Case]) -> Checked {
+        let (mut are_set, mut count) = (vec![false; flags.len()], 0);
+        while self.has_next(count, b']')? {
+            let found = self.input;
+            let name = self.input.string()?;
+            let Some(index) = flags.iter().position(|flag| Some(flag.name.as_str()) == name.as_deref())
+            else {
+                return Err(
+                    format!("expected a flag ({}), found {}", case_names(flags), found.found()).into()
+                );
+            };
+            if std::mem::replace(&mut are_set[index], true) {
+                return Err(format!("duplicate flag `{}`", flags[index].name).into());
+            }
+            count += 1;
+        }
+        let set = flags.iter().zip(are_set).filter(|(_, is_set)| *is_set);
+        let mut set: Vec<String> = set.map(|(flag, _)| format!("\"{}\"", flag.name)).collect();
+        if self.is_for_fingerprint {
+            set.sort_unstable();
+        }
+        self.output.extend(["[", &set.join(","), "]"]);
+        Ok(())
+    }
+
+    /// Reads a case of the variant or enum `ty`. Returns whether it has the form of one.
+    fn case(&mut self, ty: &Type, cases: &[Case]) -> Result<bool, Mismatch> {
+        let has_value = self.input.peek() == Some(b'{');
+        let name = if has_value { self.next_key(0)? } else { self.input.string()? };
+        let Some(name) = name else { return Ok(false) };
+        let Some(case) = cases.iter().find(|case| case.name == name) else {
+            return Err(
+                format!("unknown case {} of {ty} (cases: {})", quote(&name), case_names(cases)).into()
+            );
+        };
+        match (&case.ty, has_value) {
+            (Some(value), true) => self.only_entry(&name, Some(value)),
+            (None, false) => Ok(self.write(&format!("\"{name}\""))),
+            (Some(value), false) => {
+                let value = type_name(value);
+                Err(format!("the case `{name}` of {ty} needs a value: write {{\"{name}\":<{value}>}}").into())
+            }
+            (None, true) => Err(format!("the case `{name}` of {ty} has no value: write \"{name}\"").into()),
+        }
+    }
+
+    /// Reads an inner result. Returns whether it has the form of one.
+    fn result(&mut self, ok: Option<&Type>, err: Option<&Type>) -> Result<bool, Mismatch> {
+        match self.next_key(0)?.as_deref() {
+            Some("ok") => self.only_entry("ok", ok),
+            Some("err") => self.only_entry("err", err),
+            _ => Ok(false),
+        }
+    }
+
+    /// Reads the value of the key `name`, `null` if it has no type. Returns whether the object ends there.
+    fn only_entry(&mut self, name: &str, ty: Option<&Type>) -> Result<bool, Mismatch> {
+        self.output.extend(["{\"", name, "\":"]);
+        match ty {
+            Some(ty) => self.value(ty).map_err(|mismatch| mismatch.inside(name))?,
+            None if self.input.eat_null() => self.output.push_str("null"),
+            None => {
+                return Err(
+                    Mismatch::from(format!("expected null, found {}", self.input.found())).inside(name)
+                );
+            }
+        }
+        self.output.push('}');
+        Ok(!self.has_next(1, b'}')?)
+    }
+
+    /// Moves to the next element of an array or object, of which `count` were read. With a `count` of 0, the
+    /// opening bracket or brace must be next.
+    fn has_next(&mut self, count: usize, closing: u8) -> Result<bool, Mismatch> {
+        if count == 0 {
+            self.input.eat(if closing == b']' { b'[' } else { b'{' });
+        }
+        if self.input.eat(closing) {
+            Ok(false)
+        } else if count == 0 || self.input.eat(b',') {
+            Ok(true)
+        } else {
+            Err(self.syntax_error(&format!("`,` or `{}`", char::from(closing))))
+        }
+    }
+
+    /// Reads the next key of an object, and its colon.
+    fn next_key(&mut self, count: usize) -> Result<Option<Cow<'a, str>>, Mismatch> {
+        if !self.has_next(count, b'}')? {
+            return Ok(None);
+        }
+        let key = self.input.string()?.ok_or_else(|| self.syntax_error("a name in double quotes"))?;
+        if self.input.eat(b':') { Ok(Some(key)) } else { Err(self.syntax_error("`:`")) }
+    }
+
+    fn syntax_error(&self, expected: &str) -> Mismatch {
+        format!("invalid JSON: expected {expected}, found {}", self.input.found()).into()
+    }
+}
+
+fn find_field(fields: &[Field], name: &str, noun: &str) -> Result<usize, String> {
+    let index = fields.iter().position(|field| field.name == name);
+    index.ok_or_else(|| format!("unknown {noun} {} ({noun}s: {})", quote(name), names(fields)))
+}
+
+fn names(fields: &[Field]) -> String {
+    list(fields.iter().map(|field| &field.name))
+}
+
+fn case_names(cases: &[Case]) -> String {
+    list(cases.iter().map(|case| &case.name))
+}
+
+fn type_name(ty: &Type) -> String {
+    shorten(&ty.to_string(), QUOTED_BYTES_MAX)
+}
+
+/// Describes a type and its JSON for a message.
+fn expected(ty: &Type) -> String {
+    let form = match ty {
+        Type::Bool => "true or false".into(),
+        Type::F32 | Type::F64 => r#"a number in its range, "NaN", "Infinity" or "-Infinity""#.into(),
+        Type::Char => "a string of one character".into(),
+        Type::Bytes => "a string of base64 with padding".into(),
+        Type::List(_) => "an array".into(),
+        Type::Tuple(types) => format!("an array of length {}", types.len()),
+        Type::Map(..) => "an object".into(),
+        Type::Result(..) => "an object with either `ok` or `err`".into(),
+        Type::Named(definition) => match &definition.kind {
+            DefinitionKind::Record(fields) => format!("an object; fields: {}", names(fields)),
+            DefinitionKind::Flags(flags) => format!("an array; flags: {}", case_names(flags)),
+            DefinitionKind::Variant(cases) | DefinitionKind::Enum(cases) => {
+                format!("one of {}", case_names(cases))
+            }
+        },
+        _ => match ty.integer_range() {
+            Some(range) => format!("an integer from {} to {}", range.start(), range.end()),
+            None => return type_name(ty),
+        },
+    };
+    format!("{} ({form})", type_name(ty))
+}
+
+/// Whether `text` is the canonical decimal form of a value of the integer type `ty`.
+fn is_integer_of(ty: &Type, text: &str) -> bool {
+    let is_canonical =
+        text == "0" || text.strip_prefix('-').unwrap_or(text).starts_with(|c| matches!(c, '1'..='9'));
+    is_canonical
+        && ty.integer_range().zip(text.parse().ok()).is_some_and(|(range, value)| range.contains(&value))
+}
+
+/// Rounds a number to the float type `ty`, and formats it as ECMAScript does. `None` if it overflows.
+fn canonical_float(ty: &Type, word: &str) -> Option<String> {
+    if !is_number(word) {
+        return None;
+    }
+    // Where two shortest forms are equally close, `serde_json` takes the even one, as ECMAScript does. The
+    // standard library does not.
+    let shortest = match ty {
+        Type::F32 => serde_json::to_string(&word.parse::<f32>().ok().filter(|value| value.is_finite())?),
+        _ => serde_json::to_string(&word.parse::<f64>().ok().filter(|value| value.is_finite())?),
+    };
+    let shortest = shortest.ok()?;
+    let (sign, unsigned) = shortest.split_at(usize::from(shortest.starts_with('-')));
+    let (mantissa, exponent) = unsigned.split_once('e').unwrap_or((unsigned, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let padded = [whole, fraction].concat();
+    let digits = padded.trim_start_matches('0');
+    // The value is 0.DIGITS times ten to this power.
+    let point = digits.len() as i32 - fraction.len() as i32 + exponent.parse::<i32>().ok()?;
+    let digits = digits.trim_end_matches('0');
+    let places = point.unsigned_abs() as usize;
+    Some(match point {
+        _ if digits.is_empty() => if sign.is_empty() { "0" } else { "-0.0" }.into(),
+        1..=21 if digits.len() <= places => format!("{sign}{digits:0<places$}"),
+        1..=21 => format!("{sign}{}.{}", &digits[..places], &digits[places..]),
+        -5..=0 => format!("{sign}0.{}{digits}", "0".repeat(places)),
+        _ if digits.len() == 1 => format!("{sign}{digits}e{:+}", point - 1),
+        _ => format!("{sign}{}.{}e{:+}", &digits[..1], &digits[1..], point - 1),
+    })
+}
+
+pub(super) fn json_string(text: &str) -> String {
+    let mut json = String::new();
+    write_string(&mut json, text);
+    json
+}
+
+/// Appends a string with the fewest escapes.
+fn write_string(output: &mut String, text: &str) {
+    if text.bytes().any(|byte| matches!(byte, b'"' | b'\\' | ..b' ')) {
+        output.push_str(&serde_json::to_string(text).expect("every string has a JSON form"));
+    } else {
+        output.extend(["\"", text, "\""]);
+    }
+}

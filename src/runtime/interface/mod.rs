@@ -1,0 +1,75 @@
+//! The interfaces of typed machines: their functions and types, and the JSON of their values.
+//!
+//! Promises: no text or JSON, however hostile, causes a panic, deep recursion or exponential time. An
+//! [`Interface`] that was parsed is within the limits in `parse`, so its types may be walked recursively.
+//! Must never be needed to apply an entry: the log holds bytes, and guests check them again.
+//!
+//! # Layout
+//! - `model`: an interface as plain data
+//! - `parse`: reads and checks WIT; `print`: writes it; `summary`: describes an interface as JSON
+//! - `section`: the custom section that carries an interface in a component
+//! - `encode`: checks JSON against types, and writes its canonical form; `scan`: the tokens of JSON
+//! - `sample`: generates arguments; `compare`: finds the changes that break clients
+//! - `row_key`: shows the keys of tables; `migrations`: reads the progress of their conversion
+
+mod compare;
+mod encode;
+pub mod migrations;
+mod model;
+mod parse;
+mod print;
+mod row_key;
+mod sample;
+mod scan;
+pub mod section;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+pub use self::compare::breaking_changes;
+pub use self::model::{Case, Definition, DefinitionKind, Field, Function, FunctionKind, Interface, Type};
+pub(crate) use self::row_key::row_key_parts;
+pub use self::row_key::row_key_text;
+pub use self::sample::Sampler;
+
+/// The query that a guest library answers with the WIT of its machine.
+pub const DESCRIBE_QUERY: &[u8] = br#"{"$describe":{}}"#;
+
+/// The code of a refusal whose message is the JSON of a typed error.
+pub const TYPED_ERROR_CODE: u32 = 1;
+
+/// The code of a refusal for bad arguments or an unknown function. Its message is text.
+pub const BAD_CALL_CODE: u32 = 2;
+
+/// Maximum number of names that a message lists.
+const LISTED_MAX: usize = 30;
+
+/// Maximum number of bytes that a message quotes of a name, type or value.
+const QUOTED_BYTES_MAX: usize = 100;
+
+/// Shortens text from outside for a message, and escapes its control characters.
+fn shorten(text: &str, bytes_max: usize) -> String {
+    let mut short = String::new();
+    for c in text[..text.floor_char_boundary(bytes_max)].chars() {
+        if c.is_control() { short.extend(c.escape_default()) } else { short.push(c) }
+    }
+    if text.len() > bytes_max {
+        short.push_str("...");
+    }
+    short
+}
+
+/// Shortens a name from outside for a message, and puts it in backticks.
+fn quote(name: &str) -> String {
+    format!("`{}`", shorten(name, QUOTED_BYTES_MAX))
+}
+
+/// Lists names for a message.
+fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    let names: Vec<&str> = names.into_iter().map(String::as_str).collect();
+    match names.len() {
+        0 => "none".into(),
+        1..=LISTED_MAX => names.join(", "),
+        count => format!("{} and {} more", names[..LISTED_MAX].join(", "), count - LISTED_MAX),
+    }
+}

@@ -1,0 +1,476 @@
+//! Applies batches to a copy of a machine, and records what each input does.
+//!
+//! A shadow reads the machine's rows through a view, and keeps its own writes in memory. Batches keep their
+//! index and time, so guests see the same clock and random numbers as in production. A shadow decides alone
+//! that an input ran out of fuel or stack. It must never write to its base or deliver anything.
+//!
+//! # Layout
+//! - `replay`: records a range of a machine's inputs in a file, and plays it
+//! - `rehearsal`: compares two modules on copies of a machine
+
+pub mod rehearsal;
+pub mod replay;
+
+use std::collections::BTreeMap;
+use std::io::Cursor;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::check::recorder::outcome_of;
+use crate::error::{Error, Fault};
+use crate::id::{Digest, Index};
+use crate::machine::apply::{Applied, Note};
+use crate::machine::batch::{Act, AppliedState, Batch};
+use crate::machine::call::{CallState, LogLine};
+use crate::machine::event::{self, Event};
+use crate::machine::failed_inputs::{self, FailedInputs};
+use crate::machine::guest::{Components, Ending, Guest, Input, Instance, QueryView, Unready, World};
+use crate::machine::outbox::Origin;
+use crate::machine::outcome::{Context, HostCode, Outcome, OutcomeAt};
+use crate::machine::overlay::Write;
+use crate::machine::random::RandomKey;
+use crate::machine::resident::{Halt, History, Reader, Resident, Saved, Sink};
+use crate::machine::stored::Stored;
+use crate::machine::view::{Direction, MemoryView, Span, Table, View, Visitor, scan_over};
+use crate::wasm::instance::take_fuel_used;
+
+/// Each crash of a resident guest replays its journal. After a crash, a longer journal is replaced by a
+/// saved state.
+const JOURNAL_BATCHES_MAX: usize = 256;
+/// The memory of a row or an operation, besides its own bytes.
+const OVERHEAD_BYTES: usize = 100;
+
+/// What one input did.
+#[derive(Clone, Debug)]
+pub struct InputRecord {
+    pub context: Context,
+    /// Empty if there is none.
+    pub user: String,
+    pub origin: Origin,
+    pub input: Input,
+    pub outcome: Outcome,
+    /// Why the host ended it.
+    pub reason: Option<String>,
+    pub fuel: u64,
+    /// The rows that it wrote in any table but that of events, by table and key. Empty unless it succeeded.
+    pub writes: Vec<Write>,
+    pub events: Vec<Event>,
+}
+
+impl InputRecord {
+    /// Whether it trapped or ran out of fuel.
+    pub(crate) fn has_crashed(&self) -> bool {
+        matches!(self.outcome, Outcome::Host(HostCode::Trapped | HostCode::Exhausted))
+    }
+}
+
+/// What one batch did.
+#[derive(Debug)]
+pub(crate) struct ShadowBatch {
+    /// One for each operation.
+    pub outcomes: Vec<OutcomeAt>,
+    /// One for each input that reached the guest, in order.
+    pub inputs: Vec<InputRecord>,
+    /// The guest's log lines, and the reasons why the host ended inputs.
+    pub notes: Vec<Note>,
+}
+
+/// A copy of a machine.
+pub(crate) struct Shadow {
+    applied: AppliedState,
+    rows: Arc<Layer>,
+    components: Recorder,
+    executor: Executor,
+}
+
+enum Executor {
+    Stored(Stored),
+    Resident(Resident, Box<Journal>),
+}
+
+impl Shadow {
+    /// A copy of the machine whose rows at `applied` are `base`. `saved` is a resident guest's state there.
+    pub fn new(
+        world: World,
+        components: Box<dyn Components>,
+        applied: AppliedState,
+        base: Arc<dyn View>,
+        saved: Option<Bytes>,
+    ) -> Shadow {
+        let components = Recorder { inner: Arc::new(Mutex::new(components)), records: Arc::default() };
+        let executor = match world {
+            World::Stored => Executor::Stored(Stored::new(Box::new(components.clone()))),
+            World::Resident => {
+                let journal = Journal { applied, rows: base.clone(), saved, batches: Vec::new(), bytes: 0 };
+                Executor::Resident(Resident::new(Box::new(components.clone())), Box::new(journal))
+            }
+        };
+        let rows = Arc::new(Layer { base, rows: Default::default(), bytes: 0 });
+        Shadow { applied, rows, components, executor }
+    }
+
+    /// Sets the keys of batches' random numbers, for a copy that lacks the machine's secret seed.
+    pub(crate) fn add_random_keys(&mut self, keys: &[(Index, RandomKey)]) {
+        self.components.records.lock().random_keys.extend(keys.iter().copied());
+    }
+
+    /// Applies the batch at `index`, which must be above that of the last one.
+    ///
+    /// # Errors
+    /// `Guest` if a resident guest cannot save or restore its state; `Unavailable` if a module is missing.
+    pub fn apply(&mut self, index: Index, batch: &Batch) -> Result<ShadowBatch, Error> {
+        self.components.records.lock().index = index.0;
+        let applied = self.run(index, batch);
+        let mut inputs = self.components.records.lock().take_inputs();
+        let Applied { outcomes, writes, head, notes, .. } = applied.map_err(halted)?;
+        mark_undone(&mut inputs, index, batch, &outcomes);
+        let rows = Arc::make_mut(&mut self.rows);
+        for write in writes {
+            match (write.table, write.value) {
+                (Table::Events, Some(row)) => assign_events(&mut inputs, event::read_row(&write.key, row)?),
+                (table, value) => rows.put(Write { table, key: write.key, value }),
+            }
+        }
+        self.applied = head;
+        if let Executor::Resident(_, journal) = &mut self.executor {
+            journal.bytes += batch.operations.iter().map(|op| op.size() + OVERHEAD_BYTES).sum::<usize>();
+            journal.batches.push((index, batch.clone()));
+            if journal.batches.len() > JOURNAL_BATCHES_MAX && inputs.iter().any(InputRecord::has_crashed) {
+                self.amend(self.applied, Vec::new())?;
+            }
+        }
+        Ok(ShadowBatch { outcomes, inputs, notes })
+    }
+
+    fn run(&mut self, index: Index, batch: &Batch) -> Result<Applied, Halt> {
+        let view = self.view();
+        let (resident, journal) = match &mut self.executor {
+            Executor::Stored(stored) => return stored.apply_alone(&self.applied, index, batch, view),
+            Executor::Resident(resident, journal) => (resident, journal),
+        };
+        let history = JournalAt { journal, rows: &self.rows };
+        loop {
+            match resident.apply(&self.applied, index, batch, view.clone(), &history) {
+                Ok(mut applied) => {
+                    resident.plans().applied(index, &mut applied);
+                    return Ok(applied);
+                }
+                Err(Halt::NeedsVerdict { offset }) => {
+                    let code = resident.plans().code_of(index, offset);
+                    resident.settle(index, offset, code);
+                }
+                Err(halt) => return Err(halt),
+            }
+        }
+    }
+
+    /// The rows after the last batch, without its events. While the view is held, the next batch copies the
+    /// shadow's writes.
+    pub fn view(&self) -> Arc<dyn View> {
+        self.rows.clone()
+    }
+
+    /// The applied state after the last batch.
+    pub fn applied(&self) -> &AppliedState {
+        &self.applied
+    }
+
+    /// The last write to each key of a table, in key order.
+    pub(crate) fn written(&self, table: Table) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
+        self.rows.rows[table as usize].iter().map(|(key, value)| (key.as_slice(), value.as_ref()))
+    }
+
+    /// The approximate memory of what it has kept of its batches.
+    pub fn kept_bytes(&self) -> usize {
+        match &self.executor {
+            Executor::Stored(_) => self.rows.bytes,
+            Executor::Resident(_, journal) => self.rows.bytes + journal.bytes,
+        }
+    }
+
+    /// Has a resident guest save its state, in an instance of its own. `None` for a stored machine, and for
+    /// one that was not created.
+    pub fn save(&mut self) -> Result<Option<Bytes>, Error> {
+        let Executor::Resident(_, journal) = &self.executor else { return Ok(None) };
+        if journal.batches.is_empty() || self.applied.module.is_none() {
+            return Ok(journal.saved.clone());
+        }
+        let (sink, history) = (Sink::default(), JournalAt { journal, rows: &self.rows });
+        let mut reader = Reader::new(Box::new(self.components.clone()));
+        reader.save(&history, self.applied.index, |_, _| Ok(Box::new(sink.clone()))).map_err(halted)?;
+        Ok(Some(sink.take()))
+    }
+
+    /// Prepares queries of the state after the last batch.
+    pub(crate) fn queries(&self) -> ShadowQueries<'_> {
+        ShadowQueries { shadow: self, reader: Reader::new(Box::new(self.components.clone())) }
+    }
+
+    /// Replaces the applied state and some rows, without a batch. A resident guest goes on from its saved
+    /// state.
+    pub(crate) fn amend(&mut self, applied: AppliedState, writes: Vec<Write>) -> Result<(), Error> {
+        let saved = self.save()?;
+        let rows = Arc::make_mut(&mut self.rows);
+        writes.into_iter().for_each(|write| rows.put(write));
+        self.applied = applied;
+        if let Executor::Resident(resident, journal) = &mut self.executor {
+            // They belong to the former journal, whose indexes may be used again.
+            for key in failed_inputs::keys_up_to(rows, Index(u64::MAX))? {
+                rows.put(Write { table: Table::Head, key, value: None });
+            }
+            **journal = Journal { applied, rows: self.rows.clone(), saved, batches: Vec::new(), bytes: 0 };
+            resident.forget();
+        }
+        Ok(())
+    }
+}
+
+/// Runs queries on a shadow.
+pub(crate) struct ShadowQueries<'a> {
+    shadow: &'a Shadow,
+    /// For a resident machine.
+    reader: Reader,
+}
+
+impl ShadowQueries<'_> {
+    /// Runs a user's query at `time_ms`. Also returns the lines that it logged.
+    pub fn run(
+        &mut self,
+        time_ms: u64,
+        (user, request): (&str, &[u8]),
+    ) -> Result<(Ending, Vec<LogLine>), Error> {
+        let Shadow { applied, rows, components, executor } = self.shadow;
+        if let Executor::Resident(_, journal) = executor {
+            let history = JournalAt { journal, rows };
+            let ended = self.reader.query_for(&history, applied.index, time_ms, (user, request));
+            return Ok((ended.map_err(halted)?.1, self.reader.take_log_lines()));
+        }
+        let Some(Ok(mut guest)) = applied.module.map(|module| components.clone().component(module)) else {
+            return Err(Error::Unavailable("the module of a query is no longer available here".into()));
+        };
+        let time = time_ms.max(applied.time.0);
+        let seen = QueryView { index: applied.index.0, time, revision: applied.revision.0 };
+        let call_state = CallState::for_query(self.shadow.view(), seen, applied).with_user(user);
+        let (mut call_state, ending) = guest.instance()?.query(call_state, seen, request);
+        Ok((ending, call_state.take_log_lines()))
+    }
+}
+
+/// Corrects the records of commands that the host undid after the guest had answered.
+fn mark_undone(inputs: &mut [InputRecord], index: Index, batch: &Batch, outcomes: &[OutcomeAt]) {
+    let mut rest = inputs;
+    for (operation, at) in batch.operations.iter().zip(outcomes).filter(|(_, at)| at.index == index) {
+        let Some(Act::Command(command)) = &operation.act else { continue };
+        let is_undone = matches!(
+            at.outcome,
+            Outcome::Host(HostCode::StateFull | HostCode::UserStateFull | HostCode::TooManyUserLeases)
+        );
+        let is_its = |record: &InputRecord| {
+            matches!(&record.input, Input::Command(own) if own == command)
+                && record.origin == Origin::Other
+                && (is_undone || record.outcome == at.outcome)
+        };
+        let Some(position) = rest.iter().position(is_its) else { continue };
+        if is_undone {
+            rest[position].outcome = at.outcome.clone();
+            rest[position].writes.clear();
+        }
+        rest = &mut rest[position + 1..];
+    }
+}
+
+/// Gives each event to its input: the last one that was offered the event's revision.
+fn assign_events(inputs: &mut [InputRecord], events: Vec<Event>) {
+    for event in events {
+        let end = inputs.partition_point(|record| record.context.revision <= event.revision.0);
+        if let Some(record) = inputs[..end].last_mut() {
+            record.events.push(event);
+        }
+    }
+}
+
+fn halted(halt: Halt) -> Error {
+    match halt {
+        Halt::Fault(fault) => Error::Fault(fault),
+        Halt::NeedsVerdict { offset } => {
+            Error::Guest(format!("input {offset} used up its budget in a replay"))
+        }
+        Halt::CannotRestore(why) => Error::Guest(format!("the module cannot restore the state: {why}")),
+        Halt::CannotSave(why) => Error::Guest(format!("the module cannot save its state: {why}")),
+        Halt::Lacks(module) => Error::Unavailable(format!("the module {module} is not available here")),
+        Halt::Unfit(why) => Error::Guest(format!("the module cannot be run here: {why}")),
+    }
+}
+
+/// The writes of a shadow, over its base.
+#[derive(Clone)]
+struct Layer {
+    base: Arc<dyn View>,
+    /// Indexed by the number of the table. `None` is a deletion.
+    rows: [BTreeMap<Vec<u8>, Option<Bytes>>; Table::ALL.len()],
+    bytes: usize,
+}
+
+impl Layer {
+    fn put(&mut self, Write { table, key, value }: Write) {
+        let key_bytes = key.len() + OVERHEAD_BYTES;
+        let size = |value: &Option<Bytes>| key_bytes + value.as_ref().map_or(0, Bytes::len);
+        self.bytes += size(&value);
+        self.bytes -= self.rows[table as usize].insert(key, value).as_ref().map_or(0, size);
+    }
+}
+
+impl View for Layer {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+        match self.rows[table as usize].get(key) {
+            Some(row) => Ok(row.as_ref().map(|value| value.to_vec())),
+            None => self.base.get(table, key),
+        }
+    }
+
+    fn scan(&self, table: Table, span: Span, direction: Direction, visit: &mut Visitor) -> Result<(), Fault> {
+        if span.end.is_some_and(|end| end <= span.start) {
+            return Ok(());
+        }
+        let end = span.end.map_or(Bound::Unbounded, Bound::Excluded);
+        let own = self.rows[table as usize].range::<[u8], _>((Bound::Included(span.start), end));
+        let own = own.map(|(key, row)| (key, row.as_ref()));
+        let below = |visit: &mut Visitor| self.base.scan(table, span, direction, visit);
+        match direction {
+            Direction::Forward => scan_over(own, direction, below, visit),
+            Direction::Backward => scan_over(own.rev(), direction, below, visit),
+        }
+    }
+}
+
+/// A state of a resident machine and the batches since, from which its instance is rebuilt.
+struct Journal {
+    applied: AppliedState,
+    rows: Arc<dyn View>,
+    saved: Option<Bytes>,
+    batches: Vec<(Index, Batch)>,
+    bytes: usize,
+}
+
+/// A journal with the present rows, which record the inputs that a replay skips.
+struct JournalAt<'a> {
+    journal: &'a Journal,
+    rows: &'a Layer,
+}
+
+impl History for JournalAt<'_> {
+    fn saved(&self) -> Result<Option<Saved>, Fault> {
+        let Some(state) = &self.journal.saved else { return Ok(None) };
+        let (mut rows, all) = (MemoryView::default(), Span { start: &[], end: None });
+        self.journal.rows.scan(Table::Leases, all, Direction::Forward, &mut |key, value| {
+            rows.put(Table::Leases, key.to_vec(), Some(Bytes::copy_from_slice(value)));
+            ControlFlow::Continue(())
+        })?;
+        Ok(Some(Saved { head: self.journal.applied, rows, state: Box::new(Cursor::new(state.clone())) }))
+    }
+
+    fn batches(&self, after: Index, up_to: Index) -> Result<Vec<(Index, Batch)>, Fault> {
+        let is_wanted = |(index, _): &&(Index, Batch)| after < *index && *index <= up_to;
+        Ok(self.journal.batches.iter().filter(is_wanted).cloned().collect())
+    }
+
+    fn settled(&self, after: Index) -> Result<BTreeMap<Index, FailedInputs>, Fault> {
+        failed_inputs::read(self.rows, after)
+    }
+}
+
+/// The records of the batch that is being applied, by offset. Inputs of other batches are being replayed.
+#[derive(Default)]
+struct Records {
+    index: u64,
+    inputs: BTreeMap<u32, InputRecord>,
+    /// The recorded keys of all batches.
+    random_keys: BTreeMap<Index, RandomKey>,
+}
+
+impl Records {
+    /// Ends the batch, and returns its records.
+    fn take_inputs(&mut self) -> Vec<InputRecord> {
+        self.index = 0;
+        std::mem::take(&mut self.inputs).into_values().collect()
+    }
+}
+
+/// Wraps components, a component or an instance, so that inputs are recorded.
+#[derive(Clone)]
+struct Recorder<T = Arc<Mutex<Box<dyn Components>>>> {
+    inner: T,
+    records: Arc<Mutex<Records>>,
+}
+
+impl Components for Recorder {
+    fn component(&mut self, module: Digest) -> Result<Box<dyn Guest>, Unready> {
+        Ok(Box::new(Recorder { inner: self.inner.lock().component(module)?, records: self.records.clone() }))
+    }
+}
+
+impl Guest for Recorder<Box<dyn Guest>> {
+    fn instance(&mut self) -> Result<Box<dyn Instance>, Fault> {
+        self.instance_with(1)
+    }
+
+    fn instance_with(&mut self, budget_factor: u32) -> Result<Box<dyn Instance>, Fault> {
+        let inner = self.inner.instance_with(budget_factor)?;
+        Ok(Box::new(Recorder { inner, records: self.records.clone() }))
+    }
+}
+
+impl Instance for Recorder<Box<dyn Instance>> {
+    fn apply(&mut self, mut call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
+        call_state.set_recorded_key(self.records.lock().random_keys.get(&Index(context.index)).copied());
+        take_fuel_used();
+        let (call_state, ending) = self.inner.apply(call_state, context, input);
+        let fuel = take_fuel_used();
+        let mut records = self.records.lock();
+        if records.index == context.index
+            && let Ok((outcome, reason)) = outcome_of(&ending)
+        {
+            let record = InputRecord {
+                context,
+                user: call_state.user().unwrap_or_default().to_owned(),
+                origin: call_state.origin().clone(),
+                input: input.clone(),
+                writes: if matches!(outcome, Outcome::Ok(_)) { call_state.written() } else { Vec::new() },
+                outcome,
+                reason,
+                fuel,
+                events: Vec::new(),
+            };
+            // After a crash the inputs of a batch run again. The later record counts.
+            records.inputs.insert(context.offset, record);
+        }
+        (call_state, ending)
+    }
+
+    fn scale_budget(&mut self, factor: u32) {
+        self.inner.scale_budget(factor);
+    }
+
+    fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
+        self.inner.query(call_state, view, request)
+    }
+
+    fn overflowed(&self) -> bool {
+        self.inner.overflowed()
+    }
+
+    fn was_full(&self) -> bool {
+        self.inner.was_full()
+    }
+
+    fn save(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.inner.save(call_state)
+    }
+
+    fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
+        self.inner.restore(call_state)
+    }
+}

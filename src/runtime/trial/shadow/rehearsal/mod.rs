@@ -1,0 +1,166 @@
+//! Rehearses an upgrade: migrates a copy of a machine, and compares what two modules do with the same
+//! batches.
+//!
+//! Promises: a report has a bounded size, and is a function of the state, the modules and the batches. The
+//! migration does not shift the ids and revisions that later batches refer to. Must never read a clock.
+//!
+//! # Layout
+//! - `migration`: upgrades a shadow, and runs the timers that the upgrade sets
+//! - `inputs`: compares the records of a batch; `values`: compares two values, field by field
+//! - `queries`: compares the answers to queries; `waiting`: tries timers, replies and ends of leases early
+//! - `report`: the findings, as `machine rehearse --json` prints them
+
+mod inputs;
+mod migration;
+mod queries;
+pub mod report;
+mod values;
+mod waiting;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use self::queries::QuerySample;
+use self::report::{MigrationReport, RehearsalReport};
+use super::Shadow;
+use crate::error::Error;
+use crate::id::{ClusterVersion, Digest, Index};
+use crate::interface::Interface;
+use crate::machine::batch::{Act, AppliedState, Batch, Operation};
+use crate::machine::guest::{Components, World};
+use crate::machine::versions::History;
+use crate::machine::view::View;
+
+/// The upgrade to rehearse.
+pub struct Candidate {
+    pub world: World,
+    pub components: Box<dyn Fn() -> Box<dyn Components> + Send>,
+    pub module: Digest,
+    pub argument: Bytes,
+    /// The user that would upgrade; empty if there is none.
+    pub user: String,
+    /// Whether commands are calls of named functions.
+    pub is_typed: bool,
+    /// The interface of the new module, if it has one.
+    pub interface: Option<Arc<Interface>>,
+    /// Queries that clients have sent.
+    pub queries: Vec<QuerySample>,
+}
+
+/// A machine's state at one index.
+#[derive(Clone)]
+pub struct StateAt {
+    pub applied: AppliedState,
+    pub view: Arc<dyn View>,
+    /// The state that a resident guest has saved.
+    pub saved: Option<Bytes>,
+}
+
+/// Two copies of a machine, of which one was upgraded.
+pub struct ModuleComparison {
+    present: Shadow,
+    upgraded: Shadow,
+    is_typed: bool,
+}
+
+impl Candidate {
+    fn shadow(&self, state: StateAt) -> Shadow {
+        Shadow::new(self.world, (self.components)(), state.applied, state.view, state.saved)
+    }
+
+    /// Applies the first `count` batches to `state`, and more until no rollback is under way. Returns the
+    /// state there and the other batches.
+    pub fn advance(
+        &self,
+        state: StateAt,
+        mut batches: Vec<(Index, Batch)>,
+        count: usize,
+        is_stopped: &dyn Fn() -> bool,
+    ) -> Result<(StateAt, Vec<(Index, Batch)>), Error> {
+        let (mut shadow, mut applied) = (self.shadow(state), 0);
+        for (index, batch) in &batches {
+            if applied >= count && !shadow.applied().is_rolling_back {
+                break;
+            }
+            if is_stopped() {
+                return Err(Error::Unavailable("the rehearsal was stopped before it began".into()));
+            }
+            shadow.apply(*index, batch)?;
+            applied += 1;
+        }
+        let state = StateAt { saved: shadow.save()?, applied: *shadow.applied(), view: shadow.view() };
+        Ok((state, batches.split_off(applied)))
+    }
+
+    /// Upgrades a copy of `state` at `time_ms`. There is no comparison if the upgrade fails.
+    pub fn upgrade(
+        &self,
+        state: StateAt,
+        time_ms: u64,
+    ) -> Result<(MigrationReport, Option<ModuleComparison>), Error> {
+        let (report, upgraded) = migration::run(self, &state, time_ms)?;
+        let compare =
+            |upgraded| ModuleComparison { present: self.shadow(state), upgraded, is_typed: self.is_typed };
+        Ok((report, upgraded.map(compare)))
+    }
+}
+
+impl ModuleComparison {
+    /// Applies a batch to both copies, and adds the differences to the report. The batch must not
+    /// [replace the machine](replaces_machine).
+    pub fn apply(&mut self, index: Index, batch: &Batch, report: &mut RehearsalReport) -> Result<(), Error> {
+        // This change of the module has failed.
+        if batch.upgrade().is_some() {
+            return Ok(());
+        }
+        let before = inputs::Run { batch: self.present.apply(index, batch)?, view: self.present.view() };
+        // Other entries must get the same ids in the copy that does not run the present module's migration.
+        let [early, late] = migration::ids_of_steps(&before.batch.inputs, &self.present, &self.upgraded)?;
+        migration::skip_ids(&mut self.upgraded, early)?;
+        let done = self.upgraded.apply(index, batch)?;
+        migration::skip_ids(&mut self.upgraded, late)?;
+        let after = inputs::Run { batch: done, view: self.upgraded.view() };
+        Ok(inputs::compare(&before, &after, self.is_typed, report)?)
+    }
+
+    /// Tries the calls that the log does not have: queries, and the inputs that wait for their time. That
+    /// spoils the copies for further batches.
+    pub fn try_unlogged(
+        self,
+        candidate: &Candidate,
+        time_ms: u64,
+        is_over: &dyn Fn() -> bool,
+        report: &mut RehearsalReport,
+    ) -> Result<(), Error> {
+        report.queries = Some(queries::compare(&self, candidate, time_ms, is_over)?);
+        report.waiting = Some(waiting::compare(self, time_ms, is_over)?);
+        Ok(())
+    }
+
+    /// The approximate memory of the writes of both copies.
+    pub fn kept_bytes(&self) -> usize {
+        self.present.kept_bytes() + self.upgraded.kept_bytes()
+    }
+}
+
+/// Whether a batch has created the machine, changed its module, or forked its history. `history` is from a
+/// later state.
+pub fn replaces_machine(index: Index, batch: &Batch, history: &History) -> bool {
+    let is_recorded = || history.changes.iter().any(|change| change.index == index.0);
+    match batch.upgrade() {
+        Some(_) => batch.version < ClusterVersion::ROLLBACKS.0 || is_recorded(),
+        None => batch.operations.iter().any(|op| op.creation().is_some() || op.act == Some(Act::Fork(()))),
+    }
+}
+
+/// The first letters of a command or query, which in most encodings name its function.
+pub fn first_word(call: &[u8]) -> &[u8] {
+    let mut words = call[..call.len().min(64)].split(|byte| !byte.is_ascii_alphabetic() && *byte != b'-');
+    words.find(|word| !word.is_empty()).unwrap_or_default()
+}
+
+/// A batch that only a rehearsal applies.
+fn batch_of(operation: Operation, time_ms: u64) -> Batch {
+    Batch { time_ms, operations: vec![operation], begins_term: false, version: ClusterVersion::NEWEST.0 }
+}

@@ -1,0 +1,288 @@
+//! The host functions of the contract: each charges fuel for the call and its bytes, then calls the function
+//! of the call state.
+//!
+//! Promises: decides nothing, because limits and meaning belong to the call state. A function that fails
+//! traps, and the input is rolled back.
+
+use wasmtime::Result;
+use wasmtime::component::{Linker, WasmList};
+
+use super::bindings::{Level, Pair, WitEventKind, WitLeaseFailure, WitOutcome, WitSendFailure, WitStatus};
+use super::limits::{BYTE_FUEL, ITEM_FUEL};
+use super::store_data::{Caller, Data, charge, charge_call};
+use crate::id::ClusterVersion;
+use crate::machine::call::{CallError, CallState, LeaseFailure, LogLevel};
+use crate::machine::event::EventKind;
+use crate::machine::outbox::{Kind, Origin, Receipt, SendFailure, Status};
+use crate::machine::view::Direction;
+
+/// An interface that was added to the contract after the first release. Only the extended worlds import it.
+pub struct OptionalImport {
+    /// Its name in `wit/machine.wit`.
+    pub name: &'static str,
+    /// Its functions, by which the build recognizes a use in source files.
+    pub functions: &'static [&'static str],
+    /// The first version of a cluster whose nodes all provide it.
+    pub since: ClusterVersion,
+}
+
+/// All optional imports. The check of uploads and the builds of Python and JavaScript read this table.
+pub const OPTIONAL_IMPORTS: &[OptionalImport] = &[
+    OptionalImport { name: "identity", functions: &["user"], since: ClusterVersion::IDENTITY },
+    OptionalImport {
+        name: "messages",
+        functions: &[
+            "schedule",
+            "cancel",
+            "send",
+            "post",
+            "current-timer",
+            "current-sender",
+            "current-outcome",
+        ],
+        since: ClusterVersion::MESSAGES,
+    },
+];
+
+/// Links the imports that both worlds have.
+pub fn link_host(linker: &mut Linker<Data>) -> Result<()> {
+    link_events(linker)?;
+    link_identity(linker)?;
+    link_leases(linker)?;
+    link_messages(linker)?;
+    link_log(linker)
+}
+
+/// Links the imports that only the world `stored` has.
+pub fn link_store(linker: &mut Linker<Data>) -> Result<()> {
+    let mut store = linker.instance("statehouse:machine/store@0.1.0")?;
+    store.func_wrap("get", |caller: Caller, (key,): (WasmList<u8>,)| get(caller, &key))?;
+    store.func_wrap("get-many", |caller: Caller, (keys,): (Vec<Vec<u8>>,)| get_many(caller, &keys))?;
+    store.func_wrap("set", |mut caller: Caller, (key, value): (Vec<u8>, Vec<u8>)| {
+        call(&mut caller, key.len() + value.len(), |state| state.set(key, value))
+    })?;
+    store.func_wrap("delete", |mut caller: Caller, (key,): (Vec<u8>,)| {
+        call(&mut caller, key.len(), |state| state.delete(key))
+    })?;
+    store.func_wrap("delete-span", |caller: Caller, (start, end): (Vec<u8>, Option<Vec<u8>>)| {
+        delete_span(caller, &start, end.as_deref())
+    })?;
+    type Scan = (Vec<u8>, Option<Vec<u8>>, u32, bool);
+    store.func_wrap("scan", |caller: Caller, (start, end, limit, backward): Scan| {
+        let direction = if backward { Direction::Backward } else { Direction::Forward };
+        scan(caller, &start, end.as_deref(), limit, direction)
+    })
+}
+
+/// Links the imports that only the world `resident` has.
+pub fn link_snapshot_stream(linker: &mut Linker<Data>) -> Result<()> {
+    let mut stream = linker.instance("statehouse:machine/snapshot-stream@0.1.0")?;
+    stream.func_wrap("write", |mut caller: Caller, (chunk,): (Vec<u8>,)| {
+        call(&mut caller, chunk.len(), |state| state.write_chunk(&chunk))
+    })?;
+    stream.func_wrap("read", |mut caller: Caller, (limit,): (u32,)| {
+        let chunk = call(&mut caller, 0, |state| state.read_chunk(limit))?;
+        charge(&mut caller, chunk.len() as u64 * BYTE_FUEL)?;
+        Ok((chunk,))
+    })
+}
+
+/// Charges fuel for a call with `bytes` of arguments, then makes it. An error of the call state is a trap.
+fn call<R>(
+    caller: &mut Caller,
+    bytes: usize,
+    function: impl FnOnce(&mut CallState) -> Result<R, CallError>,
+) -> Result<R> {
+    charge_call(caller, bytes)?;
+    let data = caller.data_mut();
+    let result = function(data.call_state()?);
+    data.trap(result)
+}
+
+fn get(mut caller: Caller, key: &WasmList<u8>) -> Result<(Option<Vec<u8>>,)> {
+    charge_call(&mut caller, key.len())?;
+    // The key is read in place, in the guest's memory; a value from disk is moved without a copy.
+    let found = match &caller.data().call_state {
+        Some(call_state) => call_state.get(key.as_le_slice(&caller)),
+        None => return caller.data_mut().call_state().map(|_| (None,)),
+    };
+    let value = caller.data_mut().trap(found)?.map(Vec::from);
+    charge(&mut caller, value.as_ref().map_or(0, Vec::len) as u64 * BYTE_FUEL)?;
+    Ok((value,))
+}
+
+fn get_many(mut caller: Caller, keys: &[Vec<u8>]) -> Result<(Vec<Option<Vec<u8>>>,)> {
+    charge_call(&mut caller, keys.iter().map(Vec::len).sum())?;
+    charge(&mut caller, keys.len() as u64 * ITEM_FUEL)?;
+    let data = caller.data_mut();
+    let found = data.call_state()?.get_many(keys);
+    let found = data.trap(found)?;
+    let values: Vec<Option<Vec<u8>>> = found.into_iter().map(|value| value.map(Vec::from)).collect();
+    let bytes: usize = values.iter().flatten().map(Vec::len).sum();
+    charge(&mut caller, bytes as u64 * BYTE_FUEL)?;
+    Ok((values,))
+}
+
+fn delete_span(mut caller: Caller, start: &[u8], end: Option<&[u8]>) -> Result<()> {
+    let bounds = start.len() + end.map_or(0, <[u8]>::len);
+    let deleted = call(&mut caller, bounds, |state| state.delete_span(start, end))?;
+    charge(&mut caller, deleted * ITEM_FUEL)
+}
+
+fn scan(
+    mut caller: Caller,
+    start: &[u8],
+    end: Option<&[u8]>,
+    limit: u32,
+    direction: Direction,
+) -> Result<(Vec<Pair>,)> {
+    let bounds = start.len() + end.map_or(0, <[u8]>::len);
+    let found = call(&mut caller, bounds, |state| state.scan(start, end, limit, direction))?;
+    let bytes: usize = found.iter().map(|(key, value)| key.len() + value.len()).sum();
+    charge(&mut caller, found.len() as u64 * ITEM_FUEL + bytes as u64 * BYTE_FUEL)?;
+    Ok((found.into_iter().map(|(key, value)| Pair { key, value }).collect(),))
+}
+
+fn link_events(linker: &mut Linker<Data>) -> Result<()> {
+    let mut events = linker.instance("statehouse:machine/events@0.1.0")?;
+    events.func_wrap("emit", |mut caller: Caller, (kind, key, value): (WitEventKind, Vec<u8>, Vec<u8>)| {
+        let kind = match kind {
+            WitEventKind::Put => EventKind::Put,
+            WitEventKind::Delete => EventKind::Delete,
+        };
+        call(&mut caller, key.len() + value.len(), |state| state.emit(kind, key, value))
+    })
+}
+
+fn link_identity(linker: &mut Linker<Data>) -> Result<()> {
+    let mut identity = linker.instance("statehouse:machine/identity@0.1.0")?;
+    identity.func_wrap("user", |mut caller: Caller, ()| {
+        caller.data_mut().knows_user = true;
+        let user = caller.data_mut().call_state()?.user().map(str::to_owned);
+        charge_call(&mut caller, user.as_ref().map_or(0, String::len))?;
+        Ok((user,))
+    })
+}
+
+fn link_leases(linker: &mut Linker<Data>) -> Result<()> {
+    let mut leases = linker.instance("statehouse:machine/leases@0.1.0")?;
+    leases.func_wrap("grant", |mut caller: Caller, (ttl_ms,): (u64,)| {
+        let granted = call(&mut caller, 0, |state| state.grant(ttl_ms))?;
+        Ok((granted.map_err(WitLeaseFailure::from),))
+    })?;
+    leases.func_wrap("revoke", |mut caller: Caller, (lease,): (u64,)| {
+        let revoked = call(&mut caller, 0, |state| state.revoke(lease))?;
+        Ok((revoked.map_err(WitLeaseFailure::from),))
+    })?;
+    leases.func_wrap("attach", |mut caller: Caller, (lease, key): (u64, Vec<u8>)| {
+        let attached = call(&mut caller, key.len(), |state| state.attach(lease, &key))?;
+        Ok((attached.map_err(WitLeaseFailure::from),))
+    })?;
+    leases.func_wrap("detach", |mut caller: Caller, (key,): (Vec<u8>,)| {
+        call(&mut caller, key.len(), |state| state.detach(&key))
+    })?;
+    leases.func_wrap("remaining", |mut caller: Caller, (lease,): (u64,)| {
+        let remaining = call(&mut caller, 0, |state| state.remaining(lease))?;
+        Ok((remaining.map_err(WitLeaseFailure::from),))
+    })
+}
+
+fn link_messages(linker: &mut Linker<Data>) -> Result<()> {
+    let mut messages = linker.instance("statehouse:machine/messages@0.1.0")?;
+    type Schedule = (Vec<u8>, u64, u64);
+    messages.func_wrap("schedule", |mut caller: Caller, (command, at_ms, interval_ms): Schedule| {
+        let scheduled =
+            call(&mut caller, command.len(), |state| state.schedule(command.into(), at_ms, interval_ms))?;
+        Ok((scheduled.map_err(WitSendFailure::from),))
+    })?;
+    messages.func_wrap("cancel", |mut caller: Caller, (timer,): (u64,)| {
+        Ok((call(&mut caller, 0, |state| state.cancel(timer))?,))
+    })?;
+    for (name, kind) in [("send", Kind::Message), ("post", Kind::Webhook)] {
+        type Send = (String, Vec<u8>, Option<Vec<u8>>);
+        messages.func_wrap(name, move |mut caller: Caller, (target, payload, reply): Send| {
+            let bytes = target.len() + payload.len() + reply.as_ref().map_or(0, Vec::len);
+            let sent = call(&mut caller, bytes, |state| {
+                state.send(kind, target, payload.into(), reply.map(Into::into))
+            })?;
+            Ok((sent.map_err(WitSendFailure::from),))
+        })?;
+    }
+    messages.func_wrap("current-timer", |mut caller: Caller, ()| {
+        charge_call(&mut caller, 0)?;
+        let Origin::Timer(id) = caller.data_mut().call_state()?.origin() else { return Ok((None,)) };
+        Ok((Some(*id),))
+    })?;
+    messages.func_wrap("current-sender", |mut caller: Caller, ()| {
+        charge_call(&mut caller, 0)?;
+        let Origin::Machine(name) = caller.data_mut().call_state()?.origin() else { return Ok((None,)) };
+        Ok((Some(name.clone()),))
+    })?;
+    messages.func_wrap("current-outcome", |mut caller: Caller, ()| {
+        let outcome = match caller.data_mut().call_state()?.origin() {
+            Origin::Reply(receipt) => Some(WitOutcome::from(receipt)),
+            _ => None,
+        };
+        charge_call(&mut caller, outcome.as_ref().map_or(0, |outcome| outcome.body.len()))?;
+        Ok((outcome,))
+    })
+}
+
+fn link_log(linker: &mut Linker<Data>) -> Result<()> {
+    let mut log = linker.instance("statehouse:machine/log@0.1.0")?;
+    log.func_wrap("write", |mut caller: Caller, (level, message): (Level, String)| {
+        charge_call(&mut caller, message.len())?;
+        let data = caller.data_mut();
+        if matches!(level, Level::Error) {
+            data.wasi.note_error(message.as_bytes());
+            data.wasi.note_error(b"\n");
+        }
+        let done = data.call_state()?.log(level.into(), message);
+        data.trap(done)
+    })
+}
+
+impl From<LeaseFailure> for WitLeaseFailure {
+    fn from(failure: LeaseFailure) -> WitLeaseFailure {
+        match failure {
+            LeaseFailure::UnknownLease => WitLeaseFailure::UnknownLease,
+            LeaseFailure::TooMany => WitLeaseFailure::TooMany,
+        }
+    }
+}
+
+impl From<SendFailure> for WitSendFailure {
+    fn from(failure: SendFailure) -> WitSendFailure {
+        match failure {
+            SendFailure::OutboxFull => WitSendFailure::OutboxFull,
+            SendFailure::TooLarge => WitSendFailure::TooLarge,
+            SendFailure::TooFar => WitSendFailure::TooFar,
+            SendFailure::BadName => WitSendFailure::BadName,
+        }
+    }
+}
+
+impl From<&Receipt> for WitOutcome {
+    fn from(receipt: &Receipt) -> WitOutcome {
+        let status = match receipt.status() {
+            Status::Answered => WitStatus::Answered,
+            Status::Refused => WitStatus::Refused,
+            Status::Failed => WitStatus::Failed,
+            Status::UnknownReceiver => WitStatus::UnknownReceiver,
+            Status::Denied => WitStatus::Denied,
+            Status::Unknown => WitStatus::Unknown,
+        };
+        WitOutcome { id: receipt.id, status, code: receipt.code, body: receipt.body.to_vec() }
+    }
+}
+
+impl From<Level> for LogLevel {
+    fn from(level: Level) -> LogLevel {
+        match level {
+            Level::Debug => LogLevel::Debug,
+            Level::Info => LogLevel::Info,
+            Level::Warn => LogLevel::Warn,
+            Level::Error => LogLevel::Error,
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! A loaded module: the machine code of a component, linked with the contract and ready to be instantiated.
+//!
+//! Promises: loads only code with the right checksum, digest and engine, and links it with the contract
+//! and the allowed part of WASI, and nothing else.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use wasmtime::component::Linker;
+
+use super::bindings::{resident, stored};
+use super::engine::Engine;
+use super::instance::{GuestSettings, Live, WasmGuest};
+use super::limits::{INSTANTIATION_FUEL, Memories};
+use super::query::QueryPool;
+use super::shared::{self, Parts};
+use super::store_data::Data;
+use super::{host, wasi};
+use crate::error::Fault;
+use crate::machine::guest::{Guest, World};
+
+/// Why a module was not loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// The compiled code is damaged or for another engine: compile the module again.
+    #[error("{0}")]
+    Stale(String),
+    /// The module itself cannot be linked or instantiated: refuse it.
+    #[error("{0}")]
+    Rejected(String),
+    /// This computer failed.
+    #[error(transparent)]
+    Fault(#[from] Fault),
+}
+
+fn unlinked(error: &wasmtime::Error) -> String {
+    format!(
+        "the module does not fit the contract: {error:#}; build it with the machine.wit of this version and \
+         interfaces of WASI 0.2 as they are published"
+    )
+}
+
+/// A compiled component that is ready to be instantiated. Clones share it.
+#[derive(Clone)]
+pub struct LoadedComponent {
+    shared: Arc<ModuleState>,
+}
+
+struct ModuleState {
+    engine: Engine,
+    parts: Parts,
+    exports: Exports,
+}
+
+/// The component with its imports resolved and its exports found.
+pub(super) enum Exports {
+    Stored(stored::StoredPre<Data>),
+    Resident(resident::ResidentPre<Data>),
+}
+
+impl LoadedComponent {
+    /// Loads the output of [`Compiler`](super::compile::Compiler) for a component of `world`. The caller must
+    /// have compared the file with the checksum that was recorded when it was stored.
+    ///
+    /// # Errors
+    /// `Stale` if the component must be compiled again; `Rejected` if it does not fit the contract after all.
+    pub fn load(engine: &Engine, artefact: &Path, world: World) -> Result<LoadedComponent, LoadError> {
+        // SAFETY: undefined behaviour is possible only with bytes that this version of wasmtime did not
+        // produce, or that change while they are mapped. Only this program writes the file, with the output
+        // of its own compiler, and replaces it only by renaming; its checksum was verified just now; and
+        // wasmtime compares its own version and settings. Anyone who can write to the data directory can
+        // replace the program as well.
+        let parts = unsafe { Parts::load_file(engine.wasmtime(), artefact) };
+        let parts = parts.map_err(|e| {
+            LoadError::Stale(format!("the compiled module {} cannot be loaded: {e:#}", artefact.display()))
+        })?;
+        let exports = link(engine, &parts, world).map_err(|e| LoadError::Rejected(unlinked(&e)))?;
+        Ok(LoadedComponent { shared: Arc::new(ModuleState { engine: engine.clone(), parts, exports }) })
+    }
+
+    /// Creates one instance and drops it, within the fixed budget of instantiation: at upload, to refuse a
+    /// module that could never run.
+    pub fn try_instance(&self) -> Result<(), LoadError> {
+        let memory_bytes_max = self.engine().settings().memory_bytes_max;
+        let live = Live::make_within(self, [0; 32], memory_bytes_max, INSTANTIATION_FUEL)?;
+        match live.broken() {
+            Some(why) => Err(LoadError::Rejected(format!(
+                "the module cannot be used: {why}; its initialisation must neither trap nor use more than \
+                 {INSTANTIATION_FUEL} of fuel: leave it to the input `created`"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The same module in an engine with `factor` times the usual stack.
+    pub(super) fn with_stack(&self, factor: u32) -> Result<LoadedComponent, Fault> {
+        let engine = self.engine().with_stack(factor)?;
+        let failed =
+            |e: wasmtime::Error| Fault::new(format!("cannot load a module with a larger stack: {e:#}"));
+        let parts = self.shared.parts.copy_to(engine.wasmtime()).map_err(failed)?;
+        let exports = link(&engine, &parts, self.world()).map_err(failed)?;
+        Ok(LoadedComponent { shared: Arc::new(ModuleState { engine, parts, exports }) })
+    }
+
+    /// Returns the component for one machine. `seed` is the machine's own, the same on every replica; the
+    /// random bytes of guests are derived from it.
+    pub fn guest(&self, seed: [u8; 32], settings: GuestSettings) -> Box<dyn Guest> {
+        Box::new(self.wasm_guest(seed, settings))
+    }
+
+    /// Like [`guest`](Module::guest), with its concrete type, whose instances report the fuel and memory that
+    /// they used.
+    pub fn wasm_guest(&self, seed: [u8; 32], settings: GuestSettings) -> WasmGuest {
+        WasmGuest::new(self.clone(), seed, settings)
+    }
+
+    /// Creates the pool of warm instances for the queries of one machine.
+    pub fn queries(&self, seed: [u8; 32]) -> QueryPool {
+        self.queries_within(seed, self.engine().settings().memory_bytes_max)
+    }
+
+    /// Creates such a pool whose instances have at most `memory_bytes_max` bytes of memory.
+    pub fn queries_within(&self, seed: [u8; 32], memory_bytes_max: usize) -> QueryPool {
+        QueryPool::new(self.clone(), seed, memory_bytes_max)
+    }
+
+    /// The world that the module implements.
+    pub fn world(&self) -> World {
+        match self.shared.exports {
+            Exports::Stored(_) => World::Stored,
+            Exports::Resident(_) => World::Resident,
+        }
+    }
+
+    /// The linear memories of each of its instances.
+    #[doc(hidden)]
+    pub fn memories(&self) -> Memories {
+        Memories::of(match self.exports() {
+            Exports::Stored(pre) => pre.instance_pre().component(),
+            Exports::Resident(pre) => pre.instance_pre().component(),
+        })
+    }
+
+    /// The engine that runs it.
+    pub fn engine(&self) -> &Engine {
+        &self.shared.engine
+    }
+
+    pub(super) fn exports(&self) -> &Exports {
+        &self.shared.exports
+    }
+}
+
+/// Resolves the imports, which validation has compared with the contract.
+fn link(engine: &Engine, parts: &Parts, world: World) -> wasmtime::Result<Exports> {
+    let component = &parts.component;
+    let mut linker = Linker::new(engine.wasmtime());
+    parts.link(&mut linker)?;
+    host::link_host(&mut linker)?;
+    match world {
+        World::Stored => host::link_store(&mut linker)?,
+        World::Resident => host::link_snapshot_stream(&mut linker)?,
+    }
+    for (name, _) in component.component_type().imports(engine.wasmtime()) {
+        if !name.starts_with("statehouse:machine/") && !shared::is_import(name) {
+            wasi::link(&mut linker, name)?;
+        }
+    }
+    // All other functions of the allowed WASI interfaces trap when they are called.
+    linker.define_unknown_imports_as_traps(component)?;
+    let pre = linker.instantiate_pre(component)?;
+    Ok(match world {
+        World::Stored => Exports::Stored(stored::StoredPre::new(pre)?),
+        World::Resident => Exports::Resident(resident::ResidentPre::new(pre)?),
+    })
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `LoadedComponent`")]
+pub type Module = LoadedComponent;

@@ -1,0 +1,319 @@
+//! Runs queries of stored machines in a pool of warm instances. Instances are reused, because a new one costs
+//! as much as the rest of a read, and queries need not be deterministic.
+//!
+//! Each query has its own budget of fuel and time. Memory, tables and handles that a guest leaks accumulate
+//! over the queries of an instance, so a query that fails in a used instance is repeated in a new one. An
+//! instance is replaced after a trap, after an exceeded budget, when a memory or table is full, or after some
+//! thousands of queries. Nothing here waits: every calling thread runs its query at once.
+//!
+//! A guest may keep data in its globals. So a pool serves one machine, an instance serves one state of it,
+//! and an instance that has asked for its user serves only that user.
+
+use parking_lot::Mutex;
+
+use super::instance::{Budget, Live};
+use super::limits::InstancePermit;
+use super::module::LoadedComponent;
+use crate::error::Fault;
+use crate::id::Revision;
+use crate::machine::call::CallState;
+use crate::machine::guest::{Ending, QueryView};
+
+/// An instance is replaced after this many queries, which limits how much a guest can leak.
+pub const USES_MAX: u32 = 4_096;
+
+/// Maximum number of idle instances of one machine. The engine limits them for all machines together.
+const IDLE_MAX: usize = 16;
+
+/// An instance is replaced after this much of the log's time. The host cannot see whether a guest has cached
+/// a result that depends on the time.
+const AGE_MS_MAX: u64 = 1_000;
+
+/// The warm instances of one machine.
+pub struct QueryPool {
+    module: LoadedComponent,
+    seed: [u8; 32],
+    memory_bytes_max: usize,
+    /// Whether the guest compares its caches with the store, so that an instance can serve several states.
+    checks_caches: bool,
+    idle: Mutex<Vec<Warm>>,
+}
+
+struct Warm {
+    live: Live,
+    uses: u32,
+    /// The index of its last query, and the time of its first.
+    index: u64,
+    began_ms: u64,
+    /// Changes with a rollback, after which a guest's own counter may stand for another state.
+    history_first: Revision,
+    /// The user that it has asked for; empty if there was none.
+    user: Option<String>,
+    /// The permit to keep this instance warm. Without one, it is dropped after its query.
+    place: Option<InstancePermit>,
+}
+
+impl QueryPool {
+    pub(super) fn new(module: LoadedComponent, seed: [u8; 32], memory_bytes_max: usize) -> QueryPool {
+        QueryPool { module, seed, memory_bytes_max, checks_caches: false, idle: Mutex::default() }
+    }
+
+    /// Sets whether instances stay in use when the state changes.
+    #[doc(hidden)]
+    pub fn with_checked_caches(self, checks_caches: bool) -> QueryPool {
+        QueryPool { checks_caches, ..self }
+    }
+
+    /// Runs one query. After `Exhausted`, it is safe to run it again with a larger budget.
+    pub fn query(
+        &self,
+        call_state: CallState,
+        view: QueryView,
+        request: &[u8],
+        budget: Budget,
+    ) -> (CallState, Ending) {
+        let Some(warm) = self.take(&call_state, view) else {
+            return self.query_fresh(call_state, view, request, budget);
+        };
+        let (mut call_state, ending, was_full) = self.query_in(warm, call_state, view, request, budget);
+        let is_own_failure = matches!(ending, Ending::Exhausted(_) | Ending::Fault(_));
+        if !is_own_failure && (was_full || matches!(ending, Ending::Trapped(_))) {
+            drop(call_state.take_log_lines());
+            return self.query_fresh(call_state, view, request, budget);
+        }
+        (call_state, ending)
+    }
+
+    /// Runs one query in a new instance. For queries that take long anyway: in a used instance, the leftovers
+    /// of earlier queries could use up their time.
+    pub fn query_fresh(
+        &self,
+        call_state: CallState,
+        view: QueryView,
+        request: &[u8],
+        budget: Budget,
+    ) -> (CallState, Ending) {
+        match self.make(view, call_state.history_first()) {
+            Ok(fresh) => {
+                let (call_state, ending, _) = self.query_in(fresh, call_state, view, request, budget);
+                (call_state, ending)
+            }
+            Err(fault) => (call_state, Ending::Fault(fault)),
+        }
+    }
+
+    /// Runs one query in this instance. Also returns whether a memory or table was full.
+    fn query_in(
+        &self,
+        mut warm: Warm,
+        call_state: CallState,
+        view: QueryView,
+        request: &[u8],
+        budget: Budget,
+    ) -> (CallState, Ending, bool) {
+        if warm.uses == 0 || warm.index != view.index {
+            match call_state.is_isolated() {
+                Ok(false) => warm.index = view.index,
+                Ok(true) if warm.uses == 0 => warm.place = None,
+                Ok(true) => {
+                    let (call_state, ending) = self.query_fresh(call_state, view, request, budget);
+                    return (call_state, ending, false);
+                }
+                Err(fault) => return (call_state, Ending::Fault(fault), false),
+            }
+        }
+        let (call_state, ending) = warm.live.query(call_state, view, request, budget);
+        warm.uses += 1;
+        if warm.live.knows_user() {
+            warm.user.get_or_insert_with(|| call_state.user().unwrap_or_default().to_owned());
+        }
+        let ending = match ending {
+            Ending::Trapped(why) if warm.live.was_denied_memory() => {
+                let max = self.memory_bytes_max;
+                Ending::Trapped(format!(
+                    "the guest asked for more memory than the {max} bytes that its machine may have: {why}"
+                ))
+            }
+            ending => ending,
+        };
+        let was_full = warm.live.was_full();
+        if !was_full {
+            self.keep(warm);
+        }
+        (call_state, ending, was_full)
+    }
+
+    /// Drops the idle instances, for a machine that gets few queries.
+    pub fn cool(&self) {
+        self.idle.lock().clear();
+    }
+
+    /// Takes an idle instance that remembers nothing of another state or user, and drops the outdated ones.
+    fn take(&self, call_state: &CallState, view: QueryView) -> Option<Warm> {
+        let user = call_state.user().unwrap_or_default();
+        let is_outdated = |warm: &mut Warm| {
+            warm.index < view.index && !self.checks_caches
+                || warm.began_ms.abs_diff(view.time) > AGE_MS_MAX
+                || warm.history_first != call_state.history_first()
+        };
+        let fits = |warm: &Warm| {
+            (self.checks_caches || warm.index == view.index)
+                && warm.user.as_deref().is_none_or(|it| it == user)
+        };
+        let mut idle = self.idle.lock();
+        let outdated = Vec::from_iter(idle.extract_if(.., is_outdated));
+        let warm = idle.iter().rposition(fits).map(|position| idle.remove(position));
+        // Dropping an instance takes time, so the lock goes first.
+        drop((idle, outdated));
+        warm
+    }
+
+    fn keep(&self, warm: Warm) {
+        if warm.live.is_alive() && warm.uses < USES_MAX && warm.place.is_some() {
+            let mut idle = self.idle.lock();
+            let least_recent = (idle.len() == IDLE_MAX).then(|| idle.remove(0));
+            idle.push(warm);
+            drop((idle, least_recent));
+        }
+    }
+
+    fn make(&self, view: QueryView, history_first: Revision) -> Result<Warm, Fault> {
+        let live = Live::make(&self.module, self.seed, self.memory_bytes_max)?;
+        let place = self.module.engine().permit_warm(self.module.memories());
+        Ok(Warm { live, uses: 0, index: view.index, began_ms: view.time, history_first, user: None, place })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::batch::AppliedState;
+    use crate::wasm::testing::*;
+    use std::time::Duration;
+
+    const BUDGET: Budget = Budget { fuel: 10_000_000, epoch_ticks: 1_000 };
+
+    fn pool(query: &str) -> QueryPool {
+        load(&stored(&guest_text("(global $count (mut i32) (i32.const 0))", "(call $ok)", query)))
+            .queries([0; 32])
+    }
+
+    /// Answers with the number of queries that the instance has run.
+    const COUNT: &str = "(global.set $count (i32.add (global.get $count) (i32.const 1)))
+        (i32.store (i32.const 128) (global.get $count))
+        (call $answer (i32.const 128) (i32.const 4))";
+
+    fn ask(pool: &QueryPool, budget: Budget) -> Ending {
+        pool.query(query_frame(), VIEW, b"", budget).1
+    }
+
+    fn count(pool: &QueryPool) -> u32 {
+        u32::from_le_bytes(answer(ask(pool, BUDGET)).try_into().unwrap())
+    }
+
+    #[test]
+    fn an_instance_is_used_again_up_to_its_limit() {
+        let pool = pool(COUNT);
+        for use_number in 1..=USES_MAX {
+            assert_eq!(count(&pool), use_number);
+        }
+        assert_eq!(count(&pool), 1);
+        pool.cool();
+        assert_eq!(count(&pool), 1);
+    }
+
+    fn count_at(pool: &QueryPool, call_state: CallState, view: QueryView) -> u8 {
+        answer(pool.query(call_state, view, b"", BUDGET).1)[0]
+    }
+
+    #[test]
+    fn an_instance_serves_for_a_second_and_only_one_state_unless_it_checks_its_caches() {
+        let views = [(5, 0), (5, 900), (6, 900), (5, 900), (6, 1_900), (6, 1_901)];
+        let counts = |pool: QueryPool| {
+            views.map(|(index, time)| count_at(&pool, query_frame(), QueryView { index, time, ..VIEW }))
+        };
+        assert_eq!(counts(pool(COUNT)), [1, 2, 1, 1, 2, 1]);
+        assert_eq!(counts(pool(COUNT).with_checked_caches(true)), [1, 2, 3, 4, 1, 2]);
+
+        let checking = pool(COUNT).with_checked_caches(true);
+        let forked = AppliedState { history_first: Revision(9), ..AppliedState::default() };
+        assert_eq!(count(&checking), 1);
+        assert_eq!(count_at(&checking, CallState::for_query(empty_view(), VIEW, &forked), VIEW), 1);
+    }
+
+    #[test]
+    fn an_instance_that_has_asked_for_its_user_serves_no_other() {
+        let items = r#"(import "statehouse:machine/identity@0.1.0" "user" (func $user (param i32)))
+            (global $count (mut i32) (i32.const 0))"#;
+        let query = format!("(if (i32.eqz (global.get $count)) (then (call $user (i32.const 200)))) {COUNT}");
+        let asking = load(&component_of(&guest_text(items, "(call $ok)", &query), &[], "stored-extended"));
+        let counts = |pool: QueryPool| {
+            ["", "ann", "ann", "bob", "ann", ""]
+                .map(|user| count_at(&pool, query_frame().with_user(user), VIEW))
+        };
+        assert_eq!(counts(asking.queries([0; 32])), [1, 1, 2, 1, 3, 2]);
+        assert_eq!(counts(asking.queries([0; 32]).with_checked_caches(true)), [1, 1, 2, 1, 3, 2]);
+        assert_eq!(counts(pool(COUNT)), [1, 2, 3, 4, 5, 6]);
+    }
+
+    #[test]
+    fn an_instance_is_replaced_after_a_trap_or_an_overrun() {
+        // The third query of each instance traps, and is repeated in another one.
+        let pool =
+            pool(&format!("(if (i32.eq (global.get $count) (i32.const 2)) (then unreachable)) {COUNT}"));
+        assert_eq!([(); 5].map(|()| count(&pool)), [1, 2, 1, 2, 1]);
+        assert!(matches!(ask(&pool, Budget { fuel: 5, ..BUDGET }), Ending::Exhausted(_)));
+        assert_eq!(count(&pool), 1);
+    }
+
+    #[test]
+    fn a_query_that_loops_is_stopped_by_fuel_or_time() {
+        let pool = pool("(loop (br 0)) unreachable");
+        let Ending::Exhausted(why) = ask(&pool, BUDGET) else { panic!("it did not run out of fuel") };
+        assert!(why.contains("fuel"), "{why}");
+        let Ending::Exhausted(why) = ask(&pool, Budget::of_time(Duration::from_millis(20))) else {
+            panic!("it did not run out of time")
+        };
+        assert!(why.contains("time"), "{why}");
+    }
+
+    /// A guest that leaks 1 MiB with each query uses up its 256 MiB long before the instance is replaced
+    /// because of its number of queries. No client notices, whether the guest then traps or refuses.
+    #[test]
+    fn a_query_does_not_fail_because_earlier_ones_used_up_the_instance() {
+        let full = "(call $refuse (i32.const 7) (i32.const 0) (i32.const 0))";
+        let memory = "(i32.eq (i32.const -1) (memory.grow (i32.const 16)))";
+        let table = "(i32.eq (i32.const -1) (table.grow $leak (ref.null func) (i32.const 500)))";
+        for (grown, fails) in [(memory, "unreachable"), (memory, full), (table, "unreachable"), (table, full)]
+        {
+            let query = format!("(if {grown} (then (return {fails}))) (call $ok)");
+            let items = "(table $leak 1 funcref)";
+            let pool = load(&stored(&guest_text(items, "(call $ok)", &query))).queries([0; 32]);
+            for number in 0..600 {
+                let ending = ask(&pool, BUDGET);
+                assert!(matches!(ending, Ending::Answer(_)), "query {number} of {query}: {ending:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_query_out_of_memory_says_so() {
+        let pool = pool(
+            "(if (i32.eq (i32.const -1) (memory.grow (i32.const 60000))) (then unreachable)) (call $ok)",
+        );
+        let Ending::Trapped(why) = ask(&pool, BUDGET) else { panic!("the guest got the memory") };
+        assert!(why.contains("more memory than the 268435456 bytes"), "{why}");
+    }
+
+    #[test]
+    fn many_threads_ask_at_the_same_time() {
+        let pool = pool(COUNT);
+        let answers = std::thread::scope(|scope| {
+            let threads: Vec<_> =
+                (0..4).map(|_| scope.spawn(|| (0..200).map(|_| count(&pool)).collect::<Vec<_>>())).collect();
+            threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect::<Vec<_>>()
+        });
+        assert_eq!(answers.len(), 800);
+        assert!(pool.idle.lock().len() <= 4);
+    }
+}

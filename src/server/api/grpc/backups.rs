@@ -1,0 +1,43 @@
+//! The gRPC service `Backups`: the steps of backups and restores.
+
+use std::sync::Arc;
+
+use prost::Message;
+use tonic::{Request, Response};
+
+use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::backup::{self, BackupEndpoint, ImportStep};
+use crate::messages::backup::{ExportRequest, ImportRequest, RestoreMachine, StepResponse};
+use crate::proto::v1::backups_server::Backups;
+use crate::proto::v1::{ReadAccountsRequest, ReadAccountsResponse};
+
+/// Implements the gRPC service `Backups`.
+pub struct BackupsService(pub Arc<ServiceContext>);
+
+#[tonic::async_trait]
+impl Backups for BackupsService {
+    async fn export(&self, request: Request<ExportRequest>) -> GrpcResult<StepResponse> {
+        let step = backup::step(request.into_inner().step).map_err(refused)?;
+        self.0.node.export(step).await.map(Response::new).map_err(refused)
+    }
+
+    async fn read_accounts(&self, request: Request<ReadAccountsRequest>) -> GrpcResult<ReadAccountsResponse> {
+        let (found, unchecked) =
+            self.0.node.accounts_with(request.into_inner().machines).await.map_err(refused)?;
+        let accounts = found.iter().map(|accounts| accounts.encode_to_vec().into()).collect();
+        Ok(Response::new(ReadAccountsResponse { accounts, unchecked }))
+    }
+
+    async fn import(&self, request: Request<ImportRequest>) -> GrpcResult<StepResponse> {
+        let step = backup::step(request.into_inner().step).map_err(refused)?;
+        match &step {
+            ImportStep::Machine(RestoreMachine { machine: Some(machine), .. }) => {
+                audit::note_machine(&machine.name)
+            }
+            ImportStep::Rules(rules) => audit::note_details(format_args!("{} users", rules.users.len())),
+            ImportStep::Destination(_) => audit::note_details("a destination"),
+            _ => {}
+        }
+        self.0.node.import(step).await.map(Response::new).map_err(refused)
+    }
+}

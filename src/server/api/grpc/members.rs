@@ -1,0 +1,105 @@
+//! The gRPC service `Members`: lists and changes the nodes of the cluster.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response};
+
+use crate::address;
+use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::config::{check_address, check_node_name};
+use crate::error::Error;
+use crate::messages::JoinRequest;
+use crate::proto::v1;
+use crate::proto::v1::members_server::Members;
+
+/// Implements the gRPC service `Members`.
+pub struct MembersService(pub Arc<ServiceContext>);
+
+fn introduction(request: v1::JoinRequest) -> Result<JoinRequest, Error> {
+    check_node_name(&request.name).map_err(Error::Invalid)?;
+    check_address(&request.peer_address).map_err(Error::Invalid)?;
+    if request.node == 0 {
+        return Err(Error::Invalid("a node's id cannot be 0".into()));
+    }
+    Ok(request.into())
+}
+
+#[deny(clippy::missing_trait_methods, reason = "the defaults only refuse")]
+#[tonic::async_trait]
+impl Members for MembersService {
+    async fn list(&self, _request: Request<v1::ListMembersRequest>) -> GrpcResult<v1::ListMembersResponse> {
+        let node = &self.0.node;
+        let members = node.members().into_iter().map(Into::into).collect();
+        Ok(Response::new(v1::ListMembersResponse { cluster: node.cluster(), members }))
+    }
+
+    async fn join(&self, request: Request<v1::JoinRequest>) -> GrpcResult<v1::JoinResponse> {
+        let node = introduction(request.into_inner()).map_err(refused)?;
+        audit::note_details(format_args!("the node {:?}", node.name));
+        let invitation = self.0.node.introduce(node).await.map_err(refused)?;
+        Ok(Response::new(invitation.into()))
+    }
+
+    async fn remove(
+        &self,
+        request: Request<v1::RemoveMemberRequest>,
+    ) -> GrpcResult<v1::RemoveMemberResponse> {
+        let name = request.into_inner().name;
+        audit::note_details(format_args!("the node {name:?}"));
+        self.0.node.remove_member(&name).await.map_err(refused)?;
+        Ok(Response::new(v1::RemoveMemberResponse {}))
+    }
+
+    async fn update(
+        &self,
+        request: Request<v1::UpdateMemberRequest>,
+    ) -> GrpcResult<v1::UpdateMemberResponse> {
+        let v1::UpdateMemberRequest { name, peer_address } = request.into_inner();
+        audit::note_details(format_args!("the node {name:?} at {peer_address:?}"));
+        let address = address::host_and_port(&peer_address).and_then(|address| address::advertised(&address));
+        let address = address.map_err(|why| refused(Error::Invalid(why)))?;
+        self.0.node.update_member(&name, address).await.map_err(refused)?;
+        Ok(Response::new(v1::UpdateMemberResponse {}))
+    }
+
+    async fn promote(
+        &self,
+        request: Request<v1::PromoteMemberRequest>,
+    ) -> GrpcResult<v1::PromoteMemberResponse> {
+        let name = request.into_inner().name;
+        audit::note_details(format_args!("the node {name:?}"));
+        self.0.node.promote_member(&name).await.map_err(refused)?;
+        Ok(Response::new(v1::PromoteMemberResponse {}))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<v1::TransferLeaderRequest>,
+    ) -> GrpcResult<v1::TransferLeaderResponse> {
+        let v1::TransferLeaderRequest { machine, to } = request.into_inner();
+        audit::note_machine(&machine);
+        audit::note_details(format_args!("to the node {to:?}"));
+        let machine = Some(machine.as_str()).filter(|machine| !machine.is_empty());
+        self.0.node.transfer_leader(machine, &to).await.map_err(refused)?;
+        Ok(Response::new(v1::TransferLeaderResponse {}))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_join_request_is_validated() {
+        let request = |node, name: &str, peer_address: &str| v1::JoinRequest {
+            node,
+            name: name.into(),
+            peer_address: peer_address.into(),
+            ..v1::JoinRequest::default()
+        };
+        assert!(introduction(request(1, "a", "host:1")).is_ok());
+        for wrong in [request(0, "a", "host:1"), request(1, "a b", "host:1"), request(1, "a", "host")] {
+            assert!(matches!(introduction(wrong), Err(Error::Invalid(_))));
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! The gRPC services of `proto/statehouse/v1`, one file each, and gRPC's health service.
+
+pub(super) mod backups;
+pub(super) mod balancing;
+pub(super) mod commands;
+pub(super) mod destinations;
+pub(super) mod health;
+pub(super) mod leases;
+pub(super) mod machines;
+pub(super) mod members;
+pub(super) mod modules;
+pub(super) mod nodes;
+pub(super) mod outboxes;
+pub(super) mod rehearsals;
+pub(super) mod replays;
+pub(super) mod sessions;
+pub(super) mod watches;

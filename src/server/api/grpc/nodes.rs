@@ -1,0 +1,32 @@
+//! The gRPC service `Nodes`: reports the status of nodes.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response};
+
+use crate::api::auth::Caller;
+use crate::api::{GrpcResult, ServiceContext};
+use crate::proto::convert;
+use crate::proto::v1;
+use crate::proto::v1::nodes_server::Nodes;
+
+/// Implements the gRPC service `Nodes`.
+pub struct NodesService(pub Arc<ServiceContext>);
+
+#[tonic::async_trait]
+impl Nodes for NodesService {
+    async fn status(&self, request: Request<v1::StatusRequest>) -> GrpcResult<v1::StatusResponse> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
+        let not_ready = self.0.check_ready().err().map(|error| error.to_string());
+        let mut status = node.status();
+        // The names of machines are only for those that may use them.
+        status.machines.retain(|machine| caller.sees(node, &machine.name));
+        status.outdated_machines.retain(|machine| caller.sees(node, machine));
+        Ok(Response::new(convert::status(status, not_ready)))
+    }
+
+    async fn survey(&self, _request: Request<v1::SurveyRequest>) -> GrpcResult<v1::SurveyResponse> {
+        let nodes = self.0.node.survey().await.into_iter().map(Into::into).collect();
+        Ok(Response::new(v1::SurveyResponse { nodes }))
+    }
+}

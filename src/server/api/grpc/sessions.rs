@@ -1,0 +1,36 @@
+//! The gRPC service `Sessions`: opens and closes sessions. Their commands go through `Commands`; `Leases`
+//! keeps them alive.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::{Request, Response};
+
+use crate::api::auth::Caller;
+use crate::api::{GrpcResult, ServiceContext, refused};
+use crate::proto::v1;
+use crate::proto::v1::sessions_server::Sessions;
+
+/// Implements the gRPC service `Sessions`.
+pub struct SessionsService(pub Arc<ServiceContext>);
+
+#[tonic::async_trait]
+impl Sessions for SessionsService {
+    async fn open(&self, request: Request<v1::OpenSessionRequest>) -> GrpcResult<v1::OpenSessionResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::OpenSessionRequest { machine, ttl_ms } = request.into_inner();
+        caller.check_session(&self.0.node, &machine)?;
+        let node = caller.through(&self.0.node);
+        let opened = node.open_session(&machine, Duration::from_millis(ttl_ms)).await;
+        Ok(Response::new(opened.map_err(refused)?.into()))
+    }
+
+    async fn close(&self, request: Request<v1::CloseSessionRequest>) -> GrpcResult<v1::CloseSessionResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::CloseSessionRequest { machine, session } = request.into_inner();
+        caller.check_session(&self.0.node, &machine)?;
+        caller.check_revoke(&self.0.node, &machine, session).await.map_err(refused)?;
+        self.0.node.close_session(&machine, session).await.map_err(refused)?;
+        Ok(Response::new(v1::CloseSessionResponse {}))
+    }
+}

@@ -1,0 +1,243 @@
+//! Commands and queries: the functions of typed machines, and bytes for any machine.
+
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderName, Method};
+use axum::response::Response;
+
+use super::input::{BodyLimit, QueryString, shown};
+use super::problem::{self, Problem};
+use super::route::{QUERY, check_method};
+use super::{Admitted, BYTES, JSON, exactly_once, response};
+use crate::access::Right;
+use crate::api::audit;
+use crate::api::commands::{self, trace_of};
+use crate::error::Error;
+use crate::id::{Index, Revision};
+use crate::interface::{Function, FunctionKind, Interface};
+use crate::machine::outcome::{HostCode, Outcome};
+use crate::messages::Consistency;
+
+pub static INDEX: HeaderName = HeaderName::from_static("statehouse-index");
+pub static REVISION: HeaderName = HeaderName::from_static("statehouse-revision");
+
+/// The remedy for arguments in the query string of a POST.
+const ARGUMENTS_IN_BODY: &str =
+    "POST takes its arguments in the body, and only queries take `_consistency` and `_min_index`";
+
+impl Admitted<'_> {
+    /// Calls a function of a typed machine.
+    pub(super) async fn call_function(
+        &self,
+        machine: &str,
+        name: &str,
+        body: &mut Body,
+    ) -> Result<Response, Problem> {
+        let interface = match self.api.context.node.interface(machine).await? {
+            Some(interface) => interface,
+            None => match self.typed(machine).await {
+                Err(why @ Error::FailedPrecondition(_)) => {
+                    return Box::pin(self.reject(machine, name, why.into())).await;
+                }
+                latest => latest?,
+            },
+        };
+        let mismatch = match self.call_by(&interface, machine, name, body).await {
+            Err(problem) if problem.is_mismatch() => problem,
+            answer => return answer,
+        };
+        // Clients give up after a mismatch, so it must not come from an interface that is out of date.
+        if self.typed(machine).await.is_ok_and(|latest| !Arc::ptr_eq(&latest, &interface)) {
+            let why = format!("the machine {machine:?} is being upgraded: try again");
+            return Err(Error::Unavailable(why).into());
+        }
+        Box::pin(self.reject(machine, name, mismatch)).await
+    }
+
+    /// Answers a call that does not fit the machine. It may repeat a command that did fit before a rollback
+    /// or a forced upgrade, and its client must not conclude that the command was never applied.
+    async fn reject(&self, machine: &str, name: &str, problem: Problem) -> Result<Response, Problem> {
+        let node = self.caller.through(&self.api.context.node);
+        let (numbered, key) = exactly_once::read(self.head).unwrap_or_default();
+        let may_repeat = self.head.method == Method::POST && numbered.is_some() != key.is_some();
+        if !may_repeat || self.caller.check_session(&node, machine).is_err() {
+            return Err(problem);
+        }
+        let _busy = self.connection.begin_call()?;
+        let doubt = match node
+            .stored_outcome(machine, numbered.map(Into::into), key.unwrap_or_default())
+            .await
+        {
+            Ok(Some((first, reason))) if key.is_none() => {
+                return Ok(at(first.index, first.revision, answer(first.outcome, reason, Some(name))));
+            }
+            // Without their types, the arguments cannot be compared with those of the first command.
+            Ok(Some((first, _))) if matches!(first.outcome, Outcome::Ok(_)) => format!(
+                "A command with this idempotency key was applied at index {}. If this request repeats it, \
+                 do not send it with a new key",
+                first.index
+            ),
+            Ok(_) | Err(Error::Invalid(_)) => return Err(problem),
+            Err(why @ (Error::SessionExpired(_) | Error::NumberPassed(_) | Error::Denied(_))) => {
+                return Err(why.into());
+            }
+            Err(why) => format!("It is unknown whether an earlier attempt was applied: {why}"),
+        };
+        Err(problem.with_doubt(doubt))
+    }
+
+    async fn call_by(
+        &self,
+        interface: &Interface,
+        machine: &str,
+        name: &str,
+        body: &mut Body,
+    ) -> Result<Response, Problem> {
+        let (node, method) = (&self.api.context.node, &self.head.method);
+        let (kind, function) = interface.function(name).map_err(Error::NotFound)?;
+        audit::note_details(format_args!("the function {name}"));
+        let mut parameters = QueryString::of(self.head)?;
+        if kind == FunctionKind::Command {
+            check_method(method, "POST", "a command")?;
+            self.caller.check(node, Right::Command, machine)?;
+            parameters.finish(ARGUMENTS_IN_BODY)?;
+            let command = self.read_arguments(function, body, self.command_limit()).await?;
+            return self.apply(machine, command, Some(name)).await;
+        }
+        audit::note_reading_method(QUERY);
+        check_method(method, "GET, HEAD, POST", "a query")?;
+        self.caller.check(node, Right::Query, machine)?;
+        let consistency = take_consistency(&mut parameters)?;
+        let request = if method != Method::POST {
+            self.check_no_body(body, "put the arguments into the query string, or use POST").await?;
+            function.encode_words(parameters.into_words()?).map_err(Error::Invalid)?.into()
+        } else {
+            parameters.finish(ARGUMENTS_IN_BODY)?;
+            self.read_arguments(function, body, self.query_limit()).await?
+        };
+        self.query(machine, request, consistency, Some(name)).await
+    }
+
+    /// Reads the arguments in a body, and returns the machine's input. The limit applies to both.
+    async fn read_arguments(
+        &self,
+        function: &Function,
+        body: &mut Body,
+        limit: BodyLimit,
+    ) -> Result<Bytes, Problem> {
+        let arguments = self.read_body(body, limit).await?;
+        let input = encode(function, &arguments)?;
+        let (sent, encoded, BodyLimit { bytes_max, remedy }) = (arguments.len(), input.len(), limit);
+        if encoded as u64 <= bytes_max {
+            return Ok(input);
+        }
+        let why = format!(
+            "the body of {sent} bytes grows to {encoded} in its canonical form, which has the function's \
+             name and quotes around integers of 64 bits; the limit is {bytes_max}: {remedy}"
+        );
+        Err(Error::TooLarge(why).into())
+    }
+
+    /// Sends the body as a command.
+    pub(super) async fn apply_bytes(&self, machine: &str, body: &mut Body) -> Result<Response, Problem> {
+        QueryString::of(self.head)?.finish(ARGUMENTS_IN_BODY)?;
+        let command = self.read_body(body, self.command_limit()).await?;
+        self.apply(machine, command, None).await
+    }
+
+    /// Sends the body as a query.
+    pub(super) async fn query_bytes(&self, machine: &str, body: &mut Body) -> Result<Response, Problem> {
+        let mut parameters = QueryString::of(self.head)?;
+        let consistency = take_consistency(&mut parameters)?;
+        parameters.finish(ARGUMENTS_IN_BODY)?;
+        let request = self.read_body(body, self.query_limit()).await?;
+        self.query(machine, request, consistency, None).await
+    }
+
+    fn command_limit(&self) -> BodyLimit {
+        let bytes_max = self.api.context.limits.command_bytes_max;
+        BodyLimit { bytes_max, remedy: "split the command, or raise `limits.command_bytes_max`" }
+    }
+
+    fn query_limit(&self) -> BodyLimit {
+        let bytes_max = self.api.context.limits.query_bytes_max;
+        BodyLimit { bytes_max, remedy: "ask for less, or raise `limits.query_bytes_max`" }
+    }
+
+    async fn apply(
+        &self,
+        machine: &str,
+        command: Bytes,
+        function: Option<&str>,
+    ) -> Result<Response, Problem> {
+        let (numbered, key) = exactly_once::read(self.head)?;
+        let key = key.map(str::to_owned);
+        let _busy = self.connection.begin_call()?;
+        let client = (self.caller.through(&self.api.context.node), self.caller.clone());
+        let trace = trace_of(&self.head.headers);
+        let (applied, reason) =
+            commands::apply(client, Ok(machine.into()), command, numbered, key, trace).await?;
+        Ok(at(applied.index, applied.revision, answer(applied.outcome, reason, function)))
+    }
+
+    async fn query(
+        &self,
+        machine: &str,
+        request: Bytes,
+        consistency: Consistency,
+        function: Option<&str>,
+    ) -> Result<Response, Problem> {
+        let _busy = self.connection.begin_call()?;
+        let client = (self.caller.through(&self.api.context.node), self.caller.clone());
+        let (bytes_max, trace) = (self.api.context.limits.query_bytes_max, trace_of(&self.head.headers));
+        let read =
+            commands::query(client, Ok(machine.into()), request, Ok(consistency), bytes_max, trace).await?;
+        Ok(at(read.index, read.revision, answer(read.outcome.into(), None, function)))
+    }
+}
+
+/// Checks the arguments in a body, and returns the machine's input.
+pub fn encode(function: &Function, body: &[u8]) -> Result<Bytes, Error> {
+    Ok(function.encode_arguments(body).map_err(Error::Invalid)?.into())
+}
+
+fn take_consistency(parameters: &mut QueryString) -> Result<Consistency, Error> {
+    match (parameters.take_text("_consistency")?.as_deref(), parameters.take_number("_min_index")?) {
+        (None | Some("linearizable"), None) => Ok(Consistency::Linearizable),
+        (Some("lease"), None) => Ok(Consistency::Lease),
+        (Some("local"), index) => Ok(Consistency::Local { min_index: Index(index.unwrap_or(0)) }),
+        (None | Some("linearizable" | "lease"), Some(index)) => {
+            Err(Error::Invalid(format!("`_min_index={index}` goes with `_consistency=local` only")))
+        }
+        (Some(other), _) => Err(Error::Invalid(format!(
+            "_consistency: expected linearizable, lease or local, found {}",
+            shown(other)
+        ))),
+    }
+}
+
+/// The response for an outcome. `reason` says why the host ended a command, if that is known.
+fn answer(outcome: Outcome, reason: Option<String>, function: Option<&str>) -> Response {
+    let failed = |how: &str| {
+        let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        Error::Guest(format!("the guest {how}, and the command changed nothing{reason}"))
+    };
+    let error = match outcome {
+        Outcome::Ok(bytes) => return response(if function.is_some() { JSON } else { BYTES }, bytes),
+        Outcome::Refused(refusal) => return problem::refused(&refusal, function),
+        Outcome::Host(HostCode::Trapped) => failed("trapped"),
+        Outcome::Host(HostCode::Exhausted) => failed("used up its fuel"),
+        Outcome::Host(HostCode::NotCreated) => Error::Unavailable("the machine is being created".into()),
+        // The node has turned the codes about sessions and limits into errors.
+        Outcome::Host(code) => Error::FailedPrecondition(format!("the host rejected the command: {code:?}")),
+    };
+    Problem::from(error).into_response()
+}
+
+/// Adds the place of an outcome in the machine's history.
+fn at(index: Index, revision: Revision, mut response: Response) -> Response {
+    response.headers_mut().insert(&INDEX, index.0.into());
+    response.headers_mut().insert(&REVISION, revision.0.into());
+    response
+}

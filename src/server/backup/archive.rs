@@ -1,0 +1,263 @@
+//! Copies the logs of machines to the repository, and records until when they continue the newest backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+
+use super::repository::{Inventory, REQUESTS_MAX, Repository, SegmentName, coverage_object};
+use super::save::{SaveOptions, wanted};
+use super::schedule::{OnEvent, ScheduleEvent};
+use super::{BackupEndpoint, ExportStep, HELD_LOGS_MAX, LOG_BYTES_MAX, PIECE_BYTES};
+use crate::error::Error;
+use crate::messages::backup::{Coverage, HoldLogs, LogPosition, Manifest, ReadLog, SavedMachine};
+
+/// Pause between two reads of the log.
+pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// The clock counts as set back if it shows this much less than before. The clocks of nodes differ a little.
+const CLOCK_STEP_MS: u64 = 1_000;
+/// A program that stands by holds the log for an archive that is at most this far behind.
+const STANDBY_LAG_MS_MAX: u64 = 300_000;
+/// Up to this many logs are read in each round. Of more, the cluster is first asked which have new entries.
+const POLLED_LOGS_MAX: usize = 16;
+
+/// A cluster, and the repository for its backups.
+pub(super) struct Route<'a, C> {
+    pub cluster: &'a C,
+    pub repository: &'a Repository,
+    pub options: &'a SaveOptions,
+    /// Identifies the schedule's write lock, and its holds on the logs.
+    pub holder: u64,
+    pub report: OnEvent<'a>,
+}
+
+impl<C: BackupEndpoint> Route<'_, C> {
+    /// Has the nodes keep the entries that the archive lacks, so that this program can take over from another
+    /// without a gap.
+    pub async fn hold_for_takeover(&self, series: &Manifest) -> Result<(), Error> {
+        let inventory = self.repository.inventory().await?;
+        let newest = inventory.covered().filter(|(backup, _)| backup.is_in_series_with(series)).last();
+        let is_recent = |coverage: &Coverage| coverage.until_ms + STANDBY_LAG_MS_MAX > series.wall_ms;
+        let Some((backup, coverage)) = newest.filter(|(_, coverage)| is_recent(coverage)) else {
+            return Ok(());
+        };
+        let mut logs = Vec::new();
+        for machine in &backup.machines {
+            let saved = machine.head()?.index.0;
+            let after = coverage.last_indexes.get(&machine.group).copied().unwrap_or(saved);
+            logs.push(LogPosition { group: machine.group, after });
+        }
+        if has_many_logs(backup) {
+            return self.hold_logs(&logs, true).await.map(drop);
+        }
+        for LogPosition { group, after } in logs {
+            self.move_hold(group, after, true).await;
+        }
+        Ok(())
+    }
+
+    /// Moves the holds on logs. Returns the applied index of each, or 0 where it is unknown.
+    async fn hold_logs(&self, logs: &[LogPosition], standby: bool) -> Result<Vec<u64>, Error> {
+        let mut applied = Vec::new();
+        for part in logs.chunks(HELD_LOGS_MAX) {
+            let request = HoldLogs { logs: part.to_vec(), archiver: self.holder, standby };
+            let mut indexes = self.cluster.export(ExportStep::HoldLogs(request)).await?.applied_indexes;
+            indexes.resize(part.len(), 0);
+            applied.append(&mut indexes);
+        }
+        Ok(applied)
+    }
+
+    async fn move_hold(&self, group: u64, after: u64, standby: bool) {
+        let request = ReadLog { group, after, archiver: self.holder, hold_only: true, standby };
+        // The machine may have been deleted. The next read of its log reports an error that lasts.
+        if let Err(why) = self.cluster.export(ExportStep::Log(request)).await {
+            tracing::debug!(group, %why, "cannot move the hold on a log");
+        }
+    }
+}
+
+/// Whether the logs of a backup's machines are held together.
+fn has_many_logs(backup: &Manifest) -> bool {
+    backup.machines.len() > POLLED_LOGS_MAX && backup.has_bulk_steps()
+}
+
+/// Archives the logs of the machines of the newest backup.
+pub(super) struct Archiver<'a, C> {
+    route: &'a Route<'a, C>,
+    newest: Manifest,
+    /// The latest time that the cluster's clock has shown since that backup.
+    wall_ms: u64,
+    /// By group.
+    logs: BTreeMap<u64, ArchivedLog>,
+}
+
+#[derive(Clone, Copy)]
+struct ArchivedLog {
+    /// The machine's position in the newest backup.
+    machine: usize,
+    /// The index of the machine's newest saved state.
+    saved: u64,
+    /// The last index that can be restored.
+    last: u64,
+    /// The size of the entries that this program has archived since that state.
+    bytes: u64,
+    /// Whether the entries after `last` were meant to be archived, which they are not before the first backup
+    /// with an archive.
+    is_expected: bool,
+}
+
+impl<'a, C: BackupEndpoint> Archiver<'a, C> {
+    /// Continues after the entries that the repository has for a series.
+    pub async fn resume(route: &'a Route<'a, C>, series: &Manifest) -> Result<Self, Error> {
+        let (Inventory { mut backups, coverage, .. }, segments) = route.repository.survey().await?;
+        backups.retain(|backup| backup.is_in_series_with(series));
+        // A later backup by hand does not end the archive of the one before it.
+        let newest = backups.into_iter().max_by_key(|backup| backup.archives_log).unwrap_or_default();
+        let until_ms = coverage.get(&newest.id()).map_or(0, |coverage| coverage.until_ms);
+        let mut archiver = Archiver { route, newest: Manifest::default(), wall_ms: 0, logs: BTreeMap::new() };
+        archiver.follow(newest)?;
+        archiver.wall_ms = archiver.wall_ms.max(until_ms);
+        for (group, log) in &mut archiver.logs {
+            log.last = segments.end_after(series.cluster, *group, log.last);
+        }
+        Ok(archiver)
+    }
+
+    /// Follows the machines of a new backup.
+    pub fn follow(&mut self, backup: Manifest) -> Result<(), Error> {
+        let before = std::mem::take(&mut self.logs);
+        for (machine, state) in backup.machines.iter().enumerate() {
+            let saved = state.head()?.index.0;
+            let log = match before.get(&state.group) {
+                Some(log) if log.saved == saved => ArchivedLog { machine, ..*log },
+                Some(log) => ArchivedLog { machine, saved, bytes: 0, ..*log },
+                None => {
+                    ArchivedLog { machine, saved, last: saved, bytes: 0, is_expected: backup.archives_log }
+                }
+            };
+            self.logs.insert(state.group, log);
+        }
+        (self.wall_ms, self.newest) = (backup.moment_ms(), backup);
+        Ok(())
+    }
+
+    /// Archives the logs until the repository fails.
+    pub async fn rounds(&mut self) -> Error {
+        loop {
+            tokio::time::sleep(LOG_INTERVAL).await;
+            if let Err(why) = self.round().await {
+                return why;
+            }
+        }
+    }
+
+    /// Archives the new entries of all machines, and extends the coverage. If an interim backup is needed,
+    /// returns the groups whose state it must save again.
+    pub async fn round(&mut self) -> Result<Option<BTreeSet<u64>>, Error> {
+        // Before the logs, so that they are complete up to this time.
+        let present = wanted(self.route.cluster, self.route.options).await;
+        let mut outdated = self.copy_logs().await?;
+        let Manifest { machines, failures, .. } = &self.newest;
+        let failed = machines.iter().filter(|machine| failures.contains_key(&machine.name));
+        let failed = Vec::from_iter(failed.map(|machine| machine.group));
+        let mut has_changed = false;
+        // Without a majority the cluster takes no commands, and no backup could be taken.
+        if let Ok(present) = present {
+            if present.wall_ms + CLOCK_STEP_MS < self.wall_ms {
+                // Times occur twice now. A restore to the later ones must begin after the earlier ones.
+                outdated.extend(self.logs.keys());
+                has_changed = true;
+            }
+            self.wall_ms = self.wall_ms.max(present.wall_ms);
+            has_changed |= !self.newest.archives_log || !present.has_catalog_of(&self.newest);
+            if !has_changed && outdated.is_empty() {
+                self.cover_until(present.wall_ms).await?;
+            }
+        }
+        outdated.extend(failed);
+        Ok((has_changed || !outdated.is_empty()).then_some(outdated))
+    }
+
+    async fn cover_until(&self, until_ms: u64) -> Result<(), Error> {
+        let continued = self.logs.iter().filter(|(_, log)| log.last > log.saved);
+        let last_indexes = continued.map(|(group, log)| (*group, log.last)).collect();
+        let coverage = Coverage { until_ms, last_indexes }.encode_to_vec();
+        self.route.repository.objects.put(&coverage_object(&self.newest.id()), coverage.into()).await?;
+        (self.route.report)(ScheduleEvent::Archived(until_ms));
+        Ok(())
+    }
+
+    /// Archives the new entries of all machines. Returns the groups whose state must be saved again.
+    pub async fn copy_logs(&mut self) -> Result<BTreeSet<u64>, Error> {
+        let (route, newest) = (self.route, &self.newest);
+        let mut applied = Vec::new();
+        if has_many_logs(newest) {
+            let position = |(&group, log): (&u64, &ArchivedLog)| LogPosition { group, after: log.last };
+            match route.hold_logs(&Vec::from_iter(self.logs.iter().map(position)), false).await {
+                Ok(indexes) => applied = indexes,
+                // The attempt to save the machines reports an error that lasts.
+                Err(_) => return Ok(self.logs.keys().copied().collect()),
+            }
+        }
+        let (mut applied, mut due) = (applied.into_iter(), Vec::new());
+        for log in self.logs.values_mut() {
+            match applied.next() {
+                Some(index) if (1..=log.last).contains(&index) && log.bytes <= LOG_BYTES_MAX => {
+                    log.is_expected = true
+                }
+                _ => due.push(log),
+            }
+        }
+        let copies = stream::iter(due).map(|log| log.copy(route, newest));
+        let outdated = copies.buffer_unordered(REQUESTS_MAX).try_filter_map(|group| ready(Ok(group)));
+        outdated.boxed().try_collect().await
+    }
+}
+
+impl ArchivedLog {
+    /// Archives the new entries of a machine. Returns its group if its state must be saved again.
+    async fn copy<C: BackupEndpoint>(
+        &mut self,
+        route: &Route<'_, C>,
+        newest: &Manifest,
+    ) -> Result<Option<u64>, Error> {
+        let (cluster, SavedMachine { name: machine, group, .. }) =
+            (newest.cluster, &newest.machines[self.machine]);
+        let group = *group;
+        // A busy machine always has a few more entries: the first answer says how far to go.
+        let mut applied = None;
+        loop {
+            let request = ReadLog { group, after: self.last, archiver: route.holder, ..ReadLog::default() };
+            let read = match route.cluster.export(ExportStep::Log(request)).await {
+                Ok(read) => read,
+                Err(Error::NotFound(_)) if self.last < self.saved => {
+                    if self.is_expected {
+                        (route.report)(ScheduleEvent::Gap { machine, after: self.last, until: self.saved });
+                    }
+                    self.last = self.saved;
+                    continue;
+                }
+                // The attempt to save the machine reports an error that lasts.
+                Err(_) => return Ok(Some(group)),
+            };
+            self.is_expected = true;
+            let (segment, applied) = (read.log.unwrap_or_default(), *applied.get_or_insert(read.applied));
+            let Some(last) = segment.entries.last().map(|entry| entry.index) else {
+                return Ok((self.bytes > LOG_BYTES_MAX).then_some(group));
+            };
+            let name = SegmentName { cluster, group, first: self.last + 1, last, is_tail: false };
+            route.repository.objects.put(&name.object(), segment.encode_to_vec().into()).await?;
+            (self.last, self.bytes) = (last, self.bytes + segment.encoded_len() as u64);
+            // Nodes of release 0.2.0 do not send the applied index.
+            let is_done = if applied == 0 { segment.encoded_len() < PIECE_BYTES } else { last >= applied };
+            if is_done || self.bytes > LOG_BYTES_MAX {
+                // A deletion of the machine waits for this.
+                route.move_hold(group, last, false).await;
+                return Ok((self.bytes > LOG_BYTES_MAX).then_some(group));
+            }
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! The objects that backups consist of.
+//!
+//! | name | content |
+//! | --- | --- |
+//! | `backups/ID.manifest` | a [`Manifest`] with its [`Cut`], written last |
+//! | `backups/ID.coverage` | its [`Coverage`], rewritten as long as the archived log continues it |
+//! | `chunks/HH/HASH` | a part of a state or a component, which backups share |
+//! | `log/CLUSTER-GROUP/FIRST-LAST` | a [`LogSegment`] with the entries of these indexes |
+//! | `tails/CLUSTER-GROUP/FIRST-LAST` | the same, for a cut |
+//! | `locks/NAME/HOLDER`, `backups/HOLDER.reader` | see `lock` |
+//!
+//! Must never delete an object with another name.
+
+use std::collections::{HashMap, HashSet};
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use prost::Message;
+
+use super::cut::{Cut, decode_manifest};
+use super::store::Objects;
+use crate::error::Error;
+use crate::messages::backup::{Content, Coverage, LogSegment, Manifest};
+
+/// Requests to the store that run at the same time.
+pub(super) const REQUESTS_MAX: usize = 8;
+/// The folder of the segments that belong to cuts.
+pub(super) const TAILS: &str = "tails";
+
+type Decoder<M> = fn(Bytes) -> Result<M, prost::DecodeError>;
+
+/// The backups in a directory or in S3.
+pub struct Repository {
+    pub(super) objects: Objects,
+}
+
+/// The manifests of a repository, with their coverage.
+#[derive(Default)]
+pub struct Inventory {
+    /// The backups that can be read, the oldest first.
+    pub backups: Vec<Manifest>,
+    /// The ids of the other backups, each with its error.
+    pub unreadable: Vec<(String, Error)>,
+    /// By the id of the backup.
+    pub(super) coverage: HashMap<String, Coverage>,
+    /// By the id of the backup. Backups of one machine, and those before cluster version 9, have none.
+    pub(super) cuts: HashMap<String, Cut>,
+    /// The errors of the coverage that cannot be read.
+    pub(super) coverage_errors: Vec<Error>,
+}
+
+impl Inventory {
+    /// The segments that the cuts need.
+    pub(super) fn tails(&self) -> HashSet<SegmentName> {
+        self.cuts.values().flat_map(|cut| cut.tails.iter().copied()).collect()
+    }
+
+    /// The errors of all objects that cannot be read.
+    pub fn errors(&self) -> impl Iterator<Item = &Error> {
+        self.unreadable.iter().map(|(_, why)| why).chain(&self.coverage_errors)
+    }
+}
+
+/// Identifies a stored part of a machine's log.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub(super) struct SegmentName {
+    #[prost(fixed64, tag = "1")]
+    pub cluster: u64,
+    #[prost(uint64, tag = "2")]
+    pub group: u64,
+    #[prost(uint64, tag = "3")]
+    pub first: u64,
+    #[prost(uint64, tag = "4")]
+    pub last: u64,
+    /// Whether it belongs to a cut, not to the archive.
+    #[prost(bool, tag = "5")]
+    pub is_tail: bool,
+}
+
+impl SegmentName {
+    pub fn object(&self) -> String {
+        let SegmentName { cluster, group, first, last, is_tail } = self;
+        let folder = if *is_tail { TAILS } else { "log" };
+        format!("{folder}/{cluster:016x}-{group}/{first:020}-{last:020}")
+    }
+
+    fn parse(object: &str) -> Option<SegmentName> {
+        let parts: Vec<&str> = object.split(['/', '-']).collect();
+        let [folder, cluster, group, first, last] = parts[..] else { return None };
+        let cluster = u64::from_str_radix(cluster, 16).ok()?;
+        let name = SegmentName {
+            cluster,
+            group: group.parse().ok()?,
+            first: first.parse().ok()?,
+            last: last.parse().ok()?,
+            is_tail: folder == TAILS,
+        };
+        (name.object() == object).then_some(name)
+    }
+}
+
+pub(super) fn chunk_object(hash: &[u8]) -> String {
+    let hash = hex::encode(hash);
+    format!("chunks/{hash:.2}/{hash}")
+}
+
+pub(super) fn manifest_object(id: &str) -> String {
+    format!("backups/{id}.manifest")
+}
+
+pub(super) fn coverage_object(id: &str) -> String {
+    format!("backups/{id}.coverage")
+}
+
+/// The ids in the names of the objects with this extension.
+pub(super) fn ids<'a>(listed: &'a [(String, i64)], extension: &'a str) -> impl Iterator<Item = &'a str> {
+    let ids =
+        listed.iter().filter_map(move |(name, _)| name.strip_prefix("backups/")?.strip_suffix(extension));
+    // Copies that went through macOS have a hidden file beside each real one.
+    ids.filter(|id| !id.starts_with('.') && !id.contains("/."))
+}
+
+impl Repository {
+    /// Opens the backups at `DIR` or `s3://BUCKET/PREFIX`. S3 is configured by the variables `AWS_*`.
+    pub fn open(location: &str) -> Result<Repository, Error> {
+        Ok(Repository { objects: Objects::open(location, false)? })
+    }
+
+    /// Like [`open`](Repository::open), but creates a missing directory.
+    pub fn create(location: &str) -> Result<Repository, Error> {
+        Ok(Repository { objects: Objects::open(location, true)? })
+    }
+
+    /// The absolute path of the directory, or the URL.
+    #[doc(hidden)]
+    pub fn location(&self) -> &str {
+        &self.objects.location
+    }
+
+    /// Runs `work`, and keeps pruning from deleting anything meanwhile.
+    #[doc(hidden)]
+    pub async fn reading<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        super::lock::reading(&self.objects, Box::pin(async { Ok(work.await) })).await
+    }
+
+    /// All backups that can be read, the oldest first. [`verify`](Repository::verify) reports the others.
+    pub async fn backups(&self) -> Result<Vec<Manifest>, Error> {
+        Ok(self.inventory().await?.backups)
+    }
+
+    /// Reads all manifests and their coverage. One that cannot be read does not affect the others.
+    #[doc(hidden)]
+    pub async fn inventory(&self) -> Result<Inventory, Error> {
+        let (listed, mut inventory) = (self.objects.list("backups").await?, Inventory::default());
+        let manifests = Vec::from_iter(ids(&listed, ".manifest").map(str::to_owned));
+        let known: HashSet<&str> = ids(&listed, ".manifest").collect();
+        let covered = ids(&listed, ".coverage").filter(|id| known.contains(id)).map(str::to_owned).collect();
+        for (id, read) in self.messages(manifests, manifest_object, decode_manifest).await {
+            match read {
+                Ok((manifest, cut)) => {
+                    inventory.cuts.extend(cut.map(|cut| (manifest.id(), cut)));
+                    inventory.backups.push(manifest);
+                }
+                Err(why) => inventory.unreadable.push((id, why)),
+            }
+        }
+        inventory.backups.sort_by_key(|backup| backup.time_ms);
+        for (id, read) in self.messages(covered, coverage_object, Coverage::decode).await {
+            match read {
+                Ok(coverage) => drop(inventory.coverage.insert(id, coverage)),
+                Err(why) => inventory.coverage_errors.push(why),
+            }
+        }
+        Ok(inventory)
+    }
+
+    /// Reads an object for each id. Leaves out those that were pruned since they were listed.
+    async fn messages<M>(
+        &self,
+        ids: Vec<String>,
+        object: fn(&str) -> String,
+        decode: Decoder<M>,
+    ) -> Vec<(String, Result<M, Error>)> {
+        let reads = stream::iter(ids).map(|id| async move {
+            let read = self.message(object(&id), decode).await;
+            (id, read)
+        });
+        let mut read: Vec<_> = reads.buffered(REQUESTS_MAX).collect().await;
+        read.retain(|(_, read)| !matches!(read, Err(Error::NotFound(_))));
+        read
+    }
+
+    /// The hashes of all chunks.
+    pub(super) async fn chunks(&self) -> Result<HashSet<Bytes>, Error> {
+        let hash_of = |(name, _): (String, i64)| {
+            let hash = hex::decode(name.rsplit('/').next()?).ok()?;
+            (hash.len() == blake3::OUT_LEN && chunk_object(&hash) == name).then(|| hash.into())
+        };
+        Ok(self.objects.list("chunks").await?.into_iter().filter_map(hash_of).collect())
+    }
+
+    /// The chunks of a content, in order.
+    pub(super) fn read(&self, content: &Content) -> BoxStream<'_, Result<Bytes, Error>> {
+        stream::iter(content.chunks.clone()).map(|hash| self.chunk(hash)).buffered(REQUESTS_MAX).boxed()
+    }
+
+    pub(super) async fn chunk(&self, hash: Bytes) -> Result<Bytes, Error> {
+        let name = chunk_object(&hash);
+        let chunk = self.objects.get(&name).await?;
+        if blake3::hash(&chunk) == *hash { Ok(chunk) } else { Err(self.objects.damaged(&name)) }
+    }
+
+    /// The names of all archived segments, those of each machine in the order of their first index.
+    pub(super) async fn segments(&self) -> Result<Vec<SegmentName>, Error> {
+        self.segments_in("log").await
+    }
+
+    pub(super) async fn segments_in(&self, folder: &str) -> Result<Vec<SegmentName>, Error> {
+        Ok(self.objects.list(folder).await?.iter().filter_map(|(name, _)| SegmentName::parse(name)).collect())
+    }
+
+    pub(super) async fn segment(&self, name: SegmentName) -> Result<LogSegment, Error> {
+        let segment: LogSegment = self.message(name.object(), LogSegment::decode).await?;
+        let is_as_named = segment.entries.iter().map(|entry| entry.index).eq(name.first..=name.last);
+        if is_as_named { Ok(segment) } else { Err(self.objects.damaged(&name.object())) }
+    }
+
+    async fn message<M>(&self, name: String, decode: Decoder<M>) -> Result<M, Error> {
+        decode(self.objects.get(&name).await?).map_err(|_| self.objects.damaged(&name))
+    }
+
+    pub(super) async fn delete(&self, names: Vec<String>) -> Result<(), Error> {
+        let deletions = stream::iter(names).map(|name| async move { self.objects.delete(&name).await });
+        deletions.buffer_unordered(REQUESTS_MAX).try_collect().await
+    }
+}
+
+/// The hashes of the chunks that the backups need.
+pub(super) fn chunks_of(backups: &[Manifest]) -> HashSet<Bytes> {
+    backups.iter().flat_map(Manifest::contents).flat_map(|content| content.chunks.clone()).collect()
+}

@@ -1,0 +1,272 @@
+//! Takes backups at an interval, verifies a share of the repository with each, and archives the log in
+//! between.
+//!
+//! Of several programs with the same repository, one works and the others stand by. An interim backup is
+//! taken when the archived log alone would not do: for a new machine, module or user, after a gap in the log,
+//! after the clock was set back, and when the log since the last backup has become too long to replay.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::future::pending;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::BackupEndpoint;
+use super::archive::{Archiver, LOG_INTERVAL, Route};
+use super::lock::{self, locked};
+use super::repository::Repository;
+use super::save::{LogUse, SaveContext, SaveOptions, Summary, save_for, wanted};
+use super::verify::Scrubber;
+use crate::error::Error;
+use crate::messages::backup::Manifest;
+use crate::time::Clock;
+
+/// Pause after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a schedule that stops may take to archive the last entries.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// When to take backups.
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    /// What to back up.
+    pub options: SaveOptions,
+    /// The time from the end of one backup to the beginning of the next.
+    pub every: Duration,
+    /// Whether the log is archived, too.
+    pub archive_log: bool,
+}
+
+/// News of a [`Schedule`].
+pub enum ScheduleEvent<'a> {
+    /// Another program takes the backups.
+    StandingBy,
+    /// The schedule continues after this backup.
+    Resumed(&'a Manifest),
+    /// A backup was taken.
+    Saved(&'a Summary),
+    /// A step failed, and will be tried again.
+    Failed(&'a Error),
+    /// A share of the repository was verified. These are the errors of all damage that is known.
+    Verified(&'a [Error]),
+    /// The log is archived until this time, in milliseconds since the Unix epoch.
+    Archived(u64),
+    /// Entries left the log before they were archived.
+    Gap {
+        /// The name of the machine.
+        machine: &'a str,
+        /// The last index before the gap.
+        after: u64,
+        /// The index of the saved state with which the archive continues.
+        until: u64,
+    },
+}
+
+pub(super) type OnEvent<'a> = &'a (dyn Fn(ScheduleEvent) + Sync);
+
+impl Schedule {
+    /// Runs until it is dropped. `holder` distinguishes the programs that share the repository.
+    pub async fn run(
+        &self,
+        cluster: &impl BackupEndpoint,
+        repository: &Repository,
+        holder: u64,
+        report: OnEvent<'_>,
+    ) -> Infallible {
+        // It returns only after the stop, which never comes.
+        let _ = self.run_until(cluster, repository, holder, report, pending()).await;
+        pending().await
+    }
+
+    /// Runs until `stop` completes. Then archives the last entries, and lets another program take over.
+    ///
+    /// # Errors
+    /// Why the last entries were not archived.
+    #[doc(hidden)]
+    pub async fn run_until(
+        &self,
+        cluster: &impl BackupEndpoint,
+        repository: &Repository,
+        holder: u64,
+        report: OnEvent<'_>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), Error> {
+        // A program may have several schedules.
+        let mut hasher = DefaultHasher::new();
+        (holder, repository.location(), &self.options.machine).hash(&mut hasher);
+        let route = Route { cluster, repository, options: &self.options, holder: hasher.finish(), report };
+        let (stopping, has_lock) = (watch::Sender::new(false), AtomicBool::new(false));
+        let worker = ScheduleWorker { schedule: self, route, holder, stopping, has_lock };
+        let stopped = async {
+            stop.await;
+            worker.stopping.send_replace(true);
+            if !worker.has_lock.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            tokio::time::sleep(STOP_TIMEOUT).await;
+            Err(Error::DeadlineExceeded(format!(
+                "the cluster or {} did not answer within {STOP_TIMEOUT:?}",
+                repository.location()
+            )))
+        };
+        tokio::select! {
+            result = Box::pin(worker.run()) => result,
+            result = stopped => result,
+        }
+    }
+}
+
+struct ScheduleWorker<'a, C> {
+    schedule: &'a Schedule,
+    route: Route<'a, C>,
+    /// Identifies the program in the schedule's lock.
+    holder: u64,
+    stopping: watch::Sender<bool>,
+    has_lock: AtomicBool,
+}
+
+impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
+    async fn run(&self) -> Result<(), Error> {
+        let mut scrubber = Scrubber::new();
+        loop {
+            let result = self.attempt(&mut scrubber).await;
+            self.has_lock.store(false, Ordering::Relaxed);
+            match result {
+                Err(Error::AlreadyExists(_)) if !*self.stopping.borrow() => {
+                    (self.route.report)(ScheduleEvent::StandingBy)
+                }
+                Err(why) if !*self.stopping.borrow() => {
+                    (self.route.report)(ScheduleEvent::Failed(&why));
+                    tokio::time::sleep(RETRY_INTERVAL.min(self.schedule.every)).await;
+                }
+                stopped => return stopped,
+            }
+        }
+    }
+
+    /// Waits for the schedule's lock, and works until the stop.
+    async fn attempt(&self, scrubber: &mut Scrubber) -> Result<(), Error> {
+        let series = wanted(self.route.cluster, self.route.options).await?;
+        if self.schedule.archive_log {
+            self.route.hold_for_takeover(&series).await?;
+        }
+        let (lock, work) = (lock::of_schedule(&series), Box::pin(self.work(&series, scrubber)));
+        locked(&self.route.repository.objects, (&lock, self.holder), work).await
+    }
+
+    async fn work(&self, series: &Manifest, scrubber: &mut Scrubber) -> Result<(), Error> {
+        self.has_lock.store(true, Ordering::Relaxed);
+        let mut archiver = match self.schedule.archive_log {
+            true => Some(Archiver::resume(&self.route, series).await?),
+            false => None,
+        };
+        let mut stopping = self.stopping.subscribe();
+        tokio::select! {
+            failed = self.repeat(series, &mut archiver, scrubber) => return failed.map(drop),
+            () = async { drop(stopping.wait_for(|stopping| *stopping).await) } => {}
+        }
+        if let Some(archiver) = &mut archiver {
+            // First what needs no majority.
+            archiver.copy_logs().await?;
+            if let Some(outdated) = archiver.round().await? {
+                let summary = self.save(LogUse::Interim(&outdated), scrubber).await?;
+                archiver.follow(summary.manifest)?;
+                archiver.round().await?;
+            }
+        }
+        // The stop may have interrupted a backup.
+        lock::release(&self.route.repository.objects, (lock::WRITE, self.route.holder)).await
+    }
+
+    /// Takes the backups that are due or needed, and archives the log.
+    async fn repeat(
+        &self,
+        series: &Manifest,
+        archiver: &mut Option<Archiver<'_, C>>,
+        scrubber: &mut Scrubber,
+    ) -> Result<Infallible, Error> {
+        let (clock, every_ms) = (Clock::start(), self.schedule.every.as_millis() as u64);
+        // By the monotonic clock, so that a backup with a time in the future does not delay the next.
+        let (mut due_ms, mut retry_ms) = (self.first_delay_ms(series).await?, 0);
+        loop {
+            let mut outdated = None;
+            if let Some(archiver) = archiver {
+                outdated = archiver.round().await?;
+            }
+            let now_ms = clock.now().monotonic_ms;
+            let is_due = now_ms >= due_ms;
+            if is_due || (outdated.is_some() && now_ms >= retry_ms) {
+                let outdated = outdated.filter(|_| !is_due);
+                if !self.take_backup(outdated.as_ref(), archiver, scrubber).await? {
+                    retry_ms = clock.now().monotonic_ms + RETRY_INTERVAL.as_millis() as u64;
+                }
+                if is_due {
+                    due_ms = clock.now().monotonic_ms + every_ms;
+                }
+            }
+            let left = Duration::from_millis(due_ms.saturating_sub(clock.now().monotonic_ms));
+            tokio::time::sleep(left.min(LOG_INTERVAL)).await;
+        }
+    }
+
+    /// The time until the first backup is due.
+    async fn first_delay_ms(&self, series: &Manifest) -> Result<u64, Error> {
+        let backups = self.route.repository.backups().await?;
+        let is_whole = |backup: &&Manifest| !backup.interim && backup.failures.is_empty();
+        let last = backups.iter().filter(is_whole).rfind(|backup| backup.is_in_series_with(series));
+        let Some(last) = last else { return Ok(0) };
+        (self.route.report)(ScheduleEvent::Resumed(last));
+        let every_ms = self.schedule.every.as_millis() as u64;
+        Ok((last.moment_ms() + every_ms).saturating_sub(series.wall_ms).min(every_ms))
+    }
+
+    /// Takes a backup while the log is archived; with `outdated` groups an interim one. Returns whether all
+    /// machines could be read.
+    async fn take_backup(
+        &self,
+        outdated: Option<&BTreeSet<u64>>,
+        archiver: &mut Option<Archiver<'_, C>>,
+        scrubber: &mut Scrubber,
+    ) -> Result<bool, Error> {
+        let Route { repository, report, .. } = self.route;
+        let whole = if archiver.is_some() { LogUse::Archived } else { LogUse::None };
+        let saving = async {
+            if let Some(outdated) = outdated {
+                return self.save(LogUse::Interim(outdated), scrubber).await;
+            }
+            scrubber.read_share(repository).await?;
+            let summary = self.save(whole, scrubber).await?;
+            report(ScheduleEvent::Verified(&scrubber.remaining(repository).await?));
+            Ok(summary)
+        };
+        let archiving = async {
+            match archiver.as_mut() {
+                Some(archiver) => archiver.rounds().await,
+                None => pending().await,
+            }
+        };
+        let summary = tokio::select! {
+            saved = Box::pin(saving) => saved?,
+            why = archiving => return Err(why),
+        };
+        let complete = summary.manifest.check_complete();
+        report(complete.as_ref().map_or_else(ScheduleEvent::Failed, |()| ScheduleEvent::Saved(&summary)));
+        if let Some(archiver) = archiver {
+            // The coverage of the former backup reaches the new one, and that of the new one begins.
+            archiver.round().await?;
+            archiver.follow(summary.manifest)?;
+            archiver.round().await?;
+        }
+        Ok(complete.is_ok())
+    }
+
+    async fn save(&self, log: LogUse<'_>, scrubber: &Scrubber) -> Result<Summary, Error> {
+        let (Route { cluster, repository, options, holder, .. }, damaged) =
+            (&self.route, scrubber.damaged_chunks());
+        let context = SaveContext { holder: *holder, log, damaged: Some(&damaged) };
+        save_for(*cluster, repository, options, context, &|_, _| ()).await
+    }
+}

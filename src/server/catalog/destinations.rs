@@ -1,0 +1,122 @@
+//! The destinations of webhooks, and the commands that change them. Part of the format of the log and the
+//! state.
+
+use std::fmt;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::keys;
+use super::record::RefusalCode;
+use super::store::{ChangeError, Store, refuse};
+use crate::id::ClusterVersion;
+
+/// The most destinations of a cluster.
+const DESTINATIONS_MAX: usize = 1_000;
+
+/// An address to which machines may post webhooks. The node that proposes it has checked its values.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(skip_debug)]
+pub struct Destination {
+    /// It follows the rules for the names of machines.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub url: String,
+    /// The keys that sign each request: one, or two while the receiver changes to a new one.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub secrets: Vec<Vec<u8>>,
+    #[prost(message, repeated, tag = "4")]
+    pub headers: Vec<Header>,
+    /// The machines that may use it: names, or beginnings of names followed by `*`.
+    #[prost(string, repeated, tag = "5")]
+    pub machines: Vec<String>,
+    /// The time limit of one attempt.
+    #[prost(uint64, tag = "6")]
+    pub timeout_ms: u64,
+}
+
+/// A header that each request to a destination has.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(skip_debug)]
+pub struct Header {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub value: String,
+}
+
+impl Destination {
+    /// Whether a machine may use it.
+    #[doc(hidden)]
+    pub fn admits(&self, machine: &str) -> bool {
+        self.machines.iter().any(|pattern| match pattern.strip_suffix('*') {
+            Some(beginning) => machine.starts_with(beginning),
+            None => pattern == machine,
+        })
+    }
+}
+
+// Secrets must not get into logs, and URLs and the values of headers often contain some.
+
+impl fmt::Debug for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Destination").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Header {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Header").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// A change of the destinations. From [`ClusterVersion::MESSAGES`] on.
+///
+/// It is encoded as further fields of the catalog's command, because [`Change`](super::Change) is public and
+/// cannot gain a case.
+#[derive(Clone, PartialEq, Eq, prost::Oneof)]
+pub(crate) enum DestinationChange {
+    /// Adds a destination, or replaces the one with its name.
+    #[prost(message, tag = "101")]
+    Set(Destination),
+    /// Removes the destination with this name, if there is one.
+    #[prost(string, tag = "102")]
+    Remove(String),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+struct DestinationCommand {
+    #[prost(oneof = "DestinationChange", tags = "101, 102")]
+    change: Option<DestinationChange>,
+}
+
+impl DestinationChange {
+    /// The bytes of the command that makes this change.
+    pub fn command(self) -> Bytes {
+        DestinationCommand { change: Some(self) }.encode_to_vec().into()
+    }
+
+    /// Decodes the command. `None` if the bytes are another command, or the cluster's version is too low.
+    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<DestinationChange>, ChangeError> {
+        let change = DestinationCommand::decode(bytes).ok().and_then(|command| command.change);
+        Ok(if store.version()? >= ClusterVersion::MESSAGES { change } else { None })
+    }
+
+    pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {
+        let key = |name: &str| keys::key(keys::DESTINATIONS, name.as_bytes());
+        match self {
+            DestinationChange::Set(destination) => {
+                let is_new = store.call_state.get(&key(&destination.name))?.is_none();
+                if is_new && store.all::<Destination>(keys::DESTINATIONS)?.len() >= DESTINATIONS_MAX {
+                    let message =
+                        format!("a cluster has at most {DESTINATIONS_MAX} destinations: remove one first");
+                    return refuse(RefusalCode::TooMany, message);
+                }
+                store.call_state.set(key(&destination.name), destination.encode_to_vec())?;
+            }
+            DestinationChange::Remove(name) => store.call_state.delete(key(&name))?,
+        }
+        Ok(Bytes::new())
+    }
+}

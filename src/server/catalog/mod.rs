@@ -1,0 +1,99 @@
+//! The catalog: the modules, machines, nodes, users and roles of the cluster, and the nodes that hold each
+//! machine's replicas. It is itself a machine, written in Rust: group 0 orders its commands, and `machine`
+//! applies them as it does for uploaded components.
+//!
+//! The catalog holds the desired state. The leader of each group changes the group's membership to match it,
+//! and reports removed replicas to the catalog.
+//!
+//! # Layout
+//! - [`record`](self): the records, and the commands that change them; `keys`: the keys of the records
+//! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `destinations`, `balance`: the
+//!   changes to each; `placement`: chooses nodes for replicas
+//! - `cache`: the in-memory copy of the catalog on each node; `copies`: makes the next one
+//! - `wanted`: the membership that each group is to have
+
+mod access;
+mod balance;
+mod cache;
+mod copies;
+mod destinations;
+mod guest;
+mod keys;
+mod machines;
+mod modules;
+mod nodes;
+mod placement;
+mod record;
+mod store;
+#[cfg(test)]
+mod tests;
+mod wanted;
+
+pub(crate) use self::balance::{
+    BalanceChange, BalanceSettings, DeletedReplicas, Departure, LeaderPin, MoveReason, NodeUpdate,
+    ReplicaCount, ReplicaMove, ReplicaMoves,
+};
+pub use self::cache::Catalog;
+pub(crate) use self::copies::SpareCopies;
+pub(crate) use self::destinations::DestinationChange;
+pub use self::destinations::{Destination, Header};
+pub use self::guest::CatalogGuest;
+pub(crate) use self::machines::STEP_MACHINES_MAX;
+pub(crate) use self::modules::{RemovalStep, RemoveModule};
+pub use self::nodes::{VOTERS_MAX, removed};
+pub use self::record::{
+    Change, MachineRecord, MachineUpgraded, ModuleRecord, NodeRecord, RefusalCode, ReplicaGone,
+    ReplicaRecord, Survivor,
+};
+use crate::id::{Digest, ReplicaId};
+
+/// The module digest of the catalog, which has no component: its code is native.
+pub const CATALOG_MODULE: Digest = Digest([0; 32]);
+
+/// The first replica of the catalog's group, on the node that bootstrapped the cluster.
+pub const FOUNDER: ReplicaId = ReplicaId(1);
+
+/// Maximum length of a machine's name, in bytes.
+pub const NAME_BYTES_MAX: usize = 63;
+
+/// Default number of replicas of a machine.
+pub const REPLICAS_DEFAULT: u32 = 3;
+
+/// Maximum number of replicas of a machine.
+pub const REPLICAS_MAX: u32 = 7;
+
+/// The most machines of a cluster.
+const MACHINES_MAX: usize = 200_000;
+
+/// Checks that a cluster with this many machines can take another one.
+pub(crate) fn check_room(machines: usize) -> Result<(), String> {
+    if machines < MACHINES_MAX {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster has {machines} machines, and the limit is {MACHINES_MAX}: delete some, or use a second \
+         cluster"
+    ))
+}
+
+/// Checks a machine's name. The error contains the name and the rules.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
+    let begins_well = name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit());
+    if name.len() <= NAME_BYTES_MAX && begins_well && name.chars().all(allowed) {
+        return Ok(());
+    }
+    let shown: String = name.chars().take(NAME_BYTES_MAX + 1).collect();
+    Err(format!(
+        "{shown:?} cannot name a machine: 1 to {NAME_BYTES_MAX} of a-z, 0-9, '-', '_' and '.', the first a \
+         letter or digit"
+    ))
+}
+
+/// Checks a machine's number of replicas. The error contains the number and the limit.
+pub fn check_replicas(replicas: u32) -> Result<(), String> {
+    if (1..=REPLICAS_MAX).contains(&replicas) {
+        return Ok(());
+    }
+    Err(format!("a machine cannot have {replicas} replicas: 1 to {REPLICAS_MAX} are possible"))
+}

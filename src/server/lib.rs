@@ -1,0 +1,36 @@
+//! A node: its replicas, catalog, peers, backups and network APIs.
+//!
+//! This crate is internal and promises no compatibility. Programs use the crate `statehouse`.
+
+pub mod api;
+pub mod backup;
+pub mod bbolt;
+pub mod catalog;
+pub mod config;
+pub mod fd_limit;
+pub mod net;
+pub mod node;
+pub mod service;
+mod wakeup;
+pub mod watch;
+
+use statehouse_internal_client::{access, address, messages, proto, tls, trace};
+use statehouse_internal_consensus::raft;
+use statehouse_internal_core::{
+    channel, construct, entry, error, id, kv, limit, machine, priority, thread_safe, time,
+};
+use statehouse_internal_disk::storage;
+use statehouse_internal_runtime::{interface, json, native_kv, trial, wasm};
+
+// The examples and links in the documentation use the paths of the crate `statehouse`.
+pub use self::{
+    api::Server,
+    config::{self as types, Limits, Listen},
+    messages::Push,
+    node::Node,
+    node::config::{Join, NodeConfig, PeerConfig},
+    service::{Service, ServiceOptions},
+};
+pub use statehouse_internal_client::{
+    Client, Consistency, Digest, Error, KeySpan, Outcome, WatchSpec, Watched,
+};

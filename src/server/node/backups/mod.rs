@@ -1,0 +1,206 @@
+//! The node's part in backups, restores and recoveries.
+//!
+//! # Layout
+//! - `export`, `import`: the steps of a backup and of a restore; `transfers`: those in progress
+//! - `scheduled`: records the events of the node's schedule
+//! - `deletion`: lets archivers finish with a machine that is deleted
+//! - `other_replicas`: lets archivers go on with the log of another replica
+//! - `many_logs`: tells archivers which of many logs have new entries
+//! - `recover`: makes a cluster of one node from a data directory
+
+mod deletion;
+mod export;
+mod import;
+mod many_logs;
+mod other_replicas;
+pub mod recover;
+mod scheduled;
+mod transfers;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
+
+use self::transfers::Transfers;
+use super::base::Base;
+use super::cluster::reconcile::Reconciler;
+use super::config::NodeConfig;
+use super::leases::Leases;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::machines::Machines;
+use super::module_cache::ModuleCache;
+use super::modules::Modules;
+use super::peers::Peers;
+use super::replica::context::NodeContext;
+use super::replica::registry::Registry;
+use super::requester::Requester;
+use super::router::Router;
+use super::rpc::{RpcMethod, RpcResult};
+use super::users::Users;
+use crate::backup::{ExportStep, ImportStep};
+use crate::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
+use crate::error::{Error, Fault};
+use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, ReplicaId, Term};
+use crate::machine::batch::Batch;
+use crate::messages::backup::{ExportRequest, ImportRequest, Piece, StepResponse};
+use crate::storage::directory::Directory;
+
+/// Timeout for a step on another node, which may have to install a large state.
+const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// Takes the steps of backups and restores.
+pub(in crate::node) struct Backups {
+    id: NodeId,
+    config: Arc<NodeConfig>,
+    directory: Arc<Directory>,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    module_cache: Arc<ModuleCache>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    peers: Arc<Peers>,
+    router: Arc<Router>,
+    modules: Arc<Modules>,
+    machines: Arc<Machines>,
+    leases: Arc<Leases>,
+    users: Arc<Users>,
+    reconciler: Arc<Reconciler>,
+    pub transfers: Transfers,
+    /// For each module of a restored machine, whether it imports `messages`.
+    message_importers: Mutex<HashMap<Digest, bool>>,
+}
+
+impl Backups {
+    pub fn new(
+        base: &Base,
+        router: &Arc<Router>,
+        modules: &Arc<Modules>,
+        machines: &Arc<Machines>,
+        leases: &Arc<Leases>,
+        users: &Arc<Users>,
+        reconciler: &Arc<Reconciler>,
+    ) -> Backups {
+        Backups {
+            id: base.id,
+            config: base.config.clone(),
+            directory: base.directory.clone(),
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            module_cache: base.module_cache.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            peers: base.peers.clone(),
+            router: router.clone(),
+            modules: modules.clone(),
+            machines: machines.clone(),
+            leases: leases.clone(),
+            users: users.clone(),
+            reconciler: reconciler.clone(),
+            transfers: Transfers::default(),
+            message_importers: Mutex::default(),
+        }
+    }
+
+    /// Takes a step of a backup, here or on the node that has the data.
+    pub async fn export(self: &Arc<Self>, step: ExportStep) -> Result<StepResponse, Error> {
+        self.lifecycle.ready()?;
+        self.catalog.check_version(ClusterVersion::BACKUPS, "backups").await?;
+        let forwarded = || RpcMethod::Export(ExportRequest { step: Some(step.clone()) });
+        let group = match &step {
+            ExportStep::Read(cursor) if cursor.node != self.id.0 => {
+                return step_response(self.router.ask(NodeId(cursor.node), forwarded(), STEP_TIMEOUT).await?);
+            }
+            ExportStep::Machine(request) => request.group,
+            ExportStep::Log(request) => request.group,
+            ExportStep::HoldLogs(request) => return self.hold_logs(request).await,
+            _ => return Box::pin(self.export_here(step)).await,
+        };
+        let serves = self
+            .registry
+            .by_group(GroupId(group))
+            .is_some_and(|machine| machine.serving().is_ok() && !machine.is_read_elsewhere());
+        let catalog = self.catalog.load_full();
+        let response = match catalog.machine_of(GroupId(group)) {
+            Some(record) if !serves && !self.peers.replicas_elsewhere(record).is_empty() => {
+                self.router.ask_any(record, forwarded()).await.and_then(step_response)
+            }
+            _ => Box::pin(self.export_here(step.clone())).await,
+        };
+        match (response, step) {
+            (Err(why @ Error::NotFound(_)), ExportStep::Log(request)) => {
+                self.read_log_elsewhere(request).await.ok_or(why)
+            }
+            (response, _) => response,
+        }
+    }
+
+    /// Takes a step of a restore, here or on the node that began it.
+    pub async fn import(
+        self: &Arc<Self>,
+        requester: &Requester,
+        step: ImportStep,
+    ) -> Result<StepResponse, Error> {
+        self.lifecycle.ready()?;
+        self.catalog.check_version(ClusterVersion::BACKUPS, "restores").await?;
+        match step {
+            ImportStep::Write(Piece { cursor: Some(cursor), .. })
+            | ImportStep::Finish(cursor)
+            | ImportStep::Cancel(cursor)
+                if cursor.node != self.id.0 =>
+            {
+                let forwarded = RpcMethod::Import(ImportRequest { step: Some(step) });
+                step_response(self.router.ask(NodeId(cursor.node), forwarded, STEP_TIMEOUT).await?)
+            }
+            step => Box::pin(self.import_here(requester, step)).await,
+        }
+    }
+}
+
+fn step_response(result: RpcResult) -> Result<StepResponse, Error> {
+    match result {
+        RpcResult::Step(response) => Ok(*response),
+        _ => Err(Fault::new("another node sent an unexpected answer").into()),
+    }
+}
+
+/// The batch of an entry. A change of membership has none: it means nothing in another cluster.
+fn batch_of(entry: &Entry) -> Bytes {
+    if entry.kind == EntryKind::Batch { entry.data.clone() } else { Bytes::new() }
+}
+
+/// Gives the batch that marks a fork the rules of version 9, if the cluster has them.
+fn with_accounts(fork: Batch, version: ClusterVersion) -> Batch {
+    if version < ClusterVersion::ACCOUNTS {
+        fork
+    } else {
+        Batch { version: ClusterVersion::ACCOUNTS.0, ..fork }
+    }
+}
+
+/// Turns a log into that of a group whose only voter is `replica`, and in which all entries are committed.
+/// Appends one entry in a new term, with the batch `fork` if history may have forked. Returns the
+/// write that stores the result.
+fn take_over(group: GroupId, log: &mut GroupLog, replica: ReplicaId, fork: Option<Batch>) -> LogWrite {
+    for entry in &mut log.entries {
+        (entry.data, entry.kind) = (batch_of(entry), EntryKind::Batch);
+    }
+    let (last, last_term) = log.entries.last().map_or(log.start, |entry| (entry.index, entry.term));
+    let (index, term) = (last.next(), Term(last_term.max(log.hard_state.term).0 + 1));
+    let data = fork.map(|fork| fork.encode_to_vec()).unwrap_or_default();
+    log.entries.push(Entry { index, term, kind: EntryKind::Batch, data: data.into() });
+    log.hard_state = HardState { term, vote: 0, commit: index };
+    log.membership = (Index(0), Membership { voters: vec![replica.0], ..Membership::default() });
+    LogWrite {
+        group,
+        entries: log.entries.clone(),
+        hard_state: Some(log.hard_state),
+        membership: Some(log.membership.clone()),
+        truncate: Some(log.start),
+        ..LogWrite::default()
+    }
+}

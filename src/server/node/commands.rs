@@ -1,0 +1,324 @@
+//! Sends clients' commands and queries to machines.
+//!
+//! Must never put an idempotency key into the log before all nodes know keys: a replica of an earlier release
+//! would ignore it, and apply a repetition again. The same holds for the fingerprint that goes with a key.
+
+mod crashes;
+mod samples;
+
+use std::sync::Arc;
+use std::task::Poll;
+
+use bytes::Bytes;
+
+use self::samples::QuerySamples;
+use super::background;
+use super::base::Base;
+use super::config::NodeConfig;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::metrics::seconds;
+use super::replica::context::NodeContext;
+use super::replica::machine::{Machine, QueryExecutor};
+use super::requester::Requester;
+use super::router::Router;
+use super::rpc::{OutcomeWithReason, Query, RpcMethod};
+use crate::catalog::MachineRecord;
+use crate::error::Error;
+use crate::id::ClusterVersion;
+use crate::machine::batch::{Operation, SequenceInfo};
+use crate::machine::idempotency::key::{IdempotencyKey, KEY_BYTES_MAX};
+use crate::messages::{Applied, Consistency, QueryResponse, World};
+use crate::trace::TraceContext;
+
+/// Checks commands and passes them to the router; runs queries.
+pub(in crate::node) struct Commands {
+    config: Arc<NodeConfig>,
+    context: Arc<NodeContext>,
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    router: Arc<Router>,
+    pub query_samples: QuerySamples,
+}
+
+impl Commands {
+    pub fn new(base: &Base, router: &Arc<Router>) -> Commands {
+        Commands {
+            config: base.config.clone(),
+            context: base.context.clone(),
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            router: router.clone(),
+            query_samples: QuerySamples::new(),
+        }
+    }
+
+    /// Sends a command with its sequence number or its idempotency key, which is empty if there is none.
+    pub async fn send_command(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        command: Bytes,
+        (numbered, idempotency_key): (Option<SequenceInfo>, &str),
+        trace: Option<TraceContext>,
+    ) -> Result<(Applied, Option<String>), Error> {
+        let found = self.router.find_ready(machine).await?;
+        numbered.as_ref().map_or(Ok(()), check_sequence)?;
+        let bytes_max = self.config.limits.command_bytes_max as usize;
+        if command.len() > bytes_max {
+            return Err(Error::TooLarge(format!(
+                "the command has {} bytes, the limit is {bytes_max}: split it, or raise \
+                 `limits.command_bytes_max`",
+                command.len()
+            )));
+        }
+        self.context.metrics.commands.inc();
+        if let Err(why) = found.serving()
+            && self.context.net.is_none()
+        {
+            return Err(why);
+        }
+        let trace = trace.map(TraceContext::to_bytes).unwrap_or_default();
+        let group = found.record.group();
+        let idempotency_key = idempotency_key.to_owned();
+        let operation = self.router.with_user(
+            requester,
+            group,
+            Operation { numbered, idempotency_key, trace, ..Operation::command(command) },
+        );
+        let clock = self.context.clock;
+        let begun_ns = clock.elapsed_ns();
+        let result = self.router.route(group, &operation).await;
+        self.context.metrics.stages.command.observe(seconds(clock.elapsed_ns() - begun_ns));
+        result.map(|OutcomeWithReason { applied, reason }| (applied, reason))
+    }
+
+    /// Sends a command with an idempotency key.
+    pub async fn apply_idempotent(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        command: Bytes,
+        mut key: IdempotencyKey<'_>,
+        trace: Option<TraceContext>,
+    ) -> Result<(Applied, Option<String>), Error> {
+        check_key(key.text)?;
+        // The catalog of a node that is starting may be behind, so the machine is found first.
+        self.router.find_ready(machine).await?;
+        self.catalog.check_version(ClusterVersion::IDEMPOTENCY_KEYS, "idempotency keys").await?;
+        if self.catalog.load().version() < ClusterVersion::STABLE_KEYS {
+            key.fingerprint = None;
+        }
+        self.send_command(requester, machine, command, (None, &key.to_field()), trace).await
+    }
+
+    /// Reads the outcome that a machine has stored for a sequence number or, without one, for a key.
+    pub async fn stored_outcome(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        (numbered, key): (Option<SequenceInfo>, &str),
+    ) -> Result<Option<(Applied, Option<String>)>, Error> {
+        numbered.as_ref().map_or_else(|| check_key(key), check_sequence)?;
+        let _inside = self.lifecycle.enter()?;
+        let found = self.router.find_ready(machine).await?;
+        let (user, idempotency_key) = (requester.name().to_owned(), key.to_owned());
+        let operation = Operation { numbered, user, idempotency_key, ..Operation::default() };
+        let stored = self.router.stored_outcome(&found, operation).await?;
+        Ok(stored.map(|OutcomeWithReason { applied, reason }| (applied, reason)))
+    }
+
+    /// Sends a command only if this node leads the machine: it is neither forwarded nor queued.
+    pub async fn apply_as_leader(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        command: Bytes,
+    ) -> Result<Applied, Error> {
+        let _inside = self.lifecycle.enter()?;
+        let found = self.router.find_ready(machine).await?;
+        found.serving()?;
+        let operation = self.router.with_user(requester, found.record.group(), Operation::command(command));
+        Ok(self.router.propose_here(found.record.group(), &operation).await?.applied)
+    }
+
+    /// Runs a query on a machine.
+    pub async fn query(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        request: Bytes,
+        consistency: Consistency,
+    ) -> Result<QueryResponse, Error> {
+        let _inside = self.lifecycle.enter()?;
+        let found = self.router.find_ready(machine).await?;
+        let mut answered = Err(Error::NotLeader { leader: None });
+        if !found.is_read_elsewhere() {
+            answered = self.query_open(requester, found.clone(), request.clone(), consistency).await;
+        }
+        // Also if the replica has moved away during the query.
+        if answered.is_err()
+            && (found.is_read_elsewhere() || matches!(answered, Err(Error::NotLeader { .. })))
+        {
+            answered = Box::pin(self.query_elsewhere(requester, &found.record, request, consistency)).await;
+        }
+        match answered {
+            Err(why) => Err(Box::pin(self.router.explain_compiling(found.record.group(), why)).await),
+            answered => answered,
+        }
+    }
+
+    /// Runs a query for another node, on this node's replica.
+    pub async fn query_here(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        request: Bytes,
+        consistency: Consistency,
+    ) -> Result<QueryResponse, Error> {
+        let found = self.router.find_ready(machine).await?;
+        found.read_here(self.query_open(requester, found.clone(), request, consistency)).await
+    }
+
+    async fn query_open(
+        &self,
+        requester: &Requester,
+        found: Arc<Machine>,
+        request: Bytes,
+        consistency: Consistency,
+    ) -> Result<QueryResponse, Error> {
+        let parts = found.serving()?;
+        self.context.metrics.queries.inc();
+        self.context.inline_sync.interrupt();
+        self.router.wait_consistent(&parts.replica, consistency).await?;
+        let (asked, now_ms) = ((requester.name(), &*request), self.context.clock.elapsed_ns() / 1_000_000);
+        self.query_samples.offer(parts.replica.group, asked, now_ms);
+        if let QueryExecutor::Stored(queries) = &parts.queries {
+            let answered = {
+                let (state, short) = (parts.replica.read_state(), self.config.short_query_budget());
+                let answered = queries.query(&parts.replica, &state, &self.context, asked, short);
+                answered.inspect_err(|why| self.report_failure(&found, &state.applied, why))
+            };
+            if let Some(answered) = answered.map_err(|why| self.lifecycle.stop_after_fault(why))? {
+                self.context.fairness.note_light(&parts.replica, now_ms);
+                return Ok(answered);
+            }
+            // The first try may have held this thread for milliseconds: other tasks come first.
+            yield_in_poll().await;
+        }
+        Box::pin(self.query_long(requester, found, request))
+            .await
+            .map_err(|why| self.lifecycle.stop_after_fault(why))
+    }
+
+    /// Runs a query with the full budget, on a thread that may block.
+    async fn query_long(
+        &self,
+        requester: &Requester,
+        machine: Arc<Machine>,
+        request: Bytes,
+    ) -> Result<QueryResponse, Error> {
+        let own = machine.serving()?.long_queries.clone();
+        let _of_machine = own.acquire().await;
+        let _of_node = self.router.long_queries.acquire().await;
+        self.context.metrics.queries_long.inc();
+        let (context, requester) = (self.context.clone(), requester.clone());
+        let budget = self.config.query_budget();
+        // All queries of a resident machine run here, also the light ones.
+        let gives_way = machine.world == World::Stored
+            && context
+                .fairness
+                .has_light_neighbour(machine.record.group(), context.clock.elapsed_ns() / 1_000_000);
+        let (applied, queried) = (machine.serving()?.replica.read_state().applied, machine.clone());
+        let run = move || {
+            let parts = queried.serving()?;
+            let (context, request) = (&context, (requester.name(), &*request));
+            match &parts.queries {
+                QueryExecutor::Stored(queries) => {
+                    queries.query_long(&parts.replica, context, request, budget)
+                }
+                QueryExecutor::Resident(resident) => resident.query(&parts.replica, context, request),
+            }
+        };
+        let answered = match gives_way {
+            true => background::run("query", run).await?,
+            false => background::blocking("a query", run).await?,
+        };
+        match answered {
+            Err(Error::Fault(_)) if self.context.is_interrupted() => {
+                Err(Error::Unavailable("the node is stopping; the query was not answered".into()))
+            }
+            answered => answered.inspect_err(|why| self.report_failure(&machine, &applied, why)),
+        }
+    }
+
+    /// Forwards a query to a node that has a replica of the machine.
+    async fn query_elsewhere(
+        &self,
+        requester: &Requester,
+        record: &MachineRecord,
+        request: Bytes,
+        consistency: Consistency,
+    ) -> Result<QueryResponse, Error> {
+        let user = requester.name().to_owned();
+        let query = Query { user, ..Query::new(&record.name, request, consistency) };
+        self.router.ask_any(record, RpcMethod::Query(query)).await?.answered()
+    }
+}
+
+/// Yields to the other tasks of this thread. It wakes itself during the poll, which makes `FuturesUnordered`
+/// yield as well; tokio's `yield_now` wakes only later.
+async fn yield_in_poll() {
+    let mut stepped = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut stepped, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+fn check_key(key: &str) -> Result<(), Error> {
+    if (1..=KEY_BYTES_MAX).contains(&key.len()) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the idempotency key has {} bytes, and must have 1 to {KEY_BYTES_MAX}: use a UUID, for example",
+        key.len()
+    )))
+}
+
+/// Checks the session and the sequence numbers of a command.
+fn check_sequence(numbered: &SequenceInfo) -> Result<(), Error> {
+    let SequenceInfo { session, number, acknowledged } = *numbered;
+    let wrong = if session == 0 {
+        "a numbered command needs its session: an id that `statehouse session open` returned, never 0".into()
+    } else if number == 0 {
+        "the commands of a session are numbered from 1, not from 0".into()
+    } else if acknowledged >= number {
+        format!(
+            "command {number} acknowledges {acknowledged}: a command can acknowledge only numbers below its \
+             own"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Error::Invalid(wrong))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_that_can_be_none_is_refused_with_its_numbers() {
+        let place =
+            |session, number, acknowledged| check_sequence(&SequenceInfo { session, number, acknowledged });
+        assert!(place(1, 1, 0).is_ok() && place(9, 7, 6).is_ok());
+        for (wrong, word) in [(place(0, 1, 0), "session"), (place(1, 0, 0), "0"), (place(1, 7, 7), "7")] {
+            assert!(matches!(&wrong, Err(Error::Invalid(text)) if text.contains(word)), "{wrong:?}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The methods of [`Node`] for backups and restores.
+
+use super::Node;
+use crate::backup::{BackupEndpoint, ExportStep, ImportStep, Repository, Schedule, ScheduleEvent};
+use crate::error::Error;
+use crate::machine::outbox::Accounts;
+use crate::messages::backup::StepResponse;
+
+/// Backups and restores.
+impl Node {
+    /// Takes backups until the node stops. Failures show in the log, the metrics and the health checks.
+    pub fn schedule_backups(&self, repository: Repository, schedule: Schedule) {
+        tracing::info!(location = repository.location(), "backups are scheduled");
+        self.parts.base.context.metrics.health.backup_interval.set(schedule.every.as_secs() as i64);
+        let (node, mut stopping) = (self.clone(), self.parts.base.lifecycle.stopping.subscribe());
+        let task = self.parts.base.lifecycle.spawn_to_end(async move {
+            let stop = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
+            let report = |event: ScheduleEvent| node.parts.backups.record_backup(event);
+            if let Err(why) = schedule.run_until(&node, &repository, node.id().0, &report, stop).await {
+                tracing::warn!(%why, "the backups may lack the last changes before the stop");
+            }
+        });
+        self.parts.base.lifecycle.tasks.lock().push(task);
+    }
+
+    /// The accounts that a machine keeps of its messages.
+    #[doc(hidden)]
+    pub async fn accounts(&self, machine: &str) -> Result<Accounts, Error> {
+        let machine = self.parts.router.find_ready(machine).await?;
+        self.parts.router.accounts(&machine.record).await
+    }
+
+    /// The accounts of other machines with these, and the reasons why some may be missing.
+    pub(crate) async fn accounts_with(
+        &self,
+        machines: Vec<String>,
+    ) -> Result<(Vec<Accounts>, Vec<String>), Error> {
+        self.parts.base.lifecycle.ready()?;
+        self.parts.router.confirm_catalog().await?;
+        Ok(self.parts.router.accounts_with(machines).await)
+    }
+
+    /// Runs a restore into this new node. If it does not succeed, the data directory cannot be served. Leases
+    /// do not expire until the node is opened again, because their holders cannot renew them before.
+    #[doc(hidden)]
+    pub async fn all_or_nothing<T>(
+        &self,
+        restore: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.parts.backups.all_or_nothing(restore).await
+    }
+}
+
+impl BackupEndpoint for Node {
+    async fn export(&self, step: ExportStep) -> Result<StepResponse, Error> {
+        self.parts.backups.export(step).await
+    }
+
+    async fn import(&self, step: ImportStep) -> Result<StepResponse, Error> {
+        self.parts.backups.import(&self.requester, step).await
+    }
+
+    async fn read_accounts(&self, machines: Vec<String>) -> Result<(Vec<Accounts>, Vec<String>), Error> {
+        self.accounts_with(machines).await
+    }
+}

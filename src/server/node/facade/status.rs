@@ -1,0 +1,85 @@
+//! The methods of [`Node`] for its status, health and metrics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Node;
+use crate::error::Error;
+use crate::id::{GroupId, NodeId};
+use crate::messages::{HealthCheck, NodeOverview, NodeReport, NodeStatus, ReplicaLog};
+use crate::node::module_cache::builtin;
+use crate::tls::TlsServer;
+
+/// Status, health and metrics.
+impl Node {
+    /// The node's version, uptime, machines and modules.
+    pub fn status(&self) -> NodeStatus {
+        let catalog = self.parts.base.catalog.load();
+        NodeStatus {
+            node: self.id(),
+            name: self.parts.base.config.name.clone(),
+            version: env!("CARGO_PKG_VERSION"),
+            engine: self.parts.base.module_cache.fingerprint().to_owned(),
+            uptime: Duration::from_nanos(self.parts.base.context.clock.elapsed_ns()),
+            data_dir: self.parts.base.directory.root().to_owned(),
+            machines: self.machines(),
+            modules: catalog.modules.len(),
+            cluster_version: catalog.version(),
+            outdated_machines: builtin::outdated_machines(&catalog),
+        }
+    }
+
+    /// Runs all health checks.
+    pub fn checks(&self) -> Vec<HealthCheck> {
+        self.parts.health.checks()
+    }
+
+    /// The node's metrics in the Prometheus text format.
+    pub async fn metrics(&self) -> String {
+        self.parts.reports.metrics().await
+    }
+
+    /// Fails if this node reaches neither a majority of the cluster nor a leader. An election alone is no
+    /// failure.
+    #[doc(hidden)]
+    pub fn check_majority(&self) -> Result<(), Error> {
+        self.parts.health.check_majority()
+    }
+
+    /// The nodes whose disk is full, as far as they can reach this one.
+    #[doc(hidden)]
+    pub fn full_disks(&self) -> Vec<NodeId> {
+        self.parts.router.full_disks()
+    }
+
+    /// All nodes of the cluster, by name, each with its own report.
+    #[doc(hidden)]
+    pub async fn survey(&self) -> Vec<NodeOverview> {
+        self.parts.reports.survey().await
+    }
+
+    /// The report of this node.
+    #[doc(hidden)]
+    pub async fn report(&self) -> NodeReport {
+        self.parts.reports.report().await
+    }
+
+    /// The state of this node's replica in the log of its group.
+    ///
+    /// # Errors
+    /// `Unavailable` if the replica is not open here.
+    #[doc(hidden)]
+    pub async fn replica_log(&self, group: GroupId) -> Result<ReplicaLog, Error> {
+        self.parts.reports.replica_log(group).await
+    }
+
+    /// Adds a port for clients to those whose certificates are checked.
+    pub(crate) fn monitor_tls(&self, port: Arc<TlsServer>) {
+        self.parts.health.monitor_tls(port);
+    }
+
+    /// Counts a request of a client that failed with this gRPC code.
+    pub(crate) fn count_client_error(&self, code: String) {
+        self.parts.base.context.metrics.client_errors.get_or_create(&[("code", code)]).inc();
+    }
+}

@@ -1,0 +1,64 @@
+//! The methods of [`Node`] for the history of a machine's modules, rollbacks and confirmations.
+
+use super::Node;
+use crate::error::Error;
+use crate::id::{Digest, Index};
+use crate::messages::{ExternalEffects, HistoryEntry, RollbackPreview, VersionStatus};
+use crate::node::upgrades::versions::RolledBack;
+
+/// Histories and rollbacks.
+impl Node {
+    /// The ways back from a machine's last upgrade, at `index` or later. `None` if it has no history, or no
+    /// replica answers at once.
+    pub(crate) async fn describe_versions(&self, machine: &str, index: Index) -> Option<VersionStatus> {
+        self.parts.versions.describe(machine, index).await
+    }
+
+    /// The same after all that was acknowledged, with the machine's creation and the changes of its module.
+    pub(crate) async fn machine_history(
+        &self,
+        machine: &str,
+    ) -> Result<(VersionStatus, Vec<HistoryEntry>), Error> {
+        self.parts.versions.history(machine).await
+    }
+
+    /// Describes a rollback without doing it. With the state, it lists up to `keys_max` keys.
+    pub(crate) async fn preview_rollback(
+        &self,
+        machine: &str,
+        with_state: bool,
+        keys_max: u32,
+    ) -> Result<RollbackPreview, Error> {
+        self.parts.versions.preview(machine, with_state, keys_max).await
+    }
+
+    /// Rolls a machine back whose last change is at `last_index`. A repetition succeeds without an effect.
+    pub(crate) async fn roll_back_machine(
+        &self,
+        machine: &str,
+        with_state: bool,
+        last_index: u64,
+    ) -> Result<RolledBack, Error> {
+        self.parts.versions.roll_back(&self.requester, machine, with_state, last_index).await
+    }
+
+    /// The effects that the rollback of a machine's state has had.
+    pub(crate) async fn describe_rollback(&self, machine: &str) -> Result<ExternalEffects, Error> {
+        self.parts.versions.describe_rollback(machine).await
+    }
+
+    /// The effects that the deletion of a machine would have.
+    pub(crate) async fn preview_deletion(&self, machine: &str) -> Result<ExternalEffects, Error> {
+        self.parts.versions.preview_deletion(machine).await
+    }
+
+    /// Refuses an upgrade that would undo the work of the last one's safeguards.
+    pub(crate) async fn check_upgrade(&self, machine: &str, module: Digest) -> Result<(), Error> {
+        self.parts.versions.check_upgrade(machine, module).await
+    }
+
+    /// Ends a machine's guard, clears its alarm, and discards its kept state.
+    pub(crate) async fn confirm_upgrade(&self, machine: &str) -> Result<(), Error> {
+        self.parts.versions.confirm(&self.requester, machine).await
+    }
+}

@@ -1,0 +1,356 @@
+//! The health checks of a node, for `/readyz`, `status`, `doctor` and the metrics.
+//!
+//! Must never send a request or wake a Raft group: checks run often, and must answer without a majority.
+
+mod guards;
+mod lag;
+mod outboxes;
+mod seeds;
+mod zones;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use indicatif::HumanBytes;
+use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
+
+use super::base::Base;
+use super::config::NodeConfig;
+use super::disk::DiskLevel;
+use super::local_catalog::LocalCatalog;
+use super::module_cache::ModuleCache;
+use super::peers::Peers;
+use super::replica::Replica;
+use super::replica::context::NodeContext;
+use super::replica::machine::{Machine, NotOpen};
+use super::replica::registry::Registry;
+use crate::error::Error;
+use crate::id::NodeId;
+use crate::messages::HealthCheck;
+use crate::storage::directory::Directory;
+use crate::storage::space::DiskSpace;
+use crate::tls::{self, TlsServer, TlsStatus};
+
+const DAY_SECONDS: i64 = 86_400;
+/// A certificate that expires within this many days causes a warning.
+const CERTIFICATE_DAYS_MIN: i64 = 14;
+/// A disk that takes longer for a synced write on average causes a warning.
+const LOG_WRITE_MS_MAX: u64 = 50;
+/// A lower limit on open files causes a warning.
+const OPEN_FILES_MIN: u64 = 4_096;
+/// A problem names at most this many machines.
+const NAMES_MAX: usize = 5;
+
+/// What a check has found, with the remedy.
+enum Problem {
+    Warning(String),
+    Failure(String),
+}
+
+/// Runs the health checks. Has no router, so it cannot send requests.
+pub(in crate::node) struct Health {
+    config: Arc<NodeConfig>,
+    directory: Arc<Directory>,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    catalog: Arc<LocalCatalog>,
+    module_cache: Arc<ModuleCache>,
+    peers: Arc<Peers>,
+    /// The ports for clients that have TLS.
+    tls_ports: Mutex<Vec<Arc<TlsServer>>>,
+}
+
+impl Health {
+    pub fn new(base: &Base) -> Health {
+        Health {
+            config: base.config.clone(),
+            directory: base.directory.clone(),
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            catalog: base.catalog.clone(),
+            module_cache: base.module_cache.clone(),
+            peers: base.peers.clone(),
+            tls_ports: Mutex::default(),
+        }
+    }
+
+    /// Runs all health checks.
+    pub fn checks(&self) -> Vec<HealthCheck> {
+        let found = [
+            ("majority", self.check_majority().err().map(|why| Problem::Failure(why.to_string()))),
+            ("peers", self.unreachable_peers()),
+            ("machines", self.unavailable_machines()),
+            ("halted", self.halted_machines()),
+            ("lag", self.lagging_replicas()),
+            ("disk", self.low_disk()),
+            ("disk_speed", self.slow_disk()),
+            ("tasks", self.dead_tasks()),
+            ("certificates", self.certificate_problem()),
+            ("peer_access", self.open_peer_port()),
+            ("open_files", few_open_files()),
+            ("backup", self.backup_problem()),
+        ];
+        let check = |(name, problem): (&str, Option<Problem>)| {
+            let fails = matches!(problem, Some(Problem::Failure(_)));
+            let problem = problem.map(|(Problem::Warning(text) | Problem::Failure(text))| text);
+            HealthCheck { name: name.into(), problem: problem.unwrap_or_default(), fails }
+        };
+        found.into_iter().map(check).collect()
+    }
+
+    /// Adds a port for clients to those whose certificates are checked.
+    pub fn monitor_tls(&self, port: Arc<TlsServer>) {
+        self.tls_ports.lock().push(port);
+    }
+
+    /// Fails if this node reaches neither a majority of the cluster nor a leader.
+    pub fn check_majority(&self) -> Result<(), Error> {
+        let (catalog, reachable) = (self.catalog.load(), self.reachable_nodes());
+        let voters = || catalog.nodes.values().filter(|node| node.voter);
+        let (reached, all) =
+            (voters().filter(|node| reachable.contains(&node.node())).count(), voters().count());
+        if 2 * reached > all || has_leader(&self.catalog.replica, &reachable) {
+            return Ok(());
+        }
+        Err(Error::Unavailable(format!(
+            "no majority: this node reaches {reached} of {all} voting nodes. Start the others; if they are \
+             lost for good, see `statehouse recover --help`"
+        )))
+    }
+
+    /// Sets the metrics that the checks are based on.
+    pub fn update_health_metrics(&self) {
+        let (context, catalog) = (&self.context, &self.catalog.replica);
+        let metrics = &context.metrics.health;
+        metrics.leader_known.set(has_leader(catalog, &self.reachable_nodes()).into());
+        let groups = self.machines_without_majority().len() + usize::from(self.check_majority().is_err());
+        metrics.groups_without_majority.set(groups as i64);
+        metrics.disk_full.set((context.disks.own() >= DiskLevel::Full).into());
+        if let Some(space) = DiskSpace::of(self.directory.root()) {
+            metrics.disk_used_percent.set(100 - (space.free_bytes / (space.total_bytes / 100).max(1)) as i64);
+        }
+        metrics.certificate_expiry.set(self.first_expiry(&self.tls_in_use()).map_or(0, |(at, _)| at));
+        metrics.apply_lag.set(self.lags().first().map_or(0.0, |(_, lag_ms)| *lag_ms as f64 / 1e3));
+        metrics.dead_task_count.set(metrics.dead_tasks.names().len() as i64);
+    }
+
+    fn reachable_nodes(&self) -> BTreeSet<NodeId> {
+        self.peers.members().into_iter().filter(|member| member.reachable).map(|member| member.node).collect()
+    }
+
+    fn unreachable_peers(&self) -> Option<Problem> {
+        let silent = self.peers.members().into_iter().filter(|member| !member.reachable);
+        let names = listed(silent.map(|member| member.name).collect())?;
+        Some(Problem::Warning(format!(
+            "cannot reach the nodes {names}: start them, check the network, or `statehouse member remove` \
+             them"
+        )))
+    }
+
+    fn machines_without_majority(&self) -> Vec<String> {
+        let reachable = self.reachable_nodes();
+        if self.catalog.load().nodes.keys().all(|node| reachable.contains(node)) {
+            return Vec::new();
+        }
+        self.machines_where(|machine| {
+            let replicas = &machine.record.replicas;
+            let reached = replicas.iter().filter(|replica| reachable.contains(&replica.node())).count();
+            2 * reached <= replicas.len() && !machine.replica().is_some_and(|own| has_leader(own, &reachable))
+        })
+    }
+
+    fn unavailable_machines(&self) -> Option<Problem> {
+        let names = listed(self.machines_without_majority())?;
+        Some(Problem::Failure(format!(
+            "no majority of the replicas of {names} can be reached: start the nodes that `statehouse machine \
+             show` lists"
+        )))
+    }
+
+    fn halted_machines(&self) -> Option<Problem> {
+        let names = listed(self.machines_where(|machine| match &machine.open {
+            Ok(open) => open.replica.halted().is_some(),
+            Err(why) => matches!(why, NotOpen::Broken(_)),
+        }))?;
+        Some(Problem::Failure(format!(
+            "the replicas of {names} are halted: see `statehouse machine explain`, then `statehouse machine \
+             reseed`"
+        )))
+    }
+
+    fn machines_where(&self, holds: impl Fn(&Machine) -> bool) -> Vec<String> {
+        let machines = self.registry.all();
+        machines.iter().filter(|machine| holds(machine)).map(|machine| machine.record.name.clone()).collect()
+    }
+
+    fn backup_problem(&self) -> Option<Problem> {
+        let health = &self.context.metrics.health;
+        let failure = health.backup_error.lock().as_ref().map(|why| format!("the last backup failed: {why}"));
+        failure.or_else(|| health.backup_damage.lock().clone()).map(Problem::Warning)
+    }
+
+    fn low_disk(&self) -> Option<Problem> {
+        let space = DiskSpace::of(self.directory.root())?;
+        let rest = format!(
+            "{} of {} are free. Enlarge it, delete a machine, or delete keys and run `statehouse kv compact`",
+            HumanBytes(space.free_bytes),
+            HumanBytes(space.total_bytes)
+        );
+        match self.context.disks.own() {
+            DiskLevel::Normal => None,
+            DiskLevel::Low => Some(Problem::Warning(format!("the disk is nearly full: {rest}"))),
+            _ => Some(Problem::Failure(format!("the disk is full, and writes are refused: {rest}"))),
+        }
+    }
+
+    fn slow_disk(&self) -> Option<Problem> {
+        let took_ms = self.context.metrics.stages.recent_log_write_ns() / 1_000_000;
+        (took_ms > LOG_WRITE_MS_MAX).then(|| {
+            Problem::Warning(format!(
+                "a synced write takes {took_ms} ms, more than {LOG_WRITE_MS_MAX}: give the node an SSD of \
+                 its own"
+            ))
+        })
+    }
+
+    fn dead_tasks(&self) -> Option<Problem> {
+        let names = listed(self.context.metrics.health.dead_tasks.names())?;
+        Some(Problem::Failure(format!(
+            "background tasks have died ({names}): see the node's log, restart the node, and report this bug"
+        )))
+    }
+
+    fn client_tls(&self) -> Vec<TlsStatus> {
+        self.tls_ports.lock().iter().map(|port| port.status()).collect()
+    }
+
+    fn peer_tls(&self) -> Vec<TlsStatus> {
+        self.context.net.iter().flat_map(|net| net.tls_status()).collect()
+    }
+
+    fn tls_in_use(&self) -> Vec<TlsStatus> {
+        self.client_tls().into_iter().chain(self.peer_tls()).collect()
+    }
+
+    fn first_expiry(&self, in_use: &[TlsStatus]) -> Option<(i64, PathBuf)> {
+        let served = in_use.iter().filter_map(|status| status.contents.first_expiry());
+        let named = self.config.client_tls.iter().filter_map(tls::first_expiry);
+        served.chain(named).min().map(|(at, file)| (at, file.to_owned()))
+    }
+
+    /// Examines the certificates in use, which may differ from those in the files.
+    fn certificate_problem(&self) -> Option<Problem> {
+        let (in_use, mut fails, mut problems) = (self.tls_in_use(), false, Vec::new());
+        let remedy = "write a new one over it; no restart is needed";
+        if let Some((at, file)) = self.first_expiry(&in_use) {
+            let (left, file) = (at - (self.context.clock.now().wall_ms / 1_000) as i64, file.display());
+            if left <= 0 {
+                fails = true;
+                problems.push(format!("the certificate {file} has expired: {remedy}"));
+            } else if left < CERTIFICATE_DAYS_MIN * DAY_SECONDS {
+                problems.push(format!("the certificate {file} expires in {} hours: {remedy}", left / 3_600));
+            }
+        }
+        if let (Some(peer), Some(address)) = (self.peer_tls().first(), self.peers.peer_address()) {
+            if let Some(file) = peer.contents.revoked_file() {
+                fails = true;
+                problems.push(format!("the certificate {} is revoked: {remedy}", file.display()));
+            }
+            let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
+            if let Some(file) = peer.contents.file_not_for(host) {
+                problems.push(format!(
+                    "other nodes cannot connect to {address}, because the certificate {} does not name \
+                     {host}: {remedy}",
+                    file.display()
+                ));
+            }
+        }
+        let errors: BTreeSet<_> = in_use.iter().filter_map(|status| status.reload_error.as_ref()).collect();
+        problems
+            .extend(errors.iter().map(|why| format!("the former certificates stay in use, because {why}")));
+        let problem = if fails { Problem::Failure } else { Problem::Warning };
+        (!problems.is_empty()).then(|| problem(problems.join(". Also, ")))
+    }
+
+    /// Warns if the peer port gives away what the ports for clients protect: any node may change anything.
+    fn open_peer_port(&self) -> Option<Problem> {
+        let address = self.context.net.as_ref()?.address();
+        let (clients, peers) = (self.client_tls(), self.peer_tls());
+        let Some(peer) = peers.first() else {
+            let needs_certificates = self.tls_ports.lock().iter().any(|port| port.has_authorities());
+            return (self.catalog.has_rules() || needs_certificates).then(|| {
+                Problem::Warning(format!(
+                    "clients must authenticate, but any program that reaches the peer port {address} can \
+                     read and change all data: start all nodes with --peer-ca or --auto-tls"
+                ))
+            });
+        };
+        let is_shared = clients.iter().any(|client| client.contents.has_authority_of(&peer.contents));
+        (is_shared && self.config.peer_names.is_empty()).then(|| {
+            Problem::Warning(
+                "a client's certificate also passes as that of a node, because --client-ca and --peer-ca \
+                 share an authority: give nodes an authority of their own, or list them in --peer-names"
+                    .into(),
+            )
+        })
+    }
+}
+
+fn has_leader(replica: &Replica, reachable: &BTreeSet<NodeId>) -> bool {
+    replica.is_leader()
+        || replica.role().and_then(|role| role.leader).is_some_and(|node| reachable.contains(&node))
+}
+
+fn few_open_files() -> Option<Problem> {
+    let limit = getrlimit(Resource::Nofile).current.filter(|limit| *limit < OPEN_FILES_MIN)?;
+    Some(Problem::Warning(format!(
+        "the process may open only {limit} files: raise `ulimit -Hn` or `LimitNOFILE=` to {OPEN_FILES_MIN} \
+         or more"
+    )))
+}
+
+/// Lists the first names; `None` if there are none.
+fn listed(names: Vec<String>) -> Option<String> {
+    match names.len() {
+        0 => None,
+        1..=NAMES_MAX => Some(names.join(", ")),
+        count => Some(format!("{} and {} more", names[..NAMES_MAX].join(", "), count - NAMES_MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::node::upkeep::periodic::PeriodicThread;
+    use crate::{Node, NodeConfig};
+
+    async fn faulty_task() {
+        panic!("with a secret");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_task_or_a_thread_that_dies_fails_a_check_and_one_that_ends_does_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = NodeConfig { bootstrap: true, ..NodeConfig::new(directory.path(), "a") };
+        let node = Node::open(config).await.unwrap();
+        let check = || node.checks().into_iter().find(|check| check.name == "tasks").unwrap();
+        node.parts.base.lifecycle.spawn(async {}).await.unwrap();
+        let cancelled = node.parts.base.lifecycle.spawn(tokio::time::sleep(Duration::from_secs(3_600)));
+        cancelled.abort();
+        cancelled.await.unwrap_err();
+        assert_eq!((check().fails, &*check().problem), (false, ""));
+
+        node.parts.base.lifecycle.spawn(faulty_task()).await.unwrap_err();
+        let context = node.parts.base.context.clone();
+        PeriodicThread::start("faulty thread", context, |_| panic!("with a secret")).unwrap().stop();
+        let HealthCheck { fails, problem, .. } = check();
+        assert!(fails && problem.contains("(faulty thread, node::health::tests::faulty_task)"), "{problem}");
+        assert!(!problem.contains("secret"), "{problem}");
+        assert!(node.metrics().await.contains("statehouse_dead_tasks 2\n"));
+        node.shutdown().await;
+    }
+}

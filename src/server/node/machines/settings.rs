@@ -1,0 +1,87 @@
+//! Changes the settings, seeds and isolation of machines through their logs.
+//!
+//! Promises: settings that are read after a change include the change.
+
+use super::Machines;
+use crate::error::Error;
+use crate::id::{ClusterVersion, GroupId, Index};
+use crate::machine::batch::Act;
+use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::settings::Settings;
+use crate::machine::versions::VersionAct;
+use crate::messages::{MachineInfo, World};
+use crate::node::requester::Requester;
+use crate::time;
+
+/// Checks that a machine of this world can have the settings.
+pub(super) fn check_world(change: &Settings, world: World) -> Result<(), Error> {
+    if world == World::Stored || change.state_bytes_max.unwrap_or_default() == 0 {
+        return Ok(());
+    }
+    Err(Error::Invalid(
+        "the setting `state_bytes_max` is for machines of the world `stored`: this one keeps its state in \
+         its own memory, which `guests.memory_bytes_max` limits"
+            .into(),
+    ))
+}
+
+impl Machines {
+    /// Gives a machine a new secret seed for its random numbers. Returns the index of that change.
+    pub async fn seed_random(&self, requester: &Requester, name: &str) -> Result<Index, Error> {
+        self.catalog.check_version(ClusterVersion::SECRET_SEEDS, "secret seeds").await?;
+        let group = self.router.find_ready(name).await?.record.group();
+        self.propose_change(requester, group, VersionAct::Seed(time::secret().to_vec())).await
+    }
+
+    /// Turns a machine's isolation on or off. Returns the index of that change.
+    pub async fn isolate(&self, requester: &Requester, name: &str, is_on: bool) -> Result<Index, Error> {
+        self.catalog.check_version(ClusterVersion::ISOLATION, "isolated machines").await?;
+        let found = self.router.find_ready(name).await?;
+        if found.world == World::Resident {
+            return Err(Error::Invalid(format!(
+                "the machine {name:?} is resident, so its memory is its state: only a stored machine can \
+                 have a fresh instance for every call"
+            )));
+        }
+        self.propose_change(requester, found.record.group(), VersionAct::Isolate(is_on)).await
+    }
+
+    async fn propose_change(
+        &self,
+        requester: &Requester,
+        group: GroupId,
+        act: VersionAct,
+    ) -> Result<Index, Error> {
+        let applied = self.router.propose(requester, group, act.into()).await?;
+        match applied.outcome {
+            Outcome::Ok(_) => Ok(applied.index),
+            outcome => Err(Error::FailedPrecondition(format!("the change ended as {outcome:?}"))),
+        }
+    }
+
+    /// Changes the settings of a machine that `change` names; zero resets a setting to its default.
+    pub async fn configure_machine(
+        &self,
+        requester: &Requester,
+        name: &str,
+        change: Settings,
+    ) -> Result<MachineInfo, Error> {
+        change.check().map_err(Error::Invalid)?;
+        let found = self.router.find_ready(name).await?;
+        check_world(&change, found.world)?;
+        self.catalog.check_version(change.needed_version(), "these settings").await?;
+        let applied =
+            self.router.propose(requester, found.record.group(), Act::Configure(change).into()).await?;
+        match applied.outcome {
+            Outcome::Ok(_) => {}
+            Outcome::Host(HostCode::NotCreated) => {
+                return Err(Error::Unavailable(format!("the machine {name:?} is being created: try again")));
+            }
+            outcome => {
+                return Err(Error::FailedPrecondition(format!("changing settings ended as {outcome:?}")));
+            }
+        }
+        let settings = Some(self.router.settings_of(&found, applied.index).await?);
+        Ok(found.info_with(settings))
+    }
+}

@@ -1,0 +1,85 @@
+//! A node: opens a data directory, serves its machines, and shuts down.
+//!
+//! # Layout
+//! A node is made of parts. Each is a struct with its own state and handles to the parts below it, so it
+//! cannot call one above. `tests/tidy` checks the imports against the same order.
+//!
+//! At the top:
+//! - `facade`: [`Node`], whose methods pass each call to a part
+//! - `dispatch`: does the same for the requests of other nodes, and for the tasks that threads queue
+//! - `parts`: owns the parts; `startup`: opens databases and starts threads; `threads`: ends them
+//!
+//! The features, each of which may use those in later lines:
+//! - `backups`: backups, restores and recoveries; `balancer`: moves leaders and replicas between nodes
+//! - `cluster`: adds and removes nodes, and moves replicas to where the catalog wants them
+//! - `users`: users, roles and their limits; `upgrades`: rehearsals, guards, rollbacks and replay files;
+//!   `outbox::operator`: operators' changes of outboxes and destinations
+//! - `report`: the status of nodes and replicas
+//! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];
+//!   `consistency`: compares and repairs replicas; `health`: health checks;
+//!   `outbox::delivery`: fires timers, and delivers messages and webhooks
+//! - `modules`: uploads and deletes modules, and copies them between nodes
+//! - `upkeep`: work in the background
+//! - `commands`: clients' commands and queries
+//!
+//! Below the features:
+//! - `router`: proposes operations, finds machines, waits for replicas and asks other nodes
+//! - `base`: the handles to all of the following, from which the router and the features are built
+//! - `peers`: the other nodes, and which can be reached
+//! - `local_catalog`: this node's copy of the catalog; `lifecycle`: starting, serving, stopping or failed
+//! - `replica`: the raft loop, and how committed entries are applied
+//! - `module_cache`: checks, stores, compiles and loads modules
+//!
+//! All may use the shared files:
+//! - [`config`]: the settings; `requester`: a request's user
+//! - `rpc`: the requests between nodes
+//! - `background`: low-priority threads; `request_tracker`: requests in flight; `metrics`; `disk`: full disks
+
+mod background;
+mod backups;
+mod balancer;
+mod base;
+mod cluster;
+mod commands;
+pub mod config;
+mod consistency;
+mod disk;
+mod dispatch;
+mod facade;
+mod health;
+pub mod leases;
+mod lifecycle;
+mod local_catalog;
+mod machines;
+mod metrics;
+mod module_cache;
+mod modules;
+mod outbox;
+mod parts;
+mod peers;
+mod replica;
+mod report;
+mod request_tracker;
+mod requester;
+mod router;
+mod rpc;
+#[cfg(test)]
+mod simulation;
+mod startup;
+mod threads;
+mod upgrades;
+mod upkeep;
+mod users;
+pub mod watches;
+
+// The former names of modules, for programs that use them.
+
+pub use self::backups::recover::{Recovery, SurvivingMachine};
+pub(crate) use self::balancer::{BalanceReport, MoveReport};
+pub use self::facade::Node;
+pub(crate) use self::machines::UpgradeOptions;
+pub(crate) use self::modules::Deletion;
+pub use self::outbox::operator::Repair;
+pub use self::outbox::operator::destinations::origin;
+pub(crate) use self::router::stream_order::StreamOrder;
+pub(crate) use self::rpc::{ReplayAnswer, ReplayQuery};

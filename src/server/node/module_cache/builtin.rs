@@ -1,0 +1,110 @@
+//! Recognizes `builtin:kv`, the module whose requests the host reads to check rights on keys.
+//!
+//! A digest decides, never a label: the uploader chooses that. The catalog records the result, so that a node
+//! also recognizes the component of a later release.
+
+use std::sync::LazyLock;
+
+use crate::catalog::{Catalog, MachineRecord, ModuleRecord};
+use crate::construct;
+use crate::error::Error;
+use crate::id::Digest;
+use crate::machine::batch::KvModules;
+
+/// The component of `builtin:kv`.
+pub(in crate::node) const KV: &[u8] = include_bytes!("../../embedded/kv.component.wasm");
+
+/// The label of its modules, of all releases.
+pub(in crate::node) const KV_LABEL: &str = "builtin:kv";
+
+/// Begins the labels that are reserved for built-in modules.
+const RESERVED: &str = "builtin:";
+
+/// The digests of `builtin:kv` in the release 0.1, and in 0.2.0 and 0.3.0. Add that of each release: backups
+/// and older catalogs do not record the kind of a module.
+const RELEASED_KV: [&str; 2] = [
+    "acabcaad58e904c5110e80597b291a5ec7e0990dceebd3f04a0648202d66ac0d",
+    "5a395895dc8c47a65f971853d1f493d71b6614572a10de609164293cb77dc911",
+];
+
+/// Whether `module` is the `builtin:kv` of this release.
+pub(in crate::node) fn is_builtin_kv(module: Digest) -> bool {
+    static PRESENT: LazyLock<Digest> = LazyLock::new(|| Digest::of(KV));
+    module == *PRESENT
+}
+
+/// Whether `module` is the `builtin:kv` of this release or an earlier one.
+pub(in crate::node) fn is_known_kv(module: Digest) -> bool {
+    static RELEASED: LazyLock<[Digest; 2]> =
+        LazyLock::new(|| RELEASED_KV.map(|digest| digest.parse().expect("the list has digests")));
+    is_builtin_kv(module) || RELEASED.contains(&module)
+}
+
+/// Whether `module` is the `builtin:kv` of any release.
+pub(in crate::node) fn is_kv(catalog: &Catalog, module: Digest) -> bool {
+    is_known_kv(module) || catalog.modules.get(&module).is_some_and(|record| record.is_kv)
+}
+
+/// The modules of a catalog that are `builtin:kv`.
+pub(in crate::node) fn kv_modules(catalog: &Catalog) -> KvModules {
+    let modules = catalog.modules.keys().filter(|module| is_kv(catalog, **module));
+    construct!(KvModules { digests: modules.map(|module| module.0.to_vec()).collect() })
+}
+
+/// The names of machines of `builtin:kv` that run the component of another release.
+pub(in crate::node) fn outdated_machines(catalog: &Catalog) -> Vec<String> {
+    let is_outdated = |machine: &MachineRecord| {
+        machine.module().is_ok_and(|module| is_kv(catalog, module) && !is_builtin_kv(module))
+    };
+    let outdated = catalog.machines.values().filter(|machine| is_outdated(machine));
+    outdated.map(|machine| machine.name.clone()).collect()
+}
+
+/// Refuses a reserved label for a module that is not built in.
+pub(in crate::node) fn check_label(label: &str, module: Digest) -> Result<(), Error> {
+    if !label.starts_with(RESERVED) || is_known_kv(module) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the label {label:?} begins with {RESERVED:?}, which is reserved for built-in modules: rename the \
+         file, or give another label"
+    )))
+}
+
+/// The label that clients see. They recognize `builtin:kv` by it, so it must be true also for modules that
+/// earlier releases accepted under any label.
+pub(in crate::node) fn label(module: Digest, record: &ModuleRecord) -> String {
+    if record.is_kv || is_known_kv(module) {
+        KV_LABEL.to_owned()
+    } else if record.label.starts_with(RESERVED) {
+        format!("uploaded as {}", record.label)
+    } else {
+        record.label.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST_RELEASE: &[u8] =
+        include_bytes!("../../../../tests/fixtures/kv-of-the-first-release.component.wasm");
+
+    #[test]
+    fn the_kind_of_a_module_does_not_depend_on_its_label() {
+        let cases = [
+            (KV, "mine.wasm", false, KV_LABEL),
+            (FIRST_RELEASE, KV_LABEL, false, KV_LABEL),
+            (b"of a later release", KV_LABEL, true, KV_LABEL),
+            (b"forged", KV_LABEL, false, "uploaded as builtin:kv"),
+            (b"other", "other.wasm", false, "other.wasm"),
+        ];
+        for (bytes, given, recorded, shown) in cases {
+            let record = ModuleRecord { label: given.into(), is_kv: recorded, ..ModuleRecord::default() };
+            let (module, mut catalog) = (Digest::of(bytes), Catalog::default());
+            assert_eq!(label(module, &record), shown);
+            catalog.modules.insert(module, record);
+            assert_eq!(is_kv(&catalog, module), shown == KV_LABEL, "{shown}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Loads the components of a machine from the module cache: the current one, the former ones that a replay
+//! needs, and the target of an upgrade.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+
+use super::ModuleCache;
+use super::builtin::is_builtin_kv;
+use crate::error::Error;
+use crate::id::{Digest, GroupId};
+use crate::machine::guest::{Components, Guest, Unready};
+use crate::messages::World;
+use crate::native_kv::commands::{self, NativeGuest};
+use crate::trial::shadow::replay::GuestProfile;
+use crate::wasm::{GuestSettings, QueryPool};
+
+/// Loads the components of one machine.
+#[derive(Clone)]
+pub struct MachineComponents {
+    module_cache: Arc<ModuleCache>,
+    world: World,
+    /// The random seed for as long as the machine has no secret one; the same on every replica.
+    seed: [u8; 32],
+    settings: GuestSettings,
+}
+
+impl MachineComponents {
+    /// The components of a machine whose random numbers derive from `group`.
+    pub fn new(
+        module_cache: Arc<ModuleCache>,
+        group: GroupId,
+        world: World,
+        settings: GuestSettings,
+    ) -> MachineComponents {
+        let seed = *blake3::hash(&group.0.to_be_bytes()).as_bytes();
+        MachineComponents { module_cache, world, seed, settings }
+    }
+
+    /// The constants that a replay needs to run the machine elsewhere.
+    pub(in crate::node) fn profile(&self) -> GuestProfile {
+        let GuestSettings { input_fuel, memory_bytes_max, .. } = self.settings;
+        GuestProfile { seed: self.seed, input_fuel, memory_bytes_max }
+    }
+}
+
+impl Components for MachineComponents {
+    fn component(&mut self, module: Digest) -> Result<Box<dyn Guest>, Unready> {
+        if !self.module_cache.is_loaded(module) && !self.module_cache.has(module) {
+            return Err(Unready::Absent(module));
+        }
+        match self.module_cache.load(module, self.world) {
+            Ok(loaded) => {
+                let guest = loaded.guest(self.seed, self.settings);
+                let GuestSettings { input_fuel, memory_bytes_max, .. } = self.settings;
+                let is_native = is_builtin_kv(module) && commands::fit(input_fuel, memory_bytes_max);
+                Ok(if is_native { Box::new(NativeGuest::new(guest)) } else { guest })
+            }
+            Err(Error::Fault(fault)) => Err(Unready::Fault(fault)),
+            Err(why) => Err(Unready::Unfit(why.to_string())),
+        }
+    }
+}
+
+/// Warm instances for the queries of a stored machine. They run the component that wrote the state that they
+/// read.
+pub struct Pools {
+    components: MachineComponents,
+    present: ArcSwapOption<(Digest, QueryPool)>,
+}
+
+impl Pools {
+    /// Pools that are created on first use.
+    pub fn new(components: MachineComponents) -> Pools {
+        Pools { components, present: ArcSwapOption::empty() }
+    }
+
+    /// The pool of a component, if it is the one that was last used.
+    pub fn present(&self, module: Digest) -> Option<Arc<(Digest, QueryPool)>> {
+        self.present.load_full().filter(|present| present.0 == module)
+    }
+
+    /// The pool of a component, which is loaded if necessary. Blocks.
+    pub fn ready(&self, module: Digest) -> Result<Arc<(Digest, QueryPool)>, Error> {
+        if let Some(present) = self.present(module) {
+            return Ok(present);
+        }
+        let MachineComponents { module_cache, world, seed, settings } = &self.components;
+        let pool = module_cache.load(module, *world)?.queries_within(*seed, settings.memory_bytes_max);
+        let made = Arc::new((module, pool.with_checked_caches(module_cache.traits(module)?.checks_caches)));
+        self.present.store(Some(made.clone()));
+        Ok(made)
+    }
+}

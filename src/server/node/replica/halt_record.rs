@@ -1,0 +1,44 @@
+//! The record on disk of why a replica halted and its state must not be used.
+
+use prost::Message;
+
+use crate::messages::divergence::Explanation;
+use crate::node::replica::consistency_check::HashMismatch;
+
+/// Why a replica halted. Kept until the state is replaced.
+#[derive(Clone, PartialEq, Message)]
+pub struct HaltRecord {
+    /// The reason, as a sentence.
+    #[prost(string, tag = "1")]
+    pub why: String,
+    /// The index at which the hash differed from the leader's, if that was the reason.
+    #[prost(uint64, optional, tag = "2")]
+    pub contradicted: Option<u64>,
+    /// Where the replica diverged, once that is known.
+    #[prost(message, optional, tag = "3")]
+    pub explanation: Option<Explanation>,
+}
+
+impl HaltRecord {
+    /// A record with only a reason.
+    pub fn new(why: &str) -> HaltRecord {
+        HaltRecord { why: why.to_owned(), ..HaltRecord::default() }
+    }
+
+    /// The record of a replica whose hash differs from the leader's.
+    pub fn differs(found: &HashMismatch) -> HaltRecord {
+        HaltRecord { contradicted: Some(found.at.0), ..HaltRecord::new(&found.why) }
+    }
+
+    /// Encodes the record.
+    pub fn encode(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    /// Decodes a record. One that cannot be decoded still marks the state as unusable.
+    pub fn read(bytes: &[u8]) -> HaltRecord {
+        HaltRecord::decode(bytes).unwrap_or_else(|e| {
+            HaltRecord::new(&format!("its state is marked as unusable, but the reason cannot be read: {e}"))
+        })
+    }
+}

@@ -1,0 +1,167 @@
+//! Turns the host's codes about sessions, idempotency keys and limits into errors.
+//!
+//! Promises: an error says whether the command was applied, as far as that can be known, names the number and
+//! the limit, and says what to do.
+
+use super::Router;
+use crate::error::Error;
+use crate::id::GroupId;
+use crate::machine::batch::{Operation, SequenceInfo};
+use crate::machine::idempotency;
+use crate::machine::idempotency::key::IdempotencyKey;
+use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::quota::Quota;
+use crate::machine::settings::InForce;
+use crate::machine::versions;
+use crate::messages::Applied;
+
+impl Router {
+    /// Turns the host's codes about sessions, keys and limits into errors that name the machine's present
+    /// limits, or the user and the quota of `operation`. Returns all other outcomes unchanged.
+    pub(super) fn as_answered(
+        &self,
+        group: GroupId,
+        operation: &Operation,
+        applied: Applied,
+    ) -> Result<Applied, Error> {
+        let Outcome::Host(code) = &applied.outcome else { return Ok(applied) };
+        if *code == HostCode::RollingBack {
+            return Err(versions::rolling_back());
+        }
+        let Some(machine) = self.registry.by_group(group) else { return Ok(applied) };
+        let settings =
+            machine.replica().map(|replica| replica.read_state().applied.settings).unwrap_or_default();
+        let (name, limits) = (&machine.record.name, settings.in_force());
+        let charged = operation.quota.as_deref().map(|quota| (operation.user.clone(), *quota));
+        let error = session_error(*code, name, operation.numbered.as_ref(), &limits)
+            .or_else(|| key_error(*code, name, operation, &limits));
+        match error.or_else(|| over_quota(*code, name, charged)) {
+            Some(error) => Err(error),
+            None => Ok(applied),
+        }
+    }
+}
+
+/// Returns the error for a code about sessions or limits, `None` for other codes.
+fn session_error(
+    code: HostCode,
+    machine: &str,
+    numbered: Option<&SequenceInfo>,
+    limits: &InForce,
+) -> Option<Error> {
+    let SequenceInfo { session, number, .. } = numbered.copied().unwrap_or_default();
+    Some(match code {
+        HostCode::UnknownSession => Error::SessionExpired(format!(
+            "session {session} of {machine:?} has ended, or never existed, so command {number} was not \
+             applied now. Whether it was applied before is unknown, as for all its commands without an \
+             outcome: check the machine's state, and open a new session"
+        )),
+        HostCode::ForeignSession => Error::Denied(format!(
+            "session {session} of {machine:?} belongs to another user, so command {number} was not applied: \
+             open a session of your own"
+        )),
+        HostCode::NumberPassed => Error::NumberPassed(format!(
+            "the outcome of command {number} of session {session} was acknowledged and is no longer stored; \
+             the command is not applied again: use a higher number"
+        )),
+        HostCode::NumberAhead => Error::NumberAhead(format!(
+            "command {number} of session {session} was not applied: its number may be at most {} ahead of \
+             the last acknowledged one. Acknowledge outcomes first, or raise the setting `session_window` of \
+             {machine:?}",
+            limits.session_window
+        )),
+        HostCode::TooManySessions => Error::LimitReached(format!(
+            "{machine:?} has {} open sessions, which is its limit: close some, or raise its setting \
+             `sessions_max`",
+            limits.sessions_max
+        )),
+        HostCode::TooManyLeases => Error::LimitReached(format!(
+            "{machine:?} has {} leases, which is its limit: revoke some, or raise its setting `leases_max`",
+            limits.leases_max
+        )),
+        HostCode::StateFull => Error::LimitReached(format!(
+            "the command would grow the state of {machine:?} over its limit of {} bytes, and was not \
+             applied: delete keys, compact the history of a key-value machine, or raise the setting \
+             `state_bytes_max`",
+            limits.state_bytes_max
+        )),
+        _ => return None,
+    })
+}
+
+/// Returns the error for a code about the key of `operation`, `None` for other codes.
+fn key_error(code: HostCode, machine: &str, operation: &Operation, limits: &InForce) -> Option<Error> {
+    let Operation { user, quota, .. } = operation;
+    let key = IdempotencyKey::of(operation).text;
+    match code {
+        HostCode::KeyReused => Some(Error::KeyReused(format!(
+            "the idempotency key {key:?} was used for another command to {machine:?}, so this one was not \
+             applied now. If it was meant to repeat that command, check the machine's state: a new key could \
+             apply it twice. Only a separate command needs a key of its own"
+        ))),
+        HostCode::TooManyKeys => {
+            let owner = if user.is_empty() { String::new() } else { format!(" of the user {user:?}") };
+            let limit = idempotency::bytes_max(limits, quota.as_deref());
+            let raise = match limit < limits.idempotency_bytes {
+                true => "raise the limit with `statehouse user limit --state-bytes`",
+                false => "raise its setting `idempotency_bytes`",
+            };
+            Some(Error::LimitReached(format!(
+                "the idempotency keys{owner} and their answers have reached the limit of {limit} bytes in \
+                 {machine:?}, so the command was not applied: wait until keys expire, lower the machine's \
+                 setting `idempotency_ttl`, or {raise}"
+            )))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the error for a code about a user's quota, `None` for other codes.
+fn over_quota(code: HostCode, machine: &str, charged: Option<(String, Quota)>) -> Option<Error> {
+    let (user, quota) = charged.unwrap_or_default();
+    let why = match (code, quota) {
+        (HostCode::TooManyUserLeases, Quota { leases_max: Some(limit), .. }) => format!(
+            "the user {user:?} may have {limit} leases and sessions in {machine:?}, including timers: end \
+             some, or raise the limit with `statehouse user limit --leases`"
+        ),
+        (HostCode::UserStateFull, Quota { state_bytes_max: Some(limit), .. }) => format!(
+            "the user {user:?} may have {limit} bytes of state in {machine:?}, so the command was not \
+             applied: delete keys, compact the history of a key-value machine, or raise the limit with \
+             `statehouse user limit --state-bytes`"
+        ),
+        // A session repeats the first outcome of a command.
+        (HostCode::TooManyUserLeases | HostCode::UserStateFull, _) => format!(
+            "the command exceeded a former limit of its user in {machine:?}, and was not applied: send it \
+             with a new number"
+        ),
+        _ => return None,
+    };
+    Some(Error::LimitReached(why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::settings::DEFAULTS;
+
+    #[test]
+    fn every_code_of_sessions_is_an_error_of_its_own_that_names_the_limit() {
+        let numbered = SequenceInfo { session: 7, number: 300, acknowledged: 0 };
+        let limits =
+            InForce { sessions_max: 11, leases_max: 12, session_window: 13, state_bytes_max: 14, ..DEFAULTS };
+        let error = |code| session_error(code, "kv", Some(&numbered), &limits).map(|error| error.to_string());
+        for (code, words) in [
+            (HostCode::UnknownSession, ["session 7", "command 300"]),
+            (HostCode::ForeignSession, ["session 7", "another user"]),
+            (HostCode::NumberPassed, ["session 7", "command 300"]),
+            (HostCode::NumberAhead, ["command 300", " 13 "]),
+            (HostCode::TooManySessions, [" 11 ", "sessions_max"]),
+            (HostCode::TooManyLeases, [" 12 ", "leases_max"]),
+            (HostCode::StateFull, [" 14 ", "state_bytes_max"]),
+        ] {
+            let text = error(code).expect("an error");
+            assert!(words.iter().all(|word| text.contains(word)), "{text}");
+        }
+        assert!(error(HostCode::Trapped).is_none(), "the failure of a guest stays an outcome");
+    }
+}

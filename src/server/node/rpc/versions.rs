@@ -1,0 +1,71 @@
+//! The messages by which a node reads a machine's upgrades from a replica on another node.
+
+use prost::{Enumeration, Message};
+
+use crate::machine::outbox::Accounts;
+use crate::machine::versions::Effects;
+use crate::messages::{HistoryEntry, LostKeys, VersionStatus};
+
+/// The parameters of [`RpcMethod::Versions`](super::RpcMethod::Versions).
+#[derive(Clone, PartialEq, Message)]
+pub struct VersionsQuery {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// Answer once this index is applied. Without it, the answer is linearizable.
+    #[prost(uint64, optional, tag = "2")]
+    pub min_index: Option<u64>,
+    /// Return the history.
+    #[prost(bool, tag = "3")]
+    pub with_history: bool,
+    /// Count the keys that differ from the kept state, and list this many of them.
+    #[prost(uint32, optional, tag = "4")]
+    pub keys_max: Option<u32>,
+    /// Count the effects of this step. Release 0.3.0 ignores it.
+    #[prost(enumeration = "EffectsOf", tag = "5")]
+    pub effects_of: i32,
+    /// Fail if the previous module cannot read the machine's rows. Release 0.3.0 ignores it.
+    #[prost(bool, tag = "6")]
+    pub checks_rows: bool,
+    /// Fail if an upgrade to this module would make rows unreadable. Release 0.3.0 ignores it.
+    #[prost(string, optional, tag = "7")]
+    pub next_module: Option<String>,
+}
+
+/// The step whose effects a [`VersionsQuery`] asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum EffectsOf {
+    Nothing = 0,
+    NextRollback = 1,
+    LastRollback = 2,
+    Deletion = 3,
+}
+
+/// The effects of a step, as far as the machine itself knows them.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct LocalEffects {
+    #[prost(message, required, tag = "1")]
+    pub counts: Effects,
+    #[prost(message, required, tag = "2")]
+    pub present: Accounts,
+    /// The accounts of its messages after the step; `None` for a deletion.
+    #[prost(message, optional, tag = "3")]
+    pub after: Option<Accounts>,
+}
+
+/// The answer to a [`VersionsQuery`].
+#[derive(Clone, PartialEq, Message)]
+pub struct VersionsAnswer {
+    #[prost(message, required, tag = "1")]
+    pub status: VersionStatus,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub history: Vec<HistoryEntry>,
+    #[prost(message, optional, tag = "3")]
+    pub lost_keys: Option<LostKeys>,
+    #[prost(message, optional, boxed, tag = "4")]
+    pub effects: Option<Box<LocalEffects>>,
+    /// Whether any table has had a version above 1. Release 0.3.0 does not say.
+    #[prost(bool, tag = "5")]
+    pub has_table_versions: bool,
+}

@@ -1,0 +1,196 @@
+//! Starts a node: opens its databases, starts its threads and connects them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::watch;
+
+use super::base::Base;
+use super::cluster::join::Joined;
+use super::config::NodeConfig;
+use super::disk::DiskAlarms;
+use super::lifecycle::Lifecycle;
+use super::local_catalog;
+use super::metrics::{Metrics, Stages};
+use super::module_cache::ModuleCache;
+use super::parts::NodeParts;
+use super::peers::Peers;
+use super::replica::Replica;
+use super::replica::background_tasks::{BackgroundTask, BackgroundTasks};
+use super::replica::consistency_check::EffectBudget;
+use super::replica::context::{NodeContext, SPECULATIONS_MAX, record_failure};
+use super::replica::inline_sync::InlineSync;
+use super::replica::leader_wait::LeaderWaitQueue;
+use super::replica::log_holds::LogHolds;
+use super::replica::open::StartupState;
+use super::replica::raft_loop::RaftHandle;
+use super::replica::registry::Registry;
+use super::replica::sweep::Activity;
+use super::replica::workers::fairness::Fairness;
+use super::replica::workers::{Pool, Workers};
+use super::threads::Threads;
+use super::upkeep::machine_gc::Removal;
+use super::upkeep::{checkpoint, disk_space, resident_snapshots};
+use crate::catalog::Catalog;
+use crate::channel;
+use crate::error::{Error, Fault};
+use crate::id::GroupId;
+use crate::limit::Limit;
+use crate::raft::{Input, MultiRaftConfig};
+use crate::storage::directory::Directory;
+use crate::storage::log::{LogDb, LogThread};
+use crate::storage::modules::Modules;
+use crate::storage::snapshot::Snapshots;
+use crate::storage::state::StateDb;
+use crate::time::{self, Clock};
+use crate::wasm::Engine;
+use crate::watch::Budget;
+
+/// A started node, and what its tasks need.
+pub(super) struct StartedNode {
+    pub parts: NodeParts,
+    /// The catalog as if the whole log were committed: it may have more addresses of other nodes.
+    pub foreseen: Catalog,
+    pub background_tasks: UnboundedReceiver<BackgroundTask>,
+}
+
+/// Opens the databases of the data directory and starts the threads. Blocks.
+pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
+    let Joined { directory, net } = joined;
+    let (log_db, logs) = LogDb::open(&directory.log())?;
+    let (state, opened) = StateDb::open(&directory.state(), config.state_sizes())?;
+    // Each database keeps the directory locked for as long as it is in use.
+    log_db.hold(directory.hold());
+    state.hold(directory.hold());
+    let snapshots = Snapshots::open(&directory.snapshots())?;
+    let module_cache = Arc::new(open_module_cache(&config, &directory)?);
+    let mut found = StartupState::of(logs, opened, &state, &snapshots)?;
+
+    let (clock, raft_loop, registry) = (Clock::start(), RaftHandle::default(), Arc::new(Registry::default()));
+    let [(ready, ready_queue), (bulk, bulk_queue), (long, long_queue)] = [(); 3].map(|()| channel::new());
+    let (background_tasks, queued_tasks) = BackgroundTasks::new();
+    let (failure, log_reader, metrics) = (watch::Sender::new(None), log_db.reader(), Metrics::default());
+    let log = start_log(log_db, metrics.stages.clone(), raft_loop.clone(), failure.clone())?;
+    let context = Arc::new(NodeContext {
+        name: config.name.clone(),
+        log: log.queue(),
+        log_reader,
+        log_holds: LogHolds::new(clock),
+        state: Arc::new(state),
+        snapshots,
+        raft_loop,
+        net,
+        background_tasks,
+        roles: watch::Sender::new(0),
+        unchecked: Mutex::default(),
+        activity: Activity::default(),
+        fairness: Fairness::new([bulk, long]),
+        leader_wait: Arc::new(LeaderWaitQueue::new(config.leader_wait_bytes_max, metrics.routed.clone())),
+        watch_budget: Budget::new(config.watch_queue_bytes_max),
+        incoming: Mutex::default(),
+        speculations: Limit::new(SPECULATIONS_MAX),
+        inline_sync: InlineSync::default(),
+        effect_budget: EffectBudget::default(),
+        crash_reasons: Default::default(),
+        disks: DiskAlarms::default(),
+        clock,
+        metrics,
+        unflushed_bytes: AtomicU64::new(0),
+        ready,
+        failure,
+        interrupted: AtomicBool::new(false),
+    });
+    let (threads, removal) =
+        start_threads(&config, &directory, &context, &registry, [ready_queue, bulk_queue, long_queue], log)?;
+    let (catalog, foreseen) = local_catalog::open(&context, &directory, &mut found)?;
+    registry.set_catalog_replica(&catalog.replica);
+    let catalog = Arc::new(catalog);
+    let base = Base {
+        id: directory.node().unwrap_or_default(),
+        lifecycle: Arc::new(Lifecycle::new(context.clone())),
+        peers: Arc::new(Peers::new(&directory, context.clone(), catalog.clone())),
+        config: Arc::new(config),
+        directory: Arc::new(directory),
+        context,
+        registry,
+        module_cache,
+        catalog,
+    };
+    let parts = NodeParts::new(base, threads, removal, found);
+    Ok(StartedNode { parts, foreseen, background_tasks: queued_tasks })
+}
+
+/// Starts the threads that apply entries, write checkpoints and snapshots, and delete removed machines.
+fn start_threads(
+    config: &NodeConfig,
+    directory: &Directory,
+    context: &Arc<NodeContext>,
+    registry: &Arc<Registry>,
+    [ready, bulk, long]: [channel::Receiver<Option<Arc<Replica>>>; 3],
+    log: LogThread,
+) -> Result<(Threads, Arc<Removal>), Fault> {
+    let raft_thread =
+        context.raft_loop.start(raft_config(config, directory), context.clock, context.clone())?;
+    let start = |pool, ready| Workers::start(config.apply_workers, pool, ready, context.clone());
+    let (workers, heavy_workers) =
+        (start(Pool::Normal, ready)?, [start(Pool::Bulk, bulk)?, start(Pool::Long, long)?]);
+    let checkpointer = checkpoint::start(config, context.clone(), registry.clone())?;
+    let snapshotter =
+        resident_snapshots::start(config.resident_snapshot_entries, context.clone(), registry.clone())?;
+    let (removal, removing) = Removal::start(context.clone())?;
+    let threads = Threads {
+        disk_monitor: disk_space::start_monitor(config, context.clone())?,
+        reclaimer: disk_space::start_reclaimer(context.clone())?,
+        snapshotter,
+        checkpointer,
+        raft_thread,
+        context: context.clone(),
+        heavy_workers,
+        workers,
+        removal: removing,
+        log,
+    };
+    Ok((threads, removal))
+}
+
+fn open_module_cache(config: &NodeConfig, directory: &Directory) -> Result<ModuleCache, Error> {
+    let bytes_max = config.limits.module_bytes_max;
+    let modules = Modules::open(&directory.modules(), bytes_max)?;
+    Ok(ModuleCache::new(modules, Engine::new(config.engine_settings())?, config.compiler(), bytes_max))
+}
+
+/// A group that is idle for this many ticks is quiesced.
+const SLEEP_AFTER_TICKS: usize = 50;
+/// The most that an operation holds besides the client's command: its session, its trace context and so on.
+const OPERATION_OVERHEAD_BYTES: usize = 64 << 10;
+
+fn raft_config(config: &NodeConfig, directory: &Directory) -> MultiRaftConfig {
+    let mut raft_config = MultiRaftConfig::new(directory.node().unwrap_or_default(), time::seed());
+    raft_config.tick_ms = config.tick_ms;
+    raft_config.lag_entries_max = config.log_keep_entries;
+    raft_config.lag_bytes_max = config.log_keep_bytes;
+    let command_bytes_max = usize::try_from(config.limits.command_bytes_max).unwrap_or(usize::MAX);
+    raft_config.batch_bytes_max =
+        raft_config.batch_bytes_max.max(command_bytes_max.saturating_add(OPERATION_OVERHEAD_BYTES));
+    // The peer connections report a silent node, so quiesced groups need no heartbeats.
+    raft_config.sleep_after_ticks = if config.peer.is_some() { SLEEP_AFTER_TICKS } else { 0 };
+    raft_config
+}
+
+fn start_log(
+    log: LogDb,
+    stages: Stages,
+    raft_loop: RaftHandle,
+    failure: watch::Sender<Option<Fault>>,
+) -> Result<LogThread, Fault> {
+    let log = log.observed_by(move |write| stages.log_written(write.bytes, write.took_ns));
+    let stop = raft_loop.clone();
+    let on_done = move |done: Vec<(GroupId, u64)>| {
+        let persisted = |(group, number)| Input::Persisted { group, number };
+        raft_loop.send_and_finish(done.into_iter().map(persisted));
+    };
+    let on_failure = move |fault: Fault| record_failure(&failure, &stop, fault);
+    LogThread::start(log, on_done, on_failure)
+}

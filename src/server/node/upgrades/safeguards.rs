@@ -1,0 +1,150 @@
+//! Proposes the steps that follow an upgrade, for the machines that this node leads: a guard's rollback, the
+//! steps of a rollback of the state, and the deletion of a state that is no longer kept.
+//!
+//! The machine decides whether a step has an effect, so one that is late or repeated does no harm. A task
+//! that ends early is started again by `upkeep::deadlines`.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::error::Error;
+use crate::id::{Digest, GroupId};
+use crate::machine::outcome::Outcome;
+use crate::machine::versions::{History, Rollback, Safeguards, VersionAct, progress_row};
+use crate::node::background;
+use crate::node::base::Base;
+use crate::node::machines::Machines;
+use crate::node::modules::{Modules, Quorum};
+use crate::node::replica::context::NodeContext;
+use crate::node::replica::machine::Machine;
+use crate::node::replica::registry::Registry;
+use crate::node::requester::Requester;
+use crate::node::router::Router;
+use crate::thread_safe::thread_safe;
+use crate::time::Clock;
+
+/// The longest pause between two steps of a deletion. A guard that fires meanwhile waits as long.
+const DELETION_PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// Runs at most one task for each machine.
+pub(in crate::node) struct SafeguardTasks {
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    router: Arc<Router>,
+    modules: Arc<Modules>,
+    machines: Arc<Machines>,
+    running: Mutex<HashSet<GroupId>>,
+}
+
+thread_safe!(SafeguardTasks: context, registry, router, modules, machines, running);
+
+impl SafeguardTasks {
+    pub fn new(
+        base: &Base,
+        router: &Arc<Router>,
+        modules: &Arc<Modules>,
+        machines: &Arc<Machines>,
+    ) -> SafeguardTasks {
+        SafeguardTasks {
+            context: base.context.clone(),
+            registry: base.registry.clone(),
+            router: router.clone(),
+            modules: modules.clone(),
+            machines: machines.clone(),
+            running: Mutex::default(),
+        }
+    }
+
+    /// Proposes steps until the machine needs none, unless another task does so already.
+    pub async fn serve(self: Arc<Self>, group: GroupId) {
+        if !self.running.lock().insert(group) {
+            return;
+        }
+        match self.take_steps(group).await {
+            Ok(()) => {}
+            Err(Error::Fault(fault)) => self.context.fail(fault),
+            Err(why) => tracing::debug!(%group, %why, "a step after an upgrade is delayed"),
+        }
+        self.running.lock().remove(&group);
+    }
+
+    async fn take_steps(&self, group: GroupId) -> Result<(), Error> {
+        while let Some(machine) = self.registry.by_group(group) {
+            let replica = &machine.serving()?.replica;
+            let state = replica.read_state();
+            let safeguards = Safeguards::read(&*state.view)?;
+            let now_ms = replica.time_ms(&state, &self.context.clock);
+            if !replica.is_leader() || safeguards.next_step_ms().is_none_or(|step_ms| step_ms > now_ms) {
+                break;
+            }
+            let history = History::read(&*state.view)?;
+            drop(state);
+            if safeguards.has_guard_fired() {
+                self.roll_back(&machine, &history).await?;
+                continue;
+            }
+            let clock = Clock::start();
+            self.router.propose_here(group, &VersionAct::Continue(()).into()).await?;
+            if !safeguards.is_rolling_back() {
+                // A deletion is not urgent: it leaves the machine to its clients half of the time.
+                drop(machine);
+                tokio::time::sleep(Duration::from_nanos(clock.elapsed_ns()).min(DELETION_PAUSE_MAX)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Carries out the rollback of a guard that has fired, or records that it is impossible.
+    async fn roll_back(&self, machine: &Arc<Machine>, history: &History) -> Result<(), Error> {
+        let (group, name) = (machine.record.group(), &machine.record.name);
+        let failure = Rollback { last_index: history.last_index(), by_guard: true, ..Rollback::default() };
+        let switched = match history.previous() {
+            Some(module) => self.switch(machine, module, failure.clone()).await,
+            None => Err(Error::NotFound("the machine has no previous module".into())),
+        };
+        match switched {
+            Err(why @ (Error::NotFound(_) | Error::Invalid(_) | Error::Guest(_))) => {
+                tracing::error!(machine = name, %why, "the guard cannot return to the previous module");
+                self.router.propose_here(group, &VersionAct::Rollback(failure).into()).await.map(drop)
+            }
+            switched => switched,
+        }
+    }
+
+    async fn switch(&self, machine: &Arc<Machine>, module: Digest, rollback: Rollback) -> Result<(), Error> {
+        let (group, name) = (machine.record.group(), &machine.record.name);
+        self.modules.find_module(module).await?;
+        self.modules.wait_replicas_compiled(module, &machine.record, Quorum::Majority).await?;
+        self.check_readable(machine.clone(), module).await?;
+        let operation = VersionAct::Rollback(Rollback { module: module.0.to_vec(), ..rollback }).into();
+        let applied = self.router.propose_here(group, &operation).await?.applied;
+        let Outcome::Ok(_) = applied.outcome else {
+            // An operator was faster, or the machine has recorded the failure.
+            tracing::warn!(machine = name, outcome = ?applied.outcome, "the guard's rollback had no effect");
+            return Ok(());
+        };
+        tracing::warn!(machine = name, %module, index = %applied.index, "the guard has returned to the \
+            previous module, because the new one crashed");
+        self.machines.note_upgraded(Requester::NONE, group, module).await
+    }
+
+    /// Fails if `module` cannot read the machine's rows: a return to it would stop the whole machine.
+    async fn check_readable(&self, machine: Arc<Machine>, module: Digest) -> Result<(), Error> {
+        if progress_row(&*machine.serving()?.replica.read_state().view)?.is_none() {
+            return Ok(());
+        }
+        self.modules.compile_module(self.router.id(), module).await?;
+        let search = move || machine.serving()?.rows_too_new_for(module);
+        match background::blocking("examining the versions of tables", search).await? {
+            Ok(None) => Ok(()),
+            Ok(Some(rows)) => Err(Error::Invalid(format!("it cannot read {rows}"))),
+            Err(Error::Fault(_)) if self.context.is_interrupted() => {
+                Err(Error::Unavailable("the node is stopping".into()))
+            }
+            Err(why) => Err(why),
+        }
+    }
+}

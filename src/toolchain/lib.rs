@@ -1,0 +1,37 @@
+//! Builds the components of projects with the tools of their languages, and writes new projects and clients.
+//!
+//! This crate is internal and promises no compatibility. Programs use the crate `statehouse`.
+//!
+//! Must never download anything itself: that is left to the languages' package managers.
+//!
+//! # Layout
+//! - `project`: a project's settings; `templates`: the files of new projects
+//! - `generate`: the files of typed projects, and generated clients
+//! - `project_build`: the steps of a build; `tools`: finds and runs the tools
+//! - `rust`, `go`, `javascript`, `python`, `c`, `other`: each language's build, with its scripts
+//! - `component`: turns a core module into a component; `origin`: finds where the project uses an import
+//! - `import_time`: finds code that takes the time or random numbers before the first input
+//! - `project_interface`: reads a project's interface, or asks its component for it
+//! - `compiler`: compiles components on this computer, with the user's cache
+//! - `terminal`: notices, progress and text files, which the command line shares
+
+mod c;
+pub mod compiler;
+mod component;
+pub mod generate;
+mod go;
+mod import_time;
+mod javascript;
+mod origin;
+mod other;
+pub mod project;
+pub mod project_build;
+pub mod project_interface;
+mod python;
+mod rust;
+pub mod templates;
+pub mod terminal;
+mod tools;
+
+use statehouse_internal_core::{error, id, machine, time};
+use statehouse_internal_runtime::{interface, trial, wasm};

@@ -1,0 +1,241 @@
+//! Builds a project of Python.
+//!
+//! componentize-py imports the entry module with some folders mounted as `/0`, `/1` and so on, and saves the
+//! interpreter's memory. The package `statehouse_runtime` does most of the work there. It reads its settings
+//! from a file, and writes its messages to another.
+//!
+//! # Layout
+//! - `installer`: has the project's tool install its packages; `environment`: finds them
+//! - `time_zones`: reads this computer's database
+//! - `imports`: finds the optional imports that the project uses
+
+mod environment;
+mod imports;
+mod installer;
+mod quick;
+mod time_zones;
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, bail};
+use serde::Deserialize;
+use serde_json::json;
+
+use self::environment::Environment;
+use crate::python::quick::QuickBuild;
+use crate::terminal::output;
+use crate::tools::Tools;
+
+/// The module that componentize-py imports.
+const ENTRY: &str = "statehouse_entry";
+
+/// A list of the files of `statehouse_runtime`, each with its text.
+macro_rules! runtime {
+    ($($name:literal)*) => {
+        &[$((concat!($name, ".py"), include_str!(concat!("statehouse_runtime/", $name, ".py")))),*]
+    };
+}
+
+const RUNTIME: &[(&str, &str)] = runtime! {
+    "__init__" "archive" "bindings" "build" "builtin" "contents" "determinism" "errors" "files" "importer"
+    "layout" "scan" "standard_library" "unsupported"
+};
+
+/// The messages of `statehouse_runtime`.
+#[derive(Default, Deserialize)]
+struct Report {
+    error: Option<String>,
+    warnings: Vec<String>,
+    /// Findings that only a strict project refuses.
+    tolerated: Vec<String>,
+    /// The modules that were not found.
+    missing: Vec<String>,
+}
+
+impl Tools<'_> {
+    pub(super) fn python(&self) -> anyhow::Result<PathBuf> {
+        let mut environment = Environment::prepare(self)?;
+        let own = environment.root.iter().map(|root| root.join("bin"));
+        let tool = crate::tools::find("componentize-py", own)
+            .map_or_else(|| installer::cached_componentize(self), Ok)?;
+        let (mut built, mut report) = self.import_python(&tool, &environment)?;
+        // Releases up to 0.2 took packages from the system.
+        for module in if self.project.strict { Vec::new() } else { report.missing.clone() } {
+            let system = environment::system_packages(self, &module)?;
+            if !system.is_empty() {
+                self.project.refuse_if_strict(&format!(
+                    "the project lacks `{module}`, so the build adds the system's packages, which differ \
+                     between computers: {}",
+                    environment.how_to_add.replace("NAME", &module)
+                ))?;
+                environment.site_packages.extend(system);
+                (built, report) = self.import_python(&tool, &environment)?;
+                break;
+            }
+        }
+        for warning in report.warnings {
+            output::notice(format_args!("warning: {warning}"));
+        }
+        for finding in report.tolerated {
+            self.project.refuse_if_strict(&finding)?;
+        }
+        if let Some(error) = report.error {
+            bail!("{error}");
+        }
+        built
+    }
+
+    /// Imports the machine. Returns the component or the tool's failure, and the messages of the import.
+    fn import_python(
+        &self,
+        tool: &Path,
+        environment: &Environment,
+    ) -> anyhow::Result<(anyhow::Result<PathBuf>, Report)> {
+        let scratch = self.scratch("statehouse")?;
+        write(&scratch.join(format!("{ENTRY}.py")), include_str!("entry.py"))?;
+        for (name, text) in RUNTIME {
+            write(&scratch.join("statehouse_runtime").join(name), text)?;
+        }
+        let folders = self.write_python_settings(&scratch, environment)?;
+        let component = self.scratch("machine.wasm")?;
+        let (contract, world) = self.python_world(environment)?;
+
+        let report = scratch.join("report.json");
+        write(&report, "")?;
+        let in_full = |folders: &[PathBuf], output: &Path| {
+            self.componentize_py(tool, &contract, world, folders, output)
+        };
+        let built = if self.quick {
+            let (directory, program, output) = (self.directory, ENTRY, component.as_path());
+            QuickBuild { directory, tool, contract: &contract, world, folders: &folders, program, output }
+                .run(in_full)
+        } else {
+            in_full(&folders, &component)
+        };
+        // The report stays empty if the tool fails before it imports the machine.
+        let report: Report = serde_json::from_slice(&std::fs::read(report)?).unwrap_or_default();
+        Ok((built.map(|()| component), report))
+    }
+
+    /// Returns the folder of the contract and the name of the world, which has only those optional imports
+    /// that the project uses.
+    fn python_world(&self, environment: &Environment) -> anyhow::Result<(PathBuf, &'static str)> {
+        let (own, extended) = (self.directory.join("wit"), self.world.extended_name());
+        let contract = std::fs::read_to_string(own.join("machine.wit")).unwrap_or_default();
+        let used = imports::used(self.directory, &environment.editable);
+        // Projects of earlier releases have a contract without the extended world.
+        if used.is_empty() || !contract.contains(extended) {
+            return Ok((own, self.world.name()));
+        }
+        let narrowed = self.scratch("contract")?;
+        write(&narrowed.join("machine.wit"), imports::narrow(&contract, &used))?;
+        Ok((narrowed, extended))
+    }
+
+    /// Writes the settings of `statehouse_runtime`, and returns the folders to mount.
+    fn write_python_settings(
+        &self,
+        scratch: &Path,
+        environment: &Environment,
+    ) -> anyhow::Result<Vec<PathBuf>> {
+        let mut folders = vec![self.directory.to_owned(), scratch.to_owned()];
+        let mut mount = |folder: PathBuf| {
+            folders.push(folder);
+            format!("/{}/", folders.len() - 1)
+        };
+        let mut sources = serde_json::Map::from_iter([("/0/".to_owned(), json!(""))]);
+        let (machine, src) = find_machine(self.directory)?;
+        // It precedes the packages, which may have an older copy of it.
+        if let Some(src) = &src {
+            sources.insert(mount(src.clone()), json!("src/"));
+        }
+        let packages = Vec::from_iter(environment.site_packages.iter().cloned().map(&mut mount));
+        let hooked = self.scratch(environment::HOOKED)?;
+        for folder in environment.editable.iter().filter(|folder| Some(*folder) != src.as_ref()) {
+            let shown = format!("{}/", folder.strip_prefix(self.directory).unwrap_or(folder).display());
+            sources.insert(mount(folder.clone()), json!(if *folder == hooked { "" } else { shown.as_str() }));
+        }
+        let settings = json!({
+            "machine": machine,
+            "strict": self.project.strict,
+            "sources": sources,
+            "packages": packages,
+            "time_zones": time_zones::copy(&scratch.join("time-zones"))?,
+            "how_to_add": environment.how_to_add,
+        });
+        write(&scratch.join("settings.json"), settings.to_string())?;
+        Ok(folders)
+    }
+
+    /// Runs componentize-py with exactly these folders. Its output is part of the error if it fails.
+    fn componentize_py(
+        &self,
+        tool: &Path,
+        contract: &Path,
+        world: &str,
+        folders: &[PathBuf],
+        component: &Path,
+    ) -> anyhow::Result<()> {
+        // Without an active environment, the tool adds the packages of pipenv or of the system.
+        let empty = self.scratch("statehouse/empty-environment")?;
+        write(&empty.join("lib/site-packages/.keep"), "")?;
+        let mut command = Command::new(tool);
+        command.arg("-d").arg(contract).args(["-w", world, "componentize", ENTRY, "-o"]).arg(component);
+        for folder in folders {
+            command.arg("-p").arg(folder);
+        }
+        command.env("VIRTUAL_ENV", empty).current_dir(self.directory).stdin(Stdio::null());
+        let done = command.output().with_context(|| format!("cannot run {}", tool.display()))?;
+        if !done.status.success() {
+            let printed = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
+            bail!("`componentize-py` failed ({}):\n{}", done.status, printed.trim_end());
+        }
+        Ok(())
+    }
+}
+
+/// Returns the name of the machine's module, and the folder `src` if the project imports modules from there.
+fn find_machine(project: &Path) -> anyhow::Result<(String, Option<PathBuf>)> {
+    let has_machine =
+        |folder: &Path| ["machine.py", "machine/__init__.py"].iter().any(|name| folder.join(name).is_file());
+    let src = project.join("src");
+    if !has_machine(project) {
+        let packages = Vec::from_iter(list(&src).into_iter().filter(|folder| has_machine(folder)));
+        match packages.as_slice() {
+            _ if has_machine(&src) => return Ok(("machine".into(), Some(src))),
+            // An editable package may have it.
+            [] => {}
+            [package] => {
+                return Ok((format!("{}.machine", package.strip_prefix(&src)?.display()), Some(src)));
+            }
+            [first, second, ..] => bail!(
+                "the machine could be in {} or in {}: import one of them in a new ./machine.py",
+                first.display(),
+                second.display()
+            ),
+        }
+    }
+    let is_root =
+        src.is_dir() && project.join("pyproject.toml").is_file() && !src.join("__init__.py").exists();
+    Ok(("machine".into(), is_root.then_some(src)))
+}
+
+/// Writes a file and creates its folder, unless the file already has this content.
+fn write(file: &Path, content: impl AsRef<[u8]>) -> anyhow::Result<()> {
+    if std::fs::read(file).is_ok_and(|present| present == content.as_ref()) {
+        return Ok(());
+    }
+    let created = file.parent().map_or(Ok(()), std::fs::create_dir_all);
+    created
+        .and_then(|()| std::fs::write(file, content))
+        .with_context(|| format!("cannot write {}", file.display()))
+}
+
+/// Lists a folder in the order of names. A folder that cannot be read is empty.
+fn list(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    paths.sort();
+    paths
+}
