@@ -224,12 +224,26 @@ fn the_simulation_finds_known_mistakes_of_moves() {
     assert_found(Bug::TrustMatched, "gets a duty but cannot serve", can_move_within_a_zone);
 }
 
+/// The seed that has last found a bug that few seeds find. If it no longer does, the search takes longer, and
+/// prints another.
+fn likely_seed(bug: Bug) -> Option<u64> {
+    match bug {
+        Bug::PassQuestionsOn => Some(27),
+        Bug::PromoteThenRemove | Bug::TrustMatched => Some(36),
+        Bug::ReuseReplica => Some(47),
+        Bug::ForgetLateChange => Some(72),
+        Bug::IgnoreDrift => Some(85),
+        Bug::ForgetVote => Some(150),
+        _ => None,
+    }
+}
+
 /// Checks that a run with one of the suitable seeds fails with the `expected` message.
 fn assert_found(bug: Bug, expected: &str, is_suitable: impl Fn(&u64) -> bool) {
     const SEEDS_MAX: u64 = 1_000;
     let said_with = |seed: u64| panic_of(|| drop(run_with(seed, Some(bug), false)));
     let finds = |seed: &u64| said_with(*seed).is_some_and(|said| said.contains(expected));
-    let seed = (1..=SEEDS_MAX).filter(is_suitable).find(finds);
+    let seed = likely_seed(bug).into_iter().chain(1..=SEEDS_MAX).filter(is_suitable).find(finds);
     assert!(seed.is_some(), "{bug:?} is not found in {SEEDS_MAX} seeds");
     println!("{bug:?} is found by seed {}", seed.unwrap_or_default());
 }
