@@ -152,11 +152,18 @@ pub fn attacker() -> Vec<u8> {
 /// Creates a component whose functions take far more than a second to compile, together. Each has 20 bytes
 /// for each of its `steps`.
 pub fn slow_component(functions: usize, steps: usize) -> Vec<u8> {
-    let step = "(local.set $x (i64.xor (local.get $x) (i64.mul (local.get $y) (local.get $x))))
-        (if (i64.eqz (local.get $x)) (then (local.set $y (local.get $x))))";
-    let body = step.repeat(steps);
-    let function = format!("(func (param $x i64) (param $y i64) (result i64) {body} (local.get $x))");
-    // On one line, because `guest_text` searches the lines of `items` for imports.
-    let items = function.replace('\n', " ").repeat(functions);
-    stored(&guest_text(&items, "(call $ok)", "(call $ok)"))
+    // In the binary format, because the text would have tens of megabytes: x ^= y * x; if x == 0 { y = x }
+    let step =
+        [0x20, 0, 0x20, 1, 0x20, 0, 0x7e, 0x85, 0x21, 0, 0x20, 0, 0x50, 4, 0x40, 0x20, 0, 0x21, 1, 0x0b];
+    // No locals, the steps, and the result x. A body has a size like a section, but no id.
+    let mut body = Vec::new();
+    section(&mut body, 0, &[vec![0], step.repeat(steps), vec![0x20, 0, 0x0b]].concat());
+    assert!(functions < 128, "the count has one byte");
+    let for_each_function = |item: &[u8]| [vec![functions as u8], item.repeat(functions)].concat();
+    let mut module = wat::parse_str("(module (type (func (param i64 i64) (result i64))))").unwrap();
+    section(&mut module, 3, &for_each_function(&[0]));
+    section(&mut module, 10, &for_each_function(&body[1..]));
+    let mut component = stored(&guest_text("", "(call $ok)", "(call $ok)"));
+    section(&mut component, 1, &module);
+    component
 }
