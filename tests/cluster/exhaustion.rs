@@ -39,8 +39,8 @@ async fn apply_beside_loop(cluster: &Cluster, number: usize, command: &'static s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_current_leader_decides_about_a_command_that_loops() {
-    // Fuel for a fifth of a second per command.
-    let mut cluster = Cluster::with(3, |config| config.input_fuel = 200_000_000).await;
+    // Fuel for about a tenth of a second per command.
+    let mut cluster = Cluster::with(3, |config| config.input_fuel = 80_000_000).await;
     let module = push(cluster.node(0), counts('A')).await;
     cluster.node(0).create_replicated("m", module, Bytes::new(), 3).await.unwrap();
     for round in 0..4 {
@@ -77,7 +77,7 @@ fn loops_and_sinks() -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_of_a_stored_machine_agree_on_commands_that_run_out() {
-    let cluster = Cluster::with(3, |config| config.input_fuel = 200_000_000).await;
+    let cluster = Cluster::with(3, |config| config.input_fuel = 80_000_000).await;
     let module = push(cluster.node(0), loops_and_sinks()).await;
     cluster.node(0).create_replicated("m", module, Bytes::new(), 3).await.unwrap();
     let has_risen = |node: &Node| node.status().cluster_version == ClusterVersion::NEWEST;

@@ -75,9 +75,9 @@ fn replicas_agree_on_the_limits_and_keep_their_leader_through_a_long_input() {
     wait_for_replicas(node, "m");
     lead(node, "m", "n0");
     node.run(["apply", "m", "write"]).ok();
-    let set = node.run(["machine", "set", "m", "input_fuel=2000000000", "--json"]).json();
+    let set = node.run(["machine", "set", "m", "input_fuel=1100000000", "--json"]).json();
     // At the leader, because a forwarded command waits only for a minute.
-    three.node(0).run(["apply", "m", "loop", "--timeout", "5m"]).failed(1, &["2000000000 of fuel"]);
+    three.node(0).run(["apply", "m", "loop", "--timeout", "5m"]).failed(1, &["1100000000 of fuel"]);
     let shown = node.run(["machine", "show", "m", "--json"]).json();
     assert_eq!(shown["replica"]["term"], set["replica"]["term"]);
 

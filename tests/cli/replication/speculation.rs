@@ -16,6 +16,11 @@ fn local_value(node: &Node, key: &str) -> String {
 
 /// Kills both followers, and has the leader n0 run a put that it cannot commit. The client then goes away.
 fn leader_with_uncommitted_put() -> ThreeNodes {
+    (0..5).find_map(|_| try_uncommitted_put()).expect("a leader runs the put in one of five clusters")
+}
+
+/// `None` if the put has not run: on a busy computer, the leader may step down before it arrives.
+fn try_uncommitted_put() -> Option<ThreeNodes> {
     let mut three = ThreeNodes::start_empty(&["--http", "127.0.0.1:0"]);
     three.create("kv", "builtin:kv");
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -36,11 +41,12 @@ fn leader_with_uncommitted_put() -> ThreeNodes {
     let uncommitted = put("uncommitted");
     let call = runtime.spawn(async move { client.apply("kv", uncommitted).await });
     (1..3).for_each(|number| three.kill(number));
-    SOON.until("the put has run", || speculated(&three) > before);
+    SOON.until("the put has run or failed", || speculated(&three) > before || call.is_finished());
+    let has_run = speculated(&three) > before;
     assert_eq!(local_value(three.node(0), "k"), "committed");
     call.abort();
     assert!(!matches!(runtime.block_on(call), Ok(Ok(_))), "the put was acknowledged");
-    three
+    has_run.then_some(three)
 }
 
 #[test]
