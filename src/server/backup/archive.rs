@@ -17,7 +17,7 @@ use crate::messages::backup::{Coverage, HoldLogs, LogPosition, Manifest, ReadLog
 /// Pause between two reads of the log.
 pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// The clock counts as set back if it shows this much less than before. The clocks of nodes differ a little.
-const CLOCK_STEP_MS: u64 = 1_000;
+pub(super) const CLOCK_STEP_MS: u64 = 1_000;
 /// A program that stands by holds the log for an archive that is at most this far behind.
 const STANDBY_LAG_MS_MAX: u64 = 300_000;
 /// Up to this many logs are read in each round. Of more, the cluster is first asked which have new entries.
@@ -90,6 +90,8 @@ pub(super) struct Archiver<'a, C> {
     newest: Manifest,
     /// The latest time that the cluster's clock has shown since that backup.
     wall_ms: u64,
+    /// Whether the last round has found the clock set back from that time.
+    is_set_back: bool,
     /// By group.
     logs: BTreeMap<u64, ArchivedLog>,
 }
@@ -117,17 +119,28 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
         // A later backup by hand does not end the archive of the one before it.
         let newest = backups.into_iter().max_by_key(|backup| backup.archives_log).unwrap_or_default();
         let until_ms = coverage.get(&newest.id()).map_or(0, |coverage| coverage.until_ms);
-        let mut archiver = Archiver { route, newest: Manifest::default(), wall_ms: 0, logs: BTreeMap::new() };
-        archiver.follow(newest)?;
-        archiver.wall_ms = archiver.wall_ms.max(until_ms);
+        let mut archiver = Archiver {
+            route,
+            newest: Manifest::default(),
+            wall_ms: 0,
+            is_set_back: false,
+            logs: BTreeMap::new(),
+        };
+        archiver.follow(newest, until_ms)?;
         for (group, log) in &mut archiver.logs {
             log.last = segments.end_after(series.cluster, *group, log.last);
         }
         Ok(archiver)
     }
 
-    /// Follows the machines of a new backup.
-    pub fn follow(&mut self, backup: Manifest) -> Result<(), Error> {
+    /// The latest time of day in the logs that the next interim backup relies on. 0 if the last round has
+    /// asked for all states, because the clock was set back.
+    pub fn logged_until_ms(&self) -> u64 {
+        if self.is_set_back { 0 } else { self.wall_ms }
+    }
+
+    /// Follows the machines of a new backup, whose logs have times of day up to `logged_until_ms`.
+    pub fn follow(&mut self, backup: Manifest, logged_until_ms: u64) -> Result<(), Error> {
         let before = std::mem::take(&mut self.logs);
         for (machine, state) in backup.machines.iter().enumerate() {
             let saved = state.head()?.index.0;
@@ -140,7 +153,7 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
             };
             self.logs.insert(state.group, log);
         }
-        (self.wall_ms, self.newest) = (backup.moment_ms(), backup);
+        (self.wall_ms, self.newest) = (backup.moment_ms().max(logged_until_ms), backup);
         Ok(())
     }
 
@@ -164,9 +177,10 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
         let failed = machines.iter().filter(|machine| failures.contains_key(&machine.name));
         let failed = Vec::from_iter(failed.map(|machine| machine.group));
         let mut has_changed = false;
+        self.is_set_back = present.as_ref().is_ok_and(|now| now.wall_ms + CLOCK_STEP_MS < self.wall_ms);
         // Without a majority the cluster takes no commands, and no backup could be taken.
         if let Ok(present) = present {
-            if present.wall_ms + CLOCK_STEP_MS < self.wall_ms {
+            if self.is_set_back {
                 // Times occur twice now. A restore to the later ones must begin after the earlier ones.
                 outdated.extend(self.logs.keys());
                 has_changed = true;

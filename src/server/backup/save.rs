@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 
+use super::archive::CLOCK_STEP_MS;
 use super::chunks::{ChunkWriter, PENDING_BYTES_MAX};
 use super::cut::encode_manifest;
 use super::host_rows::HostRows;
@@ -60,6 +61,8 @@ pub(super) struct SaveContext<'a> {
     pub log: LogUse<'a>,
     /// The chunks that are known to be damaged. With `None`, all are read.
     pub damaged: Option<&'a HashSet<Bytes>>,
+    /// For an interim backup, the latest time of day in the logs that it relies on; otherwise 0.
+    pub logged_until_ms: u64,
 }
 
 /// Takes a backup. A machine that cannot be read does not keep the others from being saved: see
@@ -70,7 +73,7 @@ pub async fn save(
     options: &SaveOptions,
     progress: OnProgress<'_>,
 ) -> Result<Summary, Error> {
-    let context = SaveContext { holder: time::seed(), log: LogUse::None, damaged: None };
+    let context = SaveContext { holder: time::seed(), log: LogUse::None, damaged: None, logged_until_ms: 0 };
     save_for(cluster, repository, options, context, progress).await
 }
 
@@ -81,7 +84,7 @@ pub(super) async fn save_for(
     context: SaveContext<'_>,
     progress: OnProgress<'_>,
 ) -> Result<Summary, Error> {
-    let SaveContext { holder, log, damaged } = context;
+    let SaveContext { holder, log, damaged, logged_until_ms } = context;
     let work = async {
         let mut manifest = wanted(cluster, options).await?;
         let mut inventory = repository.inventory().await?;
@@ -109,6 +112,13 @@ pub(super) async fn save_for(
             saver.machines(&mut manifest, &before).await?;
         }
         saver.modules(repository, &mut manifest, &before).await?;
+        // A restore from its kept states would end at the first entry with a later time.
+        if manifest.moment_ms() + CLOCK_STEP_MS < logged_until_ms {
+            return Err(Error::Unavailable(format!(
+                "the cluster's clock went back by {} ms during the backup: the next attempt saves all states",
+                logged_until_ms - manifest.moment_ms()
+            )));
+        }
         manifest.archives_log = !matches!(log, LogUse::None);
         if manifest.interim && adds_nothing(&manifest, &before) {
             return Ok(Summary { manifest: before, added_bytes: saver.chunks.added_bytes(), warnings });

@@ -172,8 +172,9 @@ impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
             // First what needs no majority.
             archiver.copy_logs().await?;
             if let Some(outdated) = archiver.round().await? {
-                let summary = self.save(LogUse::Interim(&outdated), scrubber).await?;
-                archiver.follow(summary.manifest)?;
+                let logged_until_ms = archiver.logged_until_ms();
+                let summary = self.save(LogUse::Interim(&outdated), logged_until_ms, scrubber).await?;
+                archiver.follow(summary.manifest, logged_until_ms)?;
                 archiver.round().await?;
             }
         }
@@ -233,12 +234,13 @@ impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
     ) -> Result<bool, Error> {
         let Route { repository, report, .. } = self.route;
         let whole = if archiver.is_some() { LogUse::Archived } else { LogUse::None };
+        let logged_until_ms = outdated.and(archiver.as_ref()).map_or(0, Archiver::logged_until_ms);
         let saving = async {
             if let Some(outdated) = outdated {
-                return self.save(LogUse::Interim(outdated), scrubber).await;
+                return self.save(LogUse::Interim(outdated), logged_until_ms, scrubber).await;
             }
             scrubber.read_share(repository).await?;
-            let summary = self.save(whole, scrubber).await?;
+            let summary = self.save(whole, 0, scrubber).await?;
             report(ScheduleEvent::Verified(&scrubber.remaining(repository).await?));
             Ok(summary)
         };
@@ -257,16 +259,21 @@ impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
         if let Some(archiver) = archiver {
             // The coverage of the former backup reaches the new one, and that of the new one begins.
             archiver.round().await?;
-            archiver.follow(summary.manifest)?;
+            archiver.follow(summary.manifest, logged_until_ms)?;
             archiver.round().await?;
         }
         Ok(complete.is_ok())
     }
 
-    async fn save(&self, log: LogUse<'_>, scrubber: &Scrubber) -> Result<Summary, Error> {
+    async fn save(
+        &self,
+        log: LogUse<'_>,
+        logged_until_ms: u64,
+        scrubber: &Scrubber,
+    ) -> Result<Summary, Error> {
         let (Route { cluster, repository, options, holder, .. }, damaged) =
             (&self.route, scrubber.damaged_chunks());
-        let context = SaveContext { holder: *holder, log, damaged: Some(&damaged) };
+        let context = SaveContext { holder: *holder, log, damaged: Some(&damaged), logged_until_ms };
         save_for(*cluster, repository, options, context, &|_, _| ()).await
     }
 }
