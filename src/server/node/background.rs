@@ -65,7 +65,10 @@ fn without_closures(name: &str) -> String {
         depth == 0 && !matches!(c, '>' | '}')
     });
     let path: String = outside_brackets.collect();
-    path.split("::").filter(|part| !["", "statehouse"].contains(part)).collect::<Vec<_>>().join("::")
+    path.split("::")
+        .filter(|part| !["", env!("CARGO_CRATE_NAME")].contains(part))
+        .collect::<Vec<_>>()
+        .join("::")
 }
 
 /// Runs `work`, which may block, on a thread of tokio's pool. `subject` says in the error what panicked.
