@@ -45,7 +45,7 @@ test: build-tests ## run the tests that need no other servers, clients or langua
 	tests/guests/install rust c
 	$(CARGO_TEST) --workspace --lib --bins $(addprefix --test ,$(filter-out cli cluster lockstep,$(TESTS)))
 	printf '%s\n' "--test cli -- --test-threads $${RUST_TEST_THREADS:-$$(($$(nproc) + 2))}" \
-		'--test cluster --test lockstep' | xargs -L 1 -P 2 $(CARGO_TEST) --workspace
+		'--test cluster --test lockstep' | xargs -L 1 -P 2 $(CARGO_TEST)
 	$(CARGO_TEST) --workspace --doc
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --locked --manifest-path guests/Cargo.toml \
 		--workspace --exclude componentize

@@ -68,7 +68,7 @@ fn the_tests_of_each_member_use_the_dependencies_that_the_workspace_has_compiled
         text.lines().skip(1).map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
     };
     let all = dependencies("--workspace");
-    let members = compiled_packages(&[]).into_iter().filter(|name| name.starts_with("statehouse-"));
+    let members = compiled_packages(&[]).into_iter().filter(|name| name.starts_with("statehouse"));
     for member in members {
         let own = dependencies(&format!("--package={member}"));
         let different: Vec<&String> = own.difference(&all).collect();
