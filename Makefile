@@ -38,15 +38,16 @@ demo: prepare ## start three nodes, upload a typed machine, kill and restart the
 	cargo build --locked
 	@tests/demo.sh "$$CARGO_TARGET_DIR/debug/statehouse"
 
-# The tests in cli, cluster and lockstep mostly wait for timeouts and elections, so they run side by side. Some of the
-# others compare speeds.
+# The tests in node compare speeds, so they run alone. Those in cli, cluster and lockstep often wait for timeouts and
+# elections, so they run beside the others.
 .PHONY: test
 test: build-tests ## run the tests that need no other servers, clients or languages than Rust and C
 	tests/guests/install rust c
-	$(CARGO_TEST) --workspace --lib --bins $(addprefix --test ,$(filter-out cli cluster lockstep,$(TESTS)))
-	printf '%s\n' "--test cli -- --test-threads $${RUST_TEST_THREADS:-$$(($$(nproc) + 2))}" \
-		'--test cluster --test lockstep' | xargs -L 1 -P 2 $(CARGO_TEST)
-	$(CARGO_TEST) --workspace --doc
+	$(CARGO_TEST) --test node
+	printf '%s\n' "--test cli -- --test-threads $${RUST_TEST_THREADS:-$$(($$(nproc) + 4))}" \
+		'--test cluster --test lockstep' \
+		'--workspace --lib --bins $(addprefix --test ,$(filter-out cli cluster lockstep node,$(TESTS)))' \
+		'--workspace --doc' | xargs -L 1 -P 3 $(CARGO_TEST)
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --locked --manifest-path guests/Cargo.toml \
 		--workspace --exclude componentize
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh --check
