@@ -24,14 +24,20 @@ struct Writer {
 impl Writer {
     fn start(node: &Node) -> Writer {
         let (runtime, acknowledged) = (Runtime::new().unwrap(), Arc::new(AtomicU64::new(0)));
-        let client = runtime.block_on(Client::connect([&node.client])).unwrap();
-        // A put outlasts each stall.
-        let client = client.with_timeout(Duration::from_secs(3_600));
-        let count = acknowledged.clone();
+        let (address, count) = (node.client.clone(), acknowledged.clone());
         runtime.spawn(async move {
             let next = || PutRequest::new("k", (count.load(Ordering::SeqCst) + 1).to_string()).to_envelope();
-            while client.apply("kv", next()).await.inspect_err(|why| eprintln!("put: {why}")).is_ok() {
-                count.fetch_add(1, Ordering::SeqCst);
+            // On a busy computer, the node may take a stream for slow and give it a task of its own, which
+            // never syncs. So each connection makes only some of the puts.
+            loop {
+                // A put outlasts each stall.
+                let client = Client::new([&address]).unwrap().with_timeout(Duration::from_secs(3_600));
+                for _ in 0..100 {
+                    if let Err(why) = client.apply("kv", next()).await {
+                        return eprintln!("put: {why}");
+                    }
+                    count.fetch_add(1, Ordering::SeqCst);
+                }
             }
         });
         Writer { acknowledged, _runtime: runtime }
