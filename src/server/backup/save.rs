@@ -1,6 +1,7 @@
 //! Takes a backup: reads the machines and modules that have changed, and writes a manifest.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
@@ -175,16 +176,24 @@ impl<C: BackupEndpoint> Saver<'_, C> {
     pub async fn machines(&self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
         let former: &HashMap<_, _> =
             &before.machines.iter().map(|machine| (machine.group, machine)).collect();
+        let unread = &AtomicUsize::new(0);
         let save = |machine: SavedMachine| async move {
             let former = match former.get(&machine.group).copied() {
                 Some(former) if self.has(&former.state).await => Some(former),
                 _ => None,
             };
-            (self.machine(&machine, former).await, machine, former)
+            let result = self.machine(&machine, former).await;
+            // If the whole cluster is gone, the backup ends here. A description can be large. The loop below
+            // must not ask for it: the other reads would pause, and one may hold a lock of the endpoint.
+            let is_unread = matches!(result, Err(SaveError::Read(_)));
+            if is_unread && (unread.fetch_add(1, Ordering::Relaxed) + 1).is_power_of_two() {
+                describe(self.cluster).await?;
+            }
+            Ok::<_, Error>((result, machine, former))
         };
         let saves = stream::iter(std::mem::take(&mut manifest.machines)).map(save);
         let (mut saves, mut failures) = (saves.buffered(MACHINES_AT_A_TIME).boxed(), HashMap::new());
-        while let Some((result, machine, former)) = saves.next().await {
+        while let Some((result, machine, former)) = saves.next().await.transpose()? {
             match result {
                 Ok(saved) => {
                     manifest.time_ms = manifest.time_ms.max(saved.head()?.time.0);
@@ -194,10 +203,6 @@ impl<C: BackupEndpoint> Saver<'_, C> {
                 Err(SaveError::Read(why)) => {
                     failures.insert(machine.group, (machine.name, why.to_string()));
                     manifest.machines.extend(former.cloned());
-                    // If the whole cluster is gone, the backup ends here. A description can be large.
-                    if failures.len().is_power_of_two() {
-                        describe(self.cluster).await?;
-                    }
                 }
             }
         }
