@@ -439,3 +439,15 @@ func TestBadSettingsAreNamed(t *testing.T) {
 		}
 	}
 }
+
+func TestRefusalsOfTablesAreFinalAndHaveTheirOwnErrors(t *testing.T) {
+	c := play(t, client.Config{},
+		step{"0 POST add k", status(409, `{"reason":"DUPLICATE","applied":"no","code":3}`)},
+		step{"0 POST add k", status(409, `{"reason":"INDEX_NOT_READY","applied":"no","code":4}`)})
+	for _, isDuplicate := range []bool{true, false} {
+		_, err := add(t.Context(), c, client.WithKey("k"))
+		if errors.Is(err, client.ErrDuplicate) != isDuplicate || errors.Is(err, client.ErrIndexNotReady) == isDuplicate {
+			t.Errorf("got %v", err)
+		}
+	}
+}

@@ -12,6 +12,8 @@ import (
 // The reasons of errors that programs often act on. docs/errors.md of Statehouse lists all that nodes send.
 const (
 	ReasonRefused          = "REFUSED"
+	ReasonDuplicate        = "DUPLICATE"
+	ReasonIndexNotReady    = "INDEX_NOT_READY"
 	ReasonInvalid          = "INVALID"
 	ReasonNotFound         = "NOT_FOUND"
 	ReasonGuestFailed      = "GUEST_FAILED"
@@ -34,6 +36,14 @@ const typedErrorCode = 1
 
 // ErrClosed is the cause of errors after [Client.Close].
 var ErrClosed = errors.New("the client is closed")
+
+// The refusals of a machine's tables, for [errors.Is]. The machine has not changed.
+var (
+	// ErrDuplicate means that a unique index already has a row with the same values.
+	ErrDuplicate = errors.New("a table already has a row with these values")
+	// ErrIndexNotReady means that an index or count is still being built. Call again later.
+	ErrIndexNotReady = errors.New("an index or count is not ready")
+)
 
 // Error is the error of every call.
 type Error struct {
@@ -67,6 +77,11 @@ func (e *Error) Error() string {
 
 // Unwrap returns the error of the context or of the network, if there is one.
 func (e *Error) Unwrap() error { return e.cause }
+
+// Is reports whether the error is [ErrDuplicate] or [ErrIndexNotReady].
+func (e *Error) Is(target error) bool {
+	return target == ErrDuplicate && e.Reason == ReasonDuplicate || target == ErrIndexNotReady && e.Reason == ReasonIndexNotReady
+}
 
 // isOutcome reports whether the error is the machine's own verdict, which every repetition of a command also gets.
 func (e *Error) isOutcome() bool { return e.Code != 0 || e.Reason == ReasonGuestFailed }

@@ -81,14 +81,9 @@ func (j *journal) check() {
 	}
 }
 
-// beforeWrite tells loops and the journal that a row is about to change.
-func (c *Context) beforeWrite(key []byte) {
-	c.writes++
+// keepFormer records a row that is about to change, and reports whether the journal had room for it.
+func (c *Context) keepFormer(key, former []byte, existed bool) bool {
 	j := &c.journal
-	if !j.isRecording() {
-		return
-	}
-	former, existed := c.peek(key)
 	switch j.formerBytes += len(key) + len(former); {
 	case j.formerBytes > formerBytesMax:
 		j.noteFinal(true, "replaced or deleted more than 8 MiB of rows")
@@ -97,6 +92,7 @@ func (c *Context) beforeWrite(key []byte) {
 	default:
 		j.onUndo(func() { c.host.Delete(key) })
 	}
+	return j.formerBytes <= formerBytesMax
 }
 
 // peek reads a row that the machine has not asked for. The test host allows that even if a replay file lacks the row.

@@ -3,6 +3,7 @@ package guest
 import (
 	"errors"
 	"reflect"
+	"slices"
 	"strconv"
 
 	"statehouse.invalid/sdk/wit"
@@ -10,9 +11,48 @@ import (
 
 // Task declares a function like a [Command] that only this machine's timers and replies can call. It has no answer, and
 // is not part of the interface.
-func Task(signature string, f any) {
-	declare(roleTask, signature, f, "")
+func Task(signature string, f any) DeclaredTask {
 	machine.mayRunTask = isTimerOrReply
+	enableIndexing()
+	return DeclaredTask{declare(roleTask, signature, f, "")}
+}
+
+// DeclaredTask keeps the timers and replies of former modules working after a task has changed.
+type DeclaredTask struct {
+	function *function
+}
+
+type parameterOptions struct{ name, options string }
+
+// Formerly declares the task's former names, the oldest first.
+func (t DeclaredTask) Formerly(names ...string) DeclaredTask {
+	t.function.formerly = append(t.function.formerly, names...)
+	return t
+}
+
+// Parameter gives a parameter the options of a field's tag, such as "formerly=item" or "default=5".
+func (t DeclaredTask) Parameter(name, options string) DeclaredTask {
+	t.function.options = append(t.function.options, parameterOptions{name, options})
+	return t
+}
+
+func (f *function) prepareTask() error {
+	f.Parameters.Mode = wit.Scheduled
+	var problems []error
+	for _, parameter := range f.options {
+		problems = append(problems, f.Parameters.SetOptions(parameter.name, parameter.options))
+	}
+	for at, name := range f.formerly {
+		hasName := func(other *function) bool {
+			isCalled := other.role == roleTask || other.role == roleCommand
+			return isCalled && other.Name == name || other != f && slices.Contains(other.formerly, name)
+		}
+		if slices.ContainsFunc(machine.functions, hasName) || slices.Contains(f.formerly[:at], name) {
+			return errors.New("the former name " + name + " is used twice: a name cannot be reused")
+		}
+		problems = append(problems, wit.CheckName(name))
+	}
+	return errors.Join(problems...)
 }
 
 func isTimerOrReply(ctx *Context) bool {

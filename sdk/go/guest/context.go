@@ -17,6 +17,10 @@ type View struct {
 	writes  int
 	loans   loans
 	journal journal
+	// raised is the refusal that is unwinding the machine's function.
+	raised error
+	// isOperator is set during a call by `statehouse table`, and skipsIndexes by WithoutIndexes.
+	isOperator, skipsIndexes bool
 }
 
 // Context is the state that a command or hook reads and changes.

@@ -34,6 +34,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"statehouse.invalid/sdk/wit"
 )
@@ -45,7 +46,7 @@ type declarations struct {
 	name, doc string
 	functions []*function
 	leaseEnds []func(ctx *Context, lease Lease, keys []string)
-	tables    []declaredTable
+	tables    []*table
 	events    []reflect.Type
 	remotes   []declaredRemote
 	// mayRunTask is set by Task, so that the linker leaves the interface messages out of a machine that does not use it.
@@ -54,7 +55,13 @@ type declarations struct {
 	versions []*tableVersion
 	// handleMigration is set by WithVersion, for the same reason as mayRunTask.
 	handleMigration func(ctx *Context) (answer []byte, refusal *Refusal)
+	// indexer is set by the declarations that need timers, for the same reason.
+	indexer *indexer
+	// inputs counts the inputs that are running. Tests can run several.
+	inputs atomic.Int32
 }
+
+func (d *declarations) isRunning() bool { return d.inputs.Load() > 0 }
 
 // Package names and describes the machine's interface. The default name is local:machine.
 func Package(name, doc string) { machine.name, machine.doc = name, doc }
@@ -90,6 +97,9 @@ type function struct {
 	role      role
 	signature string
 	handler   reflect.Value
+	// A task can have former names, and options for its parameters.
+	formerly []string
+	options  []parameterOptions
 
 	prepared sync.Once
 	// The name and the description are set by the declaration, the rest by prepare.
@@ -99,16 +109,17 @@ type function struct {
 	err        error
 }
 
-func declare(role role, signature string, handler any, doc string) {
+func declare(role role, signature string, handler any, doc string) *function {
 	name, _, _ := strings.Cut(signature, "(")
 	f := &function{role: role, signature: signature, handler: reflect.ValueOf(handler)}
 	f.Name, f.Doc = strings.TrimSpace(name), doc
 	machine.functions = append(machine.functions, f)
+	return f
 }
 
 func find(role role, name string) *function {
 	for _, f := range machine.functions {
-		if f.role == role && f.Name == name {
+		if f.role == role && (f.Name == name || slices.Contains(f.formerly, name)) {
 			return f
 		}
 	}
@@ -121,6 +132,9 @@ func (f *function) prepare() error {
 		err := f.prepareParameters()
 		if err == nil {
 			err = f.prepareResults()
+		}
+		if err == nil && f.role == roleTask {
+			err = f.prepareTask()
 		}
 		if err != nil {
 			f.err = errors.New(string(f.role) + " " + f.Name + ": " + err.Error())

@@ -27,6 +27,11 @@ type Host interface {
 	Log(message string)
 }
 
+// Spans has the function delete-span of machine.wit. A [Host] implements it to clear tables and to delete indexes.
+type Spans interface {
+	DeleteSpan(start, end []byte)
+}
+
 // Messages has the interface messages of machine.wit. A [Host] implements it for timers, messages and webhooks. Its errors
 // are [ErrOutboxFull], [ErrTooLarge], [ErrTooFar] and [ErrBadName]. A reply that is nil is absent.
 type Messages interface {
@@ -75,6 +80,10 @@ const (
 	CodeFailure = 1
 	// CodeInvalid is an unknown function or bad arguments. The message is text.
 	CodeInvalid = 2
+	// CodeDuplicate is a write that a unique index forbids. The message is text.
+	CodeDuplicate = 3
+	// CodeIndexNotReady is a use of an index or count that is still being built. The message is text.
+	CodeIndexNotReady = 4
 )
 
 // messageBytesMax is the host's limit on the message of a refusal.
@@ -93,8 +102,10 @@ func (r *Refusal) Error() string {
 	return "refused with code " + strconv.Itoa(int(r.Code)) + ": " + r.Message
 }
 
-func invalid(message string) *Refusal {
-	return &Refusal{CodeInvalid, shorten(message, messageBytesMax)}
+func invalid(message string) *Refusal { return refusalWith(CodeInvalid, message) }
+
+func refusalWith(code uint32, message string) *Refusal {
+	return &Refusal{code, shorten(message, messageBytesMax)}
 }
 
 func shorten(text string, bytesMax int) string {
@@ -107,9 +118,23 @@ func shorten(text string, bytesMax int) string {
 // NewContext returns the context of an input.
 func NewContext(host Host, input Input) *Context { return &Context{View{host: host, input: input}} }
 
+// WithoutIndexes makes a context write only rows, as a former module without indexes and counts would.
+func WithoutIndexes(ctx *Context) *Context {
+	ctx.skipsIndexes = true
+	return ctx
+}
+
 // Handle runs the function that an input asks for.
 func Handle(host Host, input Input) (answer []byte, refusal *Refusal) {
 	ctx := NewContext(host, input)
+	machine.inputs.Add(1)
+	defer machine.inputs.Add(-1)
+	defer ctx.catch(&refusal)
+	return handle(ctx)
+}
+
+func handle(ctx *Context) ([]byte, *Refusal) {
+	input := &ctx.input
 	if machine.handleMigration != nil {
 		if answer, refusal := machine.handleMigration(ctx); answer != nil || refusal != nil {
 			return answer, refusal
@@ -131,12 +156,14 @@ func Handle(host Host, input Input) (answer []byte, refusal *Refusal) {
 		ctx.finish()
 		return nil, nil
 	case InputQuery:
-		if string(input.Bytes) != describeQuery {
+		if string(input.Bytes) != describeQuery && string(input.Bytes) != tablesQuery {
 			return dispatch(ctx, roleQuery)
 		}
 		text, err := Describe()
 		if err != nil {
 			return nil, invalid(err.Error())
+		} else if string(input.Bytes) == tablesQuery {
+			return describeTables(), nil
 		}
 		return []byte(text), nil
 	default:
@@ -155,10 +182,16 @@ func dispatch(ctx *Context, role role) ([]byte, *Refusal) {
 			f = task
 		}
 	}
-	if f == nil {
-		return nil, invalid(unknown(role, name))
+	if f != nil {
+		return f.call(ctx, arguments)
 	}
-	return f.call(ctx, arguments)
+	if operate := operation(role, name); operate != nil {
+		return must(wit.Marshal(operate(ctx, arguments))), nil
+	}
+	if role == roleCommand && string(ctx.input.Bytes) == indexCommand && machine.indexer != nil && machine.indexer.step(ctx) {
+		return []byte("null"), nil
+	}
+	return nil, invalid(unknown(role, name))
 }
 
 func unknown(role role, name string) string {
@@ -179,6 +212,9 @@ func known(role role) string {
 }
 
 func callHook(ctx *Context, name string) ([]byte, *Refusal) {
+	if refusal := adoptIndexes(ctx); refusal != nil {
+		return nil, refusal
+	}
 	arguments := ctx.input.Bytes
 	if len(arguments) == 0 {
 		arguments = []byte("{}")

@@ -30,8 +30,7 @@ func Copy[V any](value V) (copied V) {
 type loan struct {
 	// number counts the loans of an input from 1.
 	number    int
-	table     string
-	keyType   reflect.Type
+	table     *table
 	key, json []byte
 	value     reflect.Value
 }
@@ -71,7 +70,7 @@ func (l *loans) set(row loan) {
 	l.settle(row.key)
 	l.count++
 	row.number = l.count
-	l.lastSet = append(slices.DeleteFunc(l.lastSet, func(other loan) bool { return other.table == row.table }), row)
+	l.lastSet = append(slices.DeleteFunc(l.lastSet, func(other loan) bool { return other.table.stored == row.table.stored }), row)
 }
 
 // settle ends the loans of a key that is stored or deleted.
@@ -94,12 +93,21 @@ func (l *loans) forgetAfter(count int) {
 	l.changed, l.lastSet = slices.DeleteFunc(l.changed, isLater), slices.DeleteFunc(l.lastSet, isLater)
 }
 
+// forget ends the loans of a table that is cleared.
+func (l *loans) forget(t *table) {
+	for _, row := range slices.Concat(l.changed, l.recent, l.lastSet) {
+		if row.table.stored == t.stored {
+			l.settle(row.key)
+		}
+	}
+}
+
 // check crashes an input that would lose a change.
 func (l *loans) check() {
 	for _, rows := range [...][]loan{l.changed, l.recent, l.lastSet} {
 		for _, row := range rows {
 			if !l.isSettled(row) && row.isChanged() {
-				panic("table " + row.table + ": the row " + showKey(row.table, row.keyType, row.key) + " was changed in " +
+				panic("table " + row.table.name + ": the row " + row.table.showKey(row.key) + " was changed in " +
 					"place, but not stored: call Set afterwards, or change a guest.Copy if the table should not change")
 			}
 		}

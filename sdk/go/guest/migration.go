@@ -5,10 +5,8 @@ package guest
 
 import (
 	"bytes"
-	"errors"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 
 	"statehouse.invalid/sdk/wit"
@@ -152,11 +150,11 @@ func (p *progress) write(ctx *Context) { ctx.host.Set([]byte(progressKey), must(
 
 // of returns the progress of a table, which is added if it has none.
 func (p *progress) of(table *tableVersion) *tableProgress {
-	at, found := slices.BinarySearchFunc(p.Tables, table.table, func(known tableProgress, name string) int {
+	at, found := slices.BinarySearchFunc(p.Tables, table.table.stored, func(known tableProgress, name string) int {
 		return strings.Compare(known.Table, name)
 	})
 	if !found {
-		p.Tables = slices.Insert(p.Tables, at, tableProgress{Table: table.table, Version: table.number})
+		p.Tables = slices.Insert(p.Tables, at, tableProgress{Table: table.table.stored, Version: table.number})
 	}
 	return &p.Tables[at]
 }
@@ -179,10 +177,10 @@ func (p *progress) restart(ctx *Context) error {
 	}
 	for _, table := range latestVersions() {
 		if known := p.of(table); known.Version != table.number {
-			*known = tableProgress{Table: table.table, Version: table.number}
+			*known = tableProgress{Table: table.table.stored, Version: table.number}
 		} else if !known.Done || known.Failed > 0 {
 			// This module may convert rows that failed, and a rollback may have left old rows before the cursor.
-			*known = tableProgress{Table: table.table, Version: table.number, Converted: known.Converted}
+			*known = tableProgress{Table: table.table.stored, Version: table.number, Converted: known.Converted}
 		}
 	}
 	return p.goOn(ctx)
@@ -248,9 +246,8 @@ func (t *tableProgress) convertPage(ctx *Context, table *tableVersion) {
 func (t *tableProgress) convertRow(ctx *Context, table *tableVersion, row Pair) int {
 	json, err := table.read(row.Value)
 	converted := append(table.appendTag(nil), json...)
-	if len(converted) > valueBytesMax {
-		err = errors.New("the converted row has " + strconv.Itoa(len(converted)) + " bytes, and the limit is " +
-			strconv.Itoa(valueBytesMax))
+	if err == nil {
+		err = checkSize("the converted row", converted, valueBytesMax)
 	}
 	if err == nil {
 		ctx.host.Set(row.Key, converted)
@@ -259,10 +256,14 @@ func (t *tableProgress) convertRow(ctx *Context, table *tableVersion, row Pair) 
 	}
 	t.Failed++
 	if len(t.Failures) < failuresMax {
-		reason := shorten(strings.ToValidUTF8(err.Error(), "\uFFFD"), reasonBytesMax)
-		failure := FailedRow{showKey(t.Table, table.key, row.Key), reason}
-		ctx.Log("cannot convert a row of the table " + t.Table + ": " + reason + " (the key is " + failure.Key + ")")
+		reason := shortReason(err.Error())
+		failure := FailedRow{table.table.showKey(row.Key), reason}
+		ctx.Log("cannot convert a row of the table " + table.table.name + ": " + reason + " (the key is " + failure.Key + ")")
 		t.Failures = append(t.Failures, failure)
 	}
 	return len(converted)
+}
+
+func shortReason(reason string) string {
+	return shorten(strings.ToValidUTF8(reason, "\uFFFD"), reasonBytesMax)
 }

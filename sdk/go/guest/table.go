@@ -1,59 +1,66 @@
 package guest
 
 import (
-	"bytes"
+	"cmp"
 	"errors"
 	"iter"
 	"reflect"
-	"slices"
-	"strconv"
-	"strings"
-	"unicode/utf8"
 
 	"statehouse.invalid/sdk/wit"
 )
 
-// An iterator asks the host for few rows at first, and for more while the loop goes on.
-const (
-	scanRowsFirst = 16
-	scanRowsMax   = 1024
-)
-
 // Table is an ordered map in the machine's state, of any size.
 //
-// K is an integer, a bool, a string, []byte, or a wit.Tuple of them. V is any type of package wit. A record in V can
-// later lose fields and gain optional ones; for other changes, see [WithVersion]. A row that cannot be read or converted
-// crashes the input.
+// K is an integer, a bool, a string, []byte, an enum, a timestamp, date, decimal or UUID, or a wit.Tuple of them. V is any
+// type of package wit. A record in V can later rename fields, and gain fields that are optional or have a default; for
+// other changes, see [WithVersion]. A row that cannot be read or converted crashes the input.
 type Table[K, V any] struct {
-	name string
-	// latest is nil in version 1.
-	latest *tableVersion
+	*typedTable[K, V]
 }
 
-type declaredTable struct {
-	name       string
-	key, value reflect.Type
+// typedTable is a table with the types of one version.
+type typedTable[K, V any] struct {
+	table *table
+	// version is nil in version 1.
+	version *tableVersion
 }
 
 // NewTable declares a table. Its name is a part of each row's key in the store.
+//
+// A table that is made during an input is not described, so upgrades cannot check it and `statehouse table` lacks it.
 func NewTable[K, V any](name string) Table[K, V] {
-	machine.tables = append(machine.tables, declaredTable{name, reflect.TypeFor[K](), reflect.TypeFor[V]()})
-	return Table[K, V]{name: name}
+	t := &table{name: name, key: reflect.TypeFor[K](), firstValue: reflect.TypeFor[V]()}
+	if t.storeAs(name); !machine.isRunning() {
+		machine.tables = append(machine.tables, t)
+	} else {
+		// Writes must keep the indexes of a declared table with the same rows.
+		t = cmp.Or(findTable(name), findStored(name), t)
+	}
+	return Table[K, V]{&typedTable[K, V]{table: t}}
 }
 
-func checkTables() (problems []error) {
-	for at, table := range machine.tables {
-		err := errors.Join(wit.CheckKey(table.key), wit.Check(table.value))
-		if table.name == "" || strings.Contains(table.name, "\x00") || !utf8.ValidString(table.name) {
-			err = errors.New("the name must be UTF-8 of at least one character, without NUL")
-		} else if slices.ContainsFunc(machine.tables[:at], func(t declaredTable) bool { return t.name == table.name }) {
-			err = errors.New("the name is declared twice")
-		}
-		if err != nil {
-			problems = append(problems, errors.New("table "+strconv.Quote(table.name)+": "+err.Error()))
-		}
+// Formerly declares the first name of a renamed table, under which its rows stay. Keep it for good.
+func (t Table[K, V]) Formerly(name string) Table[K, V] {
+	t.checkDeclared("a former name")
+	if t.table.stored != t.table.name || name == t.table.name {
+		t.table.check(errors.New("call Formerly once, with the table's first name"))
 	}
-	return problems
+	t.table.storeAs(name)
+	return t
+}
+
+// Counted declares that the table keeps its number of rows, for [Table.Count]. That needs cluster version 9.
+func (t Table[K, V]) Counted() Table[K, V] {
+	t.checkDeclared("a count")
+	t.table.isCounted = true
+	enableIndexing()
+	return t
+}
+
+func (t Table[K, V]) checkDeclared(what string) {
+	if machine.isRunning() {
+		t.table.check(errors.New(what + " cannot be declared during an input: declare it in a package variable"))
+	}
 }
 
 // Get returns a copy of a key's value. If the table has no such row, it returns the zero value and false. After changing
@@ -62,7 +69,7 @@ func (t Table[K, V]) Get(from Reader, key K) (value V, ok bool) {
 	stored := t.key(key)
 	row, ok := from.view().host.Get(stored)
 	if ok {
-		t.read(from.view(), Pair{stored, row}, &value)
+		value = t.read(from.view(), Pair{stored, row})
 	}
 	return value, ok
 }
@@ -73,33 +80,84 @@ func (t Table[K, V]) Contains(from Reader, key K) bool {
 	return ok
 }
 
-// Set adds or replaces a row.
+// Set adds or replaces a row. If a unique index has another row with the same values, Set does not return, and the input
+// is refused with [CodeDuplicate], unless [Try] handles that.
 func (t Table[K, V]) Set(ctx *Context, key K, value V) {
-	tag := t.latest.appendTag(make([]byte, 0, 64))
+	tag := t.version.appendTag(make([]byte, 0, 64))
 	row, err := wit.Append(tag, "value", reflect.ValueOf(&value).Elem())
-	t.check(err)
+	t.table.check(err)
 	stored := t.key(key)
-	ctx.beforeWrite(stored)
-	ctx.host.Set(stored, row)
-	if t.hasReferences() {
-		ctx.loans.set(t.loan(stored, row[len(tag):], &value))
+	if t.table.isMaintained() && !ctx.skipsIndexes {
+		t.setMaintained(ctx, Pair{stored, row}, value)
+	} else {
+		ctx.write(stored, row)
 	}
+	if t.hasReferences() {
+		ctx.loans.set(t.loan(stored, row[len(tag):], value))
+	}
+}
+
+func (t Table[K, V]) setMaintained(ctx *Context, row Pair, value V) {
+	latest := reflect.ValueOf(&value).Elem()
+	if t.version != t.table.latest || latest.Type() != t.table.valueType() {
+		latest, _ = t.table.decode(row.Value)
+	}
+	err := t.table.write(ctx, row, latest)
+	if err != nil && refusalOf(err) != nil {
+		// The machine has not forgotten to store its change.
+		ctx.loans.settle(row.Key)
+		ctx.raise(err)
+	}
+	t.table.check(err)
+}
+
+// Insert adds a row under a new id, as by [Table.NextID] and [Table.Set].
+func (t Table[K, V]) Insert(ctx *Context, value V) (id K) {
+	number := t.table.findID(&ctx.View, reflect.ValueOf(&id).Elem())
+	t.Set(ctx, id, value)
+	ctx.writeNumber(lastIDKey(t.table.stored), number)
+	return id
+}
+
+// NextID reserves an integer key, from 1 on. It is greater than all keys, and than all ids that the table has given out.
+func (t Table[K, V]) NextID(ctx *Context) (id K) {
+	ctx.writeNumber(lastIDKey(t.table.stored), t.table.findID(&ctx.View, reflect.ValueOf(&id).Elem()))
+	return id
 }
 
 // Delete removes a row, if it exists.
 func (t Table[K, V]) Delete(ctx *Context, key K) {
 	stored := t.key(key)
-	ctx.beforeWrite(stored)
-	ctx.host.Delete(stored)
+	if t.table.isMaintained() && !ctx.skipsIndexes {
+		t.table.check(t.table.write(ctx, Pair{Key: stored}, reflect.Value{}))
+	} else {
+		ctx.write(stored, nil)
+	}
 	if t.hasReferences() {
 		ctx.loans.settle(stored)
 	}
 }
 
+// Clear removes all rows. Their keys and entries count towards the 16 MiB that an input can write. Ids are not given out again.
+func (t Table[K, V]) Clear(ctx *Context) { t.table.clear(ctx) }
+
+// Count returns the number of rows of a [Table.Counted] table. While an upgrade that has added the count is still
+// counting, it refuses the input with [CodeIndexNotReady].
+func (t Table[K, V]) Count(from Reader) uint64 {
+	if !t.table.isCounted {
+		t.table.check(errors.New("it keeps no count: add .Counted() to its declaration"))
+	}
+	count, ok := from.view().readNumber(countKey(t.table.stored))
+	if !ok {
+		from.view().raise(notReady("the count of the table " + t.table.name))
+	}
+	return count
+}
+
 func (t Table[K, V]) hasReferences() bool { return wit.HasReferences(reflect.TypeFor[V]()) }
 
-func (t Table[K, V]) loan(key, json []byte, value *V) loan {
-	return loan{table: t.name, keyType: reflect.TypeFor[K](), key: key, json: json, value: reflect.ValueOf(value).Elem()}
+func (t Table[K, V]) loan(key, json []byte, value V) loan {
+	return loan{table: t.table, key: key, json: json, value: reflect.ValueOf(&value).Elem()}
 }
 
 // Range selects rows. The zero value selects all, and every field that is set narrows the selection.
@@ -118,27 +176,10 @@ func (t Table[K, V]) All(from Reader) iter.Seq2[K, V] { return t.Scan(from, Rang
 // Scan iterates over a range of rows in the order of their keys. The loop may change the table, and sees its changes.
 func (t Table[K, V]) Scan(from Reader, rows Range[K]) iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
-		view := from.view()
-		start, end := t.bounds(rows)
-		for limit := scanRowsFirst; bytes.Compare(start, end) < 0; {
-			pairs, writes := view.host.Scan(start, end, uint32(limit), rows.Reverse), view.writes
-			if len(pairs) == 0 {
+		s := scanner{view: from.view(), isReverse: rows.Reverse, limit: scanRowsFirst}
+		for s.start, s.end = t.bounds(rows); ; {
+			if row, ok := s.next(); !ok || !yield(t.readKey(row.Key), t.read(s.view, row)) {
 				return
-			}
-			limit = min(2*limit, scanRowsMax)
-			for _, pair := range pairs {
-				if !yield(t.row(view, pair)) {
-					return
-				}
-				if rows.Reverse {
-					end = pair.Key
-				} else {
-					start = append(slices.Clip(pair.Key), 0)
-				}
-				if view.writes != writes {
-					limit = 1
-					break
-				}
 			}
 		}
 	}
@@ -167,57 +208,43 @@ func (t Table[K, V]) Page(from Reader, after *K, limit int) []Row[K, V] {
 
 // bounds returns the first key of a range in the store, and the key after its last.
 func (t Table[K, V]) bounds(rows Range[K]) (start, end []byte) {
-	start, err := wit.AppendKeyPrefix(t.prefix(), reflect.TypeFor[K](), rows.Prefix)
-	t.check(err)
-	// The zero after the table's name ends this loop.
-	end = slices.Clone(start)
-	for end[len(end)-1] == 0xff {
-		end = end[:len(end)-1]
-	}
-	end[len(end)-1]++
+	start, err := wit.AppendKeyPrefix(t.table.prefix, reflect.TypeFor[K](), rows.Prefix)
+	t.table.check(err)
+	end = prefixEnd(start)
 	if rows.Start != nil {
-		start = slices.MaxFunc([][]byte{start, t.key(*rows.Start)}, bytes.Compare)
+		start = greater(start, t.key(*rows.Start))
 	}
 	if rows.After != nil {
-		start = slices.MaxFunc([][]byte{start, append(t.key(*rows.After), 0)}, bytes.Compare)
+		start = greater(start, successor(t.key(*rows.After)))
 	}
 	if rows.End != nil {
-		end = slices.MinFunc([][]byte{end, t.key(*rows.End)}, bytes.Compare)
+		end = lesser(end, t.key(*rows.End))
 	}
 	return start, end
 }
 
-func (t Table[K, V]) prefix() []byte {
-	return append(append(make([]byte, 0, len(t.name)+32), t.name...), 0)
-}
-
 func (t Table[K, V]) key(key K) []byte {
-	stored, err := wit.AppendKey(t.prefix(), reflect.ValueOf(&key).Elem())
-	t.check(err)
+	prefix := append(make([]byte, 0, len(t.table.prefix)+32), t.table.prefix...)
+	stored, err := wit.AppendKey(prefix, reflect.ValueOf(&key).Elem())
+	t.table.check(err)
 	return stored
 }
 
-func (t Table[K, V]) row(view *View, pair Pair) (key K, value V) {
-	t.check(wit.ReadKey(pair.Key[len(t.name)+1:], reflect.ValueOf(&key).Elem()))
-	t.read(view, pair, &value)
-	return key, value
+func (t Table[K, V]) readKey(stored []byte) (key K) {
+	t.table.check(wit.ReadKey(stored[len(t.table.prefix):], reflect.ValueOf(&key).Elem()))
+	return key
 }
 
-func (t Table[K, V]) read(view *View, pair Pair, value *V) {
-	json, err := t.latest.read(pair.Value)
+func (t Table[K, V]) read(view *View, row Pair) (value V) {
+	json, err := t.version.read(row.Value)
 	if err == nil {
-		err = wit.Unmarshal(json, value, wit.Stored)
+		err = wit.Unmarshal(json, &value, wit.Stored)
 	}
 	if err != nil {
-		panic("table " + t.name + ": " + err.Error() + " (the key is " + showKey(t.name, reflect.TypeFor[K](), pair.Key) + ")")
+		t.table.check(errors.New(err.Error() + " (the key is " + t.table.showKey(row.Key) + ")"))
 	}
 	if view.input.Kind != InputQuery && t.hasReferences() {
-		view.loans.read(t.loan(pair.Key, json, value))
+		view.loans.read(t.loan(row.Key, json, value))
 	}
-}
-
-func (t Table[K, V]) check(err error) {
-	if err != nil {
-		panic("table " + t.name + ": " + err.Error())
-	}
+	return value
 }

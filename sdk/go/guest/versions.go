@@ -22,9 +22,7 @@ const shownKeyBytesMax = 200
 //
 // Rows are converted when they are read, and after an upgrade in the background. That needs cluster version 8.
 func WithVersion[K, Old, New any](former Table[K, Old], version uint32, convert func(Old) (New, error)) Table[K, New] {
-	next := &tableVersion{
-		table: former.name, key: reflect.TypeFor[K](), value: reflect.TypeFor[New](), number: version, former: former.latest,
-	}
+	next := &tableVersion{table: former.table, value: reflect.TypeFor[New](), number: version, former: former.version}
 	next.convert = func(json []byte) (_ []byte, err error) {
 		var old Old
 		if err := wit.Unmarshal(json, &old, wit.Stored); err != nil {
@@ -46,15 +44,19 @@ func WithVersion[K, Old, New any](former Table[K, Old], version uint32, convert 
 	}
 	machine.versions = append(machine.versions, next)
 	machine.handleMigration = handleMigration
-	return Table[K, New]{former.name, next}
+	enableIndexing()
+	if !machine.isRunning() {
+		former.table.latest = next
+	}
+	return Table[K, New]{&typedTable[K, New]{table: former.table, version: next}}
 }
 
 // tableVersion is a version of a table. Nil stands for version 1.
 type tableVersion struct {
-	table      string
-	key, value reflect.Type
-	number     uint32
-	former     *tableVersion
+	table  *table
+	value  reflect.Type
+	number uint32
+	former *tableVersion
 	// convert makes the JSON of this version from that of the former one. Every step passes through JSON, so that a value
 	// does not depend on when its row was converted.
 	convert func(json []byte) ([]byte, error)
@@ -118,16 +120,15 @@ func panicError(reason any) error {
 }
 
 // showKey returns a row's key in the store as JSON, or in hexadecimal if it has another type.
-func showKey(table string, t reflect.Type, stored []byte) string {
-	stored, key := stored[len(table)+1:], reflect.New(t).Elem()
-	if wit.ReadKey(stored, key) == nil {
+func (t *table) showKey(stored []byte) string {
+	if key, err := t.decodeKey(stored); err == nil {
 		if json, err := wit.Append(nil, "key", key); err == nil {
 			return shorten(string(json), shownKeyBytesMax)
 		}
 	}
 	const digits = "0123456789abcdef"
 	text := []byte("0x")
-	for _, b := range stored {
+	for _, b := range stored[len(t.prefix):] {
 		text = append(text, digits[b>>4], digits[b&15])
 	}
 	return shorten(string(text), shownKeyBytesMax)
@@ -139,13 +140,13 @@ func checkVersions() (problems []error) {
 		err := wit.Check(v.value)
 		if former := v.former.version(); v.number != former+1 {
 			err = errors.New("the version after " + formatVersion(former) + " is " + formatVersion(former+1))
-		} else if v.number <= last[v.table] {
+		} else if v.number <= last[v.table.name] {
 			err = errors.New("the version is declared twice")
 		}
-		last[v.table] = v.number
+		last[v.table.name] = v.number
 		if err != nil {
 			problems = append(problems,
-				errors.New("table "+strconv.Quote(v.table)+", version "+formatVersion(v.number)+": "+err.Error()))
+				errors.New("table "+strconv.Quote(v.table.name)+", version "+formatVersion(v.number)+": "+err.Error()))
 		}
 	}
 	return problems

@@ -9,8 +9,9 @@ import (
 	"slices"
 )
 
-// readers has the methods of tables and contexts that change nothing.
-const readers = "Get Contains All Scan Page Time Index Revision User Log PreviousModule Remaining Sender Timer Outcome"
+// readers has the methods of tables, indexes and contexts that change nothing.
+const readers = "Get Contains All Scan Page First Count " +
+	"Time Index Revision User Log PreviousModule Remaining Sender Timer Outcome"
 
 func (s *source) checkInnerCalls(declarations []declaration) {
 	seen := map[ast.Node]bool{}
@@ -51,7 +52,7 @@ func (s *source) canFail(function ast.Node) bool {
 		return false
 	}
 	name, isOwn := s.resolve(pointer.X, ast.Unparen).(*ast.Ident)
-	return results.NumFields() > 1 || !isOwn || s.isFailure(name) || s.receiverOf(function) == "Atomic"
+	return results.NumFields() > 1 || !isOwn || s.isFailure(name) || isAmong(s.receiverOf(function), "Atomic Try")
 }
 
 // receiverOf returns the function of package guest that a function literal is given to, or "".

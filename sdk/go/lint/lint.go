@@ -9,6 +9,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"iter"
 	"os"
 	"path"
@@ -248,18 +249,46 @@ func (s *source) function(expression ast.Expr) ast.Node {
 	return candidates[0]
 }
 
-// isOfLibrary reports whether an expression is a variable that package guest has made, such as a table.
-func (s *source) isOfLibrary(expression ast.Expr) bool {
-	name, ok := expression.(*ast.Ident)
-	if !ok {
-		return false
+// isOfLibrary reports whether package guest has made a value, such as a table or a part of an index.
+func (s *source) isOfLibrary(expression ast.Expr) bool { return s.originOf(expression).name != "" }
+
+// origin is the variable of a table, of the events or of a remote command.
+type origin struct {
+	name string
+	// isIndex means that the value is an index of that table, or a part of one.
+	isIndex bool
+}
+
+// derivers has the methods that return their table, or a part of their index.
+const derivers = "Formerly Counted Unique Equal Start After End Through Between Reverse"
+
+// originOf follows a value back to its declaration by package guest. The name is empty if there is none.
+func (s *source) originOf(value ast.Expr) (found origin) {
+	for seen := map[ast.Expr]bool{}; value != nil && !seen[value]; {
+		seen[value] = true
+		switch e := value.(type) {
+		case *ast.Ident:
+			if found.name, value = e.Name, s.firstValue(e); value == nil {
+				value = s.variables[e.Name]
+			}
+		case *ast.SelectorExpr:
+			if isAmong(e.Sel.Name, "Selection Interval") {
+				value = e.X
+			}
+		case *ast.CallExpr:
+			method, isMethod := e.Fun.(*ast.SelectorExpr)
+			switch name := s.guestName(e.Fun); {
+			case isAmong(name, "NewTable WithVersion NewEvents NewRemote"):
+				return found
+			case strings.HasPrefix(name, "Index") && len(e.Args) > 0:
+				// The table may be in another package.
+				return origin{types.ExprString(e.Args[0]), true}
+			case isMethod && isAmong(method.Sel.Name, derivers):
+				value = method.X
+			}
+		}
 	}
-	value := s.variables[name.Name]
-	if assignment, ok := declarationOf(name).(*ast.AssignStmt); ok {
-		value = assignment.Rhs[0]
-	}
-	call, ok := value.(*ast.CallExpr)
-	return ok && isAmong(s.guestName(call.Fun), "NewTable WithVersion NewEvents NewRemote")
+	return origin{}
 }
 
 // enclosing returns the innermost function around a node, or nil.

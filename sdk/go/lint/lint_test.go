@@ -18,7 +18,8 @@ import ("math/rand/v2"; "statehouse.invalid/sdk/guest"; "statehouse.invalid/sdk/
 const common = `
 type Failure struct{ wit.Failure }
 
-var rows = guest.NewTable[int, Row]("rows")
+var rows = guest.NewTable[int, Row]("rows").Formerly("lines").Counted()
+var byN = guest.Index(rows, func(r *Row) *int { return &r.N }).Unique()
 var cache, last = map[int]int{}, 0
 
 type Alias = guest.Context
@@ -38,7 +39,8 @@ func save(ctx *guest.Context, r Row) { rows.Set(ctx, 1, r) }
 func late(ctx *guest.Context) (int, *Failure) { save(ctx, Row{}); return 0, &Failure{} }
 func helper(ctx *guest.Context) *Failure { _, f := late(ctx); return f }
 func early(ctx *guest.Context) *Failure {
-	if rows.Contains(ctx, 1) { return &Failure{} }
+	byN.Start(1).First(ctx)
+	if rows.Contains(ctx, 1) || rows.Count(ctx) > 9 { return &Failure{} }
 	save(ctx, Row{})
 	return nil
 }
@@ -113,6 +115,7 @@ func TestAnErrorAfterAChangeMustBePassedOnOrUndone(t *testing.T) {
 		"try := func() *Failure { return helper(ctx) }; try()":         true,
 		"guest.Atomic(ctx, func() *Failure { late(ctx); return nil })": true,
 		"guest.Atomic(ctx, func() *Failure { return helper(ctx) })":    false,
+		"guest.Try(ctx, func() *Failure { return helper(ctx) }, nil)":  false,
 		"early(ctx)":                   false,
 		"return late(ctx)":             false,
 		"_, named = late(ctx); return": false,
@@ -132,6 +135,7 @@ func TestFunctionsThatMayChangeAGlobalAreListed(t *testing.T) {
 		get + "if cache[r.N] == 0 { cache[r.N] = r.N * r.N }": {"f": {Name: "cache"}},
 		"last = target":                          {"f": {Name: "last", HoldsState: true}},
 		"last++; rand.Int()":                     {"f": {Name: "last", HoldsState: true}},
+		"byN.Equal(1).First(ctx)":                nil,
 		"cache[1] = 1; rand.Int()":               nil,
 		"last := cache[1]; last++; save(ctx, r)": nil,
 	} {
@@ -193,5 +197,24 @@ func TestTwoCopiesOfARowMustNotOverwriteEachOther(t *testing.T) {
 		a + b + "if !a.IsBuyer || b.IsBuyer" + refuse + move:      false,
 		a + b + "if !ok || found" + refuse + move:                 false,
 		a + b + debit + "b, _ = rows.Get(ctx, target); " + credit: false,
+	})
+}
+
+func TestRowsOfAnIndexAreCheckedToo(t *testing.T) {
+	wantMistakes(t, "a row of rows, which is never stored", map[string]bool{
+		"_, r, _ := byN.Get(ctx, 1); r.N++":                           true,
+		"var _, r, _ = byN.Reverse().First(ctx); r.add()":             true,
+		"s := byN.Start(1); for _, r := range s.All(ctx) { r.N = 0 }": true,
+		`p, _ := byN.Equal(1).Page(ctx, "", 9); p[0].Value.N++`:       true,
+		"k, r, _ := byN.Get(ctx, 1); r.N++; rows.Set(ctx, k, r)":      false,
+		"k, r, _ := byN.Get(ctx, 1); k.N++":                           false,
+		get + "r.N++; rows.Insert(ctx, r)":                            false,
+	})
+	const read = "i, a, _ := byN.Get(ctx, sourceID); j, b, _ := byN.Get(ctx, target); "
+	const move = "a.M--; b.M++; rows.Set(ctx, i, a); rows.Set(ctx, j, b)"
+	wantMistakes(t, "a and b are copies of one row of rows", map[string]bool{
+		read + move: true,
+		read + "if i == j { return r, nil }; " + move:             false,
+		read + "if sourceID == target { return r, nil }; " + move: false,
 	})
 }

@@ -12,11 +12,12 @@ import (
 
 // update is `row, found := table.Get(ctx, key)` with the table.Set that stores the changed row under the same key.
 type update struct {
-	table      string
-	key        ast.Expr
-	row, found *ast.Ident
-	read       *ast.AssignStmt
-	store      *ast.CallExpr
+	// index is empty unless the row was found by a unique index.
+	table, index string
+	key          ast.Expr
+	row, found   *ast.Ident
+	read         *ast.AssignStmt
+	store        *ast.CallExpr
 	// isRelative means that the new value is computed from the former one.
 	isRelative bool
 }
@@ -72,7 +73,27 @@ func (s *source) updateBy(statement ast.Stmt) (u update, ok bool) {
 			return u, false
 		}
 	}
-	return u, isChanged && types.ExprString(u.key) == types.ExprString(u.store.Args[1])
+	key := u.key
+	if s.rowPosition(u.read.Rhs[0]) > 0 {
+		// The look-up's value stands for the key that the index has returned. It does so only if it is the only value.
+		key = u.read.Lhs[0]
+		index, isWhole := u.read.Rhs[0].(*ast.CallExpr).Fun.(*ast.SelectorExpr).X.(*ast.Ident)
+		if !isWhole || s.isExamined(rootOf(key), u) {
+			return u, false
+		}
+		u.index = index.Name
+	}
+	return u, isChanged && types.ExprString(key) == types.ExprString(u.store.Args[1])
+}
+
+// isExamined reports whether the key that an index has returned serves for more than storing and reporting.
+func (s *source) isExamined(key *ast.Ident, u update) bool {
+	for name := range all[*ast.Ident](s.enclosing(u.store)) {
+		if key == nil || isVariable(name, key) && name != key && s.parents[name] != u.store && !s.isOnlyReported(name) {
+			return true
+		}
+	}
+	return false
 }
 
 // mayBeRow reports whether a value is the result of the package's function, or of one that receives the context.
@@ -89,7 +110,8 @@ func (s *source) isChangedAt(name *ast.Ident) bool {
 
 // overwrites reports whether an update loses an earlier one, always or for some arguments of a command.
 func (s *source) overwrites(second, first update, isCommand bool) bool {
-	overlap := first.table == second.table && first.read != second.read && second.read.End() < first.store.Pos()
+	overlap := first.table == second.table && first.index == second.index &&
+		first.read != second.read && second.read.End() < first.store.Pos()
 	if !overlap || !first.isRelative && !second.isRelative {
 		return false
 	}

@@ -18,11 +18,11 @@ func (s *source) checkRows(declarations []declaration) {
 		switch read := s.parents[value].(type) {
 		case *ast.AssignStmt:
 			if at := slices.Index(read.Rhs, value); at >= 0 {
-				target = read.Lhs[at]
+				target = read.Lhs[min(at+s.rowPosition(value), len(read.Lhs)-1)]
 			}
 		case *ast.ValueSpec:
 			if at := slices.Index(read.Values, value); at >= 0 {
-				target = read.Names[at]
+				target = read.Names[min(at+s.rowPosition(value), len(read.Names)-1)]
 			}
 		case *ast.RangeStmt:
 			target = read.Value
@@ -30,7 +30,7 @@ func (s *source) checkRows(declarations []declaration) {
 				value = s.firstValue(name)
 			}
 		}
-		table := s.tableOf(value, "Get All Scan Page")
+		table := s.tableOf(value, "Get First All Scan Page")
 		if row, ok := target.(*ast.Ident); ok && table != "" {
 			function := s.enclosing(row)
 			// A variable of an outer function may be stored there.
@@ -45,7 +45,7 @@ func (s *source) checkRows(declarations []declaration) {
 	}
 }
 
-// tableOf returns the table in a call like table.Get(ctx, key) with one of these methods, or "".
+// tableOf returns the table in a call like table.Get(ctx, key) or index.All(ctx) with one of these methods, or "".
 func (s *source) tableOf(node ast.Node, methods string) string {
 	call, ok := node.(*ast.CallExpr)
 	if !ok {
@@ -55,7 +55,15 @@ func (s *source) tableOf(node ast.Node, methods string) string {
 	if !ok || !isAmong(method.Sel.Name, methods) || !s.isOfLibrary(method.X) || !slices.ContainsFunc(call.Args, s.hasContext) {
 		return ""
 	}
-	return method.X.(*ast.Ident).Name
+	return s.originOf(method.X).name
+}
+
+// rowPosition returns the position of the row among the results of a call. An index returns the key before it.
+func (s *source) rowPosition(call ast.Expr) int {
+	if s.tableOf(call, "Get First") != "" && s.originOf(call.(*ast.CallExpr).Fun.(*ast.SelectorExpr).X).isIndex {
+		return 1
+	}
+	return 0
 }
 
 // lostChange returns the last change of a row if nothing stores it. If the function answers a client, returning the row
@@ -66,7 +74,7 @@ func (s *source) lostChange(row *ast.Ident, read, function ast.Node, answers boo
 		return nil
 	}
 	for call := range all[*ast.CallExpr](function) {
-		if s.tableOf(call, "Delete") == table {
+		if s.tableOf(call, "Delete Clear") == table {
 			return nil
 		}
 	}

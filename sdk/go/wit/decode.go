@@ -23,6 +23,10 @@ func (p *plan) decode(r *reader, v reflect.Value) *problem {
 	case p.kind == kindBool && r.word("true"):
 		v.SetBool(true)
 		return nil
+	case p.kind == kindRaw:
+		json, failed := r.value()
+		v.SetBytes(json)
+		return failed
 	case p.kind == kindRecord:
 		return p.decodeFields(r, func(at int) reflect.Value { return v.Field(p.members[at].index) })
 	case next == '[' && (p.kind == kindList || p.kind == kindTuple):
@@ -49,6 +53,10 @@ func (p *plan) decode(r *reader, v reflect.Value) *problem {
 		if p.setInteger(r.number(), v) {
 			return nil
 		}
+	case p.kind == kindDecimal:
+		if p.setEveryday(r.number(), v) {
+			return nil
+		}
 	case p.kind == kindFloat:
 		if number, err := strconv.ParseFloat(string(r.number()), p.bits); err == nil {
 			v.SetFloat(number)
@@ -57,6 +65,8 @@ func (p *plan) decode(r *reader, v reflect.Value) *problem {
 	}
 	if p.kind == kindBytes {
 		return r.mismatch(start, "list<u8> as padded base64")
+	} else if p.kind.isEveryday() {
+		return r.mismatch(start, p.kind.expected())
 	}
 	return r.mismatch(start, p.String())
 }
@@ -97,7 +107,7 @@ func (p *plan) setText(text []byte, v reflect.Value) bool {
 		}
 		return true
 	}
-	return false
+	return p.kind.isEveryday() && p.setEveryday(text, v)
 }
 
 // setInteger sets v from decimal digits, and reports whether they are a value of the type.
@@ -163,11 +173,11 @@ func (p *plan) decodeFields(r *reader, field func(at int) reflect.Value) *proble
 	if r.peek() != '{' {
 		return r.mismatch(r.at, p.String())
 	}
-	seen := make([]bool, len(p.members))
+	start, seen := r.at, make([]bool, len(p.members))
 	failed := r.members(func(name []byte) *problem {
 		at := p.find(string(name))
 		switch {
-		case at < 0 && r.mode == Strict:
+		case at < 0 && r.mode.isStrict() && !(r.mode == Scheduled && p.isFormerName(string(name))):
 			return p.unknown("field", string(name))
 		case at < 0:
 			return r.skip()
@@ -183,9 +193,12 @@ func (p *plan) decodeFields(r *reader, field func(at int) reflect.Value) *proble
 	if failed != nil {
 		return failed
 	}
-	for at, member := range p.members {
-		if !seen[at] && member.plan.kind != kindOption {
-			return &problem{"." + member.name, "expected " + member.plan.String() + ", but it is missing"}
+	for at := range p.members {
+		if seen[at] {
+			continue
+		}
+		if failed := p.members[at].decodeMissing(r.json[start:r.at], r.mode, field(at)); failed != nil {
+			return failed.at("." + p.members[at].name)
 		}
 	}
 	return nil
@@ -201,7 +214,7 @@ func (p *plan) decodeFlag(r *reader, v reflect.Value) *problem {
 	}
 	at := p.find(string(name))
 	switch {
-	case at < 0 && r.mode == Strict:
+	case at < 0 && r.mode.isStrict():
 		return p.unknown("flag", string(name))
 	case at < 0:
 		return nil

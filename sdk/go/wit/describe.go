@@ -72,9 +72,13 @@ func (d *describer) define(p *plan) string {
 	name := kebab(p.goType.Name())
 	if p.goType == d.event {
 		name = "event"
+	} else if p.kind.isEveryday() {
+		name = "statehouse-" + p.String()
+	} else if p.kind == kindRaw {
+		d.fail("wit.Raw has no type in WIT: use []byte or a string")
 	}
 	if other := d.byName[name]; other != nil {
-		if other.goType != p.goType {
+		if other.goType != p.goType && !(other.kind.isEveryday() && p.kind.isEveryday()) {
 			d.fail(other.goType.String() + " and " + p.goType.String() + " are both called " + name + ": rename one")
 		}
 		return name
@@ -91,12 +95,14 @@ func (d *describer) define(p *plan) string {
 }
 
 func definition(name string, p *plan, nameOf func(*plan) string) string {
-	keyword := map[kind]string{kindRecord: "record", kindVariant: "variant", kindEnum: "enum", kindFlags: "flags"}[p.kind]
+	if p.kind.isEveryday() {
+		return "  type " + name + " = string;\n"
+	}
 	var text string
 	if documented, ok := reflect.New(p.goType).Interface().(Documented); ok {
 		text = comment("  ", documented.Doc())
 	}
-	text += "  " + keyword + " " + escape(name) + " {\n"
+	text += "  " + schemaKeywords[p.kind] + " " + escape(name) + " {\n"
 	for _, member := range p.members {
 		text += comment("    ", member.doc) + "    " + escape(member.name)
 		if p.kind == kindRecord {

@@ -33,6 +33,10 @@ func (p *plan) encode(to []byte, v reflect.Value) ([]byte, *problem) {
 		return appendText(to, v.String()), checkText(v.String())
 	case kindBytes:
 		return append(base64.StdEncoding.AppendEncode(append(to, '"'), v.Bytes()), '"'), nil
+	case kindRaw:
+		return append(to, v.Bytes()...), nil
+	case kindTimestamp, kindDate, kindDecimal, kindUUID:
+		return p.encodeEveryday(to, v)
 	case kindOption:
 		if v.IsNil() {
 			return append(to, "null"...), nil
@@ -211,7 +215,6 @@ func checkText(text string) *problem {
 }
 
 func appendText(to []byte, text string) []byte {
-	const hex = "0123456789abcdef"
 	to = append(to, '"')
 	start := 0
 	for at := range len(text) {
@@ -224,7 +227,7 @@ func appendText(to []byte, text string) []byte {
 		if short := strings.IndexByte(escaped, c); short >= 0 {
 			to = append(to, '\\', escapes[short])
 		} else {
-			to = append(to, '\\', 'u', '0', '0', hex[c>>4], hex[c&15])
+			to = append(to, '\\', 'u', '0', '0', hexDigits[c>>4], hexDigits[c&15])
 		}
 	}
 	return append(append(to, text[start:]...), '"')

@@ -1,7 +1,9 @@
 package wit
 
 import (
+	"bytes"
 	"errors"
+	"math"
 	"reflect"
 	"strconv"
 )
@@ -18,14 +20,15 @@ func CheckKey(t reflect.Type) error {
 func keyPlan(t reflect.Type) (*plan, error) {
 	plan, err := planOf(t)
 	if err == nil && !plan.isKey() {
-		err = errors.New(t.String() + " cannot be a key: use an integer, bool, string or []byte, or a wit.Tuple of them")
+		err = errors.New(t.String() + " cannot be a key: use an integer, bool, string, []byte, enum, timestamp, " +
+			"date, decimal or UUID, or a wit.Tuple of them")
 	}
 	return plan, err
 }
 
 func (p *plan) isKey() bool {
 	switch p.kind {
-	case kindBool, kindSigned, kindUnsigned, kindString, kindBytes:
+	case kindBool, kindSigned, kindUnsigned, kindString, kindBytes, kindEnum:
 		return true
 	case kindTuple:
 		for _, member := range p.members {
@@ -35,7 +38,7 @@ func (p *plan) isKey() bool {
 		}
 		return true
 	}
-	return false
+	return p.kind.isEveryday()
 }
 
 // AppendKey appends the bytes of a table's key. They sort as the values do.
@@ -54,7 +57,7 @@ func AppendKeyPrefix(to []byte, t reflect.Type, items []any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(items) > len(plan.members) {
+	if len(items) > len(plan.members) || len(items) > 0 && plan.kind != kindTuple {
 		return nil, errors.New(t.String() + " is not a tuple of " + strconv.Itoa(len(items)) + " or more items")
 	}
 	for at, item := range items {
@@ -84,6 +87,21 @@ func (p *plan) appendKey(to []byte, v reflect.Value) (_ []byte, failed *problem)
 		return appendTerminated(to, v.String()), checkText(v.String())
 	case kindBytes:
 		return appendTerminated(to, v.Bytes()), nil
+	case kindEnum:
+		_, failed = p.chosen(v)
+		return appendTerminated(to, v.String()), failed
+	case kindChar:
+		_, failed = p.encode(nil, v)
+		return appendTerminated(to, string(rune(v.Int()))), failed
+	case kindFloat:
+		return appendBigEndian(to, orderedBits(v.Float())), nil
+	case kindTimestamp, kindDate, kindDecimal, kindUUID:
+		return p.appendEverydayKey(to, v)
+	case kindOption:
+		if v.IsNil() {
+			return append(to, 0), nil
+		}
+		return p.item.appendKey(append(to, 1), v.Elem())
 	}
 	for _, member := range p.members {
 		if to, failed = member.plan.appendKey(to, v.Field(member.index)); failed != nil {
@@ -91,6 +109,23 @@ func (p *plan) appendKey(to []byte, v reflect.Value) (_ []byte, failed *problem)
 		}
 	}
 	return to, nil
+}
+
+// orderedBits returns bits that sort as the numbers do, with one zero, and one NaN after all numbers.
+func orderedBits(number float64) uint64 {
+	if math.IsNaN(number) {
+		return 0x7ff8<<48 | signBit
+	} else if number < 0 {
+		return ^math.Float64bits(number)
+	}
+	return math.Float64bits(number) | signBit
+}
+
+func readBigEndian(data []byte) (number uint64) {
+	for _, c := range data[:8] {
+		number = number<<8 | uint64(c)
+	}
+	return number
 }
 
 func appendBigEndian(to []byte, number uint64) []byte {
@@ -134,24 +169,23 @@ func (p *plan) readKey(data []byte, v reflect.Value) (rest []byte, ok bool) {
 		if len(data) < 8 {
 			return nil, false
 		}
-		var number uint64
-		for _, c := range data[:8] {
-			number = number<<8 | uint64(c)
-		}
+		number := readBigEndian(data)
 		if p.kind == kindSigned {
 			v.SetInt(int64(number ^ signBit))
 			return data[8:], !v.OverflowInt(int64(number ^ signBit))
 		}
 		v.SetUint(number)
 		return data[8:], !v.OverflowUint(number)
-	case kindString, kindBytes:
+	case kindTimestamp, kindDate, kindDecimal, kindUUID:
+		return p.readEverydayKey(data, v)
+	case kindString, kindBytes, kindEnum:
 		text, rest, ok := readTerminated(data)
-		if p.kind == kindString {
+		if p.kind != kindBytes {
 			v.SetString(string(text))
 		} else {
 			v.SetBytes(text)
 		}
-		return rest, ok
+		return rest, ok && (p.kind != kindEnum || p.find(v.String()) >= 0)
 	}
 	for _, member := range p.members {
 		if data, ok = member.plan.readKey(data, v.Field(member.index)); !ok {
@@ -159,6 +193,31 @@ func (p *plan) readKey(data []byte, v reflect.Value) (rest []byte, ok bool) {
 		}
 	}
 	return data, true
+}
+
+// skipKey returns the bytes after a key that is not a tuple.
+func (p *plan) skipKey(data []byte) (rest []byte, ok bool) {
+	size := 8
+	switch {
+	case len(data) == 0:
+	case p.kind == kindOption && data[0] == 1:
+		return p.item.skipKey(data[1:])
+	case p.kind == kindOption, p.kind == kindBool, p.kind == kindDecimal && data[0] == keyZero:
+		size = 1
+	case p.kind == kindUUID:
+		size = 16
+	case p.kind == kindDecimal:
+		end := []byte{0}
+		if data[0] == keyNegative {
+			end[0] = 0xff
+		}
+		_, rest, ok = bytes.Cut(data[min(2, len(data)):], end)
+		return rest, ok
+	case p.kind == kindString, p.kind == kindChar, p.kind == kindEnum, p.kind == kindBytes:
+		_, rest, ok = bytes.Cut(data, []byte{0, 1})
+		return rest, ok
+	}
+	return data[min(size, len(data)):], len(data) >= size
 }
 
 func readTerminated(data []byte) (text, rest []byte, ok bool) {
@@ -176,7 +235,7 @@ func readTerminated(data []byte) (text, rest []byte, ok bool) {
 }
 
 // Convert returns a value as a type, much as the compiler converts a constant: 5 can be a uint32, "red" an enum, and
-// nil an option. A value of T can also be an option of T.
+// nil an option. A value of T can also be an option of T, and a text a timestamp, date, decimal or UUID.
 func Convert(value any, t reflect.Type) (reflect.Value, error) {
 	v := reflect.ValueOf(value)
 	switch {
@@ -187,6 +246,9 @@ func Convert(value any, t reflect.Type) (reflect.Value, error) {
 		return v, errors.New("expected " + t.String() + ", found nil")
 	case v.Type().AssignableTo(t), v.Kind() == reflect.String && t.Kind() == reflect.String:
 		return v.Convert(t), nil
+	case v.Kind() == reflect.String && everydayKind(t) != kindNone:
+		parsed := reflect.New(t)
+		return parsed.Elem(), Unmarshal(appendText(nil, v.String()), parsed.Interface(), Strict)
 	case t.Kind() == reflect.Pointer:
 		item, err := Convert(value, t.Elem())
 		if err != nil {

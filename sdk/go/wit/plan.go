@@ -32,6 +32,11 @@ const (
 	kindVariant
 	kindEnum
 	kindFlags
+	kindRaw
+	kindTimestamp
+	kindDate
+	kindDecimal
+	kindUUID
 )
 
 // plan is everything that the codec needs to know about a Go type. It is prepared once, at the type's first use.
@@ -54,6 +59,9 @@ type member struct {
 	index int
 	// plan is nil for flags and for cases without a value.
 	plan *plan
+	// formerly has a field's former names, the oldest first. defaultJSON is nil if it has no default.
+	formerly    []string
+	defaultJSON []byte
 }
 
 var (
@@ -108,6 +116,9 @@ func (p *plan) checkValue() error {
 
 func (p *plan) prepare(outer []reflect.Type) (err error) {
 	t := p.goType
+	if p.kind = everydayKind(t); p.kind != kindNone {
+		return nil
+	}
 	switch t.Kind() {
 	case reflect.Bool:
 		p.kind = kindBool
@@ -130,7 +141,9 @@ func (p *plan) prepare(outer []reflect.Type) (err error) {
 			return p.prepareEnum(enum)
 		}
 	case reflect.Slice:
-		if p.kind = kindBytes; t.Elem().Kind() != reflect.Uint8 {
+		if p.kind = kindBytes; t == reflect.TypeFor[Raw]() {
+			p.kind = kindRaw
+		} else if t.Elem().Kind() != reflect.Uint8 {
 			p.kind = kindList
 			p.item, err = valuePlan(t.Elem(), outer)
 		}
@@ -215,11 +228,15 @@ func (p *plan) prepareStruct(outer []reflect.Type) error {
 	if p.kind == kindFlags && len(p.members) > flagsMax {
 		return errors.New(t.String() + " has " + strconv.Itoa(len(p.members)) + " flags, and WIT allows 32")
 	}
+	if err := p.checkFormerNames(); err != nil {
+		return errors.New(t.String() + ": " + err.Error())
+	}
 	return nil
 }
 
 func (p *plan) prepareField(field reflect.StructField, outer []reflect.Type) (err error) {
-	m := member{name: field.Tag.Get("wit"), doc: field.Tag.Get("doc"), index: field.Index[0]}
+	name, options := cutName(field.Tag.Get("wit"))
+	m := member{name: name, doc: field.Tag.Get("doc"), index: field.Index[0]}
 	isBool, isPointer := field.Type.Kind() == reflect.Bool, field.Type.Kind() == reflect.Pointer
 	switch {
 	case m.name == "-":
@@ -228,6 +245,8 @@ func (p *plan) prepareField(field reflect.StructField, outer []reflect.Type) (er
 		return errors.New("the field is not exported: capitalize it, or leave it out with the tag `wit:\"-\"`")
 	case field.Anonymous:
 		return errors.New("only a marker such as wit.Variant can be embedded, as the first field: name the field")
+	case options != "" && p.kind != kindRecord:
+		return errors.New("only the fields of a record can have former names and defaults")
 	case p.kind == kindFlags && !isBool:
 		return errors.New("a flag must be a bool")
 	case p.kind == kindVariant && !isBool && !isPointer:
@@ -240,6 +259,9 @@ func (p *plan) prepareField(field reflect.StructField, outer []reflect.Type) (er
 		m.plan, err = planInside(field.Type.Elem(), outer)
 	case p.kind == kindRecord || p.kind == kindTuple:
 		m.plan, err = valuePlan(field.Type, outer)
+	}
+	if err == nil {
+		err = m.setOptions(options)
 	}
 	if err != nil {
 		return err
@@ -325,14 +347,16 @@ func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 // String returns the type as WIT writes it.
 func (p *plan) String() string {
 	return p.format(func(named *plan) string {
-		if named.goType == nil || named.goType.Name() == "" {
+		if named.kind.isEveryday() {
+			return everydayTypes[named.kind-kindTimestamp].name
+		} else if named.goType == nil || named.goType.Name() == "" {
 			return "an object"
 		}
 		return kebab(named.goType.Name())
 	})
 }
 
-// format returns the type as WIT writes it. nameOf names the records, variants, enums and flags in it.
+// format returns the type as WIT writes it. nameOf names the records, variants, enums, flags and aliases in it.
 func (p *plan) format(nameOf func(*plan) string) string {
 	switch p.kind {
 	case kindNone:

@@ -210,6 +210,14 @@ func (r *reader) members(each func(name []byte) *problem) *problem {
 	})
 }
 
+// value reads any value, and returns its JSON.
+func (r *reader) value() ([]byte, *problem) {
+	r.peek()
+	start := r.at
+	failed := r.skip()
+	return r.json[start:r.at:r.at], failed
+}
+
 // skip reads any value.
 func (r *reader) skip() *problem {
 	switch r.peek() {

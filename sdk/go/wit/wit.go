@@ -7,6 +7,7 @@
 //	bool, string, float32, float64        bool, string, f32, f64
 //	int8 to int64, uint8 to uint64        s8 to s64, u8 to u64; int and uint have 64 bits
 //	Char                                  char
+//	time.Time, Date, Decimal, UUID        timestamp, date, decimal, uuid
 //	[]T, map[K]V, *T                      list<T>, map<K, V>, option<T>
 //	Result[T, E]                          result<T, E>
 //	a struct                              record
@@ -17,6 +18,9 @@
 //
 // The field NickName has the name nick-name, unless the tag `wit:"name"` gives another; `wit:"-"` leaves the field
 // out. The tag `doc:"text"` describes a field, and the method of [Documented] describes a type.
+//
+// The tag `wit:"formerly=name"` keeps the rows that were stored before a field was renamed, and `wit:"default=5"` those
+// that lack it. Commas separate a name, the former names from the oldest on, and the default.
 package wit
 
 import (
@@ -85,11 +89,17 @@ type Mode uint8
 const (
 	// Strict refuses unknown fields, flags and cases. It is for arguments.
 	Strict Mode = iota
-	// Stored ignores unknown fields and flags. It is for the rows of tables.
+	// Stored ignores unknown fields and flags, and knows former names and defaults. It is for the rows of tables.
 	Stored
 	// Lenient also accepts unknown cases. It is for the answers, errors and events that clients get.
 	Lenient
+	// Edited is like Strict, with defaults. It is for the rows that an operator writes.
+	Edited
+	// Scheduled is like Strict, with former names and defaults. It is for the arguments of tasks.
+	Scheduled
 )
+
+func (m Mode) isStrict() bool { return m != Stored && m != Lenient }
 
 // Marshal returns the JSON of a value. The JSON of nil is null.
 func Marshal(value any) ([]byte, error) {
@@ -175,6 +185,8 @@ func ConvertArguments(parameters []Parameter, arguments []any) ([]byte, error) {
 
 // Parameters reads the arguments of one function.
 type Parameters struct {
+	// Mode is [Strict], unless it is set before the first use.
+	Mode   Mode
 	record plan
 }
 
@@ -193,16 +205,16 @@ func NewParameters(parameters []Parameter) (*Parameters, error) {
 			return nil, errors.New("parameter " + parameter.Name + ": " + err.Error())
 		}
 	}
-	return &Parameters{record}, nil
+	return &Parameters{record: record}, nil
 }
 
-// Unmarshal reads an object of arguments strictly, and returns them in the order of the parameters.
+// Unmarshal reads an object of arguments, and returns them in the order of the parameters.
 func (p *Parameters) Unmarshal(json []byte) ([]reflect.Value, error) {
 	values := make([]reflect.Value, len(p.record.members))
 	for at, member := range p.record.members {
 		values[at] = reflect.New(member.plan.goType).Elem()
 	}
-	r := reader{json: json}
+	r := reader{json: json, mode: p.Mode}
 	problem := p.record.decodeFields(&r, func(at int) reflect.Value { return values[at] })
 	if problem == nil {
 		problem = r.end()
@@ -275,7 +287,7 @@ func (p *plan) checkJSONTags(names bool) error {
 	for _, m := range p.members {
 		field := p.goType.Field(m.index)
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		if field.Tag.Get("wit") == "" && (name == "-" || names && name != "" && name != m.name) {
+		if own, _ := cutName(field.Tag.Get("wit")); own == "" && (name == "-" || names && name != "" && name != m.name) {
 			return errors.New(p.goType.String() + "." + field.Name + " has the tag `json:\"" + name + "\"`, which has no " +
 				"effect here: add `wit:\"" + m.name + "\"` to send the field under that name, or `wit:\"-\"` to leave it " +
 				"out, also from rows")

@@ -91,14 +91,14 @@ func TestTypesWithoutACounterpartAreRefusedByName(t *testing.T) {
 		B int `wit:"a"`
 	}
 	for part, value := range map[string]any{
-		"tree.Children: wit.tree contains itself":   tree{},
-		"badCase.Count: a case must be a pointer":   badCase{},
-		"the name a is used twice":                  twice{},
-		"time.Time.wall: the field is not exported": time.Time{},
-		"option of an option":                       Some(Some(1)),
-		"interface {} has no type in WIT":           []any{},
-		"must be strings or integers":               map[colour]int{},
-		"is not a name in WIT":                      struct{ Größe int }{},
+		"tree.Children: wit.tree contains itself":  tree{},
+		"badCase.Count: a case must be a pointer":  badCase{},
+		"the name a is used twice":                 twice{},
+		"Location.name: the field is not exported": time.Location{},
+		"option of an option":                      Some(Some(1)),
+		"interface {} has no type in WIT":          []any{},
+		"must be strings or integers":              map[colour]int{},
+		"is not a name in WIT":                     struct{ Größe int }{},
 	} {
 		wantError(t, Check(reflect.TypeOf(value)), part)
 	}

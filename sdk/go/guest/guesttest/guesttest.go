@@ -84,7 +84,17 @@ func (h *Host) Upgrade(previous string, arguments ...any) Outcome {
 	return h.call(guest.Input{Kind: guest.InputUpgraded, Previous: previous}, "upgrade", arguments)
 }
 
-// Command applies a command. Bad arguments and crashes end the test.
+// WantRefusal applies a command, and ends the test unless it is refused with a code such as guest.CodeDuplicate.
+func (h *Host) WantRefusal(code uint32, name string, arguments ...any) {
+	h.t.Helper()
+	input, _, _ := h.encode(guest.Input{Kind: guest.InputCommand}, name, arguments)
+	answer, err := h.Send(input)
+	if refusal, ok := err.(*guest.Refusal); !ok || refusal.Code != code {
+		h.t.Fatalf("%s: got the answer %#q and the error %v, want a refusal with code %d", name, answer, err, code)
+	}
+}
+
+// Command applies a command. Bad arguments, duplicates and crashes end the test.
 func (h *Host) Command(name string, arguments ...any) Outcome {
 	h.t.Helper()
 	return h.call(guest.Input{Kind: guest.InputCommand}, name, arguments)
@@ -96,7 +106,8 @@ func (h *Host) Query(name string, arguments ...any) Outcome {
 	return h.call(guest.Input{Kind: guest.InputQuery}, name, arguments)
 }
 
-func (h *Host) call(input guest.Input, name string, arguments []any) Outcome {
+// encode completes the input that calls a function, and returns the types of that function's results.
+func (h *Host) encode(input guest.Input, name string, arguments []any) (_ guest.Input, answer, failure reflect.Type) {
 	h.t.Helper()
 	isHook := input.Kind == guest.InputCreated || input.Kind == guest.InputUpgraded
 	parameters, answer, failure, err := guest.Signature(input.Kind, name)
@@ -112,6 +123,12 @@ func (h *Host) call(input guest.Input, name string, arguments []any) Outcome {
 	if !isHook {
 		input.Bytes = fmt.Appendf(nil, `{"%s":%s}`, name, input.Bytes)
 	}
+	return input, answer, failure
+}
+
+func (h *Host) call(input guest.Input, name string, arguments []any) Outcome {
+	h.t.Helper()
+	input, answer, failure := h.encode(input, name, arguments)
 	json, err := h.Send(input)
 	if refusal, ok := err.(*guest.Refusal); ok && refusal.Code == guest.CodeFailure {
 		return Outcome{refusal.Message, true, h.t, name, answer, failure}
@@ -204,7 +221,7 @@ func (h *Host) Advance(by time.Duration) {
 			next = uint64(entry.Due.UnixMilli())
 		}
 		if id, ok := h.state.due(next); ok {
-			h.timeMs = max(h.timeMs, h.state.leases[id].deadlineMs)
+			h.timeMs = max(h.timeMs, h.state.leases[id].dueMs())
 			h.endLease(id)
 			continue
 		}
@@ -250,9 +267,16 @@ func (h *Host) Revoke(id guest.Lease) bool {
 
 func (h *Host) endLease(id uint64) {
 	h.t.Helper()
+	deadlineMs := min(h.state.leases[id].deadlineMs, h.timeMs)
 	// The lease stays gone even if the machine's function crashes.
 	keys := (&call{state: &h.state}).removeLease(id)
-	if _, err := h.Send(guest.Input{Kind: guest.InputLeaseEnded, Lease: id, Keys: keys}); err != nil {
+	if _, err := h.Send(guest.Input{Kind: guest.InputLeaseEnded, Lease: id, Keys: keys}); awaitsIndex(err) {
+		retry := h.nextAttempt(h.Time().Sub(timeOf(deadlineMs)))
+		h.state.leases[id] = lease{deadlineMs: deadlineMs, retryMs: uint64(retry.UnixMilli())}
+		for _, key := range keys {
+			h.state.attached[string(key)] = id
+		}
+	} else if err != nil {
 		h.t.Fatalf("the end of lease %d: %v", id, err)
 	}
 }

@@ -57,7 +57,7 @@ type Entry struct {
 	Failed bool
 
 	// start is the time from which the ticks of a timer count.
-	start time.Time
+	start, created time.Time
 	// outcome is the outcome that a reply carries.
 	outcome guest.Outcome
 }
@@ -118,7 +118,7 @@ func (h *Host) End(id guest.EntryID, status guest.Status, code uint32, body stri
 	switch {
 	case sent.Reply != "":
 		outcome := guest.Outcome{ID: id, Status: status, Code: code, Body: []byte(body)}
-		h.fire(Entry{ID: id, Kind: KindReply, Target: sent.Target, Payload: sent.Reply, outcome: outcome})
+		h.fire(Entry{ID: id, Kind: KindReply, Target: sent.Target, Payload: sent.Reply, outcome: outcome, created: h.Time()})
 	case status == guest.StatusRefused:
 		h.state.putEntry(h.failed(sent, (&guest.Refusal{Code: code, Message: body}).Error()))
 	case status != guest.StatusAnswered:
@@ -172,6 +172,12 @@ func (h *Host) fire(entry Entry) {
 	switch {
 	case errors.As(err, &crash):
 		h.state.putEntry(h.afterCrash(entry, "the command crashed: "+crash.Reason))
+	case awaitsIndex(err) && repeats:
+		entry.Due = h.nextAttempt(h.Time().Sub(entry.start) % entry.Interval)
+		h.state.putEntry(entry)
+	case awaitsIndex(err):
+		entry.Due, entry.Reason = h.nextAttempt(min(h.Time().Sub(entry.start), h.Time().Sub(entry.created))), err.Error()
+		h.state.putEntry(entry)
 	case repeats:
 		ticks := h.Time().Sub(entry.start)/entry.Interval + 1
 		entry.Due, entry.Attempts, entry.Reason = entry.start.Add(ticks*entry.Interval), 0, ""
@@ -182,6 +188,16 @@ func (h *Host) fire(entry Entry) {
 	case err != nil:
 		h.state.putEntry(h.failed(entry, err.Error()))
 	}
+}
+
+func awaitsIndex(err error) bool {
+	refusal, ok := err.(*guest.Refusal)
+	return ok && refusal.Code == guest.CodeIndexNotReady
+}
+
+// nextAttempt returns the time at which an input runs again, after it has waited this long for an index.
+func (h *Host) nextAttempt(waited time.Duration) time.Time {
+	return h.Time().Add(min(max(waited/4, pauseFirst), time.Minute).Truncate(time.Millisecond))
 }
 
 func (h *Host) afterCrash(entry Entry, reason string) Entry {
@@ -215,7 +231,7 @@ func (c *call) enqueue(entry Entry) (guest.EntryID, error) {
 	}
 	c.countWrite(entry.size())
 	c.lastEntry++
-	entry.ID = c.lastEntry
+	entry.ID, entry.created = c.lastEntry, c.host.Time()
 	c.putEntry(entry)
 	c.undo = append(c.undo, func() {
 		c.removeEntry(entry.ID)

@@ -38,7 +38,11 @@ type state struct {
 type lease struct {
 	ttlMs, deadlineMs uint64
 	ofClient          bool
+	// retryMs is set if the lease has expired, and its end waits for an index.
+	retryMs uint64
 }
+
+func (l lease) dueMs() uint64 { return max(l.deadlineMs, l.retryMs) }
 
 func newState() state {
 	return state{
@@ -50,8 +54,8 @@ func newState() state {
 // due returns the lease that ends first, by deadline and then id, if it ends by the given time.
 func (s *state) due(untilMs uint64) (first uint64, ok bool) {
 	for id, lease := range s.leases {
-		if lease.deadlineMs < untilMs || lease.deadlineMs == untilMs && (!ok || id < first) {
-			first, untilMs, ok = id, lease.deadlineMs, true
+		if lease.dueMs() < untilMs || lease.dueMs() == untilMs && (!ok || id < first) {
+			first, untilMs, ok = id, lease.dueMs(), true
 		}
 	}
 	return first, ok
@@ -193,6 +197,24 @@ func (c *call) Delete(key []byte) {
 	c.undo = append(c.undo, func() { c.put(key, former) })
 }
 
+func (c *call) DeleteSpan(start, end []byte) {
+	c.note("delete-span", start, end)
+	c.checkNotQuery("delete rows")
+	if c.coverage != nil {
+		known := c.coverage.spans
+		c.coverage.spans = append(known, span{start, end})
+		c.undo = append(c.undo, func() { c.coverage.spans = known })
+	}
+	first, _ := c.search(start)
+	last, _ := c.search(end)
+	former := slices.Clone(c.rows[first:last])
+	for _, row := range former {
+		c.countWrite(len(row.Key))
+	}
+	c.rows = slices.Delete(c.rows, first, last)
+	c.undo = append(c.undo, func() { c.rows = slices.Insert(c.rows, first, former...) })
+}
+
 func (c *call) Scan(start, end []byte, rowsMax uint32, backward bool) (pairs []guest.Pair) {
 	c.note("scan", start, end)
 	limit("bytes of a scan's bound", max(len(start), len(end)), keyBytesMax+1)
@@ -252,7 +274,7 @@ func (c *call) Revoke(id uint64) bool {
 // lives reports whether a lease exists and, if it is a client's, has time left.
 func (c *call) lives(id uint64) bool {
 	lease, ok := c.leases[id]
-	return ok && (!lease.ofClient || lease.deadlineMs > c.host.timeMs)
+	return ok && lease.retryMs == 0 && (!lease.ofClient || lease.deadlineMs > c.host.timeMs)
 }
 
 // removeLease removes a lease with its attachments, and returns their keys in order.

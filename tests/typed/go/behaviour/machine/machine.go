@@ -46,6 +46,7 @@ func init() {
 	guest.Query("left(item)", left, "")
 	guest.Query("cached-left(item)", cachedLeft, "")
 	guest.Query("subtract(a, b)", func(_ *guest.View, a, b uint64) uint64 { return a - b }, "")
+	declareHostFunctions()
 }
 
 func fill(ctx *guest.Context, count uint32) {

@@ -3,6 +3,7 @@ package machine
 import (
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -30,7 +31,8 @@ func play(host *guesttest.Host, step string) string {
 	if step == "events" {
 		return fmt.Sprint(len(guesttest.Events[Event](host)))
 	} else if !isCall {
-		return "an unknown step"
+		number, _ := strconv.ParseUint(bytes, 10, 64)
+		return playOnHost(host, verb, number)
 	}
 	answer, err := host.Send(guest.Input{Kind: kind, Bytes: []byte(bytes)})
 	switch err := err.(type) {
@@ -42,8 +44,38 @@ func play(host *guesttest.Host, step string) string {
 	return string(answer)
 }
 
-func TestSharedCases(t *testing.T) {
-	file, err := os.ReadFile("../cases.txt")
+// playOnHost takes one of the steps that host.txt adds.
+func playOnHost(host *guesttest.Host, verb string, number uint64) string {
+	words := map[bool]string{true: "ok", false: "unknown"}
+	switch verb {
+	case "advance":
+		host.Advance(duration(number))
+		return "ok"
+	case "grant":
+		return fmt.Sprint(host.Grant(duration(number)))
+	case "renew":
+		return words[host.Renew(guest.Lease(number))]
+	case "revoke":
+		return words[host.Revoke(guest.Lease(number))]
+	case "outbox":
+		var entries []string
+		for _, entry := range host.Outbox() {
+			state := strconv.Itoa(entry.Attempts)
+			if entry.Failed {
+				state = "failed"
+			}
+			entries = append(entries, fmt.Sprint(entry.ID, ":", state))
+		}
+		return fmt.Sprint(entries)
+	}
+	return "an unknown step"
+}
+
+func TestSharedCases(t *testing.T) { playFile(t, "../cases.txt") }
+func TestHostCases(t *testing.T)   { playFile(t, "../host.txt") }
+
+func playFile(t *testing.T, path string) {
+	file, err := os.ReadFile(path)
 	cases := strings.Split(string(file), "\ncase ")[1:]
 	if len(cases) == 0 {
 		t.Fatalf("there are no cases: %v", err)

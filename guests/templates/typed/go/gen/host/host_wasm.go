@@ -48,13 +48,14 @@ func handle(input guest.Input) Answer {
 	return witTypes.Ok[[]byte, types.Refusal](answer)
 }
 
-// imports implements guest.Host and guest.Messages.
+// imports implements guest.Host, guest.Spans and guest.Messages.
 type imports struct{}
 
 var _ guest.Messages = imports{}
 
 func (imports) Set(key, value []byte)              { store.Set(key, value) }
 func (imports) Delete(key []byte)                  { store.Delete(key) }
+func (imports) DeleteSpan(start, end []byte)       { store.DeleteSpan(start, witTypes.Some(end)) }
 func (imports) Emit(key, value []byte)             { events.Emit(events.Kind_Put, key, value) }
 func (imports) Revoke(id uint64) bool              { return leases.Revoke(id).IsOk() }
 func (imports) Attach(id uint64, key []byte) bool  { return leases.Attach(id, key).IsOk() }

@@ -1,0 +1,98 @@
+package machine
+
+// This file has the functions of host.txt.
+
+import (
+	"strings"
+	"time"
+
+	"statehouse.invalid/sdk/guest"
+	"statehouse.invalid/sdk/wit"
+)
+
+var (
+	notes = guest.NewTable[uint32, string]("notes")
+	blobs = guest.NewTable[string, string]("blobs")
+)
+
+func declareHostFunctions() {
+	guest.Command("grant(ms)", grant, "")
+	guest.Command("attach(lease, key)", func(ctx *guest.Context, lease guest.Lease, key string) { check(ctx.Attach(lease, key)) }, "")
+	guest.Command("revoke(lease)", func(ctx *guest.Context, lease guest.Lease) { check(ctx.Revoke(lease)) }, "")
+	guest.Command("schedule(ms, repeats, text)", schedule, "")
+	guest.Command("cancel(timer)", func(ctx *guest.Context, timer guest.EntryID) bool { return ctx.Cancel(timer) }, "")
+	guest.Command("spend(what, count, size)", spend, "")
+	guest.Query("noted()", noted, "")
+	guest.Query("remaining(lease)", remaining, "")
+	guest.Task("ring(text)", ring)
+	guest.OnLeaseEnd(func(ctx *guest.Context, _ guest.Lease, keys []string) {
+		notes.Insert(ctx, "ended:"+strings.Join(keys, ","))
+	})
+}
+
+func check(ok bool) {
+	if !ok {
+		panic("the call has failed")
+	}
+}
+
+func duration(ms uint64) time.Duration { return time.Duration(ms) * time.Millisecond }
+
+func grant(ctx *guest.Context, ms uint64) guest.Lease {
+	lease, err := ctx.Grant(duration(ms))
+	check(err == nil)
+	return lease
+}
+
+func schedule(ctx *guest.Context, ms uint64, repeats bool, text string) guest.EntryID {
+	set := ctx.After
+	if repeats {
+		set = ctx.Every
+	}
+	timer, err := set(duration(ms), guest.Call(ring, text))
+	check(err == nil)
+	return timer
+}
+
+func ring(ctx *guest.Context, text string) *Failure {
+	notes.Insert(ctx, text)
+	check(text != "crash")
+	if timer, _ := ctx.Timer(); text == "once" {
+		ctx.Cancel(timer)
+	} else if text == "refuse" {
+		return &Failure{TooFew: new(int64)}
+	}
+	return nil
+}
+
+func spend(ctx *guest.Context, what string, count, size uint32) {
+	text := strings.Repeat("x", int(size))
+	for range count {
+		switch what {
+		case "keys":
+			blobs.Set(ctx, text, "")
+		case "values":
+			blobs.Set(ctx, "", text)
+		case "events":
+			events.Emit(ctx, "", Event{Taken: new(int64)})
+		case "leases":
+			grant(ctx, 1000)
+		case "timers":
+			schedule(ctx, 1000, false, text)
+		}
+	}
+}
+
+func noted(view *guest.View) (texts []string) {
+	for _, text := range notes.All(view) {
+		texts = append(texts, text)
+	}
+	return texts
+}
+
+func remaining(view *guest.View, lease guest.Lease) *uint64 {
+	if left, ok := view.Remaining(lease); ok {
+		return wit.Some(uint64(left.Milliseconds()))
+	}
+	return nil
+}
