@@ -7,6 +7,7 @@ from .atomic import UndoError
 from .calls import Remote, call, remote
 from .context import Context, TooManyLeasesError, UnknownLeaseError
 from .copies import LostChangeError
+from .index import Index, Page
 from .machine import command, on_create, on_lease_end, on_upgrade, query, task
 from .outbox import (
     BadNameError,
@@ -19,6 +20,7 @@ from .outbox import (
     TooFarError,
     TooLargeError,
 )
+from .refusals import DuplicateError, IndexNotReadyError
 from .table import RowError, Table
 from .values import (
     F32,
@@ -40,6 +42,7 @@ from .values import (
     Result,
     UnknownCase,
     Variant,
+    formerly,
     wit_name,
 )
 
@@ -58,14 +61,18 @@ __all__ = [
     "Char",
     "Context",
     "DeclarationError",
+    "DuplicateError",
     "Err",
     "Event",
+    "Index",
+    "IndexNotReadyError",
     "LostChangeError",
     "MismatchError",
     "Ok",
     "OutboxError",
     "OutboxFullError",
     "Outcome",
+    "Page",
     "Refusal",
     "Remote",
     "RemoteCall",
@@ -82,6 +89,7 @@ __all__ = [
     "Variant",
     "call",
     "command",
+    "formerly",
     "on_create",
     "on_lease_end",
     "on_upgrade",

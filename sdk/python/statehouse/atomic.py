@@ -71,6 +71,8 @@ def _save_arguments(values: Iterable[Any], saved: _Saved) -> _Saved:
         elif isinstance(value, (list, bytearray)):
             saved[id(value)] = value, value[:]
             _save_arguments(value, saved)
+        elif isinstance(value, set):
+            saved[id(value)] = value, set(value)
         elif isinstance(value, dict) or hasattr(type(value), "__dataclass_fields__"):
             content = dict(value) if isinstance(value, dict) else _fields(value)
             saved[id(value)] = value, content
@@ -87,6 +89,8 @@ def _restore_arguments(saved: _Saved, error: BaseException) -> None:
     for value, content in saved.values():
         if isinstance(value, (list, bytearray)):
             value[:] = content
+        elif isinstance(value, set):
+            value ^= value ^ content
         elif isinstance(value, dict):
             # The caller may be in a loop over it.
             if list(value) != list(content):

@@ -7,8 +7,9 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 from .codec import LENIENT, NOTHING, Codec
 from .context import Context
 from .hints import codec_of, member_name
-from .machine import TYPED_ERROR, Signature, declaration_of, signature_of
+from .machine import Signature, declaration_of, signature_of
 from .outbox import Call, Outcome, RemoteCall, Status
+from .refusals import TYPED_ERROR
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -14,7 +14,17 @@ from .values import MismatchError
 sends_only_fields: Final = ContextVar("sends_only_fields", default=False)
 """Set by clients. Their programs may extend generated classes, and never get those objects back."""
 
-_PLAIN_TYPES: Final = (bool, int, float, str, bytes, list, tuple, dict, range, type(None))
+_PLAIN_TYPES: Final = (bool, int, float, str, bytes, list, tuple, dict, set, frozenset, range, type(None))
+_VALUE_CLASSES: Final = {
+    *(("datetime", name) for name in ("datetime", "date", "timezone")),
+    ("decimal", "Decimal"),
+    ("uuid", "UUID"),
+}
+
+
+def is_value_class(cls: object) -> bool:
+    """Whether this is one of the standard library's immutable classes, without importing their modules."""
+    return isinstance(cls, type) and (cls.__module__, cls.__name__) in _VALUE_CLASSES
 
 
 class Layout:
@@ -41,6 +51,10 @@ class Layout:
         for name, field in self._fields.items():
             object.__setattr__(value, name, values[name] if name in values else _default_of(field))
         return value
+
+    def default_of(self, name: str) -> object:
+        """Returns the default of a field that has one. Raises `MismatchError` if it may vary."""
+        return _default_of(self._fields[name])
 
     def check(self, value: Any) -> None:
         """Refuses an instance that its fields do not describe."""
@@ -88,6 +102,8 @@ def _has_constant_default(field: "dataclasses.Field[Any]") -> bool:
 def _is_constant(used: object, callers: tuple[object, ...]) -> bool:
     """Whether this is plain data, or code that uses only such data."""
     if isinstance(used, (*_PLAIN_TYPES, enum.Enum, enum.EnumType)) or used in (*_PLAIN_TYPES, *callers):
+        return True
+    if is_value_class(used) or is_value_class(type(used)):
         return True
     if isinstance(origin := getattr(used, "__origin__", None), type):
         return origin in _PLAIN_TYPES

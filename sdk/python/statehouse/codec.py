@@ -5,8 +5,10 @@ import enum
 import functools
 import math
 import operator
+import re
 import reprlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from json.encoder import encode_basestring
 from typing import Any, Final, TypeAlias
@@ -23,6 +25,13 @@ LENIENT: Final = 2
 """The mode for clients: unknown cases are accepted too."""
 OWN: Final = -1
 """As strict as `STRICT`, for values that the machine or its test has already initialized."""
+WAITING: Final = -2
+"""Like `OWN`, for a task's arguments, which an earlier module wrote: with defaults and former names."""
+EDITED: Final = -3
+"""Like `OWN`, for an operator's rows: with defaults, and with each map in the given order."""
+
+keeps_order: Final = ContextVar("keeps_order", default=False)
+"""Whether maps are written in their own order, for an operator."""
 
 Snapshot: TypeAlias = Callable[[Any], object]
 """Captures a value, much faster than encoding it. Two results are equal unless the value has changed."""
@@ -79,7 +88,7 @@ class Codec:
 
     def expected(self) -> str:
         """Describes the type in a message."""
-        return self.wit.replace("%", "")
+        return self.wit.replace("%statehouse-", "").replace("%", "")
 
     def bad_json(self, found: Json) -> MismatchError:
         return MismatchError(f"expected {self.expected()}, found {show(found)}")
@@ -191,7 +200,7 @@ class FloatCodec(Codec):
             return float(found)
         raise self.bad_json(found)
 
-    def write(self, value: Any) -> str:
+    def check(self, value: Any) -> float:
         if not isinstance(value, (float, int)) or type(value) is bool:
             raise self.bad_value(value)
         try:
@@ -200,7 +209,10 @@ class FloatCodec(Codec):
             raise self.bad_value(value) from None
         if math.isinf(number) and math.isfinite(value):
             raise self.bad_value(value)
-        return format_float(number, self.is_f32)
+        return number
+
+    def write(self, value: Any) -> str:
+        return format_float(self.check(value), self.is_f32)
 
 
 class StringCodec(Codec):
@@ -235,10 +247,13 @@ class CharCodec(Codec):
             raise self.bad_json(found)
         return found
 
-    def write(self, value: Any) -> str:
+    def check(self, value: Any) -> str:
         if not isinstance(value, str) or len(value) != 1 or "\ud800" <= value <= "\udfff":
             raise self.bad_value(value)
-        return encode_basestring(value)
+        return value
+
+    def write(self, value: Any) -> str:
+        return encode_basestring(self.check(value))
 
 
 class BytesCodec(Codec):
@@ -320,6 +335,21 @@ class ListCodec(Codec):
         return f"[{','.join(_collect(map(self.item.write, value)))}]"
 
 
+class SetCodec(ListCodec):
+    def __init__(self, item: Codec, cls: type) -> None:
+        super().__init__(item)
+        self.cls = cls
+        self.snapshot = set if cls is set else None
+
+    def read(self, found: Json, mode: int) -> Any:
+        return self.cls(super().read(found, mode))
+
+    def write(self, value: Any) -> str:
+        if not isinstance(value, (set, frozenset)):
+            raise MismatchError(f"expected a set, found {type(value).__name__}")
+        return f"[{','.join(sorted(set(map(self.item.write, value))))}]"
+
+
 class TupleCodec(Codec):
     def __init__(self, parts: Sequence[Codec]) -> None:
         self.wit = f"tuple<{', '.join(part.wit for part in parts)}>"
@@ -368,7 +398,9 @@ class MapCodec(Codec):
             except MismatchError as error:
                 raise error.inside(f"[{show(text)}]") from None
         # The JSON has 10 before 9.
-        return dict(sorted(entries.items())) if isinstance(codec, IntegerCodec) else entries
+        return (
+            dict(sorted(entries.items())) if isinstance(codec, IntegerCodec) and mode != EDITED else entries
+        )
 
     def write(self, value: Any) -> str:
         if not isinstance(value, Mapping):
@@ -382,7 +414,8 @@ class MapCodec(Codec):
             except MismatchError as error:
                 raise error.inside(f"[{show(text)}]") from None
         # Code points sort as their UTF-8 does.
-        return "{" + ",".join(f"{encode_basestring(text)}:{entries[text]}" for text in sorted(entries)) + "}"
+        texts = entries if keeps_order.get() else sorted(entries)
+        return "{" + ",".join(f"{encode_basestring(text)}:{entries[text]}" for text in texts) + "}"
 
 
 class ResultCodec(Codec):
@@ -430,6 +463,8 @@ class Field:
     """The name in Python."""
     codec: Codec
     has_default: bool
+    formerly: tuple[str, ...] = ()
+    """The former names, oldest first."""
 
 
 class Fields:
@@ -439,10 +474,13 @@ class Fields:
         self.fields = fields
         self.noun = noun
         self.by_name = {field.name: field for field in fields}
+        self._renamed = [field for field in fields if field.formerly]
 
     def read(self, found: Json, mode: int) -> dict[str, Any]:
         if type(found) is not tuple:
             raise MismatchError(f"expected an object of {self.noun}s, found {show(found)}")
+        if self._renamed and mode not in (STRICT, EDITED):
+            found = self._with_present_names(found)
         values = {}
         for name, item in found:
             field = self.by_name.get(name)
@@ -461,13 +499,22 @@ class Fields:
             self._fill(values, mode)
         return values
 
+    def _with_present_names(self, members: Json) -> Json:
+        given = dict(members)
+        for field in self._renamed:
+            if former := [name for name in field.formerly if name in given]:
+                members = [member for member in members if member[0] not in former]
+                if field.name not in given:
+                    members.append((field.name, given[former[-1]]))
+        return members
+
     def _fill(self, values: dict[str, Any], mode: int) -> None:
         for field in self.fields:
             if field.attribute in values:
                 continue
             if isinstance(field.codec, OptionCodec):
                 values[field.attribute] = None
-            elif mode <= STRICT or not field.has_default:
+            elif mode in (STRICT, OWN) or not field.has_default:
                 problem = f"expected {field.codec.expected()}, but the {self.noun} is missing"
                 raise MismatchError(problem).inside(f".{field.name}")
 
@@ -484,7 +531,7 @@ class Fields:
 
 
 class NamedCodec(Codec):
-    """A record, variant, enum or flags."""
+    """A record, variant, enum, flags or alias."""
 
     def __init__(self, name: str, cls: type | None) -> None:
         self.name = name
@@ -502,6 +549,41 @@ class NamedCodec(Codec):
         if type(found) is tuple and len(found) == 1:
             return found[0][0], found[0][1]
         raise MismatchError(f"expected one case of {self.name}, found {show(found)}")
+
+
+class EverydayCodec(NamedCodec):
+    """A timestamp, date, decimal or UUID, which WIT knows as an alias of `string`."""
+
+    cls: Any
+    kind: str
+    letter: str
+    """The type in the definition of an index."""
+    example: str
+    form: re.Pattern[str]
+
+    def __init__(self, cls: type) -> None:
+        super().__init__(f"statehouse-{self.kind}", cls)
+
+    def expected(self) -> str:
+        return f"{self.kind} (a {self.cls.__name__} such as {self.example})"
+
+    def read(self, found: Json, mode: int) -> Any:
+        if type(found) is str and self.form.fullmatch(found):
+            try:
+                return self.from_text(found)
+            except (ValueError, OverflowError):
+                pass
+        raise self.bad_json(found)
+
+    def from_text(self, text: str) -> Any:
+        """Converts a text that has the `form`. Raises `ValueError` or `OverflowError`."""
+        raise NotImplementedError
+
+    def encode_key(self, value: Any) -> bytes:
+        raise NotImplementedError
+
+    def decode_key(self, data: bytes, start: int) -> tuple[Any, int]:
+        raise NotImplementedError
 
 
 def _snapshot_of(layout: Layout, fields: Mapping[str, Codec]) -> Snapshot | None:
@@ -643,14 +725,17 @@ class VariantCodec(NamedCodec):
 
 
 class EnumCodec(NamedCodec):
-    cls: type[enum.Enum]
+    """An `enum.Enum`, or without a class a `Literal` of strings."""
 
-    def __init__(self, name: str, cls: type[enum.Enum], members: Mapping[str, enum.Enum]) -> None:
+    def __init__(self, name: str, cls: type[enum.Enum] | None, members: Mapping[str, Any]) -> None:
         super().__init__(name, cls)
         self.members = members
         self.texts = {member: f'"{name}"' for name, member in members.items()}
 
-    def read(self, found: Json, mode: int) -> enum.Enum:
+    def expected(self) -> str:
+        return self.name if self.cls else " or ".join(map(repr, self.texts))
+
+    def read(self, found: Json, mode: int) -> Any:
         name, _ = self.split_case(found)
         if type(found) is not str and mode <= STRICT:
             raise self.bad_json(found)
@@ -658,10 +743,10 @@ class EnumCodec(NamedCodec):
             return self.members[name]
         if mode != LENIENT:
             raise self.unknown("case", name, self.members)
-        return _unknown_member(self.cls, name)
+        return _unknown_member(self.cls, name) if self.cls else name
 
     def write(self, value: Any) -> str:
-        if type(value) is not self.cls or value not in self.texts:
+        if not isinstance(value, self.cls or str) or value not in self.texts:
             raise self.bad_value(value)
         return self.texts[value]
 

@@ -8,11 +8,12 @@ from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
-from . import calls, context, sources, table
-from .context import Context, TooManyLeasesError, UnknownLeaseError
+from . import calls, context, schema, sources, table
+from .context import Context, NoMessagesError, TooManyLeasesError, UnknownLeaseError
 from .describe import describe
-from .machine import DESCRIBE, Machine, RefusedError
+from .machine import DESCRIBE, Machine
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
+from .refusals import RefusedError
 from .values import DeclarationError
 
 _Err = importlib.import_module("componentize_py_types").Err
@@ -115,7 +116,7 @@ class _NodeImports:
 
     def messages(self) -> Messages:
         if self._messages is None:
-            raise RuntimeError(_NO_MESSAGES)
+            raise NoMessagesError(_NO_MESSAGES)
         return self._messages
 
 
@@ -127,17 +128,26 @@ def behavior_of(module: ModuleType) -> type:
     machine = Machine(module)
     machine.check_complete()
     sources.check_portable(module, list(sys.modules.values()))
-    for each in table.declared:
-        each.prepare()
     for remote in calls.declared:
         remote.prepare()
-    description = describe(machine).encode()
+    descriptions = {DESCRIBE: describe(machine).encode()}
     messages = _NodeMessages(sys.modules[_MESSAGES]) if _MESSAGES in sys.modules else None
-    if messages is None and (machine.tasks or machine.versioned or calls.declared):
-        raise DeclarationError(_NO_MESSAGES)
+
+    def find_tables() -> None:
+        machine.set_tables(table.declared)
+        sources.check_look_ups(list(sys.modules.values()))
+        if messages is None and (machine.tasks or machine.versioned or machine.upkeeps or calls.declared):
+            raise DeclarationError(_NO_MESSAGES)
+        descriptions[schema.REQUEST] = schema.describe_tables(machine)
+        context.tables = machine.tables
+
+    find_tables()
     context.current = _NodeImports(messages)
 
     class Behavior:
+        # The build calls this after it has run the imports inside functions.
+        statehouse_find_tables = staticmethod(find_tables)
+
         def apply(self, at: Any, given: Any) -> bytes:
             ctx, value = Context(machine.event, at.index, at.time, at.revision), given.value
             try:
@@ -152,8 +162,8 @@ def behavior_of(module: ModuleType) -> type:
                 raise _Err(_types.Refusal(refused.code, refused.message)) from None
 
         def query(self, at: Any, request: bytes) -> bytes:
-            if request == DESCRIBE:
-                return description
+            if request in descriptions:
+                return descriptions[request]
             try:
                 return machine.query(Context(machine.event, at.index, at.time, at.revision), request)
             except RefusedError as refused:

@@ -2,14 +2,17 @@
 
 import dataclasses
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from .codec import STRING, IntegerCodec, VariantCodec
 from .hints import codec_of
 from .outbox import Call, Messages, Outcome, RemoteCall
 from .values import Event, Variant
+
+if TYPE_CHECKING:
+    from .table import Table
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _MILLISECOND = timedelta(milliseconds=1)
@@ -22,6 +25,10 @@ class UnknownLeaseError(LookupError):
 
 class TooManyLeasesError(RuntimeError):
     """The machine or the user has reached the limit on leases."""
+
+
+class NoMessagesError(RuntimeError):
+    """The component was built without timers, messages and webhooks."""
 
 
 class Imports(Protocol):
@@ -46,6 +53,8 @@ class Imports(Protocol):
 
 current: Imports | None = None
 """The host of the call under way."""
+tables: "Mapping[str, Table[Any, Any]]" = {}
+"""The described tables of its machine, by their stored names."""
 
 
 def imports() -> Imports:

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
+from . import context
 from .codec import Snapshot
 
 SWEEP_BYTES: Final = 2 << 20
@@ -36,11 +37,25 @@ def _has_changed(copy: _Copy) -> bool:
 
 
 def _is_container(value: object) -> bool:
-    return isinstance(value, (list, dict)) or hasattr(value, "__dataclass_fields__")
+    return isinstance(value, (list, dict, set)) or hasattr(value, "__dataclass_fields__")
 
 
 def _row_name(key: object, stored: bytes) -> str:
-    return f"the row {key!r:.100} of the table `{stored[: stored.index(0)].decode()}`"
+    name = stored[: stored.index(0)].decode()
+    return (
+        f"the row {key!r:.100} of the table `{context.tables[name].name if name in context.tables else name}`"
+    )
+
+
+class _Refused:
+    """Stands for the snapshot of a copy whose change a table has refused. The copy may stay so, or return."""
+
+    def __init__(self, before: object, refused: object) -> None:
+        self.stored: object = before.stored if isinstance(before, _Refused) else before
+        self._refused = refused
+
+    def __eq__(self, other: object) -> bool:
+        return other in (self.stored, self._refused)
 
 
 class Copies:
@@ -94,7 +109,7 @@ class Copies:
         is_read = identity in self._read and self._belongs_to(self._read[identity], stored)
         if is_read or (identity in self._own and self._belongs_to(self._own[identity], stored)):
             _, _, before, _, time, _, _ = (self._read if is_read else self._own)[identity]
-            if snapshot(value) != before:
+            if snapshot(value) != (before.stored if type(before) is _Refused else before):
                 if time < self._changed.get(stored, 0):
                     raise LostChangeError(
                         f"{_row_name(key, stored)} was changed through two copies, and the second would "
@@ -110,6 +125,12 @@ class Copies:
                 self._put(self._reads, stored, None)
             self._put(self._replaced, stored, self.time)
         self.note(key, stored, value, snapshot, size, not is_read)
+
+    def note_refusal(self, value: object) -> None:
+        """Accepts that a value's change is not stored, since the program is told so."""
+        for copies in (self._read, self._own):
+            if copy := copies.get(id(value)):
+                self._put(copies, id(value), (*copy[:2], _Refused(copy[2], copy[1](value)), *copy[3:]))
 
     def note_delete(self, stored_or_prefix: bytes) -> None:
         if self.size:

@@ -1,6 +1,7 @@
 """Loops over the store. They read pages ahead, and each write of a row corrects those pages."""
 
 import bisect
+import operator
 from collections.abc import Iterator, Sequence
 
 from .context import imports
@@ -43,9 +44,21 @@ def note_clear(prefix: bytes) -> None:
             page.rows.clear()
 
 
-def scan(low: bytes, high: bytes, reverse: bool, limit: int | None) -> Iterator[tuple[bytes, bytes]]:
-    """Yields the row that follows the previous one at the time of each step."""
-    count, visited = _FIRST_SCAN_ROWS, 0
+def check_limit(limit: int | None) -> int | None:
+    """Returns the limit of a loop if it is valid."""
+    if limit is not None and operator.index(limit) < 0:
+        raise ValueError(f"the limit {limit} is negative")
+    return limit
+
+
+def scan(
+    low: bytes, high: bytes, reverse: bool, limit: int | None, expected: int | None = None
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yields the row that follows the previous one at the time of each step.
+
+    `expected` is the number of rows that a caller without a limit will probably take.
+    """
+    count, visited = expected or _FIRST_SCAN_ROWS, 0
     while low < high and visited != limit:
         count = min(count if limit is None else limit - visited, _SCAN_ROWS_MAX)
         # A short scan is not the last: the host also limits its bytes.

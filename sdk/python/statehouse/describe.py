@@ -7,7 +7,17 @@ import re
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping
 
-from .codec import NOTHING, Codec, EnumCodec, FlagsCodec, NamedCodec, RecordCodec, VariantCodec, result_wit
+from .codec import (
+    NOTHING,
+    Codec,
+    EnumCodec,
+    EverydayCodec,
+    FlagsCodec,
+    NamedCodec,
+    RecordCodec,
+    VariantCodec,
+    result_wit,
+)
 from .machine import Function, Machine
 from .values import DeclarationError
 
@@ -103,6 +113,9 @@ def _function(name: str, function: Function, aliases: Mapping[str, str]) -> Iter
 
 
 def _define(codec: NamedCodec) -> Iterator[str]:
+    if isinstance(codec, EverydayCodec):
+        yield f"type {codec.name} = string;"
+        return
     members: list[tuple[str, str | None]] = []
     if isinstance(codec, RecordCodec):
         keyword, docs = "record", _attribute_docs(codec.cls)
@@ -115,8 +128,10 @@ def _define(codec: NamedCodec) -> Iterator[str]:
         for case in codec.by_name.values():
             value = "" if case.codec is NOTHING else f"({_spell(case.codec.wit, {})})"
             members.append((_escape(case.name) + value, _class_docs(case.cls)))
+    elif isinstance(codec, EnumCodec) and not codec.cls:
+        keyword, members = "enum", [(_escape(name), None) for name in codec.members]
     else:
-        assert isinstance(codec, (EnumCodec, FlagsCodec))
+        assert isinstance(codec, (EnumCodec, FlagsCodec)) and codec.cls
         keyword, docs = "enum" if isinstance(codec, EnumCodec) else "flags", _attribute_docs(codec.cls)
         members += [(_escape(name), docs.get(member.name)) for name, member in codec.members.items()]
     yield from _comment(_class_docs(codec.cls) if codec.cls else None)

@@ -1,14 +1,15 @@
 """Derives codecs and WIT names from type hints. Raises `DeclarationError`."""
 
+import binascii
 import dataclasses
 import enum
 import re
 import types
 import typing
 from collections.abc import Callable, Iterable, Sequence
-from typing import Annotated, Any, Union
+from typing import Annotated, Any, Literal, Union
 
-from .classes import Layout
+from .classes import Layout, is_value_class
 from .codec import (
     NOTHING,
     STRING,
@@ -27,13 +28,15 @@ from .codec import (
     OptionCodec,
     RecordCodec,
     ResultCodec,
+    SetCodec,
     StringCodec,
     TupleCodec,
     VariantCodec,
 )
-from .values import Case, DeclarationError, Err, Ok, Scalar, UnknownCase, Variant
+from .values import Case, DeclarationError, Err, FormerNames, Ok, Scalar, UnknownCase, Variant
 
 FLAGS_MAX = 32
+LITERAL_NAME_CHARACTERS_MAX = 48
 
 _SCALARS: dict[str, Codec] = {
     **{f"{sign}{bits}": IntegerCodec(f"{sign}{bits}") for sign in "us" for bits in (8, 16, 32, 64)},
@@ -50,7 +53,8 @@ _BUILTINS: dict[type, Codec] = {
 _NAME = re.compile(r"(?![0-9])([a-z0-9]+|[A-Z0-9]+)(-([a-z0-9]+|[A-Z0-9]+))*")
 _WORD_START = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 
-_named: dict[type, Codec] = {}
+_named: dict[type | tuple[str, ...], Codec] = {}
+"""By class, or by the texts of a `Literal`."""
 
 
 def check_name(name: str, place: str) -> str:
@@ -83,6 +87,33 @@ def check_unique(names: Iterable[str], place: str) -> None:
         seen.add(name.lower())
 
 
+def field_of(
+    attribute: str, hint: Any, has_default: bool, place: str, enclosing: tuple[type, ...] = ()
+) -> Field:
+    """A field or parameter, with the former names in its type hint."""
+    hint, former = _split_former_names(hint)
+    codec, name = codec_of(hint, place, enclosing), member_name(attribute, place)
+    return Field(name, attribute, codec, has_default, tuple(member_name(each, place) for each in former))
+
+
+def _split_former_names(hint: Any) -> tuple[Any, list[str]]:
+    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if origin in (Union, types.UnionType):
+        members = list(map(_split_former_names, arguments))
+        if names := [name for _, former in members for name in former]:
+            return Union[*(each for each, _ in members)], names
+    if origin is not Annotated:
+        return hint, []
+    kept = tuple(note for note in arguments if not isinstance(note, FormerNames))
+    names = [name for note in arguments if isinstance(note, FormerNames) for name in note.names]
+    return Annotated[kept] if len(kept) > 1 else kept[0], names
+
+
+def check_fields(fields: Iterable[Field], place: str) -> None:
+    """Refuses fields that share a present or former name."""
+    check_unique((name for field in fields for name in (field.name, *field.formerly)), place)
+
+
 def hints_of(owner: Callable[..., object]) -> dict[str, Any]:
     """The evaluated type hints of a function or class."""
     try:
@@ -95,12 +126,25 @@ def codec_of(hint: Any, place: str, enclosing: tuple[type, ...] = ()) -> Codec:
     """The codec for a type hint. `place` names the declaration in errors."""
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin is Annotated:
+        if any(isinstance(note, FormerNames) for note in arguments):
+            raise DeclarationError(
+                f"{place}: `formerly` must annotate the whole type of a field or parameter"
+            )
         scalar = next((note for note in arguments[1:] if isinstance(note, Scalar)), None)
         return _SCALARS[scalar.wit] if scalar else codec_of(arguments[0], place, enclosing)
     if origin in (Union, types.UnionType):
         return _union(hint, place, enclosing)
     if origin in (list, tuple, dict) and arguments and ... not in arguments:
         return _container(origin, [codec_of(part, place, enclosing) for part in arguments], place)
+    if origin in (set, frozenset) and len(arguments) == 1:
+        return _set(origin, codec_of(arguments[0], place, enclosing), place)
+    if origin is Literal:
+        return _literal(arguments, place)
+    if is_value_class(hint):
+        from .everyday import BY_CLASS_NAME
+
+        if hint.__name__ in BY_CLASS_NAME:
+            return _named.setdefault(hint, BY_CLASS_NAME[hint.__name__](hint))
     if isinstance(hint, typing.NewType):
         return codec_of(hint.__supertype__, place, enclosing)
     if type(hint).__name__ == "TypeAliasType":  # The statement `type` of Python 3.12.
@@ -115,7 +159,8 @@ def codec_of(hint: Any, place: str, enclosing: tuple[type, ...] = ()) -> Codec:
         return _named[hint]
     raise DeclarationError(
         f"{place}: WIT has no type for {hint!r}: use bool, int, float, str, bytes, a width such as U32, "
-        "list[T], tuple[A, B], dict[K, V], T | None, Result[T, E], a dataclass, an Enum, a Flag or a Variant"
+        "datetime, date, Decimal, UUID, list[T], set[T], tuple[A, B], dict[K, V], T | None, Result[T, E], "
+        "a dataclass, a Literal, an Enum, a Flag or a Variant"
     )
 
 
@@ -143,11 +188,44 @@ def _container(origin: object, parts: Sequence[Codec], place: str) -> Codec:
     raise DeclarationError(f"{place}: write list[T], or dict[K, V] with keys that are strings or integers")
 
 
+def _is_hashable(codec: Codec) -> bool:
+    by_value = all(each.cls.__hash__ not in (None, object.__hash__) for each in codec.layouts())
+    return codec.snapshot is None and by_value and all(map(_is_hashable, codec.parts))
+
+
+def _set(cls: type, item: Codec, place: str) -> Codec:
+    if item.wit == "u8":
+        raise DeclarationError(f"{place}: a list of U8 is `bytes` in WIT: write `{cls.__name__}[U16]`")
+    if not _is_hashable(item):
+        raise DeclarationError(
+            f"{place}: a set cannot hold {item.expected()}: use a list, or @dataclass(frozen=True)"
+        )
+    return SetCodec(item, cls)
+
+
+def _literal(values: tuple[Any, ...], place: str) -> Codec:
+    """An enum that is named after its cases, such as `open-or-sold-out`."""
+    texts = tuple(value for value in values if value is not None)
+    if not texts or any(type(text) is not str for text in texts):
+        raise DeclarationError(f"{place}: a Literal must list strings, not {values!r:.60}: use an Enum")
+    if texts not in _named:
+        spelled = [text.replace("_", "-").replace(" ", "-") for text in texts]
+        names = [each if _NAME.fullmatch(each) else check_name(each.lower(), place) for each in spelled]
+        check_unique(names, place)
+        name = "-or-".join(names) if len(names) > 1 else f"only-{names[0]}"
+        if len(name) > LITERAL_NAME_CHARACTERS_MAX:
+            name = f"{names[0]}-or-others{binascii.crc32(name.encode()):08x}"
+        _named[texts] = EnumCodec(name.lower(), None, dict(zip(names, texts, strict=True)))
+    return OptionCodec(_named[texts]) if None in values else _named[texts]
+
+
 def _union(hint: Any, place: str, enclosing: tuple[type, ...]) -> Codec:
     members = [member for member in typing.get_args(hint) if member is not types.NoneType]
     sides = {typing.get_origin(member): typing.get_args(member) for member in members}
     if len(members) == 1:
         codec = codec_of(members[0], place, enclosing)
+    elif set(sides) == {Literal}:
+        codec = _literal(tuple({text: None for member in members for text in typing.get_args(member)}), place)
     elif len(members) == 2 and set(sides) == {Ok, Err}:
         codec = ResultCodec(*(optional_codec_of(sides[side][0], place, enclosing) for side in (Ok, Err)))
     else:
@@ -215,9 +293,8 @@ def _fields(cls: Any, enclosing: tuple[type, ...]) -> list[Field]:
         if issubclass(cls, BaseException) and hasattr(BaseException, field.name):
             raise DeclarationError(f"{place}: exceptions use this name: write `{field.name}_`")
         has_default = not (field.default is field.default_factory is dataclasses.MISSING)
-        codec = codec_of(hints[field.name], place, enclosing)
-        fields.append(Field(member_name(field.name, place), field.name, codec, has_default))
-    check_unique((field.name for field in fields), cls.__name__)
+        fields.append(field_of(field.name, hints[field.name], has_default, place, enclosing))
+    check_fields(fields, cls.__name__)
     return fields
 
 

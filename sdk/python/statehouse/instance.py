@@ -18,6 +18,7 @@ import types
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
+from .index import Index
 from .sources import file_of
 from .table import Table
 
@@ -119,6 +120,8 @@ class Globals:
         cls = type(value)
         if issubclass(cls, Table):
             self.tables.append(value)
+        if cls is Index:
+            return [value.table]
         if issubclass(cls, type):
             return self._save_class(value) if value.__module__ in self._own else ()
         module = str(value.__module__ if cls is types.FunctionType else cls.__module__)

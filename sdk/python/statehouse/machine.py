@@ -4,38 +4,36 @@ import functools
 import inspect
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import ModuleType
 from typing import Any, Final, TypeVar, overload
 
-from . import atomic, migration
-from .codec import NOTHING, OWN, STRICT, Field, Fields, OptionCodec, ResultCodec, VariantCodec
+from . import atomic, editing, indexing, migration
+from .codec import NOTHING, STRICT, WAITING, Field, Fields, OptionCodec, ResultCodec, VariantCodec
 from .context import Context
 from .copies import copies
-from .hints import check_unique, codec_of, hints_of, leaves, member_name, optional_codec_of, variant_of
+from .hints import (
+    check_fields,
+    check_unique,
+    field_of,
+    hints_of,
+    leaves,
+    member_name,
+    optional_codec_of,
+    variant_of,
+)
+from .refusals import REFUSAL_BYTES_MAX, TYPED_ERROR, RefusedError, bad_request
 from .syntax import DEPTH_MAX, Json, parse, show
 from .table import Table, check_names
 from .table import declared as declared_tables
-from .values import DeclarationError, Event, MismatchError, PicklableError, Refusal
+from .values import DeclarationError, Event, MismatchError, Refusal
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-TYPED_ERROR: Final = 1
-BAD_REQUEST: Final = 2
-REFUSAL_BYTES_MAX: Final = 4 << 10
 DESCRIBE: Final = b'{"$describe":{}}'
 
 _NAMED_KINDS = ("command", "query", "task")
 _PACKAGE = re.compile(r"[a-z][a-z0-9]*(-[a-z0-9]+)*:[a-z][a-z0-9]*(-[a-z0-9]+)*(@[0-9]+\.[0-9]+\.[0-9]+)?")
-
-
-class RefusedError(PicklableError):
-    """A refusal as the host receives it."""
-
-    def __init__(self, code: int, message: str) -> None:
-        super().__init__(message)
-        self.code = code
-        self.message = message
 
 
 @dataclass(frozen=True, eq=False)
@@ -47,6 +45,7 @@ class Declaration:
     place: str
     function: Callable[..., Any]
     """The function as it was written."""
+    formerly: tuple[str, ...]
 
 
 declared: list[Declaration] = []
@@ -66,20 +65,28 @@ class Decorator:
     @overload
     def __call__(self, function: F, /) -> F: ...
     @overload
-    def __call__(self, /, *, refuses: bool) -> Callable[[F], F]: ...
-    def __call__(self, function: Any = None, /, *, refuses: bool | None = None) -> Any:
-        """`refuses` tells whether the function may raise a `Refusal`. By default, commands and tasks may."""
-        if function is None:
-            return lambda function: self._mark(function, refuses)
-        return self._mark(function, refuses)
+    def __call__(
+        self, /, *, refuses: bool = ..., formerly: str | Sequence[str] = ...
+    ) -> Callable[[F], F]: ...
+    def __call__(
+        self, function: Any = None, /, *, refuses: bool | None = None, formerly: str | Sequence[str] = ()
+    ) -> Any:
+        """`refuses` tells whether the function may raise a `Refusal`. By default, commands and tasks may.
 
-    def _mark(self, function: Any, refuses: bool | None) -> Any:
+        `formerly` gives the former names of a task, which waiting timers and replies may still have.
+        """
+        former = (formerly,) if isinstance(formerly, str) else tuple(formerly)
+        if function is None:
+            return lambda function: self._mark(function, refuses, former)
+        return self._mark(function, refuses, former)
+
+    def _mark(self, function: Any, refuses: bool | None, former: tuple[str, ...]) -> Any:
         if not inspect.isfunction(function):
             raise DeclarationError(f"@{self._kind} takes a function, not {function!r:.60}")
         place = f"{function.__module__}.{function.__qualname__}"
         if other := declaration_of(function):
             raise DeclarationError(f"{place} has both @{other.kind} and @{self._kind}: choose one")
-        declared.append(Declaration(self._kind, refuses, place, function))
+        declared.append(Declaration(self._kind, refuses, place, function, former))
         marked = function if self._kind == "query" else atomic.atomic(function)
         vars(marked)["__statehouse__"] = declared[-1]
         return marked
@@ -110,7 +117,7 @@ class Signature:
         self.callable = inspect.Signature(parameters[self.takes_context :])
         """The parameters that a caller passes."""
         fields = [_parameter(place, parameter, hints) for parameter in self.callable.parameters.values()]
-        check_unique((field.name for field in fields), place)
+        check_fields(fields, place)
         self.parameters = Fields(fields, "argument")
         self._has_initializer = any(field.codec.has_initializer for field in fields)
 
@@ -169,6 +176,9 @@ class Function:
         self.takes_context = self.signature.takes_context
         self.parameters = self.signature.parameters
         self.answer = self.signature.answer
+        self.formerly = [member_name(name, place) for name in declaration.formerly]
+        if self.kind != "task" and (self.formerly or any(field.formerly for field in self.parameters.fields)):
+            raise DeclarationError(f"{place}: only a @task and its parameters have former names: remove them")
         self._defaulted = [field.attribute for field in self.parameters.fields if field.has_default]
         if self.answer is not NOTHING and self.kind not in ("command", "query"):
             article = "a" if self.kind == "task" else "an"
@@ -179,7 +189,7 @@ class Function:
         try:
             values = self.parameters.read(arguments, mode)
         except MismatchError as error:
-            raise _bad_request(f"{self.name}: {error}") from None
+            raise bad_request(f"{self.name}: {error}") from None
         for attribute in self._defaulted:
             if values[attribute] is None:
                 del values[attribute]
@@ -229,8 +239,9 @@ def _parameter(function: str, parameter: inspect.Parameter, hints: Mapping[str, 
         raise DeclarationError(f"{place} has no type hint: add one")
     if hints[parameter.name] is Context:
         raise DeclarationError(f"{place}: the Context must be the first parameter")
-    codec, has_default = codec_of(hints[parameter.name], place), parameter.default is not parameter.empty
-    if has_default:
+    field = field_of(parameter.name, hints[parameter.name], parameter.default is not parameter.empty, place)
+    codec = field.codec
+    if field.has_default:
         if isinstance(codec, OptionCodec) and parameter.default is not None:
             raise DeclarationError(
                 f"{place}: None and a missing argument are the same: make None the default"
@@ -240,18 +251,14 @@ def _parameter(function: str, parameter: inspect.Parameter, hints: Mapping[str, 
         except MismatchError as error:
             raise DeclarationError(f"the default of {place}: {error}") from None
         codec = codec if isinstance(codec, OptionCodec) else OptionCodec(codec)
-    return Field(member_name(parameter.name, place), parameter.name, codec, has_default)
-
-
-def _bad_request(message: str) -> RefusedError:
-    return RefusedError(BAD_REQUEST, message.encode()[:REFUSAL_BYTES_MAX].decode(errors="ignore"))
+    return replace(field, codec=codec)
 
 
 def _parse(data: bytes, depth_max: int) -> Json:
     try:
         return parse(data, depth_max)
     except MismatchError as error:
-        raise _bad_request(str(error)) from None
+        raise bad_request(str(error)) from None
 
 
 def _variant(name: str, base: type, members: Sequence[object]) -> VariantCodec | None:
@@ -282,10 +289,13 @@ class Machine:
         called = [function for function in self.functions if function.kind in _NAMED_KINDS]
         if all(function.kind == "task" for function in called):
             raise DeclarationError(f"{module.__name__} has no function with @command or @query")
-        check_unique((function.name for function in called), module.__name__)
+        check_unique((name for each in called for name in (each.name, *each.formerly)), module.__name__)
         self.commands = {function.name: function for function in called if function.kind == "command"}
         self.queries = {function.name: function for function in called if function.kind == "query"}
         self.tasks = {function.name: function for function in called if function.kind == "task"}
+        self._tasks_by_any_name = {
+            name: function for function in self.tasks.values() for name in (function.name, *function.formerly)
+        }
         self.on_create = self._hook("on_create")
         self.on_upgrade = self._hook("on_upgrade")
         self.on_lease_end = self._hook("on_lease_end")
@@ -293,13 +303,22 @@ class Machine:
             types = [field.codec.wit for field in hook.parameters.fields]
             if types not in (["s64", "list<string>"], ["u64", "list<string>"]):
                 raise DeclarationError(f"{hook.name}: @on_lease_end needs `lease: int, keys: list[str]`")
-        tables = [member for member in members if isinstance(member, Table)]
+        self.set_tables(member for member in members if isinstance(member, Table))
+        self.versioned = {name: table for name, table in self.tables.items() if table.version > 1}
+        """The tables that have several versions."""
+
+    def set_tables(self, found: Iterable[Table[Any, Any]]) -> None:
+        """Checks the program's tables, which any of its modules may declare, and makes them the machine's."""
+        tables = sorted(found, key=lambda table: (table.stored_name, table.version))
         for table in tables:
             table.prepare()
         check_names(tables)
-        tables.sort(key=lambda table: (table.name, table.version))
-        self.versioned = {table.name: table for table in tables if table.version > 1}
-        """The last version of each table that has several."""
+        self.tables = {table.stored_name: table for table in tables}
+        """The last version of each table, by its stored name."""
+        self.upkeeps = {name: table.upkeep for name, table in self.tables.items() if table.upkeep}
+        for upkeep in self.upkeeps.values():
+            for index in upkeep.indexes:
+                index.prepare()
 
     def _hook(self, kind: str) -> Function | None:
         found = [function for function in self.functions if function.kind == kind]
@@ -318,7 +337,7 @@ class Machine:
         lost += [
             f"version {table.version} of the table `{table.name}`"
             for table in declared_tables
-            if table.version > (self.versioned[table.name].version if table.name in self.versioned else 1)
+            if table.version > getattr(self.versioned.get(table.stored_name), "version", 1)
         ]
         if lost:
             raise DeclarationError(
@@ -339,30 +358,40 @@ class Machine:
     ) -> bytes:
         found = _parse(request, DEPTH_MAX + 1)
         if type(found) is not tuple or len(found) != 1:
-            raise _bad_request(f'expected {{"FUNCTION":{{ARGUMENTS}}}}, found {show(found)}')
+            raise bad_request(f'expected {{"FUNCTION":{{ARGUMENTS}}}}, found {show(found)}')
         name, arguments = found[0]
-        if name not in functions:
-            if kind == "query" and name == migration.STATUS:
-                return migration.encode_status(self.versioned)
-            is_step = kind == "command" and name == migration.STEP
-            if is_step and self.versioned and (timer := context.timer) is not None:
-                migration.step(self.versioned, timer, context.time_ms)
-                return b"null"
-            is_task = kind == "command" and name in self.tasks
-            if is_task and (context.timer is not None or context.outcome is not None):
-                return self.tasks[name].call(context, arguments, OWN)
-            commands, queries = (", ".join(names) or "none" for names in (self.commands, self.queries))
-            raise _bad_request(f"unknown {kind} {show(name)}; commands: {commands}; queries: {queries}")
-        return functions[name].call(context, arguments, mode)
+        if name in functions:
+            return functions[name].call(context, arguments, mode)
+        if (kind, name) in editing.PARAMETERS:
+            return editing.run(self.tables.values(), context, kind, name, arguments).encode()
+        if kind == "query" and name == migration.STATUS:
+            return migration.encode_status(self.versioned)
+        if kind == "command" and (answer := self._apply_own(context, name, arguments)):
+            return answer
+        commands, queries = (", ".join(names) or "none" for names in (self.commands, self.queries))
+        raise bad_request(f"unknown {kind} {show(name)}; commands: {commands}; queries: {queries}")
+
+    def _apply_own(self, context: Context, name: str, arguments: Json) -> bytes | None:
+        """Runs a command that only this machine's timers and replies may send."""
+        if name == migration.STEP and self.versioned and (timer := context.timer) is not None:
+            migration.step(self.versioned, timer, context.time_ms)
+            return b"null"
+        if name == indexing.STEP and indexing.step(self.upkeeps, context):
+            return b"null"
+        if name in self._tasks_by_any_name and (context.timer is not None or context.outcome is not None):
+            return self._tasks_by_any_name[name].call(context, arguments, WAITING)
+        return None
 
     def created(self, context: Context, configuration: bytes, mode: int = STRICT) -> bytes:
         """Runs the `@on_create` function."""
         migration.record_creation(self.versioned, context.time_ms)
+        indexing.record_creation(self.upkeeps)
         return _call_hook(self.on_create, "on_create", context, configuration, mode)
 
     def upgraded(self, context: Context, previous: str, argument: bytes, mode: int = STRICT) -> bytes:
-        """Runs the `@on_upgrade` function, and starts the conversion of rows."""
+        """Starts to build new indexes, runs the `@on_upgrade` function, and starts the conversion of rows."""
         context.previous_module = previous
+        indexing.start(self.upkeeps, context.time_ms)
         answer = _call_hook(self.on_upgrade, "on_upgrade", context, argument, mode)
         migration.start(self.versioned, context.time_ms)
         return answer
@@ -382,5 +411,5 @@ def _call_hook(hook: Function | None, kind: str, context: Context, data: bytes, 
     if hook:
         return hook.call(context, arguments, mode)
     if arguments != ():
-        raise _bad_request(f"the machine has no @{kind} function to take arguments, found {show(arguments)}")
+        raise bad_request(f"the machine has no @{kind} function to take arguments, found {show(arguments)}")
     return b"null"

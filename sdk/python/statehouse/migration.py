@@ -12,6 +12,7 @@ from typing import Any, Final
 from .codec import STORED
 from .context import imports
 from .hints import codec_of
+from .progress import FAILURES_MAX, FailedRow
 from .table import RowError, Table
 from .values import U32, U64, MismatchError
 
@@ -27,19 +28,8 @@ STEP_ROWS_MAX: Final = 100
 STEP_BYTES_MAX: Final = 16 << 10
 STEP_LOG_LINES_MAX: Final = 32
 """Half of the lines that an input may log."""
-FAILURES_MAX: Final = 100
-FAILURE_CHARACTERS_MAX: Final = 300
 
 Tables = Mapping[str, Table[Any, Any]]
-
-
-@dataclass(frozen=True)
-class FailedRow:
-    """A row that the background conversion has left unchanged."""
-
-    key: str
-    """The key's JSON."""
-    reason: str
 
 
 @dataclass
@@ -73,11 +63,11 @@ class Progress:
 
     def of(self, table: Table[Any, Any]) -> TableProgress:
         """Returns a table's progress, which is new unless this version is recorded."""
-        known = next((each for each in self.tables if each.migration.table == table.name), None)
+        known = next((each for each in self.tables if each.migration.table == table.stored_name), None)
         if known and known.migration.version == table.version:
             return known
         self.tables = [each for each in self.tables if each is not known]
-        self.tables.append(TableProgress(Migration(table.name, table.version)))
+        self.tables.append(TableProgress(Migration(table.stored_name, table.version)))
         return self.tables[-1]
 
     def pending(self, tables: Tables) -> Table[Any, Any] | None:
@@ -171,7 +161,7 @@ def start(tables: Tables, time_ms: int) -> None:
         known = progress.of(table)
         former = known.migration
         if not former.done or former.failed:
-            known.migration = Migration(table.name, table.version, converted=former.converted)
+            known.migration = Migration(table.stored_name, table.version, converted=former.converted)
             known.cursor = None
     _save(progress, tables, time_ms)
 
@@ -207,14 +197,9 @@ def _convert(table: Table[Any, Any], progress: TableProgress) -> None:
 def _record_failure(migration: Migration, error: RowError) -> None:
     migration.failed += 1
     if len(migration.failures) < FAILURES_MAX:
-        key, reason = _shorten(error.key_json), _shorten(error.reason)
-        migration.failures.append(FailedRow(key, reason))
-        print(f"cannot convert the row {key} of the table `{migration.table}`: {reason}", file=sys.stderr)
-
-
-def _shorten(text: str) -> str:
-    # The text of an exception may have lone surrogates, which the codec refuses.
-    return text[:FAILURE_CHARACTERS_MAX].encode(errors="replace").decode()
+        migration.failures.append(failure := FailedRow.shortened(error.key_json, error.reason))
+        key, reason = failure.key, failure.reason
+        print(f"cannot convert the row {key} of the table `{error.table}`: {reason}", file=sys.stderr)
 
 
 def status(tables: Tables) -> list[Migration]:

@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
-from .codec import Codec, MapCodec
+from .codec import Codec, MapCodec, keeps_order
 from .context import imports
 
 PREFIX: Final = b"\0order\0"
@@ -43,6 +43,15 @@ def apply(order: Order, codec: Codec, value: object) -> None:
         if len(ranks := order.get(path, ())) == len(entries):
             for key in map(sorted(entries).__getitem__, ranks):
                 entries[key] = entries.pop(key)
+
+
+def write(codec: Codec, value: object) -> str:
+    """Writes a value with its dicts in their own order."""
+    token = keeps_order.set(True)
+    try:
+        return codec.write(value)
+    finally:
+        keeps_order.reset(token)
 
 
 def load(stored: bytes, row: bytes) -> Order:

@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 from . import context
 from .instance import GlobalError, Globals
-from .machine import RefusedError
+from .refusals import RefusedError
 
 
 class _Diverged(BaseException):

@@ -11,6 +11,7 @@ import warnings
 from collections.abc import Iterable, Iterator
 from types import ModuleType
 
+from .table import Table
 from .values import DeclarationError
 
 _LIBRARY = os.path.dirname(__file__) + os.sep
@@ -100,3 +101,27 @@ def check_portable(machine: ModuleType, modules: Iterable[ModuleType]) -> None:
                 f"{path.removeprefix(folder)}:{node.lineno}: `sys.maxsize` is only 2147483647 on a node: "
                 "write 2**63 - 1 or math.inf, or leave the bound out"
             )
+
+
+def check_look_ups(modules: Iterable[ModuleType]) -> None:
+    """Refuses `table.by("field")` without such an index, before the function with that line is called."""
+    for module in modules:
+        path = file_of(module)
+        if not (_is_of_project(path) and b".by(" in _source(module)):
+            continue
+        nodes = _parse(_source(module))
+        # A name that is bound twice may be a local variable.
+        bound = [node.arg for node in nodes if isinstance(node, ast.arg)]
+        bound += [node.asname or node.name for node in nodes if isinstance(node, ast.alias)]
+        bound += [node.id for node in nodes if isinstance(node, ast.Name) and type(node.ctx) is ast.Store]
+        for node in nodes:
+            match node:
+                case ast.Call(ast.Attribute(ast.Name(name), "by"), arguments) if bound.count(name) == 1:
+                    fields = [str(each.value) for each in arguments if isinstance(each, ast.Constant)]
+                    if isinstance(table := vars(module).get(name), Table) and len(fields) == len(arguments):
+                        try:
+                            table.by(*fields)
+                        except DeclarationError as error:
+                            raise DeclarationError(
+                                f"{os.path.basename(path)}:{node.lineno}: {error}"
+                            ) from None

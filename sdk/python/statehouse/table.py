@@ -1,26 +1,31 @@
 """Typed, ordered tables in the machine's store."""
 
 import contextlib
-import operator
 import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
-from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Generic, TypedDict, TypeVar, Unpack, cast, overload
 from weakref import WeakSet
 
-from . import cursor, order
-from .codec import STORED, BoolCodec, BytesCodec, Codec, IntegerCodec, StringCodec, TupleCodec
+from . import context, cursor, order
+from .codec import STORED, Codec, IntegerCodec
 from .context import imports
 from .copies import copies
 from .hints import codec_of
+from .index import Index
+from .keys import DECODING_ERRORS, decode_key, encode_key, end_of, is_key
+from .refusals import RefusedError
+from .upkeep import Indexes, Upkeep, declared_indexes
 from .values import DeclarationError, MismatchError, PicklableError
 
 K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
 W = TypeVar("W")
+Id = TypeVar("Id", bound=int)
 
 _VALUE_BYTES_MAX = 4 << 20
+_ID_PREFIX = b"\0id\0"
 _VERSION_TAG = re.compile(rb"v([2-9]|[1-9][0-9]{1,9}):")
 
 declared: "WeakSet[Table[Any, Any]]" = WeakSet()
@@ -39,48 +44,11 @@ class RowError(MismatchError, PicklableError):
         self.reason = reason
 
 
-def encode_key(codec: Codec, key: Any) -> bytes:
-    """Encodes a key so that the bytes sort as the keys do."""
-    if isinstance(codec, StringCodec):
-        return codec.check(key).encode().replace(b"\0", b"\0\xff") + b"\0\1"
-    if isinstance(codec, IntegerCodec):
-        return (codec.check(key) + (1 << 63 if codec.min else 0)).to_bytes(8)
-    if isinstance(codec, BytesCodec):
-        return codec.check(key).replace(b"\0", b"\0\xff") + b"\0\1"
-    if isinstance(codec, BoolCodec) and isinstance(key, bool):
-        return bytes([key])
-    if isinstance(codec, TupleCodec) and isinstance(key, tuple) and len(key) == len(codec.parts):
-        return b"".join(map(encode_key, codec.parts, key))
-    raise codec.bad_value(key)
-
-
-def _decode_key(codec: Codec, data: bytes, start: int) -> tuple[Any, int]:
-    """Returns the key that begins at `start`, and its end."""
-    if isinstance(codec, IntegerCodec):
-        return int.from_bytes(data[start : start + 8]) - (1 << 63 if codec.min else 0), start + 8
-    if isinstance(codec, BoolCodec):
-        return data[start : start + 1] == b"\1", start + 1
-    if isinstance(codec, TupleCodec):
-        parts = []
-        for part in codec.parts:
-            value, start = _decode_key(part, data, start)
-            parts.append(value)
-        return tuple(parts), start
-    end = data.index(b"\0\1", start)
-    raw = data[start:end].replace(b"\0\xff", b"\0")
-    return raw.decode() if isinstance(codec, StringCodec) else raw, end + 2
-
-
-def _is_key(codec: Codec) -> bool:
-    if isinstance(codec, TupleCodec):
-        return all(map(_is_key, codec.parts))
-    return isinstance(codec, (StringCodec, IntegerCodec, BytesCodec, BoolCodec))
-
-
-def _end_of(prefix: bytes) -> bytes:
-    """The first key after all keys with this prefix."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes([kept[-1] + 1])
+def check_row_size(row: bytes) -> bytes:
+    """Raises `MismatchError` for a row that would end the input when it is written."""
+    if len(row) > _VALUE_BYTES_MAX:
+        raise MismatchError(f"it grows to {len(row)} bytes, and the limit is {_VALUE_BYTES_MAX}")
+    return row
 
 
 class Span(TypedDict, Generic[K], total=False):
@@ -102,21 +70,45 @@ class Table(Generic[K, V]):
     """A persistent dictionary, sorted by key.
 
     Reading returns a copy: after changing a value, assign it to its key again, or the command crashes.
+
+    `index` and `unique` list indexes, each a field's name or a tuple of several. `counted` enables `count`.
+    `formerly` is the first name of a table that has been renamed.
     """
 
-    def __init__(self, name: str, *, key: type[K], value: type[V]) -> None:
-        if not isinstance(name, str) or not name or not name.isprintable():
-            raise DeclarationError(f"{name!r} is not a name for a table: use printable text")
+    def __init__(
+        self,
+        name: str,
+        *,
+        key: type[K],
+        value: type[V],
+        index: Indexes | None = None,
+        unique: Indexes | None = None,
+        counted: bool = False,
+        formerly: str | None = None,
+    ) -> None:
         self.name = name
-        self._prefix = name.encode() + b"\0"
+        self.stored_name = name if formerly is None else formerly
+        for each in (name, self.stored_name):
+            if not isinstance(each, str) or not each or not each.isprintable():
+                raise DeclarationError(f"{each!r} is not a name for a table: use printable text")
+        if formerly == name:
+            raise DeclarationError(f"the table `{name}` is formerly itself: remove `formerly`")
+        self.prefix = self.stored_name.encode() + b"\0"
+        self.upkeep: Upkeep | None = None
+        if index or unique or counted:
+            self.upkeep = Upkeep(self, declared_indexes(name, index or [], unique or []), bool(counted))
         self._key_hint = key
         self._value_hint = value
-        self._tag = b""
+        self.tag = b""
         self._former: list[tuple[Table[K, Any], Callable[[Any], Any]]] = []
         """Each former version, from 1 on, with the function to the next one."""
         # Shortcuts that `prepare` opens.
         self._is_immutable = False
         self._integer_key: IntegerCodec | None = None
+        for other in context.tables.values():
+            # A second table of that name would miss the rows, or bypass the indexes.
+            if other.upkeep or name == other.name != other.stored_name:
+                check_names([other, self])
         declared.add(self)
 
     @property
@@ -127,7 +119,8 @@ class Table(Generic[K, V]):
     def with_version(self, version: int, value: type[W], convert: Callable[[V], W]) -> "Table[K, W]":
         """Returns the table in its next version. `convert` makes a value from one of this version.
 
-        Rows are converted when they are read, and after an upgrade in the background.
+        Rows are converted when they are read, and after an upgrade in the background. The table's indexes
+        name fields of its last version.
         """
         if version != self.version + 1:
             raise DeclarationError(
@@ -136,66 +129,92 @@ class Table(Generic[K, V]):
             )
         if not callable(convert):
             raise DeclarationError(f"the table `{self.name}`: {convert!r:.60} is not a function")
-        table = Table(self.name, key=self._key_hint, value=value)
-        table._tag = f"v{version}:".encode()
+        formerly = None if self.stored_name == self.name else self.stored_name
+        table = Table(self.name, key=self._key_hint, value=value, formerly=formerly)
+        table.upkeep = self.upkeep and Upkeep(table, self.upkeep.declared, self.upkeep.is_counted)
+        table.tag = f"v{version}:".encode()
         table._former = [*self._former, (self, convert)]
         return table
 
+    def versions(self) -> "list[Table[K, Any]]":
+        """Returns the table in each version up to this one. For the library's own use."""
+        return [*(former for former, _ in self._former), self]
+
     # The codecs are derived late, because the cases of a variant may be declared after the table.
     @cached_property
-    def _key(self) -> Codec:
+    def key_codec(self) -> Codec:
         place = f"the key of the table `{self.name}`"
         codec = codec_of(self._key_hint, place)
-        if not _is_key(codec):
+        if not is_key(codec):
             raise DeclarationError(
-                f"{place}: {codec.expected()} has no order: use integers, str, bytes, bool or a tuple of them"
+                f"{place}: {codec.expected()} has no order: use integers, str, bytes, bool, an enum, "
+                "datetime, date, Decimal, UUID or a tuple of them"
             )
         return codec
 
     @cached_property
-    def _value(self) -> Codec:
+    def value_codec(self) -> Codec:
         return codec_of(self._value_hint, f"the value of the table `{self.name}`")
 
     @cached_property
     def _has_order(self) -> bool:
-        return self._value.has_map or any(former._has_order for former, _ in self._former)
+        return self.value_codec.has_map or any(former._has_order for former, _ in self._former)
 
     def prepare(self) -> tuple[Codec, Codec]:
         """Checks the table's types. The build calls this, so that no command has to."""
         for former, _ in self._former:
             former.prepare()
-        self._is_immutable = not self._has_order and self._value.snapshot is None
-        self._integer_key = self._key if isinstance(self._key, IntegerCodec) else None
-        return self._key, self._value
+        self._is_immutable = not self._has_order and self.value_codec.snapshot is None
+        self._integer_key = self.key_codec if isinstance(self.key_codec, IntegerCodec) else None
+        return self.key_codec, self.value_codec
 
-    def _store_key(self, key: object) -> bytes:
+    def check_described(self) -> None:
+        """Refuses indexes and counts that no creation or upgrade has built. For the library's own use."""
+        if context.tables.get(self.stored_name) is not self:
+            imports()
+            raise DeclarationError(
+                f"the table `{self.name}` has an index or a count, but is not part of the machine: declare "
+                "it at the top of machine.py, or import it there by name, and use only its last version"
+            )
+
+    def store_key(self, key: object) -> bytes:
+        """Returns the store's key of a row. For the library's own use."""
         # Such a text needs no checks and no escapes.
         if self._key_hint is str and type(key) is str and key.isascii() and "\0" not in key:
-            return self._prefix + key.encode() + b"\0\1"
+            return self.prefix + key.encode() + b"\0\1"
         if (codec := self._integer_key) is not None and type(key) is int and codec.min <= key <= codec.max:
-            return self._prefix + (key + (1 << 63) if codec.min else key).to_bytes(8)
+            return self.prefix + (key + (1 << 63) if codec.min else key).to_bytes(8)
         try:
-            return self._prefix + encode_key(self._key, key)
+            return self.prefix + encode_key(self.key_codec, key)
         except MismatchError as error:
             raise error.inside(f"a key of the table `{self.name}`") from None
 
-    def _read(self, key: object, stored: bytes, row: bytes, is_scratch: bool = False) -> V:
-        codec, is_mutable = self._value, not self._is_immutable
+    def read_value(
+        self, key: object, stored: bytes, row: bytes, is_scratch: bool = False, is_final: bool = False
+    ) -> V:
+        """Decodes a stored row. Raises `RowError`. For the library's own use."""
+        codec, is_mutable = self.value_codec, not self._is_immutable
         ranks = order.load(stored, row) if is_mutable and self._has_order else None
         if not self.is_present_version(row):
-            row, ranks = self._convert(key, row, ranks or {}, is_final=False)
+            row, ranks = self._convert(key, row, ranks or {}, is_final)
         try:
-            value: V = codec.decode(row[len(self._tag) :], STORED)
+            value: V = codec.decode(row[len(self.tag) :], STORED)
         except MismatchError as error:
-            raise self._row_error(key, str(error)) from None
+            raise self.row_error(key, str(error)) from None
         if ranks:
             order.apply(ranks, codec, value)
         if is_mutable and copies.is_tracking and codec.snapshot and not is_scratch:
             copies.note(key, stored, value, codec.snapshot, len(row), False)
         return value
 
-    def _row_error(self, key: object, reason: str) -> RowError:
-        return RowError(self.name, self._key.write(key), reason)
+    def read_item(self, stored: bytes, row: bytes, is_scratch: bool) -> tuple[K, V]:
+        """Decodes a stored key and its row. For the library's own use."""
+        key = self._read_key(stored)
+        return key, self.read_value(key, stored, row, is_scratch)
+
+    def row_error(self, key: object, reason: str) -> RowError:
+        """Describes an unreadable row. For the library's own use."""
+        return RowError(self.name, self.key_codec.write(key), reason)
 
     def _convert(
         self, key: object, row: bytes, ranks: order.Order, is_final: bool
@@ -204,7 +223,7 @@ class Table(Generic[K, V]):
         tag = _VERSION_TAG.match(row)
         version, data = (int(tag[1]), row[tag.end() :]) if tag else (1, row)
         if version > self.version:
-            raise self._row_error(
+            raise self.row_error(
                 key,
                 f"it has version {version}, and this module knows only up to {self.version}: "
                 "upgrade again, or return to the former state with `statehouse machine rollback --state`",
@@ -214,62 +233,74 @@ class Table(Generic[K, V]):
             converted = self._convert_from(at, key, data, ranks)
             if not is_final and converted != self._convert_from(at, key, data, ranks):
                 reason = f"the conversion to version {at + 1} gives another value at each read"
-                raise self._row_error(key, f"{reason}: derive the value from the former one alone")
+                raise self.row_error(key, f"{reason}: derive the value from the former one alone")
             data, ranks = converted
-        return self._tag + data, ranks
+        return self.tag + data, ranks
 
     def _convert_from(
         self, at: int, key: object, data: bytes, ranks: order.Order
     ) -> tuple[bytes, order.Order]:
         former, convert = self._former[at - 1]
-        codec = (self._former[at][0] if at < len(self._former) else self)._value
+        codec = (self._former[at][0] if at < len(self._former) else self).value_codec
         try:
-            value = former._value.decode(data, STORED)
+            value = former.value_codec.decode(data, STORED)
         except Exception as error:
-            raise self._row_error(key, f"it does not fit version {at}: {error}") from error
-        order.apply(ranks, former._value, value)
+            raise self.row_error(key, f"it does not fit version {at}: {error}") from error
+        order.apply(ranks, former.value_codec, value)
         try:
             value = convert(value)
             return codec.write(value).encode(), order.of(codec, value) if codec.has_map else {}
         except Exception as error:
             reason = f"the conversion to version {at + 1} failed: {type(error).__name__}: {error}"
-            raise self._row_error(key, reason) from error
+            raise self.row_error(key, reason) from error
 
     def is_present_version(self, row: bytes) -> bool:
         """Whether a stored row needs no conversion. For the library's own use."""
-        return row.startswith(self._tag) if self._tag else not row.startswith(b"v")
+        return row.startswith(self.tag) if self.tag else not row.startswith(b"v")
 
     def stored_rows(self, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """Returns the next stored rows, or none at the table's end. For the library's own use."""
-        start = self._prefix if after is None else after + b"\0"
-        return list(imports().scan(start, _end_of(self._prefix), limit, False))
+        start = self.prefix if after is None else after + b"\0"
+        return list(imports().scan(start, end_of(self.prefix), limit, False))
+
+    def checked_key(self, stored: bytes) -> K:
+        """Decodes a stored key. Raises `RowError`. For the library's own use."""
+        with contextlib.suppress(MismatchError):
+            if self.store_key(key := self._read_key(stored)) == stored:
+                return key
+        reason = f"the key is no {self.key_codec.expected()}"
+        raise RowError(self.name, f"0x{stored[len(self.prefix) :].hex()}", reason)
 
     def rewrite(self, stored: bytes, row: bytes) -> None:
         """Converts a stored row in place. Raises `RowError`. For the library's own use."""
-        try:
-            key = self._read_key(stored)
-            self._key.write(key)
-        except MismatchError:
-            reason = f"the key is no {self._key.expected()}"
-            raise RowError(self.name, f"0x{stored[len(self._prefix) :].hex()}", reason) from None
+        key = self.checked_key(stored)
         ranks = order.load(stored, row) if self._has_order else {}
         row, ranks = self._convert(key, row, ranks, is_final=True)
-        if len(row) > _VALUE_BYTES_MAX:
-            raise self._row_error(key, f"it grows to {len(row)} bytes, and the limit is {_VALUE_BYTES_MAX}")
-        imports().set(stored, row)
+        try:
+            self._replace(stored, row, ranks)
+        except MismatchError as error:
+            raise self.row_error(key, str(error)) from None
+
+    def store_again(self, stored: bytes, value: V) -> None:
+        """Stores a row as it was read, without its entries. For the library's own use."""
+        codec = self.value_codec
+        self._replace(stored, self.tag + codec.write(value).encode(), order.of(codec, value))
+
+    def _replace(self, stored: bytes, row: bytes, ranks: order.Order) -> None:
+        imports().set(stored, check_row_size(row))
         if self._has_order:
             order.save(stored, row, ranks)
 
     def _read_key(self, stored: bytes) -> K:
         try:
             key: K
-            key, end = _decode_key(self._key, stored, len(self._prefix))
+            key, end = decode_key(self.key_codec, stored, len(self.prefix))
             if end == len(stored):
                 return key
-        except ValueError:
+        except DECODING_ERRORS:
             pass
         raise MismatchError(
-            f"the table `{self.name}` has a key that is no {self._key.expected()}: {stored!r:.80}"
+            f"the table `{self.name}` has a key that is no {self.key_codec.expected()}: {stored!r:.80}"
         )
 
     @overload
@@ -278,38 +309,49 @@ class Table(Generic[K, V]):
     def get(self, key: K, default: D) -> V | D: ...
     def get(self, key: K, default: object = None) -> object:
         """Returns the value of a key, or the default if there is none."""
-        stored = self._store_key(key)
+        stored = self.store_key(key)
         row = imports().get(stored)
         if row is not None:
-            return self._read(key, stored, row)
-        if (snapshot := self._value.snapshot) and copies.is_tracking and _may_be_row(default):
+            return self.read_value(key, stored, row)
+        if (snapshot := self.value_codec.snapshot) and copies.is_tracking and _may_be_row(default):
             # A default may have any type.
             with contextlib.suppress(AttributeError, LookupError, TypeError):
                 copies.note_default(key, stored, default, snapshot)
         return default
 
     def __getitem__(self, key: K) -> V:
-        stored = self._store_key(key)
+        stored = self.store_key(key)
         row = imports().get(stored)
         if row is None:
             raise KeyError(key)
-        return self._read(key, stored, row)
+        return self.read_value(key, stored, row)
 
     def copy_of(self, key: K) -> V:
         """Returns a scratch copy, which a command may change without storing it. Raises `KeyError`."""
-        stored = self._store_key(key)
+        stored = self.store_key(key)
         row = imports().get(stored)
         if row is None:
             raise KeyError(key)
-        return self._read(key, stored, row, is_scratch=True)
+        return self.read_value(key, stored, row, is_scratch=True)
 
     def __setitem__(self, key: K, value: V) -> None:
-        codec, stored = self._value, self._store_key(key)
+        codec, stored = self.value_codec, self.store_key(key)
         try:
-            row = self._tag + codec.write(value).encode()
+            row = self.tag + codec.write(value).encode()
         except MismatchError as error:
             raise error.inside(f"{self.name}[{key!r:.60}]") from None
+        self.store(key, stored, value, row, True)
+
+    def store(self, key: K, stored: bytes, value: V, row: bytes, needs_ready: bool) -> None:
+        """Writes an encoded row with its entries. For the library's own use."""
+        if upkeep := self.upkeep:
+            try:
+                plan = upkeep.plan_set(key, stored, value, needs_ready)
+            except RefusedError:
+                copies.note_refusal(value)
+                raise
         if not self._is_immutable:
+            codec = self.value_codec
             if copies.is_tracking and codec.snapshot:
                 copies.note_store(key, stored, value, codec.snapshot, len(row))
             if self._has_order:
@@ -317,9 +359,64 @@ class Table(Generic[K, V]):
         imports().set(stored, row)
         if cursor.pages:
             cursor.note_write(stored, row)
+        if upkeep:
+            upkeep.apply(stored, plan)
+
+    def insert(self: "Table[Id, V]", value: V) -> Id:
+        """Stores a value under a new id, which it returns. No id is generated twice."""
+        key = self._unused_id()
+        self[key] = value
+        self.record_id(key)
+        return key
+
+    def next_id(self: "Table[Id, V]") -> Id:
+        """Reserves a new id, for a row that contains its own key."""
+        self.record_id(key := self._unused_id())
+        return key
+
+    def _unused_id(self: "Table[Id, V]") -> Id:
+        if not isinstance(codec := self.key_codec, IntegerCodec):
+            raise TypeError(f"the table `{self.name}` has keys of {codec.expected()}, and ids are integers")
+        last = imports().scan(self.prefix, end_of(self.prefix), 1, True)
+        greatest = max(self.last_id(), self._read_key(last[0][0]) if last else 0)
+        if greatest >= codec.max:
+            raise OverflowError(
+                f"the table `{self.name}` has no id left after {greatest}, since its keys are {codec.wit}"
+            )
+        return cast(Id, greatest + 1)
+
+    def last_id(self) -> int:
+        """Returns the last generated id, or 0. For the library's own use."""
+        return int(imports().get(_ID_PREFIX + self.prefix[:-1]) or 0)
+
+    def record_id(self, key: int) -> None:
+        """Sets the last generated id. For the library's own use."""
+        imports().set(_ID_PREFIX + self.prefix[:-1], b"%d" % key)
+
+    # Not `__len__`, which `list(table)` would call, also while the count is being built.
+    def count(self) -> int:
+        """Returns the number of rows without reading them. Raises `IndexNotReadyError`."""
+        if not (self.upkeep and self.upkeep.is_counted):
+            raise TypeError(
+                f"the table `{self.name}` does not count its rows: declare it with `counted=True`"
+            )
+        return self.upkeep.count()
+
+    def by(self, *fields: str) -> Index[K, V]:
+        """Returns the index that is declared with exactly these fields."""
+        indexes = self.upkeep.indexes if self.upkeep else []
+        for index in indexes:
+            if index.attributes == fields:
+                return index
+        asked, *known = (
+            f"by({', '.join(map(repr, each))})" for each in (fields, *(i.attributes for i in indexes))
+        )
+        raise DeclarationError(
+            f"the table `{self.name}` has no index {asked}; its indexes are: {', '.join(known) or 'none'}"
+        )
 
     def __contains__(self, key: K) -> bool:
-        return imports().get(self._store_key(key)) is not None
+        return imports().get(self.store_key(key)) is not None
 
     def __delitem__(self, key: K) -> None:
         if key not in self:
@@ -334,7 +431,9 @@ class Table(Generic[K, V]):
 
     def delete(self, key: K) -> None:
         """Deletes a key, if it exists."""
-        stored = self._store_key(key)
+        stored = self.store_key(key)
+        if self.upkeep:
+            self.upkeep.apply(stored, self.upkeep.plan_delete(key, stored))
         imports().delete(stored)
         if self._has_order:
             order.save(stored, b"", {})
@@ -343,18 +442,19 @@ class Table(Generic[K, V]):
             cursor.note_write(stored, None)
 
     def clear(self) -> None:
-        """Deletes all rows. Their keys count towards the limit on a command's writes."""
-        imports().delete_span(self._prefix, _end_of(self._prefix))
+        """Deletes all rows. Their keys and index entries count towards the limit on a command's writes."""
+        if self.upkeep:
+            self.upkeep.clear()
+        imports().delete_span(self.prefix, end_of(self.prefix))
         if self._has_order:
-            imports().delete_span(order.PREFIX + self._prefix, order.PREFIX + _end_of(self._prefix))
-        copies.note_delete(self._prefix)
-        cursor.note_clear(self._prefix)
+            imports().delete_span(order.PREFIX + self.prefix, order.PREFIX + end_of(self.prefix))
+        copies.note_delete(self.prefix)
+        cursor.note_clear(self.prefix)
 
     def items(self, **span: Unpack[Span[K]]) -> Iterator[tuple[K, V]]:
         """Iterates over rows in the order of their keys. Each step sees the table as it is then."""
         for stored, row in self._scan(span):
-            key = self._read_key(stored)
-            yield key, self._read(key, stored, row)
+            yield self.read_item(stored, row, False)
 
     def keys(self, **span: Unpack[Span[K]]) -> Iterator[K]:
         """Iterates over the keys of `items`."""
@@ -373,40 +473,37 @@ class Table(Generic[K, V]):
             raise TypeError(
                 f"unknown argument `{unknown[0]}`: use start, after, end, prefix, reverse or limit"
             )
-        low, prefix = self._prefix, span.get("prefix", ())
-        if not isinstance(prefix, tuple) or len(prefix) > len(self._key.parts):
+        low, prefix = self.prefix, span.get("prefix", ())
+        if not isinstance(prefix, tuple) or len(prefix) > len(self.key_codec.parts):
             raise TypeError(
-                f"the prefix {prefix!r:.60} is not a tuple of first parts of {self._key.expected()}"
+                f"the prefix {prefix!r:.60} is not a tuple of first parts of {self.key_codec.expected()}"
             )
-        low += b"".join(map(encode_key, self._key.parts, prefix))
-        high = _end_of(low)
+        low += b"".join(map(encode_key, self.key_codec.parts, prefix))
+        high = end_of(low)
         if (start := span.get("start")) is not None:
-            low = max(low, self._store_key(start))
+            low = max(low, self.store_key(start))
         if (after := span.get("after")) is not None:
-            low = max(low, self._store_key(after) + b"\0")
+            low = max(low, self.store_key(after) + b"\0")
         if (end := span.get("end")) is not None:
-            high = min(high, self._store_key(end))
+            high = min(high, self.store_key(end))
         return low, high
 
     def _scan(self, span: Span[K]) -> Iterator[tuple[bytes, bytes]]:
         low, high = self._bounds(span)
-        limit = span.get("limit")
-        if limit is not None and operator.index(limit) < 0:
-            raise ValueError(f"the limit {limit} is negative")
-        return cursor.scan(low, high, bool(span.get("reverse")), limit)
+        return cursor.scan(low, high, bool(span.get("reverse")), cursor.check_limit(span.get("limit")))
 
 
 def _may_be_row(default: object) -> bool:
-    return isinstance(default, (list, dict, tuple)) or hasattr(default, "__dataclass_fields__")
+    return isinstance(default, (list, dict, set, tuple)) or hasattr(default, "__dataclass_fields__")
 
 
 def check_names(tables: Iterable[Table[Any, Any]]) -> None:
     """Refuses tables that would share their rows, unless they are versions of one table."""
     latest: dict[str, Table[Any, Any]] = {}
     for table in sorted(tables, key=lambda table: (table.name, -table.version)):
-        last = latest.setdefault(table.name, table)
-        if table is not last and all(table is not former for former, _ in last._former):
-            raise DeclarationError(
-                f"two tables are named `{table.name}`, and would share their rows: "
-                "rename one, or declare the table once and import it"
-            )
+        for name in (table.name, table.stored_name):
+            if table not in latest.setdefault(name, table).versions():
+                raise DeclarationError(
+                    f"two tables are named `{name}`, and would share their rows: "
+                    "rename one, or declare the table once and import it"
+                )

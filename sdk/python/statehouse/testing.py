@@ -12,21 +12,35 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from types import ModuleType
 from typing import Any, Concatenate, Literal, NoReturn, ParamSpec, TypeVar, overload
+from unittest.mock import patch
 
-from . import clock, context, migration, order, repeat, sources
+from . import clock, context, indexing, migration, order, progress, repeat, schema, sources
 from .calls import Remote
 from .codec import OWN, STRICT
 from .context import Context, TooManyLeasesError, UnknownLeaseError, milliseconds
 from .describe import describe
 from .instance import Globals
-from .machine import DESCRIBE, TYPED_ERROR, Function, Machine, RefusedError
-from .migration import FailedRow, Migration
+from .keys import KEY_BYTES_MAX
+from .machine import DESCRIBE, Function, Machine
+from .migration import Migration
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
+from .progress import FailedRow, IndexBuild, IndexProgress
+from .refusals import INDEX_NOT_READY, TYPED_ERROR, IndexNotReadyError, RefusedError
 from .replay import RANDOM_HINT, Ending, Input, Recording, ReplayError, read_recording
-from .table import Table, check_names
+from .table import Table
 from .values import Event
 
-__all__ = ["CrashError", "Emitted", "Entry", "FailedRow", "Host", "Migration", "RefusedError", "ReplayError"]
+__all__ = [
+    "CrashError",
+    "Emitted",
+    "Entry",
+    "FailedRow",
+    "Host",
+    "IndexBuild",
+    "Migration",
+    "RefusedError",
+    "ReplayError",
+]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -34,7 +48,6 @@ K = TypeVar("K")
 E = TypeVar("E")
 
 COMMAND_BYTES_MAX = 2 << 20
-KEY_BYTES_MAX = 64 << 10
 VALUE_BYTES_MAX = 4 << 20
 WRITE_BYTES_MAX = 16 << 20
 SCAN_BYTES = 1 << 20
@@ -48,6 +61,7 @@ RESPONSE_BYTES_MAX = 64 << 10
 DELAY_MS_MAX = 3_650 * 24 * 3_600_000
 PAUSE_MS_FIRST = 1_000
 PAUSE_MS_MAX = 3_600_000
+INDEX_PAUSE_MS_MAX = 60_000
 ENTRY_OVERHEAD_BYTES = 100
 
 # The defaults of a machine's settings.
@@ -101,6 +115,7 @@ class Entry:
     """Whether it waits for an operator."""
     outcome: Outcome | None = None
     """The outcome that a reply carries."""
+    created_ms: int = field(default=0, compare=False)
 
     @property
     def size(self) -> int:
@@ -124,6 +139,8 @@ class _Lease:
     ttl_ms: int
     deadline_ms: int
     of_machine: bool
+    retry_ms: int | None = None
+    """For a lease whose end waits for an index, the time of the next attempt."""
 
 
 @dataclass
@@ -258,7 +275,9 @@ class _Call:
     def get(self, key: bytes) -> bytes | None:
         self._check_key(key)
         # A module with an earlier library read none of these rows, and they may be absent.
-        is_optional = key.startswith((order.PREFIX, migration.PROGRESS_KEY, migration.FORMER_PROGRESS_KEY))
+        is_optional = key.startswith(
+            (order.PREFIX, progress.KEY, migration.PROGRESS_KEY, migration.FORMER_PROGRESS_KEY)
+        )
         if self.state.known_until(key, key + b"\0") == key and not is_optional:
             self._fail_unknown(f"the key {key!r:.200}")
         return self.state.rows.get(key)
@@ -356,7 +375,8 @@ class _Call:
             raise OutboxFullError
         self._charge_write(entry.size)
         self.state.last_entry += 1
-        entry = replace(entry, id=self.state.last_entry, due_ms=max(entry.due_ms, self.host.time_ms))
+        now_ms = self.host.time_ms
+        entry = replace(entry, id=self.state.last_entry, due_ms=max(entry.due_ms, now_ms), created_ms=now_ms)
         self._change(self.state.outbox, entry.id, entry)
         return entry.id
 
@@ -406,7 +426,8 @@ class _Program(Machine):
         self.modules = sources.modules_of(module)
         sources.check_portable(module, self.modules)
         found = Globals(self.modules)
-        check_names(found.tables)
+        self.set_tables([*self.tables.values(), *found.tables])
+        sources.check_look_ups(self.modules)
         found.replace(clock.replacement_of)
 
 
@@ -573,6 +594,8 @@ class Host:
     def _query(self, request: bytes, mode: int) -> bytes:
         if request == DESCRIBE:
             return self._interface.encode()
+        if request == schema.REQUEST:
+            return schema.describe_tables(self._machine)
         return self._run(
             self._machine, lambda ctx: self._machine.query(ctx, request, mode), _Origin(self.user), False
         )
@@ -603,8 +626,13 @@ class Host:
         """The progress of each table that has versions, as the query `$migrations` reports it."""
         return self._read(lambda: migration.status(self._machine.versioned))
 
+    @property
+    def index_builds(self) -> list[IndexBuild]:
+        """The progress of each table that has an index or a count."""
+        return self._read(lambda: IndexProgress.load().tables)
+
     def migrate(self, steps: int | None = None) -> list[Migration]:
-        """Runs the background conversion to its end, or for some steps, and returns `migrations`.
+        """Converts rows and builds indexes to the end, or for some steps, and returns `migrations`.
 
         The clock stands still, and no other timer fires. Raises `CrashError` if a step fails.
         """
@@ -617,7 +645,8 @@ class Host:
 
     def _next_step(self) -> Entry | None:
         timers = (entry for entry in self._state.outbox.values() if entry.kind == "timer")
-        return next((timer for timer in timers if timer.payload == migration.STEP_COMMAND), None)
+        steps = (migration.STEP_COMMAND, indexing.STEP_COMMAND)
+        return next((timer for timer in timers if timer.payload in steps), None)
 
     def advance(self, seconds: float | timedelta) -> None:
         """Moves the clock forward, and on the way ends leases and fires timers, each at its time.
@@ -644,7 +673,9 @@ class Host:
 
     def _next_due(self) -> tuple[int, bool, int] | None:
         """Finds the first lease, timer or reply: its time, whether it is in the outbox, and its id."""
-        leases = [(lease.deadline_ms, False, id) for id, lease in self._state.leases.items()]
+        leases = [
+            (lease.retry_ms or lease.deadline_ms, False, id) for id, lease in self._state.leases.items()
+        ]
         entries = [
             (entry.due_ms, True, id)
             for id, entry in self._state.outbox.items()
@@ -659,7 +690,9 @@ class Host:
         outcome = Outcome(id, status, code, data[:RESPONSE_BYTES_MAX] if sent.kind == "webhook" else data)
         self._state.set_entry(id, None)
         if sent.reply is not None:
-            self._fire(Entry(id, "reply", sent.reply, sent.target, outcome=outcome))
+            self._fire(
+                Entry(id, "reply", sent.reply, sent.target, outcome=outcome, created_ms=sent.created_ms)
+            )
         elif status is Status.REFUSED:
             self._state.set_entry(id, self._failed(sent, _refusal_reason(code, outcome.text)))
         elif status is not Status.ANSWERED:
@@ -697,12 +730,21 @@ class Host:
         except RefusedError as refused:
             reason = _refusal_reason(refused.code, refused.message)
             kept = self._next_tick(entry, reason) or self._failed(entry, reason)
+            if refused.code == INDEX_NOT_READY:
+                since_ms = kept.due_ms - entry.interval_ms if entry.interval_ms else entry.start_ms
+                kept = replace(
+                    entry, due_ms=self._next_attempt_ms(max(since_ms, entry.created_ms)), reason=reason
+                )
             self._state.set_entry(entry.id, kept)
         except CrashError as crash:
             self._state.set_entry(entry.id, self._after_crash(entry, f"the command crashed: {crash}"))
         else:
             if entry.id in self._state.outbox:
                 self._state.set_entry(entry.id, self._next_tick(entry, ""))
+
+    def _next_attempt_ms(self, since_ms: int) -> int:
+        """When an input runs again that has waited for an index since this time."""
+        return self._time_ms + min(max((self._time_ms - since_ms) // 4, PAUSE_MS_FIRST), INDEX_PAUSE_MS_MAX)
 
     def _next_tick(self, timer: Entry, reason: str) -> Entry | None:
         if not timer.interval_ms:
@@ -738,7 +780,7 @@ class Host:
 
     def _client_lease(self, lease: int) -> _Lease:
         found = self._state.leases.get(lease)
-        if found is None or found.of_machine:
+        if found is None or found.of_machine or found.retry_ms:
             raise UnknownLeaseError(f"the lease {lease} does not exist, has ended, or is the machine's own")
         return found
 
@@ -750,11 +792,20 @@ class Host:
         return keys
 
     def _end(self, lease: int) -> None:
-        machine, keys = self._machine, self._forget_lease(lease)
-        _typed(
-            machine,
-            lambda: self._run(machine, lambda ctx: machine.lease_ended(ctx, lease, keys), _Origin(), True),
-        )
+        machine, ended, keys = self._machine, self._state.leases[lease], self._forget_lease(lease)
+        try:
+            _typed(
+                machine,
+                lambda: self._run(
+                    machine, lambda ctx: machine.lease_ended(ctx, lease, keys), _Origin(), True
+                ),
+            )
+        except IndexNotReadyError:
+            end_ms = min(ended.deadline_ms, self._time_ms)
+            self._state.leases[lease] = replace(
+                ended, deadline_ms=end_ms, retry_ms=self._next_attempt_ms(end_ms)
+            )
+            self._state.attached.update(dict.fromkeys(keys, lease))
 
     def _as_on_node(
         self,
@@ -762,7 +813,7 @@ class Host:
         run: Callable[[], T],
         check: Callable[[Globals, Callable[[], T]], T] | None = None,
     ) -> T:
-        with clock.set_to(self._time_ms):
+        with clock.set_to(self._time_ms), patch.object(context, "tables", machine.tables):
             if not self.fresh_globals:
                 return run()
             before = Globals(machine.modules)

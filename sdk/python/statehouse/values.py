@@ -47,6 +47,18 @@ class Scalar:
     wit: str
 
 
+@dataclass(frozen=True)
+class FormerNames:
+    """Annotates a field or a task's parameter with its former names."""
+
+    names: tuple[str, ...]
+
+
+def formerly(name: str, /, *later: str) -> FormerNames:
+    """Lists the names that stored values may still have, oldest first: `Annotated[str, formerly("name")]`."""
+    return FormerNames((name, *later))
+
+
 if TYPE_CHECKING:
     # Plain aliases are also classes, as `Table(key=U32)` requires.
     U8 = int

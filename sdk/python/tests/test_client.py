@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from statehouse import U32, MismatchError, Refusal, UnknownCase, Variant
-from statehouse.client import CallError, Client, TypedClient
+from statehouse.client import CallError, Client, DuplicateError, IndexNotReadyError, TypedClient
 
 Fault = Callable[["Handler"], None]
 RENEWED = {"ttl-ms": "1000"}
@@ -360,6 +360,14 @@ def test_typed_errors_are_raised_as_their_classes(cluster: Cluster, counter: Cou
     with pytest.raises(CallError) as other:
         counter.add(1)
     assert (other.value.problem["code"], other.value.may_have_applied) == (7, False)
+
+
+def test_refusals_of_tables_are_typed_and_final(cluster: Cluster, counter: Counter) -> None:
+    for reason, cls in (("DUPLICATE", DuplicateError), ("INDEX_NOT_READY", IndexNotReadyError)):
+        cluster.faults["add"] = [lose_answer, fail(reason)]
+        with pytest.raises(cls) as refused:
+            counter.add(1)
+        assert not refused.value.may_have_applied
 
 
 def test_bad_arguments_and_options_send_nothing(cluster: Cluster, counter: Counter) -> None:

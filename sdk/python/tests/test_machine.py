@@ -71,7 +71,12 @@ def runner(load: Load) -> Runner:
     [
         ("@command\ndef f(a) -> None: ...", "`a` of f has no type hint"),
         ("@command\ndef f(a: int): ...", "f has no type hint for its answer"),
-        ("@command\ndef f(a: set[int]) -> None: ...", "`a` of f: WIT has no type for set"),
+        ("@command\ndef f(a: set) -> None: ...", "`a` of f: WIT has no type for <class 'set'>"),
+        ("@command\ndef f(a: set[list[int]]) -> None: ...", "a set cannot hold list<s64>"),
+        ("import typing\n@query\ndef f() -> typing.Literal['1st']: ...", "`1st` is not a WIT name"),
+        ("import typing\n@query\ndef f() -> typing.Literal['a_b', 'a-b']: ...", "`a-b` is used twice"),
+        ("@command(formerly='g')\ndef f() -> None: ...", "only a @task"),
+        ("@task(formerly='g')\ndef f() -> None: ...\n@task\ndef g() -> None: ...", "`g` is used twice"),
         ("@command\ndef f(a: list) -> None: ...", "WIT has no type for <class 'list'>"),
         ("@command\ndef f(a: int | str) -> None: ...", "declare a Variant"),
         ("@command\ndef f(a: list[U8]) -> None: ...", "write `bytes`"),

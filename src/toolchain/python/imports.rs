@@ -14,6 +14,8 @@ const LIBRARY: &str = "statehouse";
 /// The members of the library that need the interface `messages`, as a machine spells their use.
 const MESSAGES_MEMBERS: &str = "@task .task @remote .remote .after .at .every .cancel .send .post .post_raw \
     .sender .timer .outcome .with_version";
+/// The options of a table that need it too, because timers build indexes and counts.
+const MESSAGES_OPTIONS: [&str; 3] = ["index", "unique", "counted"];
 
 /// Returns the names of the optional imports that the project and its editable packages use.
 pub(super) fn used(directory: &Path, editable: &[PathBuf]) -> Vec<&'static str> {
@@ -46,7 +48,21 @@ pub(super) fn narrow(contract: &str, used: &[&str]) -> String {
 /// Whether the library needs an import for a typed machine with these sources.
 fn library_uses(import: &str, sources: &[String]) -> bool {
     let has_member = |source: &String| MESSAGES_MEMBERS.split(' ').any(|member| mentions(source, member));
-    import != "messages" || sources.iter().any(has_member)
+    import != "messages" || sources.iter().any(|source| has_member(source) || may_declare_index(source))
+}
+
+/// Whether a call of `Table` has one of the `MESSAGES_OPTIONS`, or unpacks its options.
+fn may_declare_index(source: &str) -> bool {
+    let rests = source.match_indices("Table").map(|(at, name)| &source[at + name.len()..]);
+    rests.filter(|rest| rest.starts_with(['(', '['])).any(|rest| {
+        let mut depth = 0;
+        let end = rest.find(|c: char| {
+            depth += i32::from(c == '(') - i32::from(c == ')');
+            c == ')' && depth <= 0
+        });
+        let call = rest[..end.unwrap_or(rest.len())].replace(' ', "");
+        call.contains("**") || MESSAGES_OPTIONS.iter().any(|option| call.contains(&format!("{option}=")))
+    })
 }
 
 /// Whether a source file uses the generated bindings of an import.
@@ -125,7 +141,7 @@ mod tests {
     #[test]
     fn a_typed_machine_imports_messages_only_if_it_uses_them() {
         let project = Sdk::Python.project();
-        for source in ["", "ctx.attach(lease, key)"] {
+        for source in ["", "ctx.attach(lease, key)", "t = Table('index', key=int, value=int)\nindex = 0"] {
             assert_eq!(used_with(&project, source), ["identity"], "{source}");
         }
         for source in [
@@ -133,6 +149,8 @@ mod tests {
             "ctx.at(t, c)",
             "context.sender",
             "seats.with_version(2, Seat, convert)",
+            "Table(name(), key=int, value=TableRow,\n unique = ['a'])",
+            "Table[int, int]('t', key=int, value=int, counted=True)",
             "# wit_world.imports.messages.",
         ] {
             assert_eq!(used_with(&project, source), ["identity", "messages"], "{source}");

@@ -14,9 +14,9 @@ from typing import Any
 package_name, folder = sys.argv[1:]
 cases = json.loads((Path(folder) / "cases.json").read_bytes())
 package = importlib.import_module(package_name)
-library, codec, hints, table, testing = (
+library, codec, hints, keys, testing = (
     importlib.import_module(f"{package_name}.statehouse{name}")
-    for name in ("", ".codec", ".hints", ".table", ".testing")
+    for name in ("", ".codec", ".hints", ".keys", ".testing")
 )
 client_class = next(member for member in vars(package).values() if getattr(member, "_default_machine", None))
 types = {
@@ -71,7 +71,7 @@ for kind, case in [(part, each) for part in ("valid", "invalid", "keys") for eac
         else:
             raise AssertionError(f"accepted: {case}")
     else:
-        assert table.encode_key(of_value, of_value.decode(text, codec.STRICT)).hex() == case["hex"], case
+        assert keys.encode_key(of_value, of_value.decode(text, codec.STRICT)).hex() == case["hex"], case
 
 assert cases["valid"]
 print(host.interface)

@@ -2,7 +2,17 @@
 
 from .calls import Client, Consistency, TypedClient
 from .lease import Lease
-from .transport import CallError
+from .transport import CallError, DuplicateError, IndexNotReadyError
 from .watch import Notification, Watch
 
-__all__ = ["CallError", "Client", "Consistency", "Lease", "Notification", "TypedClient", "Watch"]
+__all__ = [
+    "CallError",
+    "Client",
+    "Consistency",
+    "DuplicateError",
+    "IndexNotReadyError",
+    "Lease",
+    "Notification",
+    "TypedClient",
+    "Watch",
+]

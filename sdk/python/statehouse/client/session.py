@@ -6,7 +6,7 @@ import threading
 import time
 
 from .batch import Batches
-from .transport import Call, CallError, Exchange, Request, Response, Transport
+from .transport import REFUSALS, Call, CallError, Exchange, Request, Response, Transport
 
 RENEWALS = 3
 """Within one time to live."""
@@ -66,7 +66,7 @@ class Commands:
             return self._send_in_session(request, call)
         except CallError as error:
             # The machine's refusal is the one outcome of all attempts.
-            error.may_have_applied = call.in_doubt and error.reason != "REFUSED"
+            error.may_have_applied = call.in_doubt and error.reason not in REFUSALS
             raise
 
     def close(self, call: Call) -> None:

@@ -59,6 +59,18 @@ class CallError(Exception):
         )
 
 
+class DuplicateError(CallError):
+    """The command was refused, because a table already has a row with the same unique values."""
+
+
+class IndexNotReadyError(CallError):
+    """The call was refused, because an index or a count is still being built. A new call may succeed."""
+
+
+REFUSALS = {"REFUSED": CallError, "DUPLICATE": DuplicateError, "INDEX_NOT_READY": IndexNotReadyError}
+"""The reasons that come from the machine, with their classes."""
+
+
 class ForeignResponseError(CallError):
     """The response is a proxy's own, or that of another kind of server. It proves nothing."""
 
@@ -76,7 +88,8 @@ def problem_of(body: bytes, status: int, url: str) -> CallError:
             case {"reason": str(reason), "detail": str(detail), "applied": "no" | "unknown" as applied}:
                 # An expired session applies nothing. Only the caller knows whether earlier attempts did.
                 is_certain = applied == "no" or reason == "SESSION_EXPIRED"
-                return CallError(reason, detail, not is_certain, problem.get("retry") is True, body)
+                cls = REFUSALS.get(reason, CallError)
+                return cls(reason, detail, not is_certain, problem.get("retry") is True, body)
     return foreign(body, status, url)
 
 

@@ -23,7 +23,11 @@ def load() -> dict[str, object]:
         machine = importlib.import_module(layout.MACHINE)
         with importer.top_level_of(scan.file_of(machine)):
             exports = _exports(machine)
-        contents.add_modules(scan.prepare_functions())
+        imported = scan.prepare_functions()
+        # The modules that only functions import may have declared more tables.
+        if find_tables := getattr(exports.get("Behavior"), "statehouse_find_tables", None):
+            find_tables()
+        contents.add_modules(imported)
     except BaseException as error:
         is_final = isinstance(error, scan.BuildError)
         _report(str(error) if is_final else errors.describe(error, building=True))

@@ -1,9 +1,9 @@
-"""The machine of tests/typed/behaviour/cases.txt."""
+"""The machine of tests/typed/behaviour/cases.txt and host.txt."""
 
 import functools
 from dataclasses import dataclass
 
-from statehouse import U32, U64, Context, Event, Refusal, Table, command, query
+from statehouse import U32, U64, Context, Event, Refusal, Table, call, command, on_lease_end, query, task
 
 WIT_PACKAGE = "tests:behaviour"
 
@@ -25,6 +25,8 @@ class Taken(Event):
 numbers = Table("numbers", key=U32, value=int)
 accounts = Table("accounts", key=str, value=Account)
 stock = Table("stock", key=str, value=int)
+notes = Table("notes", key=U32, value=str)
+blobs = Table("blobs", key=str, value=str)
 
 
 @command(refuses=False)
@@ -142,3 +144,73 @@ def cached_left(item: str) -> int:
 @query
 def subtract(a: U64, b: U64) -> U64:
     return a - b
+
+
+@on_lease_end
+def ended(lease: U64, keys: list[str]) -> None:
+    notes.insert("ended:" + ",".join(keys))
+
+
+@task
+def ring(ctx: Context, text: str) -> None:
+    notes.insert(text)
+    if text == "refuse":
+        raise TooFew(0)
+    if text == "crash":
+        raise ValueError(text)
+    if text == "once" and ctx.timer is not None:
+        ctx.cancel(ctx.timer)
+
+
+@command(refuses=False)
+def grant(ctx: Context, ms: U64) -> U64:
+    return ctx.grant(ms / 1000)
+
+
+@command(refuses=False)
+def attach(ctx: Context, lease: U64, key: str) -> None:
+    ctx.attach(lease, key)
+
+
+@command(refuses=False)
+def revoke(ctx: Context, lease: U64) -> None:
+    ctx.revoke(lease)
+
+
+@command(refuses=False)
+def schedule(ctx: Context, ms: U64, repeats: bool, text: str) -> U64:
+    return (ctx.every if repeats else ctx.after)(ms / 1000, call(ring, text))
+
+
+@command(refuses=False)
+def cancel(ctx: Context, timer: U64) -> bool:
+    return ctx.cancel(timer)
+
+
+@command(refuses=False)
+def spend(ctx: Context, what: str, count: U32, size: U32) -> None:
+    text = "x" * size
+    ringing = call(ring, text if what == "timers" else "")
+    for _ in range(count):
+        match what:
+            case "keys":
+                blobs[text] = ""
+            case "values":
+                blobs[""] = text
+            case "events":
+                ctx.emit(Taken(0))
+            case "leases":
+                ctx.grant(1)
+            case "timers":
+                ctx.after(1, ringing)
+
+
+@query
+def noted() -> list[str]:
+    return list(notes.values())
+
+
+@query
+def remaining(ctx: Context, lease: U64) -> U64 | None:
+    seconds = ctx.remaining(lease)
+    return None if seconds is None else round(seconds * 1000)

@@ -1,4 +1,4 @@
-"""Plays the file of cases in $BEHAVIOUR_CASES in the test host."""
+"""Plays the file of cases in $BEHAVIOUR_CASES, and host.txt beside it, in the test host."""
 
 import os
 import re
@@ -7,9 +7,11 @@ from pathlib import Path
 import pytest
 
 import machine
+from statehouse import UnknownLeaseError
 from statehouse.testing import CrashError, Host, RefusedError
 
-CASES = [case.splitlines() for case in Path(os.environ["BEHAVIOUR_CASES"]).read_text().split("\ncase ")[1:]]
+FILES = [Path(os.environ["BEHAVIOUR_CASES"]), Path(os.environ["BEHAVIOUR_CASES"]).with_name("host.txt")]
+CASES = [case.splitlines() for file in FILES for case in file.read_text().split("\ncase ")[1:]]
 assert CASES
 
 
@@ -17,8 +19,21 @@ def result_of(host: Host, action: str) -> str:
     kind, _, request = action.partition(" ")
     if kind == "events":
         return str(len(host.events))
+    if kind == "outbox":
+        entries = (f"{each.id}:{'failed' if each.is_failed else each.attempts}" for each in host.outbox)
+        return f"[{' '.join(entries)}]"
+    if kind == "grant":
+        return str(host.grant(int(request) / 1000))
+    if kind == "advance":
+        host.advance(int(request) / 1000)
+        return "ok"
     try:
+        if kind in ("renew", "revoke"):
+            getattr(host, kind)(int(request))
+            return "ok"
         return {"apply": host.apply, "query": host.query}[kind](request.encode()).decode()
+    except UnknownLeaseError:
+        return "unknown"
     except RefusedError as refused:
         return f"refused {refused.code} {refused.message}"
 

@@ -1,0 +1,246 @@
+"""An index of a table: its entries in the store, and look-ups through them."""
+
+import binascii
+import itertools
+import re
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypedDict, TypeVar, Unpack
+
+from .codec import EnumCodec, Field, OptionCodec, RecordCodec
+from .context import imports
+from .cursor import check_limit, scan
+from .keys import KEY_BYTES_MAX, encode_key, end_of, letters_of
+from .refusals import IndexNotReadyError, bad_request
+from .values import DeclarationError, MismatchError
+
+if TYPE_CHECKING:
+    from .table import Table
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+_TO_URL: Final = bytes.maketrans(b"+/", b"-_")
+_FROM_URL: Final = bytes.maketrans(b"-_", b"+/")
+_FIELD_FORMS: Final = {
+    **dict.fromkeys("uitdf", b".{8}"),
+    **dict.fromkeys("sy", b".*?\0\1"),
+    "b": b".",
+    "g": b".{16}",
+    "n": b"(?:\2|\3.[^\0]*\0|\1.[^\xff]*\xff)",
+}
+"""Matches the bytes of a field, by its letter."""
+
+
+def entries_prefix(table: str, definition: str | None = None) -> bytes:
+    """The prefix of the entries of one index, or of all indexes of the table with this stored name."""
+    return f"\0i\0{table}\0".encode() + (b"" if definition is None else f"{definition}\0".encode())
+
+
+def ready_key(table: str, definition: str) -> bytes:
+    """The key of the row that marks an index as complete."""
+    return f"\0ready\0{table}\0{definition}".encode()
+
+
+class Bounds(TypedDict, total=False):
+    """Selects rows by the field after those with equal values. Bounds mean the same in both directions."""
+
+    start: object
+    """Only this value and greater ones."""
+    after: object
+    """Only greater values."""
+    end: object
+    """Only smaller values."""
+    reverse: bool
+
+
+class Page(NamedTuple, Generic[K, V]):
+    """Some keys with their values, and the cursor of the next page if there is one."""
+
+    rows: list[tuple[K, V]]
+    cursor: str | None
+
+
+class Index(Generic[K, V]):
+    """The rows of a table in the order of some fields, and then of their keys. `Table.by` returns it.
+
+    Each look-up takes the values of the first fields, and raises `IndexNotReadyError` during a build.
+    """
+
+    def __init__(self, table: "Table[K, V]", attributes: tuple[str, ...], is_unique: bool) -> None:
+        self.table = table
+        self.attributes = attributes
+        self.is_unique = is_unique
+
+    def __str__(self) -> str:
+        return f"the index of the table {self.table.name} by {self.title}"
+
+    def get(self, *values: object) -> tuple[K, V] | None:
+        """Returns the key and value of the row that has these values in a unique index."""
+        self.table.check_described()
+        if not self.is_unique:
+            raise TypeError(f"{self} is not unique: use `items`, or declare it with `unique=`")
+        if len(values) != len(self.fields):
+            raise TypeError(f"{self} has {len(self.fields)} fields, and `get` needs a value for each")
+        # Any number of rows may have None, so it identifies no row.
+        found = list(self.items(*values, limit=0 if None in values else 2))
+        if len(found) > 1:
+            raise RuntimeError(
+                f"{self} is unique, but has two older rows with these values: see `statehouse table list`"
+            )
+        return found[0] if found else None
+
+    def items(
+        self, *values: object, limit: int | None = None, **bounds: Unpack[Bounds]
+    ) -> Iterator[tuple[K, V]]:
+        """Iterates over keys and values. It visits each row once, even if the loop moves it in the index."""
+        low, high = self._span(values, bounds)
+        return (item for _, item in self._rows(low, high, bounds, check_limit(limit)))
+
+    def keys(self, *values: object, limit: int | None = None, **bounds: Unpack[Bounds]) -> Iterator[K]:
+        """Iterates over the keys of `items`."""
+        return (key for key, _ in self.items(*values, limit=limit, **bounds))
+
+    def values(self, *values: object, limit: int | None = None, **bounds: Unpack[Bounds]) -> Iterator[V]:
+        """Iterates over the values of `items`."""
+        return (value for _, value in self.items(*values, limit=limit, **bounds))
+
+    def __iter__(self) -> Iterator[K]:
+        return self.keys()
+
+    def __contains__(self, value: object) -> bool:
+        # Python would otherwise look for the field's value among the keys.
+        raise TypeError(
+            "`in` is ambiguous for an index: write `index.get(value)` or `any(index.items(value))`"
+        )
+
+    def page(
+        self, *values: object, limit: int, cursor: str | None = None, **bounds: Unpack[Bounds]
+    ) -> Page[K, V]:
+        """Returns up to `limit` rows after the cursor of the previous page, which may come from a client."""
+        low, high = self._span(values, bounds)
+        if limit < 1:
+            raise bad_request(f"the limit of a page is {limit}: ask for at least 1 row")
+        if cursor and bounds.get("reverse"):
+            high = min(high, self._entry_at(cursor))
+        elif cursor:
+            low = max(low, self._entry_at(cursor) + b"\0")
+        found = list(self._rows(low, high, bounds, limit + 1))
+        following = self._cursor_at(found[limit - 1][0]) if len(found) > limit else None
+        return Page([item for _, item in found[:limit]], following)
+
+    def _cursor_at(self, entry: bytes) -> str:
+        return binascii.b2a_base64(entry[len(self.prefix) :]).translate(_TO_URL, b"=\n").decode()
+
+    def _entry_at(self, cursor: str) -> bytes:
+        try:
+            entry = self.prefix + binascii.a2b_base64(cursor.encode().translate(_FROM_URL) + b"==")
+        except ValueError:
+            entry = self.prefix
+        if len(entry) > KEY_BYTES_MAX or self._cursor_at(entry) != cursor:
+            raise bad_request(f"{cursor!r:.60} is not a cursor: pass the one of the previous page")
+        return entry
+
+    def _span(self, values: tuple[object, ...], bounds: Bounds) -> tuple[bytes, bytes]:
+        self.table.check_described()
+        if bounds and (unknown := sorted(bounds.keys() - Bounds.__optional_keys__)):
+            raise TypeError(f"unknown argument `{unknown[0]}`: use start, after, end, reverse or limit")
+        start, after, end = bounds.get("start"), bounds.get("after"), bounds.get("end")
+        has_range = not (start is after is end is None)
+        if len(values) + has_range > len(self.fields):
+            raise TypeError(f"{self} has no field for {'a range' if has_range else 'the last value'}")
+        self.check_ready()
+        low = equal = self.prefix + b"".join(map(self._encode, self.fields, values))
+        high = end_of(equal)
+        if has_range:
+            field = self.fields[len(values)]
+            if isinstance(codec := field.codec, OptionCodec):
+                low, codec = equal + b"\1", codec.some
+            if isinstance(codec, EnumCodec):
+                raise TypeError(f"{self}: a range of the enum `{field.attribute}` would be alphabetical")
+            if start is not None:
+                low = equal + self._encode(field, start)
+            if after is not None:
+                low = max(low, end_of(equal + self._encode(field, after)))
+            if end is not None:
+                high = equal + self._encode(field, end)
+        # The host refuses longer bounds, and no entry could tell them apart.
+        return low[: KEY_BYTES_MAX + 1], high[: KEY_BYTES_MAX + 1]
+
+    def _encode(self, field: Field, value: object) -> bytes:
+        try:
+            return encode_key(field.codec, value)
+        except MismatchError as error:
+            raise error.inside(f"`{field.attribute}` in {self}") from None
+
+    def _rows(
+        self, low: bytes, high: bytes, bounds: Bounds, limit: int | None
+    ) -> Iterator[tuple[bytes, tuple[K, V]]]:
+        visited: set[bytes] = set()
+        for entry, _ in scan(low, high, bool(bounds.get("reverse")), None, limit) if limit != 0 else ():
+            fields = self._match_fields(entry, len(self.prefix))
+            key = entry[fields.end() :] if fields else b""
+            if key not in visited and (item := self._row_of(entry, key, False)):
+                visited.add(key)
+                yield entry, item
+                if len(visited) == limit:
+                    return
+
+    def _row_of(self, entry: bytes, key: bytes, is_scratch: bool) -> tuple[K, V] | None:
+        """Reads an entry's row. Replacing an unreadable row leaves entries behind, which have none."""
+        table = self.table
+        stored = table.prefix + key
+        if (row := imports().get(stored)) is None:
+            return None
+        item = table.read_item(stored, row, is_scratch)
+        return item if self.head_of(item[1]) + key == entry else None
+
+    # The rest is for the library's own use.
+
+    def prepare(self) -> None:
+        """Checks the declaration, and derives the layout of the entries."""
+        table, record = self.table, self.table.value_codec
+        place = f"an index of the table `{table.name}`"
+        if not isinstance(record, RecordCodec):
+            raise DeclarationError(f"{place}: {record.expected()} has no fields: store a dataclass")
+        known = {field.attribute: field for field in record.fields.fields}
+        self.definition, form = str(table.version), b""
+        for name in self.attributes:
+            if name not in known:
+                raise DeclarationError(f"{place}: unknown field `{name}`; the fields are: {', '.join(known)}")
+            field = known[name]
+            if not (letters := letters_of(field.codec)):
+                raise DeclarationError(
+                    f"{place}: `{name}` is {field.codec.expected()}, which has no order: index a number, "
+                    "str, bytes, bool, enum, datetime, date or UUID"
+                )
+            self.definition += f",{(*field.formerly, field.name)[0]}:{letters}"
+            form += (b"(?:\0|\1%b)" if len(letters) > 1 else b"%b") % _FIELD_FORMS[letters[-1]]
+        self.fields = [known[name] for name in self.attributes]
+        self.title = ", ".join(field.name for field in self.fields)
+        self.prefix = entries_prefix(table.stored_name, self.definition)
+        self.ready_key = ready_key(table.stored_name, self.definition)
+        self._optional = [field.attribute for field in self.fields if isinstance(field.codec, OptionCodec)]
+        self._match_fields = re.compile(form, re.DOTALL).match
+
+    def head_of(self, value: Any) -> bytes:
+        """Returns a value's entry without the row's key."""
+        parts = (encode_key(field.codec, getattr(value, field.attribute)) for field in self.fields)
+        return self.prefix + b"".join(parts)
+
+    def check_ready(self) -> None:
+        if imports().get(self.ready_key) is None:
+            raise IndexNotReadyError(str(self))
+
+    def may_conflict(self, value: V) -> bool:
+        """Whether no other row may have the same fields."""
+        return self.is_unique and None not in map(getattr, itertools.repeat(value), self._optional)
+
+    def first_holder(self, head: bytes, end: bytes) -> K | None:
+        """Returns the smallest key of the readable rows whose entries have this head and precede `end`."""
+        for entry, _ in scan(head, end, False, None, 1):
+            try:
+                if item := self._row_of(entry, entry[len(head) :], True):
+                    return item[0]
+            except MismatchError:
+                continue
+        return None
