@@ -22,7 +22,7 @@ cd "$here"
 target=wasm32-unknown-unknown
 wasi=wasm32-wasip2
 reference=$(cat reference-toolchain.txt)
-guests="kv counter notes limiter queue orders bank plain-bank courier checkout stock tariff branch"
+guests="kv counter notes limiter queue orders bank plain-bank courier checkout stock tariff branch lots plain-lots"
 bad="globals hash-order stack"
 bad_of_wasi="clock randomness"
 check=no
@@ -35,7 +35,7 @@ for argument in "$@"; do
     case $argument in
         --check) check=yes ;;
         --prepare) prepare=yes ;;
-        kv | counter | notes | limiter | queue | orders | bank | plain-bank | courier | checkout | stock | tariff | branch | sqlite)
+        kv | counter | notes | limiter | queue | orders | bank | plain-bank | courier | checkout | stock | tariff | branch | lots | plain-lots | sqlite)
             guests=$argument bad='' bad_of_wasi=''
             ;;
         bad) guests='' ;;
@@ -135,9 +135,7 @@ build() {
         sqlite/link.sh "$built/libstatehouse_sqlite.a" "$built/statehouse_sqlite.wasm"
     fi
     for guest in $guests; do
-        interface=$guest/interface.wit
-        [ -f "$interface" ] || interface=
-        to_component "$(echo "$guest" | tr - _)" "$1/$guest.component.wasm" "$interface"
+        to_component "$(echo "$guest" | tr - _)" "$1/$guest.component.wasm" "$guest"
     done
     for guest in $bad; do
         to_component "bad_$(echo "$guest" | tr - _)" "$1/$guest.component.wasm"
@@ -148,7 +146,7 @@ build() {
     done
 }
 
-# Makes a component, in the file $2, of the core module statehouse_$1, with the interface in the file $3, if given.
+# Makes a component, in the file $2, of the core module statehouse_$1, with the descriptions in the folder $3, if given.
 to_component() {
     "$cargo" run --locked --quiet -p componentize -- \
         "$CARGO_TARGET_DIR/$target/release/statehouse_$1.wasm" "$2" ${3:+"$3"}

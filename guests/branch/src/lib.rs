@@ -6,7 +6,9 @@
 use std::hint::black_box;
 use std::time::Duration;
 
-use statehouse_guest::typed::{Context, Status, Table, Type, View, machine, remote};
+use statehouse_guest::typed::{Context, Status, Table, Type, View, by, machine, remote};
+
+use self::branch::BOOKS;
 
 /// The test makes further versions by patching the last byte.
 static MARKER: [u8; 16] = *b"branch-version:0";
@@ -14,10 +16,14 @@ static MARKER: [u8; 16] = *b"branch-version:0";
 const PROVIDER: &str = "provider";
 const HAS_ROOM: &str = "the outbox has room";
 
-const BOOKS: Table<String, i32> = Table::new("books");
 /// The coins that each standing order has yet to send.
 const REMAINING: Table<String, i32> = Table::new("remaining");
 const BALLAST: Table<u32, String> = Table::new("ballast");
+
+#[derive(Type)]
+struct Item {
+    amount: i32,
+}
 
 /// A request to the payment provider, which answers with the order if it has taken the coin.
 #[derive(Type)]
@@ -34,8 +40,8 @@ trait Peer {
 
 /// Returns the new value.
 fn add(ctx: &Context, item: &str, amount: i32) -> i32 {
-    let value = BOOKS.get(ctx, item).unwrap_or(0) + amount;
-    BOOKS.set(ctx, item, value);
+    let value = BOOKS.get(ctx, item).map_or(0, |item| item.amount) + amount;
+    BOOKS.set(ctx, item, Item { amount: value });
     value
 }
 
@@ -47,6 +53,9 @@ fn book(ctx: &Context, from: &str, to: &str, coins: i32) {
 #[machine(package = "example:branch")]
 pub mod branch {
     use super::*;
+
+    #[table(index(amount), counted)]
+    pub(super) const BOOKS: Table<String, Item> = Table::new("books");
 
     #[init]
     fn init(ctx: &Context, coins: i32, ballast: u32) {
@@ -98,7 +107,7 @@ pub mod branch {
         let last = format!("last from {sender}");
         if add(ctx, &last, 1) != number {
             add(ctx, &format!("jumps from {sender}"), 1);
-            BOOKS.set(ctx, last, number);
+            BOOKS.set(ctx, last, Item { amount: number });
         }
     }
 
@@ -143,10 +152,15 @@ pub mod branch {
         }
     }
 
-    /// All items of the books. A missing one is zero.
+    /// All items of the books, by their amounts. A missing one is zero.
     #[query]
     fn books(view: &View) -> Vec<(String, i32)> {
-        BOOKS.iter(view).collect()
+        by!(BOOKS, amount).iter(view).map(|(name, item)| (name, item.amount)).collect()
+    }
+
+    #[query]
+    fn count(view: &View) -> u32 {
+        BOOKS.count(view) as u32
     }
 
     #[query]

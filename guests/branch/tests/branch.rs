@@ -1,12 +1,11 @@
-//! Tests the committed interface.
+//! Tests the committed descriptions.
 
+#[path = "../../tools/committed.rs"]
+mod committed;
 #[path = "../src/lib.rs"]
 mod source;
 
-use source::branch::Machine;
-
 #[test]
-fn the_committed_interface_is_current() {
-    let described = Machine::interface();
-    assert!(described == include_str!("../interface.wit"), "write this to interface.wit:\n{described}");
+fn the_committed_descriptions_are_current() {
+    committed::check(&source::branch::TestHost::new(0, 0));
 }

@@ -20,6 +20,9 @@ use statehouse_codec::{Mode, Object, Type, decode, encode_call};
 
 /// The code of a refusal whose message is the JSON of a typed error.
 const TYPED_ERROR: u32 = 1;
+/// The codes with which tables refuse a call.
+const DUPLICATE: u32 = 3;
+const INDEX_NOT_READY: u32 = 4;
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -29,6 +32,10 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub enum CallError<E = Infallible> {
     /// The function returned an error, and changed nothing.
     Failed(E),
+    /// A second row would have had the same values in a unique index. Nothing was changed.
+    Duplicate(Refusal),
+    /// The call needs an index or a count that is still being built. Nothing was changed: call again later.
+    IndexNotReady(Refusal),
     /// The machine refused the call in another way, usually because its interface has changed. Nothing was
     /// changed.
     Refused(Refusal),
@@ -49,7 +56,11 @@ impl<E> CallError<E> {
     /// Whether the command may have changed the machine, in any of its attempts.
     pub fn may_have_been_applied(&self) -> bool {
         match self {
-            CallError::Failed(_) | CallError::Refused(_) | CallError::Ended { .. } => false,
+            CallError::Failed(_)
+            | CallError::Duplicate(_)
+            | CallError::IndexNotReady(_)
+            | CallError::Refused(_)
+            | CallError::Ended { .. } => false,
             CallError::Unreadable(_) => true,
             CallError::Request(error) => error.may_have_been_applied(),
         }
@@ -66,6 +77,9 @@ impl<E: fmt::Debug> fmt::Display for CallError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CallError::Failed(error) => write!(f, "the function failed: {error:?}"),
+            CallError::Duplicate(refusal) | CallError::IndexNotReady(refusal) => {
+                f.write_str(&refusal.message)
+            }
             CallError::Refused(Refusal { code, message }) => write!(f, "refused with code {code}: {message}"),
             CallError::Ended { reason: Some(reason), .. } => write!(
                 f,
@@ -104,6 +118,8 @@ fn read<T: Type, E: Type>(applied: Applied, reason: Option<String>) -> Result<An
         }),
         Outcome::Refused(refusal) => Err(match decode(refusal.message.as_bytes(), Mode::Lenient) {
             Ok(error) if refusal.code == TYPED_ERROR => CallError::Failed(error),
+            _ if refusal.code == DUPLICATE => CallError::Duplicate(refusal),
+            _ if refusal.code == INDEX_NOT_READY => CallError::IndexNotReady(refusal),
             _ => CallError::Refused(refusal),
         }),
         Outcome::Host(code) => Err(CallError::Ended { code, reason }),

@@ -183,7 +183,7 @@ fn an_upgrade_resumes_a_chain_that_the_former_code_refused() {
     let mut former = first::TestHost::upgrade_from(&bank).unwrap();
     former.fill(0, 1, 9);
     former.advance(1);
-    assert!(former.outbox()[0].is_failed);
+    assert_eq!(former.outbox(), []);
     let mut bank = second::TestHost::upgrade_from(&former).unwrap();
     bank.finish_migrations();
     assert_eq!((rows_with(&bank, "v2:"), bank.outbox()), (1_000, vec![]));

@@ -36,14 +36,20 @@ pub(super) const PROJECT: &[File] = project! {
     ;
     "README.md",
     "codec/src/base64.rs",
+    "codec/src/decimals.rs",
     "codec/src/lib.rs",
     "codec/src/read.rs",
+    "codec/src/schema.rs",
     "codec/src/shape.rs",
+    "codec/src/sortable.rs",
+    "codec/src/times.rs",
+    "codec/src/uuids.rs",
     "codec/src/value.rs",
     "codec/src/words.rs",
     "codec/src/write.rs",
     "macros/src/atomic.rs",
     "macros/src/derive.rs",
+    "macros/src/discovery.rs",
     "macros/src/lib.rs",
     "macros/src/lost_changes.rs",
     "macros/src/machine.rs",
@@ -74,16 +80,26 @@ pub(super) const PROJECT: &[File] = project! {
     "src/testing/syntax.rs",
     "src/typed/context.rs",
     "src/typed/copies.rs",
+    "src/typed/description.rs",
+    "src/typed/ids.rs",
+    "src/typed/index.rs",
+    "src/typed/indexing.rs",
     "src/typed/interface.rs",
     "src/typed/journal.rs",
     "src/typed/key.rs",
+    "src/typed/layout.rs",
+    "src/typed/lookup.rs",
     "src/typed/messages.rs",
     "src/typed/migration.rs",
     "src/typed/mod.rs",
+    "src/typed/operator.rs",
+    "src/typed/pending.rs",
     "src/typed/runtime.rs",
+    "src/typed/scan.rs",
     "src/typed/table.rs",
     "src/typed/testing.rs",
     "src/typed/versions.rs",
+    "src/typed/writes.rs",
 };
 
 const KEYWORDS: &str = "abstract as async await become box break const continue do dyn else enum extern \
@@ -124,8 +140,13 @@ pub(super) fn client(interface: &Interface, name: &str) -> Vec<(String, String)>
         let text = text.replace("crate-name", &package).replace("crate_name", &package.to_snake_case());
         text.replace("ClientName", &generator.client)
     };
+    let mut manifest = fill(embedded!("sdk-rust/client/cargo.toml"));
+    let features = everyday_crates(interface);
+    if !features.is_empty() {
+        manifest = manifest.replace("\"codec\" }", &format!("\"codec\", features = {features:?} }}"));
+    }
     let mut files = vec![
-        ("Cargo.toml".to_owned(), fill(embedded!("sdk-rust/client/cargo.toml"))),
+        ("Cargo.toml".to_owned(), manifest),
         ("README.md".to_owned(), fill(embedded!("sdk-rust/client/README.md"))),
         ("src/connection.rs".to_owned(), embedded!("sdk-rust/client/connection.rs").to_owned()),
         ("src/lib.rs".to_owned(), generator.library(name)),
@@ -133,6 +154,16 @@ pub(super) fn client(interface: &Interface, name: &str) -> Vec<(String, String)>
     ];
     files.extend(PROJECT.iter().filter_map(|file| codec_file(file, &package)));
     files
+}
+
+/// The crates whose types the interface needs. The codec has a feature for each.
+fn everyday_crates(interface: &Interface) -> Vec<&'static str> {
+    let crates = [
+        ("chrono", interface.uses(&Type::Timestamp) || interface.uses(&Type::Date)),
+        ("rust_decimal", interface.uses(&Type::Decimal)),
+        ("uuid", interface.uses(&Type::Uuid)),
+    ];
+    crates.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect()
 }
 
 /// Copies a file of the codec or its macros. Their packages get the client's name, because Cargo refuses two
@@ -200,6 +231,10 @@ impl<'a> RustClient<'a> {
             | Type::Char => ty.to_string(),
             Type::String => "String".into(),
             Type::Bytes => "Vec<u8>".into(),
+            Type::Timestamp => "chrono::DateTime<chrono::Utc>".into(),
+            Type::Date => "chrono::NaiveDate".into(),
+            Type::Decimal => "rust_decimal::Decimal".into(),
+            Type::Uuid => "uuid::Uuid".into(),
             Type::List(element) => format!("Vec<{}>", self.type_of(element)),
             Type::Option(value) => format!("Option<{}>", self.type_of(value)),
             Type::Tuple(elements) if elements.len() > TUPLE_ELEMENTS_MAX => format!(
@@ -229,6 +264,9 @@ impl<'a> RustClient<'a> {
     fn types(&self) -> String {
         let mut text = format!("//! The types of the machine's interface.\n{HEADER}\n");
         text += "pub use statehouse_codec::{Type, UnknownCase};\n";
+        for name in everyday_crates(self.interface) {
+            text += &format!("pub use statehouse_codec::{name};\n");
+        }
         self.interface.types.iter().fold(text, |text, definition| text + &self.definition(definition))
     }
 
@@ -490,6 +528,13 @@ mod tests {
         for line in dependencies.lines().filter(|line| !line.starts_with('#')) {
             assert!(line.contains("path = ") && !line.contains("version"), "{line}");
         }
+    }
+
+    #[test]
+    fn a_client_enables_only_the_crates_of_its_types() {
+        let wit = "interface queries { type statehouse-date = string; f: func() -> statehouse-date; }";
+        assert!(generated(wit, "m", "Cargo.toml").contains(r#"path = "codec", features = ["chrono"] }"#));
+        assert!(generated(wit, "m", "src/lib.rs").contains("Query<'_, chrono::NaiveDate>"));
     }
 
     #[test]

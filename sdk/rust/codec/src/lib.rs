@@ -20,16 +20,32 @@
 //! Equal values have equal bytes, in every language. Values are read and written in one pass, without an
 //! intermediate tree.
 
-mod base64;
+#[doc(hidden)]
+pub mod base64;
+#[cfg(feature = "rust_decimal")]
+mod decimals;
 mod read;
+#[doc(hidden)]
+pub mod schema;
 mod shape;
+#[doc(hidden)]
+pub mod sortable;
+mod times;
+#[cfg(feature = "uuid")]
+mod uuids;
 #[doc(hidden)]
 pub mod value;
 #[doc(hidden)]
 pub mod words;
 mod write;
 
+#[cfg(feature = "chrono")]
+pub use chrono;
+#[cfg(feature = "rust_decimal")]
+pub use rust_decimal;
 pub use statehouse_macros::Type;
+#[cfg(feature = "uuid")]
+pub use uuid;
 
 pub use self::read::{Error, Mode, Reader, UnknownCase};
 pub use self::shape::{Definition, Kind, Member, Shape};

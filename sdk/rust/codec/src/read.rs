@@ -94,6 +94,7 @@ pub struct Reader<'a> {
     at: usize,
     depth: u32,
     mode: Mode,
+    accepts_former_names: bool,
 }
 
 /// Values.
@@ -105,9 +106,22 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     pub fn new(json: &'a [u8], mode: Mode) -> Result<Reader<'a>, Error> {
         match words::utf8(json) {
-            Ok(json) => Ok(Reader { json, at: 0, depth: 0, mode }),
+            Ok(json) => {
+                Ok(Reader { json, at: 0, depth: 0, mode, accepts_former_names: mode == Mode::Lenient })
+            }
             Err(error) => Err(Error::new(format!("JSON must be UTF-8: {error}"))),
         }
+    }
+
+    /// Lets a strict reader accept the former names of fields, as in the arguments of a waiting timer.
+    #[doc(hidden)]
+    pub fn accept_former_names(&mut self) {
+        self.accepts_former_names = true;
+    }
+
+    #[doc(hidden)]
+    pub fn accepts_former_names(&self) -> bool {
+        self.accepts_former_names
     }
 
     /// Checks that only white space is left.
@@ -241,7 +255,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a tuple, and checks its length.
-    pub(crate) fn tuple(&mut self, shape: &Shape, len: usize, read: ReadMember<'_, 'a>) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn tuple(&mut self, shape: &Shape, len: usize, read: ReadMember<'_, 'a>) -> Result<(), Error> {
         let mut found = 0;
         self.array(shape, &mut |reader, index| {
             found += 1;
@@ -254,7 +269,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an object with any keys. `read` gets a key and reads its value.
-    pub(crate) fn map(
+    #[doc(hidden)]
+    pub fn map(
         &mut self,
         expected: &dyn fmt::Display,
         read: &mut dyn FnMut(&mut Reader<'a>, &str) -> Result<(), Error>,
@@ -276,6 +292,18 @@ impl<'a> Reader<'a> {
     ) -> Result<T, Error> {
         let start = self.at;
         convert(&self.string(expected)?).ok_or_else(|| self.expected_at(start, expected))
+    }
+
+    /// Like [`converted`](Reader::converted), but also for the text of a number.
+    #[cfg(feature = "rust_decimal")]
+    pub(crate) fn number_or_string<T>(
+        &mut self,
+        expected: &dyn fmt::Display,
+        convert: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<T, Error> {
+        let start = self.at;
+        let text = if self.peek() == Some(b'"') { self.string(expected)? } else { self.word().into() };
+        convert(&text).ok_or_else(|| self.expected_at(start, expected))
     }
 
     /// Reads an integer: a number, or also a string if `is_wide`.
@@ -324,7 +352,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes `word` if it comes next.
-    pub(crate) fn take_word(&mut self, word: &str) -> bool {
+    #[doc(hidden)]
+    pub fn take_word(&mut self, word: &str) -> bool {
         let start = self.at;
         let is_next = self.peek() == word.bytes().next() && self.word() == word;
         if !is_next {
@@ -369,7 +398,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips a value of any type.
-    fn skip(&mut self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn skip(&mut self) -> Result<(), Error> {
         const ANY: &str = "a JSON value";
         match self.peek() {
             Some(b'"') => self.string(&ANY).map(drop),

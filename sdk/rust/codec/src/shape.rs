@@ -9,7 +9,7 @@ use std::fmt;
 pub enum Shape {
     /// No value: `()`.
     Unit,
-    /// A built-in type, such as `u32` or `string`.
+    /// A built-in type, such as `u32`, `string` or `timestamp`.
     Primitive(&'static str),
     /// A list of this element.
     List(&'static Shape),
@@ -48,6 +48,18 @@ pub enum Kind {
     Flags,
 }
 
+impl Kind {
+    /// The keyword in WIT.
+    pub fn keyword(self) -> &'static str {
+        match self {
+            Kind::Record => "record",
+            Kind::Variant => "variant",
+            Kind::Enum => "enum",
+            Kind::Flags => "flags",
+        }
+    }
+}
+
 /// A field, parameter, case or flag.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Member {
@@ -75,8 +87,18 @@ impl Shape {
         self.of_value()
     }
 
+    /// Returns the shape for a field with a default. Fails to compile for an option.
+    #[doc(hidden)]
+    pub const fn of_defaulted(self) -> Shape {
+        assert!(
+            !matches!(self, Shape::Option(_)),
+            "an `Option` cannot have a default, because `None` is stored by leaving the field out"
+        );
+        self
+    }
+
     /// The fields, cases or flags of a named type.
-    pub fn members(&self) -> &'static [Member] {
+    pub const fn members(&self) -> &'static [Member] {
         match self {
             Shape::Named(definition) => definition.members,
             _ => &[],
@@ -85,20 +107,30 @@ impl Shape {
 
     /// Writes the type as WIT, with `name` for each named type in it.
     pub fn to_wit(&self, name: &mut dyn FnMut(&'static Definition) -> String) -> String {
+        self.to_wit_with(&mut |keyword, definition| definition.map_or_else(|| keyword.into(), &mut *name))
+    }
+
+    /// Like [`to_wit`](Shape::to_wit), but also calls `name` for built-in types, which have no definition.
+    #[doc(hidden)]
+    pub fn to_wit_with(
+        &self,
+        name: &mut dyn FnMut(&'static str, Option<&'static Definition>) -> String,
+    ) -> String {
         match *self {
             Shape::Unit => "_".into(),
-            Shape::Primitive(keyword) => keyword.into(),
-            Shape::List(element) => format!("list<{}>", element.to_wit(name)),
-            Shape::Option(value) => format!("option<{}>", value.to_wit(name)),
+            Shape::Primitive(keyword) => name(keyword, None),
+            Shape::List(element) => format!("list<{}>", element.to_wit_with(name)),
+            Shape::Option(value) => format!("option<{}>", value.to_wit_with(name)),
             Shape::Tuple(elements) => {
-                let elements: Vec<String> = elements.iter().map(|element| element.to_wit(name)).collect();
+                let elements: Vec<String> =
+                    elements.iter().map(|element| element.to_wit_with(name)).collect();
                 format!("tuple<{}>", elements.join(", "))
             }
-            Shape::Map(key, value) => format!("map<{}, {}>", key.to_wit(name), value.to_wit(name)),
+            Shape::Map(key, value) => format!("map<{}, {}>", key.to_wit_with(name), value.to_wit_with(name)),
             Shape::Result(Shape::Unit, Shape::Unit) => "result".into(),
-            Shape::Result(ok, Shape::Unit) => format!("result<{}>", ok.to_wit(name)),
-            Shape::Result(ok, err) => format!("result<{}, {}>", ok.to_wit(name), err.to_wit(name)),
-            Shape::Named(definition) => name(definition),
+            Shape::Result(ok, Shape::Unit) => format!("result<{}>", ok.to_wit_with(name)),
+            Shape::Result(ok, err) => format!("result<{}, {}>", ok.to_wit_with(name), err.to_wit_with(name)),
+            Shape::Named(definition) => name(definition.name, Some(definition)),
         }
     }
 }

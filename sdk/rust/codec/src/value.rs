@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use crate::read::{parse_integer, short_integer};
-use crate::{Error, Object, Reader, Shape, base64, to_json, words, write};
+use crate::schema::Detail;
+use crate::{Error, Object, Reader, Shape, base64, sortable, to_json, words, write};
 
 /// A type that can be an argument, an answer, an error, an event or a row. Use `#[derive(Type)]` for your own
 /// structs and enums.
@@ -13,17 +14,29 @@ use crate::{Error, Object, Reader, Shape, base64, to_json, words, write};
     message = "`{Self}` is not a type of a machine's interface",
     note = "add `#[derive(Type)]` to your own structs and enums",
     note = "built in are bool, u8 to u64, i8 to i64, f32, f64, char, String, Vec, Option, Result, BTreeMap \
-            and tuples; `usize` and `HashMap` would differ between computers"
+            and tuples; `usize` and `HashMap` would differ between computers",
+    note = "`DateTime<Utc>` and `NaiveDate` need the feature `chrono` of statehouse-guest in Cargo.toml, \
+            `Decimal` needs `rust_decimal`, and `Uuid` needs `uuid`"
 )]
 pub trait Type: Sized + 'static {
     /// The type in WIT.
     const SHAPE: Shape;
+
+    /// A detail for each part of the shape, or none at all.
+    #[doc(hidden)]
+    const DETAILS: &'static [Detail] = &[];
 
     /// Appends the value as JSON.
     fn write(&self, to: &mut Vec<u8>);
 
     /// Reads a value.
     fn read(reader: &mut Reader) -> Result<Self, Error>;
+
+    /// Appends the value as an index has it.
+    #[doc(hidden)]
+    fn write_sortable(&self, to: &mut Vec<u8>) {
+        sortable::write_any(self, to);
+    }
 
     /// A shortcut for a whole text, such as a row. `None` means that it needs a [`Reader`].
     #[doc(hidden)]
@@ -106,6 +119,13 @@ macro_rules! integer {
             }
 
             #[inline]
+            fn write_sortable(&self, to: &mut Vec<u8>) {
+                // All widths take 8 bytes, so a type can be widened later. Negative numbers come first.
+                let flip = u64::from(Self::MIN != 0) << 63;
+                to.extend_from_slice(&(i128::from(*self) as u64 ^ flip).to_be_bytes());
+            }
+
+            #[inline]
             fn decode_short(json: &[u8]) -> Option<Self> {
                 short_integer(json, Self::BITS == 64).filter(|read| read.1 == json.len()).map(|read| read.0)
             }
@@ -158,6 +178,10 @@ macro_rules! floats {
             fn read(reader: &mut Reader) -> Result<Self, Error> {
                 reader.float(&Self::SHAPE)
             }
+
+            fn write_sortable(&self, to: &mut Vec<u8>) {
+                sortable::write_float((*self).into(), to);
+            }
         }
     )*};
 }
@@ -174,6 +198,10 @@ impl Type for bool {
     fn read(reader: &mut Reader) -> Result<bool, Error> {
         let value = reader.take_word("true");
         if value || reader.take_word("false") { Ok(value) } else { Err(reader.expected(&Self::SHAPE)) }
+    }
+
+    fn write_sortable(&self, to: &mut Vec<u8>) {
+        to.push(u8::from(*self));
     }
 }
 
@@ -198,6 +226,10 @@ impl Type for String {
 
     fn read(reader: &mut Reader) -> Result<String, Error> {
         reader.text().map(Cow::into_owned)
+    }
+
+    fn write_sortable(&self, to: &mut Vec<u8>) {
+        sortable::write_bytes(self.as_bytes(), to);
     }
 }
 
@@ -236,6 +268,7 @@ impl Type for Infallible {
 
 impl<T: Type> Type for Vec<T> {
     const SHAPE: Shape = Shape::List(&T::SHAPE.of_value());
+    const DETAILS: &'static [Detail] = &[Detail::of(T::DETAILS)];
 
     fn write(&self, to: &mut Vec<u8>) {
         T::write_list(self.iter(), to);
@@ -248,6 +281,7 @@ impl<T: Type> Type for Vec<T> {
 
 impl<T: Type> Type for Option<T> {
     const SHAPE: Shape = Shape::Option(&T::SHAPE.of_optional());
+    const DETAILS: &'static [Detail] = &[Detail::of(T::DETAILS)];
 
     fn write(&self, to: &mut Vec<u8>) {
         match self {
@@ -262,6 +296,13 @@ impl<T: Type> Type for Option<T> {
         if reader.take_word("null") { Ok(None) } else { T::read(reader).map(Some) }
     }
 
+    fn write_sortable(&self, to: &mut Vec<u8>) {
+        to.push(u8::from(self.is_some()));
+        if let Some(value) = self {
+            value.write_sortable(to);
+        }
+    }
+
     fn absent() -> Option<Self> {
         Some(None)
     }
@@ -273,6 +314,7 @@ impl<T: Type> Type for Option<T> {
 
 impl<T: Type, E: Type> Type for Result<T, E> {
     const SHAPE: Shape = Shape::Result(&T::SHAPE, &E::SHAPE);
+    const DETAILS: &'static [Detail] = &[Detail::of(T::DETAILS), Detail::of(E::DETAILS)];
 
     fn write(&self, to: &mut Vec<u8>) {
         Object::write(to, |object| match self {
@@ -307,6 +349,7 @@ impl<T: Type, E: Type> Type for Result<T, E> {
 
 impl<K: MapKey, V: Type> Type for BTreeMap<K, V> {
     const SHAPE: Shape = Shape::Map(&K::SHAPE, &V::SHAPE.of_value());
+    const DETAILS: &'static [Detail] = &[Detail::of(K::DETAILS), Detail::of(V::DETAILS)];
 
     fn write(&self, to: &mut Vec<u8>) {
         let mut entries: Vec<_> = self.iter().map(|(key, value)| (key.to_text(), value)).collect();
@@ -336,6 +379,7 @@ macro_rules! tuples {
     (@one $($element:ident $index:tt)*) => {
         impl<$($element: Type),*> Type for ($($element,)*) {
             const SHAPE: Shape = Shape::Tuple(&[$($element::SHAPE.of_value()),*]);
+            const DETAILS: &'static [Detail] = &[$(Detail::of($element::DETAILS)),*];
 
             fn write(&self, to: &mut Vec<u8>) {
                 $(

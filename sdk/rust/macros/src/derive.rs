@@ -1,4 +1,4 @@
-//! Expands `#[derive(Type)]`.
+//! Expands `#[derive(Type)]` and `#[derive(Key)]`.
 //!
 //! The code names everything by absolute paths, because the user's types may be called `Option` or `Result`.
 
@@ -6,7 +6,7 @@ use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use syn::{Data, DataEnum, DeriveInput, Error, Fields, FieldsNamed, Ident, Result, Type};
 
-use crate::members::{Field, Label, Passing, Record, check_unique, shape_of};
+use crate::members::{FIELD_OPTIONS, Field, Label, Passing, Record, check_unique, shape_of};
 
 /// Maximum number of flags in a type, as in WIT.
 const FLAGS_MAX: usize = 32;
@@ -14,6 +14,7 @@ const FLAGS_MAX: usize = 32;
 /// The parts of an implementation of `Type`.
 struct Implementation {
     shape: TokenStream,
+    details: TokenStream,
     write: TokenStream,
     read: TokenStream,
     /// Further methods.
@@ -24,7 +25,7 @@ struct Implementation {
 
 impl Implementation {
     fn new(shape: TokenStream, write: TokenStream, read: TokenStream) -> Implementation {
-        Implementation { shape, write, read, methods: quote!(), items: quote!() }
+        Implementation { shape, details: quote!(&[]), write, read, methods: quote!(), items: quote!() }
     }
 }
 
@@ -36,11 +37,13 @@ pub fn expand(input: &DeriveInput, codec: &TokenStream) -> Result<TokenStream> {
         return Err(Error::new_spanned(&input.generics, message));
     }
     let has_fields = matches!(&input.data, Data::Struct(data) if matches!(data.fields, Fields::Named(_)));
-    let label = Label::new(ident, &input.attrs, has_fields.then_some("flags"))?;
-    let Implementation { shape, write, read, methods, items } = match &input.data {
+    let label = Label::new(ident, &input.attrs, if has_fields { &["flags"] } else { &[] })?;
+    let Implementation { shape, details, write, read, methods, items } = match &input.data {
         Data::Struct(data) => match check_fields(ident, &data.fields)? {
-            Fields::Named(fields) if label.is_marked => flags(&label, &record_of(fields, codec)?, codec)?,
-            Fields::Named(fields) => record(&label, &record_of(fields, codec)?, codec),
+            Fields::Named(fields) if label.is_marked => {
+                flags(&label, &record_of(fields, &[], codec)?, codec)?
+            }
+            Fields::Named(fields) => record(&label, &record_of(fields, FIELD_OPTIONS, codec)?, codec),
             Fields::Unnamed(fields) => newtype(&fields.unnamed[0].ty, codec),
             Fields::Unit => return Err(Error::new(ident.span(), "a record needs braces: write `{}`")),
         },
@@ -51,6 +54,7 @@ pub fn expand(input: &DeriveInput, codec: &TokenStream) -> Result<TokenStream> {
         #[automatically_derived]
         impl #codec::Type for #ident {
             const SHAPE: #codec::Shape = #shape;
+            const DETAILS: &'static [#codec::schema::Detail] = #details;
 
             fn write(&self, to: &mut ::std::vec::Vec<u8>) {
                 #write
@@ -95,9 +99,9 @@ fn check_fields<'a>(owner: &Ident, fields: &'a Fields) -> Result<&'a Fields> {
     }
 }
 
-fn record_of(fields: &FieldsNamed, codec: &TokenStream) -> Result<Record> {
+fn record_of(fields: &FieldsNamed, options: &[&str], codec: &TokenStream) -> Result<Record> {
     let field = |field: &syn::Field| {
-        let label = Label::new(field.ident.as_ref().expect("the fields are named"), &field.attrs, None)?;
+        let label = Label::new(field.ident.as_ref().expect("the fields are named"), &field.attrs, options)?;
         Ok(Field { label, ty: field.ty.clone(), passing: Passing::Owned })
     };
     Record::new(fields.named.iter().map(field).collect::<Result<_>>()?, codec)
@@ -131,11 +135,12 @@ fn record(label: &Label, record: &Record, codec: &TokenStream) -> Implementation
     let write = record.write(idents.iter().map(|ident| quote!(&self.#ident)));
     let shape = quote!(<Self as #codec::Type>::SHAPE);
     let read = record.read(&quote!(&#shape), &quote!(#shape.members()));
-    Implementation::new(
+    let implementation = Implementation::new(
         named(&label.name, label, quote!(Record), record.members(), codec),
         quote!(#codec::Object::write(to, #write)),
         quote!(#read ::core::result::Result::Ok(Self { #(#idents: #variables),* })),
-    )
+    );
+    Implementation { details: record.details(), ..implementation }
 }
 
 fn flags(label: &Label, record: &Record, codec: &TokenStream) -> Result<Implementation> {
@@ -165,6 +170,10 @@ fn flags(label: &Label, record: &Record, codec: &TokenStream) -> Result<Implemen
 fn newtype(ty: &Type, codec: &TokenStream) -> Implementation {
     let inner = quote!(<#ty as #codec::Type>);
     let methods = quote! {
+        fn write_sortable(&self, to: &mut ::std::vec::Vec<u8>) {
+            #inner::write_sortable(&self.0, to)
+        }
+
         fn absent() -> ::core::option::Option<Self> {
             #inner::absent().map(Self)
         }
@@ -191,13 +200,18 @@ fn newtype(ty: &Type, codec: &TokenStream) -> Implementation {
         }
     };
     let (write, read) = (quote!(#inner::write(&self.0, to)), quote!(#inner::read(reader).map(Self)));
-    Implementation { methods, ..Implementation::new(quote!(#inner::SHAPE), write, read) }
+    Implementation {
+        methods,
+        details: quote!(#inner::DETAILS),
+        ..Implementation::new(quote!(#inner::SHAPE), write, read)
+    }
 }
 
 /// The code for one case of an enum.
 struct Case {
     label: Label,
     shape: TokenStream,
+    details: TokenStream,
     /// An arm of `match self`.
     write: TokenStream,
     /// An expression for the `Result` of reading the case's value.
@@ -207,12 +221,13 @@ struct Case {
 fn case(owner: &Label, index: usize, label: Label, fields: &Fields, codec: &TokenStream) -> Result<Case> {
     let Label { ident, name, .. } = &label;
     let with_value = |value| quote!(#codec::Object::write(to, |case| { let to = case.key(#name); #value }));
-    let (shape, write, read) = match check_fields(&owner.ident, fields)? {
+    let (shape, details, write, read) = match check_fields(&owner.ident, fields)? {
         Fields::Unit => {
             let json = format!("\"{name}\"");
             let read = quote!(::core::result::Result::Ok(Self::#ident));
             (
                 quote!(#codec::Shape::Unit),
+                quote!(&[]),
                 quote!(Self::#ident => to.extend_from_slice(#json.as_bytes())),
                 read,
             )
@@ -221,10 +236,15 @@ fn case(owner: &Label, index: usize, label: Label, fields: &Fields, codec: &Toke
             let ty = &fields.unnamed[0].ty;
             let write = with_value(quote!(<#ty as #codec::Type>::write(value, to)));
             let read = quote!(<#ty as #codec::Type>::read(reader).map(Self::#ident));
-            (shape_of(ty, codec), quote!(Self::#ident(value) => #write), read)
+            (
+                shape_of(ty, codec),
+                quote!(<#ty as #codec::Type>::DETAILS),
+                quote!(Self::#ident(value) => #write),
+                read,
+            )
         }
         Fields::Named(fields) => {
-            let record = record_of(fields, codec)?;
+            let record = record_of(fields, FIELD_OPTIONS, codec)?;
             let (idents, variables) = (idents(&record), record.variables());
             let value = quote!(Self::#ident { #(#idents: #variables),* });
             let write = record.write(variables.iter().map(ToTokens::to_token_stream));
@@ -233,16 +253,21 @@ fn case(owner: &Label, index: usize, label: Label, fields: &Fields, codec: &Toke
             let read = record.read(&quote!(&#shape), &quote!(#shape.members()));
             let name = format!("{}-{name}", owner.name);
             let shape = named(&name, &label, quote!(Record), record.members(), codec);
-            (shape, quote!(#value => #write), quote!({ #read ::core::result::Result::Ok(#value) }))
+            (
+                shape,
+                record.details(),
+                quote!(#value => #write),
+                quote!({ #read ::core::result::Result::Ok(#value) }),
+            )
         }
     };
-    Ok(Case { label, shape, write, read })
+    Ok(Case { label, shape, details, write, read })
 }
 
 fn variant(label: &Label, data: &DataEnum, codec: &TokenStream) -> Result<Implementation> {
     let (mut cases, mut unknown, mut kind) = (Vec::new(), None, quote!(Enum));
     for variant in &data.variants {
-        let case_label = Label::new(&variant.ident, &variant.attrs, Some("unknown"))?;
+        let case_label = Label::new(&variant.ident, &variant.attrs, &["unknown"])?;
         if !case_label.is_marked {
             cases.push(case(label, cases.len(), case_label, &variant.fields, codec)?);
             kind = if matches!(variant.fields, Fields::Unit) { kind } else { quote!(Variant) };
@@ -283,5 +308,52 @@ fn variant(label: &Label, data: &DataEnum, codec: &TokenStream) -> Result<Implem
         })
     };
     let shape = named(&label.name, label, kind, quote!(&[#(#members),*]), codec);
-    Ok(Implementation { items, ..Implementation::new(shape, write, read) })
+    let details = cases.iter().map(|case| &case.details);
+    let details = quote!(&[#(#codec::schema::Detail::of(#details)),*]);
+    let methods = quote! {
+        fn write_sortable(&self, to: &mut ::std::vec::Vec<u8>) {
+            #codec::sortable::write_bytes(#codec::Variant::case_name(self).as_bytes(), to)
+        }
+    };
+    Ok(Implementation { details, methods, items, ..Implementation::new(shape, write, read) })
+}
+
+/// Implements `Key` for an enum without values, or for a struct around a key.
+pub fn key(input: &DeriveInput) -> Result<TokenStream> {
+    let (ident, typed) = (&input.ident, quote!(::statehouse_guest::typed));
+    let (write, read) = match &input.data {
+        Data::Enum(data) if data.variants.iter().all(|case| matches!(case.fields, Fields::Unit)) => {
+            (quote!(#typed::Type::write_sortable(self, to)), quote!(#typed::runtime::read_case(bytes)))
+        }
+        Data::Struct(syn::DataStruct { fields: Fields::Unnamed(fields), .. })
+            if fields.unnamed.len() == 1 =>
+        {
+            let ty = &fields.unnamed[0].ty;
+            (
+                quote!(#typed::AsKey::<#ty>::write_key(&self.0, to)),
+                quote!(#typed::Key::read_key(bytes).map(Self)),
+            )
+        }
+        _ => {
+            let message = "a key is an enum without values, or a struct with one unnamed field: use a tuple";
+            return Err(Error::new(ident.span(), message));
+        }
+    };
+    Ok(quote! {
+        #[automatically_derived]
+        impl #typed::AsKey<#ident> for #ident {
+            fn write_key(&self, to: &mut ::std::vec::Vec<u8>) {
+                #write
+            }
+        }
+
+        #[automatically_derived]
+        impl #typed::Key for #ident {
+            ::statehouse_guest::key_is_type!();
+
+            fn read_key(bytes: &mut &[u8]) -> ::core::option::Option<Self> {
+                #read
+            }
+        }
+    })
 }

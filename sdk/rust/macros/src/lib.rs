@@ -2,6 +2,7 @@
 
 mod atomic;
 mod derive;
+mod discovery;
 mod lost_changes;
 mod machine;
 mod members;
@@ -30,12 +31,23 @@ pub fn derive_type(input: TokenStream) -> TokenStream {
 ///
 /// - `#[wit(name = "other-name")]` renames a type, a field or a case.
 /// - `#[wit(flags)]` makes a struct of `bool` fields a set of flags.
+/// - `#[wit(formerly = "old-name")]` lets a field read the rows that have its former name.
+/// - `#[wit(default = value)]` or `#[wit(default)]` gives a field a value in the rows that lack it.
 // The same derive for crates that reach the codec only through `statehouse-guest`.
 #[proc_macro_derive(GuestType, attributes(wit))]
 pub fn derive_guest_type(input: TokenStream) -> TokenStream {
     let input = parse_macro_input!(input as DeriveInput);
     let codec = quote!(::statehouse_guest::typed::codec);
     derive::expand(&input, &codec).unwrap_or_else(syn::Error::into_compile_error).into()
+}
+
+/// Makes a type with `#[derive(Type)]` usable as a table's key: an enum without values, which sorts by the
+/// names of its cases, or a struct with one unnamed field.
+#[proc_macro_derive(Key)]
+pub fn derive_key(input: TokenStream) -> TokenStream {
+    derive::key(&parse_macro_input!(input as DeriveInput))
+        .unwrap_or_else(syn::Error::into_compile_error)
+        .into()
 }
 
 /// Makes a module a machine. Mark its functions with `#[command]`, `#[task]`, `#[query]`, `#[init]`,
@@ -46,8 +58,10 @@ pub fn derive_guest_type(input: TokenStream) -> TokenStream {
 ///
 /// `#[table(version = 3, from_1 = f, from_2 = g)]` on a table's constant in the module gives the table a
 /// version. Each function converts a row of its version to the next one.
+/// `#[table(index(seller, ends), unique(code), counted)]` gives it indexes and a count.
 ///
-/// `#[machine(package = "example:bank")]` names the interface's package.
+/// `#[machine(package = "example:bank")]` names the interface's package. `#[machine(tables(other::USERS))]`
+/// adds tables to the description that are declared by another crate or by a macro.
 #[proc_macro_attribute]
 pub fn machine(options: TokenStream, module: TokenStream) -> TokenStream {
     machine::expand(options.into(), module.into()).unwrap_or_else(syn::Error::into_compile_error).into()

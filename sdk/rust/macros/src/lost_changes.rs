@@ -35,11 +35,26 @@ pub fn context_of(function: &ItemFn) -> Option<Ident> {
     })
 }
 
-/// The `TABLE` of `TABLE.method(ctx, ..)`.
+/// The `TABLE` of `TABLE.method(ctx, ..)`, or of `by!(TABLE, ..).equal(..).method(ctx, ..)`.
 pub fn receiving_table(call: &ExprMethodCall, methods: &str, context: &Ident) -> Option<String> {
-    let (Expr::Path(table), Expr::Path(first)) = (&*call.receiver, call.args.first()?) else { return None };
-    let name = table.path.segments.last()?.ident.to_string();
+    let Expr::Path(first) = call.args.first()? else { return None };
+    let name = match &*call.receiver {
+        Expr::Path(table) => table.path.segments.last()?.ident.to_string(),
+        lookup => table_of_lookup(lookup)?,
+    };
     (is_among(&call.method, methods) && first.path.is_ident(context)).then_some(name)
+}
+
+/// The `TABLE` of an expression that begins with `by!(TABLE, ..)`.
+pub fn table_of_lookup(lookup: &Expr) -> Option<String> {
+    match lookup {
+        Expr::MethodCall(call) => table_of_lookup(&call.receiver),
+        Expr::Macro(syn::ExprMacro { mac, .. }) if mac.path.segments.last()?.ident == "by" => {
+            let table = mac.tokens.clone().into_iter().take_while(|token| token.to_string() != ",");
+            idents(table.collect()).last().map(Ident::to_string)
+        }
+        _ => None,
+    }
 }
 
 /// Checks a function with this context. With `answers`, its result goes to a client, so returning a row does
@@ -231,7 +246,7 @@ impl Search {
         let value =
             call.args.last().map(|last| if let Expr::Reference(to) = last { &*to.expr } else { last });
         let stored = value.and_then(|value| self.variable(value)).filter(|row| row.is_own_read);
-        let stored = stored.filter(|_| call.method == "set").map(|row| row.name.clone());
+        let stored = stored.filter(|_| is_among(&call.method, "set try_set")).map(|row| row.name.clone());
         self.suspects.retain(|suspect| stored.as_ref().is_some_and(|stored| *stored != suspect.variable));
     }
 
@@ -341,7 +356,7 @@ impl VisitMut for Search {
 
     fn visit_macro_mut(&mut self, invocation: &mut syn::Macro) {
         let name = invocation.path.get_ident();
-        if !name.is_some_and(|name| is_among(name, "assert assert_eq debug_assert format")) {
+        if !name.is_some_and(|name| is_among(name, "assert assert_eq by debug_assert format")) {
             self.pass_on(&invocation.tokens);
             if idents(invocation.tokens.clone()).contains(&self.context) {
                 self.suspects.clear();
@@ -354,7 +369,15 @@ impl VisitMut for Search {
         self.visit_local_init_mut(init);
         let (row, rows) = (self.source(&init.expr, false), self.source(&init.expr, true));
         let (outer, is_own_read) = (self.variables.len(), self.is_read(&init.expr));
-        self.bind(&mut local.pat, row.as_deref().or(rows.as_deref()));
+        let pattern = match &mut local.pat {
+            // A page of an index is `(rows, cursor)`.
+            Pat::Tuple(page) if row.is_none() && rows.is_some() && page.elems.len() == 2 => {
+                self.bind(&mut page.elems[1], None);
+                &mut page.elems[0]
+            }
+            pattern => pattern,
+        };
+        self.bind(pattern, row.as_deref().or(rows.as_deref()));
         if let Some(variable) = self.variables[outer..].last_mut() {
             (variable.is_list, variable.is_own_read) = (row.is_none() && rows.is_some(), is_own_read);
         }

@@ -2,14 +2,15 @@
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
-use syn::parse::Parser;
+use syn::parse::{Parse, Parser};
 use syn::spanned::Spanned;
 use syn::{
     Error, FnArg, GenericArgument, Item, ItemFn, ItemMod, LitStr, Pat, PathArguments, Result, ReturnType,
     Signature, Type, parse_quote,
 };
 
-use crate::members::{Field, Label, Passing, Record, check_unique, docs, is_name};
+use crate::discovery::{Discovery, discover};
+use crate::members::{FIELD_OPTIONS, Field, Label, Passing, Record, check_unique, docs, is_name};
 use crate::{atomic, lost_changes, overwrites, tables};
 
 /// The purposes of a machine's functions.
@@ -73,25 +74,28 @@ pub fn runtime() -> TokenStream {
 
 pub fn expand(options: TokenStream, module: TokenStream) -> Result<TokenStream> {
     const USAGE: &str = "`#[machine]` belongs on a module with a body: `#[machine] mod bank { .. }`";
-    let package = package(options)?;
+    let (package, listed) = parse_options(options)?;
     let Item::Mod(mut module @ ItemMod { content: Some(_), .. }) = syn::parse2(module)? else {
         return Err(Error::new(Span::call_site(), USAGE));
     };
     let docs = docs(&module.attrs);
     let (_, items) = module.content.as_mut().expect("the pattern checks it");
-    let (mut functions, mut versioned, mut errors) = (Vec::new(), Vec::new(), Vec::new());
+    let discovery = discover(&module.ident, items, &listed);
+    let (mut functions, mut marked, mut errors) = (Vec::new(), Vec::new(), Vec::new());
     for item in items.iter_mut() {
         let taken = match item {
             Item::Fn(item) => Function::take(item).map(|function| functions.extend(function)),
-            Item::Const(item) => tables::take(item).map(|table| versioned.extend(table)),
+            Item::Const(item) => tables::take(item).map(|table| marked.extend(table)),
             _ => Ok(()),
         };
         errors.extend(taken.err());
     }
     errors.extend(check(&functions).err());
-    let mut declarations = Vec::new();
+    if marked.iter().any(|table| table.has_unique_index) {
+        // Ignoring the result of `try_set` would lose a write.
+        module.attrs.insert(0, parse_quote!(#[deny(unused_must_use)]));
+    }
     if cfg!(feature = "strict") {
-        declarations = tables::declarations(items);
         for item in functions_in(items) {
             let has_role = functions.iter().any(|function| function.label.ident == item.sig.ident);
             let Some(context) = lost_changes::context_of(item) else { continue };
@@ -102,8 +106,8 @@ pub fn expand(options: TokenStream, module: TokenStream) -> Result<TokenStream> 
     make_atomic(items, &functions);
     // The functions stay in any case, so that the compiler and editors go on checking them.
     items.push(Item::Verbatim(if errors.is_empty() {
-        let interface = interface(&package, &docs, &functions, &declarations);
-        let dispatch = dispatch(&functions, &versioned);
+        let interface = interface(&package, &docs, &functions, &discovery, &marked);
+        let dispatch = dispatch(&functions, &marked, !discovery.candidates.is_empty());
         [interface, calls(&functions), dispatch, test_host(&functions)].into_iter().collect()
     } else {
         errors.iter().map(Error::to_compile_error).collect()
@@ -125,11 +129,17 @@ fn make_atomic(items: &mut [Item], functions: &[Function]) {
     functions_in(items).filter(writes).for_each(|item| atomic::wrap(item, &wrapped));
 }
 
-fn package(options: TokenStream) -> Result<String> {
-    let mut package = "local:machine".to_owned();
+/// Returns the package, and the listed tables.
+fn parse_options(options: TokenStream) -> Result<(String, Vec<syn::Expr>)> {
+    let (mut package, mut listed) = ("local:machine".to_owned(), Vec::new());
     let parser = syn::meta::parser(|option| {
-        if !option.path.is_ident("package") {
-            return Err(option.error("expected `package = \"namespace:name\"`"));
+        if option.path.is_ident("tables") {
+            let tables;
+            syn::parenthesized!(tables in option.input);
+            listed.extend(tables.parse_terminated(syn::Expr::parse, syn::Token![,])?);
+            return Ok(());
+        } else if !option.path.is_ident("package") {
+            return Err(option.error("expected `package = \"namespace:name\"` or `tables(PATH, ..)`"));
         }
         let text: LitStr = option.value()?.parse()?;
         package = text.value();
@@ -139,7 +149,7 @@ fn package(options: TokenStream) -> Result<String> {
         }
     });
     parser.parse2(options)?;
-    Ok(package)
+    Ok((package, listed))
 }
 
 fn check(functions: &[Function]) -> Result<()> {
@@ -183,7 +193,9 @@ impl Function {
             return Err(Error::new_spanned(second, "a function can have only one of these attributes"));
         }
         marks[0].meta.require_path_only()?;
-        Function::new(role, Label::new(&original.sig.ident, &original.attrs, None)?, &original.sig).map(Some)
+        let options: &[&str] = if role == Role::Task { &["formerly"] } else { &[] };
+        Function::new(role, Label::new(&original.sig.ident, &original.attrs, options)?, &original.sig)
+            .map(Some)
     }
 
     fn new(role: Role, label: Label, signature: &Signature) -> Result<Function> {
@@ -198,7 +210,7 @@ impl Function {
             role,
             label,
             event,
-            arguments: Arguments::new(inputs)?,
+            arguments: Arguments::new(inputs, if role == Role::Task { FIELD_OPTIONS } else { &[] })?,
             result: result_type(signature),
         })
     }
@@ -230,14 +242,20 @@ impl Function {
             (_, Some(_)) => quote!(#runtime::context::<#event>(&__journal)),
             (_, None) => quote!(#runtime::context::<::statehouse_guest::typed::NoEvents>(&__journal)),
         };
-        let context = quote_spanned!(self.event.as_ref().map_or(ident.span(), Spanned::span)=> &#context);
+        let variable = quote!(__context);
+        let first = quote_spanned!(self.event.as_ref().map_or(ident.span(), Spanned::span)=> &#variable);
         let answer = if self.role.is_hook() { quote!(hook_answer) } else { quote!(answer) };
-        let answer = quote!(#runtime::#answer::<#result>(&self::#ident(#context, #arguments)));
+        let answer = quote!({
+            let #variable = #context;
+            let __result = self::#ident(#first, #arguments);
+            #runtime::check_refusal(&#variable)?;
+            #runtime::#answer::<#result>(&__result)
+        });
         if self.role == Role::Query {
             return answer;
         }
         quote! {
-            let __journal = #runtime::Journal::new(change, store);
+            let __journal = #runtime::Journal::new(change, store, Self::INTERFACE.indexed);
             let __answer = #answer;
             __journal.finish(&__answer);
             __answer
@@ -264,8 +282,8 @@ impl Function {
 }
 
 impl Arguments {
-    pub fn new<'a>(inputs: impl Iterator<Item = &'a FnArg>) -> Result<Arguments> {
-        let (fields, declared) = inputs.map(parameter).collect::<Result<_>>()?;
+    pub fn new<'a>(inputs: impl Iterator<Item = &'a FnArg>, options: &[&str]) -> Result<Arguments> {
+        let (fields, declared) = inputs.map(|input| parameter(input, options)).collect::<Result<_>>()?;
         Ok(Arguments { record: Record::new(fields, &codec())?, declared })
     }
 
@@ -330,7 +348,7 @@ fn ungrouped(ty: &Type) -> &Type {
 }
 
 /// Reads a parameter. Also returns its type as declared.
-fn parameter(input: &FnArg) -> Result<(Field, Type)> {
+fn parameter(input: &FnArg, options: &[&str]) -> Result<(Field, Type)> {
     let unnamed =
         || Error::new_spanned(input, "this parameter needs a plain name, which callers use in JSON");
     let FnArg::Typed(input) = input else { return Err(unnamed()) };
@@ -350,7 +368,10 @@ fn parameter(input: &FnArg) -> Result<(Field, Type)> {
         },
         ty => (ty.clone(), Passing::Owned),
     };
-    Ok((Field { label: Label::new(&pattern.ident, &input.attrs, None)?, ty, passing }, (*input.ty).clone()))
+    Ok((
+        Field { label: Label::new(&pattern.ident, &input.attrs, options)?, ty, passing },
+        (*input.ty).clone(),
+    ))
 }
 
 /// Defines `Machine` and its description.
@@ -358,12 +379,21 @@ fn interface(
     package: &str,
     docs: &TokenStream,
     functions: &[Function],
-    tables: &[TokenStream],
+    Discovery { candidates, warnings }: &Discovery,
+    marked: &[tables::Marked],
 ) -> TokenStream {
     let (codec, runtime, event) = (codec(), runtime(), event_type(functions));
     let [commands, queries, init, upgrade] = [Role::Command, Role::Query, Role::Init, Role::Upgrade]
         .map(|role| with_role(functions, role).map(Function::description).collect::<Vec<_>>());
+    let tasks = with_role(functions, Role::Task).map(|task| {
+        let (function, formerly) = (task.description(), &task.label.formerly);
+        let details = task.arguments.record.details();
+        quote!(#runtime::Task { function: #function, formerly: &[#(#formerly),*], details: #details })
+    });
+    let indexed = tables::indexed(marked);
     quote! {
+        #warnings
+
         /// The machine that the component exports.
         pub struct Machine;
 
@@ -374,11 +404,13 @@ fn interface(
                 commands: &[#(#commands),*],
                 queries: &[#(#queries),*],
                 hooks: &[#(#init,)* #(#upgrade,)*],
+                tasks: &[#(#tasks),*],
+                indexed: #indexed,
                 event: <#event as #codec::Type>::SHAPE,
                 tables: || {
                     #[allow(unused_imports, reason = "only constants of other types need it")]
                     use #runtime::NoTable as _;
-                    ::std::vec![#(#tables),*]
+                    ::std::vec![#(#candidates),*]
                 },
             };
 
@@ -419,16 +451,15 @@ fn calls(functions: &[Function]) -> TokenStream {
 /// An expression that finds the function of `command`. Only a machine with tasks asks for the command's
 /// origin, which needs the import `messages`.
 fn find_command(functions: &[Function]) -> TokenStream {
-    let tasks: Vec<_> = with_role(functions, Role::Task).map(Function::description).collect();
-    if tasks.is_empty() {
+    if with_role(functions, Role::Task).next().is_none() {
         return quote!(Self::INTERFACE.command(command));
     }
-    quote!(Self::INTERFACE.command_or_task(const { &[#(#tasks),*] }, change, command))
+    quote!(Self::INTERFACE.command_or_task(change, command))
 }
 
 /// Implements `Stored`.
-fn dispatch(functions: &[Function], versioned: &[syn::Ident]) -> TokenStream {
-    let (guest, runtime, event) = (quote!(::statehouse_guest), runtime(), event_type(functions));
+fn dispatch(functions: &[Function], marked: &[tables::Marked], has_tables: bool) -> TokenStream {
+    let (guest, event) = (quote!(::statehouse_guest), event_type(functions));
     let [commands, queries] = [&[Role::Command, Role::Task][..], &[Role::Query]].map(|roles| {
         let arms =
             roles.iter().flat_map(|role| with_role(functions, *role)).enumerate().map(|(index, function)| {
@@ -443,7 +474,16 @@ fn dispatch(functions: &[Function], versioned: &[syn::Ident]) -> TokenStream {
     });
     let lease_ended = with_role(functions, Role::LeaseEnded).map(|f| f.call(&event, &quote!(ended.into())));
     let find_command = find_command(functions);
-    let [on_creation, on_upgrade, on_command, on_query] = tables::migration_calls(versioned);
+    let [on_creation, on_upgrade, on_command, on_query] = tables::background_calls(marked);
+    // The operator's functions are looked for last, so that other calls do not pay for them.
+    let (operator, result) = (quote!(#guest::typed::operator), quote!(::core::result::Result));
+    let (other_command, other_query) = match has_tables {
+        true => (
+            quote!(#operator::command(Self::INTERFACE, change, store, command, unknown)),
+            quote!(#operator::query(Self::INTERFACE, view, store, query, unknown)),
+        ),
+        false => (quote!(#result::Err(unknown)), quote!(#result::Err(unknown))),
+    };
     let context = quote!(change: &#guest::Change<'_>, store: &mut #guest::Store<'_>);
     quote! {
         #[automatically_derived]
@@ -462,17 +502,21 @@ fn dispatch(functions: &[Function], versioned: &[syn::Ident]) -> TokenStream {
 
             fn command(#context, command: &[u8]) -> #guest::Answer {
                 #on_command
-                let (index, call) = #find_command?;
-                #commands
+                match #find_command {
+                    #result::Ok((index, call)) => #commands,
+                    #result::Err(unknown) => #other_command,
+                }
             }
 
             fn query(view: &#guest::View<'_>, store: &#guest::Store<'_>, query: &[u8]) -> #guest::Answer {
-                if query == #runtime::DESCRIBE {
-                    return ::core::result::Result::Ok(Self::INTERFACE.to_wit().into_bytes());
+                if let ::core::option::Option::Some(description) = Self::INTERFACE.describe(query) {
+                    return #result::Ok(description);
                 }
                 #on_query
-                let (index, call) = Self::INTERFACE.query(query)?;
-                #queries
+                match Self::INTERFACE.query(query) {
+                    #result::Ok((index, call)) => #queries,
+                    #result::Err(unknown) => #other_query,
+                }
             }
 
             #(fn lease_ended(#context, ended: &#guest::LeaseEnd) -> #guest::Answer { #lease_ended })*
@@ -482,20 +526,20 @@ fn dispatch(functions: &[Function], versioned: &[syn::Ident]) -> TokenStream {
 
 /// The method of the test host for a command or query.
 fn test_method(function: &Function) -> Option<TokenStream> {
-    let (receiver, send) = match function.role {
-        Role::Command => (quote!(&mut self), quote!(test_command)),
-        Role::Query => (quote!(&self), quote!(test_query)),
+    let (receiver, send, host) = match function.role {
+        Role::Command => (quote!(&mut self), quote!(test_command), quote!(Machine::INTERFACE, &mut self.0)),
+        Role::Query => (quote!(&self), quote!(test_query), quote!(&self.0)),
         _ => return None,
     };
     let Function { label: Label { ident, name, .. }, result, .. } = function;
     let is_taken = TEST_METHODS.iter().any(|method| ident == method);
     let method = if is_taken { format_ident!("{ident}_") } else { ident.clone() };
     let (runtime, (parameters, write)) = (runtime(), function.arguments.writer());
-    let (docs, borrow) = (format!("Calls `{name}`."), (function.role == Role::Command).then(|| quote!(mut)));
+    let docs = format!("Calls `{name}`.");
     Some(quote! {
         #[doc = #docs]
         pub fn #method(#receiver, #parameters) -> #result {
-            #runtime::#send::<#result>(&#borrow self.0, #name, #write)
+            #runtime::#send::<#result>(#host, #name, #write)
         }
     })
 }

@@ -5,7 +5,7 @@ use proc_macro2::TokenStream;
 use quote::{format_ident, quote, quote_spanned};
 use syn::ext::IdentExt;
 use syn::spanned::Spanned;
-use syn::{Attribute, Error, Expr, Ident, LitStr, Result, Type};
+use syn::{Attribute, Error, Expr, Ident, LitStr, Result, Token, Type, parse_quote};
 
 /// The name and the documentation of an item in the interface.
 pub struct Label {
@@ -15,21 +15,34 @@ pub struct Label {
     pub docs: TokenStream,
     /// Whether `#[wit(..)]` has the word that this kind of item may have.
     pub is_marked: bool,
+    /// The former names of a field or task, oldest first.
+    pub formerly: Vec<String>,
+    /// The value of a missing field.
+    pub default: Option<Expr>,
 }
 
+/// The options of a field of a struct, and of a task's parameter.
+pub const FIELD_OPTIONS: &[&str] = &["formerly", "default"];
+
 impl Label {
-    /// Reads an item's attributes. `#[wit(..)]` may contain `name` and the word `mark`.
-    pub fn new(ident: &Ident, attributes: &[Attribute], mark: Option<&str>) -> Result<Label> {
+    /// Reads an item's attributes. `#[wit(..)]` may contain `name` and these options.
+    pub fn new(ident: &Ident, attributes: &[Attribute], options: &[&str]) -> Result<Label> {
         let (mut name, mut is_marked) = (ident.unraw().to_string().to_kebab_case(), false);
+        let (mut formerly, mut default) = (Vec::new(), None);
         for attribute in attributes.iter().filter(|attribute| attribute.path().is_ident("wit")) {
             attribute.parse_nested_meta(|option| {
-                if option.path.is_ident("name") {
-                    name = option.value()?.parse::<LitStr>()?.value();
-                } else if mark.is_some_and(|mark| option.path.is_ident(mark)) {
-                    is_marked = true;
-                } else {
-                    let other = mark.map(|mark| format!(" or `{mark}`")).unwrap_or_default();
-                    return Err(option.error(format!("expected `name = \"..\"`{other}")));
+                match options.iter().copied().chain(["name"]).find(|known| option.path.is_ident(known)) {
+                    Some("name") => name = option.value()?.parse::<LitStr>()?.value(),
+                    Some("formerly") => formerly.push(former_name(&option.value()?.parse()?)?),
+                    Some("default") if option.input.peek(Token![=]) => {
+                        default = Some(option.value()?.parse()?)
+                    }
+                    Some("default") => default = Some(parse_quote!(::core::default::Default::default())),
+                    Some(_) => is_marked = true,
+                    None => {
+                        let others: String = options.iter().map(|other| format!(" or `{other}`")).collect();
+                        return Err(option.error(format!("expected `name = \"..\"`{others}")));
+                    }
                 }
                 Ok(())
             })?;
@@ -41,7 +54,7 @@ impl Label {
             );
             return Err(Error::new(ident.span(), message));
         }
-        Ok(Label { ident: ident.clone(), name, docs: docs(attributes), is_marked })
+        Ok(Label { ident: ident.clone(), name, docs: docs(attributes), is_marked, formerly, default })
     }
 
     /// An expression for the `Member` with this label.
@@ -49,6 +62,12 @@ impl Label {
         let Label { name, docs, .. } = self;
         quote!(#codec::Member { name: #name, docs: #docs, shape: #shape })
     }
+}
+
+/// Reads a former name, as it was in WIT or in Rust.
+fn former_name(text: &LitStr) -> Result<String> {
+    let name = [text.value(), text.value().to_kebab_case()].into_iter().find(|name| is_name(name));
+    name.ok_or_else(|| Error::new(text.span(), "expected a former name, such as \"nick-name\""))
 }
 
 pub fn docs(attributes: &[Attribute]) -> TokenStream {
@@ -66,10 +85,12 @@ pub fn is_name(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_alphabetic()) && name.split('-').all(is_word)
 }
 
-/// Refuses two items with the same name in WIT, which ignores case.
+/// Refuses two items with the same present or former name in WIT, which ignores case.
 pub fn check_unique<'a>(labels: impl IntoIterator<Item = &'a Label>) -> Result<()> {
     let mut seen = std::collections::BTreeMap::new();
-    for Label { ident, name, .. } in labels {
+    let names =
+        |label: &'a Label| label.formerly.iter().chain([&label.name]).map(|name| (&label.ident, name));
+    for (ident, name) in labels.into_iter().flat_map(names) {
         if let Some(first) = seen.insert(name.to_ascii_lowercase(), ident) {
             let message = format!("`{first}` and `{ident}` are both called `{name}` in WIT: rename one");
             return Err(Error::new(ident.span(), message));
@@ -103,6 +124,16 @@ pub struct Field {
     pub passing: Passing,
 }
 
+impl Field {
+    /// An expression for the default, of the owned type.
+    fn default(&self) -> Option<TokenStream> {
+        let (ty, default) = (&self.ty, self.label.default.as_ref()?);
+        let is_text = matches!(default, Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(_), .. }));
+        let conversion = is_text.then(|| quote!(.into()));
+        Some(quote_spanned!(default.span()=> ::core::convert::identity::<#ty>(#default #conversion)))
+    }
+}
+
 /// The fields of a JSON object, and the code that reads and writes them.
 pub struct Record {
     pub fields: Vec<Field>,
@@ -117,14 +148,36 @@ impl Record {
 
     /// An expression for the slice of `Member`s.
     pub fn members(&self) -> TokenStream {
-        let member = |field: &Field| field.label.member(&shape_of(&field.ty, &self.codec), &self.codec);
-        let members = self.fields.iter().map(member);
+        let members = self.fields.iter().map(|Field { label, ty, .. }| {
+            let (shape, check) =
+                (shape_of(ty, &self.codec), label.default.as_ref().map(|_| quote!(.of_defaulted())));
+            label.member(&quote!(#shape #check), &self.codec)
+        });
         quote!(&[#(#members),*])
+    }
+
+    /// An expression for the slice of `Detail`s.
+    pub fn details(&self) -> TokenStream {
+        let codec = &self.codec;
+        let details = self.fields.iter().map(|field @ Field { label, ty, .. }| {
+            let (ident, formerly) = (label.ident.to_string(), &label.formerly);
+            let write = |value| quote!(Some(|__to| #codec::Type::write(&#value, __to)));
+            let default = field.default().map_or(quote!(None), write);
+            quote! {
+                #codec::schema::Detail {
+                    ident: #ident,
+                    formerly: &[#(#formerly),*],
+                    default: ::core::option::Option::#default,
+                    details: <#ty as #codec::Type>::DETAILS,
+                }
+            }
+        });
+        quote!(&[#(#details),*])
     }
 
     /// The variables that [`read`](Record::read) binds.
     pub fn variables(&self) -> Vec<Ident> {
-        (0..self.fields.len()).map(|index| format_ident!("field{index}")).collect()
+        (0..self.fields.len()).map(slot).collect()
     }
 
     /// Statements that read the object from `reader` into the variables. `members` names the fields, and
@@ -144,23 +197,43 @@ impl Record {
     /// `call` passes the closure that reads one field to a method of the reader.
     fn read_with(&self, members: &TokenStream, call: impl FnOnce(TokenStream) -> TokenStream) -> TokenStream {
         let (codec, variables) = (&self.codec, self.variables());
-        let (mut arms, mut values) = (Vec::new(), Vec::new());
-        for (index, (Field { ty, passing, .. }, variable)) in self.fields.iter().zip(&variables).enumerate() {
-            if *passing == Passing::Text {
-                arms.push(quote!(#index => reader.field(&mut #variable, #codec::Reader::text)));
-                values.push(quote!(#variable.ok_or_else(|| members[#index].missing())?));
-            } else {
-                arms.push(quote!(#index => reader.field(&mut #variable, <#ty as #codec::Type>::read)));
-                values.push(quote!(members[#index].required::<#ty>(#variable)?));
-            }
+        // Each name has a slot. Those of former names come last, and a newer name wins.
+        let mut names: Vec<_> = self.fields.iter().map(|field| (field, &field.label.name)).collect();
+        let mut values = Vec::new();
+        for (index, (field @ Field { ty, .. }, variable)) in self.fields.iter().zip(&variables).enumerate() {
+            let first = names.len();
+            names.extend(field.label.formerly.iter().rev().map(|name| (field, name)));
+            let former = (first..names.len()).map(slot);
+            let found = quote!(#variable #(.or(#former))*);
+            values.push(match (field.default(), field.passing) {
+                (Some(default), Passing::Text) => quote!(#found.unwrap_or_else(|| #default.into())),
+                (Some(default), _) => quote!(#found.unwrap_or_else(|| #default)),
+                (None, Passing::Text) => quote!(#found.ok_or_else(|| members[#index].missing())?),
+                (None, _) => quote!(members[#index].required::<#ty>(#found)?),
+            });
         }
+        let slots: Vec<_> = (0..names.len()).map(slot).collect();
+        let (indexes, reads) = (
+            0..names.len(),
+            names.iter().map(|(Field { ty, passing, .. }, _)| match passing {
+                Passing::Text => quote!(#codec::Reader::text),
+                _ => quote!(<#ty as #codec::Type>::read),
+            }),
+        );
         let call = call(quote!(|reader, index| match index {
-            #(#arms,)*
+            #(#indexes => reader.field(&mut #slots, #reads),)*
             _ => ::core::unreachable!(),
         }));
+        let all = names.iter().map(|(Field { ty, .. }, name)| {
+            quote!(#codec::Member { name: #name, docs: "", shape: <#ty as #codec::Type>::SHAPE })
+        });
+        let members = match names.len() > self.fields.len() {
+            true => &quote!(if reader.accepts_former_names() { const { &[#(#all),*] } } else { #members }),
+            false => members,
+        };
         quote! {
-            let members = #members;
-            #(let mut #variables = ::core::option::Option::None;)*
+            let members: &[#codec::Member] = #members;
+            #(let mut #slots = ::core::option::Option::None;)*
             #call?;
             #(let #variables = #values;)*
         }
@@ -178,4 +251,8 @@ impl Record {
         });
         quote!(|__object| { #(#writes;)* })
     }
+}
+
+fn slot(index: usize) -> Ident {
+    format_ident!("field{index}")
 }

@@ -8,7 +8,7 @@ use quote::ToTokens;
 use syn::visit_mut::{self, VisitMut};
 use syn::{Expr, ExprMethodCall, Ident, Item, ItemFn, Pat, parse_quote};
 
-use crate::lost_changes::{idents, own_call, receiving_table, root_of};
+use crate::lost_changes::{idents, own_call, receiving_table, root_of, table_of_lookup};
 
 /// Identifies a call in the function's syntax tree.
 type Site = *const ExprMethodCall;
@@ -52,8 +52,9 @@ impl Search {
         }
         let outer = self.variables.len();
         self.visit_pat_mut(pattern);
-        if let [(_, read)] = &mut self.variables[outer..]
+        if let [keys @ .., (_, read)] = &mut self.variables[outer..]
             && let Some(call) = own_call(value)
+            && (keys.is_empty() || table_of_lookup(&call.receiver).is_some())
             && let Some(table) = receiving_table(call, "get", &self.context)
             // A variable may have another type, whose methods take `&mut self`.
             && table == table.to_uppercase()
@@ -130,7 +131,7 @@ impl VisitMut for Search {
 
     fn visit_expr_method_call_mut(&mut self, call: &mut ExprMethodCall) {
         visit_mut::visit_expr_method_call_mut(self, call);
-        if let Some(table) = receiving_table(call, "set", &self.context)
+        if let Some(table) = receiving_table(call, "set try_set", &self.context)
             && let Some(&mut (_, Some(number))) = call.args.last().and_then(|value| self.base_of(value))
             && self.reads[number].table == table
         {

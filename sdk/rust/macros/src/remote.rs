@@ -37,8 +37,8 @@ fn command(visibility: &Visibility, item: &TraitItem) -> Result<TokenStream> {
         ));
     };
     check_signature(sig)?;
-    let Label { ident, name, docs, .. } = Label::new(&sig.ident, attrs, None)?;
-    let (parameters, write) = Arguments::new(sig.inputs.iter())?.writer();
+    let Label { ident, name, docs, .. } = Label::new(&sig.ident, attrs, &[])?;
+    let (parameters, write) = Arguments::new(sig.inputs.iter(), &[])?.writer();
     let (codec, runtime, result) = (codec(), runtime(), result_type(sig));
     let decoder = format_ident!("{ident}_answer");
     let decoder_docs = format!("Reads the answer or the typed error of `{name}`, as `Outcome::decode` does.");

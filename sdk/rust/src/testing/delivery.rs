@@ -12,6 +12,9 @@ use crate::{Answer, Outcome, Status};
 const ROUNDS_MAX: u32 = 10_000;
 /// The most of an outcome's body that the reason of a failure quotes.
 const QUOTED_BYTES_MAX: usize = 200;
+/// The library's own timers, which a node discards if a later module refuses them as unknown.
+const LIBRARY_STEPS: [&[u8]; 2] = [br#"{"$migrate":{}}"#, br#"{"$index":{}}"#];
+const UNKNOWN_COMMAND: u32 = 2;
 
 /// Something that happens because time passes.
 pub enum Occurrence {
@@ -58,7 +61,7 @@ impl TestHost {
             );
             self.host.set_time(time_ms);
             while let Some((deadline_ms, lease)) = self.host.next_due(time_ms) {
-                passed.extend(self.revoke(lease).map(|ended| Occurrence::LeaseEnd { ended, deadline_ms }));
+                passed.extend(self.end_lease(lease).map(|ended| Occurrence::LeaseEnd { ended, deadline_ms }));
             }
             passed.extend(ids.into_iter().filter_map(|id| self.fire(id)).map(Occurrence::Attempt));
             let has_timers = self.host.entries().next_due(until_ms).is_some();
@@ -66,6 +69,12 @@ impl TestHost {
                 return passed;
             }
         }
+    }
+
+    /// Fires one timer ahead of its time. Only for the tests that compare the libraries.
+    #[doc(hidden)]
+    pub fn fire_timer(&mut self, id: u64) {
+        self.fire(id);
     }
 
     /// The entries of the outbox that wait or have failed, in the order of their ids.
@@ -136,6 +145,14 @@ impl TestHost {
     fn run_once(&mut self, entry: Entry) {
         let entry = match self.run_command(&entry) {
             Some(Ok(_)) => return,
+            Some(Err(refusal))
+                if refusal.code == UNKNOWN_COMMAND && LIBRARY_STEPS.contains(&&*entry.payload) =>
+            {
+                return;
+            }
+            Some(refused) if self.host.awaits_index(&refused) => {
+                entry.postponed(reason_of(&refused), self.time_ms())
+            }
             Some(refused) => entry.failed(reason_of(&refused), self.time_ms()),
             None => entry.crashed(self.time_ms()),
         };
@@ -149,6 +166,9 @@ impl TestHost {
             return;
         }
         let timer = match answer {
+            Some(answer) if self.host.awaits_index(&answer) => {
+                timer.postponed(reason_of(&answer), self.time_ms())
+            }
             Some(answer) => timer.ticked(reason_of(&answer), self.time_ms()),
             None => timer.crashed(self.time_ms()),
         };

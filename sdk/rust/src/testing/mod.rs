@@ -152,18 +152,26 @@ impl TestHost {
 
     /// Grants a lease as a client would. The machine may attach keys to it.
     pub fn grant(&mut self, ttl_ms: u64) -> u64 {
-        self.host.grant_lease(ttl_ms)
+        self.host.grant_lease(ttl_ms, false)
     }
 
-    /// Renews a lease for its full time, as a client would. Returns whether the lease exists.
+    /// Renews a lease for its full time, as a client would. Returns whether a client has this lease.
     pub fn renew(&mut self, lease: u64) -> bool {
-        self.host.renew(lease)
+        self.host.is_client_lease(lease) && self.host.renew(lease)
     }
 
-    /// Revokes a lease as a client would, which calls `lease_ended`. `None` if there is no such lease.
+    /// Revokes a lease as a client would, which calls `lease_ended`. `None` if no client has this lease.
     pub fn revoke(&mut self, lease: u64) -> Option<Ended> {
-        let end = LeaseEnd { lease, keys: self.host.end(lease)? };
+        self.host.is_client_lease(lease).then(|| self.end_lease(lease))?
+    }
+
+    fn end_lease(&mut self, id: u64) -> Option<Ended> {
+        let (lease, keys) = self.host.end(id)?;
+        let end = LeaseEnd { lease: id, keys };
         let answer = self.input(&Input::LeaseEnded(&end));
+        if self.host.awaits_index(&answer) {
+            self.host.end_later(lease, &end);
+        }
         Some(Ended { end, answer })
     }
 
@@ -316,6 +324,11 @@ impl TestHost {
         copy.checks_globals = self.checks_globals;
         copy.restore(&Snapshot { state: self.host.state(), memory: self.guest.save() });
         copy
+    }
+
+    /// With the feature `strict`, the prefix and the declaration of each table that the module has used.
+    pub(crate) fn used_tables(&self) -> Vec<(Vec<u8>, &'static std::panic::Location<'static>)> {
+        self.host.tables.borrow().clone().into_iter().collect()
     }
 
     /// Changes the store between inputs.

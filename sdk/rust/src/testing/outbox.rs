@@ -16,6 +16,7 @@ const ATTEMPTS_MAX: u32 = 20;
 /// The pause after the first crash. Each further one doubles it.
 const PAUSE_MS_FIRST: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 60 * 60 * 1_000;
+const INDEX_PAUSE_MS_MAX: u64 = 60 * 1_000;
 
 /// The kind of an [`Entry`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,6 +73,7 @@ pub struct Entry {
     pub is_failed: bool,
     /// The time that the machine gave for a timer. Its ticks count from here.
     pub(super) start_ms: u64,
+    pub(super) created_ms: u64,
     /// The outcome that a reply carries.
     pub(super) outcome: Option<Outcome>,
 }
@@ -104,11 +106,26 @@ impl Entry {
         Entry { attempts, reason, due_ms: now_ms + pause_ms, ..self }
     }
 
+    /// The entry after a refusal for an incomplete index, which counts as no attempt.
+    pub(super) fn postponed(self, reason: String, now_ms: u64) -> Entry {
+        match now_ms.saturating_sub(self.start_ms).checked_rem(self.interval_ms) {
+            Some(late_ms) => Entry { due_ms: next_attempt_ms(now_ms - late_ms, now_ms), ..self },
+            None => {
+                Entry { due_ms: next_attempt_ms(self.start_ms.max(self.created_ms), now_ms), reason, ..self }
+            }
+        }
+    }
+
     /// A repeating timer after a tick that did not crash.
     pub(super) fn ticked(self, reason: String, now_ms: u64) -> Entry {
         let ticks = now_ms.saturating_sub(self.start_ms) / self.interval_ms + 1;
         Entry { due_ms: self.start_ms + ticks * self.interval_ms, attempts: 0, reason, ..self }
     }
+}
+
+/// The time to repeat an input that has awaited an index since `since_ms`.
+pub fn next_attempt_ms(since_ms: u64, now_ms: u64) -> u64 {
+    now_ms + (now_ms.saturating_sub(since_ms) / 4).clamp(PAUSE_MS_FIRST, INDEX_PAUSE_MS_MAX)
 }
 
 /// The entries of an outbox, by id.
@@ -137,7 +154,12 @@ impl Entries {
             return Err(SendFailure::OutboxFull);
         }
         self.last_id += 1;
-        self.insert(Entry { id: self.last_id, due_ms: entry.start_ms.max(now_ms), ..entry });
+        self.insert(Entry {
+            id: self.last_id,
+            due_ms: entry.start_ms.max(now_ms),
+            created_ms: now_ms,
+            ..entry
+        });
         Ok(self.last_id)
     }
 

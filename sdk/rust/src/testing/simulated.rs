@@ -8,10 +8,10 @@ use std::panic::Location;
 
 use super::coverage::{Coverage, successor};
 use super::globals::note;
-use super::outbox::{Entries, Entry, EntryKind};
+use super::outbox::{Entries, Entry, EntryKind, next_attempt_ms};
 use crate::host::{Declaration, EventKind, Host, LeaseFailure, LogLevel, Map, Outbox, refuse_shared_rows};
 use crate::machine::LeaseEnd;
-use crate::{Outcome, SendFailure};
+use crate::{Answer, Outcome, Refusal, SendFailure};
 
 const KEY_BYTES_MAX: usize = 64 << 10;
 const VALUE_BYTES_MAX: usize = 4 << 20;
@@ -38,9 +38,13 @@ pub struct Event {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Lease {
+pub struct Lease {
     ttl_ms: u64,
     deadline_ms: u64,
+    /// Whether the machine granted it. Clients can then neither renew nor revoke it.
+    is_own: bool,
+    /// Set once it has ended, if the machine awaits an index: the time to report the end again.
+    retry_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -222,7 +226,7 @@ impl Simulated {
     pub fn load_lease(&self, id: u64, deadline_ms: u64, keys: Vec<Vec<u8>>) {
         let mut state = self.state.borrow_mut();
         let ttl_ms = deadline_ms.saturating_sub(state.time_ms);
-        state.leases.insert(id, Lease { ttl_ms, deadline_ms });
+        state.leases.insert(id, Lease { ttl_ms, deadline_ms, is_own: false, retry_ms: None });
         state.attached.extend(keys.into_iter().map(|key| (key, id)));
     }
 
@@ -257,19 +261,44 @@ impl Simulated {
     /// The deadline and id of the lease that ends first, if its time is over.
     pub fn next_due(&self, now_ms: u64) -> Option<(u64, u64)> {
         let state = self.state.borrow();
-        let due = state.leases.iter().filter(|(_, lease)| lease.deadline_ms <= now_ms);
+        let due =
+            state.leases.iter().filter(|(_, lease)| lease.retry_ms.unwrap_or(lease.deadline_ms) <= now_ms);
         due.map(|(id, lease)| (lease.deadline_ms, *id)).min()
     }
 
-    /// Removes a lease, and returns the keys that were attached to it.
-    pub fn end(&self, lease: u64) -> Option<Vec<Vec<u8>>> {
+    /// Removes a lease, and returns it with the keys that were attached to it.
+    pub fn end(&self, lease: u64) -> Option<(Lease, Vec<Vec<u8>>)> {
         let mut state = self.state.borrow_mut();
-        state.leases.remove(&lease)?;
+        let removed = state.leases.remove(&lease)?;
         let keys = state.attached.extract_if(.., |_, to| *to == lease).map(|(key, _)| key).collect();
-        Some(keys)
+        Some((removed, keys))
     }
 
-    pub fn grant_lease(&self, ttl_ms: u64) -> u64 {
+    /// Puts back a lease that has ended, so that the machine receives its end again.
+    pub fn end_later(&self, lease: Lease, end: &LeaseEnd) {
+        let mut state = self.state.borrow_mut();
+        let deadline_ms = lease.deadline_ms.min(state.time_ms);
+        let retry_ms = Some(next_attempt_ms(deadline_ms, state.time_ms));
+        state.leases.insert(end.lease, Lease { deadline_ms, retry_ms, ..lease });
+        state.attached.extend(end.keys.iter().map(|key| (key.clone(), end.lease)));
+    }
+
+    fn live_lease(&self, id: u64) -> Result<Lease, LeaseFailure> {
+        let lease = self.state.borrow().leases.get(&id).cloned();
+        lease.filter(|lease| lease.retry_ms.is_none()).ok_or(LeaseFailure::UnknownLease)
+    }
+
+    pub fn is_client_lease(&self, id: u64) -> bool {
+        self.live_lease(id).is_ok_and(|lease| !lease.is_own)
+    }
+
+    /// Whether an input was refused for an incomplete index. Machines without indexes have their own code 4.
+    pub fn awaits_index(&self, answer: &Answer) -> bool {
+        matches!(answer, Err(Refusal { code: 4, .. }))
+            && self.state.borrow().map.contains_key(&b"\0indexes"[..])
+    }
+
+    pub fn grant_lease(&self, ttl_ms: u64, is_own: bool) -> u64 {
         let mut state = self.state.borrow_mut();
         state.last_lease += 1;
         // A replay file can have leases that clients were granted between its inputs.
@@ -277,7 +306,7 @@ impl Simulated {
             state.last_lease += 1;
         }
         let (id, deadline_ms) = (state.last_lease, state.time_ms.saturating_add(ttl_ms));
-        state.leases.insert(id, Lease { ttl_ms, deadline_ms });
+        state.leases.insert(id, Lease { ttl_ms, deadline_ms, is_own, retry_ms: None });
         id
     }
 
@@ -351,24 +380,21 @@ impl Host for Simulated {
         if self.state.borrow().leases.len() >= LEASES_MAX {
             return Err(LeaseFailure::TooMany);
         }
-        Ok(self.grant_lease(ttl_ms))
+        Ok(self.grant_lease(ttl_ms, true))
     }
 
     fn revoke(&self, lease: u64) -> Result<(), LeaseFailure> {
         note(("revoke", lease));
         self.change_lease("a revocation");
-        self.end(lease).map(|_| ()).ok_or(LeaseFailure::UnknownLease)
+        self.live_lease(lease).map(|_| _ = self.end(lease))
     }
 
     fn attach(&self, lease: u64, key: &[u8]) -> Result<(), LeaseFailure> {
         note(("attach", lease, key));
         self.change_lease("an attachment");
         check_key(key);
-        let mut state = self.state.borrow_mut();
-        if !state.leases.contains_key(&lease) {
-            return Err(LeaseFailure::UnknownLease);
-        }
-        state.attached.insert(key.to_vec(), lease);
+        self.live_lease(lease)?;
+        self.state.borrow_mut().attached.insert(key.to_vec(), lease);
         Ok(())
     }
 
@@ -381,9 +407,7 @@ impl Host for Simulated {
 
     fn remaining(&self, lease: u64) -> Result<u64, LeaseFailure> {
         note(("remaining", lease));
-        let state = self.state.borrow();
-        let lease = state.leases.get(&lease).ok_or(LeaseFailure::UnknownLease)?;
-        Ok(lease.deadline_ms.saturating_sub(state.time_ms))
+        Ok(self.live_lease(lease)?.deadline_ms.saturating_sub(self.place().1))
     }
 
     fn log(&self, level: LogLevel, message: &str) {

@@ -1,6 +1,6 @@
 //! The first parameter of a machine's functions: access to tables, time, user, events and leases.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::time::Duration;
@@ -8,8 +8,9 @@ use std::time::Duration;
 use statehouse_codec::{Error, Reader, Shape, Type, Variant};
 
 use super::journal::{Effect, Journal};
+use super::pending::PendingRefusal;
 use crate::host::{EventKind, Host, Map};
-use crate::{Change, LeaseEnd, LeaseFailure, LogLevel, Store};
+use crate::{Change, LeaseEnd, LeaseFailure, LogLevel, Refusal, Store};
 
 /// Enough for most keys and rows.
 const BUFFER_BYTES: usize = 200;
@@ -23,18 +24,31 @@ pub struct View<'a> {
     pub(super) journal: Option<&'a Journal<'a>>,
     /// Holds keys and JSON on their way to the host, to save allocations.
     buffer: RefCell<Vec<u8>>,
+    pub(super) refusal: OnceCell<PendingRefusal>,
 }
 
 impl<'a> View<'a> {
     #[inline]
     pub(super) fn new(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
         let buffer = RefCell::new(Vec::with_capacity(BUFFER_BYTES));
-        View { place: crate::View { ..*view }, map: store.map, journal: None, buffer }
+        View {
+            place: crate::View { ..*view },
+            map: store.map,
+            journal: None,
+            buffer,
+            refusal: OnceCell::new(),
+        }
     }
 
     /// The log's clock, in milliseconds since the Unix epoch. It stands still during a call.
     pub fn time_ms(&self) -> u64 {
         self.place.time_ms()
+    }
+
+    /// The log's clock, as a timestamp.
+    #[cfg(feature = "chrono")]
+    pub fn now(&self) -> super::chrono::DateTime<super::chrono::Utc> {
+        super::chrono::DateTime::UNIX_EPOCH + Duration::from_millis(self.time_ms())
     }
 
     /// The user that made the call. `None` if the cluster has no users, when a lease ends, and for a
@@ -61,6 +75,16 @@ impl<'a> View<'a> {
     /// Writes a line to the node's log.
     pub fn log(&self, level: LogLevel, message: &str) {
         self.place.log(level, message);
+    }
+
+    /// Makes the call end with the first such refusal.
+    #[cold]
+    pub(super) fn refuse(&self, refusal: Refusal) {
+        self.refusal.get_or_init(|| PendingRefusal::new(refusal));
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.refusal.get().is_some()
     }
 
     /// The store. A component has only one, so its calls need no lookup in a table.

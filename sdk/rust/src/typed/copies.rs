@@ -6,9 +6,9 @@ use std::ops::Deref;
 
 use statehouse_codec::Type;
 
-use super::table::SHOWN_KEY_BYTES_MAX;
-use super::versions::{Versioned, write_row};
-use super::{AsKey, Context, Key, Table, View};
+use super::layout::show_key;
+use super::versions::write_row;
+use super::{AsField, AsKey, Context, DuplicateError, IndexLookup, Key, Table, View};
 
 /// The latest run of one `get` in a function's source.
 #[derive(Default)]
@@ -60,15 +60,31 @@ impl<K: Key, V: Type> Tracked<'_, Table<K, V>> {
         })
     }
 
-    /// Like [`Table::set`]. It asks the host for more only if two reads had this key.
+    /// Like [`Table::set`].
     pub fn set<E>(&self, ctx: &Context<E>, key: impl AsKey<K>, value: impl Borrow<V>) {
-        self.table.with_key(ctx, &key, |key| {
+        self.before_write(ctx, &key, value.borrow());
+        self.table.set(ctx, key, value);
+    }
+
+    /// Like [`Table::try_set`].
+    pub fn try_set<E>(
+        &self,
+        ctx: &Context<E>,
+        key: impl AsKey<K>,
+        value: impl Borrow<V>,
+    ) -> Result<(), DuplicateError<K>> {
+        self.before_write(ctx, &key, value.borrow());
+        self.table.try_set(ctx, key, value)
+    }
+
+    /// It asks the host for more only if two reads had this key.
+    fn before_write(&self, view: &View, key: impl AsKey<K>, value: &V) {
+        self.table.with_key(view, key, |key| {
             let has_key = |read: &&RefCell<Read>| RefCell::borrow(read).key == *key;
             if has_key(&self.own) && self.all.iter().filter(has_key).count() > 1 {
-                self.check(ctx, value.borrow());
+                self.check(view, value);
             }
         });
-        self.table.set(ctx, key, value);
     }
 
     #[cold]
@@ -87,13 +103,26 @@ impl<K: Key, V: Type> Tracked<'_, Table<K, V>> {
         let (former, next) = (own.row.as_deref().map(normalize), Some(encode(value)));
         let present = view.map().get(&own.key).as_deref().map(normalize);
         if present.is_some() && present != former && next != former && next != present {
-            let key = self.table.show_key(&own.key);
             panic!(
                 "the row {} of the table {:?} was changed through two copies, and the second would overwrite \
                  the first: refuse equal keys, or store one row before reading the next",
-                &key[..key.floor_char_boundary(SHOWN_KEY_BYTES_MAX)],
-                self.table.name()
+                show_key(self.table, &own.key),
+                self.table.layout.name
             );
         }
+    }
+}
+
+impl<K: Key, V: Type, F: Type> Tracked<'_, IndexLookup<K, V, (F, ())>> {
+    /// Like [`IndexLookup::get`].
+    pub fn get(&self, view: &View, value: impl AsField<F>) -> Option<(K, V)> {
+        let (table, found) = (&self.table.table, self.table.clone().get(view, value));
+        let read = found.as_ref().map(|(key, value)| Read {
+            key: table.with_key(view, key, |key| key.clone()),
+            row: Some(table.to_stored(value)),
+            is_stored: false,
+        });
+        self.own.replace(read.unwrap_or_default());
+        found
     }
 }

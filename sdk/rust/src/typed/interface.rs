@@ -2,14 +2,20 @@
 
 use statehouse_codec::{Definition, Kind, Member, Shape};
 
-use super::versions::Versioned;
-use super::{Key, Table, Type};
-use crate::host::refuse_shared_rows;
+use super::description::{Candidate, Task};
+use super::layout::AnyTable;
 
 /// Names that need a `%` in WIT.
 const KEYWORDS: &str = "as async bool borrow char constructor enum error-context export f32 f64 flags from \
     func future import include interface list map option own package record resource result s16 s32 s64 s8 \
     static stream string tuple type u16 u32 u64 u8 use variant with world";
+/// The types that WIT lacks, and their aliases of `string`.
+const EVERYDAY_TYPES: [(&str, &str); 4] = [
+    ("timestamp", "statehouse-timestamp"),
+    ("date", "statehouse-date"),
+    ("decimal", "statehouse-decimal"),
+    ("uuid", "statehouse-uuid"),
+];
 
 /// A machine's functions and events, as `#[machine]` collects them.
 pub struct Interface {
@@ -20,37 +26,10 @@ pub struct Interface {
     pub hooks: &'static [Function],
     /// `Unit` if the machine has no events.
     pub event: Shape,
-    /// With the feature `strict`, the constants that the machine's module uses like tables.
-    pub tables: fn() -> Vec<Option<DeclaredTable>>,
-}
-
-/// A table's name, and the place of its declaration.
-type DeclaredTable = (&'static str, &'static std::panic::Location<'static>);
-
-/// A constant whose type the macro cannot know. For a table, its own method hides that of [`NoTable`].
-pub struct MaybeTable<'a, T>(pub &'a T);
-
-impl<K: Key, V: Type> MaybeTable<'_, Table<K, V>> {
-    pub fn declaration(&self) -> Option<DeclaredTable> {
-        self.0.declaration.map(|place| (self.0.name(), place))
-    }
-}
-
-pub trait NoTable {
-    fn declaration(&self) -> Option<DeclaredTable> {
-        None
-    }
-}
-
-impl<T> NoTable for MaybeTable<'_, T> {}
-
-fn check_table_names(tables: &[Option<DeclaredTable>]) {
-    for (name, place) in tables.iter().flatten() {
-        if let Some((_, second)) = tables.iter().flatten().find(|other| other.0 == *name && other.1 != *place)
-        {
-            refuse_shared_rows(name.as_bytes(), place, second);
-        }
-    }
+    pub tasks: &'static [Task],
+    /// The tables with an index or a count.
+    pub indexed: &'static [&'static dyn AnyTable],
+    pub tables: fn() -> Vec<Candidate>,
 }
 
 /// A command, task, query or hook.
@@ -67,8 +46,9 @@ impl Interface {
     /// # Panics
     /// If two different types have the same name.
     pub fn to_wit(&self) -> String {
-        check_table_names(&(self.tables)());
-        let mut types = Types { event: self.event, defined: Vec::new(), text: String::new() };
+        self.check_table_names();
+        let mut types =
+            Types { event: self.event, defined: Vec::new(), aliases: Vec::new(), text: String::new() };
         let mut interfaces = String::new();
         let groups = [("commands", self.commands), ("queries", self.queries), ("hooks", self.hooks)];
         for (name, functions) in groups.into_iter().filter(|(_, functions)| !functions.is_empty()) {
@@ -90,11 +70,25 @@ impl Interface {
 struct Types {
     event: Shape,
     defined: Vec<(&'static str, &'static Definition)>,
+    aliases: Vec<&'static str>,
     /// The body of the interface `types`.
     text: String,
 }
 
 impl Types {
+    /// Declares a type, unless WIT has it built in. Returns its name.
+    fn declare(&mut self, name: &str, definition: Option<&'static Definition>) -> Option<&'static str> {
+        if let Some(definition) = definition {
+            return Some(self.define(definition));
+        }
+        let (_, alias) = EVERYDAY_TYPES.iter().find(|(everyday, _)| *everyday == name)?;
+        if !self.aliases.contains(alias) {
+            self.aliases.push(alias);
+            self.text += &format!("  type {alias} = string;\n");
+        }
+        Some(alias)
+    }
+
     /// Defines a type after those that it contains, unless that is done. Returns its name.
     fn define(&mut self, definition: &'static Definition) -> &'static str {
         let name = if self.event == Shape::Named(definition) { "event" } else { definition.name };
@@ -106,15 +100,12 @@ impl Types {
             return name;
         }
         self.defined.push((name, definition));
-        let keyword = match definition.kind {
-            Kind::Record => "record",
-            Kind::Variant => "variant",
-            Kind::Enum => "enum",
-            Kind::Flags => "flags",
-        };
+        let keyword = definition.kind.keyword();
         let mut text = format!("{}  {keyword} {} {{\n", comment(definition.docs, "  "), escaped(name));
         for Member { name, docs, shape } in definition.members {
-            let (name, ty) = (escaped(name), shape.to_wit(&mut |inner| escaped(self.define(inner))));
+            let ty =
+                shape.to_wit_with(&mut |name, inner| self.declare(name, inner).map_or(name.into(), escaped));
+            let name = escaped(name);
             text += &comment(docs, "    ");
             text += &match (definition.kind, shape) {
                 (_, Shape::Unit) => format!("    {name},\n"),
@@ -130,8 +121,8 @@ impl Types {
     fn functions(&mut self, functions: &[Function]) -> String {
         // Pairs of a type's name and its name in this interface, where it must differ from all functions.
         let mut imports: Vec<(&str, String)> = Vec::new();
-        let mut import = |definition| {
-            let name = self.define(definition);
+        let mut import = |name: &str, definition| {
+            let Some(name) = self.declare(name, definition) else { return name.into() };
             if let Some((_, local)) = imports.iter().find(|(imported, _)| *imported == name) {
                 return escaped(local);
             }
@@ -147,12 +138,12 @@ impl Types {
         let mut text = String::new();
         for Function { name, docs, parameters, result } in functions {
             let parameter = |Member { name, shape, .. }: &Member| {
-                format!("{}: {}", escaped(name), shape.to_wit(&mut import))
+                format!("{}: {}", escaped(name), shape.to_wit_with(&mut import))
             };
             let parameters = parameters.iter().map(parameter).collect::<Vec<_>>().join(", ");
             text += &format!("{}  {}: func({parameters})", comment(docs, "  "), escaped(name));
             if *result != Shape::Unit {
-                text += &format!(" -> {}", result.to_wit(&mut import));
+                text += &format!(" -> {}", result.to_wit_with(&mut import));
             }
             text += ";\n";
         }

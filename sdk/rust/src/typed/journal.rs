@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::{Rc, Weak};
 
+use super::layout::AnyTable;
 use crate::host::{EventKind, Map};
 use crate::{Answer, Change, Pair, Store};
 
@@ -46,6 +47,8 @@ pub struct Journal<'a> {
     pub(super) change: Change<'a>,
     #[cfg_attr(target_family = "wasm", allow(dead_code, reason = "a component has only one store"))]
     map: &'a dyn Map,
+    /// The machine's tables with an index or a count.
+    pub(super) indexed: &'static [&'static dyn AnyTable],
     loops: RefCell<Vec<Weak<Unvisited>>>,
     /// Whether the caller of the next function passes its error on, so that it needs no savepoint.
     pub(super) error_propagates: Cell<bool>,
@@ -59,10 +62,15 @@ pub struct Journal<'a> {
 impl<'a> Journal<'a> {
     /// Begins an input.
     #[inline(always)]
-    pub fn new(change: &Change<'a>, store: &Store<'a>) -> Journal<'a> {
+    pub fn new(
+        change: &Change<'a>,
+        store: &Store<'a>,
+        indexed: &'static [&'static dyn AnyTable],
+    ) -> Journal<'a> {
         Journal {
             change: Change { ..*change },
             map: store.map,
+            indexed,
             loops: RefCell::default(),
             error_propagates: Cell::new(true),
             is_recording: Cell::new(false),

@@ -1,20 +1,60 @@
 //! Encodes the keys of tables so that their bytes sort like their values, as in the other languages.
 
-use statehouse_codec::{Type, words};
+use statehouse_codec::sortable::{self, Everyday};
+use statehouse_codec::{Error, Mode, Reader, Shape, Type, decode, encode};
 
-/// The key type of a table: an integer, `bool`, `String`, `Vec<u8>`, a tuple of up to six of these, or `()`
-/// for a table with a single row.
+/// The key type of a table: an integer, `bool`, `String`, `Vec<u8>`, a timestamp, date, decimal or UUID, a
+/// type with `#[derive(Key)]`, a tuple of up to six of these, or `()` for a table with a single row.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the key of a table",
-    note = "keys are integers up to 64 bits, bool, String, Vec<u8>, and tuples of these"
+    note = "keys are integers up to 64 bits, bool, String, Vec<u8>, and tuples of these",
+    note = "add `#[derive(Type, Key)]` to an enum without values, or to a struct with one unnamed field",
+    note = "`DateTime<Utc>` and `NaiveDate` need the feature `chrono` of statehouse-guest in Cargo.toml, \
+            `Decimal` needs `rust_decimal`, and `Uuid` needs `uuid`"
 )]
 pub trait Key: AsKey<Self> + Sized {
+    /// The type for the machine's description; `Unit` if it is unknown.
+    #[doc(hidden)]
+    const KEY_SHAPE: Shape = Shape::Unit;
+
     /// Removes a key from the front of `bytes`; `None` if they do not begin with one.
     fn read_key(bytes: &mut &[u8]) -> Option<Self>;
 
     /// Appends the key as JSON, for messages. Keys that append nothing are shown as bytes.
     #[doc(hidden)]
     fn write_json(&self, _to: &mut Vec<u8>) {}
+
+    /// Reads a key that an operator has given, and appends its bytes.
+    #[doc(hidden)]
+    fn encode_json(_reader: &mut Reader, _to: &mut Vec<u8>) -> Result<(), Error> {
+        Err(Error::new("the key's type has no JSON: give it `#[derive(Type, Key)]`"))
+    }
+}
+
+/// The hidden items of [`Key`] for a [`Type`].
+#[doc(hidden)]
+#[macro_export]
+macro_rules! key_is_type {
+    () => {
+        const KEY_SHAPE: $crate::typed::codec::Shape = <Self as $crate::typed::Type>::SHAPE;
+
+        fn write_json(&self, to: &mut ::std::vec::Vec<u8>) {
+            $crate::typed::Type::write(self, to);
+        }
+
+        fn encode_json(
+            reader: &mut $crate::typed::codec::Reader<'_>,
+            to: &mut ::std::vec::Vec<u8>,
+        ) -> ::core::result::Result<(), $crate::typed::codec::Error> {
+            let key = <Self as $crate::typed::Type>::read(reader);
+            key.map(|key| $crate::typed::AsKey::<Self>::write_key(&key, to))
+        }
+    };
+}
+
+/// Reads the key of an enum, which is the name of its case.
+pub fn read_case<T: Type>(bytes: &mut &[u8]) -> Option<T> {
+    decode(encode(&String::read_key(bytes)?).as_bytes(), Mode::Strict).ok()
 }
 
 /// A key of type `K`, or a borrowed form of it, such as `&str` for `String`.
@@ -43,7 +83,7 @@ macro_rules! integers {
     ($wide:ty, $flip:expr, $($integer:ty),*) => {$(
         impl AsKey<$integer> for $integer {
             fn write_key(&self, to: &mut Vec<u8>) {
-                to.extend_from_slice(&(<$wide>::from(*self) ^ $flip).to_be_bytes());
+                self.write_sortable(to);
             }
         }
 
@@ -53,9 +93,7 @@ macro_rules! integers {
                 Self::try_from(wide ^ $flip).ok()
             }
 
-            fn write_json(&self, to: &mut Vec<u8>) {
-                self.write(to);
-            }
+            key_is_type!();
         }
     )*};
 }
@@ -63,9 +101,35 @@ macro_rules! integers {
 integers!(u64, u64::MIN, u8, u16, u32, u64);
 integers!(i64, i64::MIN, i8, i16, i32, i64);
 
+macro_rules! everyday {
+    ($($everyday:ty),*) => {$(
+        impl AsKey<$everyday> for $everyday {
+            fn write_key(&self, to: &mut Vec<u8>) {
+                self.write_sortable(to);
+            }
+        }
+
+        impl Key for $everyday {
+            fn read_key(bytes: &mut &[u8]) -> Option<Self> {
+                Self::read_sortable(bytes)
+            }
+
+            key_is_type!();
+        }
+    )*};
+}
+
+everyday!(std::time::SystemTime);
+#[cfg(feature = "chrono")]
+everyday!(super::chrono::DateTime<super::chrono::Utc>, super::chrono::NaiveDate);
+#[cfg(feature = "rust_decimal")]
+everyday!(super::rust_decimal::Decimal);
+#[cfg(feature = "uuid")]
+everyday!(super::uuid::Uuid);
+
 impl AsKey<bool> for bool {
     fn write_key(&self, to: &mut Vec<u8>) {
-        to.push(u8::from(*self));
+        self.write_sortable(to);
     }
 }
 
@@ -74,29 +138,13 @@ impl Key for bool {
         bytes.split_off_first().filter(|byte| **byte <= 1).map(|byte| *byte == 1)
     }
 
-    fn write_json(&self, to: &mut Vec<u8>) {
-        self.write(to);
-    }
+    key_is_type!();
 }
 
-/// A zero is written as `00 ff`, and the end as `00 01`, so no key is a prefix of another.
 impl AsKey<Vec<u8>> for [u8] {
     #[inline(always)]
     fn write_key(&self, to: &mut Vec<u8>) {
-        if !words::append_short(b"", self, &[0, 1], words::zeros, to) {
-            write_any_bytes(self, to);
-        }
-    }
-}
-
-#[inline(never)]
-fn write_any_bytes(mut rest: &[u8], to: &mut Vec<u8>) {
-    loop {
-        let (nonzero, after) = rest.split_at(words::len_before(rest, words::zeros));
-        to.extend_from_slice(nonzero);
-        let [_, after @ ..] = after else { return to.extend_from_slice(&[0, 1]) };
-        to.extend_from_slice(&[0, 0xff]);
-        rest = after;
+        sortable::write_bytes(self, to);
     }
 }
 
@@ -127,9 +175,7 @@ impl Key for Vec<u8> {
         }
     }
 
-    fn write_json(&self, to: &mut Vec<u8>) {
-        self.write(to);
-    }
+    key_is_type!();
 }
 
 impl AsKey<String> for str {
@@ -151,9 +197,7 @@ impl Key for String {
         String::from_utf8(Vec::read_key(bytes)?).ok()
     }
 
-    fn write_json(&self, to: &mut Vec<u8>) {
-        self.write(to);
-    }
+    key_is_type!();
 }
 
 impl AsKey<()> for () {
@@ -161,12 +205,18 @@ impl AsKey<()> for () {
 }
 
 impl Key for () {
+    const KEY_SHAPE: Shape = Shape::Tuple(&[]);
+
     fn read_key(_: &mut &[u8]) -> Option<()> {
         Some(())
     }
 
     fn write_json(&self, to: &mut Vec<u8>) {
-        to.extend_from_slice(b"null");
+        to.extend_from_slice(b"[]");
+    }
+
+    fn encode_json(reader: &mut Reader, _: &mut Vec<u8>) -> Result<(), Error> {
+        if reader.take_word("null") { Ok(()) } else { reader.tuple(&Self::KEY_SHAPE, 0, &mut |_, _| Ok(())) }
     }
 }
 
@@ -179,6 +229,16 @@ macro_rules! tuple {
         }
 
         impl<$($key: Key),*> Key for ($($key,)*) {
+            const KEY_SHAPE: Shape = match $(matches!($key::KEY_SHAPE, Shape::Unit))||* {
+                true => Shape::Unit,
+                false => Shape::Tuple(&[$($key::KEY_SHAPE),*]),
+            };
+
+            fn encode_json(reader: &mut Reader, to: &mut Vec<u8>) -> Result<(), Error> {
+                let parts = [$($key::encode_json),*];
+                reader.tuple(&Self::KEY_SHAPE, parts.len(), &mut |reader, index| parts[index](reader, to))
+            }
+
             fn read_key(bytes: &mut &[u8]) -> Option<Self> {
                 Some(($($key::read_key(bytes)?,)*))
             }

@@ -5,13 +5,13 @@
 
 use statehouse_codec::{Mode, Reader, Type, decode, encode};
 
+use super::layout::{AnyTable, VALUE_BYTES_MAX, show_key};
 use super::runtime::answer;
-use super::table::SHOWN_KEY_BYTES_MAX;
-use super::versions::Versioned;
+use super::versions::StoredRow;
 use crate::{Answer, Change, LogLevel, Refusal, SendFailure, Store};
 
 /// The command of each step's timer.
-pub const MIGRATE: &[u8] = br#"{"$migrate":{}}"#;
+pub const STEP: &[u8] = br#"{"$migrate":{}}"#;
 #[cfg(not(target_family = "wasm"))]
 pub(super) const MIGRATIONS: &[u8] = br#"{"$migrations":{}}"#;
 const PROGRESS_KEY: &[u8] = b"\0migrations";
@@ -19,15 +19,13 @@ const PROGRESS_KEY: &[u8] = b"\0migrations";
 const LEGACY_PROGRESS_KEY: &[u8] = b"\0$migrations";
 
 /// A step ends after this many rows, or with the row that brings its reads and writes to this many bytes.
-const STEP_ROWS_MAX: u32 = 256;
-const STEP_BYTES: usize = 256 << 10;
+pub(super) const STEP_ROWS_MAX: u32 = 256;
+pub(super) const STEP_BYTES: usize = 256 << 10;
 /// A step also ends after logging this many rows, which is half of the lines that an input may log.
 const STEP_LOG_LINES_MAX: usize = 32;
-const STEP_PAUSE_MS: u64 = 1;
-const FAILURES_MAX: usize = 100;
+pub(super) const STEP_PAUSE_MS: u64 = 1;
+pub(super) const FAILURES_MAX: usize = 100;
 const REASON_BYTES_MAX: usize = 500;
-/// The contract's limit on a value.
-const VALUE_BYTES_MAX: usize = 4 << 20;
 /// The code of a refusal whose message is text.
 const TEXT_REFUSAL: u32 = 2;
 
@@ -117,32 +115,37 @@ impl Progress {
     }
 
     /// The progress of a table, which is added if it has none.
-    fn of(&mut self, table: &dyn Versioned) -> &mut TableProgress {
+    fn of(&mut self, table: &dyn AnyTable) -> &mut TableProgress {
         // Another library may have written the tables in any order.
-        let at = self.tables.iter().position(|known| known.table == table.name()).unwrap_or_else(|| {
-            let at = self.tables.iter().take_while(|known| *known.table < *table.name()).count();
-            self.tables.insert(at, TableProgress::new(table));
-            at
-        });
+        let at = self
+            .tables
+            .iter()
+            .position(|known| known.table == table.layout().stored_name)
+            .unwrap_or_else(|| {
+                let at =
+                    self.tables.iter().take_while(|known| *known.table < *table.layout().stored_name).count();
+                self.tables.insert(at, TableProgress::new(table));
+                at
+            });
         &mut self.tables[at]
     }
 
     /// The first table with rows left. After a rollback, the record may be of an unknown version.
-    fn next<'t>(&mut self, tables: &[&'t dyn Versioned]) -> Option<&'t dyn Versioned> {
+    fn next<'t>(&mut self, tables: &[&'t dyn AnyTable]) -> Option<&'t dyn AnyTable> {
         tables.iter().copied().find(|table| {
             let known = self.of(*table);
-            !known.done && known.version == table.version()
+            !known.done && known.version == table.layout().version
         })
     }
 
     /// Sets the next timer if rows remain, and writes the record.
     fn go_on(
         mut self,
-        tables: &[&dyn Versioned],
+        tables: &[&dyn AnyTable],
         change: &Change,
         store: &mut Store,
     ) -> Result<(), SendFailure> {
-        let schedule = |_| change.schedule(MIGRATE, change.time_ms() + STEP_PAUSE_MS, 0);
+        let schedule = |_| change.schedule(STEP, change.time_ms() + STEP_PAUSE_MS, 0);
         self.timer = self.next(tables).map(schedule).transpose()?;
         self.write(store);
         Ok(())
@@ -150,7 +153,7 @@ impl Progress {
 }
 
 /// Records that a new machine has nothing to convert.
-pub fn created(tables: &[&dyn Versioned], store: &mut Store) {
+pub fn created(tables: &[&dyn AnyTable], store: &mut Store) {
     let mut progress = Progress::default();
     for table in tables {
         progress.of(*table).done = true;
@@ -159,7 +162,7 @@ pub fn created(tables: &[&dyn Versioned], store: &mut Store) {
 }
 
 /// Starts the conversion, in place of one that is under way.
-pub fn upgraded(tables: &[&dyn Versioned], change: &Change, store: &mut Store) -> Result<(), Refusal> {
+pub fn upgraded(tables: &[&dyn AnyTable], change: &Change, store: &mut Store) -> Result<(), Refusal> {
     let mut progress = Progress::read(store);
     progress.take_over(change, store);
     if let Some(timer) = progress.timer {
@@ -167,7 +170,7 @@ pub fn upgraded(tables: &[&dyn Versioned], change: &Change, store: &mut Store) -
     }
     for table in tables {
         let known = progress.of(*table);
-        if known.version != table.version() {
+        if known.version != table.layout().version {
             *known = TableProgress::new(*table);
         } else if !known.done || known.failed > 0 {
             // This module may convert rows that failed, and a rollback may have left old rows before the
@@ -180,7 +183,7 @@ pub fn upgraded(tables: &[&dyn Versioned], change: &Change, store: &mut Store) -
 }
 
 /// Converts some rows of one table, if the current timer is the chain's.
-pub fn step(tables: &[&dyn Versioned], change: &Change, store: &mut Store) -> Answer {
+pub fn step(tables: &[&dyn AnyTable], change: &Change, store: &mut Store) -> Answer {
     let mut progress = Progress::read(store);
     if progress.timer == change.timer() {
         if let Some(table) = progress.next(tables) {
@@ -194,8 +197,12 @@ pub fn step(tables: &[&dyn Versioned], change: &Change, store: &mut Store) -> An
 }
 
 impl TableProgress {
-    fn new(table: &dyn Versioned) -> TableProgress {
-        TableProgress { table: table.name().into(), version: table.version(), ..TableProgress::default() }
+    fn new(table: &dyn AnyTable) -> TableProgress {
+        TableProgress {
+            table: table.layout().stored_name.into(),
+            version: table.layout().version,
+            ..TableProgress::default()
+        }
     }
 
     fn to_migration(&self) -> Migration {
@@ -209,22 +216,22 @@ impl TableProgress {
         }
     }
 
-    fn convert_page(&mut self, table: &dyn Versioned, change: &Change, store: &mut Store) {
-        let name = table.name().as_bytes();
+    fn convert_page(&mut self, table: &dyn AnyTable, change: &Change, store: &mut Store) {
+        let name = table.layout().stored_name.as_bytes();
         let start = [self.cursor.as_deref().unwrap_or(name), &[0]].concat();
         let rows = store.scan(&start, Some(&[name, &[1]].concat()), STEP_ROWS_MAX);
         (self.done, self.cursor) = (rows.is_empty(), None);
         let (mut bytes, logged_max) = (0, self.failures.len() + STEP_LOG_LINES_MAX);
         for (key, value) in rows {
             bytes += key.len() + value.len();
-            match table.convert(&value).and_then(check_size) {
+            match convert(table, &value) {
                 Ok(None) => {}
                 Ok(Some(converted)) => {
                     bytes += converted.len();
                     store.set(&key, &converted);
                     self.converted = self.converted.saturating_add(1);
                 }
-                Err(reason) => self.fail(table.show_key(&key), reason, change),
+                Err(reason) => self.fail(FailedRow::new(table, &key, reason), change),
             }
             self.cursor = Some(key);
             if bytes >= STEP_BYTES || self.failures.len() >= logged_max {
@@ -233,12 +240,10 @@ impl TableProgress {
         }
     }
 
-    fn fail(&mut self, mut key: String, mut reason: String, change: &Change) {
+    fn fail(&mut self, FailedRow { key, reason }: FailedRow, change: &Change) {
         let TableProgress { table, failed, failures, .. } = self;
         *failed = failed.saturating_add(1);
         if failures.len() < FAILURES_MAX {
-            key.truncate(key.floor_char_boundary(SHOWN_KEY_BYTES_MAX));
-            reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
             let line = format!("cannot convert a row of the table {table:?}: {reason} (the key is {key})");
             change.log(LogLevel::Warn, &line);
             failures.push(FailedRow { key, reason });
@@ -246,8 +251,23 @@ impl TableProgress {
     }
 }
 
-fn check_size(converted: Option<Vec<u8>>) -> Result<Option<Vec<u8>>, String> {
-    match converted.as_ref().map_or(0, Vec::len) {
+impl FailedRow {
+    pub(super) fn new(table: &dyn AnyTable, key: &[u8], mut reason: String) -> FailedRow {
+        reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+        FailedRow { key: show_key(table, key), reason }
+    }
+}
+
+/// Converts a stored value to the table's version; `None` if it has that version.
+fn convert(table: &dyn AnyTable, stored: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    let version = table.layout().version;
+    (StoredRow::parse(stored, version)?.version < version).then(|| rewrite(table, stored)).transpose()
+}
+
+/// Writes a stored value as the present version would, if the store can hold that.
+pub(super) fn rewrite(table: &dyn AnyTable, stored: &[u8]) -> Result<Vec<u8>, String> {
+    let converted = table.rewrite(stored)?;
+    match converted.len() {
         ..=VALUE_BYTES_MAX => Ok(converted),
         len => Err(format!("the converted row has {len} bytes, and the limit is {VALUE_BYTES_MAX}")),
     }
@@ -262,7 +282,7 @@ pub fn is_query(json: &[u8]) -> bool {
 }
 
 /// Answers the query `$migrations`.
-pub fn report(tables: &[&dyn Versioned], store: &Store) -> Answer {
+pub fn report(tables: &[&dyn AnyTable], store: &Store) -> Answer {
     let mut progress = Progress::read(store);
     answer(&tables.iter().map(|table| progress.of(*table).to_migration()).collect::<Vec<_>>())
 }

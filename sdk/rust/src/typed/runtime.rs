@@ -4,8 +4,12 @@ use std::borrow::Cow;
 
 use statehouse_codec::{Error, Member, Mode, Object, Reader, Shape, Type, Variant, encode_call, words};
 
-pub use super::interface::{Function, Interface, MaybeTable, NoTable};
+pub use super::description::{MaybeTable, NoTable, Task, listed_table};
+pub use super::index::{Index, IndexedField};
+pub use super::interface::{Function, Interface};
 pub use super::journal::Journal;
+pub use super::key::read_case;
+pub use super::lookup::of_type;
 #[cfg(not(target_family = "wasm"))]
 pub use super::testing::{
     test_command, test_create, test_events, test_new, test_query, test_upgrade, test_view,
@@ -13,13 +17,16 @@ pub use super::testing::{
 use super::{Context, RemoteCall, View};
 use crate::{Answer, Change, Refusal, Store};
 
-/// The query that is answered with the interface.
-pub const DESCRIBE: &[u8] = br#"{"$describe":{}}"#;
-
 /// The code of a refusal whose message is the JSON of a function's error.
 pub(super) const TYPED_ERROR: u32 = 1;
 /// The code of a refusal for bad arguments or an unknown function.
 const BAD_CALL: u32 = 2;
+/// The code of a refusal for a second row with the same values in a unique index.
+pub(super) const DUPLICATE: u32 = 3;
+/// The code of a refusal for an index or count that is not complete.
+pub(super) const NOT_READY: u32 = 4;
+/// The code of a refusal for a row that has changed since an operator read it.
+pub(super) const CHANGED: u32 = 5;
 /// The contract's limit on the message of a refusal.
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// A message quotes at most this much of an unknown name.
@@ -43,17 +50,17 @@ impl Interface {
 
     /// Finds the function of a command or a task, and returns its index. The tasks are numbered after the
     /// commands, and exist only for timers and replies.
-    pub fn command_or_task<'a>(
-        &self,
-        tasks: &[Function],
-        change: &Change,
-        json: &'a [u8],
-    ) -> Result<(usize, Call<'a>), Refusal> {
-        let (name, reader) = begin_call(json)?;
-        let mut functions = self.commands.iter().chain(tasks).enumerate();
-        let found = functions.find(|(_, function)| function.is_called(&name)).filter(|(index, _)| {
-            *index < self.commands.len() || change.timer().is_some() || change.outcome().is_some()
-        });
+    pub fn command_or_task<'a>(&self, change: &Change, json: &'a [u8]) -> Result<(usize, Call<'a>), Refusal> {
+        let (name, mut reader) = begin_call(json)?;
+        let found =
+            self.commands.iter().enumerate().find(|(_, command)| command.is_called(&name)).or_else(|| {
+                let is_called =
+                    |task: &Task| task.function.is_called(&name) || task.formerly.contains(&&*name);
+                let at = self.tasks.iter().position(is_called)?;
+                reader.accept_former_names();
+                let is_own_call = change.timer().is_some() || change.outcome().is_some();
+                is_own_call.then(|| (self.commands.len() + at, &self.tasks[at].function))
+            });
         let (index, &Function { name, parameters, .. }) =
             found.ok_or_else(|| self.unknown("command", &name))?;
         Ok((index, Call { name, parameters, reader, is_hook: false }))
@@ -101,7 +108,7 @@ impl Function {
 
 /// Reads the name of a call's function. The reader is then at the arguments.
 #[inline(always)]
-fn begin_call(json: &[u8]) -> Result<(Cow<'_, str>, Reader<'_>), Refusal> {
+pub(super) fn begin_call(json: &[u8]) -> Result<(Cow<'_, str>, Reader<'_>), Refusal> {
     let malformed = |error: Error| bad_call(error.to_string());
     let mut reader = Reader::new(json, Mode::Strict).map_err(malformed)?;
     Ok((reader.begin_call().map_err(malformed)?, reader))
@@ -132,7 +139,7 @@ impl<'a> Call<'a> {
 }
 
 #[cold]
-fn bad_call(mut message: String) -> Refusal {
+pub(super) fn bad_call(mut message: String) -> Refusal {
     if message.len() > MESSAGE_BYTES_MAX {
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX - "...".len()));
         message.push_str("...");
@@ -171,6 +178,12 @@ pub fn propagating<'c, 'a, E>(ctx: &'c Context<'a, E>) -> &'c Context<'a, E> {
 /// The first argument of a query.
 pub fn view<'a>(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
     View::new(view, store)
+}
+
+/// Returns the refusal that a table has left during a function. It takes the place of the function's result.
+#[inline(always)]
+pub fn check_refusal(view: &View) -> Result<(), Refusal> {
+    view.refusal.get().map_or(Ok(()), |pending| Err(pending.refusal.clone()))
 }
 
 /// Encodes a call of one of the machine's own functions.

@@ -1,11 +1,17 @@
 //! The functions behind the `TestHost` that `#[machine]` generates.
 
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::panic::Location;
+use std::sync::Mutex;
+
 use statehouse_codec::{Mode, Object, Shape, Type, decode, encode_call, encode_object};
 
-use super::migration::{self, MIGRATE, MIGRATIONS};
-use super::runtime::{Interface, TYPED_ERROR};
-use super::versions::{Versioned, write_row};
-use super::{AsKey, Key, Migration, Table, View};
+use super::migration::{self, MIGRATIONS};
+use super::runtime::{Interface, TYPED_ERROR, check_refusal};
+use super::versions::write_row;
+use super::writes::count_key;
+use super::{AsKey, FailedRow, Key, Migration, Table, View, indexing};
 use crate::{Answer, Event, Refusal, Status, Stored, TestHost};
 
 impl TestHost {
@@ -21,7 +27,8 @@ impl TestHost {
         }
     }
 
-    /// Stores a row as a former version of the machine would have. The next upgrade converts the table.
+    /// Stores a row as a former version of the machine would have. The next upgrade converts the table, and
+    /// builds its indexes and count.
     pub fn set_former_row<K: Key, V: Type>(
         &mut self,
         table: &Table<K, V>,
@@ -34,7 +41,9 @@ impl TestHost {
         write_row(version, value, &mut row);
         self.edit(|store| {
             store.set(&key, &row);
-            migration::forget(store, table.name());
+            migration::forget(store, table.layout.stored_name);
+            table.layout.indexes.iter().for_each(|index| store.delete(&index.mark()));
+            store.delete(&count_key(table.layout.stored_name));
         });
     }
 
@@ -53,11 +62,25 @@ impl TestHost {
     /// # Panics
     /// If a step crashes, or if the machine has no table whose version is above 1.
     pub fn finish_migrations(&mut self) -> Vec<Migration> {
-        while let Some(step) = self.outbox().into_iter().find(|entry| entry.payload == MIGRATE) {
-            assert!(step.reason.is_empty(), "the conversion of rows has stopped: {}", step.reason);
+        self.finish_steps(migration::STEP, "the conversion of rows");
+        self.migrations()
+    }
+
+    /// Advances the clock until the indexes and counts that an upgrade has started are built. Returns the
+    /// first unreadable and duplicate rows of each table, with the table's first name.
+    ///
+    /// # Panics
+    /// If a step crashes.
+    pub fn finish_indexes(&mut self) -> Vec<(String, FailedRow)> {
+        self.finish_steps(indexing::STEP, "the building of indexes");
+        self.inspect(|_, store| indexing::failures(store.map))
+    }
+
+    fn finish_steps(&mut self, command: &[u8], work: &str) {
+        while let Some(step) = self.outbox().into_iter().find(|entry| entry.payload == command) {
+            assert!(step.reason.is_empty(), "{work} has stopped: {}", step.reason);
             self.advance(step.due_ms.saturating_sub(self.time_ms()));
         }
-        self.migrations()
     }
 }
 
@@ -67,7 +90,12 @@ pub fn test_events<E: Type>(host: &TestHost) -> Vec<(String, E)> {
 }
 
 pub fn test_view<T>(host: &TestHost, read: impl FnOnce(&View) -> T) -> T {
-    host.inspect(|view, store| read(&View::new(view, store)))
+    host.inspect(|view, store| {
+        let view = View::new(view, store);
+        let value = read(&view);
+        check_refusal(&view).unwrap_or_else(|refusal| panic!("the read was {refusal}"));
+        value
+    })
 }
 
 pub fn test_new<M: Stored + 'static>(interface: &Interface, arguments: impl FnOnce(&mut Object)) -> TestHost {
@@ -94,8 +122,37 @@ pub fn test_upgrade<M: Stored + 'static, F: Type>(
     answer.map(|_| checked(interface, host)).map_err(|refusal| read(error_json(refusal).as_bytes()))
 }
 
-pub fn test_command<R: Type>(host: &mut TestHost, name: &str, arguments: impl FnOnce(&mut Object)) -> R {
-    result(host.apply(&encode_call(name, arguments)))
+pub fn test_command<R: Type>(
+    interface: &Interface,
+    host: &mut TestHost,
+    name: &str,
+    arguments: impl FnOnce(&mut Object),
+) -> R {
+    let known = host.used_tables().len();
+    let answer = host.apply(&encode_call(name, arguments));
+    if host.used_tables().len() > known {
+        warn_of_undescribed_tables(interface, host);
+    }
+    result(answer)
+}
+
+/// Reports the tables that `#[machine]` could not find in the source, once in a process.
+fn warn_of_undescribed_tables(interface: &Interface, host: &TestHost) {
+    static REPORTED: Mutex<BTreeSet<&Location>> = Mutex::new(BTreeSet::new());
+    let described = interface.described();
+    for (prefix, place) in host.used_tables() {
+        if let Some(name) = prefix.strip_suffix(&[0])
+            && described.iter().all(|known| known.table.layout().stored_name.as_bytes() != name)
+            && REPORTED.lock().is_ok_and(|mut reported| reported.insert(place))
+        {
+            // `eprintln!` would be hidden when the test passes.
+            _ = writeln!(
+                std::io::stderr(),
+                "warning: the table at {place} is missing from the machine's description, so upgrades cannot \
+                 check it: name its constant in `#[machine(tables(..))]`"
+            );
+        }
+    }
 }
 
 pub fn test_query<R: Type>(host: &TestHost, name: &str, arguments: impl FnOnce(&mut Object)) -> R {
@@ -105,6 +162,7 @@ pub fn test_query<R: Type>(host: &TestHost, name: &str, arguments: impl FnOnce(&
 fn checked(interface: &Interface, host: TestHost) -> TestHost {
     // Panics if types or tables have the same name, which would otherwise show only in `module build`.
     interface.to_wit();
+    warn_of_undescribed_tables(interface, &host);
     host
 }
 

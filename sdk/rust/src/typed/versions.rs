@@ -2,8 +2,10 @@
 //!
 //! The code of `#[table]` calls the public items. They are not a stable interface.
 
+use std::cell::Cell;
 use std::fmt::Display;
 
+use statehouse_codec::schema::Schema;
 use statehouse_codec::{Mode, Type, decode, words};
 
 /// Reads a row of any version up to its table's, or returns the reason why it cannot.
@@ -13,16 +15,27 @@ pub type Reader<V> = fn(StoredRow<'_>) -> Result<V, String>;
 #[derive(Clone, Copy)]
 pub struct StoredRow<'a> {
     pub(super) version: u32,
-    json: &'a [u8],
+    pub(super) json: &'a [u8],
+    /// If it is set, reading only reports the type of this version.
+    probe: Option<&'a Cell<Option<Schema>>>,
+}
+
+/// The type of a version, which only the table's functions name.
+pub(super) fn schema_of<V>(reader: Reader<V>, version: u32) -> Schema {
+    let probe = Cell::new(None);
+    _ = reader(StoredRow { version, json: &[], probe: Some(&probe) });
+    probe.get().expect("a reader begins with the row's own version")
 }
 
 impl<'a> StoredRow<'a> {
     /// Splits a value into its version and its JSON. Fails if the version is above `version_max`.
     pub(super) fn parse(stored: &'a [u8], version_max: u32) -> Result<StoredRow<'a>, String> {
-        let Some(rest) = stored.strip_prefix(b"v") else { return Ok(StoredRow { version: 1, json: stored }) };
+        let Some(rest) = stored.strip_prefix(b"v") else {
+            return Ok(StoredRow { version: 1, json: stored, probe: None });
+        };
         let parsed = words::decimal(rest).and_then(|(version, len)| {
             let version = u32::try_from(version).ok().filter(|version| *version > 1 && rest[0] != b'0')?;
-            Some(StoredRow { version, json: rest[len..].strip_prefix(b":")? })
+            Some(StoredRow { version, json: rest[len..].strip_prefix(b":")?, probe: None })
         });
         match parsed {
             Some(StoredRow { version, .. }) if version > version_max => Err(format!(
@@ -37,6 +50,10 @@ impl<'a> StoredRow<'a> {
 
     /// Reads the JSON as the type of the row's own version.
     pub fn read<V: Type>(self) -> Result<V, String> {
+        if let Some(probe) = self.probe {
+            probe.set(Some(Schema::of::<V>()));
+            return Err(String::new());
+        }
         decode(self.json, Mode::Lenient).map_err(|error| format!("version {}: {error}", self.version))
     }
 
@@ -70,16 +87,6 @@ impl<V, E: Display> Converted<V> for Result<V, E> {
     fn into_row(self) -> Result<V, String> {
         self.map_err(|error| error.to_string())
     }
-}
-
-/// A table without its types, for the conversion in the background.
-pub trait Versioned {
-    fn name(&self) -> &'static str;
-    fn version(&self) -> u32;
-    /// Converts a stored value to the table's version; `None` if it has that version.
-    fn convert(&self, stored: &[u8]) -> Result<Option<Vec<u8>>, String>;
-    /// A row's key in the store, as text for people.
-    fn show_key(&self, stored: &[u8]) -> String;
 }
 
 /// Appends the stored form of a value.

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::time::Duration;
 
-use statehouse_guest::typed::{Context, Table, Type, View, machine};
+use statehouse_guest::typed::{Context, EndedLease, Table, Type, View, machine};
 
 const NUMBERS: Table<u32, i64> = Table::new("numbers");
 const ACCOUNTS: Table<String, Account> = Table::new("accounts");
 const STOCK: Table<String, i64> = Table::new("stock");
+const NOTES: Table<u32, String> = Table::new("notes");
+const BLOBS: Table<String, String> = Table::new("blobs");
 
 static CACHE: Mutex<BTreeMap<String, i64>> = Mutex::new(BTreeMap::new());
 
@@ -106,6 +109,71 @@ pub mod behaviour {
     fn take_twice(ctx: &Context<Event>, item: &str, count: i64) -> Result<i64, Failure> {
         take(ctx, item, 1)?;
         take(ctx, item, count)
+    }
+
+    #[command]
+    fn grant(ctx: &Context<Event>, ms: u64) -> u64 {
+        ctx.grant(Duration::from_millis(ms)).unwrap()
+    }
+
+    #[command]
+    fn attach(ctx: &Context, lease: u64, key: &str) {
+        ctx.attach(lease, key).unwrap();
+    }
+
+    #[command]
+    fn revoke(ctx: &Context, lease: u64) {
+        ctx.revoke(lease).unwrap();
+    }
+
+    #[command]
+    fn schedule(ctx: &Context<Event>, ms: u64, repeats: bool, text: &str) -> u64 {
+        let (time, call) = (Duration::from_millis(ms), Machine::ring(text));
+        if repeats { ctx.every(time, call) } else { ctx.after(time, call) }.unwrap()
+    }
+
+    #[command]
+    fn cancel(ctx: &Context, timer: u64) -> bool {
+        ctx.cancel(timer)
+    }
+
+    #[command]
+    fn spend(ctx: &Context<Event>, #[wit(name = "what")] resource: &str, count: u32, size: u32) {
+        let text = "x".repeat(size as usize);
+        for _ in 0..count {
+            match resource {
+                "keys" => BLOBS.set(ctx, &text, String::new()),
+                "values" => BLOBS.set(ctx, "", &text),
+                "events" => ctx.emit(Event::Taken(0)),
+                "leases" => _ = grant(ctx, 1_000),
+                _ => _ = schedule(ctx, 1_000, false, &text),
+            }
+        }
+    }
+
+    #[task]
+    fn ring(ctx: &Context, text: &str) -> Result<(), Failure> {
+        NOTES.insert(ctx, text.to_owned());
+        assert_ne!(text, "crash");
+        if text == "once" {
+            ctx.cancel(ctx.timer().unwrap());
+        }
+        if text == "refuse" { Err(Failure::TooFew(0)) } else { Ok(()) }
+    }
+
+    #[lease_ended]
+    fn ended(ctx: &Context, lease: EndedLease) {
+        NOTES.insert(ctx, format!("ended:{}", lease.keys.join(",")));
+    }
+
+    #[query]
+    fn noted(view: &View) -> Vec<String> {
+        NOTES.iter(view).map(|(_, note)| note).collect()
+    }
+
+    #[query]
+    fn remaining(view: &View, lease: u64) -> Option<u64> {
+        view.remaining(lease).map(|time| time.as_millis() as u64)
     }
 
     #[query]

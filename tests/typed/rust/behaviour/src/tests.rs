@@ -4,13 +4,35 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use statehouse_guest::TestHost;
 
+/// Takes a step that calls no function.
+fn act(host: &mut TestHost, verb: &str, number: u64) -> Option<String> {
+    let known = |exists| if exists { "ok" } else { "unknown" }.to_owned();
+    Some(match verb {
+        "events" => host.events().len().to_string(),
+        "advance" => {
+            host.advance(number);
+            "ok".into()
+        }
+        "grant" => host.grant(number).to_string(),
+        "renew" => known(host.renew(number)),
+        "revoke" => known(host.revoke(number).is_some()),
+        "outbox" => {
+            let entries = host.outbox().into_iter().map(|entry| match entry.is_failed {
+                true => format!("{}:failed", entry.id),
+                false => format!("{}:{}", entry.id, entry.attempts),
+            });
+            format!("[{}]", entries.collect::<Vec<_>>().join(" "))
+        }
+        _ => return None,
+    })
+}
+
 /// Takes one step, and returns its result in the words of cases.txt.
 fn play(host: &mut TestHost, step: &str) -> String {
     let answer = catch_unwind(AssertUnwindSafe(|| match step.split_once(' ').unwrap_or((step, "")) {
         ("apply", command) => Some(host.apply(command.as_bytes())),
         ("query", query) => Some(host.query(query.as_bytes())),
-        ("events", "") => Some(Ok(host.events().len().to_string().into_bytes())),
-        _ => None,
+        (verb, number) => Some(Ok(act(host, verb, number.parse().unwrap_or(0))?.into_bytes())),
     }));
     match answer.map(|answer| answer.expect("the step is unknown")) {
         Ok(Ok(json)) => String::from_utf8(json).unwrap(),
@@ -24,7 +46,8 @@ fn play(host: &mut TestHost, step: &str) -> String {
 
 #[test]
 fn the_shared_cases_pass() {
-    let cases: Vec<_> = include_str!("../cases.txt").split("\ncase ").skip(1).collect();
+    let files = [include_str!("../cases.txt"), include_str!("../host.txt")];
+    let cases: Vec<_> = files.iter().flat_map(|file| file.split("\ncase ").skip(1)).collect();
     assert!(!cases.is_empty());
     for case in cases.into_iter().filter(|case| !case.contains("\nexcept rust:")) {
         let mut host = super::behaviour::TestHost::new();
