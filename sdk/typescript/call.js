@@ -1,12 +1,12 @@
 // The input or query in progress, through which tables, events, leases and messages reach the host.
 
-/** @import { AnySignature } from "./wit.js" */
+/** @import { Bytes } from "./native.js" */
 
 /**
  * The imports of `wit/machine.wit`, as the component and the test host provide them.
  * @typedef {object} Host
  * @property {Store} store
- * @property {{emit(kind: "put" | "delete", key: Uint8Array, value: Uint8Array): void}} events
+ * @property {{emit(key: Bytes, value: Bytes): void}} events
  * @property {HostLeases} leases
  * @property {{user(): string | undefined}} identity
  * @property {HostMessages} [messages] Absent in a component that does not use it.
@@ -14,13 +14,13 @@
  */
 
 /**
+ * A key is a string with one character for each byte. `scan` returns each key followed by its value.
  * @typedef {object} Store
- * @property {(key: Uint8Array) => Uint8Array | undefined} get
- * @property {(key: Uint8Array, value: Uint8Array) => void} set
- * @property {(key: Uint8Array) => void} delete
- * @property {(start: Uint8Array, end: Uint8Array) => void} deleteSpan
- * @property {(start: Uint8Array, end: Uint8Array, limit: number, backward: boolean) =>
- *   {key: Uint8Array, value: Uint8Array}[]} scan
+ * @property {(key: string) => Bytes | undefined} get
+ * @property {(key: string, value: Bytes) => void} set
+ * @property {(key: string) => void} delete
+ * @property {(start: string, end: string) => void} deleteSpan
+ * @property {(start: string, end: string, limit: number, backward: boolean) => any[]} scan
  */
 
 /**
@@ -51,11 +51,10 @@
 /**
  * @typedef {object} Call
  * @property {Host} host
- * @property {unknown} event The exported type of events.
- * @property {Map<unknown, {signature: AnySignature}>} exported The functions, by their exported values.
+ * @property {import("./dispatch.js").Machine} machine
  * @property {bigint} time
  * @property {boolean} isQuery
- * @property {Map<string, object>} tables The first version of each table that the machine has used, by name.
+ * @property {import("./registry.js").Registry | undefined} tables Absent while a test reads any tables.
  * @property {import("./changes.js").Changes} [changes] From the first row whose value can be changed in place.
  * @property {import("./journal.js").Journal | undefined} [journal] During an inner call.
  * @property {boolean} [hasDeleted] Whether the `delete` of a table was called.
@@ -63,26 +62,16 @@
  */
 
 /** @type {Call | undefined} */
-let current;
+export let current;
 
 /**
- * Runs a function as a call.
- * @template T
- * @param {Call} call
- * @param {() => T} run
+ * Makes a call the one in progress. Returns the former one, which the caller enters again afterwards.
+ * @param {Call | undefined} call
  */
-export function during(call, run) {
+export function enter(call) {
   const outer = current;
   current = call;
-  try {
-    return run();
-  } finally {
-    current = outer;
-  }
-}
-
-export function currentCall() {
-  return current;
+  return outer;
 }
 
 /**
@@ -99,7 +88,7 @@ export function reading(subject) {
  * @param {string} subject
  */
 export function writing(subject) {
-  const call = reading(subject);
+  const call = current ?? reading(subject);
   if (call.isQuery) throw new Error(`${subject}: a query cannot change the machine; make it a command`);
   return call;
 }

@@ -4,12 +4,20 @@
 // that differs from its snapshot is encoded.
 
 import { encodeRow } from "./codec.js";
+import { Decimal } from "./decimal.js";
+import { fromMicroseconds, microsecondsOf } from "./everyday.js";
 
 /** @import { Call } from "./call.js" */
 /** @import { AnyType } from "./codec.js" */
+/** @import { Bytes } from "./native.js" */
 
 /** @typedef {{take(value: any): any, matches(value: any, snapshot: any): boolean}} Snapshots Those of one type. */
-/** @typedef {{type: AnyType, snapshots: Snapshots, nameRow(key: string): string}} Source The table of a row. */
+
+/**
+ * The table of a row.
+ * @typedef {{type: AnyType, snapshots: Snapshots, nameRow(key: string): string,
+ *   decode(row: Bytes, key: string): unknown}} Source
+ */
 
 /**
  * A value that the machine's code holds.
@@ -17,7 +25,7 @@ import { encodeRow } from "./codec.js";
  * @property {Source} source
  * @property {string} key The store's key, with a character for each byte.
  * @property {object | undefined} value Absent once it is no longer followed.
- * @property {string} json The stored form.
+ * @property {Bytes} row The stored form.
  * @property {unknown} snapshot
  * @property {boolean} isOpen False once the row is stored or deleted.
  * @property {number} clears The number of ranges that were cleared before.
@@ -74,6 +82,8 @@ function makeSnapshots({ kind, children, definition, write }) {
         }
       );
     }
+    case "timestamp":
+      return { take: (time) => time.getTime(), matches: (time, snapshot) => time.getTime() === snapshot };
     case "list":
       return ofList(parts[0]);
     case "map":
@@ -145,7 +155,7 @@ function isChanged(held) {
   try {
     if (source.snapshots.matches(value, held.snapshot)) return false;
     const { type } = source;
-    return encodeRow(type, value, "") !== encodeRow(type, type.decode(held.json, "row"), "");
+    return encodeRow(type, value, "") !== encodeRow(type, source.decode(held.row, held.key), "");
   } catch {
     // The change has made the value invalid.
     return true;
@@ -164,7 +174,7 @@ function bypassedBy(value, copies) {
   /** @type {(other: any) => boolean} */
   const comesFrom = (other) =>
     other === value ||
-    fields.some(({ key }) => value[key] && typeof value[key] === "object" && value[key] === other[key]);
+    fields.some(({ key, type }) => value[key] && snapshotsOf(type) && value[key] === other[key]);
   const at = open.findIndex((held) => comesFrom(held.value));
   const base = open[at];
   if (at < 1 || !base || isChanged(base)) return undefined;
@@ -223,15 +233,15 @@ export class Changes {
    * @param {Source} source
    * @param {string} key
    * @param {unknown} value
-   * @param {string} json
+   * @param {Bytes} row
    */
-  follow(source, key, value, json) {
+  follow(source, key, value, row) {
     if (typeof value !== "object" || value === null) return undefined;
     if (this.#bytes > HELD_BYTES_MAX) this.#forgetEarliest();
-    this.#bytes += ROW_OVERHEAD_BYTES + key.length + json.length;
+    this.#bytes += ROW_OVERHEAD_BYTES + key.length + row.length;
     const snapshot = source.snapshots.take(value);
     /** @type {Held} */
-    const held = { source, key, value, json, snapshot, isOpen: true, clears: this.#cleared.length };
+    const held = { source, key, value, row, snapshot, isOpen: true, clears: this.#cleared.length };
     this.#held.push(held);
     this.#index(held);
     this.#call.journal?.undo.push(() => Object.assign(held, { isOpen: false }));
@@ -243,9 +253,9 @@ export class Changes {
    * @param {Source} source
    * @param {string} key
    * @param {unknown} value
-   * @param {string} json
+   * @param {Bytes} row
    */
-  noteSet(source, key, value, json) {
+  noteSet(source, key, value, row) {
     const undo = this.#call.journal?.undo;
     if (this.#overwritesChange(key, value)) {
       const problem = "was read twice, and this `set` would lose a change to the other value";
@@ -265,9 +275,27 @@ export class Changes {
     // One object may be filled and stored under one key after another.
     const former = this.#stored.get(value);
     if (former?.source === source) this.#close(former);
-    const held = this.follow(source, key, value, json);
+    const held = this.follow(source, key, value, row);
     if (held) this.#stored.set(value, held);
     undo?.push(() => (former?.value ? this.#stored.set(value, former) : this.#stored.delete(value)));
+  }
+
+  /**
+   * Notes that an index has refused a value. The caller learns of that, so the change is not lost in silence.
+   * @param {string} key
+   * @param {unknown} value
+   */
+  noteRefused(key, value) {
+    const copies = this.#byKey.get(key) ?? [];
+    const own = copies.filter((held) => held.value === value);
+    for (const held of own.length > 0 ? own : copies) {
+      try {
+        // Later changes count again.
+        Object.assign(held, { snapshot: held.source.snapshots.take(held.value) });
+      } catch {
+        // An invalid value remains a changed one.
+      }
+    }
   }
 
   /** @param {string} key */
@@ -350,10 +378,10 @@ export class Changes {
     for (const held of this.#held) {
       if (this.#bytes <= HELD_BYTES_MAX / 2) break;
       if (held.value === undefined) continue;
-      this.#bytes -= ROW_OVERHEAD_BYTES + held.key.length + held.json.length;
+      this.#bytes -= ROW_OVERHEAD_BYTES + held.key.length + held.row.length;
       const isOpen = this.#isLost(held);
       if (this.#stored.get(held.value) === held) this.#stored.delete(held.value);
-      Object.assign(held, { isOpen, value: undefined, json: "", snapshot: undefined });
+      Object.assign(held, { isOpen, value: undefined, row: "", snapshot: undefined });
     }
     this.#held = this.#held.filter((held) => held.isOpen || held.value !== undefined);
     this.#byKey.clear();
@@ -380,6 +408,9 @@ export function copyOf(value, keepsInstances) {
   if (typeof value !== "object" || value === null) return value;
   if (Array.isArray(value)) return value.map((each) => copyOf(each, keepsInstances));
   if (value instanceof Uint8Array) return new Uint8Array(value);
+  if (value instanceof Decimal) return value;
+  if (value instanceof Date)
+    return Number.isNaN(value.getTime()) ? new Date(NaN) : fromMicroseconds(microsecondsOf(value));
   if (value instanceof Set) return new Set(value);
   if (value instanceof Map)
     return new Map(Array.from(value, ([key, each]) => [key, copyOf(each, keepsInstances)]));

@@ -1,16 +1,19 @@
 // The library for clients, in Node and in browsers. `statehouse client generate` adds a machine's functions.
 
 import { Batches } from "./batch.js";
-import { Signature, t as types } from "./codec.js";
+import { t as types } from "./codec.js";
 import { Connection, DIGITS, Problem, checkMs, jsonOf } from "./connection.js";
 import { CodecError, Refusal, StatehouseError, TYPED_ERROR } from "./errors.js";
 import { fromUtf8, isJsonObject, parse, show } from "./json.js";
 import { Lease, remove } from "./lease.js";
 import { checkOptions, surplus, unknownOptions } from "./options.js";
 import { Sessions } from "./session.js";
+import { Signature } from "./signature.js";
 import { watch } from "./watch.js";
 
 export { CodecError, Lease, Refusal, Signature, StatehouseError };
+export { Decimal } from "./decimal.js";
+export { DuplicateError, IndexNotReadyError } from "./errors.js";
 
 /** @import { AnyType, CaseOf, Fields, Names, RecordOf, Type, VariantOf } from "./codec.js" */
 /** @import { Answer, Request } from "./connection.js" */

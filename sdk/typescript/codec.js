@@ -4,8 +4,10 @@
 // over lists and fields use indexes.
 
 import { CodecError, Refusal, within } from "./errors.js";
+import * as everyday from "./everyday.js";
 import {
-  JsonNumber,
+  mismatch,
+  numberText,
   DUPLICATE,
   ORDER,
   isJsonObject,
@@ -78,9 +80,10 @@ import { surplus } from "./options.js";
  */
 
 /**
- * `strict` refuses unknown fields, flags and cases. `row` ignores unknown fields and flags. `answer` also
- * reads an unknown case as `$unknown`.
- * @typedef {"strict" | "row" | "answer"} Mode
+ * `strict` refuses unknown fields, flags and cases. So do `edit`, which fills in defaults, and `task`, which also
+ * accepts former names. `row` does both, and ignores unknown fields and flags. `answer` also reads an unknown
+ * case as `$unknown`.
+ * @typedef {"strict" | "edit" | "task" | "row" | "answer"} Mode
  */
 
 /**
@@ -92,6 +95,8 @@ import { surplus } from "./options.js";
  * @property {AnyType[]} [children]
  * @property {Definition | undefined} [definition]
  * @property {string} [description]
+ * @property {string[]} [formerNames]
+ * @property {string | undefined} [defaultJson]
  */
 
 const WIT_NAME = /^(?:[a-z][a-z0-9]*|[A-Z][A-Z0-9]*)(?:-(?:[a-z0-9]+|[A-Z0-9]+))*$/;
@@ -117,6 +122,30 @@ export class Type {
     this.children = parts.children ?? [];
     this.definition = parts.definition;
     this.description = parts.description ?? "";
+    this.formerNames = parts.formerNames ?? [];
+    this.defaultJson = parts.defaultJson;
+  }
+
+  /**
+   * Returns the same type for a field or a task's parameter that was renamed.
+   * @param {[string, ...string[]]} names The former names, oldest first.
+   * @returns {Type<T, A>}
+   */
+  formerly(...names) {
+    const formerNames = [...this.formerNames, ...names.map((name) => witName(name, "formerly"))];
+    return new Type({ ...this, formerNames });
+  }
+
+  /**
+   * Returns the same type for a field or a task's parameter that stored rows or waiting calls may lack.
+   * @param {T} value
+   * @returns {Type<T, A>}
+   */
+  default(value) {
+    if (this.kind === "option") {
+      throw new TypeError(`${this.wit()} has no default, since an absent value is none: remove t.option`);
+    }
+    return new Type({ ...this, defaultJson: this.encode(value, "default") });
   }
 
   /**
@@ -176,8 +205,10 @@ export class Type {
    * @param {(name: string) => string} [spell] Returns the identifier of a named type.
    * @returns {string}
    */
-  wit(spell = (name) => name) {
-    if (this.definition) return spell(this.definition.name);
+  wit(spell) {
+    const { definition } = this;
+    if (definition)
+      return spell?.(definition.name) ?? (definition.kind === "type" ? this.kind : definition.name);
     if (this.kind === "bytes") return "list<u8>";
     const children = this.children.map((child) => child.wit(spell));
     while (children.at(-1) === "_") children.pop();
@@ -234,14 +265,6 @@ function writeAt(step, type, value) {
   } catch (error) {
     throw within(typeof step === "number" ? `[${step}]` : `.${step}`, error);
   }
-}
-
-/**
- * @param {string} expected
- * @param {unknown} found
- */
-function mismatch(expected, found) {
-  return new CodecError(`expected ${expected}, found ${show(found)}`);
 }
 
 /**
@@ -310,13 +333,18 @@ export function witName(key, place) {
  * @param {unknown} type
  * @param {string} place
  * @param {boolean} [mayBeNone]
+ * @param {boolean} [isField]
  * @returns {AnyType}
  */
-export function checkType(type, place, mayBeNone = false) {
+export function checkType(type, place, mayBeNone = false, isField = false) {
   if (!(type instanceof Type)) {
     throw new TypeError(`${place}: expected a type such as t.string, found ${show(type)}`);
   }
   if (type.kind === "_" && !mayBeNone) throw new TypeError(`${place}: t.none has no value: use t.option`);
+  if (!isField && (type.formerNames.length > 0 || type.defaultJson !== undefined)) {
+    const places = "the whole type of a record's field or of a task's parameter";
+    throw new TypeError(`${place}: \`formerly\` and \`default\` have no effect here, only on ${places}`);
+  }
   return type;
 }
 
@@ -326,17 +354,20 @@ export function checkType(type, place, mayBeNone = false) {
  * @param {boolean} [mayBeNone]
  * @returns {Member[]}
  */
-function checkMembers(fields, place, mayBeNone) {
+export function checkMembers(fields, place, mayBeNone) {
   if (!isObject(fields) || fields instanceof Type) {
     const found = fields instanceof Type ? "a type" : show(fields);
     throw new TypeError(`${place}: expected an object such as { name: t.string }, found ${found}`);
   }
   const names = new Set();
-  return Object.entries(fields).map(([key, type]) => {
+  return Object.entries(fields).map(([key, declared]) => {
     const name = witName(key, place);
-    if (names.has(name.toLowerCase())) throw new TypeError(`${place}: duplicate name ${name}`);
-    names.add(name.toLowerCase());
-    return { key, name, type: checkType(type, `${place}: ${key}`, mayBeNone) };
+    const type = checkType(declared, `${place}: ${key}`, mayBeNone, !mayBeNone);
+    for (const each of [name, ...type.formerNames]) {
+      if (names.has(each.toLowerCase())) throw new TypeError(`${place}: duplicate name ${each}`);
+      names.add(each.toLowerCase());
+    }
+    return { key, name, type };
   });
 }
 
@@ -425,11 +456,6 @@ export function isText(value) {
  */
 function isChar(value) {
   return isText(value) && value.length <= 2 && Array.from(value).length === 1;
-}
-
-/** @param {Json} json */
-function numberText(json) {
-  return typeof json === "number" ? `${json}` : json instanceof JsonNumber ? json.text : undefined;
 }
 
 /**
@@ -624,7 +650,7 @@ function map(keys, values) {
     read(json, mode) {
       const result = new Map();
       const object = objectOf(json, expected);
-      for (const key of (mode === "row" && object[ORDER]) || Object.keys(object)) {
+      for (const key of ((mode === "row" || mode === "edit") && object[ORDER]) || Object.keys(object)) {
         try {
           const keyJson = keys.kind === "string" ? key : numberOf(key);
           result.set(keys.read(keyJson, mode), values.read(object[key], mode));
@@ -664,13 +690,26 @@ function map(keys, values) {
 }
 
 /**
+ * Returns the JSON of a field that is absent under its present name.
+ * @param {AnyType} type
+ * @param {Record<string, Json>} object
+ */
+function substitute({ formerNames, defaultJson }, object) {
+  for (let at = formerNames.length; at-- > 0; ) {
+    const name = /** @type {string} */ (formerNames[at]);
+    if (Object.hasOwn(object, name)) return object[name];
+  }
+  return defaultJson === undefined ? undefined : parse(defaultJson);
+}
+
+/**
  * The codec of records and of arguments.
  * @param {Member[]} members
  * @param {string} expected
  * @param {string} noun
  * @returns {Pick<Parts<any>, "read" | "write">}
  */
-function objectCodec(members, expected, noun) {
+export function objectCodec(members, expected, noun) {
   const { byKey, byName } = index(members);
   const fields = members.map(({ key, name, type }) => {
     // Such as `constructor`, which every object seems to have.
@@ -678,6 +717,8 @@ function objectCodec(members, expected, noun) {
     return { key, name, type, isInherited, read: type.read, write: type.write, label: `"${name}":` };
   });
   const { length } = fields;
+  const byAnyName = new Map(byName);
+  for (const member of members) for (const name of member.type.formerNames) byAnyName.set(name, member);
   /** @type {(object: object, known: Map<unknown, Member>) => void} */
   const refuseUnknown = (object, known) => {
     const keys = Object.keys(object);
@@ -686,12 +727,13 @@ function objectCodec(members, expected, noun) {
   return {
     read(json, mode) {
       const object = objectOf(json, expected);
-      if (mode === "strict") refuseUnknown(object, byName);
+      if (mode !== "row" && mode !== "answer") refuseUnknown(object, mode === "task" ? byAnyName : byName);
       /** @type {Record<string, unknown>} */
       const result = {};
       for (let at = 0; at < length; at++) {
         const { key, name, type, isInherited, read } = /** @type {(typeof fields)[0]} */ (fields[at]);
-        const member = isInherited && !Object.hasOwn(object, name) ? undefined : object[name];
+        let member = isInherited && !Object.hasOwn(object, name) ? undefined : object[name];
+        if (member === undefined && mode !== "strict") member = substitute(type, object);
         try {
           if (member === undefined && type.kind !== "option") {
             throw new CodecError(`missing ${noun}: expected ${type.wit()}`);
@@ -853,7 +895,8 @@ function flags(name, names, description) {
       const set = new Set();
       for (const each of json) {
         const member = byName.get(each);
-        if (!member && (mode === "strict" || typeof each !== "string")) throw unknown("flag", each, byName);
+        const mayBeUnknown = (mode === "row" || mode === "answer") && typeof each === "string";
+        if (!member && !mayBeUnknown) throw unknown("flag", each, byName);
         if (member && set.has(member.key)) throw new CodecError(`duplicate flag ${show(each)}`);
         if (member) set.add(member.key);
       }
@@ -865,6 +908,20 @@ function flags(name, names, description) {
       for (const key of value) if (!byKey.has(key)) throw unknown("flag", key, byKey);
       return JSON.stringify(members.filter((member) => value.has(member.key)).map((member) => member.name));
     },
+  });
+}
+
+/**
+ * A type that WIT lacks, and declares as an alias of `string`.
+ * @template T
+ * @param {Parts<T>} parts
+ * @returns {Type<T>}
+ */
+function alias(parts) {
+  const name = `statehouse-${parts.kind}`;
+  return new Type({
+    ...parts,
+    definition: { kind: "type", name, description: "", members: [], order: definitions++ },
   });
 }
 
@@ -885,6 +942,10 @@ export const t = {
   char: plain("char", isChar),
   string: plain("string", isText),
   bytes,
+  timestamp: alias(everyday.timestamp),
+  date: alias(everyday.date),
+  decimal: alias(everyday.decimal),
+  uuid: alias(everyday.uuid),
   list,
   option,
   tuple,
@@ -904,48 +965,4 @@ export const t = {
 export function u64(value, name) {
   t.u64.encode(/** @type {bigint} */ (value), name);
   return BigInt(value);
-}
-
-/**
- * @template {Fields} F
- * @template R
- * @typedef {object} SignatureOptions
- * @property {string} [description]
- * @property {F} [args] The parameters, by name.
- * @property {Type<R, any>} [returns] The type of the answer.
- * @property {AnyType} [throws] The type of the refusals.
- */
-
-/**
- * The name and the types of a command, a query or a hook.
- * @template {Fields} [F={}]
- * @template [R=void]
- */
-export class Signature {
-  /**
-   * @param {string} name
-   * @param {SignatureOptions<F, R>} options
-   */
-  constructor(name, options) {
-    this.name = witName(name, "a function");
-    if (!isObject(options))
-      throw new TypeError(`${name}: expected { args, returns }, found ${show(options)}`);
-    const known = ["description", "args", "returns", "throws"];
-    for (const [key, value] of Object.entries(options)) {
-      const problem = !known.includes(key) ? "is unknown" : value === undefined ? "is undefined" : undefined;
-      if (problem) throw new TypeError(`${name}: \`${key}\` ${problem}; the options are ${known.join(", ")}`);
-    }
-    this.description = options.description ?? "";
-    this.parameters = checkMembers(options.args ?? {}, `${name}: args`);
-    const codec = objectCodec(this.parameters, "an object of arguments", "argument");
-    /** @type {Type<RecordOf<F>>} */
-    this.args = new Type({ kind: "arguments", ...codec });
-    /** @type {Type<R, any>} */
-    this.returns = checkType(options.returns ?? none, `${name}: returns`, true);
-    this.throws =
-      options.throws === undefined ? undefined : checkType(options.throws, `${name}: throws`, true);
-    if (this.returns.kind === "result" && !this.throws) {
-      throw new TypeError(`${name}: returns a result: declare its sides as \`returns\` and \`throws\``);
-    }
-  }
 }

@@ -1,7 +1,7 @@
 // Sends HTTP requests to the nodes of a cluster: failover, backoff, deadlines and logins.
 
 import { Scope, Timeout, sleep, until } from "./abort.js";
-import { StatehouseError } from "./errors.js";
+import { DuplicateError, IndexNotReadyError, StatehouseError } from "./errors.js";
 import { show } from "./json.js";
 
 /**
@@ -42,7 +42,7 @@ const LOGINS_MAX = 2;
 /** Node's codes for a connection that was never established. Browsers do not tell. */
 const NOT_SENT = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$|CERT|^UNABLE_TO_VERIFY/;
 /** These errors are the stored outcome of a command, so they also settle its earlier attempts. */
-const OUTCOMES = ["REFUSED", "GUEST_FAILED"];
+const OUTCOMES = ["REFUSED", "DUPLICATE", "INDEX_NOT_READY", "GUEST_FAILED"];
 
 /** A failed attempt. */
 export class Problem extends StatehouseError {
@@ -408,7 +408,10 @@ export function finalError(error, { isInDoubt, last, signal }) {
   const doubt = isInDoubt ? "; the command may have been applied" : "";
   if (error instanceof Problem) {
     const { reason, message, status, details, cause } = error;
-    return new StatehouseError(reason, message + doubt, { applied, status, details, cause });
+    const options = /** @type {const} */ ({ applied, status, details, cause });
+    if (reason === "DUPLICATE") return new DuplicateError(message, options);
+    if (reason === "INDEX_NOT_READY") return new IndexNotReadyError(message, options);
+    return new StatehouseError(reason, message + doubt, options);
   }
   if (!signal.aborted || error !== signal.reason) return error;
   if (!(error instanceof Timeout)) {

@@ -1,31 +1,46 @@
 // Turns the exports of a machine's module into the `behavior` of `wit/machine.wit`.
 
-import { during, reading, writing } from "./call.js";
-import { Signature, isObject, t, u64 } from "./codec.js";
-import { BAD_ARGUMENTS, CodecError, Refusal, TYPED_ERROR } from "./errors.js";
+import { enter, reading, writing } from "./call.js";
+import { checkType, isObject, t, u64, witName } from "./codec.js";
+import { describe } from "./description.js";
+import { BAD_ARGUMENTS, CodecError, Refusal, TYPED_ERROR, TableError } from "./errors.js";
+import * as indexing from "./indexing.js";
 import { DUPLICATE, fromUtf8, isJsonObject, parse, show, toUtf8 } from "./json.js";
 import * as messages from "./messages.js";
 import * as migration from "./migration.js";
-import { Table } from "./table.js";
+import { accelerate, binaryOf, callsPlan, planOf, textOf } from "./native.js";
+import * as operator from "./operator.js";
+import { Registry } from "./registry.js";
+import { Signature } from "./signature.js";
+import { declaredTables } from "./table.js";
 import { toWit } from "./wit.js";
 
 /** @import { Call, Host } from "./call.js" */
 /** @import { AnyType } from "./codec.js" */
 /** @import { LocalCall, RemoteCall } from "./messages.js" */
+/** @import { Bytes } from "./native.js" */
 /** @import { AnySignature } from "./wit.js" */
 
 /** @typedef {{index: bigint, time: bigint, revision: bigint}} Position */
 /**
- * @typedef {{tag: "created" | "command", val: Uint8Array}
+ * @template [B=Uint8Array]
+ * @typedef {{tag: "created" | "command", val: B}
  *   | {tag: "lease-ended", val: {lease: bigint, keys: Uint8Array[]}}
  *   | {tag: "upgraded", val: {previous: string, argument: Uint8Array}}} Input
  */
 /** @typedef {"command" | "query" | "task" | "init" | "upgrade" | "leaseEnded" | "events" | "metadata"} Kind */
 /** @typedef {{kind: Kind, options: any, run: any, order: number}} Declaration */
-/** @typedef {{signature: AnySignature, run: (args: unknown, context: unknown) => unknown}} Handler */
+/**
+ * @typedef {object} Handler
+ * @property {AnySignature} signature
+ * @property {(args: unknown, context: unknown) => unknown} run
+ * @property {(answer: unknown) => string | Uint8Array} encodeAnswer
+ * @property {string[]} [formerNames] Only a task has them.
+ */
 
 const MESSAGE_BYTES_MAX = 4096;
 const DESCRIBE = '{"$describe":{}}';
+const TABLES = '{"$tables":{}}';
 const PACKAGE = /^[a-z][a-z0-9]*(-[a-z0-9]+)*:[a-z][a-z0-9]*(-[a-z0-9]+)*(@\d+\.\d+\.\d+[\w.+-]*)?$/;
 
 /**
@@ -234,14 +249,22 @@ export class Context {
   }
 }
 
-/** @param {unknown} error */
-function badArguments(error) {
-  if (!(error instanceof CodecError)) return error;
-  const bytes = toUtf8(error.message);
-  if (bytes.length <= MESSAGE_BYTES_MAX) return new Rejection(BAD_ARGUMENTS, error.message);
+/**
+ * Returns a refusal with a text, shortened to the limit.
+ * @param {number} code
+ * @param {string} message
+ */
+function rejection(code, message) {
+  const bytes = toUtf8(message);
+  if (bytes.length <= MESSAGE_BYTES_MAX) return new Rejection(code, message);
   let end = MESSAGE_BYTES_MAX - 3;
   while (((bytes[end] ?? 0) & 0xc0) === 0x80) end--;
-  return new Rejection(BAD_ARGUMENTS, `${fromUtf8(bytes.subarray(0, end))}...`);
+  return new Rejection(code, `${fromUtf8(bytes.subarray(0, end))}...`);
+}
+
+/** @param {unknown} error */
+function badArguments(error) {
+  return error instanceof CodecError ? rejection(BAD_ARGUMENTS, error.message) : error;
 }
 
 /**
@@ -250,6 +273,7 @@ function badArguments(error) {
  * @param {AnySignature} signature
  */
 function failure(error, { name, throws }) {
+  if (error instanceof TableError) return error;
   if (!(error instanceof Refusal)) {
     // The component's entry would pass these on as refusals.
     const isLikeRefusal = isObject(error) && (typeof error["code"] === "number" || "payload" in error);
@@ -269,25 +293,32 @@ function failure(error, { name, throws }) {
  * @param {Declaration} declaration
  * @returns {Handler}
  */
-function handlerOf(name, { options, run }) {
+function handlerOf(name, { kind, options, run }) {
   const signature = new Signature(name, options);
+  for (const { key, type } of signature.parameters)
+    checkType(type, `${name}: args: ${key}`, false, kind === "task");
   if (typeof run !== "function") throw new TypeError(`${name}: expected a function, found ${show(run)}`);
   if (run[Symbol.toStringTag] === "AsyncFunction") {
     throw new TypeError(`${name}: a machine never waits, so remove \`async\``);
   }
-  return { signature, run };
+  const general = encodeAnswer.bind(undefined, signature);
+  return { signature, run, encodeAnswer: accelerate("writeAnswer", planOf(signature.returns), "", general) };
 }
 
 /**
  * Returns a task's handler, which discards the function's value: no caller waits for an answer.
  * @param {string} key
- * @param {Handler} handler
+ * @param {Declaration} declaration
  * @returns {Handler}
  */
-function withoutAnswer(key, { signature, run }) {
+function taskOf(key, declaration) {
+  const { formerly = [], ...options } = declaration.options ?? {};
+  const handler = handlerOf(key, isObject(declaration.options) ? { ...declaration, options } : declaration);
+  const { signature, run } = handler;
   if (signature.returns !== t.none) throw new TypeError(`${key}: a task has no \`returns\``);
   return {
-    signature,
+    ...handler,
+    formerNames: [formerly].flat().map((name) => witName(name, `${key}: formerly`)),
     run(args, context) {
       const value = run(args, context);
       if (value instanceof Refusal)
@@ -303,7 +334,10 @@ export class Machine {
   commands = new Map();
   /** @type {Map<string, Handler>} */
   queries = new Map();
-  /** @type {Map<string, Handler>} */
+  /**
+   * Also by their former names.
+   * @type {Map<string, Handler>}
+   */
   tasks = new Map();
   /** @type {Map<Kind, Handler>} */
   hooks = new Map();
@@ -317,10 +351,6 @@ export class Machine {
    * @type {Map<Kind, string>}
    */
   singles = new Map();
-  /** @type {migration.Tables} */
-  versioned = new Map();
-  /** @type {Call["tables"]} */
-  tables = new Map();
   /** @type {AnyType | undefined} */
   event;
   metadata = { package: "local:machine", description: "" };
@@ -336,10 +366,7 @@ export class Machine {
       if (["command", "query", "task"].includes(declaration.kind)) this.#add(key, value, declaration);
       else this.#addSingle(key, declaration);
     }
-    const tables = Object.values(module).filter((value) => value instanceof Table);
-    for (const table of tables) table.register(this.tables);
-    tables.sort((a, b) => (a.name === b.name ? a.version - b.version : a.name < b.name ? -1 : 1));
-    for (const table of tables) if (table.version > 1) this.versioned.set(table.name, table);
+    this.tables = new Registry(Object.values(module).flatMap((value) => declaredTables.get(value) ?? []));
     if (this.commands.size + this.queries.size === 0) {
       throw new TypeError(
         "the machine exports no command or query: write `export const name = command(...)`",
@@ -354,6 +381,13 @@ export class Machine {
       hooks: signatures(this.hooks).filter(({ name }) => name !== "lease-ended"),
       event: this.event,
     });
+    /** @type {(request: Bytes) => {tag: string, value: unknown} | undefined} */
+    this.readCanonical = accelerate(
+      "read",
+      callsPlan([...this.commands, ...this.queries, ...this.tasks]),
+      "",
+      () => undefined,
+    );
   }
 
   /**
@@ -363,14 +397,15 @@ export class Machine {
    */
   #add(key, value, declaration) {
     if (key === "default") throw new TypeError(`a ${declaration.kind} is the default export: give it a name`);
-    const handler = handlerOf(key, declaration);
-    const { name } = handler.signature;
-    const names = [...this.commands.keys(), ...this.queries.keys(), ...this.tasks.keys()];
-    if (names.some((other) => other.toLowerCase() === name.toLowerCase())) {
-      throw new TypeError(`${key}: another export is also named ${name} in WIT: rename one`);
+    const { kind } = declaration;
+    const handler = (kind === "task" ? taskOf : handlerOf)(key, declaration);
+    for (const name of [handler.signature.name, ...(handler.formerNames ?? [])]) {
+      const names = [...this.commands.keys(), ...this.queries.keys(), ...this.tasks.keys()];
+      if (names.some((other) => other.toLowerCase() === name.toLowerCase())) {
+        throw new TypeError(`${key}: another export is also named ${name} in WIT: rename one`);
+      }
+      (kind === "task" ? this.tasks : kind === "command" ? this.commands : this.queries).set(name, handler);
     }
-    if (declaration.kind === "task") this.tasks.set(name, withoutAnswer(key, handler));
-    else (declaration.kind === "command" ? this.commands : this.queries).set(name, handler);
     this.exported.set(value, handler);
   }
 
@@ -403,119 +438,163 @@ export class Machine {
    * Applies an input, and returns the answer. Throws a `Rejection`, or anything else to crash.
    * @param {Host} host
    * @param {Position} position
-   * @param {Input} input
+   * @param {Input<Bytes>} input
    */
   apply(host, position, input) {
-    const context = new Context(position);
-    const call = this.#newCall(host, position, false);
-    const answer = during(call, () => {
-      switch (input.tag) {
-        case "command":
-          return this.#dispatch("command", input.val, context);
-        case "created":
-          migration.recordCreation(this.versioned);
-          return this.#hook("init", input.val, context);
-        case "upgraded": {
-          const { argument, previous } = input.val;
-          const answer = this.#hook("upgrade", argument, Object.assign(context, { previous }));
-          migration.start(this.versioned);
-          return answer;
-        }
-        case "lease-ended": {
-          const handler = this.hooks.get("leaseEnded");
-          if (handler) run(handler, { lease: input.val.lease, keys: input.val.keys.map(fromUtf8) }, context);
-          return "";
-        }
-      }
-    });
-    if (call.notUndone) throw call.notUndone;
-    call.changes?.check();
-    return answer;
+    /** @type {Call} */
+    const call = { host, machine: this, tables: this.tables, time: position.time, isQuery: false };
+    const outer = enter(call);
+    try {
+      const context = new Context(position);
+      const answer =
+        input.tag === "command"
+          ? this.#dispatch("command", this.commands, input.val, context)
+          : this.#notify(input, context);
+      if (call.notUndone) throw call.notUndone;
+      call.changes?.check();
+      return answer;
+    } catch (error) {
+      throw error instanceof TableError ? rejection(error.code, error.message) : error;
+    } finally {
+      enter(outer);
+    }
+  }
+
+  /**
+   * Applies an input that is no command.
+   * @param {Input<Bytes>} input
+   * @param {Context} context
+   */
+  #notify(input, context) {
+    const { versioned, indexed } = this.tables;
+    if (input.tag === "upgraded") {
+      const { argument, previous } = input.val;
+      indexing.start(indexed);
+      const answer = this.#hook("upgrade", argument, Object.assign(context, { previous }));
+      migration.start(versioned);
+      return answer;
+    }
+    if (input.tag === "lease-ended") {
+      const handler = this.hooks.get("leaseEnded");
+      if (handler) run(handler, { lease: input.val.lease, keys: input.val.keys.map(fromUtf8) }, context);
+      return "";
+    }
+    migration.recordCreation(versioned);
+    indexing.recordCreation(indexed);
+    return this.#hook("init", input.val, context);
   }
 
   /**
    * @param {Host} host
    * @param {Position} position
-   * @param {Uint8Array} request
+   * @param {Bytes} request
    */
   query(host, position, request) {
-    if (request.length === DESCRIBE.length && request.every((byte, at) => byte === DESCRIBE.charCodeAt(at))) {
-      return this.wit;
+    const text = request.length <= DESCRIBE.length && binaryOf(request);
+    if (text === DESCRIBE) return this.wit;
+    if (text === TABLES) return describe([...this.tables.byName.values()], [...new Set(this.tasks.values())]);
+    const outer = enter({ host, machine: this, tables: this.tables, time: position.time, isQuery: true });
+    try {
+      return this.#dispatch("query", this.queries, request, new Context(position));
+    } catch (error) {
+      throw error instanceof TableError ? rejection(error.code, error.message) : error;
+    } finally {
+      enter(outer);
     }
-    const call = this.#newCall(host, position, true);
-    return during(call, () => this.#dispatch("query", request, new Context(position)));
-  }
-
-  /**
-   * @param {Host} host
-   * @param {Position} position
-   * @param {boolean} isQuery
-   * @returns {Call}
-   */
-  #newCall(host, { time }, isQuery) {
-    return { host, event: this.event, exported: this.exported, tables: this.tables, time, isQuery };
   }
 
   /**
    * @param {"command" | "query"} kind
-   * @param {Uint8Array} request
+   * @param {Map<string, Handler>} handlers Those of this kind.
+   * @param {Bytes} request
    * @param {Context} context
    */
-  #dispatch(kind, request, context) {
-    let handler, args;
+  #dispatch(kind, handlers, request, context) {
+    const read = this.readCanonical(request);
+    if (read) return run(handlers.get(read.tag) ?? this.#find(kind, read.tag), read.value, context);
+    const put = kind === "command" && operator.putCanonical(this.tables, request);
+    if (put) return put;
+    let perform;
     try {
-      const json = parse(fromUtf8(request), 1);
-      const object = isJsonObject(json) && json[DUPLICATE] === undefined ? json : {};
-      const names = Object.keys(object);
-      const name = names[0];
-      if (name === undefined || names.length > 1) {
-        throw new CodecError(`expected {"NAME":{ARGUMENTS}} with one name, found ${show(json)}`);
-      }
-      handler = this.#find(kind, name);
-      if (typeof handler !== "function") args = handler.signature.args.read(object[name], "strict");
+      perform = this.#parse(kind, textOf(request), context);
     } catch (error) {
       throw badArguments(error);
     }
-    return typeof handler === "function" ? handler() : run(handler, args, context);
+    return perform();
   }
 
   /**
-   * Returns the machine's handler, or a function of the library that returns the JSON of its answer.
+   * Reads any request, and returns the function that answers it.
+   * @param {"command" | "query"} kind
+   * @param {string} text
+   * @param {Context} context
+   * @returns {() => string | Uint8Array}
+   */
+  #parse(kind, text, context) {
+    const json = operator.parsePut(text) ?? parse(text, 1);
+    const object = isJsonObject(json) && json[DUPLICATE] === undefined ? json : {};
+    const names = Object.keys(object);
+    const name = names[0];
+    if (name === undefined || names.length > 1) {
+      throw new CodecError(`expected {"NAME":{ARGUMENTS}} with one name, found ${show(json)}`);
+    }
+    const reserved =
+      name[0] === "$" &&
+      (this.#findReserved(kind, name) ?? operator.find(this.tables, kind, name, object[name]));
+    if (reserved) return reserved;
+    const handler = this.#find(kind, name);
+    const args = handler.signature.args.read(object[name], handler.formerNames ? "task" : "strict");
+    return () => run(handler, args, context);
+  }
+
+  /**
+   * Returns a function of the work in the background.
    * @param {"command" | "query"} kind
    * @param {string} name
-   * @returns {Handler | (() => string)}
+   */
+  #findReserved(kind, name) {
+    const { versioned, indexed } = this.tables;
+    if (kind === "query")
+      return name === migration.STATUS ? () => migration.encodeStatus(versioned) : undefined;
+    const isStep = name === migration.STEP ? versioned.size > 0 : name === indexing.STEP;
+    const timer = isStep ? reading(name).host.messages?.currentTimer() : undefined;
+    if (timer === undefined) return undefined;
+    return () => {
+      if (name === migration.STEP) migration.step(versioned, timer);
+      else indexing.step(indexed, timer);
+      return "null";
+    };
+  }
+
+  /**
+   * @param {"command" | "query"} kind
+   * @param {string} name
    */
   #find(kind, name) {
     const handler = (kind === "command" ? this.commands : this.queries).get(name);
     if (handler) return handler;
-    if (kind === "query" && name === migration.STATUS) return () => migration.encodeStatus(this.versioned);
-    const isStep = kind === "command" && name === migration.STEP && this.versioned.size > 0;
-    const timer = isStep ? messages.currentTimer() : undefined;
-    if (timer !== undefined) {
-      return () => {
-        migration.step(this.versioned, timer);
-        return "null";
-      };
-    }
     // Only the machine's own timers and replies reach a task. For any other caller it does not exist.
     const task = kind === "command" ? this.tasks.get(name) : undefined;
     if (task && (messages.currentTimer() !== undefined || messages.currentOutcome())) return task;
     const [commands, queries] = [this.commands, this.queries].map(
       (all) => [...all.keys()].join(", ") || "none",
     );
-    throw new CodecError(`unknown ${kind} ${show(name)}; commands: ${commands}; queries: ${queries}`);
+    throw rejection(
+      BAD_ARGUMENTS,
+      `unknown ${kind} ${show(name)}; commands: ${commands}; queries: ${queries}`,
+    );
   }
 
   /**
    * @param {"init" | "upgrade"} kind
-   * @param {Uint8Array} bytes
+   * @param {Bytes} bytes
    * @param {Context} context
    */
   #hook(kind, bytes, context) {
     const handler = this.hooks.get(kind);
     let args;
     try {
-      const json = parse(bytes.length === 0 ? "{}" : fromUtf8(bytes));
+      const json = parse(bytes.length === 0 ? "{}" : textOf(bytes));
       if (!handler && !(isJsonObject(json) && Object.keys(json).length === 0)) {
         throw new CodecError(
           `the machine has no hook ${kind}, so it takes no arguments; found ${show(json)}`,
@@ -535,13 +614,22 @@ export class Machine {
  * @param {unknown} args
  * @param {Context} context
  */
-function run({ signature, run: body }, args, context) {
+function run(handler, args, context) {
+  const body = handler.run;
   let answer;
   try {
     answer = body(args, context);
   } catch (error) {
-    throw failure(error, signature);
+    throw failure(error, handler.signature);
   }
+  return handler.encodeAnswer(answer);
+}
+
+/**
+ * @param {AnySignature} signature
+ * @param {unknown} answer
+ */
+function encodeAnswer(signature, answer) {
   if (answer instanceof Promise)
     throw new TypeError(`${signature.name} returned a promise: a machine never waits`);
   // `() => table.delete(key)` needs no `returns`.

@@ -3,6 +3,9 @@
 /** The codes of a typed machine's refusals. */
 export const TYPED_ERROR = 1;
 export const BAD_ARGUMENTS = 2;
+export const DUPLICATE_ROW = 3;
+export const NOT_READY = 4;
+export const ROW_CHANGED = 5;
 
 /** A call that failed. */
 export class StatehouseError extends Error {
@@ -44,6 +47,61 @@ export class Refusal extends StatehouseError {
     this.type = type;
     /** The error's value. */
     this.data = data;
+  }
+}
+
+/** @typedef {ConstructorParameters<typeof StatehouseError>[2]} ErrorOptions */
+
+/** A refusal by a table. Unless the machine catches it, the caller receives it, and nothing is changed. */
+export class TableError extends StatehouseError {
+  /**
+   * @param {number} code
+   * @param {string} message
+   * @param {ErrorOptions} [options]
+   */
+  constructor(code, message, options = { details: { code } }) {
+    /** @type {Record<number, string>} */
+    const reasons = {
+      [BAD_ARGUMENTS]: "INVALID",
+      [DUPLICATE_ROW]: "DUPLICATE",
+      [NOT_READY]: "INDEX_NOT_READY",
+    };
+    super(reasons[code] ?? "REFUSED", message, options);
+    this.code = code;
+  }
+}
+
+/** Another row has the same values in a unique index. */
+export class DuplicateError extends TableError {
+  /**
+   * The other row's key. Only the machine sees it.
+   * @type {unknown}
+   */
+  key;
+
+  /**
+   * @param {string} message
+   * @param {ErrorOptions} [options]
+   */
+  constructor(message, options) {
+    super(DUPLICATE_ROW, message, options);
+    const parts = /the table (.*?) already has a row with this ([\w-]+(?:, [\w-]+)*)/s.exec(message);
+    this.name = "DuplicateError";
+    this.table = parts?.[1] ?? "";
+    /** The fields of the index, by their names in WIT. */
+    this.fields = parts?.[2]?.split(", ") ?? [];
+  }
+}
+
+/** An index or a count is still being built. The same call can succeed later. */
+export class IndexNotReadyError extends TableError {
+  /**
+   * @param {string} message
+   * @param {ErrorOptions} [options]
+   */
+  constructor(message, options) {
+    super(NOT_READY, message, options);
+    this.name = "IndexNotReadyError";
   }
 }
 

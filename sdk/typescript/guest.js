@@ -1,24 +1,28 @@
 // The library for machines. A machine is a module that exports its commands, queries, tasks, hooks and events.
 
-import { writing } from "./call.js";
+import { current, writing } from "./call.js";
 import { t } from "./codec.js";
 import { Machine, declarations, keyBytes } from "./dispatch.js";
 import { atomically } from "./journal.js";
 import { toUtf8 } from "./json.js";
 import { Remote } from "./messages.js";
+import { accelerate, hostOf, planOf } from "./native.js";
 import { surplus } from "./options.js";
-import { Table, declaredTables } from "./table.js";
+import { declaredTables, newTable } from "./table.js";
 
 export { t };
 export { copy } from "./changes.js";
+export { Decimal } from "./decimal.js";
 export { LeaseError } from "./dispatch.js";
-export { Refusal, RowError } from "./errors.js";
+export { DuplicateError, IndexNotReadyError, Refusal, RowError } from "./errors.js";
 export { OutboxError } from "./messages.js";
 
-/** @import { Host } from "./call.js" */
-/** @import { AnyType, Fields, RecordOf, SignatureOptions, Type, VariantOf } from "./codec.js" */
-/** @import { Input, Kind, Position } from "./dispatch.js" */
+/** @import { AnyType, Fields, RecordOf, Type, VariantOf } from "./codec.js" */
+/** @import { Kind } from "./dispatch.js" */
 /** @import { Arguments, Invocation } from "./messages.js" */
+/** @import { Bytes } from "./native.js" */
+/** @import { SignatureOptions } from "./signature.js" */
+/** @import { Table } from "./table.js" */
 
 /**
  * The TypeScript type of a type's values: `Infer<typeof Booking>`.
@@ -98,14 +102,14 @@ function declareCallable(kind, options, run) {
  * @template K
  * @template V
  * @param {string} name
- * @param {Type<K, any>} key An integer, bool, string, bytes, or a tuple of those.
+ * @param {Type<K, any>} key An integer, bool, string, bytes, enum, timestamp, date, decimal, uuid, or a tuple.
  * @param {Type<V, any>} value
  * @param {never} [extra]
  * @returns {Table<K, V>}
  */
 export function table(name, key, value, extra) {
   if (extra !== undefined) throw surplus("table(name, key, value)", extra);
-  return new Table(name, key, value);
+  return newTable(name, key, value);
 }
 
 /**
@@ -124,7 +128,7 @@ export function command(options, run) {
  * Declares a task, which has the name of its export. It is like a command without an answer, but only the
  * machine's own timers and replies can call it, and the interface does not list it.
  * @template {Fields} [F={}]
- * @param {HookOptions<F>} options
+ * @param {HookOptions<F> & {formerly?: string | string[]}} options `formerly` has the names in waiting calls.
  * @param {NoInfer<(args: RecordOf<F>, context: Context) => void>} run
  * @returns {Callable<"task", RecordOf<F>, void>}
  */
@@ -199,16 +203,23 @@ export function events(cases, description) {
   const type = t.variant("event", cases, description);
   /** @type {Map<string, any>} */
   const names = new Map(type.definition?.members.map(({ key, name }) => [key, name]));
+  /** @type {(event: unknown) => Bytes} */
+  const encode = accelerate("write", planOf(type), "", (each) => toUtf8(type.encode(each, "event")));
+  /** @type {(key: string) => Bytes} */
+  const encodeKey = accelerate("writeText", undefined, "", keyBytes);
+  /**
+   * One object for all events, which saves fuel.
+   * @type {{tag?: unknown, value?: unknown}}
+   */
+  const event = { tag: undefined, value: undefined };
   /** @type {(tag: any, value?: unknown, key?: string) => void} */
   const emit = (tag, value, key) => {
-    const call = writing("emit");
-    if (call.event !== type) throw new TypeError("the machine must export the result of `events`");
-    const json = type.encode({ tag, value }, "event");
-    call.host.events.emit(
-      "put",
-      keyBytes(key === undefined || key === "" ? names.get(tag) : key),
-      toUtf8(json),
-    );
+    const call = current && !current.isQuery ? current : writing("emit");
+    if (call.machine.event !== type) throw new TypeError("the machine must export the result of `events`");
+    event.tag = tag;
+    event.value = value;
+    const json = encode(event);
+    call.host.events.emit(encodeKey(!key && (key === undefined || key === "") ? names.get(tag) : key), json);
   };
   return declare("events", Object.assign(emit, { type }), type);
 }
@@ -224,9 +235,9 @@ export function metadata(options) {
 /**
  * Returns the `behavior` of a component. `statehouse module build` calls it, and so reports mistakes.
  * @param {object} module
- * @param {Host} host
+ * @param {object} imports
  */
-export function connect(module, host) {
+export function connect(module, imports) {
   const machine = new Machine(module);
   for (const [value, { kind }] of declarations) {
     const isExported = kind === "task" ? machine.exported.has(value) : machine.singles.has(kind);
@@ -236,19 +247,12 @@ export function connect(module, host) {
       );
     }
   }
-  for (const table of declaredTables) {
-    const { name, version } = table;
-    table.register(machine.tables);
-    if (version > (machine.versioned.get(name)?.version ?? 1)) {
-      throw new TypeError(
-        `the machine declares version ${version} of the table ${name} but does not export it: write \`export const\` before it`,
-      );
-    }
-  }
+  machine.tables.complete([...declaredTables.values()]);
+  const host = hostOf(imports);
   return {
-    /** @type {(position: Position, input: Input) => string} */
-    apply: (position, input) => machine.apply(host, position, input),
-    /** @type {(position: Position, request: Uint8Array) => string} */
-    query: (position, request) => machine.query(host, position, request),
+    apply: machine.apply.bind(machine, host),
+    query: machine.query.bind(machine, host),
+    // The engine may pass commands and queries as `Bytes`.
+    "statehouse.takesStrings": true,
   };
 }

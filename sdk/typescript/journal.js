@@ -2,7 +2,7 @@
 // inner call the journal notes how to undo each change, or holds the change back until the call has returned.
 
 import { copyOf } from "./changes.js";
-import { currentCall } from "./call.js";
+import { current } from "./call.js";
 import { Refusal } from "./errors.js";
 
 /** @import { Call, Host, HostLeases, HostMessages, Store } from "./call.js" */
@@ -33,7 +33,7 @@ export class Journal {
     return {
       ...host,
       store: this.#store(host.store),
-      events: { emit: (kind, key, value) => this.held.push(() => host.events.emit(kind, key, value)) },
+      events: { emit: (key, value) => this.held.push(() => host.events.emit(key, value)) },
       leases: this.#leases(host.leases),
       ...(host.messages && { messages: this.#messages(host.messages) }),
     };
@@ -42,13 +42,13 @@ export class Journal {
   /**
    * Keeps a row's former value. Returns false at the limit.
    * @param {Store} store
-   * @param {Uint8Array} key
-   * @param {Uint8Array | undefined} value
+   * @param {string} key
+   * @param {import("./native.js").Bytes | undefined} value
    */
   #keep(store, key, value) {
     this.formerBytes += ROW_OVERHEAD_BYTES + key.length + (value?.length ?? 0);
     const fits = this.formerBytes <= FORMER_BYTES_MAX;
-    if (fits) this.undo.push(() => (value ? store.set(key, value) : store.delete(key)));
+    if (fits) this.undo.push(() => (value === undefined ? store.delete(key) : store.set(key, value)));
     else this.undo.push(TOO_MANY_ROWS);
     return fits;
   }
@@ -72,9 +72,9 @@ export class Journal {
       deleteSpan: (start, end) => {
         for (let below = end; ; ) {
           const pairs = store.scan(start, below, 1024, true);
-          const last = pairs.at(-1);
-          if (!last || !pairs.every(({ key, value }) => this.#keep(store, key, value))) break;
-          below = last.key;
+          const fits = pairs.every((key, at) => at % 2 === 1 || this.#keep(store, key, pairs[at + 1]));
+          if (pairs.length === 0 || !fits) break;
+          below = pairs.at(-2);
         }
         store.deleteSpan(start, end);
       },
@@ -146,7 +146,7 @@ export class Journal {
  * @param {() => T} run
  */
 export function atomically(callee, args, run) {
-  const call = currentCall();
+  const call = current;
   if (!call || call.isQuery) return run();
   if (call.journal) return attempt(call, call.journal, callee, args, run);
   const { host } = call;
@@ -189,7 +189,7 @@ function attempt(call, journal, callee, args, run) {
         if (restores) step();
         continue;
       }
-      const name = call.exported.get(callee)?.signature.name ?? "an inner call";
+      const name = call.machine.exported.get(callee)?.signature.name ?? "an inner call";
       const remedy = "refuse before that step, or do not catch the error";
       call.notUndone ??= new Error(`${name} ${step} and then failed, and that cannot be undone: ${remedy}`);
     }
@@ -205,6 +205,7 @@ function attempt(call, journal, callee, args, run) {
 function saveContents(value, saved) {
   if (typeof value !== "object" || value === null || saved.has(value)) return saved;
   if (value instanceof Uint8Array) return saved.set(value, new Uint8Array(value));
+  if (value instanceof Date) return saved.set(value, value.getTime());
   const isContainer = Array.isArray(value) || value instanceof Map || value instanceof Set;
   saved.set(value, isContainer ? [...value] : { ...value });
   for (const part of isContainer ? value.values() : Object.values(value)) {
@@ -220,6 +221,8 @@ function saveContents(value, saved) {
 function restoreContent(content, value) {
   if (value instanceof Uint8Array) {
     value.set(content);
+  } else if (value instanceof Date) {
+    value.setTime(content);
   } else if (value instanceof Map) {
     trimKeys(value, [...new Map(content).keys()]);
     for (const [key, each] of content) value.set(key, each);

@@ -63,9 +63,13 @@ export function numberOf(text) {
 class Parser {
   at = 0;
 
-  /** @param {string} text */
-  constructor(text) {
+  /**
+   * @param {string} text
+   * @param {boolean} keepsOrder
+   */
+  constructor(text, keepsOrder) {
     this.text = text;
+    this.keepsOrder = keepsOrder;
   }
 
   /** Skips white space, and returns the next character. */
@@ -146,7 +150,7 @@ class Parser {
   object(depth) {
     /** @type {JsonObject} */
     const object = Object.create(null);
-    if (this.text[this.at] === " ") object[ORDER] = [];
+    if (this.keepsOrder || this.text[this.at] === " ") object[ORDER] = [];
     if (this.accept("}")) return object;
     do {
       if (this.peek() !== '"') throw this.unexpected("a key");
@@ -165,9 +169,10 @@ class Parser {
  * Parses JSON of at most 64 levels.
  * @param {string} text
  * @param {number} [envelopes] Outer levels that do not count.
+ * @param {boolean} [keepsOrder] Reads each object as if it began with a space.
  * @returns {Json}
  */
-export function parse(text, envelopes = 0) {
+export function parse(text, envelopes = 0, keepsOrder = false) {
   // A component interprets JavaScript, so the engine's parser takes far less fuel. It has lost nothing if
   // writing its result gives the same text, as it does for nearly all JSON of nodes and machines.
   try {
@@ -178,7 +183,7 @@ export function parse(text, envelopes = 0) {
   } catch {
     // The parser below says what is wrong.
   }
-  const parser = new Parser(text);
+  const parser = new Parser(text, keepsOrder);
   const json = parser.value(-envelopes);
   if (parser.peek() !== undefined) throw parser.unexpected("the end");
   return json;
@@ -199,8 +204,23 @@ export function show(value) {
   if (typeof value === "function") return "a function";
   if (typeof value !== "object" || value === null) return String(value);
   if (Array.isArray(value)) return `an array of length ${value.length}`;
+  if (value instanceof Date)
+    return Number.isNaN(value.getTime()) ? "an invalid Date" : `the Date ${value.toJSON()}`;
   const count = Object.keys(value).length;
   return count > 1 ? `an object with ${count} members` : "an object";
+}
+
+/**
+ * @param {string} expected
+ * @param {unknown} found
+ */
+export function mismatch(expected, found) {
+  return new CodecError(`expected ${expected}, found ${show(found)}`);
+}
+
+/** @param {Json} json */
+export function numberText(json) {
+  return typeof json === "number" ? `${json}` : json instanceof JsonNumber ? json.text : undefined;
 }
 
 /** @param {string} text */
@@ -306,4 +326,13 @@ export function formatF32(value) {
       if (parseF32(text) === size) return String(Math.sign(value) * Number(text));
     }
   }
+}
+
+/**
+ * Compares two texts by their UTF-8, as the libraries of all languages sort them.
+ * @param {string} a
+ * @param {string} b
+ */
+export function compareTexts(a, b) {
+  return a === b ? 0 : textToBinary(a) < textToBinary(b) ? -1 : 1;
 }

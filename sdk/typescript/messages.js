@@ -1,12 +1,15 @@
 // Timers, messages to other machines, and webhooks: the interface `messages` with typed calls.
 
 import { reading, writing } from "./call.js";
-import { Signature, Type, isObject, t, u64 } from "./codec.js";
+import { Type, isObject, t, u64 } from "./codec.js";
 import { TYPED_ERROR } from "./errors.js";
-import { show, toUtf8 } from "./json.js";
+import { fromUtf8, show, toUtf8 } from "./json.js";
+import { accelerate, argumentsPlan } from "./native.js";
+import { Signature } from "./signature.js";
 
 /** @import { Call, HostMessages, HostOutcome } from "./call.js" */
-/** @import { Fields, RecordOf, SignatureOptions } from "./codec.js" */
+/** @import { Fields, RecordOf } from "./codec.js" */
+/** @import { SignatureOptions } from "./signature.js" */
 /** @import { AnySignature } from "./wit.js" */
 
 /** @typedef {"outbox-full" | "too-large" | "too-far" | "bad-name"} OutboxFailure */
@@ -133,7 +136,7 @@ function messagesOf({ host }) {
  */
 function signatureOf(subject, callee) {
   if (callee instanceof Remote) return callee.signature;
-  const signature = reading(subject).exported.get(callee)?.signature;
+  const signature = reading(subject).machine.exported.get(callee)?.signature;
   if (signature) return signature;
   const remedy = "export it, or declare another machine's command with `remote`";
   throw new TypeError(`${subject}: the machine does not export this function: ${remedy}`);
@@ -151,9 +154,11 @@ function encode(subject, invocation, kind) {
     const expected = `a ${kind} or a command with its arguments, as in \`name.with({ ... })\``;
     throw new TypeError(`${subject}: expected ${expected}, found ${found ? `a ${found}` : show(invocation)}`);
   }
-  const { name, args } = signatureOf(subject, invocation.callee);
-  const json = args.encode(/** @type {any} */ (invocation.args ?? {}), name);
-  return toUtf8(`{"${name}":${json}}`);
+  const signature = signatureOf(subject, invocation.callee);
+  /** @type {(args: any) => string | Uint8Array} */
+  const general = (args) => signature.args.encode(args, signature.name);
+  const json = accelerate("writeAnswer", argumentsPlan(signature), "", general)(invocation.args ?? {});
+  return toUtf8(`{"${signature.name}":${typeof json === "string" ? json : fromUtf8(json)}}`);
 }
 
 /**

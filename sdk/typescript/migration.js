@@ -6,11 +6,12 @@ import { t } from "./codec.js";
 import { CodecError, RowError } from "./errors.js";
 import { fromBinary, fromUtf8, toBinary, toUtf8 } from "./json.js";
 import { cancel, scheduleCommand } from "./messages.js";
+import { textOf } from "./native.js";
 
 /** @import { Infer, Type } from "./codec.js" */
-/** @import { Table } from "./table.js" */
+/** @import { Rows } from "./rows.js" */
 
-/** @typedef {Map<string, Table<any, any>>} Tables The last version of each table that has several. */
+/** @typedef {Map<string, Rows>} Tables The last version of each table that has several. */
 
 export const STEP = "$migrate";
 export const STEP_COMMAND = `{"${STEP}":{}}`;
@@ -20,15 +21,15 @@ export const PROGRESS_KEY = "\0migrations";
 export const LEGACY_KEY = "\0$migrations";
 
 // A step stays well within the default fuel, also if its rows consist of many small values.
-const STEP_ROWS_MAX = 100;
-const STEP_BYTES_MAX = 16 << 10;
+export const STEP_ROWS_MAX = 100;
+export const STEP_BYTES_MAX = 16 << 10;
 /** Half of the lines that an input may log. */
 const STEP_LOG_LINES_MAX = 32;
 const FAILURES_MAX = 100;
 const FAILURE_CHARS_MAX = 300;
 const U32_MAX = 2 ** 32 - 1;
 
-const Failures = t.list(t.record("failure", { key: t.string, reason: t.string }));
+export const Failures = t.list(t.record("failure", { key: t.string, reason: t.string }));
 const stage = { table: t.string, version: t.u32, done: t.bool };
 const Migration = t.record("migration", { ...stage, converted: t.u64, failed: t.u64, failures: Failures });
 /** @typedef {Infer<typeof Migration>} MigrationStatus */
@@ -57,9 +58,9 @@ const toU32 = (count) => Math.min(Number(count), U32_MAX);
  * @param {Type<T>} type
  */
 function read(key, type) {
-  const row = reading(STATUS).host.store.get(toUtf8(key));
+  const row = reading(STATUS).host.store.get(key);
   try {
-    return row && type.decode(fromUtf8(row), "row");
+    return row === undefined ? undefined : type.decode(textOf(row), "row");
   } catch (error) {
     if (!(error instanceof CodecError)) throw error;
     return type.decode('{"tables":[]}');
@@ -92,16 +93,16 @@ function load() {
 function save(progress, tables) {
   progress.timer = pending(progress, tables) && scheduleCommand(STEP, toUtf8(STEP_COMMAND), 0n, 0n);
   progress.tables.sort((a, b) => (a.table < b.table ? -1 : 1));
-  writing(STEP).host.store.set(toUtf8(PROGRESS_KEY), toUtf8(Progress.encode(progress)));
+  writing(STEP).host.store.set(PROGRESS_KEY, toUtf8(Progress.encode(progress)));
 }
 
 /**
  * Returns a table's progress. It is new unless it has this version or, after a rollback, a later one.
  * @param {Progress} progress
- * @param {Table<any, any>} table
+ * @param {Rows} table
  * @returns {TableProgress}
  */
-function progressOf(progress, { name, version }) {
+function progressOf(progress, { storedName: name, version }) {
   const known = progress.tables.find(({ table }) => table === name);
   if (known && known.version >= version) return known;
   const fresh = { table: name, version, done: false, converted: 0, failed: 0, failures: [] };
@@ -141,7 +142,7 @@ export function start(tables) {
   const [present, legacy] = [read(PROGRESS_KEY, Progress), loadLegacy()];
   // The timer is replaced, not kept: it may have failed under a module that does not know the step.
   for (const timer of [present?.timer, legacy?.timer]) if (timer !== undefined) cancel(timer);
-  if (legacy) writing(STEP).host.store.delete(toUtf8(LEGACY_KEY));
+  if (legacy) writing(STEP).host.store.delete(LEGACY_KEY);
   // Of two rows, either may be outdated.
   const progress = (present && legacy ? undefined : (present ?? legacy)) ?? { tables: [] };
   for (const table of tables.values()) {
@@ -169,7 +170,7 @@ export function step(tables, timer) {
 }
 
 /**
- * @param {Table<any, any>} table
+ * @param {Rows} table
  * @param {TableProgress} progress
  */
 function convert(table, progress) {
@@ -204,12 +205,23 @@ function convert(table, progress) {
  */
 function recordFailure(progress, keyJson, error) {
   if (progress.failed < U32_MAX) progress.failed++;
-  if (progress.failures.length >= FAILURES_MAX) return;
+  const failure = addFailure(progress.failures, keyJson, error.reason);
+  if (failure)
+    console.warn(`cannot convert the row ${failure.key} of the table ${error.table}: ${failure.reason}`);
+}
+
+/**
+ * Adds a failure to the first ones and returns it, unless there are enough.
+ * @param {Infer<typeof Failures>} failures
+ * @param {string} keyJson
+ * @param {string} reason
+ */
+export function addFailure(failures, keyJson, reason) {
+  if (failures.length >= FAILURES_MAX) return undefined;
   // The round trip replaces half of a surrogate pair, which the codec refuses.
   const shorten = (/** @type {string} */ text) => fromUtf8(toUtf8(text.slice(0, FAILURE_CHARS_MAX)));
-  const [key, reason] = [shorten(keyJson), shorten(error.reason)];
-  progress.failures.push({ key, reason });
-  console.warn(`cannot convert the row ${key} of the table ${progress.table}: ${reason}`);
+  failures.push({ key: shorten(keyJson), reason: shorten(reason) });
+  return failures.at(-1);
 }
 
 /**
@@ -222,7 +234,7 @@ export function status(tables) {
   return Array.from(tables.values(), (table) => {
     const { version, done, converted, failed, failures } = progressOf(progress, table);
     return {
-      table: table.name,
+      table: table.storedName,
       version,
       done,
       converted: BigInt(converted),

@@ -36,3 +36,21 @@ export function unknownOptions(options, known) {
 export function surplus(usage, extra, remedy = "leave it out") {
   return new TypeError(`${usage} takes no further argument, found ${show(extra)}: ${remedy}`);
 }
+
+/**
+ * Checks that a range is an object with known options, and not a key.
+ * @param {string} subject
+ * @param {unknown} range
+ * @param {string[]} known
+ */
+export function checkRange(subject, range, known) {
+  const isObject = typeof range === "object" && range !== null;
+  if (!isObject || Symbol.iterator in range || range instanceof Date) {
+    const remedy = "for one row, use `get` or `delete`";
+    throw new TypeError(
+      `${subject}: expected a range such as { start, end } or { prefix }, found ${show(range)}: ${remedy}`,
+    );
+  }
+  const wrong = Object.keys(range).find((key) => !known.includes(key));
+  if (wrong) throw new TypeError(`${subject}: a range has ${known.join(", ")}, not ${wrong}`);
+}

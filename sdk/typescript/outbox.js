@@ -1,5 +1,6 @@
 // The outbox of the test host. It follows a node's rules for limits, retries and replies.
 
+import { NOT_READY } from "./errors.js";
 import { DELAY_MS_MAX, Outcome, PAYLOAD_BYTES_MAX } from "./messages.js";
 
 /** @import { HostMessages, HostOutcome } from "./call.js" */
@@ -13,7 +14,7 @@ import { DELAY_MS_MAX, Outcome, PAYLOAD_BYTES_MAX } from "./messages.js";
  * @property {Uint8Array} payload The command, or the body of a webhook.
  * @property {Uint8Array | undefined} reply
  * @property {number} due The time of the next attempt, or of the failure.
- * @property {number} start The time from which the ticks of a timer count.
+ * @property {number} start The time from which the ticks of a timer count, or of a reply's first attempt.
  * @property {number} intervalMs
  * @property {number} attempts The attempts that have failed in a row.
  * @property {string} reason Why the last attempt failed.
@@ -37,6 +38,7 @@ import { DELAY_MS_MAX, Outcome, PAYLOAD_BYTES_MAX } from "./messages.js";
 const ENTRY_OVERHEAD_BYTES = 100;
 const PAUSE_MS_FIRST = 1000;
 const PAUSE_MS_MAX = 3_600_000;
+const INDEX_PAUSE_MS_MAX = 60_000;
 const NAME = /^[a-z0-9][a-z0-9._-]{0,62}$/;
 const BLANK = {
   target: "",
@@ -96,7 +98,11 @@ export class Outbox {
       schedule: (payload, atMs, intervalMs) => {
         input.countChange();
         if (atMs - this.#clock.time > DELAY_MS_MAX || intervalMs > DELAY_MS_MAX) throw failure("too-far");
-        const times = { due: Number(atMs), start: Number(atMs), intervalMs: Number(intervalMs) };
+        const times = {
+          due: Number(atMs),
+          start: Math.max(Number(atMs), this.#now),
+          intervalMs: Number(intervalMs),
+        };
         return this.#enqueue(input, { ...BLANK, kind: "timer", payload, ...times });
       },
       cancel: (id) => {
@@ -150,7 +156,10 @@ export class Outbox {
     this.#remove(entry);
     if (reply) {
       const outcome = { id, ...receipt };
-      this.#runOnce({ ...BLANK, id, kind: "reply", target, payload: reply, due: this.#now, outcome }, run);
+      this.#runOnce(
+        { ...BLANK, id, kind: "reply", target, payload: reply, due: this.#now, start: this.#now, outcome },
+        run,
+      );
     } else if (receipt.status !== "answered") {
       this.#insert(this.#failed(entry, receipt));
     }
@@ -165,6 +174,16 @@ export class Outbox {
     if (!entry) return;
     this.#remove(entry);
     if (entry.intervalMs > 0) this.#insert({ ...entry, due: this.#nextTick(entry) });
+  }
+
+  /**
+   * Returns the time of the next attempt at an input that has waited for an index since this time.
+   * @param {number} since
+   */
+  nextAttempt(since) {
+    return (
+      this.#now + Math.min(Math.max(Math.floor((this.#now - since) / 4), PAUSE_MS_FIRST), INDEX_PAUSE_MS_MAX)
+    );
   }
 
   /** @param {Entry} timer */
@@ -215,6 +234,8 @@ export class Outbox {
   #runOnce(entry, run) {
     const receipt = run(entry.payload, entry.outcome ? { outcome: entry.outcome } : { timer: entry.id });
     if (receipt.status === "answered") return;
+    if (receipt.code === NOT_READY)
+      return this.#insert({ ...entry, due: this.nextAttempt(entry.start), reason: reasonOf(receipt) });
     this.#insert(receipt.status === "refused" ? this.#failed(entry, receipt) : this.#crashed(entry, receipt));
   }
 
@@ -227,6 +248,8 @@ export class Outbox {
     const receipt = run(timer.payload, { timer: timer.id });
     if (!this.entries.has(timer.id)) return;
     this.#remove(timer);
+    if (receipt.code === NOT_READY)
+      return this.#insert({ ...timer, due: this.nextAttempt(this.#nextTick(timer) - timer.intervalMs) });
     const reason = receipt.status === "refused" ? reasonOf(receipt) : "";
     const next = { ...timer, due: this.#nextTick(timer), attempts: 0, reason };
     this.#insert(receipt.status === "failed" ? this.#crashed(timer, receipt) : next);

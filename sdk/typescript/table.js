@@ -1,14 +1,19 @@
-// Ordered tables in the host's store. The libraries of all languages read the same keys and rows.
+// Ordered tables in the host's store, as machines declare and use them.
 
-import { currentCall, reading, writing } from "./call.js";
-import { Changes, snapshotsOf } from "./changes.js";
-import { checkType, encodeRow, isObject, isText, t } from "./codec.js";
-import { CodecError, RowError, within } from "./errors.js";
-import { fromBinary, fromUtf8, show, textToBinary, toBinary, toUtf8 } from "./json.js";
-import { surplus } from "./options.js";
+import { current } from "./call.js";
+import { Changes } from "./changes.js";
+import { checkType, t } from "./codec.js";
+import { nextId, recordId } from "./ids.js";
+import { clearIndexes, countOf, prepareWrite } from "./indexes.js";
+import { show } from "./json.js";
+import { above, isKeyType } from "./keys.js";
+import { Index } from "./lookup.js";
+import { checkRange, surplus } from "./options.js";
+import { Rows, SCAN_ROWS_MAX } from "./rows.js";
 
-/** @import { Call } from "./call.js" */
 /** @import { AnyType, Type } from "./codec.js" */
+/** @import { Decimal } from "./decimal.js" */
+/** @import { Schema } from "./rows.js" */
 
 /**
  * The first members of a tuple.
@@ -26,173 +31,106 @@ import { surplus } from "./options.js";
  * @property {boolean | undefined} [reverse] Begins with the highest key.
  */
 
+/**
+ * The fields of a record that an index can have.
+ * @template V
+ * @typedef {string & keyof {[F in keyof V as V[F] extends
+ *   string | number | bigint | boolean | Uint8Array | Date | Decimal | undefined ? F : never]: 0}} Indexable
+ */
+
 const RANGE_OPTIONS = ["start", "end", "after", "prefix", "reverse"];
-/** Rows of the first scan of an iteration, and of any scan. */
-const SCAN_ROWS_FIRST = 16;
-const SCAN_ROWS_MAX = 1024;
-const VALUE_BYTES_MAX = 4 << 20;
-/** The first byte of a version's tag, with which no JSON begins. */
-const TAG_START = 0x76;
-const TAG = /^v([2-9]|[1-9]\d{1,9}):/;
+const INDEXES_MAX = 16;
 
 /**
- * The tables that were declared at import, with all their versions, for the checks of the build.
- * @type {Table<any, any>[]}
+ * The tables that were declared at import, with each step of their declarations.
+ * @type {Map<unknown, Rows>}
  */
-export const declaredTables = [];
+export const declaredTables = new Map();
 
-/**
- * Counts the writes to each name, so that an iteration notices when its scanned rows are stale.
- * @type {Map<string, {count: number}>}
- */
-const writeCounters = new Map();
-
-const word = new DataView(new ArrayBuffer(8));
-const wordBytes = new Uint8Array(word.buffer);
-
-/**
- * @param {AnyType} type
- * @returns {boolean}
- */
-function isKeyType(type) {
-  if (type.kind === "tuple") return type.children.every(isKeyType);
-  return /^(bool|string|bytes|[us]\d+)$/.test(type.kind);
-}
-
-/** @param {Call} call */
-function changesOf(call) {
-  call.changes ??= new Changes(call);
-  return call.changes;
+/** @param {unknown} name */
+function checkName(name) {
+  if (typeof name === "string" && name !== "" && !name.includes("\0")) return name;
+  throw new TypeError(`${show(name)} cannot name a table: use a text without U+0000`);
 }
 
 /**
- * Encodes a valid key, or the first members of a tuple, as a string of bytes in the order of the values.
- * @param {AnyType} type
- * @param {any} key
- * @returns {string}
+ * @param {string} name
+ * @param {AnyType} keys
+ * @param {AnyType} values
+ * @returns {Table<any, any>}
  */
-function encodeKey({ kind, children }, key) {
-  if (kind === "tuple") {
-    return children
-      .slice(0, key.length)
-      .map((child, at) => encodeKey(child, key[at]))
-      .join("");
+export function newTable(name, keys, values) {
+  const label = `table ${checkName(name)}`;
+  checkType(keys, `${label}: key`);
+  checkType(values, `${label}: value`);
+  if (!isKeyType(keys)) {
+    const allowed =
+      "an integer, bool, string, bytes, enum, timestamp, date, decimal, uuid, or a tuple of those";
+    throw new TypeError(`${label}: ${keys.wit()} cannot be a key: use ${allowed}`);
   }
-  if (kind === "bool") return key ? "\x01" : "\0";
-  if (kind === "string" || kind === "bytes") {
-    return `${(kind === "string" ? textToBinary(key) : toBinary(key)).replaceAll("\0", "\0\xff")}\0\x01`;
-  }
-  word.setBigUint64(0, kind[0] === "s" ? BigInt(key) + 2n ** 63n : BigInt(key));
-  return toBinary(wordBytes);
+  const origin = current ? undefined : {};
+  return new Table({
+    name,
+    storedName: name,
+    keys,
+    values,
+    former: [],
+    indexes: [],
+    isCounted: false,
+    origin,
+  });
 }
 
 /**
- * Decodes the key at the start of `input.rest`, and removes it.
- * @param {AnyType} type
- * @param {{rest: string}} input
- * @returns {unknown}
+ * Updates the indexes and the check for lost changes, before a row is stored. Either may refuse it.
+ * @param {Rows} rows
+ * @param {import("./call.js").Call} call
+ * @param {string} key
+ * @param {unknown} value
+ * @param {import("./native.js").Bytes} row
  */
-function decodeKey({ kind, children }, input) {
-  if (kind === "tuple") return children.map((child) => decodeKey(child, input));
-  const isDelimited = kind === "string" || kind === "bytes";
-  const length = isDelimited ? input.rest.indexOf("\0\x01") : kind === "bool" ? 1 : 8;
-  if (length < 0 || length > input.rest.length) throw new CodecError(`a stored key is not a ${kind}`);
-  const binary = input.rest.slice(0, length);
-  input.rest = input.rest.slice(isDelimited ? length + 2 : length);
-  if (kind === "bool") return binary !== "\0";
-  if (isDelimited) {
-    const bytes = fromBinary(binary.replaceAll("\0\xff", "\0"));
-    return kind === "string" ? fromUtf8(bytes) : bytes;
+function noteSet(rows, call, key, value, row) {
+  const { store } = call.host;
+  let updateIndexes;
+  try {
+    if (rows.isIndexed) updateIndexes = prepareWrite(rows, store, key, store.get(key), { value });
+  } catch (error) {
+    call.changes?.noteRefused(key, value);
+    throw error;
   }
-  wordBytes.set(fromBinary(binary));
-  const value = word.getBigUint64(0) - (kind[0] === "s" ? 2n ** 63n : 0n);
-  return kind.endsWith("64") ? value : Number(value);
-}
-
-/**
- * Returns the lowest string of bytes above all that have this prefix.
- * @param {string} prefix
- */
-function above(prefix) {
-  let last = prefix.length - 1;
-  while (prefix[last] === "\xff") last--;
-  return prefix.slice(0, last) + String.fromCharCode(prefix.charCodeAt(last) + 1);
-}
-
-/** @param {unknown} error */
-function messageOf(error) {
-  return error instanceof Error ? error.message : show(error);
+  if (rows.source) {
+    call.changes ??= new Changes(call);
+    call.changes.noteSet(rows.source, key, value, row);
+  }
+  updateIndexes?.();
 }
 
 /**
  * An ordered map in the machine's state. Values are copies: a command that changes one must `set` it.
  * @template K
  * @template V
+ * @template {string[]} [I=never] The fields of each index.
  */
 export class Table {
-  #label;
-  #prefix;
-  #keys;
-  #values;
-  #tag = "";
-  /**
-   * The type of each former version, from 1 on, with the function to the next one.
-   * @type {{type: AnyType, convert: (value: any) => unknown}[]}
-   */
-  #former = [];
-  #writes;
-  /**
-   * The first version, unless a call has declared the table: such a declaration is repeated.
-   * @type {object | undefined}
-   */
-  #origin;
-  /** @type {Call["tables"] | undefined} */
-  #registry;
-  /** @type {import("./changes.js").Source | undefined} */
-  #source;
-  /** @type {Call | undefined} */
-  #conversionCheckedIn;
+  #rows;
+  /** @type {Map<string, Index<any, any, any>>} */
+  #indexes;
 
-  /**
-   * @param {string} name
-   * @param {Type<K, any>} keys
-   * @param {Type<V, any>} values
-   */
-  constructor(name, keys, values) {
-    if (typeof name !== "string" || name === "" || name.includes("\0")) {
-      throw new TypeError(`${show(name)} cannot name a table: use a text without U+0000`);
-    }
+  /** @param {Schema} schema */
+  constructor(schema) {
     /** @readonly */
-    this.name = name;
-    this.#label = `table ${name}`;
-    this.#prefix = `${textToBinary(name)}\0`;
-    this.#keys = checkType(keys, `${this.#label}: key`);
-    this.#values = checkType(values, `${this.#label}: value`);
-    if (!isKeyType(keys)) {
-      const allowed = "an integer, bool, string, bytes, or a tuple of those";
-      throw new TypeError(`${this.#label}: ${keys.wit()} cannot be a key: use ${allowed}`);
-    }
-    this.#writes = writeCounters.get(name) ?? { count: 0 };
-    writeCounters.set(name, this.#writes);
-    const snapshots = snapshotsOf(values);
-    if (snapshots) {
-      this.#source = {
-        type: values,
-        snapshots,
-        nameRow: (key) => `the row ${this.#showKey(key).slice(0, 100)} of the ${this.#label}`,
-      };
-    }
-    if (!currentCall()) {
-      this.#origin = this;
-      declaredTables.push(this);
-    }
+    this.name = schema.name;
+    const rows = new Rows(schema);
+    this.#rows = rows;
+    this.#indexes = new Map(rows.indexes.map((entries) => [entries.title, new Index(entries)]));
+    if (!current) declaredTables.set(this, rows);
     // `table[key] = value` would store nothing.
     Object.preventExtensions(this);
   }
 
   /** The version in which rows are written. */
   get version() {
-    return this.#former.length + 1;
+    return this.#rows.version;
   }
 
   /**
@@ -205,18 +143,91 @@ export class Table {
    * @returns {Table<K, W>}
    */
   withVersion(version, values, convert) {
+    const { label, schema } = this.#rows;
     if (version !== this.version + 1) {
       const problem = `has version ${this.version}, so the next is ${this.version + 1}, not ${show(version)}`;
-      throw new TypeError(`${this.#label} ${problem}: keep every former version`);
+      throw new TypeError(`${label} ${problem}: keep every former version`);
     }
     if (typeof convert !== "function") {
-      throw new TypeError(`${this.#label}: expected a function, found ${show(convert)}`);
+      throw new TypeError(`${label}: expected a function, found ${show(convert)}`);
     }
-    const table = new Table(this.name, this.#keys, values);
-    table.#tag = `v${version}:`;
-    table.#former = [...this.#former, { type: this.#values, convert }];
-    table.#origin = this.#origin;
-    return table;
+    if (schema.indexes.length > 0) {
+      throw new TypeError(`${label}: indexes belong to the last version: move them after \`withVersion\``);
+    }
+    const former = [...schema.former, { type: schema.values, convert }];
+    return new Table({ ...schema, values: checkType(values, `${label}: value`), former });
+  }
+
+  /**
+   * Returns the table with the rows that it had under its first name. They stay there, so keep this line.
+   * @param {string} firstName
+   * @param {never} [extra]
+   * @returns {Table<K, V, I>}
+   */
+  formerly(firstName, extra) {
+    const { label, schema } = this.#rows;
+    if (extra !== undefined || schema.storedName !== schema.name || firstName === schema.name) {
+      throw new TypeError(`${label}: \`formerly\` takes only the table's first name, if that is another one`);
+    }
+    return new Table({ ...schema, storedName: checkName(firstName) });
+  }
+
+  /**
+   * Returns the table with an index of these fields, for `by`. The machine must export it.
+   * @template {[Indexable<V>, ...Indexable<V>[]]} F
+   * @param {F} fields
+   * @returns {Table<K, V, I | F>}
+   */
+  index(...fields) {
+    return this.#withIndex(fields, false);
+  }
+
+  /**
+   * The same for an index that refuses a second row with the same values, with a `DuplicateError`.
+   * @template {[Indexable<V>, ...Indexable<V>[]]} F
+   * @param {F} fields
+   * @returns {Table<K, V, I | F>}
+   */
+  unique(...fields) {
+    return this.#withIndex(fields, true);
+  }
+
+  /**
+   * Returns the table with a `count`. The machine must export it.
+   * @returns {Table<K, V, I>}
+   */
+  counted() {
+    return new Table({ ...this.#rows.schema, isCounted: true });
+  }
+
+  /**
+   * @param {string[]} fields
+   * @param {boolean} isUnique
+   * @returns {any}
+   */
+  #withIndex(fields, isUnique) {
+    const { label, schema } = this.#rows;
+    if (this.#indexes.has(fields.join(", "))) {
+      throw new TypeError(
+        `${label} has two indexes by ${fields.join(", ")}: keep one, since \`unique\` is an index too`,
+      );
+    }
+    if (schema.indexes.length === INDEXES_MAX)
+      throw new TypeError(`${label} has more than ${INDEXES_MAX} indexes: remove one`);
+    return new Table({ ...schema, indexes: [...schema.indexes, { fields, isUnique }] });
+  }
+
+  /**
+   * Returns the index of exactly these fields.
+   * @template {I} F
+   * @param {F} fields
+   * @returns {Index<K, V, {[P in keyof F]: V[F[P] & keyof V]}>}
+   */
+  by(...fields) {
+    const index = this.#indexes.get(fields.join(", "));
+    if (index) return index;
+    const known = Array.from(this.#indexes.keys(), (title) => `(${title})`).join(", ") || "none";
+    throw new TypeError(`${this.#rows.label} has no index by (${fields.join(", ")}); its indexes: ${known}`);
   }
 
   /**
@@ -225,10 +236,14 @@ export class Table {
    * @returns {V | undefined}
    */
   get(key, extra) {
-    if (extra !== undefined) throw surplus(`${this.#label}: get(key)`, extra, "write `get(key) ?? value`");
-    const stored = this.#bytesOf(key);
-    const row = this.#reading().host.store.get(stored);
-    return row === undefined ? undefined : this.#decodeRow(stored, row);
+    const rows = this.#rows;
+    if (extra !== undefined) throw surplus(`${rows.label}: get(key)`, extra, "write `get(key) ?? value`");
+    const stored = rows.encodeKey(key);
+    // A call of a function takes as much fuel as one of the host, so the usual case is checked here.
+    const row = (current && current.tables === rows.registry ? current : rows.reading()).host.store.get(
+      stored,
+    );
+    return row === undefined ? undefined : rows.read(row, stored);
   }
 
   /**
@@ -236,8 +251,9 @@ export class Table {
    * @param {never} [extra]
    */
   has(key, extra) {
-    if (extra !== undefined) throw surplus(`${this.#label}: has(key)`, extra);
-    return this.#reading().host.store.get(this.#bytesOf(key)) !== undefined;
+    const rows = this.#rows;
+    if (extra !== undefined) throw surplus(`${rows.label}: has(key)`, extra);
+    return rows.reading().host.store.get(rows.encodeKey(key)) !== undefined;
   }
 
   /**
@@ -246,12 +262,47 @@ export class Table {
    * @param {never} [extra]
    */
   set(key, value, extra) {
-    if (extra !== undefined) throw surplus(`${this.#label}: set(key, value)`, extra);
-    const json = encodeRow(this.#values, value, `${this.#label}: value`);
-    const call = this.#writing();
-    const stored = this.#bytesOf(key);
-    if (this.#source) changesOf(call).noteSet(this.#source, toBinary(stored), value, json);
-    call.host.store.set(stored, toUtf8(this.#tag + json));
+    const rows = this.#rows;
+    if (extra !== undefined) throw surplus(`${rows.label}: set(key, value)`, extra);
+    const row = rows.encode(value);
+    const call = rows.writing();
+    const stored = rows.encodeKey(key);
+    if (rows.isWatched) noteSet(rows, call, stored, value, row);
+    call.host.store.set(stored, row);
+  }
+
+  /**
+   * Stores a row under a new id, and returns that. Ids begin with 1, and are never generated twice.
+   * @param {[K] extends [number | bigint] ? V : never} value
+   * @param {never} [extra]
+   * @returns {K}
+   */
+  insert(value, extra) {
+    const rows = this.#rows;
+    if (extra !== undefined) throw surplus(`${rows.label}: insert(value)`, extra, "use `set(key, value)`");
+    const id = nextId(rows);
+    this.set(id, value);
+    recordId(rows, id);
+    return id;
+  }
+
+  /**
+   * Reserves a new id, for a row that contains its own.
+   * @returns {K & (number | bigint)}
+   */
+  nextId() {
+    const id = nextId(this.#rows);
+    recordId(this.#rows, id);
+    return id;
+  }
+
+  /**
+   * Returns the number of rows of a `counted` table, without reading them.
+   * @param {never} [extra]
+   */
+  count(extra) {
+    if (extra !== undefined) throw surplus(`${this.#rows.label}: count()`, extra, "count the `keys(range)`");
+    return countOf(this.#rows);
   }
 
   /**
@@ -260,14 +311,18 @@ export class Table {
    * @param {never} [extra]
    */
   delete(key, extra) {
-    if (extra !== undefined) throw surplus(`${this.#label}: delete(key)`, extra);
-    const call = this.#writing();
-    const stored = this.#bytesOf(key);
-    call.changes?.noteDelete(toBinary(stored));
-    const existed = call.host.store.get(stored) !== undefined;
-    if (existed) call.host.store.delete(stored);
+    const rows = this.#rows;
+    if (extra !== undefined) throw surplus(`${rows.label}: delete(key)`, extra);
+    const call = rows.writing();
+    const stored = rows.encodeKey(key);
+    call.changes?.noteDelete(stored);
     call.hasDeleted = true;
-    return existed;
+    const { store } = call.host;
+    const former = store.get(stored);
+    if (former === undefined) return false;
+    if (rows.isIndexed) prepareWrite(rows, store, stored, former, undefined)();
+    store.delete(stored);
+    return true;
   }
 
   /**
@@ -276,12 +331,14 @@ export class Table {
    * @param {never} [extra]
    */
   clear(range = {}, extra = undefined) {
-    const call = this.#writing();
+    const rows = this.#rows;
+    const call = rows.writing();
     const [start, end] = this.#span(range);
-    if (extra !== undefined) throw surplus(`${this.#label}: clear(range)`, extra);
+    if (extra !== undefined) throw surplus(`${rows.label}: clear(range)`, extra);
     if (start >= end) return;
     call.changes?.noteClear(start, end);
-    call.host.store.deleteSpan(fromBinary(start), fromBinary(end));
+    if (rows.isIndexed) clearIndexes(rows, call.host.store, start, end);
+    call.host.store.deleteSpan(start, end);
   }
 
   /**
@@ -289,24 +346,30 @@ export class Table {
    * @param {Range<K>} [range]
    * @returns {Generator<[K, V], void, undefined>}
    */
-  *entries(range = {}) {
-    for (const [key, row] of this.#scan(range)) yield [this.#decodeKey(key), this.#decodeRow(key, row)];
+  entries(range = {}) {
+    const rows = this.#rows;
+    return rows.scan(this.#span(range), Boolean(range.reverse), (row, key) => [
+      rows.decodeKey(key),
+      rows.read(row, key),
+    ]);
   }
 
   /**
    * @param {Range<K>} [range]
    * @returns {Generator<K, void, undefined>}
    */
-  *keys(range = {}) {
-    for (const [key] of this.#scan(range)) yield this.#decodeKey(key);
+  keys(range = {}) {
+    const rows = this.#rows;
+    return rows.scan(this.#span(range), Boolean(range.reverse), (_, key) => rows.decodeKey(key));
   }
 
   /**
    * @param {Range<K>} [range]
    * @returns {Generator<V, void, undefined>}
    */
-  *values(range = {}) {
-    for (const [key, row] of this.#scan(range)) yield this.#decodeRow(key, row);
+  values(range = {}) {
+    const rows = this.#rows;
+    return rows.scan(this.#span(range), Boolean(range.reverse), rows.read);
   }
 
   [Symbol.iterator]() {
@@ -321,276 +384,58 @@ export class Table {
    * @returns {[K, V][]}
    */
   page(after, limit, range = {}) {
-    t.u32.encode(limit, `${this.#label}: limit`);
-    this.#checkRange(range);
+    const rows = this.#rows;
+    t.u32.encode(limit, `${rows.label}: limit`);
+    let [start, end] = this.#span(range, after);
     if (Object(range).after !== undefined) {
-      throw new TypeError(`${this.#label}: page takes \`after\` as its first argument, not in the range`);
+      throw new TypeError(`${rows.label}: page takes \`after\` as its first argument, not in the range`);
     }
     /** @type {[K, V][]} */
-    const rows = [];
-    if (limit === 0) return rows;
-    for (const [key, row] of this.#scan({ ...range, after }, Math.min(limit, SCAN_ROWS_MAX))) {
-      if (rows.push([this.#decodeKey(key), this.#decodeRow(key, row)]) === limit) break;
+    const page = [];
+    while (page.length < limit && start < end) {
+      const call = rows.reading();
+      const count = Math.min(limit - page.length, SCAN_ROWS_MAX);
+      const pairs = call.host.store.scan(start, end, count, Boolean(range.reverse));
+      const { length } = pairs;
+      const { decodeKey } = rows;
+      const read = call.isQuery ? rows.decode : rows.read;
+      if (length === 0) break;
+      for (let at = 0; at < length; at += 2)
+        page.push([decodeKey(pairs[at]), read(pairs[at + 1], pairs[at])]);
+      if (range.reverse) end = pairs[length - 2];
+      else start = `${pairs[length - 2]}\0`;
     }
-    return rows;
-  }
-
-  /**
-   * Whether a stored row needs no conversion. For the library's own use.
-   * @param {Uint8Array} row
-   */
-  isPresentVersion(row) {
-    const tag = this.#tag;
-    if (tag === "") return row[0] !== TAG_START;
-    for (let at = 0; at < tag.length; at++) if (row[at] !== tag.charCodeAt(at)) return false;
-    return true;
-  }
-
-  /**
-   * Returns the next stored rows, or none at the table's end. For the library's own use.
-   * @param {string | undefined} after
-   * @param {number} limit
-   * @returns {[string, Uint8Array][]}
-   */
-  storedRows(after, limit) {
-    const start = fromBinary(after === undefined ? this.#prefix : `${after}\0`);
-    const pairs = reading(this.#label).host.store.scan(start, fromBinary(above(this.#prefix)), limit, false);
-    return pairs.map(({ key, value }) => [toBinary(key), value]);
-  }
-
-  /**
-   * Converts a stored row in place, or throws a `RowError`. For the library's own use.
-   * @param {string} key
-   * @param {Uint8Array} row
-   */
-  rewrite(key, row) {
-    const converted = toUtf8(this.#tag + this.#convert(key, row));
-    if (converted.length > VALUE_BYTES_MAX) {
-      throw this.#rowError(key, `it grows to ${converted.length} bytes, and the limit is ${VALUE_BYTES_MAX}`);
-    }
-    this.#writing().host.store.set(fromBinary(key), converted);
-  }
-
-  /**
-   * Adds the table to those of a machine, unless another one has its name. For the library's own use.
-   * @param {Call["tables"]} tables
-   */
-  register(tables) {
-    const origin = this.#origin;
-    if (origin && (tables.get(this.name) ?? origin) !== origin) {
-      const remedy = "rename one, or declare the table once and import it";
-      throw new TypeError(`two tables are named ${this.name}, and would share their rows: ${remedy}`);
-    }
-    if (origin) tables.set(this.name, origin);
-    this.#registry = tables;
-  }
-
-  #reading() {
-    const call = reading(this.#label);
-    if (call.tables !== this.#registry) this.register(call.tables);
-    return call;
-  }
-
-  #writing() {
-    const call = writing(this.#label);
-    if (call.tables !== this.#registry) this.register(call.tables);
-    this.#writes.count++;
-    call.journal?.undo.push(() => this.#writes.count++);
-    return call;
-  }
-
-  /**
-   * @param {unknown} key
-   * @param {AnyType} type
-   */
-  #encode(key, type = this.#keys) {
-    type.encode(key, `${this.#label}: key`);
-    return this.#prefix + encodeKey(type, key);
-  }
-
-  /**
-   * Returns the stored bytes of a key.
-   * @param {any} key
-   */
-  #bytesOf(key) {
-    // Such a text needs no escapes, and one conversion instead of four.
-    const isPlain =
-      this.#keys.kind === "string" && typeof key === "string" && !key.includes("\0") && isText(key);
-    return isPlain ? toUtf8(`${this.name}\0${key}\0\x01`) : fromBinary(this.#encode(key));
-  }
-
-  /** @param {string} key */
-  #decodeKey(key) {
-    const input = { rest: key.slice(this.#prefix.length) };
-    try {
-      const value = decodeKey(this.#keys, input);
-      if (input.rest !== "") throw new CodecError(`a stored key is not a ${this.#keys.wit()}`);
-      return /** @type {K} */ (value);
-    } catch (error) {
-      throw within(this.#label, error);
-    }
-  }
-
-  /**
-   * @param {string | Uint8Array} key
-   * @param {Uint8Array} row
-   * @returns {V}
-   */
-  #decodeRow(key, row) {
-    let json = this.isPresentVersion(row) ? undefined : this.#convertForReading(key, row);
-    let value;
-    try {
-      json ??= fromUtf8(row).slice(this.#tag.length);
-      value = this.#values.decode(json, "row", "");
-    } catch (error) {
-      throw this.#rowError(key, messageOf(error), error);
-    }
-    const source = this.#source;
-    const call = source && currentCall();
-    if (source && call && !call.isQuery) {
-      changesOf(call).follow(source, typeof key === "string" ? key : toBinary(key), value, json);
-    }
-    return value;
-  }
-
-  /**
-   * Each read converts a row again, so the result must not vary. A node checks that for one row of each call.
-   * @param {string | Uint8Array} key
-   * @param {Uint8Array} row
-   */
-  #convertForReading(key, row) {
-    const convert = () => this.#convert(key, row);
-    const json = convert();
-    const call = reading(this.#label);
-    const { later } = call.host;
-    if ((later || this.#conversionCheckedIn !== call) && json !== (later ? later(convert) : convert())) {
-      const remedy = "compute it only from the former value, without random numbers, the clock or a global";
-      throw this.#rowError(key, `its conversion gives another value at each read: ${remedy}`);
-    }
-    this.#conversionCheckedIn = call;
-    return json;
-  }
-
-  /**
-   * Returns the JSON of a row in the present version.
-   * @param {string | Uint8Array} key
-   * @param {Uint8Array} row
-   */
-  #convert(key, row) {
-    const tag = row[0] === TAG_START ? TAG.exec(toBinary(row.subarray(0, 12))) : null;
-    const version = tag ? Number(tag[1]) : 1;
-    if (version > this.version) {
-      const problem = `it has version ${version}, and this module knows only up to ${this.version}`;
-      const remedy =
-        "upgrade again, or return to the former state with `statehouse machine rollback --state`";
-      throw this.#rowError(key, `${problem}: ${remedy}`);
-    }
-    let json;
-    try {
-      json = fromUtf8(row).slice(tag ? tag[0].length : 0);
-    } catch (error) {
-      throw this.#rowError(key, messageOf(error), error);
-    }
-    // Each step passes through JSON, so that a value does not depend on when its row was converted.
-    for (let at = version, former = this.#former[at - 1]; former; former = this.#former[at++]) {
-      let value;
-      try {
-        value = former.type.decode(json, "row", "");
-      } catch (error) {
-        throw this.#rowError(key, `it does not fit version ${at}: ${messageOf(error)}`, error);
-      }
-      try {
-        json = encodeRow(this.#former[at]?.type ?? this.#values, former.convert(value), "");
-      } catch (error) {
-        throw this.#rowError(key, `the conversion to version ${at + 1} failed: ${messageOf(error)}`, error);
-      }
-    }
-    return json;
-  }
-
-  /**
-   * @param {string | Uint8Array} stored
-   * @param {string} reason
-   * @param {unknown} [cause]
-   */
-  #rowError(stored, reason, cause) {
-    const key = typeof stored === "string" ? stored : toBinary(stored);
-    return new RowError(this.name, this.#showKey(key), reason, cause);
-  }
-
-  /** @param {string} key */
-  #showKey(key) {
-    return this.keyJson(key).replace(/^"|"$/g, "");
-  }
-
-  /**
-   * Returns the JSON of a stored key, or else its bytes. For the library's own use.
-   * @param {string} key
-   */
-  keyJson(key) {
-    try {
-      return this.#keys.encode(this.#decodeKey(key));
-    } catch {
-      const bytes = fromBinary(key.slice(this.#prefix.length));
-      return `0x${Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
-    }
-  }
-
-  /** @param {unknown} range */
-  #checkRange(range) {
-    if (!isObject(range) || Symbol.iterator in range || range instanceof Date) {
-      const remedy = "for one row, use `get` or `delete`";
-      throw new TypeError(
-        `${this.#label}: expected a range such as { start, end }, found ${show(range)}: ${remedy}`,
-      );
-    }
-    const wrong = Object.keys(range).find((key) => !RANGE_OPTIONS.includes(key));
-    if (wrong) throw new TypeError(`${this.#label}: a range has ${RANGE_OPTIONS.join(", ")}, not ${wrong}`);
+    return page;
   }
 
   /**
    * @param {Range<K>} range
    * @returns {[string, string]}
    */
-  #span(range) {
-    this.#checkRange(range);
-    const prefix = range.prefix === undefined ? this.#prefix : this.#encodePrefix(range.prefix);
-    const [starts, ends] = [[prefix], [above(prefix)]];
-    if (range.start !== undefined) starts.push(this.#encode(range.start));
-    if (range.end !== undefined) ends.push(this.#encode(range.end));
-    if (range.after !== undefined && range.reverse) ends.push(this.#encode(range.after));
-    if (range.after !== undefined && !range.reverse) starts.push(`${this.#encode(range.after)}\0`);
+  #span(range, after = range?.after) {
+    const rows = this.#rows;
+    checkRange(rows.label, range, RANGE_OPTIONS);
+    const prefix = range.prefix === undefined ? rows.prefix : this.#encodePrefix(range.prefix);
+    const starts = [prefix];
+    const ends = [above(prefix)];
+    if (range.start !== undefined) starts.push(rows.encodeKey(range.start));
+    if (range.end !== undefined) ends.push(rows.encodeKey(range.end));
+    if (after !== undefined && range.reverse) ends.push(rows.encodeKey(after));
+    if (after !== undefined && !range.reverse) starts.push(`${rows.encodeKey(after)}\0`);
     return /** @type {[string, string]} */ ([starts.sort().at(-1), ends.sort()[0]]);
   }
 
   /** @param {unknown} prefix */
   #encodePrefix(prefix) {
-    if (this.#keys.kind !== "tuple" || !Array.isArray(prefix) || prefix.length === 0) {
-      throw new TypeError(`${this.#label}: a prefix is an array with the first members of a tuple key`);
+    const rows = this.#rows;
+    const { partEncoders } = rows;
+    if (!Array.isArray(prefix) || prefix.length === 0 || prefix.length > partEncoders.length) {
+      throw new TypeError(`${rows.label}: a prefix is an array with the first members of a tuple key`);
     }
-    return this.#encode(prefix, t.tuple(...this.#keys.children.slice(0, prefix.length)));
-  }
-
-  /**
-   * @param {Range<K>} range
-   * @returns {Generator<[string, Uint8Array], void, undefined>}
-   */
-  *#scan(range, limit = SCAN_ROWS_FIRST) {
-    let [start, end] = this.#span(range);
-    const reverse = Boolean(range.reverse);
-    while (start < end) {
-      const pairs = this.#reading().host.store.scan(fromBinary(start), fromBinary(end), limit, reverse);
-      if (pairs.length === 0) return;
-      const writes = this.#writes.count;
-      for (const pair of pairs) {
-        const key = toBinary(pair.key);
-        if (reverse) end = key;
-        else start = `${key}\0`;
-        yield [key, pair.value];
-        if (this.#writes.count !== writes) break;
-      }
-      limit = this.#writes.count === writes ? Math.min(2 * limit, SCAN_ROWS_MAX) : 1;
-    }
+    return partEncoders.reduce(
+      (bytes, encode, at) => (at < prefix.length ? bytes + encode(prefix[at]) : bytes),
+      rows.prefix,
+    );
   }
 }
 
@@ -599,7 +444,7 @@ for (const name of ["size", "length"]) {
   Object.defineProperty(Table.prototype, name, {
     get() {
       throw new TypeError(
-        `table ${this.name} has no \`${name}\`: count its \`keys()\`, or keep the count in a row`,
+        `table ${this.name} has no \`${name}\`: declare it \`counted()\`, and call \`count()\``,
       );
     },
   });

@@ -1,22 +1,36 @@
 // A host in memory, for tests. Calls pass through the same codec and dispatch as in a node.
 
-import { during } from "./call.js";
+import { enter } from "./call.js";
 import { Machine, Rejection } from "./dispatch.js";
-import { BAD_ARGUMENTS, Refusal, StatehouseError, TYPED_ERROR } from "./errors.js";
-import { fromBinary, fromUtf8, show, toBinary, toUtf8 } from "./json.js";
+import {
+  BAD_ARGUMENTS,
+  DUPLICATE_ROW,
+  DuplicateError,
+  IndexNotReadyError,
+  NOT_READY,
+  Refusal,
+  StatehouseError,
+  TYPED_ERROR,
+} from "./errors.js";
+import * as indexes from "./indexes.js";
+import * as indexing from "./indexing.js";
+import { fromBinary, fromUtf8, show, toUtf8 } from "./json.js";
+import { KEY_BYTES_MAX } from "./keys.js";
 import { PAYLOAD_BYTES_MAX } from "./messages.js";
 import { LEGACY_KEY, PROGRESS_KEY, STEP_COMMAND, status } from "./migration.js";
+import { arrayOf, binaryOf } from "./native.js";
 import { checkOptions, surplus } from "./options.js";
 import { Outbox } from "./outbox.js";
 import { GlobalStateError, Run, withClock } from "./repeat.js";
 import { Coverage, ReplayError, isSameEnding, readRecording, showEnding } from "./replay.js";
 
-export { GlobalStateError, Refusal, ReplayError, StatehouseError };
+export { DuplicateError, GlobalStateError, IndexNotReadyError, Refusal, ReplayError, StatehouseError };
 
 /** @import { Host, HostLeases, Status, Store } from "./call.js" */
 /** @import { Type } from "./codec.js" */
 /** @import { Input } from "./dispatch.js" */
 /** @import { MachineFunction } from "./guest.js" */
+/** @import { Bytes } from "./native.js" */
 /** @import { Entry, Origin, Receipt } from "./outbox.js" */
 /** @import { Played, Recording } from "./replay.js" */
 /** @import { AnySignature } from "./wit.js" */
@@ -36,7 +50,7 @@ export { GlobalStateError, Refusal, ReplayError, StatehouseError };
  * @typedef {{[K in keyof M]: M[K] extends Function & {type: Type<infer E, any>} ? E : never}[keyof M]} EventOf
  */
 
-/** @typedef {{ttlMs: bigint, deadline: bigint, isOfMachine: boolean}} Lease */
+/** @typedef {{ttlMs: bigint, deadline: bigint, isOfMachine: boolean, due?: bigint}} Lease */
 
 /**
  * An entry of the outbox. `text` is its command, or the body of a webhook.
@@ -50,7 +64,6 @@ export { GlobalStateError, Refusal, ReplayError, StatehouseError };
  */
 
 // The limits of `wit/machine.wit`, and a node's default for commands.
-const KEY_BYTES_MAX = 64 << 10;
 const VALUE_BYTES_MAX = 4 << 20;
 const WRITE_BYTES_MAX = 16 << 20;
 const EVENTS_MAX = 10_000;
@@ -122,6 +135,9 @@ class State {
     // A module of release 0.3.0 has read only the legacy row of progress.
     if (rows.has(LEGACY_KEY) && !rows.has(PROGRESS_KEY))
       coverage.spans.set(PROGRESS_KEY, `${PROGRESS_KEY}\0`);
+    // Nor has it looked for indexes at an upgrade.
+    if (!rows.has(indexes.PROGRESS_KEY))
+      coverage.spans.set(indexes.PROGRESS_KEY, `${indexes.PROGRESS_KEY}\0`);
     for (const { start, end = AFTER_ALL_KEYS } of spans) {
       if (coverage.isNew(start, end)) coverage.spans.set(start, end);
     }
@@ -205,9 +221,13 @@ class Call {
         onRollBack: (undo) => this.#undo.push(undo),
       }),
       events: {
-        emit: (_kind, key, value) => {
+        emit: (key, value) => {
           this.#write(key, value);
-          this.check("events of one input", this.emitted.push({ key, value }), EVENTS_MAX);
+          this.check(
+            "events of one input",
+            this.emitted.push({ key: arrayOf(key), value: arrayOf(value) }),
+            EVENTS_MAX,
+          );
         },
       },
     };
@@ -232,18 +252,18 @@ class Call {
     throw this.trap;
   }
 
-  /** @param {Uint8Array} key */
+  /** @param {Bytes} key */
   #key(key) {
     if (key.length === 0) this.#fail("a key is empty, and must have at least 1 byte");
     this.check("bytes of a key", key.length, KEY_BYTES_MAX);
-    return toBinary(key);
+    return binaryOf(key);
   }
 
   /**
-   * @param {Uint8Array} key
-   * @param {Uint8Array} [value]
+   * @param {Bytes} key
+   * @param {Bytes} [value]
    */
-  #write(key, value = new Uint8Array()) {
+  #write(key, value = "") {
     this.check("bytes of a value", value.length, VALUE_BYTES_MAX);
     this.#countWrite(key.length + value.length);
     return this.#key(key);
@@ -298,10 +318,10 @@ class Call {
   /** @returns {Store} */
   #store() {
     const state = this.#state;
-    /** @type {(start: Uint8Array, end: Uint8Array) => [string, string]} */
+    /** @type {(start: string, end: string) => [string, string]} */
     const bounds = (start, end) => {
       this.check("bytes of a bound", Math.max(start.length, end.length), KEY_BYTES_MAX + 1);
-      return [toBinary(start), toBinary(end)];
+      return [start, end];
     };
     /** @type {(low: string, high: string, limit?: number, backward?: boolean) => string[]} */
     const span = (low, high, limit = Infinity, backward = false) => {
@@ -329,7 +349,7 @@ class Call {
         if (state.coverage?.until(key, `${key}\0`) === key) this.#failUnknown("the key", key);
         return state.rows.get(key);
       },
-      set: (key, value) => this.#change(state.rows, this.#write(key, value), value),
+      set: (key, value) => this.#change(state.rows, this.#write(key, value), arrayOf(value)),
       delete: (bytes) => {
         const key = this.#write(bytes);
         this.#change(state.rows, key);
@@ -337,7 +357,7 @@ class Call {
       },
       deleteSpan: (start, end) => {
         const [low, high] = bounds(start, end);
-        for (const key of span(low, high)) this.#change(state.rows, this.#write(fromBinary(key)));
+        for (const key of span(low, high)) this.#change(state.rows, this.#write(key));
         this.#learn(low, high);
       },
       scan: (start, end, limit, backward) => {
@@ -346,7 +366,7 @@ class Call {
         for (const key of knownSpan(...bounds(start, end), limit || Infinity, backward)) {
           const value = /** @type {Uint8Array} */ (state.rows.get(key));
           bytes += key.length + value.length;
-          if (pairs.push({ key: fromBinary(key), value }) === limit || bytes >= SCAN_BYTES) break;
+          if (pairs.push(key, value) === 2 * limit || bytes >= SCAN_BYTES) break;
         }
         return pairs;
       },
@@ -377,7 +397,7 @@ class Call {
       revoke: (lease) => {
         count();
         find(lease);
-        for (const key of state.keysOf(lease)) this.#change(state.attached, this.#write(fromBinary(key)));
+        for (const key of state.keysOf(lease)) this.#change(state.attached, this.#write(key));
         this.#change(state.leases, lease);
       },
       attach: (lease, key) => {
@@ -432,6 +452,8 @@ function clientError(error, signature) {
   const { code, message } = error;
   const type = signature?.throws;
   if (code === BAD_ARGUMENTS) return new StatehouseError("INVALID", message, { details: { code } });
+  if (code === DUPLICATE_ROW) return new DuplicateError(message);
+  if (code === NOT_READY) return new IndexNotReadyError(message);
   if (!type) return new StatehouseError("REFUSED", message, { details: { code } });
   return new Refusal(type.wit(), type.decode(message), message, { details: { code } });
 }
@@ -632,16 +654,18 @@ export class TestHost {
    */
   read(read) {
     const { host } = new Call(this.#state, this.user);
-    const { exported } = this.#machine;
-    const call = {
+    const outer = enter({
       host,
-      event: undefined,
-      exported,
-      tables: new Map(),
+      machine: this.#machine,
+      tables: undefined,
       time: this.#state.time,
       isQuery: true,
-    };
-    return withClock(this.time, () => during(call, read));
+    });
+    try {
+      return withClock(this.time, read);
+    } finally {
+      enter(outer);
+    }
   }
 
   /** Returns the rows of the store as bytes, in order. */
@@ -663,7 +687,8 @@ export class TestHost {
     let firings = 0;
     for (;;) {
       let next;
-      for (const [id, { deadline }] of state.leases) {
+      for (const [id, lease] of state.leases) {
+        const deadline = lease.due ?? lease.deadline;
         const isEarlier = !next || deadline < next.deadline || (deadline === next.deadline && id < next.id);
         if (deadline <= end && isEarlier) next = { id, deadline };
       }
@@ -729,18 +754,23 @@ export class TestHost {
 
   /** The progress of each table that has versions, as the query `$migrations` reports it. */
   get migrations() {
-    return this.read(() => status(this.#machine.versioned));
+    return this.read(() => status(this.#machine.tables.versioned));
+  }
+
+  /** The progress of each table that has an index or a count. */
+  get indexes() {
+    return indexes.loadProgress(new Call(this.#state, undefined).host.store)?.tables ?? [];
   }
 
   /**
-   * Runs the background conversion to its end, or for some steps, and returns `migrations`. The clock stands
+   * Converts rows and builds indexes to the end, or for some steps, and returns `migrations`. The clock stands
    * still, and no other timer fires. Throws if a step fails.
    * @param {number} [steps]
    */
   migrate(steps = Infinity) {
     const { outbox } = this.#state;
     const isStep = (/** @type {Entry} */ { kind, payload }) =>
-      kind === "timer" && lenient.decode(payload) === STEP_COMMAND;
+      kind === "timer" && [STEP_COMMAND, indexing.STEP_COMMAND].includes(lenient.decode(payload));
     for (let count = 0; count < steps; count++) {
       const timer = [...outbox.entries.values()].find(isStep);
       if (!timer) break;
@@ -838,8 +868,18 @@ export class TestHost {
 
   /** @param {bigint} lease */
   #endLease(lease) {
-    const keys = this.#state.forget(lease);
-    this.#apply({ tag: "lease-ended", val: { lease, keys: keys.map(fromBinary) } });
+    const state = this.#state;
+    const since = Math.min(Number(state.leases.get(lease)?.deadline), this.time);
+    const keys = state.forget(lease);
+    try {
+      this.#apply({ tag: "lease-ended", val: { lease, keys: keys.map(fromBinary) } });
+    } catch (error) {
+      if (!(error instanceof IndexNotReadyError)) throw error;
+      // The lease has ended, but the hook runs again later.
+      const due = BigInt(state.outbox.nextAttempt(since));
+      state.leases.set(lease, { ttlMs: 0n, deadline: BigInt(since), isOfMachine: true, due });
+      for (const key of keys) state.attached.set(key, lease);
+    }
   }
 
   /**
@@ -893,10 +933,10 @@ export class TestHost {
   /**
    * @param {() => Call} begin
    * @param {AnySignature | undefined} signature
-   * @param {(host: Host) => string} perform
+   * @param {(host: Host) => string | Uint8Array} perform
    */
   #run(begin, signature, perform) {
-    /** @type {(call: Call, run: Run) => {answer: string} | {error: unknown}} */
+    /** @type {(call: Call, run: Run) => {answer: string | Uint8Array} | {error: unknown}} */
     const play = ({ host }, run) => withClock(this.time, () => run.play(() => perform(recorded(host, run))));
     const first = this.#checkGlobals ? new Run() : undefined;
     if (first) {
@@ -910,9 +950,10 @@ export class TestHost {
         ? play(call, new Run(first))
         : { answer: withClock(this.time, () => perform(call.host)) };
       if ("error" in ending) throw ending.error;
-      call.check("bytes of an answer", toUtf8(ending.answer).length, VALUE_BYTES_MAX);
+      const answer = typeof ending.answer === "string" ? ending.answer : fromUtf8(ending.answer);
+      call.check("bytes of an answer", toUtf8(answer).length, VALUE_BYTES_MAX);
       if (call.trap) throw call.trap;
-      return { answer: ending.answer, emitted: call.emitted };
+      return { answer, emitted: call.emitted };
     } catch (error) {
       call.rollBack();
       throw error instanceof GlobalStateError ? error : clientError(call.trap ?? error, signature);

@@ -2,7 +2,8 @@
 
 import { show } from "./json.js";
 
-/** @import { AnyType, Definition, Member, Signature } from "./codec.js" */
+/** @import { AnyType, Definition, Member } from "./codec.js" */
+/** @import { Signature } from "./signature.js" */
 /** @typedef {Signature<any, any>} AnySignature */
 
 /**
@@ -91,6 +92,7 @@ function reachable(types) {
 
 /** @param {Definition} definition */
 function definitionLines({ kind, name, description, members }) {
+  if (kind === "type") return [`type ${name} = string;`];
   const lines = members.flatMap((member) => {
     const wit = member.type.wit(identifier);
     const type = kind === "record" ? `: ${wit}` : wit === "_" ? "" : `(${wit})`;

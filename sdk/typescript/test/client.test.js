@@ -477,3 +477,22 @@ test("no argument or option is ignored", async (context) => {
     ["k"],
   );
 });
+
+test("a duplicate and an incomplete index are typed errors, which settle earlier attempts", async (context) => {
+  const detail = "`add` was refused: the table users already has a row with this team, nick-name";
+  const answers = [
+    "drop",
+    problem("DUPLICATE", { status: 409, detail }),
+    "drop",
+    problem("INDEX_NOT_READY", { status: 409 }),
+  ];
+  const { add } = await cluster(context, script("add", ...answers));
+  await assert.rejects(add(), {
+    name: "DuplicateError",
+    reason: "DUPLICATE",
+    applied: "no",
+    table: "users",
+    fields: ["team", "nick-name"],
+  });
+  await assert.rejects(add(), { name: "IndexNotReadyError", reason: "INDEX_NOT_READY", applied: "no" });
+});

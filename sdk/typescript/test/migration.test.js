@@ -171,10 +171,7 @@ test("an upgrade takes over the progress and the timer of release 0.3.0", () => 
     const { store, messages } = writing("test").host;
     const timer = messages.schedule(Buffer.from('{"$migrate":{}}'), 0n, 0n);
     const migration = { ...progress(2, false, 0), converted: "200", failed: "0" };
-    store.set(
-      Buffer.from("\0$migrations"),
-      Buffer.from(JSON.stringify({ timer: `${timer}`, tables: [{ migration }] })),
-    );
+    store.set("\0$migrations", Buffer.from(JSON.stringify({ timer: `${timer}`, tables: [{ migration }] })));
   });
   assert.deepEqual(
     host.upgrade(machine(second)).outbox.map(({ id }) => id),

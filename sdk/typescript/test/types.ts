@@ -1,7 +1,7 @@
 // Checked by tsc and never run: types are inferred exactly, and mistakes do not compile.
 
 import { Client, t as open, Signature } from "../client.js";
-import { command, events, type Infer, onInit, query, remote, t, table, task } from "../guest.js";
+import { command, Decimal, events, type Infer, onInit, query, remote, t, table, task } from "../guest.js";
 import { TestHost } from "../testing.js";
 
 type Equal<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
@@ -93,3 +93,30 @@ try {
 } catch (error) {
   if (Failure.isRefusal(error) && error.data.tag === "tooLittle") same<typeof error.data.value, bigint>(true);
 }
+
+const Lot = t.record("lot", {
+  seller: t.string,
+  ends: t.timestamp,
+  price: t.decimal,
+  tags: t.list(t.string),
+});
+const lots = table("lots", t.u32, Lot).index("seller", "ends").unique("price").counted();
+lots.by("seller", "ends").values({ prefix: ["ann"], end: new Date(), reverse: true, limit: 3 });
+lots.by("seller", "ends").page(undefined, 3, { start: "a" }).rows satisfies [number, Infer<typeof Lot>][];
+lots.by("price").get(new Decimal("1.50"))?.[1].ends satisfies Date | undefined;
+// @ts-expect-error
+lots.index("seler");
+// @ts-expect-error
+lots.index("tags");
+// @ts-expect-error
+lots.by("ends");
+// @ts-expect-error
+lots.by("price").get(1.5);
+// @ts-expect-error
+lots.by("seller", "ends").values({ end: new Date() });
+// @ts-expect-error
+lots.by("seller", "ends").values({ prefix: ["ann"], end: "b" });
+// @ts-expect-error
+table("names", t.string, t.u8).insert(1);
+// @ts-expect-error
+t.u8.default("1");

@@ -25,17 +25,30 @@ macro_rules! project {
             library!("call.js"),
             library!("changes.js"),
             library!("codec.js"),
+            library!("decimal.js"),
+            library!("description.js"),
             library!("dispatch.js"),
             library!("errors.js"),
+            library!("everyday.js"),
             library!("guest.js"),
+            library!("ids.js"),
+            library!("indexes.js"),
+            library!("indexing.js"),
             library!("journal.js"),
             library!("json.js"),
+            library!("keys.js"),
+            library!("lookup.js"),
             library!("messages.js"),
             library!("migration.js"),
+            library!("native.js"),
+            library!("operator.js"),
             library!("options.js"),
             library!("outbox.js"),
+            library!("registry.js"),
             library!("repeat.js"),
             library!("replay.js"),
+            library!("rows.js"),
+            library!("signature.js"),
             library!("table.js"),
             library!("testing.js"),
             library!("wit.js"),
@@ -73,12 +86,15 @@ const CLIENT_LIBRARY: &[File] = &[
     library!("client.js"),
     library!("codec.js"),
     library!("connection.js"),
+    library!("decimal.js"),
     library!("errors.js"),
+    library!("everyday.js"),
     library!("json.js"),
     library!("lease.js"),
     library!("node.js"),
     library!("options.js"),
     library!("session.js"),
+    library!("signature.js"),
     library!("watch.js"),
 ];
 
@@ -131,7 +147,7 @@ impl<'a> Generator<'a> {
                  edit.\n// The reference is statehouse/README.md.\n"
             ),
             "import * as statehouse from \"./statehouse/client.js\";\n".to_owned(),
-            "export { CodecError, Refusal, StatehouseError } from \"./statehouse/client.js\";\n".to_owned(),
+            format!("export {{ {} }} from \"./statehouse/client.js\";\n", self.library_exports()),
         ];
         let has_types = |function: &Function| {
             function.is_fallible || function.answer.is_some() || !function.parameters.is_empty()
@@ -144,6 +160,13 @@ impl<'a> Generator<'a> {
         parts.push(self.signatures("queries", &interface.queries));
         parts.push(self.class());
         parts.join("\n")
+    }
+
+    /// The classes of the library that the module exports, unless a type of the machine has their name.
+    fn library_exports(&self) -> String {
+        let names = "CodecError Decimal DuplicateError IndexNotReadyError Refusal StatehouseError".split(' ');
+        let free: Vec<&str> = names.filter(|name| self.types.values().all(|taken| taken != name)).collect();
+        free.join(", ")
     }
 
     /// The expression that declares a type.
@@ -328,6 +351,12 @@ mod tests {
         for part in ["class Machine9LivesClient ", "const Error_ =", "  close_(options,", "  then_(args,"] {
             assert!(text.contains(part), "{part} is not in {text}");
         }
+    }
+
+    #[test]
+    fn a_type_named_like_a_later_class_of_the_library_keeps_its_name() {
+        let text = module("package a:b; interface commands { enum decimal { a } f: func(x: decimal); }", "m");
+        assert!(text.contains("const Decimal =") && text.contains("{ CodecError, DuplicateError,"), "{text}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-// Plays tests/typed/behaviour/cases.txt in the test host.
+// Plays tests/typed/behaviour/cases.txt and host.txt in the test host.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -7,12 +7,24 @@ import { test } from "node:test";
 import * as machine from "#project/machine.js";
 import { StatehouseError, TestHost } from "#project/statehouse/testing.js";
 
+const VERBS = {
+  apply: (host, text) => host.applyJson(text),
+  query: (host, text) => host.queryJson(text),
+  events: (host) => host.events.length,
+  advance: (host, ms) => host.advance(Number(ms)),
+  grant: (host, ms) => host.grantLease(Number(ms)),
+  renew: (host, id) => host.renewLease(BigInt(id)),
+  revoke: (host, id) => host.revokeLease(BigInt(id)),
+  outbox: (host) =>
+    `[${host.outbox.map((entry) => `${entry.id}:${entry.isFailed ? "failed" : entry.attempts}`).join(" ")}]`,
+};
+
 function resultOf(host, verb, request) {
-  if (verb === "events") return String(host.events.length);
   try {
-    return host[`${verb}Json`](request);
+    return String(VERBS[verb](host, request) ?? "ok");
   } catch (error) {
     if (!(error instanceof StatehouseError)) throw error;
+    if (error.reason === "NOT_FOUND") return "unknown";
     return `${error.reason === "GUEST_FAILED" ? "crashed" : `refused ${error.details.code}`} ${error.message}`;
   }
 }
@@ -20,8 +32,7 @@ function resultOf(host, verb, request) {
 function play(lines) {
   const host = new TestHost(machine);
   for (const line of lines.filter((each) => !/^(#|except |keeps globals|$)/.test(each))) {
-    const [, verb, request, expected] =
-      /^(apply|query|events) ?(.*) => (.*)$/.exec(line) ?? assert.fail(line);
+    const [, verb, request, expected] = /^(\w+) ?(.*) => (.*)$/.exec(line) ?? assert.fail(line);
     const result = resultOf(host, verb, request);
     const reason = /^crashed ?(.*)/.exec(expected)?.[1];
     if (reason === undefined) assert.equal(result, expected, `${line}: ${result}`);
@@ -29,9 +40,11 @@ function play(lines) {
   }
 }
 
-const cases = readFileSync("cases.txt", "utf8")
-  .split(/^case /m)
-  .slice(1);
+const cases = ["cases.txt", "host.txt"].flatMap((file) =>
+  readFileSync(file, "utf8")
+    .split(/^case /m)
+    .slice(1),
+);
 assert.ok(cases.length > 0);
 for (const [name, ...lines] of cases.map((text) => text.split(/\r?\n/))) {
   test(name, () =>

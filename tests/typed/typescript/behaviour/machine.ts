@@ -1,6 +1,6 @@
 // The machine of tests/typed/behaviour, written as a hurried user would.
 
-import { command, events, metadata, query, t, table } from "./statehouse/guest.js";
+import { command, events, metadata, onLeaseEnded, query, t, table, task } from "./statehouse/guest.js";
 
 export const about = metadata({ package: "tests:behaviour" });
 
@@ -9,6 +9,8 @@ const Failure = t.variant("failure", { tooFew: t.s64 });
 const numbers = table("numbers", t.u32, t.s64);
 const accounts = table("accounts", t.string, Account);
 const stock = table("stock", t.string, t.s64);
+const notes = table("notes", t.u32, t.string);
+const blobs = table("blobs", t.string, t.string);
 const cache = new Map<string, bigint>();
 
 export const emit = events({ taken: t.s64 });
@@ -105,6 +107,52 @@ export const takeTwice = command(taking, ({ item, count }, context) => {
   return take.run({ item, count }, context);
 });
 
+export const ended = onLeaseEnded(({ keys }) => {
+  notes.insert(`ended:${keys}`);
+});
+
+export const ring = task({ args: { text: t.string }, throws: Failure }, ({ text }, { timer, cancel }) => {
+  notes.insert(text);
+  if (text === "refuse") throw Failure.refusal("tooFew", 0n);
+  if (text === "crash") throw new Error(text);
+  if (text === "once" && timer) cancel(timer);
+});
+
+export const grant = command({ args: { ms: t.u64 }, returns: t.u64 }, ({ ms }, { leases }) =>
+  leases.grant(ms),
+);
+
+export const attach = command({ args: { lease: t.u64, key: t.string } }, ({ lease, key }, { leases }) =>
+  leases.attach(lease, key),
+);
+
+export const revoke = command({ args: { lease: t.u64 } }, ({ lease }, { leases }) => {
+  if (!leases.revoke(lease)) throw new Error("the lease has ended");
+});
+
+export const schedule = command(
+  { args: { ms: t.u64, repeats: t.bool, text: t.string }, returns: t.u64 },
+  ({ ms, repeats, text }, { after, every }) => (repeats ? every : after)(ms, ring.with({ text })),
+);
+
+export const cancel = command({ args: { timer: t.u64 }, returns: t.bool }, ({ timer }, context) =>
+  context.cancel(timer),
+);
+
+export const spend = command(
+  { args: { what: t.string, count: t.u32, size: t.u32 } },
+  ({ what, count, size }, context) => {
+    const text = "x".repeat(size);
+    for (let done = 0; done < count; done++) {
+      if (what === "keys") blobs.set(text, "");
+      if (what === "values") blobs.set("", text);
+      if (what === "events") emit("taken", 0n);
+      if (what === "leases") context.leases.grant(1000);
+      if (what === "timers") context.after(1000, ring.with({ text }));
+    }
+  },
+);
+
 export const sum = query({ returns: t.s64 }, () => [...numbers.values()].reduce((a, b) => a + b, 0n));
 
 export const show = query({ args: { name: t.string }, returns: t.option(Account) }, ({ name }) =>
@@ -120,3 +168,13 @@ export const cachedLeft = query({ args: { item: t.string }, returns: t.s64 }, ({
 });
 
 export const subtract = query({ args: { a: t.u64, b: t.u64 }, returns: t.u64 }, ({ a, b }) => a - b);
+
+export const noted = query({ returns: t.list(t.string) }, () => [...notes.values()]);
+
+export const remaining = query(
+  { args: { lease: t.u64 }, returns: t.option(t.u64) },
+  ({ lease }, { leases }) => {
+    const ms = leases.remaining(lease);
+    return ms === undefined ? undefined : BigInt(ms);
+  },
+);

@@ -13,10 +13,10 @@ const ALWAYS = ["events", "identity", "leases", "store"];
  * `after`, `at`, `every` and `send` are common names, and are not needed: their calls come from `with`.
  */
 const MESSAGES_USE =
-  /\btask\d*\b|(?<=[.{,"])(?:with|withVersion|post|postRaw|cancel|sender|timer|outcome)\b/g;
+  /\btask\d*\b|(?<=[.{,"])(?:with|withVersion|post|postRaw|cancel|sender|timer|outcome)\b|\.(?:index|unique|counted)\(/g;
 
 /**
- * Whether the machine or one of its packages may use timers, messages, webhooks or versions of tables.
+ * Whether the machine or one of its packages may use timers, messages, webhooks, or versions or indexes of tables.
  * @param {{code: string, sourceMap: string}} surveyed
  */
 function usesMessages({ code, sourceMap }) {

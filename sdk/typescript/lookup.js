@@ -1,0 +1,226 @@
+// Reads the rows of a table through an index.
+
+import { t } from "./codec.js";
+import { BAD_ARGUMENTS, TableError } from "./errors.js";
+import { fromBase64, show, toBinary } from "./json.js";
+import { KEY_BYTES_MAX, above } from "./keys.js";
+import { checkRange } from "./options.js";
+import { SCAN_ROWS_FIRST, SCAN_ROWS_MAX } from "./rows.js";
+
+/** @import { IndexEntries } from "./indexes.js" */
+
+/**
+ * The values of the first fields as `prefix`, with bounds for the next field.
+ * @template T The values of all fields.
+ * @template [N=never] The value of the field after them.
+ * @typedef {({start?: N | undefined, end?: N | undefined} & (T extends [] ? {prefix?: [] | undefined} : {prefix: T}))
+ *   | (T extends [...infer Start, infer Last] ? Bounds<Start, Last> : never)} Bounds
+ */
+
+/**
+ * @template T
+ * @typedef {Bounds<T> & {reverse?: boolean | undefined}} PageRange
+ */
+
+/**
+ * @template T
+ * @typedef {PageRange<T> & {limit?: number | undefined}} IndexRange
+ */
+
+/** @typedef {{prefix?: unknown, start?: unknown, end?: unknown, reverse?: unknown, limit?: number}} AnyRange */
+
+const PAGE_OPTIONS = ["prefix", "start", "end", "reverse"];
+const RANGE_OPTIONS = [...PAGE_OPTIONS, "limit"];
+
+/** @param {string} binary */
+function toCursor(binary) {
+  return btoa(binary).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+}
+
+/**
+ * Returns the entry of a cursor, which may come from a client.
+ * @param {IndexEntries} index
+ * @param {string} cursor
+ */
+function fromCursor({ prefix, label }, cursor) {
+  t.string.encode(cursor, `${label}: cursor`);
+  const fits = prefix.length + Math.floor((cursor.length * 3) / 4) <= KEY_BYTES_MAX && !/[^\w-]/.test(cursor);
+  const bytes =
+    fits && fromBase64(cursor.replaceAll("-", "+").replaceAll("_", "/") + "=".repeat(-cursor.length & 3));
+  if (bytes) return prefix + toBinary(bytes);
+  throw new TableError(
+    BAD_ARGUMENTS,
+    `${show(cursor)} is no cursor of the ${label}: pass the \`next\` of a page`,
+  );
+}
+
+/**
+ * Returns the entries of a range.
+ * @param {IndexEntries} index
+ * @param {AnyRange} range
+ * @returns {[start: string, end: string]}
+ */
+function spanOf(index, { prefix = [], start, end }) {
+  const { fields, label } = index;
+  if (!Array.isArray(prefix) || prefix.length > fields.length) {
+    throw new TypeError(
+      `${label}: a prefix is an array with the values of the first fields, not ${show(prefix)}`,
+    );
+  }
+  let equal = index.prefix;
+  for (let at = 0; at < prefix.length; at++) equal += fields[at]?.encode(prefix[at]);
+  let low = equal;
+  let high = above(equal);
+  if (start !== undefined || end !== undefined) {
+    const field = fields[prefix.length];
+    if (!field)
+      throw new TypeError(`${label}: the prefix leaves no field for \`start\` and \`end\`: shorten it`);
+    const type = field.type.children[0] ?? field.type;
+    if (type.kind === "enum") {
+      throw new TypeError(
+        `${label}: a range of the enum ${field.key} would be alphabetical: put each case into a prefix`,
+      );
+    }
+    if (start === null || end === null) throw new TypeError(`${label}: a bound is null: leave it out`);
+    // A bound excludes none, whose byte is 00.
+    low += start !== undefined ? field.encode(start) : type === field.type ? "" : "\x01";
+    if (end !== undefined) high = equal + field.encode(end);
+  }
+  // No entry is this long, so the rest of a bound makes no difference.
+  return [low.slice(0, KEY_BYTES_MAX + 1), high.slice(0, KEY_BYTES_MAX + 1)];
+}
+
+/**
+ * An index of a table. Rows come in the order of its fields, and then of their keys.
+ * @template K
+ * @template V
+ * @template {unknown[]} T The values of the fields.
+ */
+export class Index {
+  #index;
+
+  /** @param {IndexEntries} index */
+  constructor(index) {
+    this.#index = index;
+  }
+
+  /**
+   * Returns the key and the value of the row with these fields, in a unique index. `undefined` finds no row.
+   * @param {T} values
+   * @returns {[K, V] | undefined}
+   */
+  get(...values) {
+    const index = this.#index;
+    const { label, rows } = index;
+    if (!index.isUnique || values.length !== index.fields.length) {
+      throw new TypeError(
+        `${label}: \`get\` takes all fields of a unique index: use \`entries({ prefix })\``,
+      );
+    }
+    const limit = values.some((value) => value === undefined || value === null) ? 0 : 2;
+    const found = [...this.#visit(spanOf(index, { prefix: values }), false, limit, this.#pair)];
+    if (found.length < 2) return found[0];
+    const keys = found.map(([key]) => rows.keys.encode(key).slice(0, 100)).join(" and ");
+    throw new Error(`the unique ${label} has the duplicates ${keys}: change one of these rows`);
+  }
+
+  /**
+   * Iterates over rows. The loop may change the table, and visits no row twice.
+   * @param {IndexRange<T>} [range]
+   * @returns {Generator<[K, V], void, undefined>}
+   */
+  entries(range) {
+    return this.#iterate(range, this.#pair);
+  }
+
+  /**
+   * @param {IndexRange<T>} [range]
+   * @returns {Generator<K, void, undefined>}
+   */
+  keys(range) {
+    return this.#iterate(range, (key) => this.#index.rows.decodeKey(key));
+  }
+
+  /**
+   * @param {IndexRange<T>} [range]
+   * @returns {Generator<V, void, undefined>}
+   */
+  values(range) {
+    return this.#iterate(range, (_, value) => value);
+  }
+
+  [Symbol.iterator]() {
+    return this.entries();
+  }
+
+  /**
+   * Returns up to `limit` rows, from the first one on or after a cursor. If more follow, `next` is their cursor.
+   * @param {string | undefined} cursor
+   * @param {number} limit
+   * @param {PageRange<T>} [range]
+   * @returns {{rows: [K, V][], next: string | undefined}}
+   */
+  page(cursor, limit, range = /** @type {any} */ ({})) {
+    const index = this.#index;
+    checkRange(index.label, range, PAGE_OPTIONS);
+    t.u32.encode(limit, `${index.label}: limit`);
+    if (limit === 0) throw new TableError(BAD_ARGUMENTS, "the limit of a page is 0, and must be at least 1");
+    const span = spanOf(index, range);
+    if (cursor !== undefined && cursor !== "") {
+      const entry = fromCursor(index, cursor);
+      if (range.reverse && entry < span[1]) span[1] = entry;
+      if (!range.reverse && entry >= span[0]) span[0] = `${entry}\0`;
+    }
+    const rows = [...this.#visit(span, Boolean(range.reverse), limit + 1, this.#pair)];
+    const last = rows.splice(limit).length > 0 ? rows.at(-1) : undefined;
+    const entry = last && index.entryOf(index.rows.encodeKey(last[0]), last[1]);
+    return { rows, next: entry && toCursor(entry.slice(index.prefix.length)) };
+  }
+
+  /** @type {(key: string, value: any) => [any, any]} */
+  #pair = (key, value) => [this.#index.rows.decodeKey(key), value];
+
+  /**
+   * @template R
+   * @param {any} given
+   * @param {(key: string, value: any) => R} convert
+   */
+  #iterate(given, convert) {
+    const index = this.#index;
+    /** @type {AnyRange} */
+    const range = given === undefined ? {} : given;
+    checkRange(index.label, range, RANGE_OPTIONS);
+    if (range.limit !== undefined) t.u32.encode(range.limit, `${index.label}: limit`);
+    return this.#visit(spanOf(index, range), Boolean(range.reverse), range.limit ?? Infinity, convert);
+  }
+
+  /**
+   * Iterates over the rows of some entries, and skips the entries that their rows no longer yield.
+   * @template R
+   * @param {[string, string]} span
+   * @param {boolean} reverse
+   * @param {number} limit
+   * @param {(key: string, value: any) => R} convert
+   * @returns {Generator<R, void, undefined>}
+   */
+  *#visit(span, reverse, limit, convert) {
+    const index = this.#index;
+    const { rows } = index;
+    const call = rows.reading();
+    index.checkReady(call.host.store);
+    if (limit === 0) return;
+    // A change may move a row ahead of the loop.
+    const visited = call.isQuery ? undefined : new Set();
+    const read = call.isQuery ? rows.decode : rows.read;
+    const first = limit === Infinity ? SCAN_ROWS_FIRST : Math.min(limit, SCAN_ROWS_MAX);
+    for (const entry of rows.scan(span, reverse, (_, key) => key, first)) {
+      const key = index.keyOf(entry);
+      const row = visited?.has(key) ? undefined : call.host.store.get(key);
+      const value = row === undefined ? undefined : read(row, key);
+      if (!value || !entry.startsWith(index.startOf(value))) continue;
+      visited?.add(key);
+      yield convert(key, value);
+      if (--limit === 0) return;
+    }
+  }
+}

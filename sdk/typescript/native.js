@@ -1,0 +1,140 @@
+// The codec inside the engine of `statehouse module build`, which takes a fraction of the fuel. It handles only
+// canonical JSON and plain values, and leaves anything else to `codec.js` and `keys.js`, which define the results
+// and have all messages. Node.js and other engines lack it.
+
+import { Decimal } from "./decimal.js";
+import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
+
+/** @import { Host, Store } from "./call.js" */
+/** @import { AnyType, Member } from "./codec.js" */
+
+/**
+ * Bytes as the host passes them. A string has one character for each byte, and is much cheaper in the engine.
+ * @typedef {Uint8Array | string} Bytes
+ */
+
+/**
+ * `readRow` also takes defaults and former names. The key of a record is that of its fields, for an index.
+ * `writeAnswer` returns text or an array, and `writeText` the UTF-8 of a string.
+ * @typedef {"read" | "readRow" | "readKey" | "write" | "writeAnswer" | "writeKey" | "writeText"} Operation
+ */
+
+/** @typedef {object | undefined} Plan A type as the engine knows it. */
+
+/**
+ * @typedef {object} Native
+ * @property {(kind: string, members: unknown[][], prototype?: object) => Plan} plan
+ * @property {<F>(operation: Operation, plan: Plan, prefix: string, general: F) => F} accelerate
+ * @property {(binary: string) => Uint8Array} toArray
+ * @property {Store} store
+ * @property {Host["events"]} events
+ */
+
+/** @type {Native | undefined} */
+const native = Reflect.get(globalThis, Symbol.for("statehouse.codec.1"));
+
+/**
+ * Returns a function that does the same as `general`: it converts its first argument to or from bytes that begin
+ * with `prefix`.
+ * @type {Native["accelerate"]}
+ */
+export const accelerate = native?.accelerate ?? ((_operation, _plan, _prefix, general) => general);
+
+/** @type {WeakMap<AnyType, Plan>} */
+const plans = new WeakMap();
+
+/**
+ * @param {AnyType} type
+ * @returns {Plan}
+ */
+export function planOf(type) {
+  if (native && !plans.has(type)) {
+    const names = type.kind === "result" ? ["ok", "err"] : [];
+    const children = type.children.map((child, at) => ({
+      key: names[at] ?? "",
+      name: names[at] ?? "",
+      type: child,
+    }));
+    plans.set(type, newPlan(type.kind, type.definition?.members ?? children));
+  }
+  return plans.get(type);
+}
+
+/**
+ * @param {string} kind
+ * @param {Member[]} members
+ * @returns {Plan}
+ */
+export function newPlan(kind, members) {
+  // Every object seems to have a field such as `constructor`.
+  if (!native || (kind === "record" && members.some(({ key }) => key in Object.prototype))) return undefined;
+  const rows = members.map(({ key, name, type }) => [
+    key,
+    name,
+    planOf(type),
+    textToBinary(type.defaultJson ?? ""),
+    type.formerNames.at(-1) ?? "",
+  ]);
+  return native.plan(kind, rows, Decimal.prototype);
+}
+
+/**
+ * Returns the plan of a function's arguments.
+ * @param {import("./wit.js").AnySignature} signature
+ */
+export function argumentsPlan({ args, parameters }) {
+  if (!plans.has(args)) plans.set(args, newPlan("record", parameters));
+  return plans.get(args);
+}
+
+/**
+ * Returns the plan of `{"NAME":{ARGUMENTS}}` as a variant.
+ * @param {[name: string, {signature: import("./wit.js").AnySignature}][]} functions
+ */
+export function callsPlan(functions) {
+  const cases = functions.map(([name, { signature }]) => [name, name, argumentsPlan(signature), "", ""]);
+  return native?.plan("variant", cases, Decimal.prototype);
+}
+
+/** @param {Bytes} bytes */
+export function arrayOf(bytes) {
+  return typeof bytes === "string" ? (native?.toArray ?? fromBinary)(bytes) : bytes;
+}
+
+/**
+ * @param {Bytes} bytes
+ * @returns {string}
+ */
+export function binaryOf(bytes) {
+  return typeof bytes === "string" ? bytes : toBinary(bytes);
+}
+
+/** @param {Bytes} bytes */
+export function textOf(bytes) {
+  return fromUtf8(arrayOf(bytes));
+}
+
+/**
+ * Returns the host for a component's imports, whose `store` and `events` take only arrays.
+ * @param {any} imports
+ * @returns {Host}
+ */
+export function hostOf(imports) {
+  if (native) return { ...imports, store: native.store, events: native.events };
+  const { store, events } = imports;
+  /** @type {(pair: {key: Uint8Array, value: Uint8Array}) => Bytes[]} */
+  const flat = ({ key, value }) => [toBinary(key), value];
+  /** @type {Pick<Host, "store" | "events">} */
+  const adapted = {
+    store: {
+      get: (key) => store.get(fromBinary(key)),
+      set: (key, value) => store.set(fromBinary(key), arrayOf(value)),
+      delete: (key) => store.delete(fromBinary(key)),
+      deleteSpan: (start, end) => store.deleteSpan(fromBinary(start), fromBinary(end)),
+      scan: (start, end, limit, backward) =>
+        store.scan(fromBinary(start), fromBinary(end), limit, backward).flatMap(flat),
+    },
+    events: { emit: (key, value) => events.emit("put", arrayOf(key), arrayOf(value)) },
+  };
+  return { ...imports, ...adapted };
+}
