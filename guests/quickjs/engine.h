@@ -39,8 +39,7 @@ typedef struct {
 // The fields of a record of the contract.
 typedef struct {
     const char *names[4];
-    JSAtom atoms[4];
-    size_t count;
+    JSValue model;
 } Record;
 
 // exports.c
@@ -53,6 +52,13 @@ JSValue call_hook(const char *name, int count, JSValue *arguments);
 extern int logged_lines;
 void add_modules(void);
 
+// codec/functions.c
+JSValue add_codec(void);
+bool any_bytes_of(JSValue value, Bytes *bytes);
+
+// rows.c
+void add_rows(JSValue codec);
+
 // values.c
 extern Record CONTEXT, VIEW, VARIANT, LEASE_END, UPGRADE, PAIR, OUTCOME;
 void prepare_records(void);
@@ -60,9 +66,12 @@ bool is_bytes(JSValue value);
 Bytes bytes_of(JSValue array);
 Bytes copy_of(Bytes bytes);
 Bytes utf8_of(JSValue text);
+JSValue new_bytes(Bytes bytes);
 JSValue take_bytes(Bytes bytes);
+JSValue take_binary(Bytes bytes);
 JSValue take_text(stored_string_t text);
-JSValue new_record(const Record *record, const JSValue *values);
+JSValue new_record(const Record *record, JSValue *values);
+JSValue new_namespace(const JSCFunctionListEntry *functions, int count);
 void append(JSValue array, size_t at, JSValue item);
 JSValue encode(JSValue *arguments);
 JSValue decode(JSValue *arguments);

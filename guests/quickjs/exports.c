@@ -38,6 +38,8 @@ static Export apply, query, save, restore;
 static JSValue tags[4];
 // Whether a promise was rejected during the current call.
 static bool has_rejections;
+// Converts a command or a query. The library of typed machines asks for the cheaper strings.
+static JSValue (*take_request)(Bytes) = take_bytes;
 
 void __wasm_call_ctors(void);
 
@@ -122,7 +124,7 @@ static JSValue take_payload(statehouse_machine_types_input_t *input) {
     case STATEHOUSE_MACHINE_TYPES_INPUT_CREATED:
         return take_bytes(input->val.created);
     case STATEHOUSE_MACHINE_TYPES_INPUT_COMMAND:
-        return take_bytes(input->val.command);
+        return take_request(input->val.command);
     case STATEHOUSE_MACHINE_TYPES_INPUT_LEASE_ENDED: {
         stored_list_list_u8_t keys = input->val.lease_ended.keys;
         JSValue array = JS_NewArray(js);
@@ -164,6 +166,7 @@ static void start_engine(void) {
     for (size_t at = 0; at < COUNT(tags); at++) tags[at] = JS_NewAtomString(js, names[at]);
     prepare_records();
     add_modules();
+    add_rows(add_codec());
 }
 
 // Runs the top level of the bundle. Returns whether that succeeded.
@@ -189,6 +192,7 @@ static bool initialize(Bytes bundle, Refusal *refusal) {
     query = find_export(exports, "behavior", "query");
     save = find_export(exports, "snapshot", "save");
     restore = find_export(exports, "snapshot", "restore");
+    if (JS_IsBool(JS_GetPropertyStr(js, apply.owner, "statehouse.takesStrings"))) take_request = take_binary;
 
     JS_RunGC(runtime);
     JSMemoryUsage usage;
@@ -203,7 +207,7 @@ bool exports_statehouse_machine_behavior_query(statehouse_machine_types_view_t *
     if (!is_initialized) return initialize(*request, refusal);
     JSValue position[] = {JS_NewBigUint64(js, view->index), JS_NewBigUint64(js, view->time),
                           JS_NewBigUint64(js, view->revision)};
-    return answer(&query, new_record(&VIEW, position), take_bytes(*request), bytes, refusal);
+    return answer(&query, new_record(&VIEW, position), take_request(*request), bytes, refusal);
 }
 
 // Calls `save` or `restore`. The result lasts until the next such call.

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "engine.h"
+#include "internals.h"
 
 static const uint8_t REPLACEMENT[] = {0xef, 0xbf, 0xbd};
 static const uint8_t BYTE_ORDER_MARK[] = {0xef, 0xbb, 0xbf};
@@ -47,12 +48,25 @@ Bytes utf8_of(JSValue text) {
     return bytes;
 }
 
-// Moves bytes of the host into a Uint8Array.
-JSValue take_bytes(Bytes bytes) {
+// Copies bytes into a Uint8Array.
+JSValue new_bytes(Bytes bytes) {
     JSValue array = JS_NewUint8ArrayCopy(js, bytes.ptr, bytes.len);
     if (JS_IsException(array)) abort();
+    return array;
+}
+
+// Moves bytes of the host into a Uint8Array.
+JSValue take_bytes(Bytes bytes) {
+    JSValue array = new_bytes(bytes);
     if (bytes.len > 0) free(bytes.ptr);
     return array;
+}
+
+// Moves bytes of the host into a string, with one character for each.
+JSValue take_binary(Bytes bytes) {
+    JSValue binary = new_binary(js, bytes.ptr, bytes.len);
+    if (bytes.len > 0) free(bytes.ptr);
+    return binary;
 }
 
 // Moves text of the host into a string.
@@ -75,22 +89,23 @@ void prepare_records(void) {
     Record *records[] = {&CONTEXT, &VIEW, &VARIANT, &LEASE_END, &UPGRADE, &PAIR, &OUTCOME};
     for (size_t at = 0; at < COUNT(records); at++) {
         Record *record = records[at];
-        while (record->count < COUNT(record->names) && record->names[record->count]) {
-            record->atoms[record->count] = JS_NewAtom(js, record->names[record->count]);
-            record->count++;
-            // This object is never freed, so that QuickJS keeps its shape instead of creating it for each
-            // record.
-            new_record(record, (JSValue[]){JS_NULL, JS_NULL, JS_NULL, JS_NULL});
+        record->model = JS_NewObject(js);
+        for (size_t field = 0; field < COUNT(record->names) && record->names[field]; field++) {
+            JS_SetPropertyStr(js, record->model, record->names[field], JS_NULL);
         }
     }
+    // This array is never freed, so that QuickJS keeps its shapes instead of creating them for each one.
+    new_bytes((Bytes){(uint8_t *)"", 1});
 }
 
 // Moves values into a new object.
-JSValue new_record(const Record *record, const JSValue *values) {
+JSValue new_record(const Record *record, JSValue *values) { return new_like(js, record->model, values); }
+
+// Returns an object with functions. It creates them now, and not in each instance at their first use.
+JSValue new_namespace(const JSCFunctionListEntry *functions, int count) {
     JSValue object = JS_NewObject(js);
-    for (size_t at = 0; at < record->count; at++) {
-        if (JS_DefinePropertyValue(js, object, record->atoms[at], values[at], JS_PROP_C_W_E) < 0) abort();
-    }
+    if (JS_SetPropertyFunctionList(js, object, functions, count) < 0) abort();
+    for (int at = 0; at < count; at++) JS_FreeValue(js, JS_GetPropertyStr(js, object, functions[at].name));
     return object;
 }
 

@@ -89,3 +89,7 @@ test("deep JSON and the legacy properties of RegExp fail by name", () => {
   assert.match(query('JSON.parse("[".repeat(100000))'), /RangeError: .* more than 2000 levels/);
   assert.match(query('/(a)/.test("a") && RegExp.$1'), /RegExp.\$1 is not available/);
 });
+
+test("the engine's codec agrees with the general one", () => {
+  assert.match(query(`compare(${seed}, ${count})`), /^{"agreed":[1-9]\d*,"declined":[1-9]\d*}$/);
+});

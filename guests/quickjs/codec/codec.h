@@ -1,0 +1,184 @@
+// The codec of typed machines, for `sdk/typescript/native.js`: converts straight between values and the bytes
+// of `docs/encoding.md`.
+//
+// It handles only canonical bytes and plain values, and declines everything else without an error. The
+// library then uses its general codec. No JavaScript runs during a conversion, so none is entered twice.
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "../engine.h"
+#include "../internals.h"
+
+// The result for bytes or a value that this codec does not handle. No decoded value is `null`.
+#define DECLINED JS_NULL
+// The most members of a record or a tuple.
+#define FIELDS_MAX 100
+#define DIGITS_MAX 100
+#define DAY_US INT64_C(86400000000)
+
+typedef enum {
+    UNHANDLED,
+    NONE,
+    BOOL,
+    INTEGER,
+    FLOAT,
+    STRING,
+    BASE64,
+    TIMESTAMP,
+    DATE,
+    DECIMAL,
+    UUID,
+    OPTION,
+    LIST,
+    TUPLE,
+    RECORD,
+    ENUM,
+    CASES,
+    RESULT,
+} Kind;
+
+typedef struct Plan Plan;
+
+// A field, a case, or the type inside an option, a list or a tuple.
+typedef struct {
+    const Plan *plan;
+    // The object that owns `plan`.
+    JSValue owner;
+    // The name in JavaScript, also as a string.
+    JSAtom key;
+    JSValue tag;
+    // The name in JSON, the last one before it, and the JSON of the default. The last two may be empty.
+    Bytes name, former_name, default_json;
+    // An object with the fields up to this one. It also keeps their shape for the machine's own objects.
+    JSValue model;
+} Member;
+
+// A type.
+struct Plan {
+    Kind kind;
+    uint8_t depth;
+    // Of an integer: whether it is a BigInt, and the greatest magnitudes above and below zero.
+    bool is_big;
+    uint64_t above_max, below_max;
+    // A decimal, for its prototype.
+    JSValue model;
+    uint32_t count;
+    Member members[];
+};
+
+typedef struct {
+    const uint8_t *at, *end;
+    // Whether defaults and former names apply.
+    bool is_row;
+} Input;
+
+// The output of the current call, or the text that it is decoding.
+typedef struct {
+    uint8_t *start, *at, *end;
+} Buffer;
+
+// Objects for `new_like` and `property_count`, and the names of their properties.
+typedef struct {
+    JSValue object, bare_case, full_case, date;
+    JSAtom tag, value, text, microseconds;
+} Models;
+
+typedef enum { UNESCAPED, AS_JSON, AS_KEY } Escaping;
+
+// plan.c
+extern Models models;
+void prepare_plans(void);
+JSValue new_plan(JSContext *, JSValue, int, JSValue *arguments);
+const Plan *plan_of(JSValue owner);
+const Member *member_by_tag(const Plan *plan, JSValue tag);
+
+// text.c
+extern Buffer buffer;
+void grow_buffer(size_t length);
+void reset_buffer(void);
+bool put_text(JSValue text, Escaping escaping);
+JSValue read_text(Input *input, Escaping escaping);
+void put_base64(Bytes bytes);
+JSValue read_base64(Bytes text);
+
+// scalars.c
+bool integer_of(const Plan *plan, JSValue value, Integer *integer);
+JSValue new_integer(const Plan *plan, Integer integer);
+bool float_of(JSValue value, double *number);
+void put_digits(uint64_t number, int width);
+bool parse_date(Bytes text, int64_t *days);
+bool put_date(int64_t days);
+bool parse_timestamp(Bytes text, int64_t *time_us);
+void put_timestamp(int64_t time_us);
+bool timestamp_of(JSValue value, int64_t *time_us);
+JSValue new_timestamp(int64_t time_us);
+bool decimal_of(const Plan *plan, JSValue value, Bytes *text);
+JSValue new_decimal(const Plan *plan, Bytes text);
+int hex_value(uint8_t digit);
+bool parse_uuid(Bytes text, uint8_t bytes[16]);
+
+// read.c, write.c and keys.c
+JSValue read_value(const Plan *plan, Input *input);
+JSValue decline(JSValue *values, uint32_t count);
+JSValue new_array(JSValue *values, uint32_t count);
+bool put_value(const Plan *plan, JSValue value);
+JSValue read_key(const Plan *plan, Input *input);
+bool put_key(const Plan *plan, JSValue value);
+
+// Makes room for more bytes, and returns their place.
+static inline uint8_t *reserve(size_t length) {
+    if ((size_t)(buffer.end - buffer.at) < length) grow_buffer(length);
+    return buffer.at;
+}
+
+static inline void put_byte(uint8_t byte) {
+    reserve(1);
+    *buffer.at++ = byte;
+}
+
+static inline void put_bytes(const void *bytes, size_t length) {
+    if (length > 0) buffer.at = (uint8_t *)memcpy(reserve(length), bytes, length) + length;
+}
+
+static inline Bytes buffered(void) { return (Bytes){buffer.start, buffer.at - buffer.start}; }
+
+static inline bool is_digit(uint8_t byte) { return byte >= '0' && byte <= '9'; }
+
+static inline bool is_word(Bytes text, const char *word) {
+    return strlen(word) == text.len && memcmp(word, text.ptr, text.len) == 0;
+}
+
+static inline bool is_none(JSValue value) { return JS_IsUndefined(value) || JS_IsNull(value); }
+
+// Borrows a string that has one byte for each character.
+static inline bool narrow_of(JSValue value, Bytes *bytes) {
+    Characters characters;
+    if (!characters_of(js, value, &characters) || characters.is_wide) return false;
+    *bytes = (Bytes){(uint8_t *)characters.start, characters.length};
+    return true;
+}
+
+// Skips a byte if it comes next.
+static inline bool skip(Input *input, uint8_t byte) {
+    if (input->at == input->end || *input->at != byte) return false;
+    input->at++;
+    return true;
+}
+
+// The same for several.
+static inline bool skip_bytes(Input *input, const void *bytes, size_t length) {
+    if ((size_t)(input->end - input->at) < length) return false;
+    const uint8_t *found = input->at, *expected = bytes;
+    for (; length >= 4; length -= 4, found += 4, expected += 4) {
+        uint32_t one, other;
+        memcpy(&one, found, 4);
+        memcpy(&other, expected, 4);
+        if (one != other) return false;
+    }
+    for (; length > 0; length--) {
+        if (*found++ != *expected++) return false;
+    }
+    input->at = found;
+    return true;
+}

@@ -1,0 +1,85 @@
+// QuickJS itself, and the functions of `internals.h`, which need its private types.
+
+#include "quickjs.c"
+
+#include "internals.h"
+
+bool characters_of(JSContext *context, JSValue value, Characters *characters) {
+    if (JS_VALUE_GET_TAG(value) == JS_TAG_STRING_ROPE) {
+        // A rope with a second reference keeps its joined string.
+        JSValue rope = js_dup(value);
+        value = js_linearize_string_rope(context, rope);
+        if (JS_IsException(value)) abort();
+        JS_FreeValue(context, rope);
+        JS_FreeValue(context, value);
+    }
+    if (JS_VALUE_GET_TAG(value) != JS_TAG_STRING) return false;
+    JSString *string = JS_VALUE_GET_STRING(value);
+    *characters = (Characters){strv(string), string->len, string->is_wide_char};
+    return true;
+}
+
+JSValue new_binary(JSContext *context, const uint8_t *bytes, size_t length) {
+    if (length == 0) return js_empty_string(context->rt);
+    JSValue string = js_new_string8_len(context, (const char *)bytes, length);
+    if (JS_IsException(string)) abort();
+    return string;
+}
+
+bool big_integer_of(JSValue value, Integer *integer) {
+    uint64_t bits;
+    bool has_sign_bit = true;
+    if (JS_VALUE_GET_TAG(value) == JS_TAG_SHORT_BIG_INT) {
+        bits = (int64_t)JS_VALUE_GET_SHORT_BIG_INT(value);
+    } else if (JS_VALUE_GET_TAG(value) == JS_TAG_BIG_INT) {
+        _Static_assert(JS_LIMB_BITS == 32, "two limbs make 64 bits");
+        JSBigInt *big = JS_VALUE_GET_PTR(value);
+        has_sign_bit = big->len == 2;
+        if (!has_sign_bit && (big->len != 3 || big->tab[2] != 0)) return false;
+        bits = (uint64_t)big->tab[1] << 32 | big->tab[0];
+    } else {
+        return false;
+    }
+    bool is_negative = has_sign_bit && bits >> 63;
+    *integer = (Integer){is_negative ? -bits : bits, is_negative};
+    return true;
+}
+
+bool items_of(JSValue value, const JSValue **items, uint32_t *count) {
+    if (!JS_IsObject(value)) return false;
+    JSObject *array = JS_VALUE_GET_OBJ(value);
+    if (array->class_id != JS_CLASS_ARRAY || !array->fast_array || array->shape->prop_count != 1) {
+        return false;
+    }
+    *items = array->u.array.u.values;
+    *count = array->u.array.count;
+    JSValue length = array->prop[0].u.value;
+    return JS_VALUE_GET_TAG(length) == JS_TAG_INT && (uint32_t)JS_VALUE_GET_INT(length) == *count;
+}
+
+int property_count(JSValue value, JSValue model) {
+    if (!JS_IsObject(value)) return -1;
+    JSObject *object = JS_VALUE_GET_OBJ(value), *other = JS_VALUE_GET_OBJ(model);
+    bool is_alike = object->class_id == other->class_id && object->shape->proto == other->shape->proto;
+    return is_alike ? object->shape->prop_count : -1;
+}
+
+JSAtom property_at(JSValue object, int at, JSValue *value) {
+    JSShapeProperty *property = &get_shape_prop(JS_VALUE_GET_OBJ(object)->shape)[at];
+    if (property->flags & JS_PROP_TMASK) return JS_ATOM_NULL;
+    *value = JS_VALUE_GET_OBJ(object)->prop[at].u.value;
+    return property->atom;
+}
+
+JSValue new_like(JSContext *context, JSValue model, JSValue *values) {
+    JSObject *other = JS_VALUE_GET_OBJ(model);
+    // Objects may share only such a shape.
+    assert(other->shape->is_hashed);
+    JSValue object = JS_NewObjectFromShape(context, js_dup_shape(other->shape), other->class_id, NULL);
+    if (JS_IsException(object)) abort();
+    JSProperty *properties = JS_VALUE_GET_OBJ(object)->prop;
+    for (int at = other->shape->prop_count; at-- > 0;) properties[at].u.value = values[at];
+    return object;
+}
+
+JSValue *time_of(JSValue date) { return &JS_VALUE_GET_OBJ(date)->u.object_data; }
