@@ -135,6 +135,9 @@ impl ClusterVersion {
     /// From this one on, machines keep accounts of their messages, and a backup is a consistent cut.
     #[doc(hidden)]
     pub const ACCOUNTS: ClusterVersion = ClusterVersion(9);
+    /// From this one on, tables have indexes, managers edit rows, and a change of module has conditions.
+    #[doc(hidden)]
+    pub const TABLES: ClusterVersion = ClusterVersion(9);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::ISOLATION;
 

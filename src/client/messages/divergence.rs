@@ -221,6 +221,8 @@ impl Explanation {
                     Some(VersionAct::Create(_)) => "create",
                     Some(VersionAct::Seed(_) | VersionAct::Isolate(_)) => "configure",
                     Some(VersionAct::CrashedQueries(_)) => "crashed queries",
+                    Some(VersionAct::Tripwire(_)) => "check data",
+                    Some(VersionAct::Upgrade(_)) => "upgrade",
                     _ => "rollback",
                 },
                 None => "unknown",

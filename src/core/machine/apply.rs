@@ -23,9 +23,11 @@ use super::lease::LeaseCounts;
 use super::outbox::DeferredWork;
 use super::outcome::{Context, HostCode, Outcome, OutcomeAt};
 use super::overlay::{Overlay, Write};
+use super::quota::Owner;
 use super::session::{self, DedupDecision};
 use super::settings::Settings;
 use super::state_size::{self, StateSize};
+use super::table_editor;
 use super::versions::{Safeguards, Tally, VersionAct, VersionStep};
 use super::view::{Table, View};
 use crate::error::Fault;
@@ -346,7 +348,11 @@ impl<'a> BatchRun<'a> {
         let quota = operation.quota.as_deref().filter(|_| operation.is_charged());
         let call_state = self.call_state();
         call_state.set_user(operation.input_user());
-        call_state.set_quota(quota.copied().unwrap_or_default());
+        let quota = quota.copied().unwrap_or_default();
+        call_state.set_quota(quota);
+        if let Some(editor) = table_editor::editor_of(&operation.user) {
+            call_state.set_owner(Some(&Owner { user: editor.to_owned(), quota }));
+        }
         self.deferred.has_begun = false;
     }
 
@@ -440,7 +446,7 @@ impl<'a> BatchRun<'a> {
 
     /// Sends the upgrade to the new component, as its first input. The caller has already put that component
     /// in place of the present one. The machine keeps it if the answer is a success.
-    fn upgrade(&mut self, previous: Digest, upgrade: &Upgrade) -> Result<Outcome, Abort> {
+    pub(super) fn upgrade(&mut self, previous: Digest, upgrade: &Upgrade) -> Result<Outcome, Abort> {
         let Some(module) = upgrade.module().filter(|_| self.is_alone) else {
             return Ok(Outcome::Host(HostCode::Invalid));
         };
@@ -531,7 +537,11 @@ impl<'a> BatchRun<'a> {
         };
         match outcome {
             Outcome::Ok(_) => self.tally.commands += u64::from(matches!(input, Input::Command(_))),
-            Outcome::Host(HostCode::Trapped | HostCode::Exhausted) => self.tally.crashes += 1,
+            Outcome::Host(HostCode::Trapped | HostCode::Exhausted) => {
+                // An import finds the size of its steps by running out of fuel.
+                let is_edit = self.call_state().user() == Some(table_editor::USER);
+                self.tally.crashes += u32::from(!is_edit);
+            }
             _ => {}
         }
         Ok(outcome)

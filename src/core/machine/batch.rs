@@ -9,6 +9,7 @@ use super::outbox::{Delivery, OutboxStep};
 use super::outcome::HostCode;
 use super::quota::Quota;
 use super::settings::Settings;
+use super::table_editor;
 use super::versions::{Rollback, VersionAct, VersionStep};
 use crate::error::{Fault, REPAIR};
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision, StateHash};
@@ -147,7 +148,15 @@ impl Handling {
             }
             Act::Upgrade(_) => Handling { is_alone: true, ..plain },
             Act::Version(version) => {
-                let is_alone = matches!(version.step, Some(VersionAct::Rollback(_) | VersionAct::Seed(_)));
+                let is_alone = matches!(
+                    version.step,
+                    Some(
+                        VersionAct::Rollback(_)
+                            | VersionAct::Seed(_)
+                            | VersionAct::Tripwire(_)
+                            | VersionAct::Upgrade(_)
+                    )
+                );
                 Handling { is_alone, ..plain }
             }
             Act::Verdict(_) => Handling { unblocks_machine: true, ..plain },
@@ -384,15 +393,31 @@ impl Operation {
     /// The user that the guest sees in its inputs. The end of a lease has none, because it may also expire;
     /// nor have timers and replies.
     pub fn input_user(&self) -> &str {
-        if Handling::of(self).hides_user { "" } else { &self.user }
+        match table_editor::editor_of(&self.user) {
+            _ if Handling::of(self).hides_user => "",
+            Some(_) => table_editor::USER,
+            None => &self.user,
+        }
     }
 
     /// The module to which it switches the machine.
     #[doc(hidden)]
     pub fn next_module(&self) -> Option<Digest> {
+        match self.upgrade() {
+            Some(upgrade) => upgrade.module(),
+            None => self.rollback()?.module(),
+        }
+    }
+
+    /// Its parameters if it upgrades the machine, with or without conditions.
+    #[doc(hidden)]
+    pub fn upgrade(&self) -> Option<&Upgrade> {
         match &self.act {
-            Some(Act::Upgrade(upgrade)) => upgrade.module(),
-            _ => self.rollback()?.module(),
+            Some(Act::Upgrade(upgrade)) => Some(upgrade),
+            Some(Act::Version(VersionStep { step: Some(VersionAct::Upgrade(checked)) })) => {
+                Some(&checked.upgrade)
+            }
+            _ => None,
         }
     }
 

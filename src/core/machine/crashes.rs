@@ -74,6 +74,9 @@ impl BatchRun<'_> {
     pub(super) fn unattended_input(&mut self, source: Source, input: Input) -> Result<Outcome, Abort> {
         let has_keys = matches!(&input, Input::LeaseEnded { keys, .. } if !keys.is_empty());
         let outcome = self.input(input)?;
+        if self.awaits_index(&outcome)? {
+            return Ok(outcome);
+        }
         let code = match &outcome {
             Outcome::Host(code @ (HostCode::Trapped | HostCode::Exhausted)) => *code,
             Outcome::Refused(refusal) if has_keys && self.version >= ClusterVersion::GUARDED_QUERIES => {

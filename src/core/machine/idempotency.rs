@@ -144,7 +144,7 @@ impl BatchRun<'_> {
         }
         let outcome = self.operation(operation)?;
         let first = self.here(outcome);
-        if is_final(&first.outcome) {
+        if is_final(&first.outcome) && !self.awaits_index(&first.outcome)? {
             self.keys().insert(&id, user, command_hash, fingerprint, &first)?;
         }
         Ok(first)

@@ -169,8 +169,22 @@ impl BatchRun<'_> {
 
     fn end(&mut self, id: u64, lease: &Lease) -> Result<(), Abort> {
         let keys = self.call_state().remove_lease(id, lease)?;
-        self.unattended_input(Source::LeaseEnd, Input::LeaseEnded { lease: id, keys })?;
+        let input = Input::LeaseEnded { lease: id, keys: keys.clone() };
+        let outcome = self.unattended_input(Source::LeaseEnd, input)?;
+        if self.awaits_index(&outcome)? {
+            self.end_later(id, lease, &keys)?;
+        }
         Ok(())
+    }
+
+    /// Puts a lease back as one that has expired, so that the guest receives its end again.
+    fn end_later(&mut self, id: u64, lease: &Lease, keys: &[Vec<u8>]) -> Result<(), Fault> {
+        let deadline_ms = lease.deadline_ms.min(self.time_ms);
+        let due_ms = self.next_attempt_ms(deadline_ms);
+        let expired = Lease { deadline_ms, due_ms, is_session: false, extensions_left: Some(0), ..*lease };
+        let (overlay, tally) = self.host_rows();
+        lease::insert_as(overlay, tally, id, expired);
+        keys.iter().try_for_each(|key| lease::attach(overlay, id, key))
     }
 }
 

@@ -20,6 +20,7 @@
 //! - [`outbox`]: timers, messages and webhooks; `crashes`: records crashes of inputs that no client sent
 //! - [`versions`]: the history of upgrades, the state before the last one, rollbacks and guards
 //! - `random`: the secret seed of random numbers; `isolation`: a fresh instance for every call
+//! - `indexing`: inputs that wait for an index; `table_editor`: the user of `statehouse table`
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
@@ -35,6 +36,7 @@ pub mod failed_inputs;
 mod fork;
 pub mod guest;
 pub mod idempotency;
+pub mod indexing;
 pub mod isolation;
 pub mod lease;
 mod lease_ops;
@@ -50,6 +52,7 @@ pub mod session;
 pub mod settings;
 pub mod state_size;
 pub mod stored;
+pub mod table_editor;
 pub mod verdicts;
 pub mod versions;
 pub mod view;

@@ -21,6 +21,7 @@ use crate::id::Digest;
 use crate::machine::call::{CallError, CallState, LeaseFailure, LogLevel};
 use crate::machine::event::EventKind;
 use crate::machine::guest::{Components, Ending, Guest, Input, Instance, QueryView, Unready};
+use crate::machine::indexing;
 use crate::machine::outbox::{Kind, Origin, Receipt};
 use crate::machine::outcome::{Context, Refusal};
 use crate::machine::view::Direction;
@@ -275,6 +276,7 @@ impl Call<'_> {
     fn store_and_snapshot(&mut self, name: &str, arguments: &[&str]) -> Result<bool, Ending> {
         match (name, arguments) {
             ("set", [key, value]) => self.call_state.set((*key).into(), (*value).into())?,
+            ("add-index", []) => self.call_state.set(indexing::PROGRESS_KEY.into(), "{}".into())?,
             ("delete", [key]) => self.call_state.delete((*key).into())?,
             ("delete-span", [start, end]) => {
                 let deleted = self.call_state.delete_span(start.as_bytes(), bound(end))?;
@@ -432,7 +434,7 @@ pub fn short(text: &str) -> String {
         Some(letter) if text.len() > 40 && text.chars().all(|c| c == letter) => {
             format!("{letter}*{}", text.len())
         }
-        _ => text.to_owned(),
+        _ => text.replace('\0', "\\0").replace('\u{1}', "\\1"),
     }
 }
 

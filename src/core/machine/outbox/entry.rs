@@ -112,6 +112,15 @@ impl Entry {
         (ENTRY_OVERHEAD_BYTES + self.target.len() + self.payload.len() + reply + outcome) as u64
     }
 
+    /// The command that the machine itself will receive: that of a timer, or of a reply.
+    #[doc(hidden)]
+    pub fn own_command(&self) -> Option<&[u8]> {
+        match self.kind() {
+            Kind::Timer | Kind::Reply => Some(&self.payload[..]),
+            Kind::Message | Kind::Webhook => self.reply.as_deref(),
+        }
+    }
+
     #[doc(hidden)]
     pub fn lane(&self) -> Lane {
         match self.kind() {

@@ -182,7 +182,12 @@ impl BatchRun<'_> {
                 if !self.may_run_deferred() {
                     break;
                 }
-                inbox.record(number, self.receive(delivery, message)?);
+                let receipt = self.receive(delivery, message)?;
+                // The sender delivers it again, and the later ones stay behind it.
+                if self.is_index_missing(receipt.code)? {
+                    break;
+                }
+                inbox.record(number, receipt);
             }
             let receipt = inbox.outcome(message, number);
             bytes += receipt.body.len();

@@ -53,6 +53,11 @@ pub const STEP_ENTRIES_MAX: usize = 1_000;
 /// The command of the timers with which guest libraries convert rows. `docs/encoding.md` defines it.
 pub const MIGRATION_STEP: &[u8] = br#"{"$migrate":{}}"#;
 
+/// Whether a timer's command is one with which a guest library converts rows or builds indexes.
+pub fn is_library_step(command: &[u8]) -> bool {
+    command == MIGRATION_STEP || command == super::indexing::INDEX_STEP
+}
+
 /// The user as whom a machine sends messages, in a cluster with users.
 pub fn user_of(machine: &str) -> String {
     format!("machine:{machine}")

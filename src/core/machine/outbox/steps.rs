@@ -169,6 +169,10 @@ impl BatchRun<'_> {
         self.count_lost_task(&entry, &receipt);
         let entry = match receipt.status() {
             Status::Answered => return Ok(()),
+            Status::Refused if self.is_index_missing(receipt.code)? => {
+                let due_ms = self.next_attempt_ms(entry.start_ms.max(entry.created_ms));
+                Entry { due_ms, reason: receipt.to_string(), ..entry }
+            }
             Status::Refused => failed(entry, &receipt),
             _ => self.after_failure(entry, receipt.to_string(), 0),
         };
@@ -183,9 +187,14 @@ impl BatchRun<'_> {
             return Ok(());
         }
         self.outbox().remove(&timer)?;
-        let timer = Entry { ticks: self.count_tick(&timer, &receipt), ..timer };
         let ticks = self.time_ms.saturating_sub(timer.start_ms) / timer.interval_ms + 1;
         let due_ms = timer.start_ms + ticks * timer.interval_ms;
+        if self.is_index_missing(receipt.code)? {
+            let due_ms = self.next_attempt_ms(due_ms - timer.interval_ms);
+            self.outbox().insert(Entry { due_ms, ..timer })?;
+            return Ok(());
+        }
+        let timer = Entry { ticks: self.count_tick(&timer, &receipt), ..timer };
         let timer = match receipt.status() {
             Status::Answered => Entry { due_ms, attempts: 0, reason: String::new(), ..timer },
             Status::Refused => Entry { due_ms, attempts: 0, reason: receipt.to_string(), ..timer },

@@ -3,8 +3,8 @@
 
 use prost::Message;
 
-use super::MIGRATION_STEP;
 use super::entry::{Entry, Kind, Receipt, Status};
+use super::is_library_step;
 use crate::id::ClusterVersion;
 use crate::machine::apply::BatchRun;
 
@@ -29,7 +29,7 @@ impl BatchRun<'_> {
     /// Whether a timer is the step of a migration that the present module does not have, as after a rollback
     /// of the code. The next upgrade starts the migration again.
     pub(super) fn is_obsolete_step(&self, entry: &Entry, receipt: &Receipt) -> bool {
-        let is_step = entry.kind() == Kind::Timer && entry.payload == MIGRATION_STEP;
+        let is_step = entry.kind() == Kind::Timer && is_library_step(&entry.payload);
         is_step && receipt.code == UNDECODABLE && self.version >= ClusterVersion::DEFERRED_LIMITS
     }
 

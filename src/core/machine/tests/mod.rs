@@ -67,6 +67,8 @@ scripts! {
     timers
     timer_failures
     refused_ticks
+    tripwires
+    unready_indexes
     deferred_work
     quota_deferred
     outbox_control

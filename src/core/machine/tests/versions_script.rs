@@ -4,6 +4,9 @@
 //! | --- | --- |
 //! | `!safe-upgrade MODULE KEEP GUARD CRASHES: ACTIONS` | an upgrade that keeps the state, or is guarded |
 //! | `!rollback MODULE INDEX`, `!rollback-state …`, `!rollback-guard …` | `INDEX` names the last change |
+//! | `!tripwire PREFIX PART`, `!tripwire outbox PART` | a rollback names its index as a third number |
+//! | `!checked-upgrade MODULE PRESENT TRIPWIRE: ACTIONS` | an upgrade with conditions |
+//! | `!edit ACTIONS` | a command of `statehouse table` |
 //! | `!confirm`, `!continue`, `!crashed-queries INDEX COUNT` | the other steps |
 //! | `!create-seeded BYTE: ACTIONS`, `!seed BYTE`, `!isolate 1` | the secret seed; isolation |
 
@@ -13,8 +16,10 @@ use crate::id::Digest;
 use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::Outcome;
 use crate::machine::scripted_guest::{short, text_of};
+use crate::machine::table_editor;
 use crate::machine::versions::{
-    CrashedQueries, Effects, History, KeptState, Rollback, Safeguards, VersionAct,
+    CheckedUpgrade, CrashedQueries, Effects, History, KeptState, Rollback, Safeguards, Tripwire, VersionAct,
+    WritePattern,
 };
 use crate::machine::view::Table;
 
@@ -28,13 +33,28 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
             Act::Upgrade(Upgrade { module, argument, keep_ms, guard_ms, guard_crashes: crashes as u32 })
                 .into()
         }
-        ("!rollback" | "!rollback-state" | "!rollback-guard", &[byte, last_index]) => {
+        ("!rollback" | "!rollback-state" | "!rollback-guard", &[byte, last_index, ..]) => {
             let (with_state, by_guard) = (name == "!rollback-state", name == "!rollback-guard");
-            let rollback = Rollback { module: module(byte), last_index, with_state, by_guard, is_kv: false };
+            let (module, tripwire) = (module(byte), numbers.get(2).copied().unwrap_or(0));
+            let rollback = Rollback { module, last_index, with_state, by_guard, is_kv: false, tripwire };
             VersionAct::Rollback(rollback).into()
         }
         ("!create-seeded", &[byte]) => {
             Operation::create(Digest([7; 32]), actions.to_owned().into()).with_seed([byte as u8; 32])
+        }
+        ("!tripwire", []) => {
+            let (prefix, part) = rest.split_once(' ').unwrap_or((rest, ""));
+            let key_prefix = (prefix != "outbox").then(|| prefix.into());
+            let patterns = vec![WritePattern { key_prefix, part: part.into() }];
+            VersionAct::Tripwire(Tripwire { patterns, ..Tripwire::default() }).into()
+        }
+        ("!checked-upgrade", &[byte, present, tripwire]) => {
+            let (module, present) = (module(byte), module(present));
+            let upgrade = Upgrade { module, argument: actions.to_owned().into(), ..Upgrade::default() };
+            VersionAct::Upgrade(Box::new(CheckedUpgrade { upgrade, present, tripwire })).into()
+        }
+        ("!edit", []) => {
+            Operation { user: table_editor::user_for("ann"), ..Operation::command(rest.to_owned().into()) }
         }
         ("!seed", &[byte]) => VersionAct::Seed(module(byte)).into(),
         ("!isolate", &[flag]) => VersionAct::Isolate(flag == 1).into(),
@@ -116,6 +136,7 @@ fn safeguards_text(row: &[u8]) -> String {
             .alarm
             .as_ref()
             .map(|alarm| format!("alarm of {}, failed: {}", alarm.module[0], alarm.has_failed)),
+        safeguards.tripwire.as_ref().map(|tripwire| format!("tripwire {}", tripwire.index)),
         (safeguards.next_step_ms() == Some(0)).then(|| "needs a step".to_owned()),
     ];
     format!("safeguards: {}", Vec::from_iter(parts.into_iter().flatten()).join("; "))

@@ -83,6 +83,14 @@ impl History {
         digest(&self.changes.last()?.fallback)
     }
 
+    /// The module before the last change, if that was a rollback of the code.
+    #[doc(hidden)]
+    pub fn undone(&self) -> Option<Digest> {
+        let last =
+            self.changes.last().filter(|last| matches!(last.cause(), Cause::Rollback | Cause::Guard))?;
+        digest(&last.previous)
+    }
+
     /// The index of the last change; 0 without one.
     #[doc(hidden)]
     pub fn last_index(&self) -> u64 {

@@ -22,6 +22,7 @@
 //! - `upgrade`: sets up the safeguards, and recognizes a repeated upgrade
 //! - `effects`: counts the outbox entries and idempotency keys that a rollback affects
 //! - `failures`: has the guard count crashed queries and unconverted rows
+//! - `tripwire`: notices the writes that outdate a check of the data
 //! - `steps`: the operations
 
 mod effects;
@@ -30,6 +31,7 @@ mod history;
 pub(super) mod memory;
 mod safeguards;
 mod steps;
+mod tripwire;
 mod undo;
 mod upgrade;
 
@@ -42,6 +44,7 @@ pub use self::safeguards::{GuardAlarm, KeptState, Safeguards, wants_step};
 pub(super) use self::steps::Tally;
 pub use self::steps::VersionStep;
 pub use self::steps::{Rollback, VersionAct};
+pub use self::tripwire::{CheckedUpgrade, Tripwire, WritePattern};
 #[cfg(feature = "testing")]
 pub use self::undo::SMALL_STEPS;
 pub use self::undo::{KeptView, KeyChange, changed_keys};

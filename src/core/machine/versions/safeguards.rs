@@ -3,6 +3,7 @@
 use prost::Message;
 
 use super::decode;
+use super::tripwire::Tripwire;
 use crate::error::Fault;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::view::{Table, View};
@@ -110,6 +111,9 @@ pub struct Safeguards {
     /// The unconverted rows that the guard has counted, or that had failed before its upgrade.
     #[prost(uint32, tag = "12")]
     pub(super) unconverted_rows: u32,
+    /// Set while the data is checked for the next change of the module.
+    #[prost(message, optional, tag = "13")]
+    pub(in crate::machine) tripwire: Option<Tripwire>,
 }
 
 impl Safeguards {
@@ -167,8 +171,14 @@ impl Safeguards {
         self.restoration.is_some()
     }
 
-    /// Drops the guard and the kept state if their time is over.
+    /// Whether the tripwire that was set at `index` is still there. True for 0, which stands for none.
+    pub(super) fn has_tripwire(&self, index: u64) -> bool {
+        index == 0 || self.tripwire.as_ref().is_some_and(|tripwire| tripwire.index == index)
+    }
+
+    /// Drops the tripwire, the guard and the kept state if their time is over.
     pub(in crate::machine) fn expire(&mut self, now_ms: u64) {
+        self.tripwire.take_if(|tripwire| tripwire.until_ms <= now_ms);
         self.guard = self.guard_at(now_ms).copied();
         if self.kept_at(now_ms).is_none() {
             self.discard_state();

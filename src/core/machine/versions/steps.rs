@@ -6,6 +6,7 @@ use super::effects::Effects;
 use super::failures::CrashedQueries;
 use super::history::{Cause, History, ModuleChange, digest};
 use super::safeguards::{Guard, GuardAlarm, Restoration, Safeguards};
+use super::tripwire::{CheckedUpgrade, Tripwire};
 use super::undo;
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest};
@@ -19,7 +20,7 @@ use crate::machine::view::View;
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct VersionStep {
-    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12")]
+    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14")]
     #[doc(hidden)]
     pub step: Option<VersionAct>,
 }
@@ -48,6 +49,12 @@ pub enum VersionAct {
     /// Has the guard count queries that crashed at one replica. From cluster version 9 on.
     #[prost(message, tag = "12")]
     CrashedQueries(CrashedQueries),
+    /// Sets the tripwire, in place of any other. It is always alone in its batch. From cluster version 9 on.
+    #[prost(message, tag = "13")]
+    Tripwire(Tripwire),
+    /// Upgrades a stored machine. It is always alone in its batch. From cluster version 9 on.
+    #[prost(message, tag = "14")]
+    Upgrade(Box<CheckedUpgrade>),
 }
 
 /// The parameters of [`VersionAct::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
@@ -67,6 +74,9 @@ pub struct Rollback {
     pub is_kv: bool,
     #[prost(bool, tag = "5")]
     pub by_guard: bool,
+    /// The index of the tripwire that must still be there; 0 for none. From cluster version 9 on.
+    #[prost(uint64, tag = "6")]
+    pub tripwire: u64,
 }
 
 impl From<VersionAct> for Operation {
@@ -92,6 +102,7 @@ impl Rollback {
         };
         self.last_index == history.last_index()
             && !safeguards.is_rolling_back()
+            && safeguards.has_tripwire(self.tripwire)
             && (!self.by_guard || safeguards.has_guard_fired() && !self.with_state)
             && (target.is_some() && target == self.module() || self.by_guard && self.module.is_empty())
     }
@@ -126,7 +137,7 @@ impl BatchRun<'_> {
         };
         let (overlay, _) = self.host_rows();
         History::of_batch(overlay)?.record(change, version, overlay);
-        (self.safeguards.guard, self.safeguards.alarm) = (None, None);
+        (self.safeguards.guard, self.safeguards.alarm, self.safeguards.tripwire) = (None, None, None);
         Ok(())
     }
 
@@ -149,6 +160,8 @@ impl BatchRun<'_> {
                 None => self.delete_rows()?,
             },
             Some(VersionAct::CrashedQueries(crashed)) => return Ok(self.count_crashed_queries(crashed)?),
+            Some(VersionAct::Tripwire(tripwire)) => return Ok(self.set_tripwire(tripwire)),
+            Some(VersionAct::Upgrade(checked)) => return self.upgrade_checked(module, checked),
             Some(VersionAct::Seed(seed)) => return Ok(self.set_seed(seed)),
             Some(VersionAct::Isolate(is_on)) => return Ok(self.isolate(*is_on)),
             Some(VersionAct::Rollback(_) | VersionAct::Create(_)) | None => {
@@ -219,6 +232,11 @@ impl BatchRun<'_> {
     pub(in crate::machine) fn write_safeguards(&mut self, is_switch: bool) -> Result<(), Fault> {
         self.count_unconverted_rows(is_switch)?;
         let (mut safeguards, tally) = (std::mem::take(&mut self.safeguards), self.tally);
+        if let Some(tripwire) = &safeguards.tripwire
+            && tripwire.is_tripped_by(self.host_rows().0)?
+        {
+            safeguards.tripwire = None;
+        }
         // The crash of a migration is not one of the guarded module.
         if let Some(guard) = safeguards.guard.as_mut().filter(|_| !is_switch) {
             guard.crashes = guard.crashes.saturating_add(tally.crashes);

@@ -129,7 +129,10 @@ impl Production<'_> {
         let mut batches = std::mem::take(&mut self.batches);
         let is_of_cluster = |operation: &Operation| match &operation.act {
             Some(Act::Version(version)) => {
-                matches!(version.step, Some(VersionAct::Confirm(()) | VersionAct::Continue(())) | None)
+                matches!(
+                    version.step,
+                    Some(VersionAct::Confirm(()) | VersionAct::Continue(()) | VersionAct::Tripwire(_)) | None
+                )
             }
             act => matches!(act, Some(Act::Verdict(_) | Act::Beacon(_))),
         };
@@ -156,8 +159,9 @@ impl Production<'_> {
             is_first &= batch.operations.is_empty();
             for operation in &mut batch.operations {
                 operation.trace.clear();
-                if let Some(Act::Upgrade(upgrade)) = &mut operation.act {
+                if let Some(mut upgrade) = operation.upgrade().cloned() {
                     (upgrade.keep_ms, upgrade.guard_ms, upgrade.guard_crashes) = (0, 0, 0);
+                    operation.act = Some(Act::Upgrade(upgrade));
                 }
             }
         }

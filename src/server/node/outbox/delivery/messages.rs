@@ -39,7 +39,8 @@ impl Deliveries {
         let receipts = self.receipts_of(sender, user, &receiver, delivery).await?;
         if receipts.receipts.is_empty() {
             return Err(Error::Unavailable(format!(
-                "the machine {receiver:?} takes no messages until its guard has rolled it back"
+                "the machine {receiver:?} takes no messages until an index is ready, or until its guard has \
+                 rolled it back"
             )));
         }
         self.propose(sender, Step::Settle(Receipts { hops, ..receipts })).await?;
