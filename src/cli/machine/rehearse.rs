@@ -183,6 +183,10 @@ fn beginning(report: &RehearsalReport, migration: &MigrationReport) -> Vec<Strin
         lines.push("\nInterface: would break clients".into());
         lines.extend(report.breaking_changes.iter().map(|change| format!("  ! {}", escaped(change))));
     }
+    if !report.data_losses.is_empty() {
+        lines.push("\nTables and tasks: would lose or hide data".into());
+        lines.extend(report.data_losses.iter().map(|loss| format!("  ! {}", escaped(loss))));
+    }
     let (keys, fuel) = (count(migration.changed_keys, "key"), HumanCount(migration.fuel));
     let timers = match migration.timers {
         0 => String::new(),

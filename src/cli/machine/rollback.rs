@@ -14,13 +14,13 @@ use crate::cli::{Global, output};
 use crate::client::Client;
 use crate::error::Error;
 use crate::id::LogTime;
-use crate::interface::row_key_text;
 use crate::json::bytes_json;
 use crate::machine::versions::Cause;
 use crate::messages::{
     AlarmStatus, ExternalEffects, HistoryEntry, LostKey, LostKeys, RollbackPreview, VersionStatus,
 };
 use crate::proto::v1;
+use crate::tables::{Description, row_key_text};
 use crate::toolchain::terminal::progress::Progress;
 
 /// The subcommands of `machine` that follow an upgrade.
@@ -59,6 +59,9 @@ pub struct RollbackOptions {
     /// Also return to the state before the last upgrade
     #[arg(long)]
     state: bool,
+    /// Return to the previous code even if it loses or hides rows, values, timers or replies
+    #[arg(long, conflicts_with = "state")]
+    accept_data_loss: bool,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -137,14 +140,21 @@ impl RollbackOptions {
         }
         let request = v1::PreviewRollbackRequest { name: name.clone(), with_state, limit: self.limit };
         let preview = client.preview_rollback(&request).await?;
+        let losses = self.data_losses(client, &preview).await?;
+        let lost =
+            listed("warning: the rollback loses or hides data, and needs --accept-data-loss:", &losses);
+        // Only for the names of keys, which can also be guessed.
+        let description = if with_state { client.table_description(name).await.ok().flatten() } else { None };
+        let description = description.and_then(|json| Description::parse(&json).ok());
+        let effects = preview_lines(name, &preview, with_state, description.as_ref());
         if self.dry_run {
-            let text = preview_lines(name, &preview, with_state).join("\n");
-            return global.print(json!({ "preview": preview_json(&preview, with_state) }), text);
+            let json = json!({ "preview": preview_json(&preview, with_state), "data_losses": losses });
+            return global.print(json, [effects, lost].concat().join("\n"));
         }
         let asks = with_state && !self.yes;
         let is_terminal = io::stdin().is_terminal();
         if !global.json || (asks && is_terminal) {
-            let lines = if with_state { preview_lines(name, &preview, true) } else { warnings(&preview) };
+            let lines = if with_state { effects } else { [warnings(&preview), lost].concat() };
             lines.into_iter().for_each(output::notice);
         }
         if asks {
@@ -152,6 +162,16 @@ impl RollbackOptions {
             anyhow::ensure!(is_confirmed, "nothing was rolled back: confirm on a terminal, or give --yes");
         }
         self.roll_back(global, client, last_index, Some(&preview)).await
+    }
+
+    /// The losses of a rollback of the code, unless the node will refuse the rollback and name them.
+    async fn data_losses(&self, client: &Client, preview: &RollbackPreview) -> Result<Vec<String>, Error> {
+        if self.state || !(self.dry_run || self.accept_data_loss) {
+            return Ok(Vec::new());
+        }
+        let (name, module) = (self.name.clone(), preview.module.clone());
+        let request = v1::CompareTablesRequest { name, module, check_data: true, rollback: true };
+        Ok(client.compare_tables(request).await?.unwrap_or_default().data_losses)
     }
 
     /// Refuses a rollback that is done already, and announces one that goes further back.
@@ -195,7 +215,8 @@ impl RollbackOptions {
     /// The command that undoes the change at this index.
     fn command_line(&self, index: u64) -> String {
         let state_option = if self.state { " --state" } else { "" };
-        format!("`statehouse machine rollback {}{state_option} --index {index}`", self.name)
+        let loss_option = if self.accept_data_loss { " --accept-data-loss" } else { "" };
+        format!("`statehouse machine rollback {}{state_option}{loss_option} --index {index}`", self.name)
     }
 
     async fn roll_back(
@@ -210,7 +231,7 @@ impl RollbackOptions {
         let progress =
             Progress::start("rolling the machine back, once its replicas have compiled the module");
         let request = v1::RollbackMachineRequest { name: name.clone(), with_state, last_index };
-        let done = match client.roll_back_machine(&request).await {
+        let done = match client.roll_back_machine(&request, self.accept_data_loss).await {
             Err(why) if why.may_have_been_applied() => {
                 return Err(why)
                     .context(format!("the rollback may have been done; {repeat} repeats it safely"));
@@ -296,7 +317,12 @@ impl RollbackReport {
 }
 
 /// Describes the effects that a rollback would have.
-fn preview_lines(name: &str, preview: &RollbackPreview, with_state: bool) -> Vec<String> {
+fn preview_lines(
+    name: &str,
+    preview: &RollbackPreview,
+    with_state: bool,
+    description: Option<&Description>,
+) -> Vec<String> {
     let label = output::printable(preview.label.as_bytes());
     let mut lines = vec![format!("{name} would return to the module {} ({label})", short(&preview.module))];
     if let Some(kept) = preview.versions.kept_state.as_ref().filter(|_| with_state) {
@@ -307,7 +333,7 @@ fn preview_lines(name: &str, preview: &RollbackPreview, with_state: bool) -> Vec
         ));
         lines.push(format!("lost      the upgrade and {} so far", counted(kept.commands, "command")));
         match &preview.lost_keys {
-            Some(lost) => lines.extend(key_lines(lost, preview.keys_withheld)),
+            Some(lost) => lines.extend(key_lines(lost, preview.keys_withheld, description)),
             None => lines.push("keys      none to list: the machine keeps its state in its memory".into()),
         }
         match &preview.effects {
@@ -319,14 +345,14 @@ fn preview_lines(name: &str, preview: &RollbackPreview, with_state: bool) -> Vec
     lines
 }
 
-fn key_lines(lost: &LostKeys, are_withheld: bool) -> Vec<String> {
+fn key_lines(lost: &LostKeys, are_withheld: bool, description: Option<&Description>) -> Vec<String> {
     let LostKeys { added, changed, deleted, .. } = lost;
     let uncounted = if lost.more { ", and more that were not counted" } else { "" };
     let mut lines = vec![format!("keys      {added} added, {changed} changed, {deleted} deleted{uncounted}")];
     for LostKey { key, key_bytes, change, .. } in &lost.keys {
         let cut =
             if *key_bytes > key.len() as u64 { format!("... ({key_bytes} bytes)") } else { String::new() };
-        let text = row_key_text(key).filter(|_| cut.is_empty());
+        let text = row_key_text(key, description).filter(|_| cut.is_empty());
         let key = output::printable(text.as_ref().map_or(key, String::as_bytes));
         lines.push(format!("  {:7} {key}{cut}", output::printable(change.as_bytes())));
     }
@@ -339,10 +365,16 @@ fn key_lines(lost: &LostKeys, are_withheld: bool) -> Vec<String> {
 }
 
 fn warnings(preview: &RollbackPreview) -> Vec<String> {
-    let heading = "warning: the rollback breaks clients that rely on the present interface:".to_owned();
-    let changes = preview.breaking_changes.iter();
-    let changes = changes.map(|change| format!("  {}", output::printable(change.as_bytes())));
-    (!preview.breaking_changes.is_empty()).then_some(heading).into_iter().chain(changes).collect()
+    listed(
+        "warning: the rollback breaks clients that rely on the present interface:",
+        &preview.breaking_changes,
+    )
+}
+
+/// A heading with a line for each item; nothing without items.
+pub fn listed(heading: &str, items: &[String]) -> Vec<String> {
+    let lines = items.iter().map(|item| format!("  {}", output::printable(item.as_bytes())));
+    (!items.is_empty()).then(|| heading.to_owned()).into_iter().chain(lines).collect()
 }
 
 fn preview_json(preview: &RollbackPreview, with_state: bool) -> Value {

@@ -2,13 +2,14 @@
 
 use std::ffi::OsString;
 
+use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 
 use super::rollback;
 use super::{machine_json, resolve};
 use crate::cli::input::duration;
-use crate::cli::{Global, output, payload, typed};
+use crate::cli::{Global, output, payload, table, typed};
 use crate::client::Client;
 use crate::error::Error;
 use crate::id::LogTime;
@@ -39,9 +40,15 @@ pub struct UpgradeCommand {
     /// arguments of `upgrade` as a JSON object or as NAME=VALUE words
     #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
     argument: Option<OsString>,
-    /// Upgrade even if the module would break clients, cannot read the rows, or has just fired a guard
+    /// Upgrade even if the module would break clients, or has just fired a guard
     #[arg(long)]
     force: bool,
+    /// Upgrade even if that loses or hides rows, values, timers or replies
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// Do not wait until new indexes and counts are built
+    #[arg(long)]
+    no_wait: bool,
     /// How long the former state is kept for `machine rollback --state`: 24h by default, at most 30d; 0 keeps
     /// nothing
     #[arg(long, value_name = "DURATION", value_parser = keep_ms)]
@@ -56,41 +63,51 @@ pub struct UpgradeCommand {
 
 impl UpgradeCommand {
     pub async fn run(self, global: &Global, client: &Client) -> anyhow::Result<()> {
-        let UpgradeCommand { name, module, argument, force, keep, guard, guard_crashes } = self;
-        let argument = payload::read(argument.as_deref().unwrap_or_default(), false)?;
-        let module = resolve(client, &module).await?;
+        let argument = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
+        let (name, module) = (self.name.clone(), resolve(client, &self.module).await?);
         let interface = typed::module_interface(client, &name, &module).await?;
         let hook = interface.as_ref().and_then(|interface| interface.upgrade.as_ref());
+        let argument = typed::hook_input(hook, "--argument", argument)?;
         // Only for the notices. The upgrade reports a machine that is missing or forbidden.
         let before = client.machine_message(&name).await.ok();
         let is_paused =
             before.as_ref().and_then(|machine| machine.outbox.as_ref()).is_some_and(|outbox| outbox.paused);
+        let is_other = before.as_ref().is_none_or(|machine| machine.module != module);
+        let tables = self.compare(client, &module, self.accept_data_loss && is_other).await?;
+        if !global.json {
+            self.warnings(&tables).into_iter().for_each(output::notice);
+        }
         let before = before.and_then(|machine| machine.versions);
         let request = v1::UpgradeMachineRequest {
             name,
             module,
-            argument: typed::hook_input(hook, "--argument", argument)?,
-            force,
-            keep_ms: keep,
-            guard_ms: guard.unwrap_or_default(),
-            guard_crashes: guard_crashes.unwrap_or_default(),
+            argument,
+            force: self.force,
+            keep_ms: self.keep,
+            guard_ms: self.guard.unwrap_or_default(),
+            guard_crashes: self.guard_crashes.unwrap_or_default(),
         };
         let progress = Progress::start("upgrading the machine, once its replicas have compiled the module");
-        let v1::UpgradeMachineResponse { machine, answer } = client.send_upgrade(request).await?;
+        let v1::UpgradeMachineResponse { machine, answer } =
+            client.send_upgrade(request, self.accept_data_loss).await?;
         drop(progress);
         let mut machine = machine.ok_or_else(|| Error::Unknown("an answer without a machine".into()))?;
         let versions = machine.versions.take();
         let machine = MachineInfo::try_from(machine)?;
         if is_paused {
-            output::notice(pause_warning(&machine.name, guard.is_some()));
+            output::notice(pause_warning(&machine.name, self.guard.is_some()));
         }
         if global.json {
-            return Ok(output::json(&json!({
+            output::json(&json!({
                 "machine": machine_json(&machine),
                 "answer": bytes_json(&answer),
                 "versions": versions.as_ref().map(rollback::status_json),
                 "outbox_paused": is_paused,
-            }))?);
+                "data_losses": tables.data_losses,
+                "index_builds": tables.index_builds,
+                "guard_limits": self.guard.map(|_| guard_limits(&tables)),
+            }))?;
+            return self.finish(client, &machine, &tables).await;
         }
         output::line(format_args!("{} runs {}", machine.name, machine.module))?;
         let is_empty = answer.is_empty() || (interface.is_some() && answer == "null");
@@ -100,9 +117,76 @@ impl UpgradeCommand {
         // Scripts read the answer from standard output.
         if let Some(versions) = &versions {
             before.iter().flat_map(|before| changes(before, versions)).for_each(output::notice);
-            ways_back(&machine.name, versions).into_iter().for_each(output::notice);
+            ways_back(&machine.name, versions, &tables).into_iter().for_each(output::notice);
+        }
+        self.finish(client, &machine, &tables).await
+    }
+
+    async fn compare(
+        &self,
+        client: &Client,
+        module: &str,
+        check_data: bool,
+    ) -> Result<v1::CompareTablesResponse, Error> {
+        let _progress = Progress::start("checking the machine's tables");
+        let (name, module) = (self.name.clone(), module.to_owned());
+        let request = v1::CompareTablesRequest { name, module, check_data, rollback: false };
+        Ok(client.compare_tables(request).await?.unwrap_or_default())
+    }
+
+    /// The warnings that come before the upgrade.
+    fn warnings(&self, tables: &v1::CompareTablesResponse) -> Vec<String> {
+        let mut lines = rollback::listed("warning: the upgrade loses or hides data:", &tables.data_losses);
+        let heading = "warning: until they are built, the machine refuses the calls that need these:";
+        lines.extend(rollback::listed(heading, &tables.index_builds));
+        if !tables.index_builds.is_empty() {
+            lines.push(
+                "To avoid that for a new index or count, add it plain and unused; use it, or make it unique, \
+                 in the next upgrade. A new version of a table rebuilds its indexes, but a default or \
+                 `formerly` does not"
+                    .into(),
+            );
+        }
+        if self.guard.is_some() {
+            lines.extend(rollback::listed("warning: the guard has limits:", &guard_limits(tables)));
+        }
+        lines
+    }
+
+    /// Fails unless the upgraded machine can use all its data and indexes.
+    async fn finish(
+        &self,
+        client: &Client,
+        machine: &MachineInfo,
+        tables: &v1::CompareTablesResponse,
+    ) -> anyhow::Result<()> {
+        let name = &self.name;
+        // No tripwire can select the harmful writes of a module whose types are unknown.
+        if tables.first_description && !self.accept_data_loss {
+            let checked = self.compare(client, &machine.module.to_string(), true).await;
+            let losses =
+                checked.context("the upgrade is done, but the last rows were not checked")?.data_losses;
+            let heading = "the upgrade is done, but data that was written during its check does not fit:";
+            anyhow::ensure!(
+                losses.is_empty(),
+                "{}\nUpgrade again, or see `statehouse machine rollback {name} --dry-run`",
+                rollback::listed(heading, &losses).join("\n")
+            );
+        }
+        if tables.has_indexes && !self.no_wait {
+            let built = table::wait_for_indexes(client, name).await;
+            built.context("the upgrade is done, but its indexes are not in order")?;
         }
         Ok(())
+    }
+}
+
+fn guard_limits(tables: &v1::CompareTablesResponse) -> Vec<String> {
+    match tables.indexes_differ {
+        true => {
+            vec!["it can only raise an alarm: change indexes and counts in an upgrade of their own".into()]
+        }
+        false => tables.guard_limits.clone(),
     }
 }
 
@@ -128,9 +212,9 @@ fn changes(before: &VersionStatus, after: &VersionStatus) -> Vec<String> {
 }
 
 /// Says how an upgrade can be undone, and until when.
-fn ways_back(name: &str, status: &VersionStatus) -> Vec<String> {
+fn ways_back(name: &str, status: &VersionStatus, tables: &v1::CompareTablesResponse) -> Vec<String> {
     let mut lines = Vec::new();
-    if !status.previous_module.is_empty() {
+    if !status.previous_module.is_empty() && !tables.indexes_differ {
         let previous = rollback::short(&status.previous_module);
         lines.push(format!("`statehouse machine rollback {name}` returns to the code of {previous}"));
     }
@@ -149,6 +233,11 @@ fn ways_back(name: &str, status: &VersionStatus) -> Vec<String> {
     });
     lines.extend(status.guard.map(|guard| match status.previous_module.is_empty() {
         true => "warning: the guard can only raise an alarm, because there is no previous module".into(),
+        false if tables.indexes_differ => format!(
+            "until {}, the guard raises an alarm after {}",
+            output::time(LogTime(guard.until_ms)),
+            rollback::crashes(guard.crashes_max)
+        ),
         false => format!(
             "until {}, the guard returns to the previous code after {}",
             output::time(LogTime(guard.until_ms)),

@@ -10,8 +10,10 @@ use serde_json::{Value, json};
 
 use super::super::settings::{self, Assignment};
 use super::super::{AlreadyPrinted, Global, Usage, output, payload, typed};
+use crate::cli::machine::rollback::listed;
 use crate::interface::{FunctionKind, Interface, Sampler, breaking_changes};
 use crate::machine::batch::Operation;
+use crate::tables::compare::{Schema, SchemaChange, Switch};
 use crate::toolchain::compiler;
 use crate::toolchain::terminal::progress::{self, Progress};
 use crate::toolchain::terminal::text;
@@ -62,9 +64,15 @@ pub struct Check {
     /// File of commands, one on each line
     #[arg(long, value_name = "FILE")]
     commands: Option<PathBuf>,
-    /// The component that this one is to replace: fail first if the new interface would break its clients
+    /// The component that this one is to replace: fail first if that would break clients or could lose data
     #[arg(long, value_name = "FILE")]
     against: Option<PathBuf>,
+    /// Only warn of the changes that could lose or hide data
+    #[arg(long, requires = "against")]
+    accept_data_loss: bool,
+    /// Only compare with that component, and run no commands
+    #[arg(long, requires = "against", conflicts_with_all = ["commands", "count"])]
+    compare_only: bool,
     /// Seed for generated commands, sizes of batches, snapshots and failures
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
@@ -89,31 +97,46 @@ struct Inputs {
     seed: u64,
 }
 
-/// Fails if `interface` would break the clients of the component in the file `former`, and names the changes.
-fn check_compatible(
-    former: &Path,
-    interface: Option<&Interface>,
-    compiler: &LocalCompiler,
-) -> anyhow::Result<()> {
-    let name = former.display();
-    let read =
-        || anyhow::Ok(Inspected::look(&super::file::read(former)?, compiler.compiler())?.0.interface()?);
-    let Some(former) = read().with_context(|| format!("--against {name}"))? else {
-        return Err(
-            Usage(format!("--against: {name} has no interface to compare: name a typed component")).into()
-        );
-    };
-    let changes = breaking_changes(&former, interface);
-    anyhow::ensure!(
-        changes.is_empty(),
-        "the component would break the clients of {name}:\n  {}",
-        changes.join("\n  ")
-    );
-    output::notice(format_args!("the interface is compatible with that of {name}"));
-    Ok(())
-}
-
 impl Check {
+    /// Fails if a component would break the clients of the one in the file `former`, or could lose its data.
+    fn check_compatible(
+        &self,
+        former: &Path,
+        component: &[u8],
+        compiler: &LocalCompiler,
+    ) -> anyhow::Result<()> {
+        let name = former.display();
+        let schema = |component: &[u8]| Schema::of(component).map_err(anyhow::Error::msg);
+        let read = || schema(&Inspected::look(&super::file::read(former)?, compiler.compiler())?.0.component);
+        let (present, next) = (read().with_context(|| format!("--against {name}"))?, schema(component)?);
+        if present.interface.is_none() && present.description.is_none() {
+            return Err(Usage(format!(
+                "--against: {name} has no interface to compare: name a typed component"
+            ))
+            .into());
+        }
+        let changes = present.interface.as_ref().map(|own| breaking_changes(own, next.interface.as_deref()));
+        let heading = format!("the component would break the clients of {name}:");
+        let mut problems = listed(&heading, &changes.unwrap_or_default());
+        let change = SchemaChange::new(&present, &next, Switch::Upgrade);
+        problems.extend(change.index_obstacle().map(str::to_owned));
+        let losses =
+            listed(&format!("the component could lose or hide data of {name}:"), &change.possible_losses());
+        if !losses.is_empty() && !self.accept_data_loss {
+            problems.push(losses.join("\n"));
+            problems.push("A machine without such data accepts it; `--accept-data-loss` does so here".into());
+        }
+        anyhow::ensure!(problems.is_empty(), "{}", problems.join("\n"));
+        output::notice(format_args!("the interface is compatible with that of {name}"));
+        match (&present.description, &next.description) {
+            _ if !losses.is_empty() => output::notice(format_args!("warning: {}", losses.join("\n"))),
+            (Some(_), Some(_)) => output::notice("so are the tables and tasks"),
+            (None, None) => {}
+            _ => output::notice("warning: the tables were not compared: only one component describes them"),
+        }
+        Ok(())
+    }
+
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let configuration = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
         if self.quick {
@@ -126,7 +149,10 @@ impl Check {
         }
         let interface = inspected.interface()?;
         if let Some(former) = &self.against {
-            check_compatible(former, interface.as_ref(), &compiler)?;
+            self.check_compatible(former, &inspected.component, &compiler)?;
+        }
+        if self.compare_only {
+            return global.print(json!({ "compatible": true }), "no commands were run");
         }
         let configuration = self.configuration(interface.as_ref(), configuration)?;
         let inputs = self.inputs(&inspected, interface.as_ref())?;

@@ -20,6 +20,7 @@ mod retries;
 mod session;
 mod shared_stream;
 mod stream;
+mod tables;
 mod upload;
 mod users;
 mod versions;
@@ -387,8 +388,8 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound`; `Invalid` if the module is of another world, or refuses; `Guest` if it fails;
-    /// `FailedPrecondition` if it would break the clients of a typed machine; `Unknown`: it may have been
-    /// done, which the machine's module shows.
+    /// `FailedPrecondition` if it would break the clients of a typed machine, or lose data; `Unknown`: it may
+    /// have been done, which the machine's module shows.
     pub async fn upgrade_machine(
         &self,
         name: &str,
@@ -418,7 +419,7 @@ impl Client {
     ) -> Result<(MachineInfo, Bytes), Error> {
         let (name, module) = (name.into(), module.into());
         let message = v1::UpgradeMachineRequest { name, module, argument, force, ..Default::default() };
-        let upgraded = self.send_upgrade(message).await?;
+        let upgraded = self.send_upgrade(message, false).await?;
         let machine = upgraded.machine.ok_or_else(|| Error::Unknown("an answer without a machine".into()))?;
         Ok((machine.try_into()?, upgraded.answer))
     }

@@ -19,13 +19,33 @@ impl Client {
     pub async fn send_upgrade(
         &self,
         message: v1::UpgradeMachineRequest,
+        accepts_data_loss: bool,
     ) -> Result<v1::UpgradeMachineResponse, Error> {
         if message.keep_ms.is_some() || message.guard_ms > 0 {
             // A node of an earlier release would ignore these fields. It does not know this call.
             self.machine_history(&message.name).await?;
         }
-        let call = |channel, message| async move { MachinesClient::new(channel).upgrade(message).await };
+        let call = |channel, message| async move {
+            match accepts_data_loss {
+                true => MachinesClient::new(channel).upgrade_with_data_loss(message).await,
+                false => MachinesClient::new(channel).upgrade(message).await,
+            }
+        };
         self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await
+    }
+
+    /// Compares a machine's tables and tasks with a module's. `None` from a node of an earlier release.
+    #[doc(hidden)]
+    pub async fn compare_tables(
+        &self,
+        message: v1::CompareTablesRequest,
+    ) -> Result<Option<v1::CompareTablesResponse>, Error> {
+        let call =
+            |channel, message| async move { MachinesClient::new(channel).compare_tables(message).await };
+        match self.waiting_for_compilers().call(RetryPolicy::Always, message, call).await {
+            Err(Error::Invalid(why)) if why.contains("does not know this call") => Ok(None),
+            compared => compared.map(Some),
+        }
     }
 
     /// A machine's creation, the changes of its module, and the ways back from the last upgrade.
@@ -60,10 +80,16 @@ impl Client {
     pub async fn roll_back_machine(
         &self,
         message: &v1::RollbackMachineRequest,
+        accepts_data_loss: bool,
     ) -> Result<v1::RollbackMachineResponse, Error> {
         let (client, mut tries) = (self.waiting_for_compilers(), Retry::within(self.timeout));
         loop {
-            let call = |channel, message| async move { MachinesClient::new(channel).rollback(message).await };
+            let call = |channel, message| async move {
+                match accepts_data_loss {
+                    true => MachinesClient::new(channel).rollback_with_data_loss(message).await,
+                    false => MachinesClient::new(channel).rollback(message).await,
+                }
+            };
             match client.call(RetryPolicy::IfNotDone, message.clone(), call).await {
                 Ok(response) => return Ok(response),
                 Err(why) => tries.again("the rollback", why).await?,

@@ -61,6 +61,7 @@ impl Inspected {
         })?;
         let Look { inspected, mut rejected } = look;
         rejected.extend(wasm::validate::interface(bytes).err());
+        rejected.extend(wasm::validate::description(bytes).err());
         Ok((Inspected::new(inspected), rejected))
     }
 

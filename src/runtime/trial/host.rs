@@ -26,6 +26,7 @@ use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, Refusal};
 use crate::machine::resident::{Halt, Reader, Resident, Sink};
 use crate::machine::stored::Stored;
 use crate::machine::view::{MemoryView, Table, View};
+use crate::wasm::instance::{last_query_fuel, take_fuel_used};
 use crate::wasm::limits::{QUERY_FUEL, QUERY_TIME};
 use crate::wasm::{Budget, LoadedComponent, QueryPool};
 
@@ -195,6 +196,20 @@ impl Host {
     /// Applies one command, in a batch of its own.
     pub fn apply(&mut self, command: Bytes) -> Result<Done, Error> {
         self.submit(vec![Operation { user: self.user.clone(), ..Operation::command(command) }])
+    }
+
+    /// Applies a command `count` times in one batch. Also returns the fuel of the batch.
+    #[doc(hidden)]
+    pub fn measure_batch(&mut self, command: Bytes, count: usize) -> Result<(Done, u64), Error> {
+        let operation = Operation { user: self.user.clone(), ..Operation::command(command) };
+        take_fuel_used();
+        Ok((self.submit(vec![operation; count])?, take_fuel_used()))
+    }
+
+    /// Runs a query. Also returns its fuel.
+    #[doc(hidden)]
+    pub fn measure_query(&mut self, request: &[u8]) -> Result<(Answered, u64), Error> {
+        Ok((self.query(request)?, last_query_fuel()))
     }
 
     /// Upgrades the machine, which keeps its present module unless the batch succeeds.

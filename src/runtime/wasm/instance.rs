@@ -219,6 +219,12 @@ impl WasmInstance {
 
 thread_local! {
     static INPUT_FUEL_USED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+    static QUERY_FUEL_USED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
+/// The fuel of the last query on this thread.
+pub(crate) fn last_query_fuel() -> u64 {
+    QUERY_FUEL_USED.get()
 }
 
 /// The fuel that inputs have used on this thread since the last call. For metrics only: it differs between
@@ -387,14 +393,16 @@ impl Live {
     ) -> (CallState, Ending) {
         let QueryView { index, time, revision } = view;
         let view = wit::View { index, time, revision };
-        self.call(call_state, budget, time, RandomScope::Query(index), |exports, store| {
+        let ended = self.call(call_state, budget, time, RandomScope::Query(index), |exports, store| {
             match exports {
                 Exported::Stored(it) => it.statehouse_machine_behavior().call_query(store, view, request),
                 Exported::Resident(it) => it.statehouse_machine_behavior().call_query(store, view, request),
                 Exported::Broken(_) | Exported::Dead => Err(never_called()),
             }
             .map(ending_of_returned)
-        })
+        });
+        QUERY_FUEL_USED.set(self.fuel_used);
+        ended
     }
 
     /// Makes any call: moves the call state into the store, sets the budget, and takes the call state out

@@ -3,6 +3,7 @@
 //! Must never send a request or wake a Raft group: checks run often, and must answer without a majority.
 
 mod guards;
+mod indexes;
 mod lag;
 mod outboxes;
 mod seeds;

@@ -23,6 +23,7 @@ use super::outbox::operator::destinations::Destinations;
 use super::replica::open::StartupState;
 use super::report::Reports;
 use super::router::Router;
+use super::tables::Tables;
 use super::threads::Threads;
 use super::upgrades::rehearsals::Rehearsals;
 use super::upgrades::replays::Replays;
@@ -57,6 +58,7 @@ pub(in crate::node) struct NodeParts {
     pub rehearsals: Arc<Rehearsals>,
     pub outboxes: Arc<Outboxes>,
     pub replays: Replays,
+    pub tables: Tables,
     pub destinations: Arc<Destinations>,
     pub membership: Arc<ClusterMembership>,
     pub reconciler: Arc<Reconciler>,
@@ -70,7 +72,7 @@ pub(in crate::node) struct NodeParts {
 
 thread_safe!(NodeParts: base, router, modules, commands, machines, leases, deliveries, watches, consistency,
     snapshot_transfers, disk_upkeep, health, reports, users, outboxes, destinations, membership, reconciler,
-    controller, backups, safeguards, threads, versions, replays, rehearsals, balancer, startup_task);
+    controller, backups, safeguards, threads, versions, replays, rehearsals, balancer, tables, startup_task);
 
 impl NodeParts {
     /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
@@ -79,6 +81,7 @@ impl NodeParts {
         let modules = Arc::new(Modules::new(&base, &router));
         let commands = Arc::new(Commands::new(&base, &router));
         let machines = Arc::new(Machines::new(&base, &router, &modules));
+        let versions = Arc::new(Versions::new(&base, &router, &modules, &machines));
         let leases = Arc::new(Leases::new(&base, &router));
         let health = Arc::new(Health::new(&base));
         let reports = Arc::new(Reports::new(&base, &router, &health));
@@ -87,16 +90,17 @@ impl NodeParts {
         let reconciler = Arc::new(Reconciler::new(&base, &router, &modules, removal, found));
         let backups = Backups::new(&base, &router, &modules, &machines, &leases, &users, &reconciler);
         NodeParts {
-            safeguards: Arc::new(SafeguardTasks::new(&base, &router, &modules, &machines)),
+            safeguards: Arc::new(SafeguardTasks::new(&base, &router, &modules, &machines, &versions)),
             deliveries: Arc::new(Deliveries::new(&base, &router)),
             watches: Arc::new(WatchServer::new(&base, &router, &modules, &commands)),
             consistency: Arc::new(ConsistencyChecker::new(&base, &router, &modules)),
             snapshot_transfers: Arc::new(SnapshotTransfers::new(&base, &router)),
             disk_upkeep: Arc::new(DiskUpkeep::new(&base, &router, &commands)),
-            versions: Arc::new(Versions::new(&base, &router, &modules, &machines)),
+            versions,
             rehearsals: Arc::new(Rehearsals::new(&base, &router, &modules, &commands)),
             outboxes: Arc::new(Outboxes::new(&base, &router)),
             replays: Replays::new(&base, &router, &modules),
+            tables: Tables::new(&base, &router, &modules, &commands),
             destinations: Arc::new(Destinations::new(&base, &router, &reports)),
             controller: Arc::new(ReplicationController::new(&base, &router, &machines)),
             backups: Arc::new(backups),

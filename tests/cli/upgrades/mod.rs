@@ -1,5 +1,6 @@
 //! Changing a running machine: rehearsals, rollbacks, guards, replays, and the removal of modules.
 
+mod data;
 mod effects;
 mod failures;
 mod migrations;

@@ -29,6 +29,7 @@ pub struct DevMachine {
     /// The arguments for the machine's creation, and for each upgrade.
     pub init: Bytes,
     pub argument: Bytes,
+    pub accepts_data_loss: bool,
     /// The settings from the command line, which are applied before each build is deployed.
     pub settings: Option<Settings>,
     /// The task that prints events.
@@ -65,7 +66,11 @@ impl DevMachine {
         }
         let argument = typed::hook_input(upgrade.as_ref(), "--argument", self.argument.clone())?;
         self.push(digest, component).await?;
-        match self.node.upgrade_machine(&name, digest, argument).await {
+        let upgraded = match self.accepts_data_loss {
+            true => self.node.upgrade_machine_with_data_loss(&name, digest, argument).await,
+            false => self.node.upgrade_machine(&name, digest, argument).await,
+        };
+        match upgraded {
             Ok(_) => Ok((Deployed::Upgraded, digest)),
             Err(why) => anyhow::bail!("{why}\nIf the old state is in the way, start again with --fresh."),
         }

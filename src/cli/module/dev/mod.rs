@@ -80,6 +80,9 @@ pub struct Develop {
     /// The argument of each upgrade; as for `machine upgrade`
     #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
     argument: Option<OsString>,
+    /// Upgrade even if that loses or hides rows, values, timers or replies
+    #[arg(long)]
+    accept_data_loss: bool,
     /// A setting of the machine, as for `machine set`; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = settings::assignment)]
     set: Vec<Assignment>,
@@ -125,7 +128,17 @@ impl Develop {
         let reporter = Reporter { json: global.json, machine: name, addresses: service.addresses.clone() };
         let (node, settings) =
             (service.node.clone(), (!self.set.is_empty()).then(|| settings::settings(&self.set)));
-        let machine = DevMachine { node, reporter, compiler, init, argument, settings, events: None };
+        let accepts_data_loss = self.accept_data_loss;
+        let machine = DevMachine {
+            node,
+            reporter,
+            compiler,
+            init,
+            argument,
+            accepts_data_loss,
+            settings,
+            events: None,
+        };
         let limits = self.set.iter().copied().filter(Assignment::is_input_limit).collect();
         let checks = Checks { scenario: project.join(SCENARIO), commands: self.commands, limits };
         let checks = (!self.no_checks).then_some(checks);

@@ -20,12 +20,12 @@ use crate::machine::view::Table;
 use crate::trial::{Done, LeaseLine, Occurrence};
 
 const HELP: &str = "\
-call FUNCTION [VALUE|NAME=VALUE]...\n\
+call FUNCTION [VALUE|NAME=VALUE]...                   fuel COUNT FUNCTION [VALUE|NAME=VALUE]...\n\
 apply [--hex] TEXT|@FILE   query [--hex] TEXT|@FILE   user [NAME]      advance TIME\n\
 grant TIME [ID]            renew ID                   revoke ID        leases\n\
 outbox                     settle ID STATUS [CODE] [BODY]              sender [NAME]\n\
 events [REVISION]          watch [PREFIX]             unwatch          state [PREFIX]\n\
-upgrade [--force] FILE [ARGUMENT]                     replay [--no-compare] FILE\n\
+upgrade [--force] [--accept-data-loss] FILE [ARGUMENT]  replay [--no-compare] FILE\n\
 snapshot [NAME]            restore [NAME]             hash             quit";
 
 impl Prompt {
@@ -35,6 +35,7 @@ impl Prompt {
             "call" => self.call(rest)?,
             "apply" => self.apply(rest)?,
             "query" => self.query(rest)?,
+            "fuel" => self.fuel(rest)?,
             "user" => self.user(rest)?,
             "advance" => self.advance(rest)?,
             "grant" => self.grant(rest)?,
@@ -254,7 +255,12 @@ impl Prompt {
         let text = format!("index {}: {rows} rows, {bytes} bytes of its own", snapshot.head.index);
         let index = snapshot.head.index.0;
         self.say(&text, || json!({ "index": index, "rows": rows, "state_bytes": bytes }))?;
-        let saved = SavedMachine { image, module: self.module.clone(), interface: self.interface.clone() };
+        let saved = SavedMachine {
+            image,
+            module: self.module.clone(),
+            interface: self.interface.clone(),
+            schema: self.schema.clone(),
+        };
         self.snapshots.insert(name.to_owned(), saved);
         Ok(())
     }
@@ -266,6 +272,7 @@ impl Prompt {
         };
         self.host.resume(&saved.module, &saved.image)?;
         (self.module, self.interface) = (saved.module.clone(), saved.interface.clone());
+        self.schema = saved.schema.clone();
         Ok(())
     }
 

@@ -7,9 +7,10 @@
 //! # Layout
 //! - here: reads the lines and handles their errors
 //! - `command`: the commands, one function each; `outbox`: those for timers, messages and webhooks
-//! - `versions`: those for upgrades and replays
+//! - `versions`: those for upgrades and replays; `fuel`: the one that measures calls
 
 mod command;
+mod fuel;
 mod outbox;
 mod versions;
 
@@ -28,6 +29,7 @@ use super::super::{Global, Usage, output, payload, typed};
 use crate::interface::Interface;
 use crate::machine::batch::Operation;
 use crate::machine::settings::Settings;
+use crate::tables::compare::Schema;
 use crate::toolchain::compiler;
 use crate::toolchain::terminal::text;
 use crate::trial::host::{HostImage, TrialModule};
@@ -41,6 +43,8 @@ Commands, at the prompt or on standard input:
   call FUNCTION [ARGUMENTS]    call a typed machine, with arguments as for `statehouse call`
   apply [--hex] TEXT|@FILE     send a command; the rest of the line is its text
   query [--hex] TEXT|@FILE     send a query
+  fuel COUNT FUNCTION [ARGUMENTS]
+                               repeat a call, commands in one batch, and show its mean fuel
   user [NAME]                  send what follows as this user; without a name, as nobody
   advance TIME                 advance the clock: 500ms, 10s, 1m30s, 2h, 30d; leases expire, timers fire
   grant TIME [ID]              grant a client's lease; also renew ID, revoke ID, leases
@@ -54,7 +58,7 @@ Commands, at the prompt or on standard input:
   watch [PREFIX], unwatch      show events as they are emitted
   state [PREFIX]               show the keys and values of a stored machine
   snapshot [NAME]              save the state; restore [NAME] returns to it
-  upgrade [--force] FILE [ARGUMENT]
+  upgrade [--force] [--accept-data-loss] FILE [ARGUMENT]
                                switch to another component, as `statehouse machine upgrade` does
   replay [--no-compare] FILE   take the state in a file of `statehouse machine replay`, and play its inputs.
                                Fails if one crashes, or ends otherwise than in production
@@ -118,6 +122,7 @@ impl Run {
             host: Host::of_module(&module.component, module.digest, START_MS),
             module,
             interface: interface.map(Rc::new),
+            schema: Schema::of(&inspected.component).map_err(anyhow::Error::msg)?,
             compiler,
             limits: settings::settings(&self.set),
             folder: versions::script_folder(),
@@ -154,6 +159,7 @@ struct Prompt {
     /// The module that the machine runs.
     module: TrialModule,
     interface: Option<Rc<Interface>>,
+    schema: Schema,
     compiler: LocalCompiler,
     /// The settings that the command line gives.
     limits: Settings,
@@ -178,6 +184,7 @@ struct SavedMachine {
     image: HostImage,
     module: TrialModule,
     interface: Option<Rc<Interface>>,
+    schema: Schema,
 }
 
 /// Whether to read another line.

@@ -16,6 +16,8 @@ use crate::json::bytes_json;
 use crate::machine::guest::Input;
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::table_editor;
+use crate::tables::compare::{Schema, SchemaChange, Switch};
 use crate::toolchain::compiler;
 use crate::toolchain::terminal::text;
 use crate::trial::Inspected;
@@ -28,10 +30,12 @@ const MISMATCHES_MAX: usize = 20;
 const QUOTED_BYTES_MAX: usize = 1 << 10;
 
 impl Prompt {
-    /// Runs `upgrade [--force] FILE [ARGUMENT]`.
+    /// Runs `upgrade [--force] [--accept-data-loss] FILE [ARGUMENT]`.
     pub(super) fn upgrade(&mut self, rest: &str) -> anyhow::Result<()> {
+        let (accepts_first, rest) = flag(rest, "--accept-data-loss");
         let (is_forced, rest) = flag(rest, "--force");
-        let (path, argument) = self.path(rest, "upgrade [--force] FILE [ARGUMENT]")?;
+        let (accepts_last, rest) = flag(rest, "--accept-data-loss");
+        let (path, argument) = self.path(rest, "upgrade [--force] [--accept-data-loss] FILE [ARGUMENT]")?;
         // A script that expects a refusal must not pass because of a wrong path.
         let component = file::read(&path).map_err(|why| Usage(format!("{why:#}")))?;
         let inspected = Inspected::of(&component, self.compiler.compiler())?;
@@ -46,6 +50,8 @@ impl Prompt {
                 changes.join("; ")
             );
         }
+        let schema = Schema::of(&inspected.component).map_err(anyhow::Error::msg)?;
+        self.check_data(&schema, accepts_first || accepts_last)?;
         let hook = interface.as_ref().and_then(|interface| interface.upgrade.as_ref());
         let (argument, hex) = bytes(argument)?;
         let argument = typed::hook_input(hook, "the argument of the upgrade", argument)?;
@@ -54,7 +60,7 @@ impl Prompt {
         let module = TrialModule { digest: inspected.digest, component };
         let done = self.host.upgrade(&module, argument)?;
         if done.is_ok() {
-            (self.module, self.interface) = (module, interface.map(Rc::new));
+            (self.module, self.interface, self.schema) = (module, interface.map(Rc::new), schema);
         }
         self.show_effects(&done)?;
         let last = done.last();
@@ -63,6 +69,21 @@ impl Prompt {
             Outcome::Ok(answer) if is_empty(answer) && !self.json => Ok(()),
             outcome => self.outcome(outcome, (last.index, last.revision), hex),
         }
+    }
+
+    /// Fails if a node would refuse the upgrade because of the machine's data.
+    fn check_data(&self, next: &Schema, accepts_data_loss: bool) -> anyhow::Result<()> {
+        let change = SchemaChange::new(&self.schema, next, Switch::Upgrade);
+        if let Some(obstacle) = change.index_obstacle() {
+            bail!("{obstacle}");
+        }
+        let losses = change.search(self.host.rows(), &|| false)?;
+        anyhow::ensure!(
+            losses.is_empty() || accepts_data_loss,
+            "the upgrade would lose or hide data: {}; `upgrade --accept-data-loss` upgrades nevertheless",
+            losses.join("; ")
+        );
+        Ok(())
     }
 
     /// Runs `replay [--no-compare] FILE`.
@@ -182,7 +203,7 @@ impl InputSummary<'_> {
 
 fn mismatch_text(mismatch: &Mismatch) -> String {
     let InputSummary { index, offset, user, kind, payload } = InputSummary::of(mismatch);
-    let subject = if user.is_empty() { kind } else { format!("{kind} of {user}") };
+    let subject = if user.is_empty() { kind } else { format!("{kind} of {}", table_editor::shown(user)) };
     let heading =
         format!("index {index}, input {offset}: {} {}", quoted(subject.as_bytes()), quoted(payload));
     let mut lines = vec![

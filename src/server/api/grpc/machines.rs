@@ -16,6 +16,7 @@ use crate::messages::{ExternalEffects, RollbackPreview};
 use crate::node::UpgradeOptions;
 use crate::proto::v1;
 use crate::proto::v1::machines_server::Machines;
+use crate::tables::compare::Switch;
 
 /// Implements the gRPC service `Machines`.
 pub struct MachinesService(pub Arc<ServiceContext>);
@@ -31,6 +32,54 @@ impl MachinesService {
             "the {subject} has {bytes} bytes, the limit is {bytes_max}: send the rest as commands, or raise \
              `limits.command_bytes_max`"
         )))
+    }
+
+    async fn upgrade_machine(
+        &self,
+        request: Request<v1::UpgradeMachineRequest>,
+        accepts_data_loss: bool,
+    ) -> GrpcResult<v1::UpgradeMachineResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::UpgradeMachineRequest { name, module, argument, force, keep_ms, guard_ms, guard_crashes } =
+            request.into_inner();
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        self.check_size("argument", argument.len()).map_err(refused)?;
+        let module = self.0.module_digest(&module).await.map_err(refused)?;
+        let forced = if force { ", forced" } else { "" };
+        let kept = keep_ms.map(|keep_ms| format!(", state kept for {keep_ms} ms")).unwrap_or_default();
+        let guarded = if guard_ms > 0 { format!(", guarded for {guard_ms} ms") } else { String::new() };
+        audit::note_details(format_args!("the module {module}{forced}{kept}{guarded}"));
+        let node = caller.through(&self.0.node);
+        if !force {
+            node.check_compatible(&name, module).await.map_err(refused)?;
+            node.check_upgrade(&name, module).await.map_err(refused)?;
+        }
+        let options = UpgradeOptions { keep_ms, guard_ms, guard_crashes, accepts_data_loss };
+        let upgraded = node.upgrade_with(&name, module, argument, options).await.map_err(refused)?;
+        let versions = node.describe_versions(&name, upgraded.index).await;
+        let machine = Some(v1::Machine { versions, ..upgraded.machine.into() });
+        Ok(Response::new(v1::UpgradeMachineResponse { machine, answer: upgraded.answer }))
+    }
+
+    async fn roll_back_machine(
+        &self,
+        request: Request<v1::RollbackMachineRequest>,
+        accepts_data_loss: bool,
+    ) -> GrpcResult<v1::RollbackMachineResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::RollbackMachineRequest { name, with_state, last_index } = request.into_inner();
+        let scope = if with_state { "the code and the state" } else { "the code" };
+        audit::note_details(scope);
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        let node = caller.through(&self.0.node);
+        let done = node
+            .roll_back_machine(&name, with_state, last_index, accepts_data_loss)
+            .await
+            .map_err(refused)?;
+        let (module, index, lost_commands) = (done.module.to_string(), done.index.0, done.lost_commands);
+        let lost = lost_commands.map(|count| format!(", commands lost: {count}")).unwrap_or_default();
+        audit::note_details(format_args!("{scope}, to the module {module}{lost}"));
+        Ok(Response::new(v1::RollbackMachineResponse { module, index, lost_commands }))
     }
 }
 
@@ -143,26 +192,34 @@ impl Machines for MachinesService {
         &self,
         request: Request<v1::UpgradeMachineRequest>,
     ) -> GrpcResult<v1::UpgradeMachineResponse> {
-        let caller = Caller::of(request.extensions());
-        let v1::UpgradeMachineRequest { name, module, argument, force, keep_ms, guard_ms, guard_crashes } =
-            request.into_inner();
-        caller.check(&self.0.node, Right::Manage, &name)?;
-        self.check_size("argument", argument.len()).map_err(refused)?;
+        self.upgrade_machine(request, false).await
+    }
+
+    async fn upgrade_with_data_loss(
+        &self,
+        request: Request<v1::UpgradeMachineRequest>,
+    ) -> GrpcResult<v1::UpgradeMachineResponse> {
+        self.upgrade_machine(request, true).await
+    }
+
+    async fn compare_tables(
+        &self,
+        request: Request<v1::CompareTablesRequest>,
+    ) -> GrpcResult<v1::CompareTablesResponse> {
+        let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
+        let v1::CompareTablesRequest { name, module, check_data, rollback } = request.into_inner();
+        caller.check(node, Right::Manage, &name)?;
         let module = self.0.module_digest(&module).await.map_err(refused)?;
-        let forced = if force { ", forced" } else { "" };
-        let kept = keep_ms.map(|keep_ms| format!(", state kept for {keep_ms} ms")).unwrap_or_default();
-        let guarded = if guard_ms > 0 { format!(", guarded for {guard_ms} ms") } else { String::new() };
-        audit::note_details(format_args!("the module {module}{forced}{kept}{guarded}"));
-        let node = caller.through(&self.0.node);
-        if !force {
-            node.check_compatible(&name, module).await.map_err(refused)?;
-            node.check_upgrade(&name, module).await.map_err(refused)?;
-        }
-        let options = UpgradeOptions { keep_ms, guard_ms, guard_crashes };
-        let upgraded = node.upgrade_with(&name, module, argument, options).await.map_err(refused)?;
-        let versions = node.describe_versions(&name, upgraded.index).await;
-        let machine = Some(v1::Machine { versions, ..upgraded.machine.into() });
-        Ok(Response::new(v1::UpgradeMachineResponse { machine, answer: upgraded.answer }))
+        let switch = if rollback { Switch::Rollback } else { Switch::Upgrade };
+        let compared = node.compare_tables(&name, module, switch, check_data).await.map_err(refused)?;
+        Ok(Response::new(v1::CompareTablesResponse {
+            data_losses: compared.losses,
+            index_builds: compared.index_builds,
+            guard_limits: compared.change.guard_limits(),
+            indexes_differ: compared.change.indexes_differ(),
+            has_indexes: compared.change.next.has_indexes(),
+            first_description: compared.change.is_first_description(),
+        }))
     }
 
     async fn history(
@@ -196,17 +253,14 @@ impl Machines for MachinesService {
         &self,
         request: Request<v1::RollbackMachineRequest>,
     ) -> GrpcResult<v1::RollbackMachineResponse> {
-        let caller = Caller::of(request.extensions());
-        let v1::RollbackMachineRequest { name, with_state, last_index } = request.into_inner();
-        let scope = if with_state { "the code and the state" } else { "the code" };
-        audit::note_details(scope);
-        caller.check(&self.0.node, Right::Manage, &name)?;
-        let node = caller.through(&self.0.node);
-        let done = node.roll_back_machine(&name, with_state, last_index).await.map_err(refused)?;
-        let (module, index, lost_commands) = (done.module.to_string(), done.index.0, done.lost_commands);
-        let lost = lost_commands.map(|count| format!(", commands lost: {count}")).unwrap_or_default();
-        audit::note_details(format_args!("{scope}, to the module {module}{lost}"));
-        Ok(Response::new(v1::RollbackMachineResponse { module, index, lost_commands }))
+        self.roll_back_machine(request, false).await
+    }
+
+    async fn rollback_with_data_loss(
+        &self,
+        request: Request<v1::RollbackMachineRequest>,
+    ) -> GrpcResult<v1::RollbackMachineResponse> {
+        self.roll_back_machine(request, true).await
     }
 
     async fn confirm(

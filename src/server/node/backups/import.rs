@@ -203,6 +203,10 @@ impl Backups {
             backups.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
             let mut log = receive_log(applied_state.index, &mut data)?;
             backups.install_state(&header)?;
+            // Only `machine import` names no group. Its file may name any module.
+            if let Some(module) = applied_state.module.filter(|_| saved.group == 0) {
+                backups.check_indexes(group, module)?;
+            }
             let mark = backups.mark(&header, &log, request.keep_history, seen)?;
             let mark = mark.map(|mark| with_accounts(mark, backups.catalog.load().version()));
             backups.write_log(take_over(group, &mut log, replica, mark))?;
@@ -262,6 +266,12 @@ impl Backups {
             }
         }
         Ok(outbox::summary(&*self.context.state.view(header.group))?.is_some())
+    }
+
+    /// Fails unless imported rows have the indexes and counts of their module. Blocks.
+    fn check_indexes(&self, group: GroupId, module: Digest) -> Result<(), Error> {
+        let (view, description) = (self.context.state.view(group), self.module_cache.description(module)?);
+        crate::tables::compare::check_imported_indexes(&*view, description.as_deref())
     }
 
     /// Whether a module can use an outbox. Blocks the first time.

@@ -86,7 +86,8 @@ impl Node {
     /// # Errors
     /// `NotFound` for the machine or the module; `Invalid` if the module has another world, if a replica
     /// cannot compile it, or if it refuses; `Guest` if it traps or uses up its budget; `Unknown` if the
-    /// upgrade may have been applied: the machine's module shows whether it was.
+    /// upgrade may have been applied: the machine's module shows whether it was. `FailedPrecondition` if the
+    /// module describes its tables and tasks, and would lose or hide rows, timers or replies.
     pub async fn upgrade_machine(
         &self,
         name: &str,
@@ -94,6 +95,18 @@ impl Node {
         argument: Bytes,
     ) -> Result<(MachineInfo, Bytes), Error> {
         let upgraded = self.upgrade_with(name, module, argument, UpgradeOptions::default()).await?;
+        Ok((upgraded.machine, upgraded.answer))
+    }
+
+    /// Like [`upgrade_machine`](Node::upgrade_machine), also if the module would lose or hide data.
+    pub async fn upgrade_machine_with_data_loss(
+        &self,
+        name: &str,
+        module: Digest,
+        argument: Bytes,
+    ) -> Result<(MachineInfo, Bytes), Error> {
+        let options = UpgradeOptions { accepts_data_loss: true, ..UpgradeOptions::default() };
+        let upgraded = self.upgrade_with(name, module, argument, options).await?;
         Ok((upgraded.machine, upgraded.answer))
     }
 
@@ -105,7 +118,7 @@ impl Node {
         argument: Bytes,
         options: UpgradeOptions,
     ) -> Result<AppliedUpgrade, Error> {
-        self.parts.machines.upgrade_machine(&self.requester, name, module, argument, options).await
+        Box::pin(self.parts.versions.upgrade(&self.requester, name, module, argument, options)).await
     }
 
     /// Deletes a machine with all its state.

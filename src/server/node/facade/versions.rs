@@ -4,7 +4,8 @@ use super::Node;
 use crate::error::Error;
 use crate::id::{Digest, Index};
 use crate::messages::{ExternalEffects, HistoryEntry, RollbackPreview, VersionStatus};
-use crate::node::upgrades::versions::RolledBack;
+use crate::node::upgrades::versions::{RolledBack, TableComparison};
+use crate::tables::compare::Switch;
 
 /// Histories and rollbacks.
 impl Node {
@@ -38,8 +39,23 @@ impl Node {
         machine: &str,
         with_state: bool,
         last_index: u64,
+        accepts_data_loss: bool,
     ) -> Result<RolledBack, Error> {
-        self.parts.versions.roll_back(&self.requester, machine, with_state, last_index).await
+        self.parts
+            .versions
+            .roll_back(&self.requester, machine, with_state, last_index, accepts_data_loss)
+            .await
+    }
+
+    /// Describes the effects that a change to `module` would have on a machine's tables.
+    pub(crate) async fn compare_tables(
+        &self,
+        machine: &str,
+        module: Digest,
+        switch: Switch,
+        searches_data: bool,
+    ) -> Result<TableComparison, Error> {
+        self.parts.versions.compare_tables(machine, module, switch, searches_data).await
     }
 
     /// The effects that the rollback of a machine's state has had.

@@ -63,7 +63,7 @@ impl Health {
     }
 
     /// `None` on a follower, and if the view cannot be read, which shows elsewhere.
-    fn state_problems(&self, name: &str, open: &OpenMachine) -> Option<[Option<HealthCheck>; 3]> {
+    fn state_problems(&self, name: &str, open: &OpenMachine) -> Option<[Option<HealthCheck>; 4]> {
         if !open.replica.is_leader() || open.has_nothing_to_report() {
             return None;
         }
@@ -73,8 +73,9 @@ impl Health {
         let has_versions = progress_row(&*state.view).ok()?.is_some();
         let machine = UpgradedMachine { name, has_kept_state, has_versions };
         let alarm = safeguards.alarm.as_ref().map(|alarm| machine.alarm(alarm));
+        let indexes = super::indexes::problem(name, &*state.view).ok()?;
         if !has_versions {
-            return Some([alarm, None, None]);
+            return Some([alarm, indexes, None, None]);
         }
         // The search runs the module, so it is made only for a while after the return to a former one.
         let changes = History::read(&*state.view).ok()?.changes;
@@ -82,7 +83,7 @@ impl Health {
         let returned_to =
             state.applied.module.filter(is_former).filter(|_| has_kept_state || alarm.is_some());
         let unreadable = returned_to.and_then(|module| machine.unreadable(open.rows_too_new_for(module)));
-        Some([alarm, unreadable, unconverted(name, unconverted_rows(&*state.view).ok()?)])
+        Some([alarm, indexes, unreadable, unconverted(name, unconverted_rows(&*state.view).ok()?)])
     }
 }
 

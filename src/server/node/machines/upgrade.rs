@@ -8,11 +8,14 @@ use bytes::Bytes;
 use super::{Machines, ended};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index};
-use crate::machine::batch::{Act, Upgrade};
+use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::{HostCode, Outcome};
-use crate::machine::versions::{GUARD_CRASHES_DEFAULT, KEEP_MS_DEFAULT, KEEP_MS_MAX};
-use crate::messages::MachineInfo;
+use crate::machine::versions::{
+    CheckedUpgrade, GUARD_CRASHES_DEFAULT, KEEP_MS_DEFAULT, KEEP_MS_MAX, VersionAct,
+};
+use crate::messages::{MachineInfo, World};
 use crate::node::modules::Quorum;
+use crate::node::replica::machine::Machine;
 use crate::node::replica::registry::Registry;
 use crate::node::requester::Requester;
 
@@ -28,6 +31,8 @@ pub(crate) struct UpgradeOptions {
     pub guard_ms: u64,
     /// The number of crashes at which the guard rolls back; 0 for the default.
     pub guard_crashes: u32,
+    /// Whether to upgrade even if that loses or hides data.
+    pub accepts_data_loss: bool,
 }
 
 impl UpgradeOptions {
@@ -55,17 +60,16 @@ pub(crate) struct AppliedUpgrade {
 }
 
 impl Machines {
-    /// Upgrades a machine to another module, on every replica from the same log index on.
-    pub async fn upgrade_machine(
-        self: &Arc<Self>,
-        requester: &Requester,
+    /// Checks the options of an upgrade, and waits until the replicas have compiled the module.
+    pub async fn prepare_upgrade(
+        &self,
         name: &str,
         module: Digest,
         argument: Bytes,
         options: UpgradeOptions,
-    ) -> Result<AppliedUpgrade, Error> {
+    ) -> Result<(Arc<Machine>, Upgrade), Error> {
         options.check()?;
-        if options != UpgradeOptions::default() {
+        if options.keep_ms.is_some() || options.guard_ms > 0 {
             self.catalog.check_version(ClusterVersion::ROLLBACKS, "kept states and guards").await?;
         }
         let info = self.modules.find_module(module).await?;
@@ -80,26 +84,46 @@ impl Machines {
         }
         // The machine keeps serving meanwhile. A replica that compiled at the upgrade's index would not.
         self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
-        let (machines, group, name) = (self.clone(), found.record.group(), name.to_owned());
-        let (requester, upgrade) = (requester.clone(), self.operation(module, argument, options));
+        Ok((found, self.operation(module, argument, options)))
+    }
+
+    /// Proposes an upgrade. Returns `None` if the machine no longer runs `present`, or has lost the tripwire.
+    pub async fn propose_upgrade(
+        self: &Arc<Self>,
+        requester: &Requester,
+        found: &Machine,
+        upgrade: Upgrade,
+        present: Digest,
+        tripwire: u64,
+    ) -> Result<Option<AppliedUpgrade>, Error> {
+        let module = upgrade.module().ok_or_else(|| Fault::new("an upgrade has no module"))?;
+        let is_checked =
+            found.world == World::Stored && self.catalog.load().version() >= ClusterVersion::TABLES;
+        let present = present.0.to_vec();
+        let operation: Operation = match is_checked {
+            true => VersionAct::Upgrade(Box::new(CheckedUpgrade { upgrade, present, tripwire })).into(),
+            false => Act::Upgrade(upgrade).into(),
+        };
+        let (machines, requester) = (self.clone(), requester.clone());
+        let (group, name) = (found.record.group(), found.record.name.clone());
         // In a task of its own, so that it finishes even if the caller is dropped.
         let upgraded = tokio::spawn(async move {
-            let proposed =
-                machines.router.propose_explained(&requester, group, Act::Upgrade(upgrade).into()).await?;
+            let proposed = machines.router.propose_explained(&requester, group, operation).await?;
             let answer = match proposed.applied.outcome {
                 Outcome::Ok(answer) => answer,
+                Outcome::Host(HostCode::Invalid) if is_checked => return Ok(None),
                 failed => return Err(not_upgraded(&name, failed, proposed.reason)),
             };
             machines.publish_module(&requester, group, module).await;
             let machine = MachineInfo { module, ..machines.find_machine(&name).await? };
-            Ok(AppliedUpgrade { machine, answer, index: proposed.applied.index })
+            Ok(Some(AppliedUpgrade { machine, answer, index: proposed.applied.index }))
         });
         upgraded.await.map_err(|e| Fault::new(format!("upgrading a machine panicked: {e}")))?
     }
 
     fn operation(&self, module: Digest, argument: Bytes, options: UpgradeOptions) -> Upgrade {
         let is_supported = self.catalog.load().version() >= ClusterVersion::ROLLBACKS;
-        let UpgradeOptions { keep_ms, guard_ms, guard_crashes } = options;
+        let UpgradeOptions { keep_ms, guard_ms, guard_crashes, .. } = options;
         let keep_ms = if is_supported { keep_ms.unwrap_or(KEEP_MS_DEFAULT) } else { 0 };
         let has_default = guard_ms > 0 && guard_crashes == 0;
         let guard_crashes = if has_default { GUARD_CRASHES_DEFAULT } else { guard_crashes };
@@ -143,7 +167,12 @@ mod tests {
 
     #[test]
     fn options_over_their_limits_or_without_a_guard_are_refused() {
-        let longest = UpgradeOptions { keep_ms: Some(KEEP_MS_MAX), guard_ms: KEEP_MS_MAX, guard_crashes: 1 };
+        let longest = UpgradeOptions {
+            keep_ms: Some(KEEP_MS_MAX),
+            guard_ms: KEEP_MS_MAX,
+            guard_crashes: 1,
+            accepts_data_loss: false,
+        };
         longest.check().unwrap();
         for (options, field) in [
             (UpgradeOptions { keep_ms: Some(KEEP_MS_MAX + 1), ..longest }, "`keep_ms` is"),

@@ -24,7 +24,7 @@ use crate::machine::resident::{Halt, Reader, Sink};
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
 use crate::machine::versions::Safeguards;
-use crate::machine::view::MemoryView;
+use crate::machine::view::{MemoryView, Table};
 use crate::messages::{
     MachineInfo, OutboxObstacle, OutboxStatus, QueryResponse, ReplicaInfo, UnattendedCrashes, World,
 };
@@ -33,6 +33,7 @@ use crate::node::replica::context::NodeContext;
 use crate::node::replica::stored_queries::StoredQueries;
 use crate::raft::Role;
 use crate::storage::snapshot::{Header, Kind, SnapshotWriter};
+use crate::tables::{PROGRESS_KEY, index_progress};
 use crate::thread_safe::thread_safe;
 use crate::wasm::{EngineSettings, engine, rules};
 
@@ -96,15 +97,18 @@ pub struct OpenMachine {
 }
 
 impl OpenMachine {
-    /// Whether it has no outbox, crash, kept state or alarm. Such a machine is read again only after it has
-    /// changed, so that reports are quick among many idle ones.
+    /// Whether it has no outbox, crash, kept state, alarm or failed index. Such a machine is read again only
+    /// after it has changed, so that reports are quick among many idle ones.
     pub(in crate::node) fn has_nothing_to_report(&self) -> bool {
         let state = self.replica.read_state();
         let (view, index) = (&*state.view, state.applied.index.0);
         let has_nothing = self.nothing_to_report_at.load(Ordering::Relaxed) == index
             || matches!((outbox::summary(view), Crashes::read(view)), (Ok(None), Ok(None)))
                 && Safeguards::read(view)
-                    .is_ok_and(|found| found.alarm.is_none() && found.kept_at(0).is_none());
+                    .is_ok_and(|found| found.alarm.is_none() && found.kept_at(0).is_none())
+                && view.get(Table::Store, PROGRESS_KEY).is_ok_and(|row| {
+                    index_progress(&row.unwrap_or_default()).iter().all(|pass| pass.failed == 0)
+                });
         if has_nothing {
             self.nothing_to_report_at.store(index, Ordering::Relaxed);
         }

@@ -1,7 +1,8 @@
 //! Finds rows whose version is too new for a module, so that a machine does not switch to such a module.
 //!
 //! The row of progress names the tables that have versions. The module itself says which versions it knows:
-//! on an empty store, its library reports those that it declares.
+//! on an empty store, its library reports those that it declares. `tables::compare` replaces this check for
+//! modules that describe their tables.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

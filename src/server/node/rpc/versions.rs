@@ -5,6 +5,7 @@ use prost::{Enumeration, Message};
 use crate::machine::outbox::Accounts;
 use crate::machine::versions::Effects;
 use crate::messages::{HistoryEntry, LostKeys, VersionStatus};
+use crate::tables::compare::Switch;
 
 /// The parameters of [`RpcMethod::Versions`](super::RpcMethod::Versions).
 #[derive(Clone, PartialEq, Message)]
@@ -29,6 +30,36 @@ pub struct VersionsQuery {
     /// Fail if an upgrade to this module would make rows unreadable. Release 0.3.0 ignores it.
     #[prost(string, optional, tag = "7")]
     pub next_module: Option<String>,
+    /// Release 0.3.0 ignores it, and its answer has no `data`.
+    #[prost(message, optional, boxed, tag = "8")]
+    pub data: Option<Box<DataQuery>>,
+}
+
+/// Asks for the effects that a change of module would have on a machine's data.
+#[derive(Clone, PartialEq, Message)]
+pub struct DataQuery {
+    /// The module that has written the data; `None` to assume nothing about it.
+    #[prost(string, optional, tag = "1")]
+    pub present: Option<String>,
+    #[prost(string, tag = "2")]
+    pub next: String,
+    #[prost(enumeration = "Switch", tag = "3")]
+    pub switch: i32,
+    /// Search this page for losses; empty for the first. `None` asks for the indexes to be built.
+    #[prost(bytes = "vec", optional, tag = "4")]
+    pub cursor: Option<Vec<u8>>,
+}
+
+/// The answer to a [`DataQuery`].
+#[derive(Clone, PartialEq, Message)]
+pub struct DataAnswer {
+    #[prost(string, repeated, tag = "1")]
+    pub losses: Vec<String>,
+    /// The cursor of the next page.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub next: Option<Vec<u8>>,
+    #[prost(string, repeated, tag = "3")]
+    pub index_builds: Vec<String>,
 }
 
 /// The step whose effects a [`VersionsQuery`] asks for.
@@ -68,4 +99,6 @@ pub struct VersionsAnswer {
     /// Whether any table has had a version above 1. Release 0.3.0 does not say.
     #[prost(bool, tag = "5")]
     pub has_table_versions: bool,
+    #[prost(message, optional, boxed, tag = "6")]
+    pub data: Option<Box<DataAnswer>>,
 }

@@ -3,9 +3,11 @@
 //! # Layout
 //! - `rehearsals`: tries upgrades on copies of machines; `replays`: records replay files
 //! - `safeguards`: the leader's steps after an upgrade: guards, rollbacks, the deletion of kept states
-//! - `versions`: operators' histories, rollbacks and confirmations of upgrades
+//! - `versions`: operators' upgrades, histories, rollbacks and confirmations
+//! - `schemas`: compares the tables and tasks of two modules
 
 pub(super) mod rehearsals;
 pub(super) mod replays;
 pub(super) mod safeguards;
+mod schemas;
 pub(super) mod versions;

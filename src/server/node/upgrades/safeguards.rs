@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::versions::{CHECKS_MAX, Versions};
 use crate::error::Error;
 use crate::id::{Digest, GroupId};
 use crate::machine::outcome::Outcome;
@@ -23,6 +24,7 @@ use crate::node::replica::machine::Machine;
 use crate::node::replica::registry::Registry;
 use crate::node::requester::Requester;
 use crate::node::router::Router;
+use crate::tables::compare::Switch;
 use crate::thread_safe::thread_safe;
 use crate::time::Clock;
 
@@ -36,10 +38,11 @@ pub(in crate::node) struct SafeguardTasks {
     router: Arc<Router>,
     modules: Arc<Modules>,
     machines: Arc<Machines>,
+    versions: Arc<Versions>,
     running: Mutex<HashSet<GroupId>>,
 }
 
-thread_safe!(SafeguardTasks: context, registry, router, modules, machines, running);
+thread_safe!(SafeguardTasks: context, registry, router, modules, machines, versions, running);
 
 impl SafeguardTasks {
     pub fn new(
@@ -47,6 +50,7 @@ impl SafeguardTasks {
         router: &Arc<Router>,
         modules: &Arc<Modules>,
         machines: &Arc<Machines>,
+        versions: &Arc<Versions>,
     ) -> SafeguardTasks {
         SafeguardTasks {
             context: base.context.clone(),
@@ -54,6 +58,7 @@ impl SafeguardTasks {
             router: router.clone(),
             modules: modules.clone(),
             machines: machines.clone(),
+            versions: versions.clone(),
             running: Mutex::default(),
         }
     }
@@ -106,9 +111,17 @@ impl SafeguardTasks {
             None => Err(Error::NotFound("the machine has no previous module".into())),
         };
         match switched {
-            Err(why @ (Error::NotFound(_) | Error::Invalid(_) | Error::Guest(_))) => {
+            Err(
+                why @ (Error::NotFound(_)
+                | Error::Invalid(_)
+                | Error::Guest(_)
+                | Error::FailedPrecondition(_)),
+            ) => {
                 tracing::error!(machine = name, %why, "the guard cannot return to the previous module");
                 self.router.propose_here(group, &VersionAct::Rollback(failure).into()).await.map(drop)
+            }
+            Err(Error::Fault(_)) if self.context.is_interrupted() => {
+                Err(Error::Unavailable("the node is stopping".into()))
             }
             switched => switched,
         }
@@ -118,33 +131,40 @@ impl SafeguardTasks {
         let (group, name) = (machine.record.group(), &machine.record.name);
         self.modules.find_module(module).await?;
         self.modules.wait_replicas_compiled(module, &machine.record, Quorum::Majority).await?;
-        self.check_readable(machine.clone(), module).await?;
-        let operation = VersionAct::Rollback(Rollback { module: module.0.to_vec(), ..rollback }).into();
-        let applied = self.router.propose_here(group, &operation).await?.applied;
-        let Outcome::Ok(_) = applied.outcome else {
-            // An operator was faster, or the machine has recorded the failure.
-            tracing::warn!(machine = name, outcome = ?applied.outcome, "the guard's rollback had no effect");
-            return Ok(());
-        };
-        tracing::warn!(machine = name, %module, index = %applied.index, "the guard has returned to the \
-            previous module, because the new one crashed");
-        self.machines.note_upgraded(Requester::NONE, group, module).await
+        let replica = &machine.serving()?.replica;
+        let present = replica.read_state().applied.module;
+        let check = self.versions.data_check(machine, present, module, Switch::Guard).await?;
+        if !check.change.is_described() {
+            self.check_readable(machine.clone(), module).await?;
+        }
+        for _ in 0..CHECKS_MAX {
+            let tripwire = self.versions.run_check(&check, false).await?;
+            let operation =
+                VersionAct::Rollback(Rollback { module: module.0.to_vec(), tripwire, ..rollback });
+            let applied = self.router.propose_here(group, &operation.into()).await?.applied;
+            if let Outcome::Ok(_) = applied.outcome {
+                tracing::warn!(machine = name, %module, index = %applied.index, "the guard has returned to \
+                    the previous module, because the new one crashed");
+                return self.machines.note_upgraded(Requester::NONE, group, module).await;
+            }
+            if tripwire == 0 || !Safeguards::read(&*replica.read_state().view)?.has_guard_fired() {
+                // An operator was faster, or the machine has recorded the failure.
+                let outcome = applied.outcome;
+                tracing::warn!(machine = name, ?outcome, "the guard's rollback had no effect");
+                return Ok(());
+            }
+        }
+        Err(check.outdated())
     }
 
-    /// Fails if `module` cannot read the machine's rows: a return to it would stop the whole machine.
+    /// Fails if a module without a description cannot read the machine's rows.
     async fn check_readable(&self, machine: Arc<Machine>, module: Digest) -> Result<(), Error> {
         if progress_row(&*machine.serving()?.replica.read_state().view)?.is_none() {
             return Ok(());
         }
         self.modules.compile_module(self.router.id(), module).await?;
         let search = move || machine.serving()?.rows_too_new_for(module);
-        match background::blocking("examining the versions of tables", search).await? {
-            Ok(None) => Ok(()),
-            Ok(Some(rows)) => Err(Error::Invalid(format!("it cannot read {rows}"))),
-            Err(Error::Fault(_)) if self.context.is_interrupted() => {
-                Err(Error::Unavailable("the node is stopping".into()))
-            }
-            Err(why) => Err(why),
-        }
+        let found = background::blocking("examining the versions of tables", search).await??;
+        found.map_or(Ok(()), |rows| Err(Error::Invalid(format!("it cannot read {rows}"))))
     }
 }

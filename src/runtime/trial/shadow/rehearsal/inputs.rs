@@ -14,6 +14,7 @@ use crate::machine::guest::Input;
 use crate::machine::outbox::{self, Entry, Kind, Origin};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::view::{Table, View};
+use crate::tables::Description;
 use crate::trial::shadow::{InputRecord, ShadowBatch};
 
 /// The longest name of a function that a report quotes.
@@ -30,6 +31,7 @@ pub(super) fn compare(
     before: &Run,
     after: &Run,
     is_typed: bool,
+    description: Option<&Description>,
     report: &mut RehearsalReport,
 ) -> Result<(), Fault> {
     // The last input that wrote each key; `None` if a crash explains the difference.
@@ -49,7 +51,7 @@ pub(super) fn compare(
         if !is_bad {
             report.untried_commands.remove(function_of(record, true));
         }
-        let mut subject = Subject { record, function, report };
+        let mut subject = Subject { record, description, function, report };
         let has_crashed = [pair.0, pair.1].map(|own| own.is_some_and(InputRecord::has_crashed));
         let outcomes = || {
             let text = |own: Option<&InputRecord>, run: &Run| own.map(|own| outcome_text(own, &run.batch));
@@ -74,8 +76,9 @@ pub(super) fn compare(
     for (key, writer) in writers {
         let Some(record) = writer.filter(|_| !super::migration::is_bookkeeping(key)) else { continue };
         let (old, new) = (before.view.get(Table::Store, key)?, after.view.get(Table::Store, key)?);
-        if let Some(fields) = values::compare(old.as_deref(), new.as_deref()) {
-            let mut subject = Subject { record, function: function_of(record, is_typed), report };
+        if let Some(fields) = super::rows::compare(description, key, old.as_deref(), new.as_deref()) {
+            let mut subject =
+                Subject { record, description, function: function_of(record, is_typed), report };
             let values = || (old.as_deref().map(quote), new.as_deref().map(quote));
             subject.add(FindingKind::Key, fields, Some(key), values);
         }
@@ -114,6 +117,7 @@ fn is_of_outbox(record: &InputRecord) -> bool {
 /// The input whose differences are reported.
 struct Subject<'a> {
     record: &'a InputRecord,
+    description: Option<&'a Description>,
     function: &'a str,
     report: &'a mut RehearsalReport,
 }
@@ -135,7 +139,13 @@ impl Subject<'_> {
                 Input::LeaseEnded { lease, .. } => format!("the end of lease {lease}"),
             };
             let (index, input) = (Some(self.record.context.index), Some(input));
-            FindingExample { index, input, key: key.map(quote_key), before, after }
+            FindingExample {
+                index,
+                input,
+                key: key.map(|key| quote_key(key, self.description)),
+                before,
+                after,
+            }
         });
     }
 

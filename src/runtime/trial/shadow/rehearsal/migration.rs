@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use super::inputs::{outcome_text, reason_text};
 use super::report::{FindingExample, FindingKind, MigrationReport, quote, quote_key};
-use super::values::{self, Fields};
+use super::values::Fields;
 use super::{Candidate, StateAt, batch_of};
 use crate::error::{Error, Fault};
 use crate::interface::migrations::{TableMigration, table_migrations};
@@ -15,10 +15,11 @@ use crate::machine::apply::Note;
 use crate::machine::batch::{Act, AppliedState, Operation, Upgrade};
 use crate::machine::guest::Input;
 use crate::machine::lease::LeaseCounts;
-use crate::machine::outbox::{self, Entry, Ids, Kind, MIGRATION_STEP, Origin, Step};
+use crate::machine::outbox::{self, Entry, Ids, Kind, Origin, Step};
 use crate::machine::outcome::Outcome;
 use crate::machine::versions::{PROGRESS_KEYS, progress_row};
 use crate::machine::view::{Table, View};
+use crate::tables::{IndexProgress, PROGRESS_KEY, index_progress};
 use crate::trial::shadow::{InputRecord, Shadow};
 
 /// How far ahead the ids of the migration's timers and leases are.
@@ -55,8 +56,9 @@ pub(super) fn run(
     shadow.apply(shadow.applied().index.next(), &pause(false))?;
     run_timers(&mut shadow, last_id + ID_GAP, &mut report)?;
     shadow.apply(shadow.applied().index.next(), &pause(is_paused))?;
-    compare_rows(&shadow, &*state.view, candidate.is_typed, &mut report)?;
-    if shadow.written(Table::Store).any(|(key, _)| is_bookkeeping(key)) {
+    compare_rows(&shadow, &*state.view, candidate, &mut report)?;
+    report.failure = report.failure.take().or(index_failure(&*shadow.view())?);
+    if shadow.written(Table::Store).any(|(key, _)| PROGRESS_KEYS.contains(&key)) {
         add_unreadable_rows(&*shadow.view(), &mut report)?;
     }
 
@@ -126,13 +128,14 @@ fn next_timer(shadow: &Shadow, after: u64) -> Result<Option<Entry>, Fault> {
 fn compare_rows(
     shadow: &Shadow,
     base: &dyn View,
-    is_typed: bool,
+    candidate: &Candidate,
     report: &mut MigrationReport,
 ) -> Result<(), Fault> {
+    let (is_typed, description) = (candidate.is_typed, candidate.change.next.description.as_deref());
     for (key, after) in shadow.written(Table::Store).filter(|(key, _)| !is_bookkeeping(key)) {
         let before = base.get(Table::Store, key)?;
         let (before, after) = (before.as_deref(), after.map(|value| &value[..]));
-        let Some(fields) = values::compare(before, after) else { continue };
+        let Some(fields) = super::rows::compare(description, key, before, after) else { continue };
         let kind = match (before, after) {
             (None, _) => FindingKind::AddedKey,
             (_, None) => FindingKind::DeletedKey,
@@ -142,7 +145,7 @@ fn compare_rows(
         let table = table.map_or_else(|| "(keys)".into(), |end| quote(&key[..end]));
         report.changed_keys += 1;
         report.findings.add(kind, &table, fields, || FindingExample {
-            key: Some(quote_key(key)),
+            key: Some(quote_key(key, description)),
             before: before.map(quote),
             after: after.map(quote),
             ..FindingExample::default()
@@ -154,7 +157,7 @@ fn compare_rows(
 /// Whether an input is a step of a guest library's migration.
 pub(super) fn is_step(record: &InputRecord) -> bool {
     matches!(record.origin, Origin::Timer(_))
-        && matches!(&record.input, Input::Command(own) if *own == MIGRATION_STEP)
+        && matches!(&record.input, Input::Command(own) if outbox::is_library_step(own))
 }
 
 /// Counts the timers that such steps have set in a batch, and that the upgraded copy will not set: before the
@@ -190,9 +193,24 @@ pub(super) fn skip_ids(shadow: &mut Shadow, count: u64) -> Result<(), Error> {
     shadow.amend(applied, vec![ahead])
 }
 
-/// Whether the key is one in which a guest library records the progress of its migrations.
+/// Whether the key is one in which a guest library keeps an index, a count, or its progress.
 pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
-    PROGRESS_KEYS.contains(&key)
+    let is_derived =
+        ["\0i\0", "\0ready\0", "\0count\0"].iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+    is_derived || key == PROGRESS_KEY || PROGRESS_KEYS.contains(&key)
+}
+
+/// Describes the first table whose indexes have duplicates or failed rows.
+fn index_failure(view: &dyn View) -> Result<Option<String>, Fault> {
+    let passes = index_progress(&view.get(Table::Store, PROGRESS_KEY)?.unwrap_or_default());
+    Ok(passes.iter().find_map(|IndexProgress { table, failed, duplicates, failures, .. }| {
+        let (key, reason) = failures.first()?;
+        let [table, key, reason] = [table, key, reason].map(|text| quote(text.as_bytes()));
+        Some(format!(
+            "the indexes of {table} have failed rows ({failed}) or duplicates ({duplicates}), such as the \
+             row {key}: {reason}"
+        ))
+    }))
 }
 
 /// Reports the rows that the new module's library has skipped.

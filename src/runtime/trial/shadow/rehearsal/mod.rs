@@ -8,12 +8,14 @@
 //! - `migration`: upgrades a shadow, and runs the timers that the upgrade sets
 //! - `inputs`: compares the records of a batch; `values`: compares two values, field by field
 //! - `queries`: compares the answers to queries; `waiting`: tries timers, replies and ends of leases early
+//! - `rows`: has the new module read stored rows, and compares rows as it reads them
 //! - `report`: the findings, as `machine rehearse --json` prints them
 
 mod inputs;
 mod migration;
 mod queries;
 pub mod report;
+mod rows;
 mod values;
 mod waiting;
 
@@ -26,11 +28,12 @@ use self::report::{MigrationReport, RehearsalReport};
 use super::Shadow;
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, Index};
-use crate::interface::Interface;
 use crate::machine::batch::{Act, AppliedState, Batch, Operation};
 use crate::machine::guest::{Components, World};
 use crate::machine::versions::History;
 use crate::machine::view::View;
+use crate::tables::Description;
+use crate::tables::compare::SchemaChange;
 
 /// The upgrade to rehearse.
 pub struct Candidate {
@@ -42,8 +45,8 @@ pub struct Candidate {
     pub user: String,
     /// Whether commands are calls of named functions.
     pub is_typed: bool,
-    /// The interface of the new module, if it has one.
-    pub interface: Option<Arc<Interface>>,
+    /// The interfaces and descriptions of both modules.
+    pub change: SchemaChange,
     /// Queries that clients have sent.
     pub queries: Vec<QuerySample>,
 }
@@ -62,6 +65,8 @@ pub struct ModuleComparison {
     present: Shadow,
     upgraded: Shadow,
     is_typed: bool,
+    /// The tables of the new module.
+    description: Option<Arc<Description>>,
 }
 
 impl Candidate {
@@ -100,8 +105,12 @@ impl Candidate {
         time_ms: u64,
     ) -> Result<(MigrationReport, Option<ModuleComparison>), Error> {
         let (report, upgraded) = migration::run(self, &state, time_ms)?;
-        let compare =
-            |upgraded| ModuleComparison { present: self.shadow(state), upgraded, is_typed: self.is_typed };
+        let compare = |upgraded| ModuleComparison {
+            present: self.shadow(state),
+            upgraded,
+            is_typed: self.is_typed,
+            description: self.change.next.description.clone(),
+        };
         Ok((report, upgraded.map(compare)))
     }
 }
@@ -121,7 +130,7 @@ impl ModuleComparison {
         let done = self.upgraded.apply(index, batch)?;
         migration::skip_ids(&mut self.upgraded, late)?;
         let after = inputs::Run { batch: done, view: self.upgraded.view() };
-        Ok(inputs::compare(&before, &after, self.is_typed, report)?)
+        Ok(inputs::compare(&before, &after, self.is_typed, self.description.as_deref(), report)?)
     }
 
     /// Tries the calls that the log does not have: queries, and the inputs that wait for their time. That
@@ -133,7 +142,8 @@ impl ModuleComparison {
         is_over: &dyn Fn() -> bool,
         report: &mut RehearsalReport,
     ) -> Result<(), Error> {
-        report.queries = Some(queries::compare(&self, candidate, time_ms, is_over)?);
+        let queries = report.queries.insert(queries::compare(&self, candidate, time_ms, is_over)?);
+        rows::read_samples(&self, time_ms, is_over, queries)?;
         report.waiting = Some(waiting::compare(self, time_ms, is_over)?);
         Ok(())
     }

@@ -16,9 +16,10 @@ use super::report::{FindingExample, FindingKind, TriedCalls, quote};
 use super::values::Fields;
 use super::{Candidate, ModuleComparison};
 use crate::error::{Error, Fault};
-use crate::interface::{Function, Sampler, row_key_parts};
+use crate::interface::{Function, Sampler};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::view::{Span, Table, View};
+use crate::tables::{Description, row_key_parts};
 use crate::trial::check::recorder::outcome_of;
 use crate::trial::shadow::ShadowQueries;
 
@@ -91,7 +92,11 @@ pub(super) fn compare(
 }
 
 /// Returns the outcome of a query, and its description.
-fn run(copy: &mut ShadowQueries, query: &QuerySample, time_ms: u64) -> Result<(Outcome, String), Error> {
+pub(super) fn run(
+    copy: &mut ShadowQueries,
+    query: &QuerySample,
+    time_ms: u64,
+) -> Result<(Outcome, String), Error> {
     let (ending, lines) = copy.run(time_ms, (query.user.as_str(), &query.request[..]))?;
     let (outcome, reason) = outcome_of(&ending)?;
     let text = describe_outcome(&outcome, reason.as_deref(), lines.iter());
@@ -100,8 +105,8 @@ fn run(copy: &mut ShadowQueries, query: &QuerySample, time_ms: u64) -> Result<(O
 
 /// Calls of the new interface's queries. Each function has its first call before any has its second.
 fn generate(candidate: &Candidate, view: &dyn View) -> Result<Vec<QuerySample>, Fault> {
-    let Some(interface) = &candidate.interface else { return Ok(Vec::new()) };
-    let mut keys = first_keys(view)?;
+    let Some(interface) = &candidate.change.next.interface else { return Ok(Vec::new()) };
+    let mut keys = first_keys(view, candidate.change.next.description.as_deref())?;
     keys.push(Vec::new());
     let calls =
         keys.iter().flat_map(|key| interface.queries.iter().filter_map(move |query| call_with(query, key)));
@@ -131,7 +136,7 @@ fn call_with(function: &Function, key: &[String]) -> Option<Vec<u8>> {
 }
 
 /// The elements of the first keys of each table.
-fn first_keys(view: &dyn View) -> Result<Vec<Vec<String>>, Fault> {
+fn first_keys(view: &dyn View, description: Option<&Description>) -> Result<Vec<Vec<String>>, Fault> {
     // The keys that begin with a zero belong to the library.
     let (mut keys, mut start) = (Vec::new(), vec![1u8]);
     for _ in 0..TABLES_MAX {
@@ -143,7 +148,7 @@ fn first_keys(view: &dyn View) -> Result<Vec<Vec<String>>, Fault> {
         let Some(first) = page.first() else { break };
         start = first.iter().copied().take_while(|byte| *byte != 0).chain([1]).collect();
         let of_table = page.iter().filter(|key| **key < start);
-        keys.extend(of_table.filter_map(|key| row_key_parts(key)).map(|(_, elements)| elements));
+        keys.extend(of_table.filter_map(|key| row_key_parts(key, description)).map(|(_, elements)| elements));
     }
     Ok(keys)
 }

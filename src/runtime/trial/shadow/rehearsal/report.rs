@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::values::Fields;
-use crate::interface::row_key_text;
+use crate::tables::{Description, row_key_text};
 
 /// A function that takes this many times the fuel is a problem.
 const COST_FACTOR_MIN: u64 = 3;
@@ -33,6 +33,8 @@ pub struct RehearsalReport {
     pub module: String,
     pub stage: RehearsalStage,
     pub breaking_changes: Vec<String>,
+    /// The changes of tables and tasks that would lose or hide data of the present state.
+    pub data_losses: Vec<String>,
     /// The upgrade of the present state.
     pub migration: Option<MigrationReport>,
     /// Queries of the present state. Absent if that step was not reached, and from nodes of release 0.3.0.
@@ -226,6 +228,7 @@ impl RehearsalReport {
         let of_migration =
             |own: &MigrationReport| usize::from(own.failure.is_some()) + own.findings.problems();
         self.breaking_changes.len()
+            + self.data_losses.len()
             + self.migration.as_ref().map_or(0, of_migration)
             + self.queries.iter().chain(&self.waiting).map(|calls| calls.findings.problems()).sum::<usize>()
             + self.findings.problems()
@@ -277,8 +280,8 @@ pub(super) fn quote(bytes: &[u8]) -> String {
 }
 
 /// The beginning of a row's key, as text.
-pub(super) fn quote_key(key: &[u8]) -> String {
-    quote(row_key_text(key).as_ref().map_or(key, String::as_bytes))
+pub(super) fn quote_key(key: &[u8], description: Option<&Description>) -> String {
+    quote(row_key_text(key, description).as_ref().map_or(key, String::as_bytes))
 }
 
 #[cfg(test)]

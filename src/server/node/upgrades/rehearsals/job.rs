@@ -75,6 +75,9 @@ impl RehearsalJob {
     /// cannot go on.
     fn migrate_and_compare(&mut self) -> Result<Option<Copies>, Error> {
         let present = self.present_state()?;
+        let change = &self.candidate.change;
+        self.report.data_losses = change.search(&*present.view, &|| self.is_stopped())?;
+        self.report.data_losses.extend(change.index_obstacle().map(str::to_owned));
         let time_ms = self.context.clock.now().wall_ms;
         let (migration, comparison) = self.candidate.upgrade(present, time_ms)?;
         self.report.migration = Some(migration);

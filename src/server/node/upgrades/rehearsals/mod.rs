@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use self::job::RehearsalJob;
+use super::schemas;
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, NodeId};
 use crate::interface::breaking_changes;
@@ -41,6 +42,7 @@ use crate::node::rpc::{
     RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep, RpcMethod, RpcResult,
     digest_of,
 };
+use crate::tables::compare::Switch;
 use crate::trial::shadow::rehearsal::report::RehearsalReport;
 use crate::trial::shadow::rehearsal::{Candidate, QuerySample};
 
@@ -323,8 +325,9 @@ impl Rehearsals {
         let RehearsalOrder { module, argument, user, follow, queries } = order;
         let module = digest_of(&module)?;
         let present = machine.serving()?.replica.read_state().applied.module.unwrap_or(machine.module);
-        let (before, after) =
-            (self.modules.module_interface(present).await?, self.modules.module_interface(module).await?);
+        let mut change = schemas::compare(&self.modules, Some(present), module, Switch::Upgrade).await?;
+        schemas::allow_undone_values(&self.modules, &machine, &mut change).await?;
+        let (before, after) = (change.present.interface.clone(), change.next.interface.clone());
         let report = RehearsalReport {
             machine: state.machine.clone(),
             node: self.catalog.node_name(self.id),
@@ -353,7 +356,7 @@ impl Rehearsals {
             argument,
             user,
             is_typed: before.is_some(),
-            interface: after,
+            change,
             queries,
         };
         let (context, registry) = (self.context.clone(), self.registry.clone());

@@ -5,8 +5,10 @@
 //!
 //! # Layout
 //! - `reading`: describes the history, the safeguards and the changed keys from a replica's state
+//! - `data`: upgrades a machine, and refuses the changes that would lose its data
 //! - `effects`: the effects of a rollback or a deletion outside the machine
 
+mod data;
 mod effects;
 mod reading;
 
@@ -15,6 +17,8 @@ use std::time::Duration;
 
 use prost::Message;
 
+pub(super) use self::data::CHECKS_MAX;
+pub(crate) use self::data::TableComparison;
 use self::reading::Reading;
 use crate::construct;
 use crate::error::{Error, Fault};
@@ -36,6 +40,7 @@ use crate::node::replica::registry::Registry;
 use crate::node::requester::Requester;
 use crate::node::router::Router;
 use crate::node::rpc::{EffectsOf, RpcMethod, VersionsAnswer, VersionsQuery};
+use crate::tables::compare::Switch;
 use crate::thread_safe::thread_safe;
 
 /// How long the description of a machine waits for a replica. Operators also describe machines without one.
@@ -99,8 +104,12 @@ impl Versions {
         let found = self.find(name).await?;
         let VersionsAnswer { status, has_table_versions, .. } =
             self.read(&found, VersionsQuery::default()).await?;
-        // The upgrade itself refuses a module of another world.
-        if has_table_versions && self.modules.find_module(module).await?.world == found.world {
+        // The upgrade itself refuses a module of another world, and checks the tables of described ones.
+        if has_table_versions
+            && self.modules.find_module(module).await?.world == found.world
+            && self.modules.description(module).await?.is_none()
+            && self.modules.description(digest(&status.module)?).await?.is_none()
+        {
             self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
             let next_module = Some(module.to_string());
             self.read(&found, VersionsQuery { next_module, ..VersionsQuery::default() }).await?;
@@ -154,6 +163,7 @@ impl Versions {
         name: &str,
         with_state: bool,
         last_index: u64,
+        accepts_data_loss: bool,
     ) -> Result<RolledBack, Error> {
         let found = self.find(name).await?;
         let seen = self.read_history(&found).await?;
@@ -163,27 +173,48 @@ impl Versions {
         let module = self.target(name, &seen.status, with_state).await?.digest;
         // The machine keeps serving meanwhile. A replica that compiled at the rollback's index would not.
         self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
-        if !with_state {
+        let present = Some(digest(&seen.status.module)?);
+        let check = self.data_check(&found, present, module, Switch::Rollback).await?;
+        if !with_state && !accepts_data_loss && !check.change.is_described() {
             self.read(&found, VersionsQuery { checks_rows: true, ..VersionsQuery::default() }).await?;
         }
         let is_kv = builtin::is_kv(&self.catalog.load(), module);
-        let rollback =
-            Rollback { module: module.0.to_vec(), last_index, with_state, is_kv, ..Rollback::default() };
-        let (versions, requester) = (self.clone(), requester.clone());
-        // In a task of its own, so that the catalog learns of it even if the caller is dropped.
-        let task = tokio::spawn(async move { versions.propose(&requester, &found, module, rollback).await });
-        task.await.map_err(|e| Fault::new(format!("rolling a machine back panicked: {e}")))?
+        for _ in 0..CHECKS_MAX {
+            let tripwire = if with_state { 0 } else { self.run_check(&check, accepts_data_loss).await? };
+            let rollback = Rollback {
+                module: module.0.to_vec(),
+                last_index,
+                with_state,
+                is_kv,
+                by_guard: false,
+                tripwire,
+            };
+            let (versions, sender, machine) = (self.clone(), requester.clone(), found.clone());
+            // In a task of its own, so that the catalog learns of it even if the caller is dropped.
+            let task =
+                tokio::spawn(async move { versions.propose(&sender, &machine, module, rollback).await });
+            let ended =
+                task.await.map_err(|e| Fault::new(format!("rolling a machine back panicked: {e}")))?;
+            if let Some(done) = ended? {
+                return Ok(done);
+            }
+            if tripwire == 0 || self.read_history(&found).await?.status.last_index != last_index {
+                return self.find_earlier_attempt(requester, &found, with_state, last_index).await;
+            }
+        }
+        Err(check.outdated())
     }
 
+    /// Returns `None` if the rollback no longer fits the machine.
     async fn propose(
         &self,
         requester: &Requester,
         machine: &Arc<Machine>,
         module: Digest,
         rollback: Rollback,
-    ) -> Result<RolledBack, Error> {
+    ) -> Result<Option<RolledBack>, Error> {
         let (name, group) = (&machine.record.name, machine.record.group());
-        let Rollback { with_state, last_index, .. } = rollback;
+        let with_state = rollback.with_state;
         let operation = VersionAct::Rollback(rollback).into();
         let proposed = self.router.propose_explained(requester, group, operation).await?;
         match proposed.applied.outcome {
@@ -192,11 +223,9 @@ impl Versions {
                 let kept = KeptState::decode(answer)
                     .map_err(|why| Error::Unknown(format!("cannot decode the rollback's answer: {why}")))?;
                 let lost_commands = with_state.then_some(kept.commands);
-                Ok(RolledBack { module, index: proposed.applied.index, lost_commands })
+                Ok(Some(RolledBack { module, index: proposed.applied.index, lost_commands }))
             }
-            Outcome::Host(HostCode::Invalid) => {
-                self.find_earlier_attempt(requester, machine, with_state, last_index).await
-            }
+            Outcome::Host(HostCode::Invalid) => Ok(None),
             Outcome::Host(code) => Err(Error::Guest(format!(
                 "the machine {name:?} keeps its present module and state, because the rollback {}",
                 ended(code, proposed.reason)
@@ -318,6 +347,10 @@ impl Versions {
         self.router
             .wait_consistent(replica, query.min_index.map_or(Consistency::Linearizable, local))
             .await?;
+        if let Some(data) = &query.data {
+            let data = Box::pin(self.read_data_here(machine.clone(), (**data).clone())).await?;
+            return Ok(VersionsAnswer { data: Some(Box::new(data)), ..VersionsAnswer::default() });
+        }
         if query.checks_rows {
             let machine = machine.clone();
             background::blocking("examining the versions of tables", move || check_rows(&machine)).await??;

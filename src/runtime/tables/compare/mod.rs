@@ -1,0 +1,151 @@
+//! Finds the changes of a module that would lose or hide rows, or orphan waiting timers and replies.
+//!
+//! Comparing two descriptions gives hazards: each selects the data that one change would harm. A hazard is a
+//! loss only if the machine has such data. No text quotes a key or a value.
+//!
+//! # Layout
+//! - `hazard`: one change, with the test for its data
+//! - `declarations`: compares tables and tasks; `types`: compares their types
+//! - `search`: looks for the data of hazards, a page at a time
+//! - `indexes`: compares indexes and counts
+
+mod declarations;
+mod hazard;
+mod indexes;
+mod search;
+#[cfg(test)]
+mod tests;
+mod types;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use self::hazard::{DataKind, Effect, Evidence, Hazard};
+pub use self::indexes::{check_imported_indexes, index_builds};
+use super::Description;
+use crate::interface::{self, Interface};
+use crate::machine::versions::WritePattern;
+
+/// The most losses that are named.
+pub const LOSSES_MAX: usize = 100;
+/// Instead of more patterns, a tripwire selects all writes.
+const PATTERNS_MAX: usize = 64;
+
+/// All that a module declares about its data. The interface counts because a timer may name a command.
+#[derive(Clone, Debug, Default)]
+pub struct Schema {
+    pub description: Option<Arc<Description>>,
+    pub interface: Option<Arc<Interface>>,
+}
+
+impl Schema {
+    /// Reads both sections of a component.
+    pub fn of(component: &[u8]) -> Result<Schema, String> {
+        Ok(Schema {
+            description: super::section::read(component)?.map(Arc::new),
+            interface: interface::section::read(component)?.map(Arc::new),
+        })
+    }
+
+    pub fn has_indexes(&self) -> bool {
+        self.description.as_ref().is_some_and(|description| description.has_indexes_or_counts())
+    }
+}
+
+/// The ways in which a machine keeps its state and changes its module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum Switch {
+    Upgrade = 0,
+    /// Values that only the previous module knows may return.
+    Rollback = 1,
+    /// Also hides the fields and tables that the upgrade has added, or most upgrades could have no guard.
+    Guard = 2,
+}
+
+/// The hazards of a switch from one module to another.
+pub struct SchemaChange {
+    pub present: Schema,
+    pub next: Schema,
+    pub switch: Switch,
+    hazards: Vec<Hazard>,
+}
+
+impl SchemaChange {
+    pub fn new(present: &Schema, next: &Schema, switch: Switch) -> SchemaChange {
+        let mut hazards = declarations::hazards(present, next, switch);
+        hazards.retain(|hazard| match switch {
+            Switch::Upgrade => true,
+            Switch::Rollback => hazard.effect != Effect::Stale,
+            Switch::Guard => hazard.effect == Effect::Unreadable,
+        });
+        SchemaChange { present: present.clone(), next: next.clone(), switch, hazards }
+    }
+
+    /// Lets the values return that a module has written before it was rolled back, if they still fit.
+    pub fn allow_values_of(&mut self, undone: &Schema) {
+        let others = declarations::hazards(undone, &self.next, Switch::Upgrade);
+        self.hazards
+            .retain(|own| own.effect != Effect::Stale || others.iter().any(|other| own.overlaps(other)));
+    }
+
+    /// Whether either module has a description.
+    pub fn is_described(&self) -> bool {
+        self.present.description.is_some() || self.next.description.is_some()
+    }
+
+    /// Whether only the next module has one, so that all data must be checked against it.
+    pub fn is_first_description(&self) -> bool {
+        self.present.description.is_none() && self.next.description.is_some()
+    }
+
+    /// The losses of a machine that has all data that the present module can read.
+    pub fn possible_losses(&self) -> Vec<String> {
+        self.texts(|hazard| hazard.evidence >= Evidence::Read)
+    }
+
+    /// The losses that the present module can cause with its next write.
+    pub fn imminent_losses(&self) -> Vec<String> {
+        self.texts(|hazard| hazard.evidence == Evidence::Written)
+    }
+
+    /// The writes that outdate a search of the data.
+    pub fn write_patterns(&self) -> Vec<WritePattern> {
+        // A failed entry that is retried moves to a part of the outbox that was already searched.
+        let may_appear = |hazard: &&Hazard| match hazard.kind {
+            DataKind::Rows { .. } => hazard.evidence == Evidence::Written,
+            DataKind::Calls(_) => !self.is_first_description(),
+        };
+        let patterns = BTreeSet::from_iter(self.hazards.iter().filter(may_appear).map(Hazard::pattern));
+        if patterns.len() > PATTERNS_MAX {
+            return [None, Some(Vec::new())]
+                .map(|key_prefix| WritePattern { key_prefix, part: vec![] })
+                .into();
+        }
+        patterns.into_iter().collect()
+    }
+
+    /// The cases in which a guard would not undo this upgrade, or would hide data.
+    pub fn guard_limits(&self) -> Vec<String> {
+        let back = SchemaChange::new(&self.next, &self.present, Switch::Rollback);
+        let mut lines = Vec::new();
+        if self.is_first_description() {
+            lines.push("it checks only versions and renames: the previous module has no description".into());
+        }
+        for (effect, rule) in [
+            (Effect::Unreadable, "it does not return once there is such data"),
+            (Effect::Hidden, "its return hides such data"),
+        ] {
+            let texts = back.texts(|hazard| hazard.evidence == Evidence::Written && hazard.effect == effect);
+            lines.extend(texts.iter().map(|text| format!("{rule}: {text}")));
+        }
+        lines.truncate(LOSSES_MAX);
+        lines
+    }
+
+    fn texts(&self, is_wanted: impl Fn(&Hazard) -> bool) -> Vec<String> {
+        let wanted = self.hazards.iter().filter(|hazard| is_wanted(hazard));
+        let texts = BTreeSet::from_iter(wanted.map(|hazard| hazard.text(self.switch, "")));
+        texts.into_iter().take(LOSSES_MAX).collect()
+    }
+}

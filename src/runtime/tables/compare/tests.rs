@@ -1,0 +1,155 @@
+//! Examples of changes with the data that they harm or leave alone. `properties` generates further ones.
+
+mod model;
+mod properties;
+
+use prost::Message;
+
+use super::*;
+use crate::machine::outbox::{Entry, Kind};
+use crate::machine::view::{MemoryView, Table};
+
+/// Single quotes stand for double ones.
+fn schema(members: &str) -> Schema {
+    let json = format!("{{'format':1,{members}}}").replace('\'', "\"");
+    let description = Description::parse(&json).unwrap_or_else(|why| panic!("{why}: {json}"));
+    Schema { description: Some(Arc::new(description)), interface: None }
+}
+
+fn row_key(number: usize) -> Vec<u8> {
+    [&b"t\0"[..], &(number as u64).to_be_bytes()].concat()
+}
+
+fn view_of(rows: impl IntoIterator<Item = impl ToString>) -> MemoryView {
+    let mut view = MemoryView::default();
+    for (number, row) in rows.into_iter().enumerate() {
+        view.put(Table::Store, row_key(number), Some(row.to_string().replace('\'', "\"").into()));
+    }
+    view
+}
+
+fn losses(old: &Schema, new: &Schema, switch: Switch, view: &MemoryView) -> String {
+    SchemaChange::new(old, new, switch).search(view, &|| false).unwrap().join("\n")
+}
+
+#[track_caller]
+fn assert_names(found: &str, expected: &str) {
+    assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found:?}: {expected:?}");
+}
+
+const TABLE: &str = "'tables':[{'name':'t','key':'u64','indexes':[{'fields':['x']}],'versions':[\
+    {'version':1,'type':'u8'},{'version':2,'type':{'record':[{'name':'x','type':'f32'}]}}]}]";
+
+#[test]
+fn changes_of_a_table_are_losses_only_with_rows_that_they_harm() {
+    let (old, new) = (["7"], ["v2:{'x':1}"]);
+    for (from, to, rows, expected) in [
+        ("'u64'", "'s64'", new, "has the key s64 instead of u64"),
+        ("'u64'", "'string'", new, "has the key string"),
+        ("'u64'", "'u8'", new, ""),
+        ("'t'", "'u'", new, "table `t`: the new module lacks this table"),
+        ("'t'", "'u','formerly':'t'", new, ""),
+        ("'t'", "'t','formerly':'s'", new, "does not read the rows of `t`"),
+        ("{'version':1,'type':'u8'},", "", old, "at version 1: the new module cannot read"),
+        ("{'version':1,'type':'u8'},", "", new, ""),
+        ("'u8'", "'bool'", old, "has bool instead of u8"),
+        ("'u8'", "'bool'", new, ""),
+        ("'f32'", "'f64'", new, "another type of float in the index by x"),
+    ] {
+        let (before, after) = (schema(TABLE), schema(&TABLE.replace(from, to)));
+        assert_names(&losses(&before, &after, Switch::Upgrade, &view_of(rows)), expected);
+        assert_names(&losses(&before, &after, Switch::Upgrade, &MemoryView::default()), "");
+    }
+    let narrow = schema(&TABLE.replace("'u64'", "'u8'"));
+    assert_names(&losses(&schema(TABLE), &narrow, Switch::Upgrade, &view_of(["7"; 257])), "has the key u8");
+}
+
+#[test]
+fn a_first_description_is_checked_against_all_rows() {
+    for (key, row, expected) in [
+        (row_key(99), r#"v2:{"x":1}"#, ""),
+        (b"raw".to_vec(), "7", ""),
+        (b"\0id\0t".to_vec(), "7", ""),
+        (b"u\0a".to_vec(), "7", "table `u`: the new module lacks this table"),
+        (b"t\0a\0\x01".to_vec(), "7", "has the key u64"),
+        (row_key(99), "v3:7", "lacks the version"),
+        (row_key(99), "{", "has u8"),
+        (row_key(99), "v2:{}", "x: the new module requires this field"),
+        (row_key(99), r#"v2:{"x":1,"y":2}"#, "lacks the field `y`"),
+    ] {
+        let mut view = view_of(["7"; 50]);
+        view.put(Table::Store, key, Some(row.into()));
+        assert_names(&losses(&Schema::default(), &schema(TABLE), Switch::Upgrade, &view), expected);
+    }
+}
+
+#[test]
+fn timers_and_replies_need_their_tasks_and_commands() {
+    const TASK: &str = "'tasks':[{'name':'close','parameters':[{'name':'id','type':'u8'}]}]";
+    let call = r#"{"close":{"id":1}}"#;
+    let timer = Entry { id: 9, payload: call.into(), ..Entry::default() };
+    let message = Entry { id: 9, kind: Kind::Message as i32, reply: Some(call.into()), ..Entry::default() };
+    let wit = "package a:b; interface commands { close: func(id: u8); }";
+    let command =
+        Schema { interface: Some(Arc::new(Interface::parse(wit).unwrap())), ..schema("'tasks':[]") };
+    for (prefix, entry) in [(b"Oe", &timer), (b"Of", &timer), (b"Oe", &message)] {
+        let mut view = MemoryView::default();
+        for entry in [&Entry { id: 1, ..Entry::default() }, entry] {
+            let key = [&prefix[..], &entry.id.to_be_bytes()].concat();
+            view.put(Table::Leases, key, Some(entry.encode_to_vec().into()));
+        }
+        for (from, to, expected) in [
+            ("'close'", "'end'", "for `close`: the new module lacks this task"),
+            ("'close'", "'end','formerly':['close']", ""),
+            ("'id'", "'lot'", "lot: the new module requires this field"),
+            ("'id'", "'lot','default':1", "the new module lacks th"),
+            ("'id'", "'lot','formerly':['id']", ""),
+            ("'u8'", "'string'", "has string"),
+        ] {
+            for old in [&schema(TASK), &command, &Schema::default()] {
+                let new = schema(&TASK.replace(from, to));
+                assert_names(&losses(old, &new, Switch::Upgrade, &view), expected);
+                assert_names(&losses(old, &new, Switch::Upgrade, &MemoryView::default()), "");
+            }
+        }
+        let renamed = schema(&TASK.replace("'close'", "'close','formerly':['end']"));
+        assert_names(&losses(&renamed, &Schema::default(), Switch::Guard, &view), "lacks this task");
+        assert_names(&losses(&schema(TASK), &Schema::default(), Switch::Guard, &view), "");
+    }
+}
+
+#[test]
+fn a_guard_may_hide_an_added_field_and_the_next_upgrade_may_bring_it_back() {
+    let with = |ty: &str| {
+        schema(&TABLE.replace("'f32'}", &format!("'f32'}},{{'name':'y','type':{{'option':{ty}}}}}")))
+    };
+    let (first, second, view) = (schema(TABLE), with("'u8'"), view_of(["v2:{'x':1,'y':2}"]));
+    assert_names(
+        &losses(&second, &first, Switch::Rollback, &view),
+        "y: the previous module lacks this field",
+    );
+    assert_names(&losses(&second, &first, Switch::Guard, &view), "");
+    assert_names(&losses(&first, &second, Switch::Upgrade, &view), "an earlier module left under `y`");
+    for (next, count) in [(with("'u16'"), 0), (with("'bool'"), 1)] {
+        let mut change = SchemaChange::new(&first, &next, Switch::Upgrade);
+        change.allow_values_of(&second);
+        assert_eq!(change.search(&view, &|| false).unwrap().len(), count);
+    }
+}
+
+#[test]
+fn only_an_upgrade_to_a_described_module_changes_indexes() {
+    let is_refused =
+        |next: &Schema, switch| SchemaChange::new(&schema(TABLE), next, switch).index_obstacle().is_some();
+    for (from, to, differs) in [
+        ("['x']", "['x'],'unique':true", true),
+        ("'u64'", "'u64','counted':true", true),
+        ("'t'", "'u','formerly':'t'", false),
+    ] {
+        let next = schema(&TABLE.replace(from, to));
+        let refused =
+            [Switch::Upgrade, Switch::Rollback, Switch::Guard].map(|switch| is_refused(&next, switch));
+        assert_eq!(refused, [false, differs, differs], "{to}");
+    }
+    assert!(is_refused(&Schema::default(), Switch::Upgrade));
+}

@@ -1,0 +1,99 @@
+//! Has the new module read stored rows, and compares rows as that module reads them.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use serde_json::Value;
+
+use super::ModuleComparison;
+use super::queries::{self, QuerySample};
+use super::report::{FindingExample, FindingKind, TriedCalls, quote};
+use super::values::{self, Fields};
+use crate::error::{Error, Fault};
+use crate::interface::json_string;
+use crate::interface::migrations::split_version;
+use crate::machine::outcome::Outcome;
+use crate::machine::table_editor;
+use crate::machine::view::{Direction, Span, Table, View};
+use crate::tables::{Description, TableDescription};
+
+/// This many rows are read at each end of a table. A long migration has not reached the last ones.
+const SAMPLED_ROWS: usize = 100;
+
+/// Reads the first and the last rows of each table with `$get`, until `is_over`.
+pub(super) fn read_samples(
+    copies: &ModuleComparison,
+    time_ms: u64,
+    is_over: &dyn Fn() -> bool,
+    report: &mut TriedCalls,
+) -> Result<(), Error> {
+    let Some(description) = copies.description.as_ref().filter(|own| own.is_editable) else { return Ok(()) };
+    let mut upgraded = copies.upgraded.queries();
+    for table in &description.tables {
+        for key in sampled_keys(&*copies.upgraded.view(), table)? {
+            if is_over() {
+                report.untried += 1;
+                continue;
+            }
+            let request = format!(r#"{{"$get":{{"table":{},"keys":[{key}]}}}}"#, json_string(&table.name));
+            let query = QuerySample { user: table_editor::USER.into(), request: request.into() };
+            report.tried += 1;
+            let reason = match queries::run(&mut upgraded, &query, time_ms)? {
+                (Outcome::Ok(answer), _) => {
+                    let rows: Value = serde_json::from_slice(&answer).unwrap_or_default();
+                    rows[0]["err"].as_str().map(|reason| quote(reason.as_bytes()))
+                }
+                (_, text) => Some(text),
+            };
+            if reason.is_some() {
+                let example = || FindingExample {
+                    key: Some(quote(key.as_bytes())),
+                    after: reason,
+                    ..FindingExample::default()
+                };
+                report.findings.add(
+                    FindingKind::Unreadable,
+                    &quote(table.name.as_bytes()),
+                    Fields::whole(),
+                    example,
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+fn sampled_keys(view: &dyn View, table: &TableDescription) -> Result<BTreeSet<String>, Fault> {
+    let (start, end) = (table.row_prefix(), [table.stored_name().as_bytes(), &[1]].concat());
+    let mut keys = BTreeSet::new();
+    for direction in [Direction::Forward, Direction::Backward] {
+        let mut rows = 0;
+        view.scan(Table::Store, Span { start: &start, end: Some(&end) }, direction, &mut |key, _| {
+            keys.extend(table.key.decode_key(&key[start.len()..]));
+            rows += 1;
+            if rows < SAMPLED_ROWS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+    }
+    Ok(keys)
+}
+
+/// The differences between two rows that may be absent. A renamed field or a wider type is none.
+pub(super) fn compare(
+    description: Option<&Description>,
+    key: &[u8],
+    before: Option<&[u8]>,
+    after: Option<&[u8]>,
+) -> Option<Fields> {
+    let fields = values::compare(before, after)?;
+    let read = |row: Option<&[u8]>| {
+        let table = description?.stored_table(str::from_utf8(key.split(|byte| *byte == 0).next()?).ok()?)?;
+        let (version, json) = split_version(row?);
+        table.value().canonical(str::from_utf8(json).ok()?).ok().filter(|_| version == table.version())
+    };
+    match (read(before), read(after)) {
+        (Some(before), Some(after)) if !fields.is_harmless() => {
+            values::compare(Some(before.as_bytes()), Some(after.as_bytes()))
+        }
+        _ => Some(fields),
+    }
+}

@@ -1,0 +1,256 @@
+//! Refuses the upgrades and rollbacks that would lose or hide a machine's data.
+//!
+//! A replica searches the data page by page, while the machine keeps working. A tripwire in the machine
+//! notices the writes that the search may have missed, and the change is then checked again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Versions, digest};
+use crate::error::Error;
+use crate::id::{ClusterVersion, Digest};
+use crate::machine::outcome::Outcome;
+use crate::machine::versions::{Tripwire, VersionAct, progress_row, rolling_back};
+use crate::messages::World;
+use crate::node::background;
+use crate::node::machines::{AppliedUpgrade, UpgradeOptions};
+use crate::node::replica::machine::Machine;
+use crate::node::requester::Requester;
+use crate::node::rpc::{DataAnswer, DataQuery, VersionsQuery};
+use crate::node::upgrades::schemas;
+use crate::tables::compare::{LOSSES_MAX, SchemaChange, Switch, index_builds};
+
+/// How often a change is checked before it is refused, because writes keep outdating the check.
+pub(in crate::node) const CHECKS_MAX: usize = 3;
+
+/// The check of one change of a machine's module.
+pub(in crate::node) struct DataCheck {
+    machine: Arc<Machine>,
+    query: DataQuery,
+    pub change: SchemaChange,
+}
+
+/// The effects that a change of module would have on a machine's tables.
+pub(crate) struct TableComparison {
+    pub change: SchemaChange,
+    pub losses: Vec<String>,
+    pub index_builds: Vec<String>,
+}
+
+impl DataCheck {
+    fn refusal(&self, reason: &str) -> Error {
+        let verb = if self.change.switch == Switch::Upgrade { "upgraded" } else { "rolled back" };
+        let name = &self.machine.record.name;
+        Error::FailedPrecondition(format!("the machine {name:?} was not {verb}, because {reason}"))
+    }
+
+    fn refusal_for(&self, reason: &str, losses: &[String]) -> Error {
+        let remedy = match self.change.switch {
+            Switch::Upgrade => "`--accept-data-loss` upgrades nevertheless",
+            Switch::Rollback => {
+                "Upgrade to a corrected module, or add `--state`. `--accept-data-loss` rolls back anyway"
+            }
+            Switch::Guard => "Upgrade to a corrected module, or roll back with `--state`",
+        };
+        let lines: String = losses.iter().map(|loss| format!("\n  {loss}")).collect();
+        self.refusal(&format!("{reason}:{}\n{remedy}", first_lines(&lines)))
+    }
+
+    /// The error after the last check was outdated.
+    pub fn outdated(&self) -> Error {
+        let reason = format!("it wrote rows or timers that may be lost during each of {CHECKS_MAX} checks");
+        self.refusal_for(&reason, &self.change.imminent_losses())
+    }
+
+    fn check_indexes(&self) -> Result<(), Error> {
+        let state = if self.change.switch == Switch::Upgrade { "" } else { ", or roll back with `--state`" };
+        self.change
+            .index_obstacle()
+            .map_or(Ok(()), |obstacle| Err(self.refusal(&format!("{obstacle}{state}"))))
+    }
+}
+
+/// Shortens a list for an error, which gRPC sends in a header.
+fn first_lines(lines: &str) -> String {
+    const BYTES_MAX: usize = 1_600;
+    if lines.len() <= BYTES_MAX {
+        return lines.to_owned();
+    }
+    let (first, rest) =
+        lines.split_at(lines[..lines.floor_char_boundary(BYTES_MAX)].rfind('\n').unwrap_or(0));
+    format!("{first}\n  and {} more, which `statehouse machine rehearse` lists", rest.matches('\n').count())
+}
+
+impl Versions {
+    /// Upgrades a machine to another module, on every replica from the same log index on.
+    pub async fn upgrade(
+        &self,
+        requester: &Requester,
+        name: &str,
+        module: Digest,
+        argument: Bytes,
+        options: UpgradeOptions,
+    ) -> Result<AppliedUpgrade, Error> {
+        let (found, upgrade) = self.machines.prepare_upgrade(name, module, argument, options).await?;
+        let mut check = self.data_check(&found, Some(found.module), module, Switch::Upgrade).await?;
+        let mut present = found.module;
+        for attempt in 0..CHECKS_MAX {
+            if attempt > 0 || check.change.is_described() {
+                present = self.present_module(&found).await?;
+                check = self.data_check(&found, Some(present), module, Switch::Upgrade).await?;
+            }
+            let tripwire = self.run_check(&check, options.accepts_data_loss).await?;
+            let proposed =
+                self.machines.propose_upgrade(requester, &found, upgrade.clone(), present, tripwire);
+            if let Some(applied) = proposed.await? {
+                return Ok(applied);
+            }
+        }
+        match self.present_module(&found).await? == present && check.change.is_described() {
+            true => Err(check.outdated()),
+            false => Err(check.refusal("other changes of its module came in between: try again")),
+        }
+    }
+
+    /// Describes a change without making it. The data of the module that runs is checked against that module.
+    pub async fn compare_tables(
+        &self,
+        name: &str,
+        module: Digest,
+        switch: Switch,
+        searches_data: bool,
+    ) -> Result<TableComparison, Error> {
+        self.modules.find_module(module).await?;
+        let found = self.router.find_ready(name).await?;
+        let mut check = self.data_check(&found, Some(found.module), module, switch).await?;
+        let (mut losses, mut index_builds) = (Vec::new(), Vec::new());
+        if check.change.is_described() {
+            let present = self.present_module(&found).await?;
+            check = self.data_check(&found, Some(present), module, switch).await?;
+            check.check_indexes()?;
+            if searches_data {
+                let other = Some(present).filter(|present| *present != module);
+                losses = self.losses(&self.data_check(&found, other, module, switch).await?).await?;
+            }
+        }
+        if check.change.next.has_indexes() {
+            index_builds = self.read_data(&check, None).await?.unwrap_or_default().index_builds;
+        }
+        Ok(TableComparison { change: check.change, losses, index_builds })
+    }
+
+    /// The module after all changes that were acknowledged.
+    async fn present_module(&self, machine: &Machine) -> Result<Digest, Error> {
+        if self.catalog.load().version() < ClusterVersion::ROLLBACKS {
+            return Ok(machine.module);
+        }
+        let status = self.read(machine, VersionsQuery::default()).await?.status;
+        if status.rolling_back { Err(rolling_back()) } else { digest(&status.module) }
+    }
+
+    /// Compares two modules. Without `present`, nothing is assumed about the data.
+    pub async fn data_check(
+        &self,
+        machine: &Arc<Machine>,
+        present: Option<Digest>,
+        next: Digest,
+        switch: Switch,
+    ) -> Result<DataCheck, Error> {
+        let change = schemas::compare(&self.modules, present, next, switch).await?;
+        let (present, next) = (present.map(|present| present.to_string()), next.to_string());
+        let query = DataQuery { present, next, switch: switch as i32, cursor: None };
+        Ok(DataCheck { machine: machine.clone(), query, change })
+    }
+
+    /// Fails if a change would lose data. Returns the index of the tripwire that it depends on, or 0.
+    pub async fn run_check(&self, check: &DataCheck, accepts_data_loss: bool) -> Result<u64, Error> {
+        check.check_indexes()?;
+        if accepts_data_loss || !check.change.is_described() {
+            return Ok(0);
+        }
+        let (patterns, mut tripwire) = (check.change.write_patterns(), 0);
+        if !patterns.is_empty() && self.has_tripwires(&check.machine) {
+            let operation = VersionAct::Tripwire(Tripwire { patterns, ..Tripwire::default() }).into();
+            let proposed = self.router.propose(Requester::NONE, check.machine.record.group(), operation);
+            let applied = proposed.await.map_err(|why| match why {
+                Error::Unknown(why) => Error::Unavailable(format!("the data was not checked: {why}")),
+                why => why,
+            })?;
+            let Outcome::Ok(_) = applied.outcome else { return Err(rolling_back()) };
+            tripwire = applied.index.0;
+        }
+        let losses = self.losses(check).await?;
+        match losses.is_empty() {
+            true => Ok(tripwire),
+            false => Err(check.refusal_for("that would lose or hide data", &losses)),
+        }
+    }
+
+    fn has_tripwires(&self, machine: &Machine) -> bool {
+        machine.world == World::Stored && self.catalog.load().version() >= ClusterVersion::TABLES
+    }
+
+    async fn losses(&self, check: &DataCheck) -> Result<Vec<String>, Error> {
+        let (mut losses, mut cursor) = (BTreeSet::new(), Some(Vec::new()));
+        if !self.has_tripwires(&check.machine) {
+            losses.extend(check.change.imminent_losses());
+        }
+        while cursor.is_some() && losses.len() < LOSSES_MAX {
+            let Some(page) = self.read_data(check, cursor).await? else {
+                return Ok(check.change.possible_losses());
+            };
+            losses.extend(page.losses);
+            cursor = page.next;
+        }
+        Ok(losses.into_iter().take(LOSSES_MAX).collect())
+    }
+
+    /// `None` if the replica is of an earlier release.
+    async fn read_data(
+        &self,
+        check: &DataCheck,
+        cursor: Option<Vec<u8>>,
+    ) -> Result<Option<DataAnswer>, Error> {
+        if self.catalog.load().version() < ClusterVersion::ROLLBACKS {
+            return Ok(None);
+        }
+        let data = Some(Box::new(DataQuery { cursor, ..check.query.clone() }));
+        let answer = self.read(&check.machine, VersionsQuery { data, ..VersionsQuery::default() }).await?;
+        Ok(answer.data.map(|data| *data))
+    }
+
+    /// Answers a query from the replica on this node.
+    pub(super) async fn read_data_here(
+        &self,
+        machine: Arc<Machine>,
+        query: DataQuery,
+    ) -> Result<DataAnswer, Error> {
+        let (present, next) = (query.present.as_deref().map(digest).transpose()?, digest(&query.next)?);
+        let mut change = schemas::compare(&self.modules, present, next, query.switch()).await?;
+        schemas::allow_undone_values(&self.modules, &machine, &mut change).await?;
+        // A module without a description must run to report its versions.
+        let asks_module = query.cursor.as_ref().is_some_and(Vec::is_empty)
+            && change.next.description.is_none()
+            && self.modules.find_module(next).await?.world == machine.world
+            && progress_row(&*machine.serving()?.replica.read_state().view)?.is_some();
+        if asks_module {
+            self.modules.compile_module(self.router.id(), next).await?;
+        }
+        let read = move || -> Result<DataAnswer, Error> {
+            let (open, mut answer, mut losses) = (machine.serving()?, DataAnswer::default(), BTreeSet::new());
+            let view = open.replica.read_state().view.clone();
+            if asks_module && let Some(rows) = open.rows_lost_with(next)? {
+                losses.insert(format!("the module cannot read {rows}"));
+            }
+            match (&query.cursor, &change.next.description) {
+                (Some(cursor), _) => answer.next = change.search_page(&*view, cursor, &mut losses)?,
+                (None, Some(description)) => answer.index_builds = index_builds(&*view, description)?,
+                (None, None) => {}
+            }
+            Ok(DataAnswer { losses: losses.into_iter().collect(), ..answer })
+        };
+        background::blocking("checking a machine's data", read).await?
+    }
+}
